@@ -22,7 +22,7 @@ E2E = $(BIN)/pytest tests/e2e --ignore=tests/e2e/kubernetes
 E2E_KUBERNETES = $(if $(NO_CLUSTER),true,$(BIN)/pytest tests/e2e/kubernetes)
 # pytest ends with 5 when no test was chosen.
 CHOSEN = $(if $(ARGS),$(ARGS) || [ $$? = 5 ])
-TYPED := $(wildcard operator broker sdk proto tests scripts bench examples)
+TYPED := $(wildcard operator broker sdk proto scripts tools bench examples)
 
 export PYTHONSAFEPATH := 1
 export UV_PYTHON_DOWNLOADS := never
