@@ -1,5 +1,5 @@
-# Every target sets itself up: .venv is made from $(PYTHON) and filled with exactly what requirements.lock names.
-# WITHOUT=kubernetes leaves a rung of `make test` out (never in CI). ARGS goes to pytest (unit, e2e) or to the benchmark.
+# Every target creates .venv from $(PYTHON) and installs the versions in requirements.lock.
+# ARGS is passed to the target's program. JOBS is the number of test processes; use 0 to run tests serially.
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
@@ -12,52 +12,39 @@ BIN := $(VENV)/bin
 STAMP := $(VENV)/.ready
 UV := VIRTUAL_ENV="$(CURDIR)/$(VENV)" $(BIN)/uv
 
-RUNGS := static unit e2e kubernetes
-LEFT_OUT := $(filter $(WITHOUT),$(RUNGS))
+JOBS ?= auto
+PYTEST := $(BIN)/pytest --numprocesses=$(JOBS) --maxprocesses=8 --dist=worksteal --durations=10
 CLUSTER := PYTHONSAFEPATH= $(BIN)/python -m tests.e2e.kubernetes.cluster
-# Why no cluster can run here; empty if one can. Asked when it is wanted first, for .venv must be there, and only then.
-NO_CLUSTER = $(eval NO_CLUSTER := $$(if $$(filter e2e kubernetes,$$(LEFT_OUT)),by WITHOUT,$$(shell $$(CLUSTER) check 2>&1)))$(NO_CLUSTER)
-# Two processes: tests of a cluster move into its network, and threads that others have started would stay outside.
-E2E = $(BIN)/pytest tests/e2e --ignore=tests/e2e/kubernetes
-E2E_KUBERNETES = $(if $(NO_CLUSTER),true,$(BIN)/pytest tests/e2e/kubernetes)
-# pytest ends with 5 when no test was chosen.
-CHOSEN = $(if $(ARGS),$(ARGS) || [ $$? = 5 ])
 TYPED := $(wildcard operator broker sdk proto scripts tools bench examples)
 
 export PYTHONSAFEPATH := 1
 export UV_PYTHON_DOWNLOADS := never
-# The roots that this machine trusts, its proxy's among them, as pip does; uv's own where it has none.
+# Use the system's root certificates where they exist, so that uv works behind a TLS proxy.
 ifneq ($(wildcard /etc/ssl/certs/ca-certificates.crt /etc/pki/tls/certs/ca-bundle.crt),)
 export UV_SYSTEM_CERTS ?= true
 endif
 
-.PHONY: help setup run test lint static unit e2e images cluster demo proto lock bench clean
+.PHONY: help setup run test lint static unit e2e e2e-lowest docs images cluster demo proto lock bench clean
 
-help: ## list these targets
-	@grep -hE '^[a-z0-9-]+:.*## ' $(firstword $(MAKEFILE_LIST)) | awk -F ':.*## ' '{ printf "  make %-7s %s\n", $$1, $$2 }'
+help: ## List the targets
+	@grep -hE '^[a-z0-9-]+:.*## ' $(firstword $(MAKEFILE_LIST)) | awk -F ':.*## ' '{ printf "  make %-13s %s\n", $$1, $$2 }'
 
-run: $(STAMP) ## start a broker with the embedded store and take a sample job through it
+run: $(STAMP) ## Start a broker and run sample jobs until Ctrl-C
 	@PYTHONSAFEPATH= exec $(BIN)/python -m examples.hello
 
-# Beside static and unit the cluster's binaries are built, at the lowest priority; what is missing then is built with all
-# processors before real processes are tested. An hour with empty caches, twenty minutes with kept ones.
-test: rungs ## everything that gates a change
-	@set -em; $(if $(NO_CLUSTER),,$(CLUSTER) build --background & build=$$!; trap "kill -- -$$build 2>/dev/null || true" EXIT;) \
-	$(if $(filter static,$(LEFT_OUT)),,$(MAKE) static;) \
-	$(if $(filter unit,$(LEFT_OUT)),,echo "== unit"; $(BIN)/pytest tests/unit;) \
-	$(if $(NO_CLUSTER),,kill -- -$$build 2>/dev/null || true; echo "== cluster"; $(CLUSTER) build;) \
-	$(if $(filter e2e,$(LEFT_OUT)),,echo "== e2e"; $(E2E); $(E2E_KUBERNETES);)
+test: lint ## Run static checks, unit tests and real-process tests (needs no root or container engine)
+	@$(PYTEST) tests --ignore=tests/e2e/kubernetes --ignore=tests/e2e/postgres $(ARGS)
 
-lint: static ## the static rung alone: style, types, layers, contract, tree
-	@echo "== tree" && $(BIN)/pytest -q tests/unit/repository
+unit: $(STAMP) ## Run the unit tests (ARGS="-k receipt")
+	@$(PYTEST) tests/unit $(ARGS)
 
-unit: $(STAMP) ## tests inside one process (ARGS="-k receipt")
-	@$(BIN)/pytest tests/unit $(ARGS)
+e2e: e2e-lowest e2e-postgres e2e-cluster ## Test with the lowest dependency versions, on PostgreSQL and on kind
 
-e2e: $(STAMP) ## tests of real processes, and of a real cluster where one can run (Linux, root, Go)
-	@$(if $(NO_CLUSTER),echo "left out: kubernetes ($(NO_CLUSTER))",$(CLUSTER) build)
-	@$(E2E) $(CHOSEN)
-	@$(E2E_KUBERNETES) $(if $(NO_CLUSTER),,$(CHOSEN))
+e2e-lowest: $(STAMP) ## Test the wheel with the lowest supported version of each dependency
+	@UV=$(BIN)/uv scripts/test-lowest.sh $(ARGS)
+
+docs: $(STAMP) ## Build the manual into build/docs and check its links
+	@$(BIN)/mkdocs build --strict
 
 images: $(STAMP) ## build the images of operator, broker and worker (buildah; ARGS=--help)
 	@$(BIN)/python scripts/images.py $(ARGS)
@@ -68,30 +55,25 @@ demo: $(STAMP) ## show a real cluster, the chart, a schedule and a worker at wor
 cluster: $(STAMP) ## bring up a cluster of this machine's own, for tests and trials (ARGS=down takes it away)
 	@$(CLUSTER) $(or $(ARGS),up)
 
-proto: $(STAMP) ## generate the code of the contract
+proto: $(STAMP) ## Generate Python code from the .proto files
 	@$(BIN)/python scripts/proto.py
 
-lock: $(BIN)/uv ## renew requirements.lock (ARGS=--upgrade for newer versions)
+lock: $(BIN)/uv ## Update requirements.lock (ARGS=--upgrade for newer versions)
 	@$(UV) pip compile pyproject.toml --all-extras --group dev --universal --python-version 3.11 --generate-hashes \
 		--no-header --no-emit-index-url --quiet --output-file requirements.lock $(ARGS)
-	@! grep -n '://' requirements.lock || { echo "error: requirements.lock names an address" >&2; exit 1; }
+	@! grep -n '://' requirements.lock || { echo "error: requirements.lock must not contain URLs" >&2; exit 1; }
 
-bench: $(STAMP) ## measure (ARGS=--help)
+bench: $(STAMP) ## Run a benchmark (ARGS=--help)
 	@PYTHONSAFEPATH= $(BIN)/python -m bench $(ARGS)
 
-clean: ## remove what was made, .venv included
+clean: ## Remove .venv, caches and build output
 	@rm -rf $(VENV) build dist .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis
 	@find operator broker sdk proto tests scripts bench examples -name __pycache__ -prune -exec rm -rf {} + 2>/dev/null || true
 
-setup: $(STAMP) ## make .venv
+setup: $(STAMP) ## Create .venv
 
-.PHONY: rungs
-rungs: $(STAMP)
-	@echo "rungs: $(filter-out $(LEFT_OUT) $(if $(NO_CLUSTER),kubernetes),$(RUNGS)); left out: $(or $(strip $(filter-out kubernetes,$(LEFT_OUT)) $(if $(NO_CLUSTER),kubernetes ($(NO_CLUSTER)))),none)"
-	@if [ -n "$(LEFT_OUT)$(NO_CLUSTER)" ] && [ "$$CI" = true ]; then echo "error: CI leaves no rung out" >&2; exit 1; fi
-
-static: $(STAMP)
-	@echo "== static"
+static: lint
+lint: docs ## Check style, types, imports, the gRPC API and the manual
 	@$(BIN)/ruff check
 	@$(BIN)/ruff format --check
 	@$(BIN)/mypy $(TYPED)
@@ -102,21 +84,21 @@ static: $(STAMP)
 
 $(BIN)/python:
 	@"$(PYTHON)" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null \
-		|| { echo "error: '$(PYTHON)' is not Python 3.11 or newer; name one that is: make PYTHON=python3.12 …" >&2; exit 1; }
+		|| { echo "error: '$(PYTHON)' is not Python 3.11 or newer; select another interpreter: make PYTHON=python3.12" >&2; exit 1; }
 	@if command -v uv >/dev/null; then exec "$(PYTHON)" -m venv --without-pip $(VENV); fi; \
 	if ! "$(PYTHON)" -c 'import ensurepip' 2>/dev/null && [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null; then \
 		echo "installing python3-venv" && apt-get update -qq && apt-get install -y -qq python3-venv >/dev/null; fi; \
 	"$(PYTHON)" -c 'import ensurepip' 2>/dev/null || { \
-		echo "error: '$(PYTHON)' cannot make environments; remedy: apt-get install python3-venv" >&2; exit 1; }; \
+		echo "error: '$(PYTHON)' cannot create virtual environments; remedy: apt-get install python3-venv" >&2; exit 1; }; \
 	"$(PYTHON)" -m venv $(VENV) || { rm -rf $(VENV); exit 1; }
 
-# A uv on the PATH serves as well: then a link stands here.
+# Reuse uv if it is already on the PATH.
 $(BIN)/uv: $(BIN)/python
 	@if uv="$$(command -v uv)"; then ln -sf "$$uv" $@; \
 		else $(BIN)/python -m pip install --quiet --disable-pip-version-check uv==$(UV_VERSION); fi
 
 $(STAMP): requirements.lock pyproject.toml | $(BIN)/uv
-	@echo "installing what requirements.lock names into $(VENV)"
+	@echo "Installing dependencies into $(VENV)"
 	@$(UV) pip sync --quiet --require-hashes requirements.lock
 	@$(UV) pip install --quiet --no-deps --no-build-isolation --editable .
 	@touch $@

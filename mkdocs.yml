@@ -1,0 +1,64 @@
+site_name: AnvilMQ
+site_description: A durable job broker for Kubernetes.
+site_dir: build/docs
+use_directory_urls: false
+theme:
+  name: material
+  font: false
+  features: [content.code.copy, navigation.sections]
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+markdown_extensions:
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - toc: {permalink: true}
+plugins:
+  - search
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [sdk]
+          options:
+            filters: ["!^_"]
+            heading_level: 3
+            members_order: source
+            merge_init_into_class: true
+            show_root_heading: true
+            show_signature_annotations: true
+            show_source: false
+nav:
+  - index.md
+  - Tutorials:
+      - tutorial/first-job.md
+      - tutorial/flows.md
+  - Jobs and workers:
+      - howto/schedule-jobs.md
+      - howto/retries.md
+      - howto/idempotency.md
+      - howto/shutdown.md
+      - howto/test-your-handlers.md
+  - Operations:
+      - howto/install-on-kubernetes.md
+      - howto/argocd.md
+      - howto/run-the-broker.md
+      - howto/secure-the-broker.md
+      - howto/troubleshooting.md
+  - Concepts:
+      - explanation/guarantees.md
+      - explanation/flows.md
+      - explanation/operator.md
+  - Reference:
+      - reference/sdk.md
+      - reference/cli.md
+      - reference/resources.md
+      - reference/settings.md
+      - reference/operator.md
+      - reference/metrics.md
+      - reference/errors.md
+      - reference/semantics.md
+      - reference/glossary.md
+  - Contributing:
+      - adr/0001-one-wheel-four-packages.md

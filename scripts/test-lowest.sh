@@ -1,0 +1,19 @@
+#!/usr/bin/env bash
+# Installs the wheel with the lowest version of each dependency that pyproject.toml allows, and runs the tests that
+# exercise those dependencies. Arguments are passed to pytest.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+uv=${UV:-uv}
+export VIRTUAL_ENV=$PWD/build/lowest
+
+"$uv" venv --quiet --clear --python .venv/bin/python "$VIRTUAL_ENV"
+"$uv" pip compile --quiet pyproject.toml --all-extras --resolution lowest-direct --output-file "$VIRTUAL_ENV/pins.txt"
+"$uv" pip install --quiet --reinstall-package anvilmq . --requirement "$VIRTUAL_ENV/pins.txt" \
+    --requirement <(grep -oE '^(pytest[a-z-]*|hypothesis|kmock|cryptography|cronsim|pydantic)==[^ ]+' requirements.lock)
+
+"$VIRTUAL_ENV/bin/pytest" -q --numprocesses=2 -W ignore::DeprecationWarning "$@" \
+    tests/compatibility \
+    tests/e2e/docs/test_documents.py \
+    tests/unit/domain/test_schedule_accepted.py \
+    tests/unit/operator_/test_program.py \
+    tests/unit/sdk/cli/test_help.py
