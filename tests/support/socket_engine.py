@@ -7,12 +7,12 @@ import os
 from pathlib import Path
 from typing import cast
 
-from anvilmq_broker.engine import link
 from anvilmq_broker.engine.inproc import InprocBroker, InprocEngine
-from anvilmq_broker.engine.link_client import SocketBroker
-from anvilmq_broker.engine.link_server import InprocHub, SocketHub
 from anvilmq_broker.engine.loop import Engine
 from anvilmq_broker.engine.telemetry import Telemetry
+from anvilmq_broker.ipc import link
+from anvilmq_broker.ipc.client import SocketBroker
+from anvilmq_broker.ipc.server import InprocHub, SocketHub
 from anvilmq_broker.store import protocol
 from tests.support.clock import FakeClock
 

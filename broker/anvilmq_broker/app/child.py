@@ -13,8 +13,8 @@ from typing import Final
 
 import msgspec
 
-from anvilmq_broker.app import children
-from anvilmq_broker.engine.metrics import Snapshot
+from anvilmq_broker.app import control
+from anvilmq_broker.metrics import Snapshot
 
 _LINE_BYTES: Final = 64 << 20
 
@@ -27,7 +27,7 @@ class Child:
 
     def __init__(
         self,
-        start: children.Start,
+        start: control.Start,
         process: asyncio.subprocess.Process,
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
@@ -36,20 +36,20 @@ class Child:
         self.name = start.process
         self.ready = False
         self.serving = False
-        self.fatal: children.Fatal | None = None
+        self.fatal: control.Fatal | None = None
         self._process = process
         self._reader = reader
         self._writer = writer
         self._changed = changed
-        self._asks: dict[int, asyncio.Future[children.Told]] = {}
+        self._asks: dict[int, asyncio.Future[control.Told]] = {}
         self._numbers = count(1)
         self._pulse: tuple[int, float] | None = None
         self._encoder = msgspec.json.Encoder()
-        self._decoder = msgspec.json.Decoder(children.FromChild)
+        self._decoder = msgspec.json.Decoder(control.FromChild)
         self._say(start)
 
     @classmethod
-    async def spawn(cls, start: children.Start, changed: Callable[[], None]) -> Child:
+    async def spawn(cls, start: control.Start, changed: Callable[[], None]) -> Child:
         """Start the process by exec, never by fork. changed: called when it has said how it is."""
         ours, theirs = socket.socketpair()
         try:
@@ -96,9 +96,9 @@ class Child:
     async def ask_metrics(self, within_s: float) -> Snapshot | None:
         """What it has counted; None when no answer came in time."""
         number = next(self._numbers)
-        told: asyncio.Future[children.Told] = asyncio.get_running_loop().create_future()
+        told: asyncio.Future[control.Told] = asyncio.get_running_loop().create_future()
         self._asks[number] = told
-        self._say(children.Ask(number, metrics=True))
+        self._say(control.Ask(number, metrics=True))
         done, _ = await asyncio.wait({told}, timeout=within_s)
         self._asks.pop(number, None)
         return told.result().metrics if done and not told.cancelled() else None
@@ -107,7 +107,7 @@ class Child:
         """Ask for a sign of life without waiting for it, unless one is owed still."""
         if self._pulse is None:
             self._pulse = next(self._numbers), time.monotonic()
-            self._say(children.Ask(self._pulse[0]))
+            self._say(control.Ask(self._pulse[0]))
 
     def unanswered_s(self) -> float:
         """For how long it has owed a sign of life; 0 when it owes none."""
@@ -115,29 +115,29 @@ class Child:
 
     def stop(self, grace_ms: int) -> None:
         """Ask it to leave in good order."""
-        self._say(children.Stop(max(1, grace_ms)))
+        self._say(control.Stop(max(1, grace_ms)))
 
     def kill(self) -> None:
         """End it at once."""
         with contextlib.suppress(ProcessLookupError):
             self._process.kill()
 
-    def _say(self, message: children.ToChild) -> None:
+    def _say(self, message: control.ToChild) -> None:
         if not self._writer.is_closing():
             self._writer.write(self._encoder.encode(message) + b"\n")
 
-    def _take(self, message: children.FromChild) -> None:
+    def _take(self, message: control.FromChild) -> None:
         match message:
-            case children.Ready():
+            case control.Ready():
                 self.ready, self.serving = True, message.serving
                 self._changed()
-            case children.Told():
+            case control.Told():
                 if self._pulse is not None and self._pulse[0] == message.number:
                     self._pulse = None
                 ask = self._asks.get(message.number)
                 if ask is not None and not ask.done():
                     ask.set_result(message)
-            case children.Stopping():
+            case control.Stopping():
                 self.serving = False
-            case children.Fatal():
+            case control.Fatal():
                 self.fatal = message

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from anvilmq_broker.app import lean
 
 if TYPE_CHECKING:
-    from anvilmq_broker.app.children import Line, Start
+    from anvilmq_broker.app.control import Line, Start
 
 _PR_SET_PDEATHSIG: Final = 1
 
@@ -31,7 +31,7 @@ def run_child(argv: list[str], run: Callable[[Start, Line], int]) -> int:
     import structlog
 
     from anvilmq_broker.app import logs
-    from anvilmq_broker.app.children import EXIT_START_REFUSED, Line
+    from anvilmq_broker.app.control import EXIT_START_REFUSED, Line
     from anvilmq_broker.domain.errors import StartRefused
 
     line = Line.inherited(int(argv[1]))

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from anvilmq_broker.app.child_start import run_child
 
 if TYPE_CHECKING:
-    from anvilmq_broker.app.children import Line, Start
+    from anvilmq_broker.app.control import Line, Start
 
 
 def _run(start: Start, line: Line) -> int:
@@ -23,6 +23,7 @@ def _run(start: Start, line: Line) -> int:
     config = Config(
         store=settings.store,
         data_dir=Path(settings.data_dir),
+        postgres_url=settings.postgres_url,
         durability=settings.durability,
         socket=Path(start.engine_socket),
         lock_wait_ms=settings.lock_wait,

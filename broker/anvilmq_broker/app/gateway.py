@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from anvilmq_broker.app.child_start import run_child
 
 if TYPE_CHECKING:
-    from anvilmq_broker.app.children import Line, Start
+    from anvilmq_broker.app.control import Line, Start
     from anvilmq_broker.app.settings import Settings
     from anvilmq_broker.gateway.tls import TlsFiles
 

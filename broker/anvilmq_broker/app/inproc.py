@@ -16,8 +16,8 @@ from google.protobuf.message import Message
 from google.rpc import status_pb2
 
 from anvilmq_broker.clock import Clock, SystemClock
-from anvilmq_broker.engine.chance import SystemChance
 from anvilmq_broker.engine.inproc import HeldClock, InprocBroker, InprocEngine
+from anvilmq_broker.engine.random_source import SystemRandomSource
 from anvilmq_broker.gateway.auth import Authenticator, Open
 from anvilmq_broker.gateway.context import Context, Identity, LoopTimers, Timers
 from anvilmq_broker.gateway.limits import Limits
@@ -128,7 +128,7 @@ def in_memory(
 
     draw: so many bytes of chance, for tokens and jitter.
     """
-    engine = InprocEngine(MemoryStore(chance=SystemChance(draw)), clock, held=True)
+    engine = InprocEngine(MemoryStore(chance=SystemRandomSource(draw)), clock, held=True)
     return Inproc(engine, clock=clock, timers=timers, ping_every_ms=HELD_PING_EVERY_MS), engine
 
 

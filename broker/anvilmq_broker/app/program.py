@@ -12,7 +12,7 @@ from typing import Final
 
 from anvilmq_broker.app import lean
 from anvilmq_broker.app import settings as app_settings
-from anvilmq_broker.app.children import EXIT_START_REFUSED
+from anvilmq_broker.app.control import EXIT_START_REFUSED
 
 TERMINATION_LOG: Final = Path("/dev/termination-log")
 """Where Kubernetes looks for why a container ended, when it has mounted it."""

@@ -61,6 +61,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
     store: str
     data_dir: str
+    postgres_url: str
     grpc_address: Address
     http_address: Address
     auth: str
@@ -182,8 +183,9 @@ _ADDRESS: Final = Form("HOST:PORT", _parse_address)
 _DURATION_FORM: Final = Form("DURATION", parse_duration_ms)
 
 TABLE: Final[tuple[Setting, ...]] = (
-    Setting("store", _one_of("libsql", "memory"), "libsql", "Where jobs are kept; memory forgets them at exit."),
+    Setting("store", _one_of("libsql", "memory", "postgres"), "libsql", "Where jobs are kept; memory forgets them at exit."),
     Setting("data_dir", _PATH, "./anvilmq-data", "Folder of the database."),
+    Setting("postgres_url", _TEXT, "", "PostgreSQL connection URL. Required when the store is postgres."),
     Setting("grpc_address", _ADDRESS, "127.0.0.1:50051", "Where workers and producers connect."),
     Setting("http_address", _ADDRESS, "127.0.0.1:9090", "Where /metrics, /livez, /readyz and /startupz are."),
     Setting("auth", _one_of("token", "none"), "token", "none lets everybody in; token wants ANVILMQ_TOKENS_FILE."),

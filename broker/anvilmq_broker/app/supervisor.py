@@ -20,12 +20,12 @@ from typing import Final
 
 import structlog
 
+from anvilmq_broker import metrics
 from anvilmq_broker.app.child import Child
-from anvilmq_broker.app.children import EXIT_START_REFUSED, Fatal, Start
+from anvilmq_broker.app.control import EXIT_START_REFUSED, Fatal, Start
 from anvilmq_broker.app.probes import Answer, Page, Probes
-from anvilmq_broker.app.run_folder import run_folder
+from anvilmq_broker.app.runtime_dir import run_folder
 from anvilmq_broker.app.settings import Address, Settings
-from anvilmq_broker.engine import metrics
 
 RESTART_DELAYS_S: Final = (0.0, 0.2, 1.0, 5.0)
 MAX_DEATHS: Final = 5

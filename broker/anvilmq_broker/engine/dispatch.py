@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final
 
 from anvilmq_broker.domain.timers import Timers
-from anvilmq_broker.engine.link_server import Peer
+from anvilmq_broker.ipc.server import Peer
 from anvilmq_broker.store import protocol
 
 MAX_CREDIT: Final = 1_000

@@ -13,11 +13,12 @@ import msgspec
 from anvilmq_broker.clock import Clock
 from anvilmq_broker.domain import commands, errors
 from anvilmq_broker.domain.state import SettleOutcome
-from anvilmq_broker.engine import link, waits
-from anvilmq_broker.engine.link_server import Hub, Peer
+from anvilmq_broker.engine import waits
+from anvilmq_broker.engine.iteration import Item, Turn
 from anvilmq_broker.engine.memory import Memory
 from anvilmq_broker.engine.telemetry import Telemetry
-from anvilmq_broker.engine.turn import Item, Turn
+from anvilmq_broker.ipc import link
+from anvilmq_broker.ipc.server import Hub, Peer
 
 CHUNK_ITEMS: Final = 256
 """Jobs or settlements applied between two looks at the clock."""

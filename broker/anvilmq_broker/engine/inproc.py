@@ -12,12 +12,12 @@ from typing import Final, Protocol
 
 from anvilmq_broker.clock import Clock
 from anvilmq_broker.domain import errors
-from anvilmq_broker.engine import link
-from anvilmq_broker.engine.link_client import FramedBroker
-from anvilmq_broker.engine.link_server import InprocHub, InprocPeer
 from anvilmq_broker.engine.loop import Engine
-from anvilmq_broker.engine.metrics import Snapshot
 from anvilmq_broker.engine.telemetry import Telemetry
+from anvilmq_broker.ipc import link
+from anvilmq_broker.ipc.client import FramedBroker
+from anvilmq_broker.ipc.server import InprocHub, InprocPeer
+from anvilmq_broker.metrics import Snapshot
 from anvilmq_broker.store import protocol
 
 _QUIET_TURNS: Final = 20

@@ -12,16 +12,16 @@ from typing import Final
 
 from anvilmq_broker.clock import BrokerTime, Clock
 from anvilmq_broker.domain import commands, errors
-from anvilmq_broker.engine import link
 from anvilmq_broker.engine.inbox import MAX_BYTES, Inbox
-from anvilmq_broker.engine.link_server import Hub
+from anvilmq_broker.engine.iteration import Item, Turn, pieces
 from anvilmq_broker.engine.memory import Memory
-from anvilmq_broker.engine.metrics import Snapshot
 from anvilmq_broker.engine.pruner import Pruner
 from anvilmq_broker.engine.reader import Reader
 from anvilmq_broker.engine.telemetry import Telemetry
-from anvilmq_broker.engine.turn import Item, Turn, pieces
 from anvilmq_broker.engine.waits import Watch
+from anvilmq_broker.ipc import link
+from anvilmq_broker.ipc.server import Hub
+from anvilmq_broker.metrics import Snapshot
 from anvilmq_broker.store import protocol
 
 MAX_ITEMS: Final = 1_000

@@ -13,14 +13,14 @@ import msgspec
 from anvilmq_broker.clock import Clock, SystemClock
 from anvilmq_broker.domain import errors, localtime
 from anvilmq_broker.domain.limits import Limits
-from anvilmq_broker.engine import link
-from anvilmq_broker.engine.chance import SystemChance
 from anvilmq_broker.engine.inbox import PATIENCE_MS
-from anvilmq_broker.engine.link_server import SocketHub
 from anvilmq_broker.engine.loop import Engine
-from anvilmq_broker.engine.metrics import Snapshot
-from anvilmq_broker.engine.reporting import Reporter
+from anvilmq_broker.engine.random_source import SystemRandomSource
 from anvilmq_broker.engine.telemetry import Telemetry
+from anvilmq_broker.ipc import link
+from anvilmq_broker.ipc.reporting import Reporter
+from anvilmq_broker.ipc.server import SocketHub
+from anvilmq_broker.metrics import Snapshot
 from anvilmq_broker.store import protocol
 
 EXIT_OK: Final = 0
@@ -37,6 +37,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     data_dir: Path
     durability: str
     socket: Path
+    postgres_url: str = ""
     lock_wait_ms: int = 0
     limits: Limits = Limits()
     allow_filesystem: str = ""
@@ -87,14 +88,14 @@ def open_store(config: Config, warn: Callable[[str], None]) -> protocol.Store:
     if config.store == "memory":
         from anvilmq_broker.store.memory.store import MemoryStore
 
-        return MemoryStore(chance=SystemChance(), limits=limits)
+        return MemoryStore(chance=SystemRandomSource(), limits=limits)
     from anvilmq_broker.store.libsql import guard, volume
     from anvilmq_broker.store.libsql.store import LibsqlStore
 
     guard.install(config.data_dir)
     return LibsqlStore(
         config.data_dir,
-        chance=SystemChance(),
+        chance=SystemRandomSource(),
         durability="relaxed" if config.durability == "relaxed" else "full",
         limits=limits,
         lock_wait_s=config.lock_wait_ms / 1000,

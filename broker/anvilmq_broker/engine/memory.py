@@ -13,13 +13,13 @@ from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.state import AttemptOutcome, InterruptCause
 from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.engine.dispatch import Dispatcher
+from anvilmq_broker.engine.iteration import Turn, pieces
 from anvilmq_broker.engine.leases import Lease, Leases
-from anvilmq_broker.engine.link_server import Peer
 from anvilmq_broker.engine.scheduler import Scheduler
 from anvilmq_broker.engine.sessions import Session, Sessions
 from anvilmq_broker.engine.telemetry import Telemetry
-from anvilmq_broker.engine.turn import Turn, pieces
 from anvilmq_broker.engine.waits import WaitingClaims, Watch, Watches, is_repeatable
+from anvilmq_broker.ipc.server import Peer
 from anvilmq_broker.store import protocol
 
 MAX_REAPED: Final = 500

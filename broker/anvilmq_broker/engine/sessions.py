@@ -16,9 +16,9 @@ from anvilmq_broker.clock import Clock
 from anvilmq_broker.domain import commands, reach
 from anvilmq_broker.domain.state import InterruptCause
 from anvilmq_broker.engine.dispatch import Dispatcher, Pool
+from anvilmq_broker.engine.iteration import Said
 from anvilmq_broker.engine.leases import Lease, Leases
-from anvilmq_broker.engine.link_server import Peer
-from anvilmq_broker.engine.turn import Said
+from anvilmq_broker.ipc.server import Peer
 from anvilmq_broker.store import protocol
 
 RECENT_CLAIM_MS: Final = 60_000

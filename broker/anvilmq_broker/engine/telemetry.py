@@ -7,11 +7,11 @@ from typing import Final
 
 import structlog
 
+from anvilmq_broker import metrics
 from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, State
-from anvilmq_broker.engine import metrics
 from anvilmq_broker.engine.leases import Lease
-from anvilmq_broker.engine.metrics import Counter, Gauge, Histogram, Labels
 from anvilmq_broker.engine.sessions import Session, Sessions
+from anvilmq_broker.metrics import Counter, Gauge, Histogram, Labels
 from anvilmq_broker.store import protocol
 
 _COMPLETED: Final = int(AttemptOutcome.COMPLETED)

@@ -8,7 +8,7 @@ from typing import Final
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.engine.dispatch import Dispatcher, Pool
-from anvilmq_broker.engine.link_server import Peer
+from anvilmq_broker.ipc.server import Peer
 from anvilmq_broker.store import protocol
 
 CallKey = tuple[int, int]

@@ -11,12 +11,12 @@ from google.protobuf.message import DecodeError
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Refused
-from anvilmq_broker.engine.link import EngineLost
 from anvilmq_broker.gateway import status
 from anvilmq_broker.gateway.context import Call, Context, expected
 from anvilmq_broker.gateway.refusals import Rejected, draining, malformed, not_ready
 from anvilmq_broker.gateway.services import jobs
 from anvilmq_broker.gateway.wire import Wire
+from anvilmq_broker.ipc.link import EngineLost
 from anvilmq_proto.v1 import job_service_pb2 as pb
 
 AHEAD: Final = 64

@@ -12,12 +12,12 @@ import msgspec
 from anvilmq_broker.clock import Clock
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Refused
-from anvilmq_broker.engine.link import Broker, EngineLost
 from anvilmq_broker.gateway.auth import Caller
 from anvilmq_broker.gateway.limits import Limits
 from anvilmq_broker.gateway.mapping import Shapes
 from anvilmq_broker.gateway.paging import Pages
 from anvilmq_broker.gateway.refusals import Rejected, draining, not_ready
+from anvilmq_broker.ipc.link import Broker, EngineLost
 
 T = TypeVar("T")
 

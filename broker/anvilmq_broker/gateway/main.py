@@ -13,16 +13,16 @@ import structlog
 import uvloop
 
 from anvilmq_broker.clock import Clock, SystemClock
-from anvilmq_broker.engine.link import EngineLost, OtherBuild
-from anvilmq_broker.engine.link_client import SocketBroker
-from anvilmq_broker.engine.metrics import Snapshot
-from anvilmq_broker.engine.reporting import Reporter
 from anvilmq_broker.gateway.auth import Authenticator, Open, TokensFile
 from anvilmq_broker.gateway.context import Context, Identity, LoopTimers
 from anvilmq_broker.gateway.limits import Limits
 from anvilmq_broker.gateway.rpc import Gateway
 from anvilmq_broker.gateway.server import Binding, Server
 from anvilmq_broker.gateway.telemetry import Telemetry
+from anvilmq_broker.ipc.client import SocketBroker
+from anvilmq_broker.ipc.link import BuildMismatch, EngineLost
+from anvilmq_broker.ipc.reporting import Reporter
+from anvilmq_broker.metrics import Snapshot
 
 log: Final = structlog.get_logger()
 
@@ -109,11 +109,11 @@ class Process:
         await self._server.stop(grace_ms / 1_000)
 
     async def _keep_connected(self) -> None:
-        """Connects, and does so again whenever the engine is lost. Raises OtherBuild: this process is of another one."""
+        """Connects, and does so again whenever the engine is lost. Raises BuildMismatch: this process is of another one."""
         while True:
             try:
                 broker = await SocketBroker.connect(self._config.engine_socket)
-            except OtherBuild:
+            except BuildMismatch:
                 raise
             except (OSError, EngineLost):
                 await asyncio.sleep(RECONNECT_S)

@@ -17,7 +17,6 @@ from google.protobuf.message import DecodeError
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Refused
-from anvilmq_broker.engine.link import Backlog, Broker, EngineLost, SessionMessage
 from anvilmq_broker.gateway import features, limits, mapping, validate
 from anvilmq_broker.gateway.context import Call, Context, Handle, expected
 from anvilmq_broker.gateway.frames import Outbox, lease_of
@@ -34,6 +33,7 @@ from anvilmq_broker.gateway.reports import Reports
 from anvilmq_broker.gateway.services import workers
 from anvilmq_broker.gateway.telemetry import Telemetry
 from anvilmq_broker.gateway.wire import Wire
+from anvilmq_broker.ipc.link import Backlog, Broker, EngineLost, SessionMessage
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1 import worker_service_pb2 as pb
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from anvilmq_broker.engine.metrics import Counter, Gauge, Histogram, Snapshot
 from anvilmq_broker.gateway.status import NAMES
+from anvilmq_broker.metrics import Counter, Gauge, Histogram, Snapshot
 
 
 class Telemetry:

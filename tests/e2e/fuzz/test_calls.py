@@ -11,8 +11,8 @@ from google.protobuf.message import Message
 
 from anvilmq_broker.app.inproc import Failure, Inproc
 from anvilmq_broker.clock import SystemClock
-from anvilmq_broker.engine.chance import SystemChance
 from anvilmq_broker.engine.inproc import InprocEngine
+from anvilmq_broker.engine.random_source import SystemRandomSource
 from anvilmq_broker.gateway.methods import METHODS, Method
 from anvilmq_broker.store.memory import MemoryStore
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_pb
@@ -33,7 +33,7 @@ class Fuzzed:
 
     def __init__(self, seed: int) -> None:
         self.requests = Requests(seed)
-        self._store = MemoryStore(chance=SystemChance())
+        self._store = MemoryStore(chance=SystemRandomSource())
         self.broker = Inproc(InprocEngine(self._store, SystemClock()))
 
     async def define(self) -> None:

@@ -12,8 +12,8 @@ from google.rpc import error_details_pb2, status_pb2
 
 from anvilmq_broker.app.inproc import Inproc
 from anvilmq_broker.clock import SystemClock
-from anvilmq_broker.engine.chance import SystemChance
 from anvilmq_broker.engine.inproc import InprocEngine
+from anvilmq_broker.engine.random_source import SystemRandomSource
 from anvilmq_broker.gateway.methods import METHODS
 from anvilmq_broker.gateway.server import Binding, Server
 from anvilmq_broker.gateway.tls import TlsFiles
@@ -42,7 +42,7 @@ class Serving:
 @asynccontextmanager
 async def serving(files: TlsFiles | None = None) -> AsyncIterator[Serving]:
     """A broker with a memory store behind a port of its own."""
-    broker = Inproc(InprocEngine(MemoryStore(chance=SystemChance()), SystemClock()))
+    broker = Inproc(InprocEngine(MemoryStore(chance=SystemRandomSource()), SystemClock()))
     await broker.start()
     server = Server(broker.gateway, Binding("127.0.0.1", 0, files))
     try:

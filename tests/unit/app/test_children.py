@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from anvilmq_broker.app import settings as app_settings
-from anvilmq_broker.app.children import Ask, Fatal, FromChild, Line, Ready, Start, Stop, Stopping, ToChild, Told
-from anvilmq_broker.engine.metrics import Counter, Snapshot
+from anvilmq_broker.app.control import Ask, Fatal, FromChild, Line, Ready, Start, Stop, Stopping, ToChild, Told
+from anvilmq_broker.metrics import Counter, Snapshot
 
 
 class Supervisor:

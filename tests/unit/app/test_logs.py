@@ -8,7 +8,8 @@ import sys
 
 PROGRAM = """
 import structlog, sys
-from anvilmq_broker.app import logs, settings
+from anvilmq_broker.app import logs
+from anvilmq_broker.app import settings
 
 class Writes:
     def write(self, text): print(repr(text))

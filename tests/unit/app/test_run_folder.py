@@ -6,7 +6,7 @@ import fcntl
 import os
 from pathlib import Path
 
-from anvilmq_broker.app.run_folder import LOCK_FILE, PREFIX, run_folder
+from anvilmq_broker.app.runtime_dir import LOCK_FILE, PREFIX, run_folder
 
 
 def test_the_folder_is_of_this_user_alone_and_gone_in_the_end(tmp_path: Path) -> None:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from types import TracebackType
 from typing import Any, Self
 
+from anvilmq_broker import metrics
 from anvilmq_broker.domain import commands, errors
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.engine import metrics
 from anvilmq_broker.engine.inproc import InprocBroker, InprocEngine
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.memory import MemoryStore

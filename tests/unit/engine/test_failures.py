@@ -8,7 +8,7 @@ import pytest
 
 from anvilmq_broker.domain import commands, errors
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.engine.link import MAX_FRAME_BYTES, EngineLost
+from anvilmq_broker.ipc.link import MAX_FRAME_BYTES, EngineLost
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.memory import MemoryStore
 from tests.support import bundles

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from anvilmq_broker.engine.fair_share import MOST_OVER, FairShare
+from anvilmq_broker.ipc.fair_share import MOST_OVER, FairShare
 
 
 def _flood(share: FairShare, source: str, size: int) -> int:

@@ -15,10 +15,10 @@ from pathlib import Path
 import pytest
 
 from anvilmq_broker.domain import commands, errors
-from anvilmq_broker.engine import link, link_client, link_server
-from anvilmq_broker.engine.link import EngineLost, OtherBuild
-from anvilmq_broker.engine.link_client import SocketBroker
-from anvilmq_broker.engine.link_server import SocketHub
+from anvilmq_broker.ipc import client, link, server
+from anvilmq_broker.ipc.client import SocketBroker
+from anvilmq_broker.ipc.link import BuildMismatch, EngineLost
+from anvilmq_broker.ipc.server import SocketHub
 from tests.support import bundles
 from tests.support.rules import rule
 
@@ -87,7 +87,7 @@ async def test_the_engine_says_who_it_is_at_connect(engine: Echo, path: Path) ->
 async def test_an_engine_of_another_build_is_refused(path: Path) -> None:
     echo = Echo(path, link.Hello("another", "there", 1, 1, 1, b""))
     try:
-        with pytest.raises(OtherBuild):
+        with pytest.raises(BuildMismatch):
             await SocketBroker.connect(path)
     finally:
         echo.close()
@@ -104,7 +104,7 @@ async def test_an_engine_that_speaks_something_else_is_refused(path: Path) -> No
         left.set()
 
     server = await asyncio.start_unix_server(serve, path)
-    with pytest.raises(OtherBuild):
+    with pytest.raises(BuildMismatch):
         await SocketBroker.connect(path)
     await left.wait()
     server.close()
@@ -159,7 +159,7 @@ async def test_too_much_unanswered_refuses_adds_first_then_others_and_settlement
     await asyncio.sleep(0)
     refused = await broker.submit(_add(bytes(1 << 20)))
     assert isinstance(refused, errors.Refused)
-    assert (refused.reason, refused.retry_after_ms) == ("OVERLOADED", link_client.OVERLOADED_RETRY_AFTER_MS)
+    assert (refused.reason, refused.retry_after_ms) == ("OVERLOADED", client.OVERLOADED_RETRY_AFTER_MS)
     one_mebibyte = commands.CancelJob(commands.JobRef(1, 1), "x" * (1 << 20))
     open_calls += [asyncio.ensure_future(broker.submit(one_mebibyte)) for _ in range(2)]
     await asyncio.sleep(0)
@@ -240,7 +240,7 @@ def test_a_peer_that_does_not_read_is_congested_and_costs_the_others_nothing(pat
             sock.connect(str(path))
             hub.poll(1_000)
         peers = list(hub._peers)
-        peers[0].send(bytes(link_server.CONGESTED_BYTES + (1 << 20)))
+        peers[0].send(bytes(server.CONGESTED_BYTES + (1 << 20)))
         peers[1].send(b"x")
         hub.flush()
         assert peers[0].congested
@@ -270,7 +270,7 @@ def test_peers_take_turns_and_one_that_sends_much_is_read_no_further_than_held(p
             hub.poll(0)
         first = hub._peers[0]
         assert first.full
-        assert first._held < link_server.HELD_BYTES + 2 * len(frame)
+        assert first._held < server.HELD_BYTES + 2 * len(frame)
         calm.sendall(link.encode(2, _add(b"")))
         hub.poll(1_000)
         taken = [hub.take() for _ in range(3)]

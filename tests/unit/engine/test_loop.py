@@ -8,11 +8,11 @@ import pytest
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.engine import link
-from anvilmq_broker.engine.link_server import InprocHub, InprocPeer
 from anvilmq_broker.engine.loop import MAX_APPLY_MS, Engine
 from anvilmq_broker.engine.pruner import LOOK_AGAIN_MS
 from anvilmq_broker.engine.telemetry import Telemetry
+from anvilmq_broker.ipc import link
+from anvilmq_broker.ipc.server import InprocHub, InprocPeer
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.memory import MemoryStore
 from anvilmq_broker.store.memory.batch import MemoryBatch

@@ -4,9 +4,9 @@ from pathlib import Path
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from anvilmq_broker.engine import metrics
-from anvilmq_broker.engine.chance import SystemChance
-from anvilmq_broker.engine.metrics import Counter, Gauge, Histogram, QueueNames
+from anvilmq_broker import metrics
+from anvilmq_broker.engine.random_source import SystemRandomSource
+from anvilmq_broker.metrics import Counter, Gauge, Histogram, QueueNames
 from anvilmq_broker.store.libsql.store import LibsqlStore
 from tests.support import bundles
 from tests.unit.engine.rig import Rig
@@ -97,7 +97,7 @@ async def test_an_attempt_that_was_never_delivered_counts_nowhere() -> None:
 
 
 def test_tokens_are_long_texts_that_never_come_twice() -> None:
-    chance = SystemChance()
+    chance = SystemRandomSource()
     tokens = {chance.token() for _ in range(1_000)}
     assert len(tokens) == 1_000
     assert {len(token) for token in tokens} == {24}
@@ -119,7 +119,7 @@ async def test_the_age_of_the_longest_waiting_job_is_told_by_queue() -> None:
 
 
 async def test_a_store_with_a_volume_tells_what_it_takes_and_what_is_free(tmp_path: Path) -> None:
-    store = LibsqlStore(tmp_path, chance=SystemChance(), free_space=lambda _: (5 << 30, 9 << 30))
+    store = LibsqlStore(tmp_path, chance=SystemRandomSource(), free_space=lambda _: (5 << 30, 9 << 30))
     async with Rig(store) as rig:
         await rig.add_one(data=bytes(100_000))
         assert rig.metric("anvilmq_store_free_bytes") == 5 << 30

@@ -4,7 +4,7 @@ import asyncio
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.state import InterruptCause, State
-from anvilmq_broker.engine import link
+from anvilmq_broker.ipc import link
 from tests.support import bundles
 from tests.support.rules import rule
 from tests.unit.engine.rig import Rig, refused

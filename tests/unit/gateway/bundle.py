@@ -12,7 +12,6 @@ from google.protobuf.message import Message
 from google.rpc import error_details_pb2
 
 from anvilmq_broker.domain import commands, ids
-from anvilmq_broker.engine.link import EngineLost, Hello
 from anvilmq_broker.gateway.auth import Authenticator, Open
 from anvilmq_broker.gateway.context import Context, Identity
 from anvilmq_broker.gateway.limits import Limits
@@ -21,6 +20,7 @@ from anvilmq_broker.gateway.rpc import Gateway
 from anvilmq_broker.gateway.status import Failure
 from anvilmq_broker.gateway.telemetry import Telemetry
 from anvilmq_broker.gateway.wire import Broken
+from anvilmq_broker.ipc.link import EngineLost, Hello
 from anvilmq_proto.v1 import types_pb2
 from tests.support.clock import START_MS, FakeClock
 

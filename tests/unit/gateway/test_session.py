@@ -9,9 +9,9 @@ import pytest
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Refused
-from anvilmq_broker.engine.link import Backlog
 from anvilmq_broker.gateway.limits import MIB, Limits
 from anvilmq_broker.gateway.session import AHEAD, MAX_BACKLOG_BYTES
+from anvilmq_broker.ipc.link import Backlog
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1 import worker_service_pb2 as pb
 from tests.support.clock import START_MS

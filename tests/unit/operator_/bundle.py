@@ -14,8 +14,8 @@ from anvilmq._transport import Method, Transport
 from anvilmq.admin import Admin
 from anvilmq_broker.app.inproc import Inproc
 from anvilmq_broker.clock import SystemClock
-from anvilmq_broker.engine.chance import SystemChance
 from anvilmq_broker.engine.inproc import InprocEngine
+from anvilmq_broker.engine.random_source import SystemRandomSource
 from anvilmq_broker.store.memory.store import MemoryStore
 from anvilmq_operator import model, observe
 from anvilmq_operator.context import Context
@@ -215,7 +215,7 @@ async def running(folder: Path, *, namespaces: tuple[str, ...] = (), **defaults:
     """An operator with everything around it."""
     (folder / "token").write_text("operator-token")
     clock, telemetry = OperatorClock(), Telemetry()
-    broker = Inproc(InprocEngine(MemoryStore(chance=SystemChance()), SystemClock()), namespace=NAMESPACE)
+    broker = Inproc(InprocEngine(MemoryStore(chance=SystemRandomSource()), SystemClock()), namespace=NAMESPACE)
     await broker.start()
     wire = Wire(Loopback(broker))
     async with serving() as api:

@@ -13,8 +13,8 @@ from typing import Final
 import msgspec
 
 from anvilmq_broker.app.settings import Settings
-from anvilmq_broker.engine.metrics import Snapshot
-from anvilmq_broker.engine.reporting import Handler
+from anvilmq_broker.ipc.reporting import Handler
+from anvilmq_broker.metrics import Snapshot
 
 EXIT_START_REFUSED: Final = 78
 _READ_BYTES: Final = 65_536

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from anvilmq_broker.engine.metrics import Snapshot
+from anvilmq_broker.metrics import Snapshot
 
 
 class Handler(Protocol):

@@ -17,8 +17,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from anvilmq_broker.engine import link
-from anvilmq_broker.engine.reporting import Reporter
+from anvilmq_broker.ipc import link
+from anvilmq_broker.ipc.reporting import Reporter
 
 READ_BYTES: Final = 1 << 20
 """Read at once from one peer, so that none keeps the loop from the others."""

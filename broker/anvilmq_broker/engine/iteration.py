@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.engine import link
-from anvilmq_broker.engine.link_server import Peer
 from anvilmq_broker.engine.waits import WaitingClaim
+from anvilmq_broker.ipc import link
+from anvilmq_broker.ipc.server import Peer
 from anvilmq_broker.store import protocol
 
 MAX_FRAME_BYTES: Final = 4 << 20

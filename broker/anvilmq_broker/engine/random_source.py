@@ -14,7 +14,7 @@ _TOKEN_TEXT: Final = 24
 _TOKENS: Final = 256
 
 
-class SystemChance:
+class SystemRandomSource:
     """`protocol.Chance` for production. draw: so many bytes nobody can guess."""
 
     def __init__(self, draw: Callable[[int], bytes] = os.urandom) -> None:

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Final, cast
 
 from anvilmq_broker.domain import commands, errors
-from anvilmq_broker.engine import link
-from anvilmq_broker.engine.fair_share import FairShare
+from anvilmq_broker.ipc import link
+from anvilmq_broker.ipc.fair_share import FairShare
 
 OVERLOADED_RETRY_AFTER_MS: Final = 200
 MAX_UNANSWERED_ADD_BYTES: Final = link.MAX_UNANSWERED_BYTES * 3 // 4
@@ -85,7 +85,7 @@ class FramedBroker:
         self._write(link.encode(0, message))
 
     async def greeting(self) -> None:
-        """Wait until the engine has said who it is. Raises EngineLost, OtherBuild."""
+        """Wait until the engine has said who it is. Raises EngineLost, BuildMismatch."""
         try:
             async with asyncio.timeout(_HELLO_TIMEOUT_S):
                 await self._greeted
@@ -165,7 +165,7 @@ class FramedBroker:
             for payload in self._splitter.feed(data):
                 self._take(*link.decode_reply(payload))
         except link.Breach as breach:
-            self._fail_greeting(link.OtherBuild(f"the engine sent what is no frame of this build: {breach}"))
+            self._fail_greeting(link.BuildMismatch(f"the engine sent what is no frame of this build: {breach}"))
             self._drop()
 
     def _take(self, number: int, reply: link.Reply) -> None:
@@ -212,7 +212,7 @@ class FramedBroker:
 
     def _greet(self, hello: link.Hello) -> None:
         if hello.schema_hash != link.schema_hash():
-            self._fail_greeting(link.OtherBuild("the engine is of another build; restart the whole broker"))
+            self._fail_greeting(link.BuildMismatch("the engine is of another build; restart the whole broker"))
             self._drop()
         elif not self._greeted.done():
             self.hello = hello
@@ -250,7 +250,7 @@ class SocketBroker(FramedBroker, asyncio.Protocol):
 
     @classmethod
     async def connect(cls, path: str | Path) -> SocketBroker:
-        """Connect and wait for the greeting. Raises OSError, EngineLost, or OtherBuild (another installation)."""
+        """Connect and wait for the greeting. Raises OSError, EngineLost, or BuildMismatch (another installation)."""
         loop = asyncio.get_running_loop()
         _, broker = await loop.create_unix_connection(lambda: cls(loop), os.fspath(path))
         await broker.greeting()

@@ -22,7 +22,7 @@ class EngineLost(Exception):
     """The engine went away with the call open; its outcome is unknown. Callers answer UNAVAILABLE/NOT_READY."""
 
 
-class OtherBuild(EngineLost):
+class BuildMismatch(EngineLost):
     """The engine is of another build than this gateway: they would misread each other."""
 
 
