@@ -1,1 +1,1 @@
-"""Programs to learn from; `make run` starts the first, hello.py."""
+"""Example programs. `make run` starts hello.py."""

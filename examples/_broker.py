@@ -1,6 +1,6 @@
-"""Starts the broker that an example talks to, runs the example until Ctrl-C, and leaves nothing behind.
+"""Runs an example against a temporary broker until Ctrl-C.
 
-Nothing here is needed in a program of yours: it would find a broker that runs already.
+Your own programs do not need this module, because they connect to a broker that is already running.
 """
 
 from __future__ import annotations
@@ -23,60 +23,58 @@ from pathlib import Path
 
 _START_S = 30.0
 _STOP_S = 20.0
-_LOOK_EVERY_S = 0.25
+_POLL_INTERVAL_S = 0.25
 
 
-def run_beside(main: Callable[[], Coroutine[object, object, None]]) -> None:
-    """Run main with a broker beside it. Ctrl-C, SIGTERM and a closed terminal end both; the exit code is then 0.
-
-    When the broker ends by itself, so does this program, with exit code 1.
-    """
+def run_with_broker(main: Callable[[], Coroutine[object, object, None]]) -> None:
+    """Run `main` until a signal arrives. Exit with code 1 if the broker stops unexpectedly."""
     if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(line_buffering=True)  # each line at once, into a pipe or a file too
+        sys.stdout.reconfigure(line_buffering=True)  # Flush each line even when the output is piped.
     for sig in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(sig, signal.default_int_handler)  # as Ctrl-C, while the broker starts
+        signal.signal(sig, signal.default_int_handler)  # Treat these like Ctrl-C during startup.
     try:
         with _broker() as broker:
-            asyncio.run(_until_over(main, broker))
+            asyncio.run(_run_until_stopped(main, broker))
             code = broker.poll()
     except KeyboardInterrupt:
         code = None
     if code is not None:
-        print(f"error: the broker has ended by itself ({_told(code)}), and the sample with it", file=sys.stderr)
+        print(f"error: the broker stopped unexpectedly ({_describe_exit(code)})", file=sys.stderr)
         sys.stdout.flush()
-        # Not by returning: what is on its way to the broker would be waited for.
+        # A normal exit would wait for requests that the broker can no longer acknowledge.
         os._exit(1)
-    print("stopped; nothing is left behind")
+    print("Stopped the broker and removed its temporary data.")
 
 
-async def _until_over(main: Callable[[], Coroutine[object, object, None]], broker: subprocess.Popen[bytes]) -> None:
-    """Until a signal comes, main has ended, or the broker has."""
+async def _run_until_stopped(
+    main: Callable[[], Coroutine[object, object, None]], broker: subprocess.Popen[bytes]
+) -> None:
     task = asyncio.ensure_future(main())
     for sig in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         asyncio.get_running_loop().add_signal_handler(sig, task.cancel)
     while broker.poll() is None and not task.done():
-        await asyncio.wait([task], timeout=_LOOK_EVERY_S)
+        await asyncio.wait([task], timeout=_POLL_INTERVAL_S)
     if broker.poll() is None:
         with contextlib.suppress(asyncio.CancelledError):
             await task
 
 
-def _told(code: int) -> str:
-    return f"by signal {-code}" if code < 0 else f"exit code {code}"
+def _describe_exit(code: int) -> str:
+    return f"signal {-code}" if code < 0 else f"exit code {code}"
 
 
 @contextmanager
 def _broker() -> Iterator[subprocess.Popen[bytes]]:
-    """An `anvilmq-broker` on the loopback, its embedded store in a temporary folder; ANVILMQ_URL then names it."""
+    """Start a broker with a temporary data directory, and point ANVILMQ_URL at it."""
     grpc, http = f"127.0.0.1:{_free_port(50051)}", f"127.0.0.1:{_free_port(9090)}"
-    with tempfile.TemporaryDirectory(prefix="anvilmq-") as folder:
-        log = Path(folder) / "broker.log"
+    with tempfile.TemporaryDirectory(prefix="anvilmq-") as directory:
+        log = Path(directory) / "broker.log"
         command = [
-            *(str(Path(sys.executable).with_name("anvilmq-broker")), "--data-dir", f"{folder}/data"),
+            *(str(Path(sys.executable).with_name("anvilmq-broker")), "--data-dir", f"{directory}/data"),
             *("--grpc-address", grpc, "--http-address", http, "--auth", "none"),
         ]
         with log.open("wb") as output:
-            # A session of its own, so that Ctrl-C reaches this program alone, which then stops the broker in order.
+            # A separate session keeps Ctrl-C from reaching the broker before the worker has drained.
             process = subprocess.Popen(
                 command,
                 stdout=output,
@@ -86,37 +84,39 @@ def _broker() -> Iterator[subprocess.Popen[bytes]]:
             )
         try:
             _wait_ready(process, f"http://{http}/readyz", log)
-            print(f"broker at {grpc}, store in {folder}/data, metrics at http://{http}/metrics; Ctrl-C stops all\n")
-            os.environ["ANVILMQ_URL"] = grpc  # noqa: TID251 - what a shell or a manifest does elsewhere
+            print(
+                f"Broker:  {grpc}\nData:    {directory}/data\nMetrics: http://{http}/metrics\nPress Ctrl-C to stop.\n"
+            )
+            os.environ["ANVILMQ_URL"] = grpc  # noqa: TID251 - normally set by a shell or a manifest
             yield process
         finally:
             _stop(process)
 
 
-def _free_port(wanted: int) -> int:
-    """The wanted port of the loopback if nobody has it, else any free one."""
+def _free_port(preferred: int) -> int:
+    """Return the preferred port if it is free, and any free port otherwise."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
-            probe.bind(("127.0.0.1", wanted))
+            probe.bind(("127.0.0.1", preferred))
         except OSError:
             probe.bind(("127.0.0.1", 0))
         return int(probe.getsockname()[1])
 
 
 def _end_with_parent() -> None:
-    """In the child: have the kernel stop the broker when this program is killed and cannot do so itself."""
+    """Ask the kernel to stop this child process if its parent is killed."""
     ctypes.CDLL(None).prctl(1, signal.SIGTERM)
 
 
 def _wait_ready(process: subprocess.Popen[bytes], url: str, log: Path) -> None:
-    end = time.monotonic() + _START_S
-    while process.poll() is None and time.monotonic() < end:
+    deadline = time.monotonic() + _START_S
+    while process.poll() is None and time.monotonic() < deadline:
         with contextlib.suppress(OSError):
             urllib.request.urlopen(url, timeout=1).close()  # noqa: S310 - our own address
             return
         time.sleep(0.05)
-    raise SystemExit(f"the broker did not start; it said:\n{log.read_text(errors='replace')}")
+    raise SystemExit(f"the broker did not start. Its log follows.\n{log.read_text(errors='replace')}")
 
 
 def _stop(process: subprocess.Popen[bytes]) -> None:

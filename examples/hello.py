@@ -1,4 +1,4 @@
-"""A first program: four kinds of job, a producer, a schedule, a flow and a worker. `make run` runs it beside a broker of its own."""
+"""A small shop with a producer, a worker, a schedule and a flow. Start it with `make run`."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ import msgspec
 
 from anvilmq import Anvil, Job, fixed
 
-app = Anvil()  # finds the broker by ANVILMQ_URL, by default at localhost:50051; nothing is connected yet
+app = Anvil()  # Connects on first use to ANVILMQ_URL, or to localhost:50051 by default.
 
 
 class Order(msgspec.Struct):
-    """What the jobs of a shop are about: their payload, sent as JSON."""
+    """The job payload, which is sent as JSON."""
 
     number: int
     item: str
@@ -22,7 +22,7 @@ class Order(msgspec.Struct):
 
 @app.job(queue="orders", max_attempts=3, backoff=fixed("500ms"))
 async def pack(job: Job, order: Order) -> str:
-    """An attempt that raises is tried again: here every seventh order, once, half a second later."""
+    """Pack an order. Every seventh order fails once, to demonstrate retries."""
     if order.number % 7 == 0 and job.attempt == 1:
         print(f"order {order.number}: the box was too small, trying again")
         raise RuntimeError("the box was too small")
@@ -32,25 +32,25 @@ async def pack(job: Job, order: Order) -> str:
 
 @app.job(queue="mail")
 def thank(_job: Job, order: Order) -> None:
-    """A plain function runs in a thread, so it may block."""
+    """Send an email. Sync handlers run in a thread, so they can block."""
     print(f"order {order.number}: sent a thank-you mail, two seconds after the order")
 
 
 @app.job(queue="mail")
 async def tally(job: Job, _args: None) -> None:
-    """Made by the broker itself, every five seconds; it knows which tick it stands for."""
-    print(f"tally of {job.tick_at:%H:%M:%S}, by the schedule {job.scheduler}")
+    """Print the scheduled time. The broker creates this job every five seconds."""
+    print(f"scheduler {job.scheduler}: run for {job.tick_at:%H:%M:%S}")
 
 
 @app.job(queue="orders")
 async def ship(job: Job, number: int) -> None:
-    """The root of a flow: it runs when all its boxes are packed, and finds what they returned."""
+    """Ship the boxes once all child jobs in the flow have packed them."""
     boxes = [box.result() for box in (await job.children(str)).values()]
-    print(f"shipment {number}: {', '.join(boxes)} leave together")
+    print(f"shipment {number}: {', '.join(boxes)} shipped")
 
 
 async def produce() -> None:
-    """Take an order every half a second. The key makes it safe to add the same order twice."""
+    """Add two orders per second. The idempotency key makes it safe to add an order twice."""
     goods = itertools.cycle(["anvil", "hammer", "pair of tongs"])
     for number in itertools.count(1):
         order = Order(number, next(goods), quantity=1 + number % 3)
@@ -58,14 +58,14 @@ async def produce() -> None:
         await thank.add(order, delay="2s")
         if number % 6 == 0:
             parts = {
-                item: pack.spec(Order(number * 100 + place, item)) for place, item in enumerate(["anvil", "stand"])
+                item: pack.spec(Order(number * 100 + index, item)) for index, item in enumerate(["anvil", "stand"])
             }
             await app.add_flow(ship.spec(number, children=parts, idempotency_key=f"shipment-{number}"))
         await asyncio.sleep(0.5)
 
 
 async def main() -> None:
-    """Produce and work in one process; usually these are two. Leaving the worker lets running jobs finish."""
+    """Run the producer and the worker together. In production they are usually separate processes."""
     async with app, app.worker(queues=["orders", "mail"], concurrency=8):
         await app.schedule("tally", tally.spec(None), every="5s")
         await produce()
@@ -74,4 +74,4 @@ async def main() -> None:
 if __name__ == "__main__":
     from examples import _broker
 
-    _broker.run_beside(main)
+    _broker.run_with_broker(main)

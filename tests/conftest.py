@@ -1,4 +1,4 @@
-"""What holds for every test: a run that skipped something is no proof, so it is red."""
+"""Global pytest configuration. A skipped test fails the run."""
 
 import signal
 
@@ -6,7 +6,7 @@ import pytest
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Here, and not beside the tests that use it: pytest reads options before it looks into folders."""
+    """Register options here, because pytest parses them before it loads nested conftest files."""
     parser.addoption(
         "--kube-context",
         metavar="NAME",
@@ -15,21 +15,19 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure() -> None:
-    """Interrupts reach tests and the programs that they start also when a shell runs all of it in the background."""
+    """Restore SIGINT for tests and their subprocesses, because shells ignore it in background jobs."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Says which tests were skipped and what to do."""
     if skipped := terminalreporter.stats.get("skipped"):
-        terminalreporter.section("skipped tests make a run red", red=True)
-        terminalreporter.line(f"{len(skipped)} skipped: make what is missing a failure, or leave the rung out")
+        terminalreporter.section("skipped tests fail the run", red=True)
+        terminalreporter.line(f"{len(skipped)} skipped: a test must fail when a prerequisite is missing")
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_sessionfinish(session: pytest.Session, exitstatus: int) -> None:
-    """Turns the exit status of a run with a skipped test red."""
     reporter = session.config.pluginmanager.get_plugin("terminalreporter")
     if exitstatus == pytest.ExitCode.OK and reporter is not None and reporter.stats.get("skipped"):
         session.exitstatus = pytest.ExitCode.TESTS_FAILED

@@ -1,1 +1,1 @@
-"""What tests share: clocks, signals, bundles, checkers."""
+"""Fixtures and helpers that several test packages share."""

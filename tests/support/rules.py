@@ -1,4 +1,4 @@
-"""The numbered rules of the guarantees, and the mark that ties a test to one of them."""
+"""Links tests to the numbered rules in docs/reference/semantics.md."""
 
 from typing import Final
 
@@ -14,7 +14,7 @@ RULES: Final[tuple[str, ...]] = (
 
 
 def rule(number: str) -> pytest.MarkDecorator:
-    """Marks a test as the one that fails when the rule of this number is dropped. Several may stand above one test."""
+    """Mark a test as checking a rule. A test can have several marks."""
     if number not in RULES:
         raise ValueError(f"there is no rule {number!r}; the rules are listed in {__name__}")
     return pytest.mark.rule(number)

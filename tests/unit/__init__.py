@@ -1,1 +1,1 @@
-"""Tests inside one process: no sleeping, no socket but the own engine's, time from a fake clock."""
+"""Tests that run in one process with a fake clock."""

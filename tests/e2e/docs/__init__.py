@@ -1,1 +1,1 @@
-"""What the documents tell a reader to type is typed here, and what they say comes out must come out."""
+"""Runs the examples in the documentation and checks their output."""

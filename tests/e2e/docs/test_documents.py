@@ -1,4 +1,4 @@
-"""README, tutorial and how-tos, followed to the letter."""
+"""The README, tutorials and how-to guides work as written."""
 
 from __future__ import annotations
 
@@ -26,46 +26,43 @@ def test_each_tutorial_works_as_written(tmp_path: Path, tutorial: str) -> None:
             _follow(shell, snippet, http)
 
 
-def test_the_example_of_the_readme_works_as_written(tmp_path: Path) -> None:
+def test_readme_examples_work_as_written(tmp_path):
     with _broker(tmp_path) as shell:
-        blocks = snippets.read("README.md")
-        for snippet in blocks:
-            if snippet.language == "python":
-                shell.write(snippet)
-        shell.leave_running("anvilmq worker run shop:app --queues images --concurrency 8")
-        shell.type(Command("python producer.py", "cat.png at 200"))
-        [line_block] = [block for block in blocks if "anvilmq add" in block.text]
-        for line in line_block.text.splitlines():
-            shell.type(Command(line.replace(" ID ", " $(anvilmq job list -o name | head -1) "), "…"))
+        for snippet in snippets.read("README.md"):
+            _follow(shell, snippet, "")
+        shell.type(Command("anvilmq schedule apply scheduler.yaml", "…created…"))
+        shell.type(Command("anvilmq job wait $(anvilmq schedule run nightly-report)", "…report.pdf…"))
 
 
-def test_the_handler_tests_of_the_how_to_pass(tmp_path: Path) -> None:
-    with Shell(tmp_path, {}) as shell:
-        for snippet in snippets.read("docs/howto/test-your-handlers.md"):
+@pytest.mark.parametrize(
+    "page",
+    [
+        path.name
+        for path in sorted((snippets.ROOT / "docs/howto").glob("*.md"))
+        if "```console" in path.read_text(encoding="utf-8")
+    ],
+)
+def test_each_guide_works_as_written(tmp_path, page):
+    with _broker(tmp_path) as shell:
+        for snippet in snippets.read(f"docs/howto/{page}"):
             _follow(shell, snippet, "")
 
 
-def test_the_schedules_of_the_how_to_run_as_it_says(tmp_path: Path) -> None:
-    with _broker(tmp_path) as shell:
-        for snippet in snippets.read("docs/howto/schedule-jobs.md"):
-            _follow(shell, snippet, "")
-
-
-def test_the_tokens_of_the_how_to_open_the_broker_that_it_shows(tmp_path: Path) -> None:
+def test_documented_tokens_file_grants_only_its_scopes(tmp_path: Path) -> None:
     blocks = snippets.read("docs/howto/secure-the-broker.md")
     with Shell(tmp_path, {}) as shell:
         for snippet in blocks:
             if snippet.title or snippet.language == "console":
                 _follow(shell, snippet, "")
     settings = {"ANVILMQ_AUTH": "token", "ANVILMQ_TOKENS_FILE": str(tmp_path / "tokens.yaml")}
-    with _broker(tmp_path, settings, ANVILMQ_TOKEN="a-token-may-also-stand-here-in-plain-text") as shell:
+    with _broker(tmp_path, settings, ANVILMQ_TOKEN="example-plain-text-token-for-packers") as shell:
         shell.type(Command("anvilmq job list", "…"))
         shell.type(Command("! anvilmq add orders pack -d '{}'", "…"))
         shell.type(Command("! ANVILMQ_TOKEN=wrong anvilmq job list", "…"))
 
 
 @pytest.mark.parametrize("document", sorted(path.name for path in (snippets.ROOT / "docs/howto").glob("*.md")))
-def test_every_flag_of_the_broker_in_a_how_to_exists(document: str, tmp_path: Path) -> None:
+def test_broker_flags_in_guides_exist(document: str, tmp_path: Path) -> None:
     with Shell(tmp_path, {}) as shell:
         shell.type(Command("anvilmq-broker --help > help.txt", ""))
     known = set((tmp_path / "help.txt").read_text().replace("=", " ").replace(",", " ").split())
@@ -80,10 +77,10 @@ def test_every_flag_of_the_broker_in_a_how_to_exists(document: str, tmp_path: Pa
 
 
 def _follow(shell: Shell, snippet: Snippet, http: str) -> None:
-    """Do what a reader does with a block; plain `sh` is for other machines than this one."""
+    """Save a file block or run a console block. `sh` blocks are illustrations and are not run."""
     if snippet.language in {"python", "yaml"} and snippet.title:
         shell.write(snippet)
-    elif (snippet.language, snippet.title) == ("console", "background"):
+    elif snippet.language == "console" and snippet.title:
         [command] = snippets.commands(snippet)
         shell.leave_running(command.line)
         if command.line.startswith("anvilmq-broker"):
@@ -105,9 +102,9 @@ def _wait_ready(http: str) -> None:
 
 
 @contextmanager
-def _broker(folder: Path, settings: dict[str, str] | None = None, **clients: str) -> Iterator[Shell]:
+def _broker(directory: Path, settings: dict[str, str] | None = None, **clients: str) -> Iterator[Shell]:
     with (
-        BrokerProcess(folder, settings=settings) as broker,
-        Shell(folder, {"ANVILMQ_URL": broker.url} | clients) as shell,
+        BrokerProcess(directory, settings=settings) as broker,
+        Shell(directory, {"ANVILMQ_URL": broker.url} | clients) as shell,
     ):
         yield shell

@@ -1,4 +1,4 @@
-"""`make run`, as a newcomer sees it."""
+"""Runs the example program that `make run` starts."""
 
 from __future__ import annotations
 
@@ -20,7 +20,6 @@ _COMMAND = [sys.executable, "-m", "examples.hello"]
 
 @pytest.fixture
 def hello(tmp_path: Path) -> Iterator[subprocess.Popen[str]]:
-    """The sample program, with a temporary folder of its own."""
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")}
     for name in ("PYTHONSAFEPATH", "PYTHONUNBUFFERED"):
         inherited.pop(name, None)
@@ -38,14 +37,14 @@ def hello(tmp_path: Path) -> Iterator[subprocess.Popen[str]]:
 
 
 def _read_until(process: subprocess.Popen[str], pattern: str) -> str:
-    """What it says, up to and with the line that matches."""
-    said = ""
+    """Return the output up to and including the first matching line."""
+    output = ""
     assert process.stdout is not None
     for line in process.stdout:
-        said += line
+        output += line
         if re.search(pattern, line):
-            return said
-    raise AssertionError(f"it ended without saying {pattern!r}:\n{said}")
+            return output
+    raise AssertionError(f"the program exited without printing {pattern!r}:\n{output}")
 
 
 def test_make_run_starts_the_sample_program() -> None:
@@ -53,11 +52,9 @@ def test_make_run_starts_the_sample_program() -> None:
 
 
 @pytest.mark.parametrize("sig", [signal.SIGINT, signal.SIGTERM])
-def test_the_sample_program_shows_jobs_being_done_and_leaves_nothing_behind(
-    hello: subprocess.Popen[str], sig: signal.Signals, tmp_path: Path
-) -> None:
-    first = _read_until(hello, r"shipment 6: box-600, box-601 leave together")
-    assert re.search(r"metrics at http://127\.0\.0\.1:\d+/metrics", first)
+def test_example_runs_jobs_and_cleans_up(hello: subprocess.Popen[str], sig: signal.Signals, tmp_path: Path) -> None:
+    first = _read_until(hello, r"shipment 6: box-600, box-601 shipped")
+    assert re.search(r"Metrics: http://127\.0\.0\.1:\d+/metrics", first)
     children = _children(hello.pid)
     hello.send_signal(sig)
     assert hello.stdout is not None
@@ -69,32 +66,28 @@ def test_the_sample_program_shows_jobs_being_done_and_leaves_nothing_behind(
     assert list(tmp_path.iterdir()) == []
 
 
-def test_the_sample_program_leaves_nothing_behind_when_it_is_ended_before_its_broker_serves(
-    hello: subprocess.Popen[str], tmp_path: Path
-) -> None:
+def test_example_cleans_up_when_stopped_during_startup(hello: subprocess.Popen[str], tmp_path: Path) -> None:
     while not (children := _children(hello.pid)):
         assert hello.poll() is None
         time.sleep(0.01)
     hello.send_signal(signal.SIGTERM)
     assert hello.stdout is not None
-    said = hello.stdout.read()
-    assert hello.wait(30) == 0, said
-    assert said == "stopped; nothing is left behind\n"
+    output = hello.stdout.read()
+    assert hello.wait(30) == 0, output
+    assert output == "Stopped the broker and removed its temporary data.\n"
     assert not [pid for pid in children if Path(f"/proc/{pid}").exists()]
     assert list(tmp_path.iterdir()) == []
 
 
-def test_the_sample_program_ends_with_a_clear_line_when_its_broker_is_killed(
-    hello: subprocess.Popen[str], tmp_path: Path
-) -> None:
+def test_example_reports_a_killed_broker(hello: subprocess.Popen[str], tmp_path: Path) -> None:
     _read_until(hello, r"order 3: packed")
     [broker] = [pid for pid in _children(hello.pid) if _parent(pid) == hello.pid]
     os.kill(broker, signal.SIGKILL)
     assert hello.stdout is not None
     rest = hello.stdout.read()
     assert hello.wait(30) == 1
-    assert rest.splitlines()[-1] == "error: the broker has ended by itself (by signal 9), and the sample with it"
-    # The socket of a broker that was killed may stay; the sample's own folder does not.
+    assert rest.splitlines()[-1] == "error: the broker stopped unexpectedly (signal 9)"
+    # A killed broker can leave its socket behind, but the example removes the data directory.
     assert not list(tmp_path.glob("*/data"))
 
 
@@ -103,8 +96,8 @@ def _parent(pid: int) -> int:
 
 
 def _children(pid: int) -> list[int]:
-    """Its child processes, and theirs."""
-    found = []
+    """Return all descendants of a process."""
+    pids = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdecimal():
             try:
@@ -112,5 +105,5 @@ def _children(pid: int) -> list[int]:
             except OSError:
                 continue
             if parent == pid:
-                found += [int(entry.name), *_children(int(entry.name))]
-    return found
+                pids += [int(entry.name), *_children(int(entry.name))]
+    return pids

@@ -1,1 +1,1 @@
-"""The reference lists what the code has, no more and no less."""
+"""Tests of the reference pages."""

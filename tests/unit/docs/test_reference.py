@@ -1,4 +1,4 @@
-"""Tables of docs/reference against the code they describe."""
+"""The reference pages match the code."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from anvilmq_broker.domain import errors
+from anvilmq_operator.telemetry import Telemetry
 from scripts import broker_reference, resource_reference
 
 ROOT: Final = Path(__file__).resolve().parents[3]
@@ -25,7 +26,7 @@ CODE_NAMES: Final = {
 
 
 def rows(name: str) -> list[list[str]]:
-    """The cells of every table row of a reference page that begins with a word in code quotes."""
+    """Return the cells of each table row that starts with a code span."""
     text = (ROOT / "docs/reference" / name).read_text(encoding="utf-8")
     lines = re.findall(r"^\| (`.*) \|$", text, re.MULTILINE)
     return [[cell.strip() for cell in line.split(" | ")] for line in lines]
@@ -36,27 +37,27 @@ def test_every_reason_is_listed_once_with_its_code() -> None:
     assert sorted(listed) == sorted((reason, CODE_NAMES[code]) for reason, code in errors.CODES.items())
 
 
-def test_every_reason_said_to_be_answered_is_in_the_code() -> None:
+def test_every_documented_reason_is_raised_by_the_broker() -> None:
     page = (ROOT / "docs/reference/errors.md").read_text(encoding="utf-8")
-    answered, _ = page.split("## Reserved")
+    implemented, _ = page.split("## Reserved")
     sources = [path for path in (ROOT / "broker").rglob("*.py") if path.name != "errors.py"]
     code = "\n".join(path.read_text(encoding="utf-8") for path in sources)
-    listed = re.findall(r"^\| `(\w+)`", answered, re.MULTILINE)
+    listed = re.findall(r"^\| `(\w+)`", implemented, re.MULTILINE)
     assert [reason for reason in listed if f'"{reason}"' not in code] == []
 
 
-def test_settings_and_metrics_are_those_of_the_code() -> None:
+def test_settings_and_metrics_pages_are_current() -> None:
     for path, text in broker_reference.pages().items():
         assert path.read_text(encoding="utf-8") == text, "remedy: python scripts/broker_reference.py"
 
 
-def test_the_kinds_are_those_of_the_schemas() -> None:
+def test_resources_page_is_current() -> None:
     text = resource_reference.PAGE.read_text(encoding="utf-8")
     assert text == resource_reference.page(), "remedy: python scripts/resource_reference.py"
 
 
-def test_the_metrics_that_documents_name_exist() -> None:
-    known = {one.name for one in (*broker_reference.broker_metrics(), *broker_reference.worker_metrics())}
+def test_documented_metrics_exist() -> None:
+    known = {metric.name for metric in (*broker_reference.broker_metrics(), *broker_reference.worker_metrics())}
     pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
     named = {
         name
@@ -64,3 +65,17 @@ def test_the_metrics_that_documents_name_exist() -> None:
         for name in re.findall(r"`(anvilmq_(?!broker|proto|operator)\w+)", page.read_text(encoding="utf-8"))
     }
     assert named <= known
+
+
+def test_operator_page_lists_the_registered_metrics():
+    registered = {
+        (name, metric._type, metric._labelnames)
+        for metric in Telemetry().registry._collector_to_names
+        for name in [metric._name + ("_total" if metric._type == "counter" else "")]
+    }
+    documented = {
+        (row[0].strip("`"), row[1], tuple(re.findall(r"\w+", row[2])))
+        for row in rows("operator.md")
+        if row[0].startswith("`anvilmq_operator_")
+    }
+    assert documented == registered

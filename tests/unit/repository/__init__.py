@@ -1,1 +1,1 @@
-"""Tests of the tree itself: names, folders, docstrings, and a test for every rule."""
+"""Tests of the repository layout and packaging."""

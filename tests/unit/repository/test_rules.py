@@ -1,4 +1,4 @@
-"""A rule without a test does not exist: each rule that is due has one, each that is not built has none."""
+"""Every implemented rule has a test."""
 
 import ast
 import functools
@@ -15,24 +15,22 @@ NOT_BUILT: Final = tree.ROOT / "tests" / "rules-not-built.txt"
 
 
 def not_built() -> list[str]:
-    """The rules that are not due yet, as listed."""
     return NOT_BUILT.read_text(encoding="utf-8").split()
 
 
 @functools.cache
 def tested() -> dict[str, list[str]]:
-    """The rules that tests stand for, each with the files of these tests."""
-    found: dict[str, list[str]] = {}
+    """Map each rule number to the files that test it."""
+    files: dict[str, list[str]] = {}
     for path in tree.python_files("tests"):
         if "rule(" not in path.read_text(encoding="utf-8"):
             continue
         for number in rules_above_tests(tree.parse(path)):
-            found.setdefault(number, []).append(str(path.relative_to(tree.ROOT)))
-    return found
+            files.setdefault(number, []).append(str(path.relative_to(tree.ROOT)))
+    return files
 
 
 def rules_above_tests(module: ast.Module) -> Iterator[str]:
-    """The numbers that stand in @rule("…") above test functions and classes of a module."""
     for node in ast.walk(module):
         match node:
             case ast.ClassDef(decorator_list=decorators):
@@ -42,13 +40,13 @@ def rules_above_tests(module: ast.Module) -> Iterator[str]:
 
 
 def rules_of(decorator: ast.expr) -> Iterator[str]:
-    """The number, if a decorator is rule("…"), bare or as an attribute. Hypothesis's rule takes only keywords."""
+    """Yield the number of a `rule` mark. Hypothesis's decorator of the same name takes only keywords."""
     match decorator:
         case ast.Call(func=ast.Name(id="rule") | ast.Attribute(attr="rule"), args=[ast.Constant(value=str(number))]):
             yield number
 
 
-def test_every_rule_that_is_due_has_a_test() -> None:
+def test_every_implemented_rule_has_a_test() -> None:
     assert [number for number in rules.RULES if number not in {*tested(), *not_built()}] == []
 
 
@@ -62,7 +60,7 @@ def test_the_list_of_rules_not_built_names_each_rule_once_and_in_order() -> None
     assert not_built() == [number for number in rules.RULES if number in listed]
 
 
-def test_the_mark_of_an_unknown_rule_is_refused() -> None:
+def test_unknown_rule_number_is_rejected() -> None:
     with pytest.raises(ValueError, match=r"there is no rule '9\.9'"):
         rules.rule("9.9")
 

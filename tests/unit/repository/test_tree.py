@@ -1,4 +1,4 @@
-"""The folder operator/ shares its name with a standard module: these tests keep that harmless, and files readable."""
+"""Layout checks. In particular, the operator/ directory must not shadow the standard library module."""
 
 import ast
 import operator
@@ -8,22 +8,26 @@ from typing import Final
 
 from tests.unit.repository import tree
 
-MOST_LINES: Final = 600
+MAX_LINES: Final = 600
 
 
-def test_the_folders_of_the_packages_are_no_packages_themselves() -> None:
-    offenders = [tree.ROOT / folder / "__init__.py" for folder in tree.PACKAGE_FOLDERS]
-    assert tree.shown([path for path in offenders if path.exists()]) == []
+def test_top_level_source_directories_are_not_packages() -> None:
+    offenders = [tree.ROOT / directory / "__init__.py" for directory in tree.PACKAGE_DIRECTORIES]
+    assert tree.relative([path for path in offenders if path.exists()]) == []
 
 
-def test_every_folder_with_tests_is_a_package() -> None:
+def test_every_test_directory_is_a_package() -> None:
     top = tree.ROOT / "tests"
-    folders = {folder for path in tree.python_files("tests") for folder in path.parents if folder.is_relative_to(top)}
-    assert tree.shown(sorted(folder for folder in folders if not (folder / "__init__.py").exists())) == []
+    directories = {
+        directory for path in tree.python_files("tests") for directory in path.parents if directory.is_relative_to(top)
+    }
+    assert (
+        tree.relative(sorted(directory for directory in directories if not (directory / "__init__.py").exists())) == []
+    )
 
 
-def test_no_folder_with_tests_is_called_operator() -> None:
-    assert tree.shown(sorted((tree.ROOT / "tests").rglob("operator"))) == []
+def test_no_test_directory_is_named_operator() -> None:
+    assert tree.relative(sorted((tree.ROOT / "tests").rglob("operator"))) == []
 
 
 def test_operator_is_the_standard_module() -> None:
@@ -32,25 +36,25 @@ def test_operator_is_the_standard_module() -> None:
 
 
 def test_no_module_is_imported_under_a_second_name() -> None:
-    second_names = {f"{folder}.anvilmq" for folder in tree.PACKAGE_FOLDERS}
+    second_names = {f"{directory}.anvilmq" for directory in tree.PACKAGE_DIRECTORIES}
     offenders = [
         path
-        for path in tree.python_files(*tree.SOURCE_FOLDERS)
+        for path in tree.python_files(*tree.SOURCE_DIRECTORIES)
         if any(name.startswith(tuple(second_names)) for name in tree.imported_names(tree.parse(path)))
     ]
-    assert tree.shown(offenders) == []
+    assert tree.relative(offenders) == []
 
 
-def test_every_module_says_what_it_is_for() -> None:
-    files = tree.python_files(*tree.SOURCE_FOLDERS)
-    assert tree.shown([path for path in files if not ast.get_docstring(tree.parse(path))]) == []
+def test_every_module_has_a_docstring() -> None:
+    files = tree.python_files(*tree.SOURCE_DIRECTORIES)
+    assert tree.relative([path for path in files if not ast.get_docstring(tree.parse(path))]) == []
 
 
-def test_a_long_file_says_why_it_is_long() -> None:
+def test_long_files_justify_their_length() -> None:
     long_files = [
         path
-        for path in tree.python_files(*tree.SOURCE_FOLDERS)
-        if len(path.read_text(encoding="utf-8").splitlines()) > MOST_LINES
+        for path in tree.python_files(*tree.SOURCE_DIRECTORIES)
+        if len(path.read_text(encoding="utf-8").splitlines()) > MAX_LINES
     ]
     silent = [path for path in long_files if "long because" not in (ast.get_docstring(tree.parse(path)) or "").lower()]
-    assert tree.shown(silent) == []
+    assert tree.relative(silent) == []

@@ -1,4 +1,4 @@
-"""Which files the tests of the tree look at."""
+"""Finds and parses the repository's Python files."""
 
 import ast
 import gc
@@ -7,21 +7,20 @@ from pathlib import Path
 from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parents[3]
-PACKAGE_FOLDERS: Final = ("operator", "broker", "sdk", "proto")
-SOURCE_FOLDERS: Final = (*PACKAGE_FOLDERS, "tests", "scripts", "bench", "examples")
+PACKAGE_DIRECTORIES: Final = ("operator", "broker", "sdk", "proto")
+SOURCE_DIRECTORIES: Final = (*PACKAGE_DIRECTORIES, "tests", "scripts", "bench", "examples")
 
 
-def python_files(*folders: str) -> list[Path]:
-    """Every Python file written by hand below the given folders of the root, sorted."""
-    found = (path for folder in folders for path in (ROOT / folder).rglob("*.py"))
-    return sorted(path for path in found if not path.name.endswith("_pb2.py"))
+def python_files(*directories: str) -> list[Path]:
+    """List the Python files in the given directories, excluding generated code."""
+    paths = (path for directory in directories for path in (ROOT / directory).rglob("*.py"))
+    return sorted(path for path in paths if not path.name.endswith("_pb2.py"))
 
 
 def parse(path: Path) -> ast.Module:
-    """The syntax tree of a file.
+    """Parse a file with garbage collection disabled.
 
-    Without the collector meanwhile: a finalizer that compiles something makes CPython 3.11 lose count of its depth, and
-    fail with "AST constructor recursion depth mismatch".
+    On CPython 3.11, a finalizer that compiles code during parsing causes "AST constructor recursion depth mismatch".
     """
     gc.disable()
     try:
@@ -31,7 +30,7 @@ def parse(path: Path) -> ast.Module:
 
 
 def imported_names(module: ast.Module) -> Iterator[str]:
-    """The dotted names that a module imports, `from a import b` as a.b."""
+    """Yield the dotted names that a module imports. `from a import b` yields a.b."""
     for node in ast.walk(module):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
@@ -39,6 +38,5 @@ def imported_names(module: ast.Module) -> Iterator[str]:
             yield from (f"{node.module}.{alias.name}" for alias in node.names)
 
 
-def shown(paths: list[Path]) -> list[str]:
-    """Paths as a reader of a failure wants them: relative to the root."""
+def relative(paths: list[Path]) -> list[str]:
     return [str(path.relative_to(ROOT)) for path in paths]
