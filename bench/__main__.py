@@ -1,4 +1,4 @@
-"""`python -m bench NAME …`: run benchmarks one after the other and print a table each. Without a name: list them."""
+"""Run a benchmark and print its results. The exit code is 1 if a job is lost or delivered twice."""
 
 from __future__ import annotations
 
@@ -11,19 +11,30 @@ from types import ModuleType
 
 from bench import machine, report
 
-_MODULES = {"store": "store_cost"} | {
-    name: name for name in ("p1", "p2", "p3", "p4", "p6", "p7", "p8", "p9", "p11", "recovery")
-}
+_BENCHMARKS = [
+    "single_adds",
+    "bulk_adds",
+    "open_loop",
+    "latency",
+    "backlog",
+    "flows",
+    "scheduler_burst",
+    "idle",
+    "operator_scale",
+    "store_cost",
+    "recovery",
+]
 
 
 def main() -> int:
-    """Parse the command line, measure, print; exit 1 when a run lost or doubled a job."""
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__)
     parser.set_defaults(module=None)
     commands = parser.add_subparsers(title="benchmarks", metavar="NAME")
-    for name, module_name in _MODULES.items():
+    for module_name in _BENCHMARKS:
         module = importlib.import_module(f"bench.{module_name}")
-        command = commands.add_parser(name, help=module.ABOUT, description=module.__doc__)
+        name = module_name.replace("_", "-")
+        aliases = [] if name == module.NAME else [module.NAME]
+        command = commands.add_parser(name, aliases=aliases, help=module.ABOUT, description=module.__doc__)
         command.set_defaults(module=module)
         _common(command)
         module.arguments(command)
@@ -37,14 +48,14 @@ def main() -> int:
 def _common(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--runs", type=int, default=5, help="runs of each case; the table shows the median (default 5)")
     parser.add_argument("--payload", type=int, default=1024, help="bytes of a job's payload (default 1024)")
-    parser.add_argument("--folder", type=Path, default=None, help="where databases go (default: the temporary folder)")
+    parser.add_argument("--folder", type=Path, default=None, help="directory for databases (default: a temporary one)")
     parser.add_argument("--json", type=Path, default=None, metavar="FILE", help="write every run to FILE")
 
 
 def _measure(module: ModuleType, options: argparse.Namespace) -> int:
     facts = machine.describe(options.folder or Path(tempfile.gettempdir()))
     if facts["file system"] in ("tmpfs", "ramfs"):
-        print("warning: the folder lies in memory, so a flush costs nothing; name a disk by --folder", file=sys.stderr)
+        print("warning: flushes are free on an in-memory file system; select a disk with --folder", file=sys.stderr)
     result = module.run(options)
     print(report.table(result))
     print(f"\n{report.machine_line(facts)}")

@@ -1,4 +1,4 @@
-"""What one account has written, from the API server's audit log as it grows."""
+"""Counts one account's writes in the API server's audit log."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _WRITES: Final = frozenset({"create", "update", "patch", "delete"})
 
 
 class AuditLog:
-    """Reads on from where the log ends now. account: the name that the API server knows it by."""
+    """Follows the audit log from its current end."""
 
     def __init__(self, path: Path, account: str) -> None:
         self._path = path
@@ -25,8 +25,8 @@ class AuditLog:
         self._last_at: dict[str, float] = {}
 
     def read(self) -> int:
-        """Take in what was added. How many writes of the account that were."""
-        # Asked first: what is in the old file then is all that it will ever hold.
+        """Read new entries and return the number of writes among them."""
+        # Check for rotation before reading, so that no entry in the old file is missed.
         is_rotated = not os.path.samestat(self._path.stat(), os.fstat(self._file.fileno()))
         *lines, self._rest = (self._rest + self._file.read()).split(b"\n")
         writes = sum(self._take(line) for line in lines if self._account.encode() in line)
@@ -36,21 +36,20 @@ class AuditLog:
         return writes + (self.read() if is_rotated else 0)
 
     def forget(self) -> None:
-        """Start counting anew."""
+        """Reset the counts."""
         self.read()
         self._writes.clear()
         self._last_at.clear()
 
     def of(self, resource: str) -> Counter[str]:
-        """Writes by object of that resource, its subresources included; later ones are not in it."""
+        """Return the write count of each object of a resource type, including subresources."""
         return Counter(self._writes[resource])
 
     def last_at(self, resource: str) -> float:
-        """When the last write to that resource was answered, in Unix seconds. KeyError if there was none."""
+        """Return the Unix time of the last write to a resource type."""
         return self._last_at[resource]
 
     def total(self) -> int:
-        """Writes to anything."""
         return sum(count.total() for count in self._writes.values())
 
     def _take(self, line: bytes) -> bool:

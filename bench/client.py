@@ -1,7 +1,7 @@
-"""One producer or worker of a benchmark, in a process of its own: `python -m bench.client ROLE CONFIG`.
+"""A benchmark producer or worker process: `python -m bench.client ROLE CONFIG`.
 
-It is led by lines on its standard input (`go`, `stop`) and answers with one line each: `ready`, then one JSON object.
-Times are CLOCK_MONOTONIC in ns, which all processes of a machine share.
+The harness sends `go` and `stop` on standard input. The client prints `ready`, and later its results as JSON.
+Timestamps use CLOCK_MONOTONIC, which all processes on a machine share.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ import msgspec
 from msgspec.structs import replace
 
 from anvilmq import Anvil, Job, Spec
-from bench.parts import QUEUE, WARM_UP, Produced, ProducerConfig, Worked, WorkerConfig
+from bench.messages import QUEUE, WARM_UP, Produced, ProducerConfig, Worked, WorkerConfig
 
 
 class Item(msgspec.Struct):
-    """The payload of a job. due_ns: when it was to be added; the pad makes it as long as asked."""
+    """A job payload, with the time at which it was due to be added and padding to the requested size."""
 
     producer: int
     n: int
@@ -36,7 +36,7 @@ app = Anvil()
 
 
 class _Handled:
-    """What this worker's handler saw; the handler is a function of the module, so this is its one piece of state."""
+    """Records the jobs that this worker has handled."""
 
     def __init__(self) -> None:
         self.keys = array("q")
@@ -62,12 +62,11 @@ handled = _Handled()
 
 @app.job(queue=QUEUE, name="item")
 async def item(_job: Job, args: Item) -> None:
-    """No work: what is measured is everything around it."""
     handled.add(args)
 
 
 def tree(nodes: list[Spec[None]]) -> Spec[None]:
-    """A flow of these nodes: the first is the root, the next three its children, the rest theirs in turn."""
+    """Build a flow with one root and three inner nodes, which share the remaining nodes as leaves."""
     root, inner, leaves = nodes[0], nodes[1:4], nodes[4:]
     below = [
         replace(spec, children={str(n): leaf for n, leaf in enumerate(leaves[place :: len(inner)])})
@@ -80,16 +79,15 @@ def tree(nodes: list[Spec[None]]) -> Spec[None]:
 
 
 async def produce(config: ProducerConfig) -> None:
-    """Warm up, wait for `go`, add, report."""
     producer = _Producer(config)
     async with app:
         for n in range(8):
             await item.add(producer.item(WARM_UP + n, time.monotonic_ns()))
-        _say("ready")
+        _send("ready")
         await _line()
         cpu, began = _cpu_s(), time.monotonic_ns()
         await producer.run()
-        _say(Produced(len(producer.ack_us), began, time.monotonic_ns(), _cpu_s() - cpu, producer.ack_us.tolist()))
+        _send(Produced(len(producer.ack_us), began, time.monotonic_ns(), _cpu_s() - cpu, producer.ack_us.tolist()))
 
 
 class _Producer:
@@ -114,13 +112,15 @@ class _Producer:
         await self._saturate(self._config.batch, lambda items: app.add_bulk(map(item.spec, items)))
 
     async def _run_flow(self) -> None:
-        await self._saturate(self._config.batch, lambda items: app.add_flow(tree([item.spec(it) for it in items])))
+        await self._saturate(
+            self._config.batch, lambda items: app.add_flow(tree([item.spec(payload) for payload in items]))
+        )
 
     async def _saturate(self, size: int, add: Callable[[list[Item]], Awaitable[object]]) -> None:
-        """`inflight` calls at a time, each for so many jobs, until all are added."""
+        """Add all jobs, `size` per call, with `inflight` concurrent calls."""
         firsts = iter(range(0, self._config.jobs, size))
 
-        async def one_after_another() -> None:
+        async def add_sequentially() -> None:
             for first in firsts:
                 due_ns = time.monotonic_ns()
                 await add([self.item(n, due_ns) for n in range(first, min(first + size, self._config.jobs))])
@@ -129,7 +129,7 @@ class _Producer:
 
         async with asyncio.TaskGroup() as group:
             for _ in range(self._config.inflight):
-                group.create_task(one_after_another())
+                group.create_task(add_sequentially())
 
     async def _add(self, n: int, due_ns: int) -> None:
         await item.add(self.item(n, due_ns))
@@ -150,15 +150,14 @@ class _Producer:
 
 
 async def work(config: WorkerConfig) -> None:
-    """Work until told to `stop`, leave cleanly, report."""
     with _tally(config):
         async with app, _working(config):
-            _say("ready")
+            _send("ready")
             await _line()
             cpu = _cpu_s()
             await _line()
             cpu = _cpu_s() - cpu
-        _say(Worked(handled.keys.tolist(), handled.wait_us.tolist(), handled.last_ns, cpu))
+        _send(Worked(handled.keys.tolist(), handled.wait_us.tolist(), handled.last_ns, cpu))
 
 
 @asynccontextmanager
@@ -175,19 +174,19 @@ def _tally(config: WorkerConfig) -> Iterator[None]:
         handled.tally = None
 
 
-# --------------------------------------------------------------------------------------------------- the leader
+# ------------------------------------------------------------------------------------------------------ harness
 
 
 async def _line() -> str:
-    """The next word of the leader; the end of the stream ends this process."""
+    """Wait for the next command from the harness."""
     line: str = await asyncio.to_thread(sys.stdin.readline)
     if not line:
-        raise SystemExit("the leader is gone")
+        raise SystemExit("the harness has exited")
     return line.strip()
 
 
-def _say(what: str | msgspec.Struct) -> None:
-    text = what if isinstance(what, str) else msgspec.json.encode(what).decode()
+def _send(message: str | msgspec.Struct) -> None:
+    text = message if isinstance(message, str) else msgspec.json.encode(message).decode()
     print(text, flush=True)
 
 
@@ -197,7 +196,6 @@ def _cpu_s() -> float:
 
 
 def main() -> None:
-    """Be what the command line says."""
     role, config = sys.argv[1:3]
     if role == "producer":
         asyncio.run(produce(msgspec.json.decode(config, type=ProducerConfig)))

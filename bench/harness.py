@@ -1,4 +1,4 @@
-"""Broker, producers and workers of one run: started, let go together, watched, counted, stopped."""
+"""Runs a broker with producer and worker processes, and checks that each job is delivered exactly once."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ from typing import IO, Any
 
 import msgspec
 
-from bench import machine, parts
+from bench import machine, messages
 from bench.broker import Broker
 
 _ROOT = Path(__file__).resolve().parents[1]
-_PATIENCE_S = 60.0
-_LEAVE_S = 5.0
+_TIMEOUT_S = 60.0
+_EXIT_TIMEOUT_S = 5.0
 
 
 class Load(msgspec.Struct, frozen=True):
-    """Who takes part in a run. jobs: of all producers together; concurrency: slots of each worker."""
+    """The configuration of a run. `jobs` is the total, and `concurrency` is per worker."""
 
     mode: str
     jobs: int
@@ -40,10 +40,10 @@ class Load(msgspec.Struct, frozen=True):
 
 
 class Outcome(msgspec.Struct):
-    """What one run gave. seconds: from `go` to the last completion that the broker counted.
+    """The measurements of a run.
 
-    cpu_s: by part (engine, gateway, supervisor, producers, workers). ack_us, wait_us: one a job.
-    backlog: (seconds since go, jobs due so far, jobs handled so far), sampled with a rate.
+    `ack_us` and `wait_us` have one entry per job. In an open-loop run, `backlog` holds samples of (elapsed seconds,
+    jobs due, jobs handled).
     """
 
     jobs: int
@@ -57,16 +57,16 @@ class Outcome(msgspec.Struct):
 
     @property
     def rate(self) -> float:
-        """Jobs completed a second."""
+        """Completed jobs per second."""
         return self.jobs / self.seconds
 
     def cpu_us(self, part: str) -> float:
-        """CPU µs a job that a part spent."""
+        """Return one component's CPU microseconds per job."""
         return self.cpu_s[part] * 1e6 / self.jobs
 
 
 class Fleet:
-    """The client processes of a run."""
+    """Starts client processes and stops them at the end of the run."""
 
     def __init__(self, stack: ExitStack, url: str) -> None:
         self._stack = stack
@@ -75,7 +75,6 @@ class Fleet:
         self._environment = inherited | {"ANVILMQ_URL": url}
 
     def start(self, role: str, config: msgspec.Struct) -> subprocess.Popen[str]:
-        """One more process; it leaves when its input ends, and is killed if it does not."""
         process = subprocess.Popen(
             [sys.executable, "-m", "bench.client", role, msgspec.json.encode(config).decode()],
             cwd=_ROOT,
@@ -93,7 +92,7 @@ def _end(process: subprocess.Popen[str]) -> None:
         if stream is not None:
             stream.close()
     try:
-        process.wait(_LEAVE_S)
+        process.wait(_EXIT_TIMEOUT_S)
     except subprocess.TimeoutExpired:
         process.kill()
         process.wait()
@@ -104,41 +103,36 @@ def _stream(stream: IO[str] | None) -> IO[str]:
     return stream
 
 
-def _tell(processes: Sequence[subprocess.Popen[str]], word: str) -> None:
+def _send(processes: Sequence[subprocess.Popen[str]], word: str) -> None:
     for process in processes:
         _stream(process.stdin).write(word + "\n")
         _stream(process.stdin).flush()
 
 
-def _hear(process: subprocess.Popen[str]) -> str:
+def _receive(process: subprocess.Popen[str]) -> str:
     line = _stream(process.stdout).readline()
     if not line:
-        raise RuntimeError(f"a client left with exit code {process.wait()}; see its error above")
+        raise RuntimeError(f"a client exited with exit code {process.wait()}; see its error above")
     return line.strip()
 
 
 @contextmanager
-def folder(under: Path | None) -> Iterator[Path]:
-    """A fresh folder for one run, removed after it."""
-    with tempfile.TemporaryDirectory(prefix="anvilmq-bench-", dir=under) as name:
+def folder(parent: Path | None) -> Iterator[Path]:
+    """Create a temporary directory for one run."""
+    with tempfile.TemporaryDirectory(prefix="anvilmq-bench-", dir=parent) as name:
         yield Path(name)
 
 
 def measure(
     load: Load,
-    under: Path | None,
+    parent: Path | None,
     *,
     before: Callable[[Broker], Any] | None = None,
     during: Callable[[Broker], Any] | None = None,
     after: Callable[[Broker], Any] | None = None,
 ) -> Outcome:
-    """One run on a fresh broker. before: called when all clients are ready; during: once after `go`, for profilers;
-    after: at the end, while the broker still serves.
-
-    Raises RuntimeError when a process fails or nothing moves for a minute, AssertionError when a job was lost,
-    handled twice, or is not completed.
-    """
-    with folder(under) as place, ExitStack() as stack:
+    """Run a load on a new broker, calling the hooks before, just after the start of, and after the timed part."""
+    with folder(parent) as place, ExitStack() as stack:
         flush = machine.flush_us(place)
         broker = stack.enter_context(Broker(place, gateways=load.gateways))
         run = _Run(load, place, broker, flush, stack)
@@ -156,16 +150,16 @@ class _Run:
         fleet = Fleet(stack, broker.url)
         self._tally = stack.enter_context(_counters(place / "tally", load.workers))
         self._workers = [
-            fleet.start("worker", parts.WorkerConfig(index, str(place / "tally"), load.concurrency))
+            fleet.start("worker", messages.WorkerConfig(index, str(place / "tally"), load.concurrency))
             for index in range(load.workers)
         ]
         self._await_ready(self._workers)
         self._producers = [fleet.start("producer", self._producer(index)) for index in range(load.producers)]
         self._await_ready(self._producers)
 
-    def _producer(self, index: int) -> parts.ProducerConfig:
+    def _producer(self, index: int) -> messages.ProducerConfig:
         load, count = self._load, self._load.producers
-        return parts.ProducerConfig(
+        return messages.ProducerConfig(
             index=index,
             mode=load.mode,
             jobs=load.jobs // count,
@@ -178,7 +172,7 @@ class _Run:
 
     def _await_ready(self, processes: Sequence[subprocess.Popen[str]]) -> None:
         for process in processes:
-            word = _hear(process)
+            word = _receive(process)
             assert word == "ready", word
 
     def _handled(self) -> int:
@@ -188,22 +182,22 @@ class _Run:
 
     def measure(self, during: Callable[[Broker], Any] | None) -> Outcome:
         warm = 8 * self._load.producers
-        self._wait(lambda: self._handled() >= warm and self._broker.completed(parts.QUEUE) >= warm, every_s=0.05)
+        self._wait(lambda: self._handled() >= warm and self._broker.completed(messages.QUEUE) >= warm, every_s=0.05)
         cpu = self._broker.cpu_s()
-        _tell(self._workers, "go")
-        _tell(self._producers, "go")
+        _send(self._workers, "go")
+        _send(self._producers, "go")
         began = time.monotonic_ns()
         if during is not None:
             during(self._broker)
         jobs = self._load.jobs // self._load.producers * self._load.producers
         backlog = self._watch(began, warm, jobs)
-        self._wait(lambda: self._broker.completed(parts.QUEUE) >= warm + jobs, every_s=0.002)
+        self._wait(lambda: self._broker.completed(messages.QUEUE) >= warm + jobs, every_s=0.002)
         seconds = (time.monotonic_ns() - began) / 1e9
         cpu = {part: spent - cpu[part] for part, spent in self._broker.cpu_s().items()}
         rss = self._broker.rss_mib()["engine"]
-        _tell(self._workers, "stop")
-        produced = [msgspec.json.decode(_hear(process), type=parts.Produced) for process in self._producers]
-        worked = [msgspec.json.decode(_hear(process), type=parts.Worked) for process in self._workers]
+        _send(self._workers, "stop")
+        produced = [msgspec.json.decode(_receive(process), type=messages.Produced) for process in self._producers]
+        worked = [msgspec.json.decode(_receive(process), type=messages.Worked) for process in self._workers]
         self._check(jobs, produced, worked)
         cpu |= {"producers": sum(one.cpu_s for one in produced), "workers": sum(one.cpu_s for one in worked)}
         return Outcome(
@@ -218,7 +212,7 @@ class _Run:
         )
 
     def _watch(self, began: int, warm: int, jobs: int) -> list[tuple[float, float, int]]:
-        """Wait until all jobs are handled; with a rate, sample how far the handling is behind."""
+        """Wait until all jobs are handled, sampling the backlog in an open-loop run."""
         samples: list[tuple[float, float, int]] = []
 
         def done() -> bool:
@@ -232,22 +226,21 @@ class _Run:
         return samples
 
     def _wait(self, done: Callable[[], bool], every_s: float) -> None:
-        """Until done; RuntimeError when the workers have stood still for a minute."""
+        """Wait for a condition, and fail if the workers stop making progress."""
         moved, last = time.monotonic(), -1
         while not done():
             if (now := self._handled()) != last:
                 moved, last = time.monotonic(), now
-            elif time.monotonic() - moved > _PATIENCE_S:
-                raise RuntimeError(f"nothing moves: {now} jobs handled, {self._load.jobs} wanted")
+            elif time.monotonic() - moved > _TIMEOUT_S:
+                raise RuntimeError(f"no progress after {now} of {self._load.jobs} jobs")
             time.sleep(every_s)
 
-    def _check(self, jobs: int, produced: list[parts.Produced], worked: list[parts.Worked]) -> None:
-        """Nothing lost, nothing twice, all acknowledged, all completed."""
+    def _check(self, jobs: int, produced: list[messages.Produced], worked: list[messages.Worked]) -> None:
         times = Counter(key for one in worked for key in one.keys)
         twice = [key for key, count in times.items() if count > 1]
         acked = sum(one.acked for one in produced)
-        completed = self._broker.completed(parts.QUEUE) - 8 * self._load.producers
-        assert acked == jobs, f"{acked} of {jobs} adds were answered"
+        completed = self._broker.completed(messages.QUEUE) - 8 * self._load.producers
+        assert acked == jobs, f"{acked} of {jobs} adds were acknowledged"
         assert len(times) == jobs, f"{jobs - len(times)} of {jobs} jobs never reached a handler"
         assert not twice, f"{len(twice)} jobs were handled twice"
         assert completed == jobs, f"{completed} of {jobs} jobs are completed"

@@ -1,4 +1,4 @@
-"""The machine a figure was taken on: cores, versions, the file system below the data, the cost of a flush."""
+"""Describes the hardware and software that a benchmark ran on."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ _PACKAGES = ("anvilmq", "grpcio", "protobuf", "msgspec", "libsql")
 
 
 def describe(folder: Path) -> dict[str, str]:
-    """Facts that a reader needs to judge a figure; folder: where the database will lie."""
     return {
         "processor": _processor(),
         "cores": str(len(os.sched_getaffinity(0))),
@@ -33,7 +32,6 @@ def _processor() -> str:
 
 
 def _file_system(folder: Path) -> str:
-    """Type of the mount that holds the folder: the longest mount point that is a parent of it."""
     place = folder.resolve()
     best, kind = Path("/"), "unknown"
     for line in Path("/proc/mounts").read_text(encoding="utf-8").splitlines():
@@ -45,9 +43,7 @@ def _file_system(folder: Path) -> str:
 
 
 def interpreter_ms(times: int = 7) -> float:
-    """Least CPU time in ms that a fixed piece of plain Python takes. One version differs by how it was built: version
-    managers mostly do without the profile-guided optimisation that distributions and images have.
-    """
+    """Time a fixed Python loop, because builds of one Python version differ widely in speed."""
     return min(_probe() for _ in range(times)) * 1_000
 
 
@@ -64,7 +60,7 @@ class _Counter:
 
 
 def flush_us(folder: Path, times: int = 200) -> float:
-    """Median time in µs to append 16 KiB to a file in the folder and fdatasync it: the floor of a commit."""
+    """Return the median time to append and flush 16 KiB, which is the lower bound for a commit."""
     path = folder / "flush-probe"
     block = b"\0" * 16_384
     taken = []

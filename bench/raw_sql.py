@@ -1,8 +1,4 @@
-"""The limit that the store is measured against: one plain table, the same driver, pragmas and batches, no promises.
-
-No history, no checks, no counts, no receipts: a job is added, claimed and settled, and that is all. What the real
-store costs beyond this is the price of what it promises.
-"""
+"""A lower bound for the store's cost: one table without history, constraints or receipts, on the same driver."""
 
 from __future__ import annotations
 
@@ -22,7 +18,7 @@ _SCHEMA = (
 
 
 def measure(folder: Path, jobs: int, batch: int, payload: bytes) -> dict[str, float]:
-    """µs a job for add, claim and settle in one transaction a batch, on a fresh database in the folder."""
+    """Return the microseconds per job to add, claim and settle, with one transaction per batch."""
     connection = libsql.connect(str(folder / "raw.db"), isolation_level=None)
     try:
         for pragma in _PRAGMAS:

@@ -1,9 +1,7 @@
-"""How long a broker is away after kill -9 of its engine, of its gateway, and of all of it, under load.
+"""Measures the downtime that clients see after kill -9 of the engine, a gateway or the whole broker.
 
-Producers and a worker of this process go on through the SDK meanwhile, so its pauses between attempts to connect are part
-of the figures: it is what a program sees; when /readyz says yes again stands beside it. Counted are only an add that was
-begun after the kill, and the start of a job added by one. The broker as a whole is started again at once, as by a node
-that has it ready. Every acknowledged job must have reached its handler in the end.
+The times include the SDK's reconnection delays, and count only adds that start after the kill. The benchmark also
+checks that every acknowledged job reaches its handler.
 """
 
 from __future__ import annotations
@@ -25,33 +23,31 @@ ABOUT = "kill -9 of engine, gateway and broker under load: ms until served again
 _PARTS: Final = ("engine", "gateway", "broker")
 _COLUMNS = [
     report.Column("ready_ms", "ready after, ms", 0),
-    report.Column("answered_ms", "add answered after, ms", 0),
+    report.Column("answered_ms", "add acknowledged after, ms", 0),
     report.Column("delivered_ms", "job delivered after, ms", 0),
 ]
 _QUEUE: Final = "recovery"
 _WARM_S: Final = 2.0
-_LONGEST_S: Final = 60.0
+_TIMEOUT_S: Final = 60.0
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    """Options of this benchmark alone."""
     parser.add_argument("--producers", type=int, default=8, help="adds in flight, each awaited (default 8)")
 
 
 def run(options: argparse.Namespace) -> report.Result:
-    """Kill each part once a run: a second death of it within a minute would rightly be answered later."""
-    runs = [_one(options, options.folder) for _ in range(options.runs)]
+    runs = [_run_once(options, options.folder) for _ in range(options.runs)]
     cases = [report.Case(f"kill -9 of the {part}", [each[part] for each in runs]) for part in _PARTS]
-    return report.Result(NAME, "Recovery: away after a kill", _COLUMNS, cases)
+    return report.Result(NAME, "Downtime after kill -9", _COLUMNS, cases)
 
 
-def _one(options: argparse.Namespace, under: Path | None) -> dict[str, dict[str, float]]:
-    with harness.folder(under) as place, Broker(place) as broker:
+def _run_once(options: argparse.Namespace, parent: Path | None) -> dict[str, dict[str, float]]:
+    with harness.folder(parent) as place, Broker(place) as broker:
         return asyncio.run(_Load(options, broker).run())
 
 
 class _Load:
-    """Producers, a worker, and what they saw since the last kill."""
+    """Runs producers and a worker, and records their first success after each kill."""
 
     def __init__(self, options: argparse.Namespace, broker: Broker) -> None:
         self._options = options
@@ -61,7 +57,7 @@ class _Load:
         self._first_after = 0
         self._acknowledged: set[int] = set()
         self._started: set[int] = set()
-        self._answered = asyncio.Event()
+        self._acked = asyncio.Event()
         self._delivered = asyncio.Event()
         self._over = False
 
@@ -74,19 +70,18 @@ class _Load:
         self._note = note
 
     async def run(self) -> dict[str, dict[str, float]]:
-        """Kill each part; what each took."""
-        found: dict[str, dict[str, float]] = {}
+        results: dict[str, dict[str, float]] = {}
         async with self._app, self._app.worker(queues=[_QUEUE], concurrency=16):
             producing = [asyncio.create_task(self._produce()) for _ in range(self._options.producers)]
             for part in _PARTS:
                 await asyncio.sleep(_WARM_S)
-                found[part] = await self._kill(part)
+                results[part] = await self._kill(part)
             self._over = True
             await asyncio.gather(*producing)
-            async with asyncio.timeout(_LONGEST_S):
-                while not self._acknowledged <= self._started:  # noqa: ASYNC110  # many events, one look at the end
+            async with asyncio.timeout(_TIMEOUT_S):
+                while not self._acknowledged <= self._started:  # noqa: ASYNC110  # Polling is simpler than one event per job.
                     await asyncio.sleep(0.1)
-        return found
+        return results
 
     async def _produce(self) -> None:
         pad = "x" * self._options.payload
@@ -98,11 +93,11 @@ class _Load:
                 continue
             self._acknowledged.add(number)
             if number >= self._first_after:
-                self._answered.set()
+                self._acked.set()
 
     async def _kill(self, part: str) -> dict[str, float]:
         self._first_after = next(self._numbers)
-        self._answered.clear()
+        self._acked.clear()
         self._delivered.clear()
         killed = time.monotonic()
         if part == "broker":
@@ -110,11 +105,11 @@ class _Load:
             self._broker.start(wait=False)
         else:
             self._broker.kill(part)
-        async with asyncio.timeout(_LONGEST_S), asyncio.TaskGroup() as group:
-            answered = group.create_task(_ms_until(self._answered, killed))
+        async with asyncio.timeout(_TIMEOUT_S), asyncio.TaskGroup() as group:
+            acked = group.create_task(_ms_until(self._acked, killed))
             ready = group.create_task(self._ms_until_ready(part, killed))
             delivered = group.create_task(_ms_until(self._delivered, killed))
-        return {"ready_ms": ready.result(), "answered_ms": answered.result(), "delivered_ms": delivered.result()}
+        return {"ready_ms": ready.result(), "answered_ms": acked.result(), "delivered_ms": delivered.result()}
 
     async def _ms_until_ready(self, part: str, began: float) -> float:
         parts = ("engine", "gateway") if part == "broker" else (part,)

@@ -1,4 +1,4 @@
-"""Figures of several runs as one table: the median of each, with its range."""
+"""Formats benchmark runs as a table of medians and ranges."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import msgspec
 
 
 class Column(msgspec.Struct, frozen=True):
-    """A figure that every run gives. key: its name in a run; digits: decimals shown."""
+    """A measurement, identified by its key in each run and shown with `digits` decimal places."""
 
     key: str
     title: str
@@ -18,19 +18,16 @@ class Column(msgspec.Struct, frozen=True):
 
 
 class Case(msgspec.Struct, frozen=True):
-    """One variant of a benchmark and what each of its runs gave."""
+    """One configuration of a benchmark, with the measurements of each run."""
 
     name: str
     runs: list[dict[str, float]]
 
     def values(self, key: str) -> list[float]:
-        """The figure in each run that has it, in order."""
         return [run[key] for run in self.runs if key in run]
 
 
 class Result(msgspec.Struct, frozen=True):
-    """What one benchmark found. notes: what a reader must know beside the table."""
-
     name: str
     title: str
     columns: list[Column]
@@ -39,14 +36,12 @@ class Result(msgspec.Struct, frozen=True):
 
 
 class Report(msgspec.Struct, frozen=True):
-    """All results of one call, with the machine they were taken on."""
-
     machine: dict[str, str]
     results: list[Result]
 
 
 def percentile(values: Sequence[float], share: float) -> float:
-    """The smallest value that at least this share (0..1) of the values do not exceed; nan of nothing."""
+    """Return the nearest-rank percentile for a share from 0 to 1, or NaN if there are no values."""
     if not values:
         return float("nan")
     ordered = sorted(values)
@@ -54,7 +49,6 @@ def percentile(values: Sequence[float], share: float) -> float:
 
 
 def table(result: Result) -> str:
-    """The result as a Markdown table: a line a case, median (lowest–highest) a figure."""
     head = ["case", *(column.title for column in result.columns)]
     lines = [[case.name, *(_cell(case, column) for column in result.columns)] for case in result.cases]
     widths = [max(len(line[place]) for line in [head, *lines]) for place in range(len(head))]
@@ -69,18 +63,17 @@ def _cell(case: Case, column: Column) -> str:
     values = case.values(column.key)
     if not values:
         return "–"
-    middle = f"{statistics.median(values):,.{column.digits}f}".replace(",", " ")
+    middle = f"{statistics.median(values):,.{column.digits}f}"
     if len(values) == 1:
         return middle
-    low, high = (f"{value:,.{column.digits}f}".replace(",", " ") for value in (min(values), max(values)))
+    low, high = (f"{value:,.{column.digits}f}" for value in (min(values), max(values)))
     return middle if low == high else f"{middle} ({low}–{high})"
 
 
 def machine_line(machine: dict[str, str]) -> str:
-    """The machine in one line."""
     return ", ".join(f"{name} {value}" for name, value in machine.items())
 
 
 def save(report: Report, path: Path) -> None:
-    """Write the report as JSON, every run kept."""
+    """Write every run to a JSON file."""
     path.write_bytes(msgspec.json.format(msgspec.json.encode(report), indent=2) + b"\n")

@@ -1,4 +1,4 @@
-"""Many recurring definitions of one broker: made, listed, and what their ticks came to."""
+"""Creates many schedulers and lists the jobs that they produced."""
 
 from __future__ import annotations
 
@@ -13,12 +13,11 @@ from anvilmq.admin import Admin
 from anvilmq_proto.v1 import job_service_pb2, scheduler_service_pb2, types_pb2
 
 QUEUES: Final = 100
-"""Over which the jobs of the definitions are spread; nobody works on them."""
+"""Number of queues that receive the scheduled jobs. These queues have no workers."""
 _IN_FLIGHT: Final = 64
 
 
 async def define(url: str, count: int, cron: str, payload: int) -> None:
-    """Make so many definitions with that expression."""
     numbers = iter(range(count))
     data = b'"' + b"x" * max(0, payload - 2) + b'"'
 
@@ -35,16 +34,16 @@ async def define(url: str, count: int, cron: str, payload: int) -> None:
 
 
 async def runs(url: str) -> list[tuple[str, int, int]]:
-    """(definition, tick, when its job was made) of every run, in ms."""
-    found: list[tuple[str, int, int]] = []
+    """Return (scheduler name, tick time, creation time) for every scheduled job."""
+    results: list[tuple[str, int, int]] = []
     request = job_service_pb2.ListJobsRequest(page_size=1_000)
     async with _client(url) as client:
         while True:
             page = await client.list_jobs(request)
-            found += [(job.scheduler, job.tick_at_ms, job.created_at_ms) for job in page.jobs if job.scheduler]
+            results += [(job.scheduler, job.tick_at_ms, job.created_at_ms) for job in page.jobs if job.scheduler]
             request.page_token = page.next_page_token
             if not request.page_token:
-                return found
+                return results
 
 
 @asynccontextmanager

@@ -1,4 +1,4 @@
-"""The libSQL store as the engine holds it: what the benchmarks of the store alone share."""
+"""Helpers for benchmarks that drive the store directly."""
 
 from __future__ import annotations
 
@@ -16,20 +16,17 @@ QUEUE = "bench"
 
 
 class Chance:
-    """Real tokens, so that their cost and length are in the figures."""
+    """Generates real lease tokens, so that their cost is included."""
 
     def token(self) -> str:
-        """128 bits as text."""
         return secrets.token_urlsafe(16)
 
     def spread(self) -> float:
-        """No job fails here, so none is spread."""
         return 0.5
 
 
 @contextmanager
 def fresh_store(folder: Path) -> Iterator[protocol.Store]:
-    """A started store on an empty data folder, durability full; stopped at the end."""
     store = LibsqlStore(folder / "data", chance=Chance(), durability="full")
     store.start()
     try:
@@ -39,7 +36,6 @@ def fresh_store(folder: Path) -> Iterator[protocol.Store]:
 
 
 def completions(started: Sequence[protocol.Started]) -> list[commands.Settlement]:
-    """What the workers answer: every job done, with an empty result."""
     return [
         commands.Settlement(one.delivery.number, one.delivery.created_ms, one.delivery.token, SettleOutcome.COMPLETE)
         for one in started

@@ -1,7 +1,7 @@
-"""µs a job in the libSQL store itself: add + claim + settle through store.protocol, FULL, one thread, no network.
+"""Measures the cost to add, claim and settle a job in the libSQL store, with full durability and no network.
 
-Each transaction settles the batch before, adds a batch, and starts it: what the engine's loop does under load.
-*direct*: every add meets an idle worker and is written active. *line*: the jobs stand in line and are claimed from it.
+Each transaction settles the previous batch and starts a new one. In the "direct" case, a worker is idle and each job is
+written as active. In the "queued" case, jobs are claimed from the ready queue.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from anvilmq_broker.store import protocol
 from bench import harness, machine, raw_sql, report, storage
 
 NAME = "store"
-ABOUT = "the store's cost a job, and its share of the raw SQL limit"
+ABOUT = "the store's cost per job, compared with raw SQL"
 
 _COLUMNS = [
     report.Column("us", "µs/job", 1),
-    report.Column("cpu_us", "of it CPU", 1),
+    report.Column("cpu_us", "CPU µs/job", 1),
     report.Column("settle_us", "settle", 1),
     report.Column("add_us", "add", 1),
     report.Column("claim_us", "claim", 1),
@@ -31,22 +31,20 @@ _COLUMNS = [
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    """Options of this benchmark alone."""
-    parser.add_argument("--batches", type=int, nargs="+", default=[1, 50, 200], help="jobs a transaction")
-    parser.add_argument("--jobs", type=int, default=0, help="jobs a run; 0: 1500, 10000, 20000 by batch")
+    parser.add_argument("--batches", type=int, nargs="+", default=[1, 50, 200], help="jobs per transaction")
+    parser.add_argument("--jobs", type=int, default=0, help="jobs per run (default: depends on the batch size)")
 
 
 def run(options: argparse.Namespace) -> report.Result:
-    """Measure each batch size in both ways, `--runs` times, the limit beside each run."""
     cases = []
     for batch in options.batches:
-        for way in ("direct", "line"):
-            runs = [_one(options, batch, direct=way == "direct") for _ in range(options.runs)]
+        for way in ("direct", "queued"):
+            runs = [_run_once(options, batch, direct=way == "direct") for _ in range(options.runs)]
             cases.append(report.Case(f"batch {batch}, {way}", runs))
     return report.Result(NAME, "Store: add + claim + settle of a job", _COLUMNS, cases)
 
 
-def _one(options: argparse.Namespace, batch: int, *, direct: bool) -> dict[str, float]:
+def _run_once(options: argparse.Namespace, batch: int, *, direct: bool) -> dict[str, float]:
     jobs = options.jobs or {1: 1_500}.get(batch, 10_000 if batch < 100 else 20_000)
     payload = b"x" * options.payload
     with harness.folder(options.folder) as folder:
@@ -57,10 +55,9 @@ def _one(options: argparse.Namespace, batch: int, *, direct: bool) -> dict[str, 
 
 
 def measure(folder: Path, jobs: int, batch: int, payload: bytes, *, direct: bool) -> dict[str, float]:
-    """Figures of one run on a fresh store. Raises AssertionError when a job is not settled exactly once."""
     with storage.fresh_store(folder) as store:
         steady = _Steady(store, batch, payload, direct=direct)
-        steady.step(add=True)  # makes the queue, fills caches
+        steady.step(add=True)  # Create the queue and warm the caches.
         steady.reset()
         begun, cpu = time.perf_counter_ns(), time.thread_time_ns()
         for _ in range(0, jobs, batch):
@@ -75,7 +72,7 @@ def measure(folder: Path, jobs: int, batch: int, payload: bytes, *, direct: bool
 
 
 class _Steady:
-    """The loop of the engine in its simplest form, with a clock at every step."""
+    """A minimal engine loop that times each stage."""
 
     def __init__(self, store: protocol.Store, batch: int, payload: bytes, *, direct: bool) -> None:
         self._store = store
@@ -87,12 +84,10 @@ class _Steady:
         self.reset()
 
     def reset(self) -> None:
-        """Count from now on."""
         self.spent = dict.fromkeys(("settle_us", "add_us", "claim_us", "commit_us"), 0)
         self.settled = 0
 
     def step(self, *, add: bool) -> None:
-        """Settle what is held, add and start the next batch, commit."""
         self._now_ms += 1
         clock = time.perf_counter_ns
         at = clock()

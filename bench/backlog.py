@@ -1,7 +1,4 @@
-"""P6, cost against the backlog: claim + settle with few and with very many jobs waiting, in the store alone.
-
-What grows with the backlog would grow in the store: everything else never sees it.
-"""
+"""Measures whether the store's cost to claim and settle a job depends on the number of waiting jobs."""
 
 from __future__ import annotations
 
@@ -14,7 +11,7 @@ from anvilmq_broker.store import protocol
 from bench import harness, report, steps, storage
 
 NAME = "p6"
-ABOUT = "claim + settle with 1 000 and with 1 000 000 jobs waiting"
+ABOUT = "claim + settle with 1,000 and with 1,000,000 jobs waiting"
 
 _COLUMNS = [
     report.Column("us", "claim + settle CPU µs/job", 1),
@@ -26,29 +23,25 @@ _COLUMNS = [
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    """Options of this benchmark alone."""
     parser.add_argument("--backlogs", type=int, nargs="+", default=[1_000, 1_000_000], help="jobs waiting")
-    parser.add_argument("--batch", type=int, default=50, help="jobs a transaction (default 50)")
+    parser.add_argument("--batch", type=int, default=50, help="jobs per transaction (default 50)")
     parser.add_argument("--rounds", type=int, default=60, help="transactions measured (default 60)")
     parser.set_defaults(runs=1, payload=100)
 
 
 def run(options: argparse.Namespace) -> report.Result:
-    """Measure each backlog, `--runs` times; the ratio is to the first backlog of the same run."""
     runs: list[list[dict[str, float]]] = [[] for _ in options.backlogs]
     for _ in range(options.runs):
-        measured = [_one(options, backlog) for backlog in options.backlogs]
+        measured = [_run_once(options, backlog) for backlog in options.backlogs]
         for place, figures in enumerate(measured):
             runs[place].append(figures | {"ratio": figures["us"] / measured[0]["us"]})
     cases = [
-        report.Case(f"{backlog:,} waiting".replace(",", " "), found)
-        for backlog, found in zip(options.backlogs, runs, strict=True)
+        report.Case(f"{backlog:,} waiting", results) for backlog, results in zip(options.backlogs, runs, strict=True)
     ]
-    return report.Result(NAME, "P6: cost against the backlog", _COLUMNS, cases)
+    return report.Result(NAME, "Cost against the backlog", _COLUMNS, cases)
 
 
-def _one(options: argparse.Namespace, backlog: int) -> dict[str, float]:
-    """The median round of claim, settle and as many adds, so that the backlog stays what it is."""
+def _run_once(options: argparse.Namespace, backlog: int) -> dict[str, float]:
     with harness.folder(options.folder) as place:
         with storage.fresh_store(place) as store:
             begun = time.perf_counter()
@@ -70,7 +63,7 @@ def _fill(store: protocol.Store, backlog: int, payload: bytes) -> None:
 
 
 def _round(store: protocol.Store, options: argparse.Namespace) -> float:
-    """CPU µs of claim + settle, commits left out; then the backlog is filled up again."""
+    """Return the CPU microseconds to claim and settle a batch, excluding commits, and refill the backlog."""
     batch = store.begin(_now_ms())
     at = time.thread_time_ns()
     started = _claim(batch, options)
@@ -87,12 +80,11 @@ def _round(store: protocol.Store, options: argparse.Namespace) -> float:
 
 
 def _steps(store: protocol.Store, options: argparse.Namespace) -> int:
-    """VM steps of claim + settle of a batch."""
     batch = store.begin(_now_ms())
-    with steps.counted() as found:
+    with steps.counted() as results:
         _settle(batch, _claim(batch, options))
     batch.commit()
-    return found.total
+    return results.total
 
 
 def _claim(batch: protocol.Batch, options: argparse.Namespace) -> list[protocol.Started]:

@@ -1,4 +1,4 @@
-"""P4, one at a time: one producer awaits each add before the next, one worker; nothing can be batched."""
+"""Measures latency with one job in flight, so that nothing can be batched."""
 
 from __future__ import annotations
 
@@ -20,17 +20,15 @@ _COLUMNS = [
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    """Options of this benchmark alone."""
-    parser.add_argument("--jobs", type=int, default=2_000, help="jobs a run (default 2000)")
+    parser.add_argument("--jobs", type=int, default=2_000, help="jobs per run (default 2000)")
 
 
 def run(options: argparse.Namespace) -> report.Result:
-    """Measure `--runs` times."""
-    runs = [_one(options) for _ in range(options.runs)]
-    return report.Result(NAME, "P4: one at a time", _COLUMNS, [report.Case("1 producer, 1 worker", runs)])
+    runs = [_run_once(options) for _ in range(options.runs)]
+    return report.Result(NAME, "One at a time", _COLUMNS, [report.Case("1 producer, 1 worker", runs)])
 
 
-def _one(options: argparse.Namespace) -> dict[str, float]:
+def _run_once(options: argparse.Namespace) -> dict[str, float]:
     load = harness.Load(
         mode="add", jobs=options.jobs, payload=options.payload, producers=1, workers=1, inflight=1, concurrency=16
     )

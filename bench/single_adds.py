@@ -1,6 +1,6 @@
-"""P1, end to end and saturated: producers add one job at a time with several adds in flight, workers complete them.
+"""Measures end-to-end throughput when producers add jobs individually, with several adds in flight.
 
-The clock runs from the first add to the last completion that is on disk. Every process of it shares the machine.
+Timing starts at the first add and ends when the last completion is on disk.
 """
 
 from __future__ import annotations
@@ -25,31 +25,28 @@ COLUMNS = [
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    """Options of this benchmark alone."""
-    parser.add_argument("--inflight", type=int, nargs="+", default=[16, 64], help="adds in flight of each producer")
-    population(parser)
+    parser.add_argument("--inflight", type=int, nargs="+", default=[16, 64], help="adds in flight per producer")
+    load_arguments(parser)
 
 
-def population(parser: argparse.ArgumentParser) -> None:
-    """Options of all saturated benchmarks."""
-    parser.add_argument("--jobs", type=int, default=20_000, help="jobs a run (default 20000)")
+def load_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the options that all throughput benchmarks share."""
+    parser.add_argument("--jobs", type=int, default=20_000, help="jobs per run (default 20000)")
     parser.add_argument("--producers", type=int, default=4)
     parser.add_argument("--workers", type=int, default=4)
-    parser.add_argument("--concurrency", type=int, default=16, help="slots of each worker (default 16)")
+    parser.add_argument("--concurrency", type=int, default=16, help="slots per worker (default 16)")
     parser.add_argument("--gateways", type=int, default=1, help="gateway processes (default 1)")
 
 
 def run(options: argparse.Namespace) -> report.Result:
-    """Measure each number of adds in flight, `--runs` times."""
     cases = [
         report.Case(f"{options.producers} × {inflight} in flight", repeat(options, mode="add", inflight=inflight))
         for inflight in options.inflight
     ]
-    return report.Result(NAME, "P1: end to end, single adds, saturated", COLUMNS, cases)
+    return report.Result(NAME, "End to end, single adds, saturated", COLUMNS, cases)
 
 
 def repeat(options: argparse.Namespace, *, mode: str, inflight: int = 1, batch: int = 100) -> list[dict[str, float]]:
-    """The figures of `--runs` runs."""
     load = harness.Load(
         mode=mode,
         jobs=options.jobs,
@@ -65,7 +62,6 @@ def repeat(options: argparse.Namespace, *, mode: str, inflight: int = 1, batch: 
 
 
 def figures(outcome: harness.Outcome) -> dict[str, float]:
-    """The columns above from one run."""
     return {
         "rate": outcome.rate,
         "engine_us": outcome.cpu_us("engine"),

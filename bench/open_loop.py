@@ -1,8 +1,7 @@
-"""P3, open loop: jobs arrive at a fixed rate whatever the broker does, and each is timed from when it was due.
+"""Measures latency while jobs arrive at a fixed rate.
 
-A late add is therefore late in the figures too: a broker that stalls cannot slow down its own measurement. End to end
-is from the due time to the handler's start; the handler does nothing. The backlog's slope is that of a straight line
-through (time, due − handled): 0 when completion keeps up with arrival.
+Latency runs from the time a job was due to be added until its handler starts, so a stalled broker cannot hide delays by
+slowing the producers. A backlog slope of 0 means that the workers keep up.
 """
 
 from __future__ import annotations
@@ -29,24 +28,23 @@ _COLUMNS = [
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    """Options of this benchmark alone."""
-    parser.add_argument("--rates", type=float, nargs="+", default=[250, 400, 1000, 2000], help="arrivals a second")
+    parser.add_argument("--rates", type=float, nargs="+", default=[250, 400, 1000, 2000], help="arrivals per second")
     parser.add_argument("--seconds", type=float, default=60, help="length of a run (default 60)")
     parser.add_argument("--producers", type=int, default=4)
     parser.add_argument("--workers", type=int, default=4)
-    parser.add_argument("--concurrency", type=int, default=16, help="slots of each worker (default 16)")
+    parser.add_argument("--concurrency", type=int, default=16, help="slots per worker (default 16)")
     parser.set_defaults(runs=3)
 
 
 def run(options: argparse.Namespace) -> report.Result:
-    """Measure each rate, `--runs` times, each on a fresh database."""
     cases = [
-        report.Case(f"{rate:g} jobs/s", [_one(options, rate) for _ in range(options.runs)]) for rate in options.rates
+        report.Case(f"{rate:g} jobs/s", [_run_once(options, rate) for _ in range(options.runs)])
+        for rate in options.rates
     ]
-    return report.Result(NAME, f"P3: open loop, {options.seconds:g} s a run", _COLUMNS, cases)
+    return report.Result(NAME, f"Open loop, {options.seconds:g} s per run", _COLUMNS, cases)
 
 
-def _one(options: argparse.Namespace, rate: float) -> dict[str, float]:
+def _run_once(options: argparse.Namespace, rate: float) -> dict[str, float]:
     load = harness.Load(
         mode="rate",
         jobs=int(rate * options.seconds),
@@ -71,7 +69,7 @@ def _one(options: argparse.Namespace, rate: float) -> dict[str, float]:
 
 
 def _slope(backlog: list[tuple[float, float, int]], seconds: float) -> float:
-    """Jobs a second by which the backlog grew while jobs arrived; the first second is left out."""
+    """Return the backlog's growth in jobs per second, ignoring the first second."""
     points = [(at, due - handled) for at, due, handled in backlog if 1 <= at <= seconds]
     if len(points) < 2:
         return float("nan")

@@ -30,7 +30,7 @@ from tests.e2e.kubernetes.operator_ import shop
 from tests.e2e.kubernetes.operator_.process import SYSTEM, Installation, OperatorProcess
 
 NAME = "p11"
-ABOUT = "5 000 JobSchedulers: the operator's time to converge, its writes and its memory"
+ABOUT = "5,000 JobSchedulers: the operator's time to converge, its writes and its memory"
 
 _COLUMNS = [
     report.Column("seconds", "all ready after, s", 1),
@@ -82,7 +82,7 @@ def run(options: argparse.Namespace) -> report.Result:
         "An edit's time is that of changing all objects by kubectl and of what the operator is behind it. "
         "Writes are those of the operator's account in the audit log; others are to the Broker and what belongs to it."
     )
-    return report.Result(NAME, f"P11: operator, {options.objects} JobSchedulers", _COLUMNS, cases, [note])
+    return report.Result(NAME, f"Operator, {options.objects} JobSchedulers", _COLUMNS, cases, [note])
 
 
 def _one(options: argparse.Namespace, cluster: Kubectl, place: Path) -> list[_Phase]:

@@ -1,8 +1,4 @@
-"""P9, idle: workers are connected, definitions wait for a day that is far, and nothing is due.
-
-CPU is what all processes of the broker spend, heartbeats included. A commit stands for every statement: the engine has
-none outside of a transaction but for queries.
-"""
+"""Measures the CPU use and commits of a broker with connected workers and schedulers, but no jobs."""
 
 from __future__ import annotations
 
@@ -17,22 +13,21 @@ from bench import harness, report, schedules
 from bench.broker import Broker
 
 NAME = "p9"
-ABOUT = "100 workers and 10 000 definitions with nothing to do: CPU and commits"
+ABOUT = "100 workers and 10,000 schedulers with nothing to do: CPU and commits"
 
 _COLUMNS = [
     report.Column("core", "broker, % of a core", 2),
     report.Column("engine", "engine, %", 2),
     report.Column("gateway", "gateway, %", 2),
-    report.Column("commits", "commits a minute", 1),
+    report.Column("commits", "commits per minute", 1),
     report.Column("rss_mib", "engine RSS MiB", 0),
 ]
 _COMMITS = "anvilmq_store_commit_seconds_count"
 _QUIET_S = 5.0
-"""Until what the start has left to do is done."""
+"""Time for startup work to finish before the measurement begins."""
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    """Options of this benchmark alone."""
     parser.add_argument("--definitions", type=int, default=10_000)
     parser.add_argument("--workers", type=int, default=100)
     parser.add_argument("--seconds", type=float, default=60, help="length of a run (default 60)")
@@ -40,14 +35,13 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> report.Result:
-    """Watch an idle broker, `--runs` times."""
-    name = f"{options.workers} workers, {options.definitions} definitions"
-    cases = [report.Case(name, [_one(options, options.folder) for _ in range(options.runs)])]
-    return report.Result(NAME, "P9: idle", _COLUMNS, cases)
+    name = f"{options.workers} workers, {options.definitions} schedulers"
+    cases = [report.Case(name, [_run_once(options, options.folder) for _ in range(options.runs)])]
+    return report.Result(NAME, "Idle", _COLUMNS, cases)
 
 
-def _one(options: argparse.Namespace, under: Path | None) -> dict[str, float]:
-    with harness.folder(under) as place, Broker(place) as broker:
+def _run_once(options: argparse.Namespace, parent: Path | None) -> dict[str, float]:
+    with harness.folder(parent) as place, Broker(place) as broker:
         asyncio.run(schedules.define(broker.url, options.definitions, "0 0 29 2 *", options.payload))
         return asyncio.run(_watch(options, broker))
 
@@ -76,4 +70,4 @@ async def _watch(options: argparse.Namespace, broker: Broker) -> dict[str, float
 
 
 async def _idle(job: Job, args: None) -> None:
-    """The handler of jobs that nobody adds."""
+    """Serve a queue that never receives jobs."""

@@ -1,8 +1,4 @@
-"""P8, one moment: many definitions of every minute fall due at :00, while other queues go on as usual.
-
-A definition's lag is from :00 to the creation of its job, as the broker's clock has it; each must have made exactly one.
-The other queues are an open loop around :00 (see p3), timed end to end from when each job was due.
-"""
+"""Measures how quickly many schedulers fire at the same instant, and the effect on latency in another queue."""
 
 from __future__ import annotations
 
@@ -15,7 +11,7 @@ from bench import harness, report, schedules
 from bench.broker import Broker
 
 NAME = "p8"
-ABOUT = "10 000 definitions of every minute at :00: until all have fired, and what others notice"
+ABOUT = "10,000 schedulers due at once: time to fire, and latency in another queue"
 
 _COLUMNS = [
     report.Column("all_ms", "all fired after ms"),
@@ -27,29 +23,27 @@ _COLUMNS = [
     report.Column("flush_us", "flush µs"),
 ]
 _FIRED = 'anvilmq_scheduler_ticks_total{outcome="fired"}'
-_PATIENCE_S = 30
+_TIMEOUT_S = 30
 _BEFORE_S = 1.0
-_LEAST_AHEAD_S = 3.0
+_MIN_LEAD_S = 3.0
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    """Options of this benchmark alone."""
     parser.add_argument("--definitions", type=int, default=10_000)
-    parser.add_argument("--rate", type=float, default=200, help="arrivals a second in the other queue (default 200)")
+    parser.add_argument("--rate", type=float, default=200, help="arrivals per second in the other queue (default 200)")
     parser.add_argument("--seconds", type=float, default=4, help="length of the open loop around :00 (default 4)")
     parser.set_defaults(runs=3, payload=300)
 
 
 def run(options: argparse.Namespace) -> report.Result:
-    """Measure one :00, `--runs` times, each on a fresh database; and the same without definitions."""
     cases = [
-        report.Case(name, [_one(options, count) for _ in range(options.runs)])
+        report.Case(name, [_run_once(options, count) for _ in range(options.runs)])
         for name, count in (("nothing due", 0), (f"{options.definitions} due", options.definitions))
     ]
-    return report.Result(NAME, "P8: definitions of every minute at :00", _COLUMNS, cases)
+    return report.Result(NAME, "Schedulers due at once", _COLUMNS, cases)
 
 
-def _one(options: argparse.Namespace, count: int) -> dict[str, float]:
+def _run_once(options: argparse.Namespace, count: int) -> dict[str, float]:
     load = harness.Load(
         mode="rate",
         jobs=int(options.rate * options.seconds),
@@ -59,7 +53,7 @@ def _one(options: argparse.Namespace, count: int) -> dict[str, float]:
         rate=options.rate,
     )
     minute = _Minute(count, options.payload)
-    outcome = harness.measure(load, options.folder, before=minute.prepare, after=minute.look)
+    outcome = harness.measure(load, options.folder, before=minute.prepare, after=minute.collect)
     lags = sorted(minute.lags_ms)
     figures = {
         "other_p50_ms": report.percentile(outcome.wait_us, 0.5) / 1e3,
@@ -72,7 +66,7 @@ def _one(options: argparse.Namespace, count: int) -> dict[str, float]:
 
 
 class _Minute:
-    """The :00 that is looked at."""
+    """The minute boundary at which all schedulers are due."""
 
     def __init__(self, count: int, payload: int) -> None:
         self._count = count
@@ -82,28 +76,28 @@ class _Minute:
         self.define_s = 0.0
 
     def prepare(self, broker: Broker) -> None:
-        """Make the definitions, and return a second before the next :00."""
+        """Create the schedulers, and return one second before the next minute starts."""
         began = time.monotonic()
         if self._count:
             asyncio.run(schedules.define(broker.url, self._count, "* * * * *", self._payload))
         self.define_s = time.monotonic() - began
         now = time.time()
-        self._at_ms = int((now + _LEAST_AHEAD_S) // 60 + 1) * 60_000
+        self._at_ms = int((now + _MIN_LEAD_S) // 60 + 1) * 60_000
         time.sleep(self._at_ms / 1000 - _BEFORE_S - now)
 
-    def look(self, broker: Broker) -> None:
-        """Find what was fired at :00. Raises AssertionError when a tick is missing or there twice."""
+    def collect(self, broker: Broker) -> None:
+        """Collect the delay of each tick, and check that each scheduler fired exactly once."""
         if not self._count:
             return
-        end = time.monotonic() + _PATIENCE_S
+        end = time.monotonic() + _TIMEOUT_S
         while broker.counted(_FIRED) < self._count and time.monotonic() < end:
             time.sleep(0.1)
         fired = self._fired(broker)
         times = Counter(name for name, _ in fired)
-        assert len(times) == self._count, f"{self._count - len(times)} definitions did not fire"
+        assert len(times) == self._count, f"{self._count - len(times)} schedulers did not fire"
         assert len(fired) == self._count, f"{len(fired) - self._count} ticks fired twice"
-        self.lags_ms = [made - self._at_ms for _, made in fired]
+        self.lags_ms = [created_ms - self._at_ms for _, created_ms in fired]
 
     def _fired(self, broker: Broker) -> list[tuple[str, int]]:
-        found = asyncio.run(schedules.runs(broker.url))
-        return [(name, made) for name, tick, made in found if tick == self._at_ms]
+        results = asyncio.run(schedules.runs(broker.url))
+        return [(name, created_ms) for name, tick, created_ms in results if tick == self._at_ms]

@@ -1,0 +1,53 @@
+"""Messages between the benchmark harness and its client processes."""
+
+from __future__ import annotations
+
+import msgspec
+
+QUEUE = "bench"
+WARM_UP = 1 << 31
+"""Job numbers at or above this value belong to the warm-up and are not measured."""
+
+
+class ProducerConfig(msgspec.Struct, frozen=True):
+    """The configuration of a producer.
+
+    The modes "add", "bulk" and "flow" keep `inflight` calls open. The mode "rate" adds `rate` jobs per second without
+    waiting for responses, offset by `phase` times the interval.
+    """
+
+    index: int
+    mode: str
+    jobs: int
+    payload: int
+    inflight: int = 1
+    batch: int = 100
+    rate: float = 0.0
+    phase: float = 0.0
+
+
+class WorkerConfig(msgspec.Struct, frozen=True):
+    """The configuration of a worker. It counts its jobs in slot `index` of the shared file `tally`."""
+
+    index: int
+    tally: str
+    concurrency: int
+
+
+class Produced(msgspec.Struct, frozen=True):
+    """A producer's results, including the acknowledgement latency of each job."""
+
+    acked: int
+    began_ns: int
+    ended_ns: int
+    cpu_s: float
+    ack_us: list[int]
+
+
+class Worked(msgspec.Struct, frozen=True):
+    """A worker's results. Each handled job has a key (producer << 32 | n) and a latency."""
+
+    keys: list[int]
+    wait_us: list[int]
+    last_ns: int
+    cpu_s: float
