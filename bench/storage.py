@@ -15,7 +15,7 @@ from anvilmq_broker.store.libsql.store import LibsqlStore
 QUEUE = "bench"
 
 
-class Chance:
+class RandomSource:
     """Generates real lease tokens, so that their cost is included."""
 
     def token(self) -> str:
@@ -27,7 +27,7 @@ class Chance:
 
 @contextmanager
 def fresh_store(folder: Path) -> Iterator[protocol.Store]:
-    store = LibsqlStore(folder / "data", chance=Chance(), durability="full")
+    store = LibsqlStore(folder / "data", rng=RandomSource(), durability="full")
     store.start()
     try:
         yield store

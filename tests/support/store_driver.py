@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.protocol import Applied, Slot
@@ -135,7 +135,7 @@ class StoreDriver:
 
     def exists(self, job: commands.JobRef) -> bool:
         """Whether the job is still there."""
-        return not isinstance(self.query(commands.GetJob(job, full=False)), Refused)
+        return not isinstance(self.query(commands.GetJob(job, full=False)), Rejection)
 
     def next_ready_at(self, queue: str = bundles.QUEUE) -> int | None:
         """What a batch says of the queue's line now."""

@@ -32,7 +32,7 @@ def run_child(argv: list[str], run: Callable[[Start, Line], int]) -> int:
 
     from anvilmq_broker.app import logs
     from anvilmq_broker.app.control import EXIT_START_REFUSED, Line
-    from anvilmq_broker.domain.errors import StartRefused
+    from anvilmq_broker.domain.errors import StartupError
 
     line = Line.inherited(int(argv[1]))
     try:
@@ -43,7 +43,7 @@ def run_child(argv: list[str], run: Callable[[Start, Line], int]) -> int:
     log = structlog.get_logger("anvilmq.app")
     try:
         return run(start, line)
-    except StartRefused as refused:
+    except StartupError as refused:
         line.fatal(refused.reason, refused.message)
         return EXIT_START_REFUSED
     except Exception as error:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 def _run(start: Start, line: Line) -> int:
     import structlog
 
-    from anvilmq_broker.domain.limits import Limits
+    from anvilmq_broker.domain.queues.limits import Limits
     from anvilmq_broker.engine.main import Config, run_engine
 
     settings = start.settings

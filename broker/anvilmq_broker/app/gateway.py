@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def _run(start: Start, line: Line) -> int:
-    from anvilmq_broker.domain.errors import StartRefused
+    from anvilmq_broker.domain.errors import StartupError
     from anvilmq_broker.gateway import main
     from anvilmq_broker.gateway.auth import TokensInvalid
     from anvilmq_broker.gateway.context import Identity
@@ -38,11 +38,11 @@ def _run(start: Start, line: Line) -> int:
     try:
         return main.run(config, line)
     except TokensInvalid as invalid:
-        raise StartRefused("tokens_invalid", f"ANVILMQ_TOKENS_FILE: {invalid}") from invalid
+        raise StartupError("tokens_invalid", f"ANVILMQ_TOKENS_FILE: {invalid}") from invalid
     except TlsInvalid as invalid:
-        raise StartRefused("tls_invalid", str(invalid)) from invalid
+        raise StartupError("tls_invalid", str(invalid)) from invalid
     except BindFailed as failed:
-        raise StartRefused("address_taken", f"ANVILMQ_GRPC_ADDRESS: {failed}") from failed
+        raise StartupError("address_taken", f"ANVILMQ_GRPC_ADDRESS: {failed}") from failed
 
 
 def _tls_files(settings: Settings) -> TlsFiles | None:

@@ -69,7 +69,7 @@ class Inproc:
         self._broker: InprocBroker | None = None
 
     async def start(self) -> None:
-        """Start the engine, and connect. Raises errors.StartRefused."""
+        """Start the engine, and connect. Raises errors.StartupError."""
         await self._engine.start()
         self._broker = await self._engine.connect()
         self._broker.lost.add_done_callback(lambda _: self._context.lost())
@@ -128,7 +128,7 @@ def in_memory(
 
     draw: so many bytes of chance, for tokens and jitter.
     """
-    engine = InprocEngine(MemoryStore(chance=SystemRandomSource(draw)), clock, held=True)
+    engine = InprocEngine(MemoryStore(rng=SystemRandomSource(draw)), clock, held=True)
     return Inproc(engine, clock=clock, timers=timers, ping_every_ms=HELD_PING_EVERY_MS), engine
 
 

@@ -8,9 +8,9 @@
     │   ├── Busy              somebody else writes to the file
     │   ├── Corrupt           the file is damaged
     │   └── Fenced            another broker has taken the file over
-    └── StartRefused          the engine must not start; has a reason, a message with a remedy
+    └── StartupError          the engine must not start; has a reason, a message with a remedy
 
-A refusal of one command or item is a value, `Refused`, never an exception: one bad item must not end the others.
+A refusal of one command or item is a value, `Rejection`, never an exception: one bad item must not end the others.
 `CODES` is the one table from a stable reason (semantics 7, api section 5) to its gRPC code.
 """
 
@@ -22,7 +22,7 @@ from typing import Final
 import msgspec
 
 
-class Refused(msgspec.Struct, frozen=True, array_like=True, tag=0, omit_defaults=True):
+class Rejection(msgspec.Struct, frozen=True, array_like=True, tag=0, omit_defaults=True):
     """One command or item that was refused; nothing was written for it.
 
     reason: a key of CODES. field: path relative to the item. index: place of the item in its batch, 0 for a
@@ -73,7 +73,7 @@ class Fenced(StoreError):
     """Another broker has started on this file since; this one must stop."""
 
 
-class StartRefused(BrokerError):
+class StartupError(BrokerError):
     """The engine must not start on this data. reason: a stable snake_case word; the message has the remedy."""
 
     def __init__(self, reason: str, message: str) -> None:

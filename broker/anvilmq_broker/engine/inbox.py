@@ -183,8 +183,8 @@ class Inbox:
         return Item(peer, call, claim)
 
 
-def _no_worker(worker_id: str) -> errors.Refused:
-    return errors.Refused(
+def _no_worker(worker_id: str) -> errors.Rejection:
+    return errors.Rejection(
         "WORKER_NOT_FOUND",
         f"no worker {worker_id!r} has a session; `anvilmq worker list` shows those that have",
         "worker_id",

@@ -79,7 +79,7 @@ class InprocEngine:
         """Why the engine stopped by itself; None while it has not."""
 
     async def start(self) -> None:
-        """Open the store and serve. Raises errors.StartRefused."""
+        """Open the store and serve. Raises errors.StartupError."""
         self._loop = asyncio.get_running_loop()
         opening = self._store.start()
         hello = link.Hello(

@@ -35,7 +35,7 @@ IDLE_MS: Final = 1_000
 STANDSTILL_MS: Final = 1_000
 """A turn that was late by more gives every lease the time that was lost."""
 STORAGE_FULL_RETRY_AFTER_MS: Final = 5_000
-_STORAGE_FULL: Final = errors.Refused(
+_STORAGE_FULL: Final = errors.Rejection(
     "STORAGE_FULL",
     "the volume has too little free space for new jobs; enlarge it, or wait until jobs were worked off and pruned",
     retry_after_ms=STORAGE_FULL_RETRY_AFTER_MS,

@@ -11,8 +11,9 @@ from typing import Final
 import msgspec
 
 from anvilmq_broker.clock import Clock, SystemClock
-from anvilmq_broker.domain import errors, localtime
-from anvilmq_broker.domain.limits import Limits
+from anvilmq_broker.domain import errors
+from anvilmq_broker.domain.queues.limits import Limits
+from anvilmq_broker.domain.schedules import localtime
 from anvilmq_broker.engine.inbox import PATIENCE_MS
 from anvilmq_broker.engine.loop import Engine
 from anvilmq_broker.engine.random_source import SystemRandomSource
@@ -45,13 +46,13 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def run_engine(config: Config, reporter: Reporter, warn: Callable[[str], None], clock: Clock | None = None) -> int:
-    """Serve until told to stop; the exit code. Raises errors.StartRefused; OSError when the socket cannot be bound.
+    """Serve until told to stop; the exit code. Raises errors.StartupError; OSError when the socket cannot be bound.
 
     warn: takes what the store wants its operator to know.
     """
     if not localtime.has_data():
         # Every schedule with a zone would stop, each with a problem of its own.
-        raise errors.StartRefused("zones_missing", "there is no data of time zones: install the package tzdata")
+        raise errors.StartupError("zones_missing", "there is no data of time zones: install the package tzdata")
     clock = clock or SystemClock()
     telemetry = Telemetry()
     store = open_store(config, warn)
@@ -88,14 +89,14 @@ def open_store(config: Config, warn: Callable[[str], None]) -> protocol.Store:
     if config.store == "memory":
         from anvilmq_broker.store.memory.store import MemoryStore
 
-        return MemoryStore(chance=SystemRandomSource(), limits=limits)
+        return MemoryStore(rng=SystemRandomSource(), limits=limits)
     from anvilmq_broker.store.libsql import guard, volume
     from anvilmq_broker.store.libsql.store import LibsqlStore
 
     guard.install(config.data_dir)
     return LibsqlStore(
         config.data_dir,
-        chance=SystemRandomSource(),
+        rng=SystemRandomSource(),
         durability="relaxed" if config.durability == "relaxed" else "full",
         limits=limits,
         lock_wait_s=config.lock_wait_ms / 1000,

@@ -15,7 +15,7 @@ _TOKENS: Final = 256
 
 
 class SystemRandomSource:
-    """`protocol.Chance` for production. draw: so many bytes nobody can guess."""
+    """`protocol.RandomSource` for production. draw: so many bytes nobody can guess."""
 
     def __init__(self, draw: Callable[[int], bytes] = os.urandom) -> None:
         self._draw = draw

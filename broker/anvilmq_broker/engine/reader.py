@@ -6,7 +6,8 @@ from typing import Final
 
 import msgspec
 
-from anvilmq_broker.domain import commands, view
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.jobs import view
 from anvilmq_broker.domain.state import TERMINAL, State, WaitReason
 from anvilmq_broker.engine.leases import Leases
 from anvilmq_broker.engine.sessions import Sessions

@@ -10,7 +10,8 @@ from collections.abc import Callable
 from typing import Final
 
 from anvilmq_broker.clock import Clock
-from anvilmq_broker.domain import commands, localtime
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.schedules import localtime
 from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.store import protocol
 
@@ -142,7 +143,7 @@ class Scheduler:
         if self._stopped and not self._retrying and self._clock.monotonic_ms() >= self._retry_ms:
             self._retry_ms = self._clock.monotonic_ms() + RETRY_MS
             self._retrying = list(self._stopped)
-            localtime.look_again()
+            localtime.refresh_zone_names()
         tried, self._retrying = self._retrying[:MOST_FIRED], self._retrying[MOST_FIRED:]
         return tried
 

@@ -13,7 +13,8 @@ from typing import Final
 import msgspec
 
 from anvilmq_broker.clock import Clock
-from anvilmq_broker.domain import commands, reach
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import InterruptCause
 from anvilmq_broker.engine.dispatch import Dispatcher, Pool
 from anvilmq_broker.engine.iteration import Said
@@ -290,5 +291,5 @@ class Sessions:
 def _is_listed(record: commands.WorkerRecord, query: commands.ListWorkers) -> bool:
     queues = [queue for pool in record.pools for queue in pool.queues]
     return (not query.queue or query.queue in queues) and (
-        query.allowed is None or any(reach.allowed(queue, query.allowed) for queue in queues)
+        query.allowed is None or any(queue_scope.allowed(queue, query.allowed) for queue in queues)
     )

@@ -10,7 +10,7 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.gateway import status
 from anvilmq_broker.gateway.context import Call, Context, expected
 from anvilmq_broker.gateway.refusals import Rejected, draining, malformed, not_ready
@@ -105,7 +105,7 @@ class AddStream:
                 outcome = commands.AddedJobs(0, 0) if asked.outcome is None else await asked.outcome
             except EngineLost:
                 raise not_ready() from None
-            if isinstance(outcome, Refused):
+            if isinstance(outcome, Rejection):
                 refused = jobs.refusal(batch, outcome)
             else:
                 jobs.fill(response, batch, expected(outcome, commands.AddedJobs))

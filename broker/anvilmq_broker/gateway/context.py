@@ -11,7 +11,7 @@ import msgspec
 
 from anvilmq_broker.clock import Clock
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.gateway.auth import Caller
 from anvilmq_broker.gateway.limits import Limits
 from anvilmq_broker.gateway.mapping import Shapes
@@ -162,7 +162,7 @@ def expected(outcome: object, kind: type[T]) -> T:
     """The outcome, which is a `kind`. Raises Rejected for a refusal."""
     if isinstance(outcome, kind):
         return outcome
-    assert isinstance(outcome, Refused), outcome
+    assert isinstance(outcome, Rejection), outcome
     raise Rejected(outcome)
 
 

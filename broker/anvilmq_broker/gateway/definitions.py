@@ -10,8 +10,9 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq_broker.domain import commands, schedule
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.schedules import schedule
 from anvilmq_broker.domain.state import CatchUp, Concurrency
 from anvilmq_broker.gateway import limits, mapping, validate
 from anvilmq_broker.gateway.refusals import (
@@ -70,7 +71,7 @@ def schedule_of(message: pb.SchedulerSpec | pb.PreviewScheduleRequest, field: st
             raise schedule_invalid(field, "needs one of cron and every_ms")
     except schedule.Invalid as error:
         path = f"{field}.{error.field}"
-        raise Rejected(Refused(error.reason, f"{path}: {error}", path)) from None
+        raise Rejected(Rejection(error.reason, f"{path}: {error}", path)) from None
     return _with_bounds(found, it, field)
 
 

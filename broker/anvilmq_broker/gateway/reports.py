@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.state import InterruptCause
 from anvilmq_broker.gateway.context import Context, Handle
 from anvilmq_broker.gateway.limits import MAX_LOG_LINES
@@ -86,7 +86,7 @@ class Reports:
         if sent.cancelled() or sent.exception() is not None:
             return
         outcome = sent.result()
-        if isinstance(outcome, Refused) and outcome.reason == "LEASE_LOST":
+        if isinstance(outcome, Rejection) and outcome.reason == "LEASE_LOST":
             self._lost(commands.Interrupt(lease.number, lease.created_ms, lease.token, InterruptCause.LEASE_LOST))
 
 

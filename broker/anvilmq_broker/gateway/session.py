@@ -16,7 +16,7 @@ from typing import Any, Final
 from google.protobuf.message import DecodeError
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.gateway import features, limits, mapping, validate
 from anvilmq_broker.gateway.context import Call, Context, Handle, expected
 from anvilmq_broker.gateway.frames import Outbox, lease_of
@@ -383,10 +383,10 @@ def _pools(opening: pb.WorkRequest.Open) -> dict[int, commands.Pool]:
 def _ended_by_engine(reason: str, worker_id: str) -> Rejected:
     if reason == "SESSION_REPLACED":
         message = f"worker {worker_id!r} has opened another session; only the newest of a worker_id is served"
-        return Rejected(Refused(reason, message, metadata={"worker_id": worker_id}))
+        return Rejected(Rejection(reason, message, metadata={"worker_id": worker_id}))
     return not_ready()
 
 
 def _silent(worker_id: str, longest_ms: int) -> Rejected:
     message = f"nothing was heard of worker {worker_id!r} for {longest_ms // 1_000} s; connect again with `resume`"
-    return Rejected(Refused("SESSION_TIMEOUT", message, metadata={"worker_id": worker_id}))
+    return Rejected(Rejection("SESSION_TIMEOUT", message, metadata={"worker_id": worker_id}))

@@ -13,7 +13,7 @@ from anvilmq_broker.domain.errors import (
     RESOURCE_EXHAUSTED,
     UNAVAILABLE,
     UNIMPLEMENTED,
-    Refused,
+    Rejection,
 )
 from anvilmq_proto.v1 import types_pb2
 
@@ -55,7 +55,7 @@ class Failure(Exception):
         return int(self.status.code)
 
 
-def of(refused: Refused, *, index: int | None = None) -> status_pb2.Status:
+def of(refused: Rejection, *, index: int | None = None) -> status_pb2.Status:
     """The status of a refused call. index: place of the item that refused its batch, told in the metadata."""
     code = CODES[refused.reason]
     status = status_pb2.Status(code=code, message=refused.message)
@@ -77,7 +77,7 @@ def of(refused: Refused, *, index: int | None = None) -> status_pb2.Status:
     return status
 
 
-def failure(refused: Refused, *, index: int | None = None) -> Failure:
+def failure(refused: Rejection, *, index: int | None = None) -> Failure:
     """The same, to be raised."""
     return Failure(of(refused, index=index))
 
@@ -93,7 +93,7 @@ def internal() -> Failure:
     return Failure(status_pb2.Status(code=INTERNAL, message="the broker failed; its log says why"))
 
 
-def item_error(refused: Refused, index: int) -> types_pb2.ItemError:
+def item_error(refused: Rejection, index: int) -> types_pb2.ItemError:
     """The refusal of item `index` of a batch; its field path stays relative to the item."""
     return types_pb2.ItemError(
         index=index,
@@ -106,7 +106,7 @@ def item_error(refused: Refused, index: int) -> types_pb2.ItemError:
     )
 
 
-def retry_after_ms(refused: Refused) -> int:
+def retry_after_ms(refused: Rejection) -> int:
     """When a repeat may help, in ms; 0 when it cannot."""
     if CODES[refused.reason] not in _MAY_REPEAT:
         return 0

@@ -8,7 +8,8 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands, parameters
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.flows import parameters
 from anvilmq_broker.gateway import definitions, limits, mapping, trees, validate
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.refusals import Rejected, batch_too_large, invalid, parameter_invalid, required

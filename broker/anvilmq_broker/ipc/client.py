@@ -21,7 +21,7 @@ MAX_UNANSWERED_ADD_BYTES: Final = link.MAX_UNANSWERED_BYTES * 3 // 4
 """Adds are refused first: what runs must be able to end."""
 _ADDING: Final = frozenset({commands.AddJobs, commands.AddFlows})
 _NEVER_REFUSED: Final = frozenset({commands.Settle, commands.Renew, commands.Report, commands.Reap})
-_OVERLOADED: Final = errors.Refused(
+_OVERLOADED: Final = errors.Rejection(
     "OVERLOADED",
     "too much is unanswered; try again after the given time",
     retry_after_ms=OVERLOADED_RETRY_AFTER_MS,
@@ -108,7 +108,7 @@ class FramedBroker:
             frame = link.encode(number, message)
         except link.FrameTooLarge as error:
             told = f"{error}; send less at once"
-            future.set_result(errors.Refused("BATCH_TOO_LARGE", told, metadata={"unit": "bytes"}))
+            future.set_result(errors.Rejection("BATCH_TOO_LARGE", told, metadata={"unit": "bytes"}))
             return call
         kind, size = type(message), len(frame)
         is_add = kind in _ADDING

@@ -59,7 +59,7 @@ class Broker(Protocol):
     hello: Hello
 
     async def submit(self, command: commands.Command | commands.DrainWorker, source: str = "") -> commands.Outcome:
-        """The outcome, after the commit; `Refused` is a value (OVERLOADED when too much is unanswered).
+        """The outcome, after the commit; `Rejection` is a value (OVERLOADED when too much is unanswered).
 
         source: who sends, such as a client's connection; each has its share of the bound on unanswered adds.
 
@@ -116,7 +116,7 @@ def encode_answer(call: int, answer: Reply) -> bytes:
         return encode(call, answer)
     except FrameTooLarge as error:
         told = f"the answer would be {error}; ask for less at once"
-        return encode(call, errors.Refused("BATCH_TOO_LARGE", told, metadata={"unit": "bytes"}))
+        return encode(call, errors.Rejection("BATCH_TOO_LARGE", told, metadata={"unit": "bytes"}))
 
 
 def decode_message(payload: bytes) -> tuple[int, Message]:

@@ -1,8 +1,8 @@
 """The seam between the engine and a store: commands in, outcomes and effects out; no SQL, row or connection in it.
 
 A batch is one transaction. The engine begins it with its clock, applies commands, lets idle workers claim, commits,
-and only then lets effects touch its memory and answers leave. A store keeps no time, draws no chance and makes no
-token of its own: `Chance` is handed in.
+and only then lets effects touch its memory and answers leave. A store keeps no time, draws no rng and makes no
+token of its own: `RandomSource` is handed in.
 """
 
 from __future__ import annotations
@@ -12,11 +12,13 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from anvilmq_broker.domain import commands, job, scheduler
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.jobs import job
+from anvilmq_broker.domain.schedules import scheduler
 from anvilmq_broker.domain.state import FinishReason, InterruptCause, State
 
 
-class Chance(Protocol):
+class RandomSource(Protocol):
     """Where unguessable and random values come from; tests hand in a seeded one."""
 
     def token(self) -> str:
@@ -296,7 +298,7 @@ class Store(Protocol):
     schema_version: int
 
     def start(self) -> Opening:
-        """Lock, check, open, migrate, take a new epoch. Raises errors.StartRefused with a remedy."""
+        """Lock, check, open, migrate, take a new epoch. Raises errors.StartupError with a remedy."""
 
     def begin(self, now_ms: int) -> Batch:
         """Open the transaction. now_ms never falls below an earlier one by the engine's doing.

@@ -10,8 +10,8 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, Final
 
 from anvilmq.cli.manifests import Problem, check_job
-from anvilmq_broker.domain import parameters, substitution
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows import parameters, substitution
 from anvilmq_proto.v1 import flow_template_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
@@ -51,7 +51,7 @@ def unused(template: pb.FlowTemplate) -> list[str]:
 def render(template: pb.FlowTemplate, parameters_json: str, run: Mapping[str, str]) -> types_pb2.FlowNode:
     """The tree for these parameters. run: time and date, such as {"run.time": …, "run.date": …}. Raises Problem."""
     bound = parameters.bind(_declared(template), parameters_json, "parameters")
-    if isinstance(bound, Refused):
+    if isinstance(bound, Rejection):
         raise Problem(bound.message)
     values = {"run.id": _RUN_ID, **run, **{f"params.{name}": value for name, value in bound.items()}}
     root = types_pb2.FlowNode()
@@ -105,7 +105,7 @@ def _faults(node: types_pb2.FlowNode, where: str, known: Collection[str]) -> Ite
 def _fault(check: Callable[[Any, Any], object], text: object, known: Collection[str]) -> str | None:
     try:
         check(text, known)
-    except substitution.Fault as fault:
+    except substitution.SubstitutionError as fault:
         return str(fault)
     return None
 
@@ -126,7 +126,7 @@ def _texts(node: types_pb2.FlowNode) -> Iterator[str]:
 def _names(text: str) -> Iterator[str]:
     try:
         yield from substitution.names(text)
-    except substitution.Fault:
+    except substitution.SubstitutionError:
         # Told by `lint`.
         return
 
@@ -144,5 +144,5 @@ def _render_job(job: types_pb2.JobSpec, where: str, values: Mapping[str, Any]) -
             for key in sorted(texts):
                 field = f"{name}.{key}"
                 texts[key] = substitution.render(texts[key], values)
-    except substitution.Fault as fault:
+    except substitution.SubstitutionError as fault:
         raise Problem(f"{where}.job.{field}: {fault}") from fault

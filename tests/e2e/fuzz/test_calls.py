@@ -33,7 +33,7 @@ class Fuzzed:
 
     def __init__(self, seed: int) -> None:
         self.requests = Requests(seed)
-        self._store = MemoryStore(chance=SystemRandomSource())
+        self._store = MemoryStore(rng=SystemRandomSource())
         self.broker = Inproc(InprocEngine(self._store, SystemClock()))
 
     async def define(self) -> None:

@@ -42,7 +42,7 @@ class Serving:
 @asynccontextmanager
 async def serving(files: TlsFiles | None = None) -> AsyncIterator[Serving]:
     """A broker with a memory store behind a port of its own."""
-    broker = Inproc(InprocEngine(MemoryStore(chance=SystemRandomSource()), SystemClock()))
+    broker = Inproc(InprocEngine(MemoryStore(rng=SystemRandomSource()), SystemClock()))
     await broker.start()
     server = Server(broker.gateway, Binding("127.0.0.1", 0, files))
     try:

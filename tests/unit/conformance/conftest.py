@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from anvilmq_broker.domain import limits
+from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.engine.inproc import InprocEngine
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.libsql.store import LibsqlStore
 from anvilmq_broker.store.memory import MemoryStore
-from tests.support.chance import SeededChance
 from tests.support.clock import FakeClock
+from tests.support.rng import SeededRandom
 from tests.support.socket_engine import SocketEngine
 from tests.support.store_driver import StoreDriver
 from tests.unit.conformance.lab import Lab
@@ -28,9 +28,9 @@ def clock() -> FakeClock:
 
 
 @pytest.fixture
-def chance() -> SeededChance:
-    """The chance that the store is given."""
-    return SeededChance()
+def rng() -> SeededRandom:
+    """The rng that the store is given."""
+    return SeededRandom()
 
 
 @pytest.fixture
@@ -40,14 +40,12 @@ def bounds() -> limits.Limits:
 
 
 @pytest.fixture(params=["memory", "libsql"])
-def open_store(
-    request: pytest.FixtureRequest, tmp_path: Path, chance: SeededChance, bounds: limits.Limits
-) -> OpenStore:
+def open_store(request: pytest.FixtureRequest, tmp_path: Path, rng: SeededRandom, bounds: limits.Limits) -> OpenStore:
     """Makes the store over the test's data, as often as it is called."""
     if request.param == "libsql":
-        return lambda: LibsqlStore(tmp_path / "data", chance=chance, limits=bounds)
+        return lambda: LibsqlStore(tmp_path / "data", rng=rng, limits=bounds)
     # A memory store outlives its stop: it is its own data.
-    store = MemoryStore(chance=chance, limits=bounds)
+    store = MemoryStore(rng=rng, limits=bounds)
     return lambda: store
 
 
@@ -60,12 +58,12 @@ def store(open_store: OpenStore, clock: FakeClock) -> Iterator[StoreDriver]:
 
 
 @pytest.fixture(params=["memory", "libsql", "libsql behind a socket"])
-def lab(request: pytest.FixtureRequest, tmp_path: Path, chance: SeededChance) -> Iterator[Lab]:
+def lab(request: pytest.FixtureRequest, tmp_path: Path, rng: SeededRandom) -> Iterator[Lab]:
     """The engine over each store in process, and over the default one through its socket."""
-    memory = MemoryStore(chance=chance)
+    memory = MemoryStore(rng=rng)
 
     def open_store() -> protocol.Store:
-        return memory if request.param == "memory" else LibsqlStore(tmp_path / "data", chance=chance)
+        return memory if request.param == "memory" else LibsqlStore(tmp_path / "data", rng=rng)
 
     # The path of a Unix socket is short, pytest's folders are not.
     with tempfile.TemporaryDirectory(prefix="anvilmq-") as folder:

@@ -1,6 +1,6 @@
 """Random histories, played to a store and to the memory store: every answer, effect and row must be the same.
 
-Both are given equal chance and equal time, so equality is exact but for what no promise covers: the wording of
+Both are given equal rng and equal time, so equality is exact but for what no promise covers: the wording of
 refusals, the order of effects inside a command, of transitions of different jobs inside a commit, of removal by a slice.
 """
 
@@ -16,16 +16,17 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from anvilmq_broker.clock import BrokerTime
-from anvilmq_broker.domain import commands, limits, state
+from anvilmq_broker.domain import commands, state
 from anvilmq_broker.domain.backoff import Backoff, Kind
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.libsql.store import LibsqlStore
 from anvilmq_broker.store.memory import MemoryStore
 from tests.support import bundles
 from tests.support.bundles import NO_BACKOFF, policy
-from tests.support.chance import SeededChance
 from tests.support.clock import FakeClock
+from tests.support.rng import SeededRandom
 
 QUEUES: Final = ("a", "b")
 NAMES: Final = ("n", "m")
@@ -85,12 +86,12 @@ more = st.sampled_from([False, False, True])
 
 
 class Side:
-    """One of the two stores, with its own copy of the same chance."""
+    """One of the two stores, with its own copy of the same rng."""
 
-    def __init__(self, open_store: Callable[[protocol.Chance], protocol.Store]) -> None:
-        self._chance = SeededChance()
+    def __init__(self, open_store: Callable[[protocol.RandomSource], protocol.Store]) -> None:
+        self._rng = SeededRandom()
         self._open_store = open_store
-        self.store = open_store(self._chance)
+        self.store = open_store(self._rng)
         self.store.start()
 
     def play(self, batch: Sequence[commands.Command], idle: dict[str, int], now_ms: int, *, commit: bool) -> list[Any]:
@@ -132,7 +133,7 @@ class Side:
         if crash:
             self.store.abandon()
         self.store.stop()
-        self.store = self._open_store(self._chance)
+        self.store = self._open_store(self._rng)
         return self.store.start()
 
 
@@ -164,8 +165,8 @@ def spelled_out(effect: protocol.Effect) -> list[protocol.Effect]:
 def plain(value: Any) -> Any:
     """A value in a form that compares equal when no promise is broken."""
     match value:
-        case Refused():
-            return ("Refused", value.reason, value.field, value.metadata, value.index, value.retry_after_ms)
+        case Rejection():
+            return ("Rejection", value.reason, value.field, value.metadata, value.index, value.retry_after_ms)
         case protocol.Applied():
             told = {repr(each): each for effect in value.effects for each in map(plain, spelled_out(effect))}
             return (plain(value.outcome), [told[each] for each in sorted(told)])
@@ -193,13 +194,13 @@ class StoreMachine(RuleBasedStateMachine):
         super().__init__()
         self._folder = tempfile.TemporaryDirectory(prefix="anvilmq-model-")
         data = Path(self._folder.name) / "data"
-        self._tested = Side(lambda chance: LibsqlStore(data, chance=chance, durability="relaxed", limits=BOUNDS))
+        self._tested = Side(lambda rng: LibsqlStore(data, rng=rng, durability="relaxed", limits=BOUNDS))
         memory: list[MemoryStore] = []
 
-        def open_memory(chance: protocol.Chance) -> MemoryStore:
+        def open_memory(rng: protocol.RandomSource) -> MemoryStore:
             # A memory store is its own data.
             if not memory:
-                memory.append(MemoryStore(chance=chance, limits=BOUNDS))
+                memory.append(MemoryStore(rng=rng, limits=BOUNDS))
             return memory[0]
 
         self._model = Side(open_memory)

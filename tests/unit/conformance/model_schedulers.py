@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.parameters import Parameter
+from anvilmq_broker.domain.flows.parameters import Parameter
 from anvilmq_broker.store import protocol
 from tests.support import bundles
 from tests.support.clock import START_MS

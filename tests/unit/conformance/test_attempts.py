@@ -7,7 +7,7 @@ from anvilmq_broker.domain.backoff import Backoff, Kind
 from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, State
 from anvilmq_broker.store import protocol
 from tests.support.bundles import NO_BACKOFF, complete, fail, lease, new_job, policy, ref, release
-from tests.support.chance import SeededChance
+from tests.support.rng import SeededRandom
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
 
@@ -51,10 +51,10 @@ def test_one_attempt_is_one_run(store: StoreDriver) -> None:
 
 @rule("1.6")
 def test_the_default_backoff_is_exponential_from_a_second_with_a_quarter_of_jitter(
-    store: StoreDriver, chance: SeededChance
+    store: StoreDriver, rng: SeededRandom
 ) -> None:
     added = store.add_one(policy=policy(max_attempts=9))
-    chance.spreads = [0.0, 0.0, 0.0, 0.999_999]
+    rng.spreads = [0.0, 0.0, 0.0, 0.999_999]
     assert delays(store, added, 3) == [1_000, 2_000, 4_000]
     (shortest,) = delays(store, added, 1)
     assert 6_000 <= shortest <= 6_001
@@ -82,10 +82,10 @@ def test_the_default_cap_is_five_minutes(store: StoreDriver) -> None:
 @pytest.mark.parametrize("spread", [0.0, 0.3, 0.999_999])
 @pytest.mark.parametrize("jitter", [0, 250, 1_000])
 def test_jitter_only_shortens_and_by_no_more_than_its_share(
-    store: StoreDriver, chance: SeededChance, spread: float, jitter: int
+    store: StoreDriver, rng: SeededRandom, spread: float, jitter: int
 ) -> None:
     added = store.add_one(policy=backoff(Kind.FIXED, 10_000, jitter_permille=jitter))
-    chance.spreads = [spread]
+    rng.spreads = [spread]
     (delay,) = delays(store, added, 1)
     assert 10_000 - 10 * jitter <= delay <= 10_000
     assert (delay == 10_000) == (spread == 0 or jitter == 0)
@@ -115,7 +115,7 @@ def test_a_backoff_of_nothing_joins_the_tail_of_the_class_at_once(store: StoreDr
 
 
 @rule("1.6")
-def test_a_worker_may_set_the_next_delay_beyond_cap_and_jitter(store: StoreDriver, chance: SeededChance) -> None:
+def test_a_worker_may_set_the_next_delay_beyond_cap_and_jitter(store: StoreDriver, rng: SeededRandom) -> None:
     added = store.add_one(policy=backoff(Kind.FIXED, 100, max_delay_ms=200, jitter_permille=1_000))
     store.settle_one(fail(store.start(), retry_after_ms=86_400_000))
     assert store.job(added).due_at_ms == store.now_ms + 86_400_000

@@ -3,7 +3,7 @@
 import asyncio
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.state import State, WaitReason
 from tests.support.bundles import NAME, QUEUE, complete, new_job, policy
 from tests.support.rules import rule
@@ -29,7 +29,7 @@ async def test_a_bulk_is_whole_or_not_at_all(lab: Lab) -> None:
         await rig.add_one(key="taken")
         bad = [new_job(), new_job(key="taken", data=b"other"), new_job()]
         refused = await rig.broker.submit(commands.AddJobs(bad))
-        assert isinstance(refused, Refused)
+        assert isinstance(refused, Rejection)
         assert (refused.reason, refused.index) == ("IDEMPOTENCY_KEY_REUSED", 1)
         assert await count(rig) == 1
         answer = await rig.broker.submit(commands.AddJobs(bad, atomic=False))
@@ -44,7 +44,7 @@ async def test_a_refused_call_spoils_no_call_that_came_with_it(lab: Lab) -> None
         await rig.add_one(key="taken")
         calls = [new_job(name="a"), new_job(key="taken", data=b"other"), new_job(name="b")]
         answers = await asyncio.gather(*(rig.broker.submit(commands.AddJobs([job])) for job in calls))
-        assert [isinstance(answer, Refused) for answer in answers] == [False, True, False]
+        assert [isinstance(answer, Rejection) for answer in answers] == [False, True, False]
         assert await count(rig) == 3
 
 
@@ -60,7 +60,7 @@ async def test_a_frame_sent_again_to_a_restarted_broker_adds_nothing(lab: Lab) -
         assert (again.first_number, again.created_ms) == (first.first_number, first.created_ms)
         assert await count(rig) == 2
         older = await rig.broker.submit(commands.AddJobs([new_job()], True, "p1", 6))
-        assert isinstance(older, Refused)
+        assert isinstance(older, Rejection)
         assert older.reason == "SEQUENCE_STALE"
 
 

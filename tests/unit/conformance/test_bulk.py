@@ -2,8 +2,9 @@
 
 import pytest
 
-from anvilmq_broker.domain import commands, limits
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.domain.state import State
 from tests.support.bundles import complete, new_job, slots
 from tests.support.rules import rule
@@ -39,7 +40,7 @@ def test_one_bad_item_refuses_the_batch_and_is_named(store: StoreDriver) -> None
     batch = taken(store)
     before = store.rows()
     refused = store.send(batch, idle=slots(9))
-    assert isinstance(refused, Refused)
+    assert isinstance(refused, Rejection)
     assert (refused.reason, refused.index) == ("IDEMPOTENCY_KEY_REUSED", 2)
     assert store.rows() == before
     assert store.effects == []
@@ -70,7 +71,7 @@ def test_a_refused_command_spoils_no_other_of_its_transaction(store: StoreDriver
         commands.AddJobs([new_job(name="x")]), batch, commands.AddJobs([new_job(name="y")])
     )
     assert isinstance(before.outcome, commands.AddedJobs)
-    assert isinstance(refused.outcome, Refused)
+    assert isinstance(refused.outcome, Rejection)
     assert isinstance(after.outcome, commands.AddedJobs)
     assert [delivery.name for delivery in store.claim(9)] == ["send", "x", "y"]
 
@@ -151,7 +152,7 @@ def test_an_older_seq_is_stale(store: StoreDriver) -> None:
     store.send(frame(5, "b"))
     before = store.rows()
     refused = store.send(frame(4, "c"))
-    assert isinstance(refused, Refused)
+    assert isinstance(refused, Rejection)
     assert refused.reason == "SEQUENCE_STALE"
     assert store.rows() == before
 

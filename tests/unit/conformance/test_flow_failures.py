@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from anvilmq_broker.domain import commands, events
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.state import AttemptOutcome, ChildFailure, FinishReason, InterruptCause, State
 from anvilmq_broker.store import protocol
 from tests.support.bundles import complete, fail, lease, policy, ref
@@ -218,7 +218,7 @@ def test_cancelling_a_flow_cancels_every_open_node_and_no_policy_acts(store: Sto
     assert store.claim(9) == []
     assert store.send(commands.CancelFlow(flow.ref)) == commands.CancelledFlow(0, 0)
     missing = store.send(commands.CancelFlow(flow["a"]))
-    assert isinstance(missing, Refused)
+    assert isinstance(missing, Rejection)
     assert missing.reason == "FLOW_NOT_FOUND"
 
 

@@ -4,8 +4,9 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import commands, limits
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.domain.state import AttemptOutcome, ChildFailure, FinishReason, State
 from anvilmq_broker.store import protocol
 from tests.support import bundles
@@ -18,7 +19,7 @@ KEY = commands.FlowKey(bundles.QUEUE, "parent", "k")
 
 
 def refusal(outcome: Any) -> str:
-    assert isinstance(outcome, Refused), outcome
+    assert isinstance(outcome, Rejection), outcome
     return outcome.reason
 
 
@@ -108,7 +109,7 @@ def test_bounds_are_those_of_the_resulting_tree_and_nothing_is_written(store: St
     held = merge(store, node("a"), node("x", key="held"), key=KEY)
     assert (refusal(held), held.field) == ("IDEMPOTENCY_KEY_REUSED", "children[1].job.idempotency_key")
     assert store.rows() == before
-    assert not isinstance(merge(store, node("a"), node("b"), key=KEY), Refused)
+    assert not isinstance(merge(store, node("a"), node("b"), key=KEY), Rejection)
 
 
 @rule("5.5")

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from anvilmq_broker.domain import commands, refusals
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain import commands, rejections
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.state import State
 from tests.support.bundles import complete, fail
 from tests.support.rules import rule
@@ -56,9 +56,9 @@ def test_what_concerns_a_node_of_another_queue_is_done_to_no_node(
     flow = plant(store, TREE).ref
     store.settle(fail(store.start(queue="a-2"), non_retryable=True))
     before = store.rows()
-    assert store.send(command(flow, ["mail", "a-*"])) == refusals.queue_not_reached("b")
+    assert store.send(command(flow, ["mail", "a-*"])) == rejections.queue_not_authorized("b")
     assert store.rows() == before
-    assert not isinstance(store.send(command(flow, ["mail", "a-*", "b"])), Refused)
+    assert not isinstance(store.send(command(flow, ["mail", "a-*", "b"])), Rejection)
     assert store.rows() != before
 
 

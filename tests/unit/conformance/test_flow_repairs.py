@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.state import ChildFailure, FinishReason, InterruptCause, State
 from anvilmq_broker.store import protocol
 from tests.support.bundles import complete, fail, lease, policy, release
@@ -17,7 +17,7 @@ ONCE = policy(max_attempts=1)
 
 
 def refusal(outcome: Any) -> str:
-    assert isinstance(outcome, Refused), outcome
+    assert isinstance(outcome, Rejection), outcome
     return outcome.reason
 
 

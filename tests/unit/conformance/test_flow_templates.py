@@ -5,10 +5,11 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import commands, ids, limits
-from anvilmq_broker.domain.definitions import Outcome
-from anvilmq_broker.domain.errors import Refused
-from anvilmq_broker.domain.parameters import Parameter
+from anvilmq_broker.domain import commands, ids
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows.parameters import Parameter
+from anvilmq_broker.domain.queues import limits
+from anvilmq_broker.domain.schedules.definitions import Outcome
 from anvilmq_broker.domain.state import CatchUp, Concurrency, State
 from anvilmq_broker.store import protocol
 from tests.support.bundles import complete, lease, policy, ref
@@ -37,8 +38,8 @@ def run(store: StoreDriver, parameters_json: str = '{"day":"mon"}', **options: A
     return store.send(commands.RunTemplate("nightly", parameters_json, **options))
 
 
-def refusal(outcome: Any) -> Refused:
-    assert isinstance(outcome, Refused), outcome
+def refusal(outcome: Any) -> Rejection:
+    assert isinstance(outcome, Rejection), outcome
     return outcome
 
 
@@ -426,7 +427,7 @@ def test_a_definition_names_a_template_that_is_there_with_parameters_that_fit(st
     for wrong in ("{}", '{"day":"$(params.day)"}', '{"day":7}'):
         outcome = refusal(define(store, wrong))
         assert (outcome.reason, outcome.field) == ("PARAMETER_INVALID", "scheduler.spec.flow.parameters_json")
-    assert not isinstance(define(store), Refused)
+    assert not isinstance(define(store), Rejection)
     wanted = commands.ListSchedulers(flow_template="nightly")
     assert [it.name for it in store.query(wanted).schedulers] == ["hourly"]
     assert store.query(commands.ListSchedulers(flow_template="other")).schedulers == []

@@ -5,8 +5,10 @@ from collections import Counter
 import msgspec
 import pytest
 
-from anvilmq_broker.domain import commands, job, limits
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.jobs import job
+from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.domain.state import ChildFailure, State, WaitReason
 from anvilmq_broker.store import protocol
 from tests.support import bundles
@@ -18,8 +20,8 @@ from tests.support.trees import flat, node, plant
 SMALL = limits.Limits(max_flow_depth=3, max_flow_nodes=5, max_queue_jobs=7)
 
 
-def refused(outcome: object) -> Refused:
-    assert isinstance(outcome, Refused), outcome
+def refused(outcome: object) -> Rejection:
+    assert isinstance(outcome, Rejection), outcome
     return outcome
 
 
@@ -310,7 +312,7 @@ def test_a_key_in_use_refuses_the_tree_and_tells_a_repeat_from_another_request(s
     twice = refused(store.send(commands.AddFlows([tree(b"x") + tree(b"x")[:0]] * 2)))
     assert twice.reason == "IDEMPOTENCY_KEY_REUSED"
     store.cancel(commands.JobRef(added.first_numbers[0] + 1, added.created_ms))
-    assert not isinstance(store.send(commands.AddFlows([tree(b"two")])), Refused)
+    assert not isinstance(store.send(commands.AddFlows([tree(b"two")])), Rejection)
 
 
 @rule("2.1")

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.state import State
 from tests.support.bundles import NAME, NO_BACKOFF, QUEUE, complete, fail, lease, new_job, policy, release
 from tests.support.rules import rule
@@ -14,10 +14,10 @@ from tests.support.store_driver import StoreDriver
 DAY = 86_400_000
 
 
-def add(store: StoreDriver, **fields: Any) -> commands.AddedJobs | Refused:
+def add(store: StoreDriver, **fields: Any) -> commands.AddedJobs | Rejection:
     """The answer to an add of one job."""
     answer = store.send(commands.AddJobs([new_job(**fields)]))
-    assert isinstance(answer, commands.AddedJobs | Refused)
+    assert isinstance(answer, commands.AddedJobs | Rejection)
     return answer
 
 
@@ -74,7 +74,7 @@ def test_another_request_with_the_key_is_refused_and_writes_nothing(store: Store
     store.add_one(key="k", data=b"1")
     before = store.rows()
     refused = add(store, key="k", data=b"2")
-    assert isinstance(refused, Refused)
+    assert isinstance(refused, Rejection)
     assert refused.reason == "IDEMPOTENCY_KEY_REUSED"
     assert (refused.metadata["queue"], refused.metadata["name"], refused.metadata["key"]) == (QUEUE, NAME, "k")
     assert refused.metadata["same_request"] == "false"
@@ -163,7 +163,7 @@ def test_the_mode_stored_with_a_key_decides(store: StoreDriver) -> None:
     single, kept = store.add_one(key="single", singleton=True), store.add_one(key="kept", data=b"1")
     assert earlier(store, key="single", data=b"any").ref == single
     refused = add(store, key="kept", data=b"any", singleton=True)
-    assert isinstance(refused, Refused)
+    assert isinstance(refused, Rejection)
     assert refused.reason == "IDEMPOTENCY_KEY_REUSED"
     assert store.state(kept) is State.WAITING
 

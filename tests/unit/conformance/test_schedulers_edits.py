@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.definitions import Outcome
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.schedules.definitions import Outcome
 from anvilmq_broker.store import protocol
 from tests.support import bundles
 from tests.support.rules import rule
@@ -16,7 +16,7 @@ from tests.unit.conformance.scheduling import HOUR, MINUTE, SECOND, Schedules, o
 
 def refused(outcome: object) -> tuple[str, str]:
     """Reason and message of a refusal."""
-    assert isinstance(outcome, Refused), outcome
+    assert isinstance(outcome, Rejection), outcome
     return outcome.reason, outcome.message
 
 

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.parameters import Parameter
+from anvilmq_broker.domain.flows.parameters import Parameter
 from anvilmq_broker.store.libsql import scheduler_queries
 from tests.support import bundles
 from tests.support.rules import rule

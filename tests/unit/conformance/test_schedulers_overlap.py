@@ -2,8 +2,9 @@
 
 import pytest
 
-from anvilmq_broker.domain import commands, limits
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.domain.state import Concurrency, FinishReason, InterruptCause, State
 from anvilmq_broker.store import protocol
 from tests.support import bundles
@@ -232,6 +233,6 @@ def test_a_trigger_without_room_is_refused_and_writes_nothing(schedules: Schedul
     store.add_one()
     rows = store.rows()
     refused = schedules.send(commands.TriggerScheduler("s", "k"))
-    assert isinstance(refused, Refused)
+    assert isinstance(refused, Rejection)
     assert refused.reason == "QUEUE_FULL"
     assert store.rows() == rows

@@ -2,7 +2,9 @@
 
 import pytest
 
-from anvilmq_broker.domain import commands, events, limits, localtime, scheduler
+from anvilmq_broker.domain import commands, events
+from anvilmq_broker.domain.queues import limits
+from anvilmq_broker.domain.schedules import localtime, scheduler
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from tests.support import bundles
@@ -255,14 +257,14 @@ def test_a_schedule_whose_zone_is_back_goes_on_from_now_when_it_is_tried_again(
 ) -> None:
     known = frozenset({"Etc/UTC"})
     monkeypatch.setattr(localtime, "available_timezones", lambda: known)
-    localtime.look_again()
+    localtime.refresh_zone_names()
     scheduler._timing.cache_clear()
     bad = schedules.define(cron="* * * * *", time_zone="Europe/Berlin")
     assert bad.problem_reason == "TIME_ZONE_UNKNOWN"
     schedules.fire(bad.uid)
     assert schedules.get() == bad
     monkeypatch.undo()
-    localtime.look_again()
+    localtime.refresh_zone_names()
     schedules.fire(bad.uid)
     found = schedules.get()
     assert (found.problem_reason, found.run_count, found.missed_count) == ("", 0, 0)

@@ -7,8 +7,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands, scheduler
-from anvilmq_broker.domain.scheduler import Scheduler
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.schedules import scheduler
+from anvilmq_broker.domain.schedules.scheduler import Scheduler
 
 RUN = commands.JobRef(7, 1_000)
 

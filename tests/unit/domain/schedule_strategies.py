@@ -2,7 +2,7 @@
 
 from hypothesis import strategies as st
 
-from anvilmq_broker.domain import cron
+from anvilmq_broker.domain.schedules import cron
 from tests.unit.domain import schedule_oracle
 
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands, definitions, scheduler
-from anvilmq_broker.domain.definitions import Outcome, Upserted
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.schedules import definitions, scheduler
+from anvilmq_broker.domain.schedules.definitions import Outcome, Upserted
 from tests.support.clock import START_MS
 from tests.support.rules import rule
 
@@ -15,7 +16,7 @@ OWNER = commands.Owner("JobScheduler", "shop", "nightly", "u-1", generation=5)
 SPEC = commands.SchedulerSpec(every_ms=60_000, job=commands.NewJob("q", "n"))
 
 
-def upsert(stored: scheduler.Scheduler | None, owner: commands.Owner | None, **fields: object) -> Upserted | Refused:
+def upsert(stored: scheduler.Scheduler | None, owner: commands.Owner | None, **fields: object) -> Upserted | Rejection:
     """What an upsert of the same content by that owner comes to."""
     wanted = commands.UpsertScheduler("nightly", SPEC, owner, **fields)  # type: ignore[arg-type]
     return definitions.upsert(stored, wanted, lambda: "uid", START_MS)
@@ -49,17 +50,17 @@ def test_an_older_generation_of_the_same_resource_is_ignored_and_a_newer_one_rec
 @pytest.mark.parametrize("other", [{"kind": "Other"}, {"namespace": "other"}, {"name": "other"}])
 def test_another_resource_does_not_get_it(other: dict[str, str]) -> None:
     refused = upsert(stored(OWNER), replace(OWNER, **other), adopt=True)
-    assert isinstance(refused, Refused)
+    assert isinstance(refused, Rejection)
     assert (refused.reason, refused.metadata["name"]) == ("NAME_CONFLICT", "nightly")
 
 
 @rule("6.7")
 def test_one_without_owner_is_adopted_when_that_is_asked_for_and_an_owned_one_is_edited_by_its_owner_alone() -> None:
     refused, adopted = upsert(stored(None), OWNER), upsert(stored(None), OWNER, adopt=True)
-    assert isinstance(refused, Refused)
+    assert isinstance(refused, Rejection)
     assert refused.reason == "NAME_CONFLICT"
     assert isinstance(adopted, Upserted)
     assert (adopted.outcome, adopted.after.next_tick_ms) == (Outcome.UPDATED, stored(None).next_tick_ms)
     alone = upsert(stored(OWNER), None)
-    assert isinstance(alone, Refused)
+    assert isinstance(alone, Rejection)
     assert alone.reason == "OWNED_BY_CRD"

@@ -2,9 +2,9 @@
 
 import pytest
 
-from anvilmq_broker.domain import parameters
-from anvilmq_broker.domain.errors import Refused
-from anvilmq_broker.domain.parameters import Parameter
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows import parameters
+from anvilmq_broker.domain.flows.parameters import Parameter
 
 STRING, INTEGER, NUMBER, BOOLEAN, OBJECT, ARRAY = range(1, 7)
 
@@ -34,11 +34,11 @@ def test_a_value_of_another_type_is_refused_where_it_is_given_and_as_default(
     type_: int, good: str, bad: list[str]
 ) -> None:
     declared = [Parameter("p", type_)]
-    assert not isinstance(parameters.bind(declared, f'{{"p":{good}}}'), Refused)
+    assert not isinstance(parameters.bind(declared, f'{{"p":{good}}}'), Rejection)
     assert parameters.check([Parameter("p", type_, good)]) is None
     for text in bad:
         refused = parameters.bind(declared, f'{{"p":{text}}}')
-        assert isinstance(refused, Refused)
+        assert isinstance(refused, Rejection)
         assert (refused.reason, refused.metadata) == ("PARAMETER_INVALID", {"parameter": "p"})
         declared_so = parameters.check([Parameter("p", type_, text)])
         assert declared_so is not None
@@ -58,7 +58,7 @@ def test_a_value_of_another_type_is_refused_where_it_is_given_and_as_default(
 )
 def test_missing_unknown_and_not_allowed_values_are_refused(given: str, said: str) -> None:
     refused = parameters.bind([Parameter("day", STRING, None, "", ('"a"', '"b"'))], given)
-    assert isinstance(refused, Refused)
+    assert isinstance(refused, Rejection)
     assert refused.reason == "PARAMETER_INVALID"
     assert said in refused.message
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from anvilmq_broker.domain import cron, schedule
+from anvilmq_broker.domain.schedules import cron, schedule
 from tests.support.rules import rule
 
 ALL_MINUTES = tuple(range(60))

@@ -17,7 +17,7 @@ from cronsim import CronSim
 from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
 
-from anvilmq_broker.domain import cron, schedule
+from anvilmq_broker.domain.schedules import cron, schedule
 from tests.support.rules import rule
 from tests.unit.domain import schedule_strategies
 from tests.unit.domain.schedule_oracle import WEEKDAYS

@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from anvilmq_broker.domain import schedule
+from anvilmq_broker.domain.schedules import schedule
 from tests.support.rules import rule
 
 BERLIN = "Europe/Berlin"

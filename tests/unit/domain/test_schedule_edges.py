@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo, available_timezones
 
 import pytest
 
-from anvilmq_broker.domain import cron, localtime, schedule
+from anvilmq_broker.domain.schedules import cron, localtime, schedule
 from tests.support.rules import rule
 from tests.unit.domain.schedule_oracle import ZONES
 

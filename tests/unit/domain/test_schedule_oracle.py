@@ -8,7 +8,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from anvilmq_broker.domain import schedule
+from anvilmq_broker.domain.schedules import schedule
 from tests.support.rules import rule
 from tests.unit.domain import schedule_oracle, schedule_strategies
 

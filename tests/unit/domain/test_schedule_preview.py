@@ -8,8 +8,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from anvilmq_broker.domain import commands, schedule, schedule_words
+from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.commands import SchedulerSpec
+from anvilmq_broker.domain.schedules import describe, schedule
 from tests.support.rules import rule
 from tests.unit.domain import schedule_strategies
 
@@ -23,21 +24,21 @@ def at(text: str) -> int:
 
 def shown(spec: commands.SchedulerSpec, after: str, count: int = 5) -> list[str]:
     """The local times of a preview."""
-    return [tick.local for tick in schedule_words.preview(spec, at(after), count).ticks]
+    return [tick.local for tick in describe.preview(spec, at(after), count).ticks]
 
 
 def warnings(cron: str, zone: str, after: str, count: int) -> list[str]:
     """The warnings of a preview."""
-    return schedule_words.preview(SchedulerSpec(cron=cron, time_zone=zone), at(after), count).warnings
+    return describe.preview(SchedulerSpec(cron=cron, time_zone=zone), at(after), count).warnings
 
 
 @rule("6.8")
 def test_a_preview_shows_the_next_ticks_in_local_time_and_in_words() -> None:
-    found = schedule_words.preview(SchedulerSpec(cron="30 2 * * *", time_zone=BERLIN), at("2027-01-01T00:00+01:00"), 2)
-    assert found == schedule_words.Preview(
+    found = describe.preview(SchedulerSpec(cron="30 2 * * *", time_zone=BERLIN), at("2027-01-01T00:00+01:00"), 2)
+    assert found == describe.Preview(
         ticks=[
-            schedule_words.Tick(at("2027-01-01T02:30+01:00"), "2027-01-01T02:30:00+01:00"),
-            schedule_words.Tick(at("2027-01-02T02:30+01:00"), "2027-01-02T02:30:00+01:00"),
+            describe.Tick(at("2027-01-01T02:30+01:00"), "2027-01-01T02:30:00+01:00"),
+            describe.Tick(at("2027-01-02T02:30+01:00"), "2027-01-02T02:30:00+01:00"),
         ],
         description="At 02:30 every day",
         warnings=[],
@@ -63,7 +64,7 @@ def test_after_is_exclusive_and_start_and_end_are_inclusive() -> None:
     assert [tick[14:16] for tick in shown(minutely, "2027-01-01T00:02Z")] == ["03", "04"]
     assert shown(minutely, "2027-01-01T00:04Z") == []
     every = SchedulerSpec(every_ms=100, start_at_ms=1_000, end_at_ms=1_200)
-    assert [tick.at_ms for tick in schedule_words.preview(every, 0, 9).ticks] == [1_000, 1_100, 1_200]
+    assert [tick.at_ms for tick in describe.preview(every, 0, 9).ticks] == [1_000, 1_100, 1_200]
 
 
 @rule("6.8")
@@ -75,15 +76,13 @@ def test_a_limit_is_obeyed(limit: int, count: int, expected: int) -> None:
 @rule("6.8")
 def test_a_schedule_whose_end_is_over_shows_its_words_alone() -> None:
     over = SchedulerSpec(cron="0 2 * * *", end_at_ms=1_000)
-    assert schedule_words.preview(over, at("2027-01-01T00:00Z"), 5) == schedule_words.Preview(
-        [], "At 02:00 every day", []
-    )
+    assert describe.preview(over, at("2027-01-01T00:00Z"), 5) == describe.Preview([], "At 02:00 every day", [])
 
 
 @rule("6.8")
 def test_a_preview_of_what_is_not_accepted_is_refused() -> None:
     with pytest.raises(schedule.Invalid) as refused:
-        schedule_words.preview(SchedulerSpec(cron="0 0 31 2 *"), 0, 5)
+        describe.preview(SchedulerSpec(cron="0 0 31 2 *"), 0, 5)
     assert refused.value.field == "cron"
 
 
@@ -209,7 +208,7 @@ def test_a_preview_is_what_comes_and_lies_between_start_and_end(
     spec = SchedulerSpec(
         cron=text, time_zone=zone, start_at_ms=max(start_ms, 0), end_at_ms=max(start_ms + lasts, 1), limit=limit
     )
-    ticks = [tick.at_ms for tick in schedule_words.preview(spec, after_ms, 5).ticks]
+    ticks = [tick.at_ms for tick in describe.preview(spec, after_ms, 5).ticks]
     when = schedule.parse_cron(text, zone)
     low = max(after_ms, spec.start_at_ms - 1)
     assert len(ticks) == min(when.count(low, spec.end_at_ms), 5, limit or 5)

@@ -7,7 +7,7 @@ from itertools import pairwise
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from anvilmq_broker.domain import schedule
+from anvilmq_broker.domain.schedules import schedule
 from tests.support.rules import rule
 from tests.unit.domain import schedule_strategies
 

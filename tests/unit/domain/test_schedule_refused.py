@@ -2,7 +2,7 @@
 
 import pytest
 
-from anvilmq_broker.domain import localtime, schedule
+from anvilmq_broker.domain.schedules import localtime, schedule
 from tests.support.rules import rule
 
 REFUSED = {

@@ -7,7 +7,7 @@ from itertools import product
 import pytest
 from hypothesis import given, settings
 
-from anvilmq_broker.domain import cron, schedule, schedule_words
+from anvilmq_broker.domain.schedules import cron, describe, schedule
 from tests.support.rules import rule
 from tests.unit.domain import schedule_strategies
 
@@ -84,7 +84,7 @@ WORDS = {
 @rule("6.8")
 @pytest.mark.parametrize("text", WORDS)
 def test_an_expression_in_words(text: str) -> None:
-    assert schedule_words.words(schedule.parse_cron(text)) == WORDS[text]
+    assert describe.description(schedule.parse_cron(text)) == WORDS[text]
 
 
 @rule("6.8")
@@ -107,14 +107,14 @@ def test_an_expression_in_words(text: str) -> None:
     ],
 )
 def test_an_interval_in_words(every_ms: int, offset_ms: int, words: str) -> None:
-    assert schedule_words.words(schedule.parse_every(every_ms, offset_ms)) == words
+    assert describe.description(schedule.parse_every(every_ms, offset_ms)) == words
 
 
 @rule("6.8")
 @settings(max_examples=200, deadline=None, derandomize=True)
 @given(schedule_strategies.SECOND_EXPRESSIONS)
 def test_every_expression_that_is_accepted_has_words(text: str) -> None:
-    words = schedule_words.words(schedule.parse_cron(text))
+    words = describe.description(schedule.parse_cron(text))
     assert words.startswith(("At ", "Every "))
     assert "  " not in words
     assert words == words.strip()
@@ -142,7 +142,7 @@ def test_expressions_with_the_same_words_are_due_at_the_same_times() -> None:
     for text in map(" ".join, product(seconds, minutes, hours, days)):
         when = schedule.parse_cron(text)
         meaning = (*_slots(when.fields), *(tuple(when.fields.days_of(2028, month)) for month in range(1, 13)))
-        assert meanings.setdefault(schedule_words.words(when), meaning) == meaning, text
+        assert meanings.setdefault(describe.description(when), meaning) == meaning, text
 
 
 def _slots(fields: cron.Fields) -> tuple[object, ...]:

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from anvilmq_broker.domain import schedule, scheduler
+from anvilmq_broker.domain.schedules import schedule, scheduler
 from anvilmq_broker.domain.state import CatchUp
 from tests.support.rules import rule
 from tests.unit.domain import schedule_strategies
@@ -97,7 +97,7 @@ def test_ticks_before_and_after_the_start_of_the_broker_are_told_apart() -> None
 
 @rule("6.5")
 def test_more_live_ticks_than_a_turn_takes_come_in_the_next_turns(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(scheduler, "MOST_LIVE_RUNS", 3)
+    monkeypatch.setattr(scheduler, "MAX_LIVE_RUNS", 3)
     it, found = made("* * * * *"), list[list[int]]()
     while (it.next_tick_ms or 0) <= NOON + 7 * MINUTE_MS:
         ticks, it = fire(it, NOON + 7 * MINUTE_MS, serving_since_ms=NOON)

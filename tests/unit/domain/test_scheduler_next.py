@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands, schedule, scheduler
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.schedules import schedule, scheduler
 from tests.support.rules import rule
 from tests.unit.domain.definitions_made import NOON, RUN, at, fire, made, spec, with_run_count
 

@@ -5,8 +5,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from anvilmq_broker.domain import substitution
-from anvilmq_broker.domain.substitution import Fault
+from anvilmq_broker.domain.flows import substitution
+from anvilmq_broker.domain.flows.substitution import SubstitutionError
 
 VALUES = {
     "params.n": 7,
@@ -65,23 +65,23 @@ def test_texts_outside_json_take_values_as_text(text: str, rendered: str) -> Non
 
 @pytest.mark.parametrize("text", ["$(params.o)", "$(params.a)", "x$(params.o)"])
 def test_an_object_or_array_inside_text_is_refused(text: str) -> None:
-    with pytest.raises(Fault, match="whole value"):
+    with pytest.raises(SubstitutionError, match="whole value"):
         substitution.render(text, VALUES)
 
 
 @pytest.mark.parametrize("text", ["$(params.absent)", "$(run.nr)", "$(n)", "$()", "$( params.n)"])
 def test_an_unknown_name_is_refused_with_those_that_are_known(text: str) -> None:
-    with pytest.raises(Fault, match=r"known are params\.a, .*run\.id"):
+    with pytest.raises(SubstitutionError, match=r"known are params\.a, .*run\.id"):
         substitution.check(text, KNOWN)
-    with pytest.raises(Fault):
+    with pytest.raises(SubstitutionError):
         substitution.check_json(msgspec.json.encode({"k": [text]}), KNOWN)
-    with pytest.raises(Fault):
+    with pytest.raises(SubstitutionError):
         substitution.render(text, VALUES)
 
 
 @pytest.mark.parametrize("text", ["$(", "a $(params.n", "$(params.n $(params.n)"])
 def test_a_placeholder_that_is_not_closed_is_refused_with_the_remedy(text: str) -> None:
-    with pytest.raises(Fault, match=r"write '\$\$\('"):
+    with pytest.raises(SubstitutionError, match=r"write '\$\$\('"):
         substitution.check(text, KNOWN)
 
 
@@ -89,9 +89,9 @@ def test_a_placeholder_that_is_not_closed_is_refused_with_the_remedy(text: str) 
     "data", [b"", b"{", b"$(params.n)", b'"\xff$("', b"'a'", b'"a" "b"', b"[" * 5_000 + b"]" * 5_000]
 )
 def test_data_that_is_not_json_is_refused(data: bytes) -> None:
-    with pytest.raises(Fault, match="JSON"):
+    with pytest.raises(SubstitutionError, match="JSON"):
         substitution.check_json(data, KNOWN)
-    with pytest.raises(Fault, match="JSON"):
+    with pytest.raises(SubstitutionError, match="JSON"):
         substitution.render_json(data, VALUES)
 
 
@@ -116,8 +116,10 @@ def test_json_with_every_sign_doubled_renders_to_what_it_was(value: object) -> N
 @pytest.mark.parametrize("text", ["$(params.s)" * 3, "$(params.s), $(params.n)$(params.s)$(params.s)"])
 def test_no_more_is_inserted_than_there_is_room_for(text: str) -> None:
     size = len(VALUES["params.s"])  # type: ignore[arg-type]
-    substitution.render("$(params.s)$(params.s)", VALUES, substitution.Room(2 * size))
-    with pytest.raises(substitution.NoRoom):
-        substitution.render(text, VALUES, substitution.Room(2 * size + 1))
-    with pytest.raises(substitution.NoRoom):
-        substitution.render_json(b'["$(params.o)","$(params.o)"]', VALUES, substitution.Room(2 * len('{"k":[1]}') - 1))
+    substitution.render("$(params.s)$(params.s)", VALUES, substitution.Budget(2 * size))
+    with pytest.raises(substitution.BudgetExceeded):
+        substitution.render(text, VALUES, substitution.Budget(2 * size + 1))
+    with pytest.raises(substitution.BudgetExceeded):
+        substitution.render_json(
+            b'["$(params.o)","$(params.o)"]', VALUES, substitution.Budget(2 * len('{"k":[1]}') - 1)
+        )

@@ -12,8 +12,8 @@ from anvilmq_broker.engine.inproc import InprocBroker, InprocEngine
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.memory import MemoryStore
 from tests.support import bundles
-from tests.support.chance import SeededChance
 from tests.support.clock import FakeClock
+from tests.support.rng import SeededRandom
 from tests.support.store_driver import refs
 
 
@@ -66,7 +66,7 @@ class Rig:
 
     def __init__(self, store: protocol.Store | None = None) -> None:
         self.clock = FakeClock()
-        self.store = store or MemoryStore(chance=SeededChance())
+        self.store = store or MemoryStore(rng=SeededRandom())
         self.engine = InprocEngine(self.store, self.clock, held=True)
         self._sessions = 0
 
@@ -147,7 +147,7 @@ def _value(sample: metrics.Sample) -> float:
     return float(sum(sample.buckets)) if sample.buckets else sample.value
 
 
-def refused(outcome: object) -> errors.Refused:
+def refused(outcome: object) -> errors.Rejection:
     """The outcome, which must be a refusal."""
-    assert isinstance(outcome, errors.Refused), outcome
+    assert isinstance(outcome, errors.Rejection), outcome
     return outcome

@@ -12,7 +12,7 @@ from anvilmq_broker.ipc.link import MAX_FRAME_BYTES, EngineLost
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.memory import MemoryStore
 from tests.support import bundles
-from tests.support.chance import SeededChance
+from tests.support.rng import SeededRandom
 from tests.support.rules import rule
 from tests.unit.engine.rig import Rig, refused
 
@@ -21,7 +21,7 @@ class FailingStore(MemoryStore):
     """A memory store whose batches fail as the test says. fail: called with begin, apply, claim or commit."""
 
     def __init__(self) -> None:
-        super().__init__(chance=SeededChance())
+        super().__init__(rng=SeededRandom())
         self.fail: Callable[[str, Any], None] = lambda what, detail: None
         self.accepting = True
         self.abandoned = False
@@ -259,6 +259,6 @@ class VerboseStore(MemoryStore):
 
 @rule("7")
 async def test_an_answer_that_is_too_large_is_refused_and_the_engine_goes_on() -> None:
-    async with Rig(VerboseStore(chance=SeededChance())) as rig:
+    async with Rig(VerboseStore(rng=SeededRandom())) as rig:
         assert refused(await rig.broker.query(commands.ListTemplates())).reason == "BATCH_TOO_LARGE"
         await rig.add(bundles.new_job())

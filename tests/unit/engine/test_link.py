@@ -143,7 +143,7 @@ async def test_a_frame_of_sixteen_mebibytes_passes(engine: Echo, path: Path) -> 
 async def test_a_frame_that_no_link_carries_is_refused_and_nothing_is_sent(engine: Echo, path: Path) -> None:
     broker = await SocketBroker.connect(path)
     answer = await broker.submit(_add(*[bytes(1 << 20)] * 21))
-    assert isinstance(answer, errors.Refused)
+    assert isinstance(answer, errors.Rejection)
     assert answer.reason == "BATCH_TOO_LARGE"
     assert await broker.submit(_add(b"")) == commands.AddedJobs(1, 0)
     await broker.close()
@@ -158,18 +158,18 @@ async def test_too_much_unanswered_refuses_adds_first_then_others_and_settlement
     open_calls = [asyncio.ensure_future(broker.submit(_add(bytes(1 << 20)))) for _ in range(5)]
     await asyncio.sleep(0)
     refused = await broker.submit(_add(bytes(1 << 20)))
-    assert isinstance(refused, errors.Refused)
+    assert isinstance(refused, errors.Rejection)
     assert (refused.reason, refused.retry_after_ms) == ("OVERLOADED", client.OVERLOADED_RETRY_AFTER_MS)
     one_mebibyte = commands.CancelJob(commands.JobRef(1, 1), "x" * (1 << 20))
     open_calls += [asyncio.ensure_future(broker.submit(one_mebibyte)) for _ in range(2)]
     await asyncio.sleep(0)
     refused = await broker.submit(one_mebibyte)
-    assert isinstance(refused, errors.Refused)
+    assert isinstance(refused, errors.Rejection)
     settlement = commands.Settlement(1, 1, "t", 1, bytes(1 << 20))
     open_calls += [asyncio.ensure_future(broker.submit(commands.Settle([settlement]))) for _ in range(4)]
     await asyncio.sleep(0)
     engine.silent.clear()
-    assert not any(isinstance(answer, errors.Refused) for answer in await asyncio.gather(*open_calls))
+    assert not any(isinstance(answer, errors.Rejection) for answer in await asyncio.gather(*open_calls))
     assert isinstance(await broker.submit(_add(b"")), commands.AddedJobs)
     await broker.close()
 
@@ -183,7 +183,7 @@ async def test_a_producer_that_floods_is_overloaded_alone(engine: Echo, path: Pa
     await asyncio.sleep(0)
     engine.silent.clear()
     assert [type(each) for each in await asyncio.gather(*others)] == [commands.AddedJobs] * 5
-    refused = [each for each in await asyncio.gather(*flood) if isinstance(each, errors.Refused)]
+    refused = [each for each in await asyncio.gather(*flood) if isinstance(each, errors.Rejection)]
     assert {each.reason for each in refused} == {"OVERLOADED"}
     await broker.close()
 
@@ -193,7 +193,7 @@ async def test_a_request_larger_than_the_bound_goes_when_nothing_of_its_kind_is_
     broker = await SocketBroker.connect(path)
     large = asyncio.ensure_future(broker.submit(_add(*[bytes(1 << 20)] * 10)))
     await asyncio.sleep(0)
-    assert isinstance(await broker.submit(_add(b"")), errors.Refused)
+    assert isinstance(await broker.submit(_add(b"")), errors.Rejection)
     engine.silent.clear()
     assert await large == commands.AddedJobs(10, 0)
     await broker.close()
@@ -304,7 +304,7 @@ def test_every_message_and_reply_passes_the_link_unchanged() -> None:
         commands.DrainWorker("w"),
     ):
         assert link.decode_message(link.encode(3, message)[4:]) == (3, message)
-    refused = errors.Refused("OVERLOADED", "later", retry_after_ms=5)
+    refused = errors.Rejection("OVERLOADED", "later", retry_after_ms=5)
     for reply in (
         refused,
         commands.Done(),
@@ -318,7 +318,7 @@ def test_every_message_and_reply_passes_the_link_unchanged() -> None:
 def test_an_answer_that_no_frame_could_hold_is_a_refusal() -> None:
     huge = commands.AddedJobs(1, 2, states=b"x" * (link.MAX_FRAME_BYTES + 1))
     call, answer = link.decode_reply(link.encode_answer(7, huge)[4:])
-    assert isinstance(answer, errors.Refused)
+    assert isinstance(answer, errors.Rejection)
     assert (call, answer.reason) == (7, "BATCH_TOO_LARGE")
 
 

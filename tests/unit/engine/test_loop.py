@@ -17,8 +17,8 @@ from anvilmq_broker.store import protocol
 from anvilmq_broker.store.memory import MemoryStore
 from anvilmq_broker.store.memory.batch import MemoryBatch
 from tests.support import bundles
-from tests.support.chance import SeededChance
 from tests.support.clock import FakeClock
+from tests.support.rng import SeededRandom
 from tests.support.rules import rule
 from tests.support.trees import flat, node
 from tests.unit.engine.rig import Rig
@@ -56,7 +56,7 @@ class Bench:
     def __init__(self, clock: FakeClock | None = None) -> None:
         self.clock = clock or FakeClock()
         self.hub = SleepyHub(self.clock)
-        self.store = MemoryStore(chance=SeededChance())
+        self.store = MemoryStore(rng=SeededRandom())
         self.engine = Engine(self.store, self.hub, self.clock, Telemetry(), patience_ms=self.patience_ms)
         self.engine.start(self.store.start())
         self._splitter = link.Splitter()

@@ -119,7 +119,7 @@ async def test_the_age_of_the_longest_waiting_job_is_told_by_queue() -> None:
 
 
 async def test_a_store_with_a_volume_tells_what_it_takes_and_what_is_free(tmp_path: Path) -> None:
-    store = LibsqlStore(tmp_path, chance=SystemRandomSource(), free_space=lambda _: (5 << 30, 9 << 30))
+    store = LibsqlStore(tmp_path, rng=SystemRandomSource(), free_space=lambda _: (5 << 30, 9 << 30))
     async with Rig(store) as rig:
         await rig.add_one(data=bytes(100_000))
         assert rig.metric("anvilmq_store_free_bytes") == 5 << 30

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from anvilmq_broker.domain import commands, errors, policies
+from anvilmq_broker.domain import commands, errors
+from anvilmq_broker.domain.jobs import policies
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.engine.pruner import FIRST_LOOK_MS
 from anvilmq_broker.store import protocol

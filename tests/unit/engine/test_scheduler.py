@@ -204,7 +204,7 @@ async def test_a_full_volume_holds_ticks_back_and_nothing_else() -> None:
         assert store.counts() == {}
         for command in (commands.UpsertScheduler("t", SPEC), commands.TriggerScheduler("s")):
             assert refused(await rig.broker.submit(command)).reason == "STORAGE_FULL"
-        assert isinstance(await rig.broker.submit(commands.SuspendScheduler("none", True)), errors.Refused)
+        assert isinstance(await rig.broker.submit(commands.SuspendScheduler("none", True)), errors.Rejection)
         store.accepting = True
         await rig.engine.advance(2 * LOOK_AGAIN_MS)
         assert rig.metric("anvilmq_scheduler_ticks_total", "fired") == 3

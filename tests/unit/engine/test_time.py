@@ -10,8 +10,8 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.memory import MemoryStore
 from tests.support import bundles
-from tests.support.chance import SeededChance
 from tests.support.clock import START_MS, FakeClock
+from tests.support.rng import SeededRandom
 from tests.support.rules import rule
 from tests.unit.engine.rig import Rig
 
@@ -101,7 +101,7 @@ async def test_a_job_expires_after_its_time_though_the_clock_was_set_back() -> N
 
 
 async def test_a_clock_set_back_while_the_broker_was_down_holds_up_nothing() -> None:
-    store = MemoryStore(chance=SeededChance())
+    store = MemoryStore(rng=SeededRandom())
     async with Rig(store) as rig:
         worker = await rig.working(credit=1)
         await rig.add_one()
@@ -131,7 +131,7 @@ async def test_an_attempt_has_its_time_whatever_the_wall_clock_does(step_ms: int
 
 @rule("1.4")
 async def test_an_attempt_has_its_time_though_the_clock_was_set_back_while_the_broker_was_down() -> None:
-    store = MemoryStore(chance=SeededChance())
+    store = MemoryStore(rng=SeededRandom())
     async with Rig(store) as rig:
         await rig.working(credit=1)
         ref = await rig.add_one(policy=bundles.policy(attempt_timeout_ms=20_000, max_attempts=1))
@@ -153,7 +153,7 @@ async def test_a_wall_clock_set_forward_is_noticed_by_an_idle_engine() -> None:
 
 @rule("1.5")
 async def test_after_a_restart_every_active_job_has_a_full_new_lease_and_then_stalls() -> None:
-    store = MemoryStore(chance=SeededChance())
+    store = MemoryStore(rng=SeededRandom())
     async with Rig(store) as rig:
         await rig.working(credit=1)
         ref = await rig.add_one()
@@ -169,7 +169,7 @@ async def test_after_a_restart_every_active_job_has_a_full_new_lease_and_then_st
 
 @rule("1.5")
 async def test_after_a_restart_a_worker_resumes_what_it_holds() -> None:
-    store = MemoryStore(chance=SeededChance())
+    store = MemoryStore(rng=SeededRandom())
     async with Rig(store) as rig:
         worker = await rig.working(credit=1)
         ref = await rig.add_one()
@@ -182,7 +182,7 @@ async def test_after_a_restart_a_worker_resumes_what_it_holds() -> None:
 
 
 async def test_after_a_restart_timers_go_on() -> None:
-    store = MemoryStore(chance=SeededChance())
+    store = MemoryStore(rng=SeededRandom())
     async with Rig(store) as rig:
         worker = await rig.working(credit=2)
         timed = await rig.add_one(policy=bundles.policy(attempt_timeout_ms=20_000, max_attempts=1))
@@ -203,7 +203,7 @@ async def test_after_a_restart_timers_go_on() -> None:
 
 
 async def test_after_a_restart_the_backlog_is_found() -> None:
-    store = MemoryStore(chance=SeededChance())
+    store = MemoryStore(rng=SeededRandom())
     async with Rig(store) as rig:
         await rig.add(*(bundles.new_job() for _ in range(3)))
     async with Rig(store) as rig:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from google.protobuf.message import Message
 
-from anvilmq_broker.domain import commands, refusals
+from anvilmq_broker.domain import commands, rejections
 from anvilmq_broker.gateway import access
 from anvilmq_broker.gateway.access import RULES, Rule, Where
 from anvilmq_broker.gateway.auth import SCOPES, Caller, Tokens
@@ -283,7 +283,7 @@ async def test_a_definition_that_runs_a_template_needs_the_scope_for_each_of_its
 @rule("6.7")
 async def test_a_definition_that_is_not_there_is_made_or_told_whatever_the_scopes_reach() -> None:
     bundle = bundle_of(produce=["q"], admin=["q"])
-    bundle.broker.answers[commands.GetScheduler] = refusals.scheduler_not_found("nightly")
+    bundle.broker.answers[commands.GetScheduler] = rejections.scheduler_not_found("nightly")
     bundle.broker.answers[commands.DeleteScheduler] = commands.DeletedScheduler(False)
     await bundle.call("SchedulerService/UpsertScheduler", upsert({"cron": "@daily"}), metadata=X)
     request = scheduler_service_pb2.DeleteSchedulerRequest(name="nightly", allow_missing=True)
@@ -339,7 +339,7 @@ BELOW: dict[str, type[commands.CancelJob | commands.DeleteJob | commands.RetryFl
 async def test_what_is_done_to_nodes_needs_the_scope_for_each_of_their_queues(name: str) -> None:
     scope = rule_of(name).scopes[0]
     bundle = bundle_of(**{scope: ["q", "a*"]})
-    bundle.broker.answers[BELOW[name]] = refusals.queue_not_reached("r")
+    bundle.broker.answers[BELOW[name]] = rejections.queue_not_authorized("r")
     refused = await bundle.refusal(name, IN_QUEUE_Q[name], metadata=X)
     assert (refused.code, refused.reason, refused.metadata) == (7, "SCOPE_MISSING", {"scope": scope, "queue": "r"})
     assert "token 'shop'" in refused.message

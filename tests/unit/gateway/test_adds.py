@@ -6,7 +6,7 @@ import asyncio
 from typing import Any
 
 from anvilmq_broker.domain import commands, ids
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.gateway.adds import AHEAD
 from anvilmq_proto.v1 import job_service_pb2
 from tests.support.clock import START_MS
@@ -77,7 +77,7 @@ async def test_a_refused_batch_is_answered_and_the_stream_goes_on() -> None:
             ("INVALID_FIELD", 0, "jobs"),
             ("INVALID_FIELD", 0, "producer_id"),
         ]
-        bundle.broker.answers[commands.AddJobs] = Refused("SEQUENCE_STALE", "late", "seq", {"seq": "5"})
+        bundle.broker.answers[commands.AddJobs] = Rejection("SEQUENCE_STALE", "late", "seq", {"seq": "5"})
         stream.wire.send(batch(producer_id="p", seq=1))
         answer = await stream.wire.answer()
         assert (answer.refused.reason, answer.refused.code, len(answer.job_ids)) == ("SEQUENCE_STALE", 9, 0)

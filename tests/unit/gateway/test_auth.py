@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from anvilmq_broker.domain import reach
+from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.gateway.auth import Caller, Open, Tokens, TokensFile, TokensInvalid, parse_tokens
 from anvilmq_broker.gateway.refusals import Rejected
 
@@ -64,7 +64,7 @@ def test_a_scope_reaches_the_queues_of_its_patterns_and_no_others() -> None:
 @pytest.mark.parametrize("pattern", ["*", "a*", "*a", "a*b*c", "**", "a.b", "a*.b", "a"])
 @pytest.mark.parametrize("queue", ["a", "ab", "abc", "axbxc", "a.b", "axb", "b", "ca"])
 def test_the_gateway_and_the_stores_read_patterns_alike(pattern: str, queue: str) -> None:
-    assert Caller("c", b"", {"read": [pattern]}).allows(("read",), queue) is reach.allowed(queue, [pattern])
+    assert Caller("c", b"", {"read": [pattern]}).allows(("read",), queue) is queue_scope.allowed(queue, [pattern])
 
 
 def test_lists_are_narrowed_to_the_patterns_of_all_scopes_that_would_do() -> None:

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from anvilmq_broker.domain import commands, ids
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.state import ChildFailure, FinishReason, State
 from anvilmq_broker.gateway import mapping
 from anvilmq_broker.gateway.limits import Limits
@@ -108,7 +108,7 @@ async def test_a_request_without_a_tree_or_with_too_many_is_refused() -> None:
 @rule("5.5")
 async def test_a_refused_bulk_names_its_tree() -> None:
     bundle = Bundle()
-    bundle.broker.answers[commands.AddFlows] = Refused(
+    bundle.broker.answers[commands.AddFlows] = Rejection(
         "IDEMPOTENCY_KEY_REUSED", "used", "root.children[0].job.idempotency_key", {"job_id": "j"}, index=1
     )
     refused = await bundle.refusal("FlowService/AddFlowBulk", pb.AddFlowBulkRequest(roots=[node(), node(node())]))
@@ -154,7 +154,7 @@ async def test_a_merge_that_says_too_little_is_refused(fields: dict[str, Any], f
 async def test_every_refused_add_of_flows_is_counted_by_its_reason() -> None:
     bundle = Bundle()
     await bundle.refusal("FlowService/AddFlow", pb.AddFlowRequest())
-    bundle.broker.answers[commands.AddFlows] = Refused("FLOW_TOO_DEEP", "deep")
+    bundle.broker.answers[commands.AddFlows] = Rejection("FLOW_TOO_DEEP", "deep")
     await bundle.refusal("FlowService/AddFlow", pb.AddFlowRequest(root=node()))
     await bundle.refusal("FlowService/AddFlowBulk", pb.AddFlowBulkRequest(roots=[node()]))
     await bundle.refusal("FlowService/AddFlowMerge", pb.AddFlowMergeRequest())
@@ -228,7 +228,7 @@ async def test_a_flow_is_retried_or_cancelled_by_its_id() -> None:
     assert bundle.broker.one(commands.CancelFlow) == commands.CancelFlow(FLOW, "why")
     assert (retried.retried_count, cancelled.cancelled_count, cancelled.signalled_count) == (1, 1, 1)
     for request in ("no id", ids.encode(1, 1)):
-        bundle.broker.answers[commands.CancelFlow] = Refused("FLOW_NOT_FOUND", "none", "flow_id", {"flow_id": "x"})
+        bundle.broker.answers[commands.CancelFlow] = Rejection("FLOW_NOT_FOUND", "none", "flow_id", {"flow_id": "x"})
         refused = await bundle.refusal("FlowService/CancelFlow", pb.CancelFlowRequest(flow_id=request))
         assert refused.reason == "FLOW_NOT_FOUND"
 

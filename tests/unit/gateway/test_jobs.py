@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from anvilmq_broker.domain import commands, ids
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_proto.v1 import job_service_pb2, receipt_service_pb2, types_pb2
 from tests.support.clock import START_MS
 from tests.support.rules import rule
@@ -79,7 +79,7 @@ async def test_one_bad_item_refuses_the_bulk_and_is_named() -> None:
 @rule("1.10")
 async def test_an_item_that_the_engine_refuses_is_named_the_same_way() -> None:
     bundle = Bundle()
-    bundle.broker.answers[commands.AddJobs] = Refused(
+    bundle.broker.answers[commands.AddJobs] = Rejection(
         "IDEMPOTENCY_KEY_REUSED", "used", "idempotency_key", {"job_id": JOB_ID}, index=1
     )
     refused = await bundle.refusal("JobService/AddJobBulk", bulk(spec(), spec()))
@@ -89,7 +89,7 @@ async def test_an_item_that_the_engine_refuses_is_named_the_same_way() -> None:
 @pytest.mark.parametrize("reason", ["SEQUENCE_STALE", "OVERLOADED", "STORAGE_FULL"])
 async def test_a_bulk_that_is_refused_as_a_whole_names_no_item(reason: str) -> None:
     bundle = Bundle()
-    bundle.broker.answers[commands.AddJobs] = Refused(reason, "no", retry_after_ms=5)
+    bundle.broker.answers[commands.AddJobs] = Rejection(reason, "no", retry_after_ms=5)
     refused = await bundle.refusal("JobService/AddJobBulk", bulk(spec(), spec()))
     assert (refused.reason, "index" in refused.metadata) == (reason, False)
 
@@ -101,7 +101,7 @@ async def test_per_item_each_bad_item_is_answered_and_the_rest_is_added() -> Non
         50,
         START_MS,
         [commands.Earlier(1, commands.JobRef(7, START_MS), 1)],
-        [Refused("QUEUE_FULL", "full", index=2, retry_after_ms=3)],
+        [Rejection("QUEUE_FULL", "full", index=2, retry_after_ms=3)],
     )
     # Command items 0 to 3 are request items 1, 2, 4, 5.
     response = await bundle.call("JobService/AddJobBulk", bulk(BAD, spec(), spec(), BAD, spec(), spec(), per_item=True))

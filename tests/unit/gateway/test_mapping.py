@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from anvilmq_broker.domain import backoff, commands, ids
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.gateway import mapping, status
 from anvilmq_broker.gateway.limits import Limits
 from anvilmq_broker.gateway.refusals import Rejected
@@ -327,8 +327,8 @@ def test_the_numbers_of_the_domain_are_those_of_the_wire() -> None:
 
 
 def test_an_item_error_keeps_the_path_inside_its_item() -> None:
-    refused = Refused("QUEUE_FULL", "full", "", {"queue": "q"}, retry_after_ms=9)
+    refused = Rejection("QUEUE_FULL", "full", "", {"queue": "q"}, retry_after_ms=9)
     assert status.item_error(refused, 4) == types_pb2.ItemError(
         index=4, code=8, reason="QUEUE_FULL", message="full", metadata={"queue": "q"}, retry_after_ms=9
     )
-    assert status.item_error(Refused("INVALID_FIELD", "bad", "policy.max_attempts"), 1).field == "policy.max_attempts"
+    assert status.item_error(Rejection("INVALID_FIELD", "bad", "policy.max_attempts"), 1).field == "policy.max_attempts"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.gateway.reports import Reports
 from tests.support.clock import START_MS
 from tests.support.rules import rule
@@ -68,12 +68,12 @@ async def test_what_is_held_of_an_attempt_goes_before_its_settlement() -> None:
 
 async def test_a_dead_token_comes_back_as_an_interrupt() -> None:
     bundle, lost = Bundle(), []  # type: ignore[var-annotated]
-    bundle.broker.answers[commands.Report] = Refused("LEASE_LOST", "gone")
+    bundle.broker.answers[commands.Report] = Rejection("LEASE_LOST", "gone")
     sender = reports(bundle, lost)
     sender.put(report("1"))
     await turns()
     assert lost == [commands.Interrupt(7, START_MS, "t", 2)]
-    bundle.broker.answers[commands.Report] = Refused("STORAGE_FULL", "full")
+    bundle.broker.answers[commands.Report] = Rejection("STORAGE_FULL", "full")
     sender.put(report("1"))
     await sender.close()
     assert len(lost) == 1

@@ -11,7 +11,7 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.errors import CODES, Refused
+from anvilmq_broker.domain.errors import CODES, Rejection
 from anvilmq_broker.gateway import features, status
 from anvilmq_broker.gateway.methods import METHODS
 from anvilmq_broker.gateway.rpc import SERVICES, STREAMS
@@ -191,7 +191,7 @@ async def test_an_integer_from_2_53_is_refused_wherever_it_stands(
 
 @pytest.mark.parametrize(("reason", "code"), CODES.items())
 def test_every_reason_becomes_its_code_with_error_info(reason: str, code: int) -> None:
-    found = Refusal.of(status.failure(Refused(reason, "why", "a.b", {"k": "v"})))
+    found = Refusal.of(status.failure(Rejection(reason, "why", "a.b", {"k": "v"})))
     assert (found.code, found.reason, found.message) == (code, reason, "why")
     assert found.metadata["k"] == "v"
     assert found.fields == (["a.b"] if code == 3 else [])
@@ -199,7 +199,7 @@ def test_every_reason_becomes_its_code_with_error_info(reason: str, code: int) -
 
 
 def test_a_refusal_says_when_to_come_back() -> None:
-    assert Refusal.of(status.failure(Refused("OVERLOADED", "", retry_after_ms=250))).retry_ms == 250
+    assert Refusal.of(status.failure(Rejection("OVERLOADED", "", retry_after_ms=250))).retry_ms == 250
 
 
 async def test_a_lost_engine_is_unavailable_and_told_to_be_tried_again() -> None:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import backoff, commands, refusals
+from anvilmq_broker.domain import backoff, commands, rejections
 from anvilmq_broker.gateway import definitions, mapping
 from anvilmq_broker.gateway.limits import KIB, Limits
 from anvilmq_broker.gateway.refusals import Rejected
@@ -387,7 +387,7 @@ async def test_an_upsert_says_what_it_came_to(number: int, name: str) -> None:
 )
 async def test_an_edit_of_what_a_resource_owns_names_the_resource_and_the_command(verb: str, command: str) -> None:
     bundle = Bundle()
-    bundle.broker.answers[commands.UpsertScheduler] = refusals.owned_by_crd("nightly", OWNER, verb)
+    bundle.broker.answers[commands.UpsertScheduler] = rejections.owned_by_crd("nightly", OWNER, verb)
     refused = await bundle.refusal(UPSERT, upsert(DAILY))
     assert (refused.code, refused.reason) == (9, "OWNED_BY_CRD")
     assert refused.metadata == {"kind": "JobScheduler", "namespace": "shop", "name": "nightly"}
@@ -398,7 +398,7 @@ async def test_an_edit_of_what_a_resource_owns_names_the_resource_and_the_comman
 async def test_a_name_that_is_taken_says_by_whom() -> None:
     bundle = Bundle()
     for holder, metadata in ((OWNER, {"kind": "JobScheduler", "namespace": "shop", "name": "nightly"}), (None, {})):
-        bundle.broker.answers[commands.UpsertScheduler] = refusals.name_conflict("nightly", holder)
+        bundle.broker.answers[commands.UpsertScheduler] = rejections.name_conflict("nightly", holder)
         refused = await bundle.refusal(UPSERT, upsert(DAILY))
         assert (refused.code, refused.reason) == (6, "NAME_CONFLICT")
         assert refused.metadata == (metadata or {"kind": "", "namespace": "", "name": ""})
@@ -407,7 +407,7 @@ async def test_a_name_that_is_taken_says_by_whom() -> None:
 
 async def test_a_definition_that_is_not_there_is_told_so() -> None:
     bundle = Bundle()
-    bundle.broker.answers[commands.GetScheduler] = refusals.scheduler_not_found("x")
+    bundle.broker.answers[commands.GetScheduler] = rejections.scheduler_not_found("x")
     refused = await bundle.refusal("SchedulerService/GetScheduler", pb.GetSchedulerRequest(name="x"))
     assert (refused.code, refused.reason, refused.metadata) == (5, "SCHEDULER_NOT_FOUND", {"name": "x"})
 

@@ -8,7 +8,7 @@ from typing import Any, Self
 import pytest
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.gateway.limits import MIB, Limits
 from anvilmq_broker.gateway.session import AHEAD, MAX_BACKLOG_BYTES
 from anvilmq_broker.ipc.link import Backlog
@@ -275,7 +275,7 @@ async def test_reports_that_are_not_valid_are_dropped_and_counted_and_the_others
 
 async def test_a_report_with_a_dead_token_comes_back_as_an_interrupt() -> None:
     bundle = Bundle()
-    bundle.broker.answers[commands.Report] = Refused("LEASE_LOST", "gone")
+    bundle.broker.answers[commands.Report] = Rejection("LEASE_LOST", "gone")
     async with Work(bundle) as work:
         frame = Frame()
         frame.progress.add(job_id=JOB_ID, lease_token=TOKEN, progress_json="2")

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.parameters import Parameter
+from anvilmq_broker.domain.flows.parameters import Parameter
 from anvilmq_proto.v1 import flow_template_service_pb2 as pb
 from anvilmq_proto.v1 import system_service_pb2, types_pb2
 from tests.support.rules import rule

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.gateway.limits import MIB
 from anvilmq_proto.v1 import types_pb2, worker_service_pb2
 from tests.support.clock import START_MS
@@ -59,7 +59,7 @@ def settlement(job_id: str = JOB_ID, token: str = TOKEN, outcome: int = 1) -> wo
 @rule("1.4")
 async def test_each_settlement_stands_for_itself() -> None:
     bundle = Bundle()
-    lost = Refused("LEASE_LOST", "gone", metadata={"job_id": JOB_ID, "state": "completed", "worker_id": ""}, index=1)
+    lost = Rejection("LEASE_LOST", "gone", metadata={"job_id": JOB_ID, "state": "completed", "worker_id": ""}, index=1)
     bundle.broker.answers[commands.Settle] = commands.Settled(b"\5\0\2", [lost])
     # Command items 0 to 2 are request items 0, 2, 4.
     items = [settlement(), settlement("no id"), settlement(), settlement(outcome=0), settlement(outcome=3)]
@@ -115,7 +115,7 @@ async def test_progress_and_logs_are_handed_on_with_their_lease() -> None:
         commands.Report(lease, "[1, 2]"),
         commands.Report(lease, None, [commands.LogLine(5, "info", "half way")]),
     ]
-    bundle.broker.answers[commands.Report] = Refused("LEASE_LOST", "gone", metadata={"job_id": JOB_ID})
+    bundle.broker.answers[commands.Report] = Rejection("LEASE_LOST", "gone", metadata={"job_id": JOB_ID})
     assert (await bundle.refusal("WorkerService/ReportProgress", progress)).reason == "LEASE_LOST"
 
 
@@ -146,7 +146,7 @@ async def test_a_worker_is_asked_to_drain_by_its_id() -> None:
     request = worker_service_pb2.DrainWorkerRequest(worker_id="w", reason="node leaves")
     await bundle.call("WorkerService/DrainWorker", request)
     assert bundle.broker.asked == [commands.DrainWorker("w", "node leaves")]
-    bundle.broker.answers[commands.DrainWorker] = Refused("WORKER_NOT_FOUND", "none")
+    bundle.broker.answers[commands.DrainWorker] = Rejection("WORKER_NOT_FOUND", "none")
     assert (await bundle.refusal("WorkerService/DrainWorker", request)).code == 5
 
 

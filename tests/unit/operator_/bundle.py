@@ -215,7 +215,7 @@ async def running(folder: Path, *, namespaces: tuple[str, ...] = (), **defaults:
     """An operator with everything around it."""
     (folder / "token").write_text("operator-token")
     clock, telemetry = OperatorClock(), Telemetry()
-    broker = Inproc(InprocEngine(MemoryStore(chance=SystemRandomSource()), SystemClock()), namespace=NAMESPACE)
+    broker = Inproc(InprocEngine(MemoryStore(rng=SystemRandomSource()), SystemClock()), namespace=NAMESPACE)
     await broker.start()
     wire = Wire(Loopback(broker))
     async with serving() as api:

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from anvilmq_broker.store.libsql.store import LibsqlStore
-from tests.support.chance import SeededChance
 from tests.support.clock import FakeClock
+from tests.support.rng import SeededRandom
 from tests.support.store_driver import StoreDriver
 
 OpenStore = Callable[..., LibsqlStore]
@@ -21,9 +21,9 @@ def clock() -> FakeClock:
 
 
 @pytest.fixture
-def chance() -> SeededChance:
-    """The chance that the store is given."""
-    return SeededChance()
+def rng() -> SeededRandom:
+    """The rng that the store is given."""
+    return SeededRandom()
 
 
 @pytest.fixture
@@ -33,13 +33,13 @@ def folder(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def open_store(folder: Path, chance: SeededChance, clock: FakeClock) -> Iterator[OpenStore]:
+def open_store(folder: Path, rng: SeededRandom, clock: FakeClock) -> Iterator[OpenStore]:
     """Makes a store over the data folder, not started; further options by name."""
     made: list[LibsqlStore] = []
 
     def make(**options: Any) -> LibsqlStore:
         options.setdefault("monotonic", lambda: clock.monotonic_ms() / 1000)
-        made.append(LibsqlStore(options.pop("folder", folder), chance=chance, **options))
+        made.append(LibsqlStore(options.pop("folder", folder), rng=rng, **options))
         return made[-1]
 
     yield make

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from anvilmq_broker.domain import commands, errors
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.libsql.batch import LibsqlBatch
@@ -52,7 +52,7 @@ def good(queue: str = "mail") -> commands.AddJobs:
 @rule("1.10")
 def test_a_command_that_the_schema_refuses_is_refused_alone(store: StoreDriver) -> None:
     first, second, third = outcomes(store, good(), bad(), good())
-    assert isinstance(second, Refused)
+    assert isinstance(second, Rejection)
     assert (second.reason, "jobs_priority_range" in second.message) == ("INVALID_FIELD", True)
     assert [first.first_number, third.first_number] == [1, 2]
     assert store.store.counts() == {("mail", State.WAITING): 2}
@@ -63,7 +63,7 @@ def test_a_command_that_the_schema_refuses_is_refused_alone(store: StoreDriver) 
 @rule("1.10")
 def test_a_refused_command_leaves_no_queue_and_its_successor_gets_the_place(store: StoreDriver) -> None:
     found = outcomes(store, bad("first"), good("second"), bad("third"))
-    assert [isinstance(outcome, Refused) for outcome in found] == [True, False, True]
+    assert [isinstance(outcome, Rejection) for outcome in found] == [True, False, True]
     assert list(inner(store).queues) == ["second"]
     store.add(new_job("fourth"), new_job("first"))
     ids = {queue.name: queue.id for queue in inner(store).queues.values()}
@@ -94,7 +94,7 @@ def test_slots_of_a_run_that_is_replayed_are_handed_out_again(store: StoreDriver
 def test_a_key_of_a_refused_command_is_free(store: StoreDriver) -> None:
     key = commands.AddJobs([new_job(key="k")])
     refused, added = outcomes(store, bad(key="k"), key)
-    assert isinstance(refused, Refused)
+    assert isinstance(refused, Rejection)
     assert (added.first_number, added.earlier) == (1, [])
 
 
@@ -102,11 +102,11 @@ def test_a_key_of_a_refused_command_is_free(store: StoreDriver) -> None:
 def test_a_text_that_would_not_come_back_is_refused_alone(store: StoreDriver, text: str) -> None:
     named = commands.AddJobs([new_job(name=text)])
     found = outcomes(store, good(), named, good())
-    assert [isinstance(outcome, Refused) for outcome in found] == [False, True, False]
+    assert [isinstance(outcome, Rejection) for outcome in found] == [False, True, False]
     refused, done = (
         one.outcome for one in store.batch(commands.CancelJob(commands.JobRef(1, store.now_ms), text), good())
     )
-    assert isinstance(refused, Refused)
+    assert isinstance(refused, Rejection)
     assert isinstance(done, commands.AddedJobs)
     assert store.state(commands.JobRef(1, store.now_ms)) is State.WAITING
 
@@ -121,7 +121,7 @@ def test_commands_of_other_kinds_are_replayed_as_well(store: StoreDriver) -> Non
         commands.Settle([bundles.fail(running[1], said)]),
         commands.Settle([complete(running[2])]),
     )
-    assert isinstance(second, Refused)
+    assert isinstance(second, Rejection)
     assert first == third == commands.Settled(bytes([State.COMPLETED]))
     assert store.state(bundles.ref(running[1])) is State.ACTIVE
 

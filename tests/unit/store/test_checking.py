@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from anvilmq_broker.domain.errors import Corrupt, StartRefused
+from anvilmq_broker.domain.errors import Corrupt, StartupError
 from anvilmq_broker.store.libsql import checking, opening, volume
 from anvilmq_broker.store.libsql.store import LibsqlStore
 from tests.support.bundles import new_job
@@ -24,9 +24,9 @@ from pathlib import Path
 from anvilmq_broker.store.libsql.store import LibsqlStore
 from tests.support.bundles import new_job
 from tests.support.clock import FakeClock
-from tests.support.chance import SeededChance
+from tests.support.rng import SeededRandom
 from tests.support.store_driver import StoreDriver
-driver = StoreDriver(lambda **_: LibsqlStore(Path(sys.argv[1]), chance=SeededChance()), FakeClock())
+driver = StoreDriver(lambda **_: LibsqlStore(Path(sys.argv[1]), rng=SeededRandom()), FakeClock())
 driver.add(*(new_job(data=b"x" * 2_000) for _ in range(200)))
 driver.store.housekeep(idle=False)
 driver.store._sql.connection.execute("PRAGMA wal_checkpoint(PASSIVE)")
@@ -98,7 +98,7 @@ def test_damage_that_a_start_does_not_see_stops_the_engine_and_refuses_the_next_
     store.abandon()
     store.stop()
     assert (crashed / opening.CHECK_NEEDED).exists()
-    with pytest.raises(StartRefused) as refused:
+    with pytest.raises(StartupError) as refused:
         open_store().start()
     assert refused.value.reason in ("database_damaged", "database_unusable")
 
@@ -128,7 +128,7 @@ def test_the_check_holds_the_lock_of_its_folder(crashed: Path) -> None:
     assert checker._child is not None
     os.kill(checker._child.pid, signal.SIGSTOP)
     lock.close()
-    with pytest.raises(StartRefused):
+    with pytest.raises(StartupError):
         volume.Lock(crashed, 0)
     checker.end()
     volume.Lock(crashed, 0).close()

@@ -6,7 +6,7 @@ from typing import Final
 import pytest
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.errors import Constraint, StartRefused
+from anvilmq_broker.domain.errors import Constraint, StartupError
 from anvilmq_broker.store.libsql import invariants, statements
 from anvilmq_broker.store.libsql.driver import Connection
 from anvilmq_broker.store.libsql.store import LibsqlStore
@@ -162,7 +162,7 @@ def test_a_broken_structure_refuses_the_start(
 ) -> None:
     tamper(connection, BREAKS[name])
     full.stop()
-    with pytest.raises(StartRefused, match=f"{name}.*restore a backup") as caught:
+    with pytest.raises(StartupError, match=f"{name}.*restore a backup") as caught:
         open_store().start()
     assert caught.value.reason == "invariant_broken"
 

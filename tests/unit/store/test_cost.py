@@ -18,8 +18,8 @@ from anvilmq_broker.store.libsql.driver import Connection
 from anvilmq_broker.store.libsql.store import LibsqlStore
 from tests.support import bundles
 from tests.support.bundles import complete, fail, new_job, policy, release
-from tests.support.chance import SeededChance
 from tests.support.clock import START_MS, FakeClock
+from tests.support.rng import SeededRandom
 from tests.support.store_driver import StoreDriver
 from tests.support.trees import flat, merge, node, plant
 from tests.unit.store.test_statements import hot
@@ -91,7 +91,7 @@ def filled(folder: Path, jobs: int) -> None:
 def measured(folder: Path, jobs: int) -> Steps:
     """What everything that a broker does costs in a store of so many jobs."""
     filled(folder, jobs)
-    driver = StoreDriver(lambda: LibsqlStore(folder, chance=SeededChance()), FakeClock())
+    driver = StoreDriver(lambda: LibsqlStore(folder, rng=SeededRandom()), FakeClock())
     store = driver.store
     assert isinstance(store, LibsqlStore)
     assert store._sql is not None
@@ -344,7 +344,7 @@ def test_every_hot_statement_was_measured(steps: tuple[Steps, Steps]) -> None:
 
 def test_nothing_that_a_broker_does_leaves_the_log_pinned(tmp_path: Path) -> None:
     filled(tmp_path, 1_000)
-    driver = StoreDriver(lambda: LibsqlStore(tmp_path, chance=SeededChance()), FakeClock())
+    driver = StoreDriver(lambda: LibsqlStore(tmp_path, rng=SeededRandom()), FakeClock())
     assert isinstance(driver.store, LibsqlStore)
     connection = driver.store._open_sql().connection
     pinned = [did for did in plays(driver) if connection.execute("PRAGMA wal_checkpoint(TRUNCATE)") != [(0, 0, 0)]]

@@ -16,10 +16,10 @@ from pathlib import Path
 from anvilmq_broker.domain import commands
 from anvilmq_broker.store.libsql import guard
 from anvilmq_broker.store.libsql.store import LibsqlStore
-from tests.support.chance import SeededChance
+from tests.support.rng import SeededRandom
 
 folder = Path(sys.argv[1])
-store = LibsqlStore(folder, chance=SeededChance(), startup_check="always")
+store = LibsqlStore(folder, rng=SeededRandom(), startup_check="always")
 guard.install(folder)
 store.start()
 for now in range(3):

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from anvilmq_broker.domain.errors import Constraint, StartRefused
+from anvilmq_broker.domain.errors import Constraint, StartupError
 from anvilmq_broker.store.libsql import migrate
 from anvilmq_broker.store.libsql.driver import Connection
 from anvilmq_broker.store.libsql.migrate import Step
@@ -78,7 +78,7 @@ def test_a_step_that_fails_is_undone_whole_with_its_version(connection: Connecti
 def test_a_file_of_a_newer_program_is_refused_and_left_alone(connection: Connection) -> None:
     connection.execute("CREATE TABLE future (x)")
     connection.execute("PRAGMA user_version = 9")
-    with pytest.raises(StartRefused, match="has schema 9, this program knows up to 2: run the newer version") as caught:
+    with pytest.raises(StartupError, match="has schema 9, this program knows up to 2: run the newer version") as caught:
         migrate.migrate(connection, [FIRST, SECOND])
     assert caught.value.reason == "schema_too_new"
     assert connection.execute("SELECT name FROM sqlite_schema") == [("future",)]
@@ -90,7 +90,7 @@ def test_a_store_does_not_start_on_a_newer_file_and_starts_again_on_its_own(
     job = store.add_one()
     store.store.stop()
     set_version(folder, 77)
-    with pytest.raises(StartRefused, match="has schema 77"):
+    with pytest.raises(StartupError, match="has schema 77"):
         open_store().start()
     set_version(folder, migrate.steps()[-1].version)
     store.reopen()

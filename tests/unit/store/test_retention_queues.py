@@ -10,8 +10,8 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.libsql.prunes import MOST_LOOKED_AT
 from anvilmq_broker.store.libsql.store import LibsqlStore
 from tests.support.bundles import complete, new_job, policy, slots
-from tests.support.chance import SeededChance
 from tests.support.clock import FakeClock
+from tests.support.rng import SeededRandom
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
 from tests.unit.store.test_cost import Measured
@@ -22,7 +22,7 @@ DAY = 24 * 3_600_000
 def opened(folder: Path) -> StoreDriver:
     """A store in a folder that is made."""
     folder.mkdir()
-    return StoreDriver(lambda: LibsqlStore(folder, chance=SeededChance()), FakeClock())
+    return StoreDriver(lambda: LibsqlStore(folder, rng=SeededRandom()), FakeClock())
 
 
 def end_in(store: StoreDriver, *jobs: commands.NewJob) -> None:

@@ -11,16 +11,16 @@ from anvilmq_broker.store import protocol
 from anvilmq_broker.store.memory.store import MemoryStore
 from tests.support import bundles
 from tests.support.bundles import complete, fail, new_job, policy, release
-from tests.support.chance import SeededChance
 from tests.support.clock import FakeClock
+from tests.support.rng import SeededRandom
 from tests.support.rules import rule
 from tests.support.store_driver import Rows, StoreDriver
 
 
 @pytest.fixture
 def model(clock: FakeClock) -> StoreDriver:
-    """The memory store, with the same clock and the same chance."""
-    memory = MemoryStore(chance=SeededChance())
+    """The memory store, with the same clock and the same rng."""
+    memory = MemoryStore(rng=SeededRandom())
     return StoreDriver(lambda: memory, clock)
 
 

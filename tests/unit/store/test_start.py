@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from anvilmq_broker.domain import commands, errors
-from anvilmq_broker.domain.errors import StartRefused
+from anvilmq_broker.domain.errors import StartupError
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.libsql import driver, opening, volume
 from anvilmq_broker.store.libsql.driver import Connection
@@ -37,9 +37,9 @@ def libsql(store: StoreDriver) -> LibsqlStore:
     return store.store
 
 
-def refusal(store: LibsqlStore) -> StartRefused:
+def refusal(store: LibsqlStore) -> StartupError:
     """Why it does not start."""
-    with pytest.raises(StartRefused) as caught:
+    with pytest.raises(StartupError) as caught:
         store.start()
     return caught.value
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from anvilmq_broker.domain.errors import StartRefused
+from anvilmq_broker.domain.errors import StartupError
 from anvilmq_broker.store.libsql import volume
 from tests.unit.store.conftest import OpenStore
 
@@ -52,7 +52,7 @@ def held_by_another_process(folder: Path) -> Iterator[subprocess.Popen[str]]:
 
 
 def test_the_refusal_of_a_second_broker_names_the_first(tmp_path: Path) -> None:
-    with held_by_another_process(tmp_path) as process, pytest.raises(StartRefused) as caught:
+    with held_by_another_process(tmp_path) as process, pytest.raises(StartupError) as caught:
         volume.Lock(tmp_path, 0)
     assert caught.value.reason == "data_folder_in_use"
     assert f"process {process.pid} on {os.uname().nodename}" in caught.value.message
@@ -87,7 +87,7 @@ def test_a_wait_for_the_lock_has_an_end(tmp_path: Path) -> None:
         nonlocal passed
         passed += seconds
 
-    with pytest.raises(StartRefused):
+    with pytest.raises(StartupError):
         volume.Lock(tmp_path, 2, sleep=wait, monotonic=lambda: passed)
     assert passed == pytest.approx(2, abs=0.2)
     held.close()
@@ -103,7 +103,7 @@ def test_a_lock_given_up_is_free_and_may_be_given_up_again(tmp_path: Path) -> No
 def test_a_store_keeps_a_second_one_out_until_it_is_stopped(open_store: OpenStore) -> None:
     first, second = open_store(), open_store()
     first.start()
-    with pytest.raises(StartRefused, match=f"process {os.getpid()}"):
+    with pytest.raises(StartupError, match=f"process {os.getpid()}"):
         second.start()
     first.stop()
     second.start()
@@ -132,7 +132,7 @@ def test_the_folder_is_made_for_its_user_alone(tmp_path: Path) -> None:
 
 def test_a_folder_that_cannot_be_made_is_refused(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("in the way")
-    with pytest.raises(StartRefused, match="give ANVILMQ_DATA_DIR a folder") as caught:
+    with pytest.raises(StartupError, match="give ANVILMQ_DATA_DIR a folder") as caught:
         volume.prepare(tmp_path / "file" / "data")
     assert caught.value.reason == "data_folder_unusable"
 
@@ -140,14 +140,14 @@ def test_a_folder_that_cannot_be_made_is_refused(tmp_path: Path) -> None:
 def test_a_folder_that_is_not_writable_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # The user of a test may be root, who may write anywhere: so the answer of the system is put in its mouth.
     monkeypatch.setattr(os, "access", lambda *_: False)
-    with pytest.raises(StartRefused, match="is not writable for user") as caught:
+    with pytest.raises(StartupError, match="is not writable for user") as caught:
         volume.prepare(tmp_path)
     assert caught.value.reason == "data_folder_unusable"
 
 
 def test_a_lock_that_cannot_be_made_is_refused(tmp_path: Path) -> None:
     (tmp_path / volume.LOCK_FILE).mkdir()
-    with pytest.raises(StartRefused, match="cannot make") as caught:
+    with pytest.raises(StartupError, match="cannot make") as caught:
         volume.Lock(tmp_path, 0)
     assert caught.value.reason == "data_folder_unusable"
 
@@ -165,10 +165,10 @@ def test_a_local_file_system_is_taken(path: str) -> None:
     [("/srv/data", "nfs4"), ("/srv", "nfs4"), ("/mnt/a b\tc/data", "fuse.sshfs"), ("/over/data", "cifs")],
 )
 def test_a_network_file_system_is_refused_unless_it_is_named(path: str, kind: str) -> None:
-    with pytest.raises(StartRefused, match=f"ANVILMQ_ALLOW_FILESYSTEM={kind}") as caught:
+    with pytest.raises(StartupError, match=f"ANVILMQ_ALLOW_FILESYSTEM={kind}") as caught:
         volume.check_mount(Path(path), "", MOUNTS)
     assert caught.value.reason == "file_system_unsafe"
-    with pytest.raises(StartRefused):
+    with pytest.raises(StartupError):
         volume.check_mount(Path(path), "other", MOUNTS)
     assert volume.check_mount(Path(path), kind, MOUNTS) is None
 
@@ -177,7 +177,7 @@ def test_a_network_file_system_is_refused_unless_it_is_named(path: str, kind: st
     "kind", ["nfs", "nfs4", "cifs", "smb3", "fuse", "fuse.new", "9p", "ceph", "glusterfs", "lustre"]
 )
 def test_every_kind_without_trustworthy_locks_or_flushes_is_refused(kind: str) -> None:
-    with pytest.raises(StartRefused):
+    with pytest.raises(StartupError):
         volume.check_mount(Path("/data"), "", f"30 27 0:30 / / rw - {kind} what rw")
 
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import commands, ids
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.gateway import limits, mapping, status, trees, validate
 from anvilmq_broker.gateway.context import Call, Context
@@ -62,7 +62,7 @@ def _added(root: types_pb2.FlowNode, nodes: list[commands.NewNode], first: int, 
     return {"flow_id": job_ids[0], "root": top | {"key": root.key}}
 
 
-def _of_tree(refused: Refused) -> Exception:
+def _of_tree(refused: Rejection) -> Exception:
     """The engine's refusal of a bulk: that of one tree, which it names, or of the whole."""
     if refused.reason in jobs.OF_THE_WHOLE:
         return Rejected(refused)
@@ -211,5 +211,7 @@ async def _find_flow(context: Context, call: Call, flow_id: str) -> commands.Job
     except Rejected as error:
         if error.refused.reason != "JOB_NOT_FOUND":
             raise
-        refused = Refused("FLOW_NOT_FOUND", f"there is no flow {flow_id[:64]!r}", "flow_id", {"flow_id": flow_id[:64]})
+        refused = Rejection(
+            "FLOW_NOT_FOUND", f"there is no flow {flow_id[:64]!r}", "flow_id", {"flow_id": flow_id[:64]}
+        )
         raise Rejected(refused) from None

@@ -8,7 +8,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from anvilmq_broker.domain import commands, ids
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.gateway import limits, mapping, status, validate
 from anvilmq_broker.gateway.context import Call, Context
@@ -29,7 +29,7 @@ BULK_FIELD: Final = "jobs"
 class BatchRefused(Exception):
     """A batch was refused and wrote nothing. index: the item it was refused for, None for the batch itself."""
 
-    def __init__(self, refused: Refused, index: int | None) -> None:
+    def __init__(self, refused: Rejection, index: int | None) -> None:
         super().__init__(refused.message)
         self.refused = refused
         self.index = index
@@ -41,7 +41,7 @@ class Batch(msgspec.Struct):
     command: commands.AddJobs | None
     count: int
     places: list[int] | None
-    refused: list[Refused]
+    refused: list[Rejection]
 
 
 async def add_job(context: Context, call: Call, request: pb.AddJobRequest) -> pb.AddJobResponse:
@@ -94,7 +94,7 @@ def prepare(context: Context, call: Call, request: Any, size: int) -> Batch:
         raise BatchRefused(error.refused, None) from None
     jobs: list[commands.NewJob] = []
     places: list[int] | None = None
-    refused: list[Refused] = []
+    refused: list[Rejection] = []
     new_job, bounds, shapes, allowed = mapping.new_job, context.limits, context.shapes, None
     for index, spec in enumerate(specs):
         try:
@@ -116,7 +116,7 @@ def prepare(context: Context, call: Call, request: Any, size: int) -> Batch:
     return Batch(command, len(specs), places, refused)
 
 
-def refusal(batch: Batch, refused: Refused) -> BatchRefused:
+def refusal(batch: Batch, refused: Rejection) -> BatchRefused:
     """How the engine's refusal of a batch is told. Raises Rejected when there was no engine."""
     if refused.reason == "NOT_READY":
         raise Rejected(refused)

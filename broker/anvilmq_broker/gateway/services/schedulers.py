@@ -6,7 +6,8 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from anvilmq_broker.domain import commands, schedule_words
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.schedules import describe
 from anvilmq_broker.gateway import definitions, limits, mapping, validate
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.refusals import Rejected, required
@@ -106,7 +107,7 @@ async def preview_schedule(
     count = validate.number(request.count, "count", 0, MAX_PREVIEW) or DEFAULT_PREVIEW
     after_ms = validate.instant(request.after_at_ms, "after_at_ms") or context.clock.wall_ms()
     # Ticks that are decades apart take a second to find: other calls go on meanwhile.
-    found = await asyncio.to_thread(schedule_words.preview, spec, after_ms, count)
+    found = await asyncio.to_thread(describe.preview, spec, after_ms, count)
     return pb.PreviewScheduleResponse(
         ticks=[pb.SchedulePreviewTick(at_ms=tick.at_ms, local=tick.local) for tick in found.ticks],
         description=found.description,

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 import msgspec
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.state import InterruptCause
 from anvilmq_broker.gateway import frames, limits, mapping, status, validate
 from anvilmq_broker.gateway.context import Call, Context
@@ -23,7 +23,7 @@ class SettleBatch(msgspec.Struct):
     count: int
     command: commands.Settle | None
     places: list[int] | None
-    refused: list[Refused]
+    refused: list[Rejection]
 
     def answer(self, outcome: commands.Settled) -> pb.SettleJobsResponse:
         """The response, once the engine has said what became of the command."""
@@ -135,7 +135,7 @@ def settle_batch(request: pb.SettleJobsRequest, path: str = "", *, patient: bool
     seq = validate.number(request.seq, f"{path}seq", 0, limits.MAX_INTEGER)
     good: list[commands.Settlement] = []
     places: list[int] | None = None
-    refused: list[Refused] = []
+    refused: list[Rejection] = []
     map_one = mapping.Settlements().map
     for index, item in enumerate(request.settlements):
         try:

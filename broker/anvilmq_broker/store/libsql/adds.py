@@ -11,8 +11,10 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from anvilmq_broker.domain import commands, events, job, limits, policies, receipt, refusals, view
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain import commands, events, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.jobs import creation, execution, job, policies, view
+from anvilmq_broker.domain.queues import limits, receipt
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.libsql import rows
@@ -71,12 +73,12 @@ class Writer:
         if command.producer_id and (kept := self._kept_answer(command)) is not None:
             return Applied(kept, [])
         decided = self._decide(command)
-        if isinstance(decided, Refused):
+        if isinstance(decided, Rejection):
             return Applied(decided, [])
         news, earlier, refused = decided
         first = self._batch.staged.next_number
         effects: list[Effect] = []
-        self._take_slot = self._batch.take_slot if job.start_in_order(news) else protocol.no_slot
+        self._take_slot = self._batch.take_slot if creation.start_in_order(news) else protocol.no_slot
         states = self._make_all(news, first, effects)
         self._batch.staged.next_number += len(news)
         if earlier:
@@ -87,7 +89,7 @@ class Writer:
         self._tell_added(news, earlier, command, effects)
         return Applied(msgspec.structs.replace(answer, states=states), effects)
 
-    def find_no_room(self, queue: str, new: int = 0) -> Refused | None:
+    def find_no_room(self, queue: str, new: int = 0) -> Rejection | None:
         """The refusal of one more job in the queue, if it is full. new: those about to be made."""
         most = self._batch.limits.max_queue_jobs
         found = self._batch.find_queue(queue) if most else None
@@ -126,7 +128,7 @@ class Writer:
     def add_tree(
         self,
         nodes: Sequence[commands.NewNode],
-        places: Sequence[job.Place],
+        places: Sequence[job.FlowPosition],
         effects: list[Effect],
         origin: job.Origin | None = None,
         under: commands.JobRef | None = None,
@@ -139,7 +141,7 @@ class Writer:
         first, now = batch.staged.next_number, batch.now_ms
         batch.staged.next_number += len(nodes)
         queued.clear()
-        self._take_slot = batch.take_slot if job.start_in_order([it.job for it in nodes]) else protocol.no_slot
+        self._take_slot = batch.take_slot if creation.start_in_order([it.job for it in nodes]) else protocol.no_slot
         top, kind = under.number if under is not None else 0, None
         content_type, put_body = "", inserts.bodies("").put
         for number, (node, place) in enumerate(zip(nodes, places, strict=True), first):
@@ -193,7 +195,7 @@ class Writer:
 
     # ------------------------------------------------------------------------------------------- deciding
 
-    def _kept_answer(self, command: commands.AddJobs) -> commands.AddedJobs | Refused | None:
+    def _kept_answer(self, command: commands.AddJobs) -> commands.AddedJobs | Rejection | None:
         producer = command.producer_id
         known = self._answered.get(producer) or self._batch.known_producer(producer)
         if known is None or command.seq > known[0]:
@@ -201,16 +203,16 @@ class Writer:
         seq, answer = known
         if command.seq == seq:
             return answer
-        return refusals.sequence_stale(command.producer_id, command.seq, seq)
+        return rejections.sequence_stale(command.producer_id, command.seq, seq)
 
     def _decide(
         self, command: commands.AddJobs
-    ) -> tuple[list[commands.NewJob], list[commands.Earlier], list[Refused]] | Refused:
+    ) -> tuple[list[commands.NewJob], list[commands.Earlier], list[Rejection]] | Rejection:
         if not self._keyed and not self._batch.limits.max_queue_jobs:
             return command.jobs, [], []
         news: list[commands.NewJob] = []
         earlier: list[commands.Earlier] = []
-        refused: list[Refused] = []
+        refused: list[Rejection] = []
         siblings: dict[ReceiptKey, receipt.Receipt] = {}
         room: dict[str, int] = {}
         for index, new in enumerate(command.jobs):
@@ -222,7 +224,7 @@ class Writer:
                     number = self._batch.staged.next_number + len(news)
                     siblings[_key(new)] = _receipt_of(new, number, self._batch.now_ms)
                 news.append(new)
-            elif isinstance(verdict, Refused):
+            elif isinstance(verdict, Rejection):
                 verdict = msgspec.structs.replace(verdict, index=index)
                 if command.atomic:
                     return verdict
@@ -231,7 +233,7 @@ class Writer:
                 earlier.append(commands.Earlier(index, verdict, self._state_of(verdict)))
         return news, earlier, refused
 
-    def _find_no_room(self, queue: str, room: dict[str, int]) -> Refused | None:
+    def _find_no_room(self, queue: str, room: dict[str, int]) -> Rejection | None:
         most = self._batch.limits.max_queue_jobs
         if not most:
             return None
@@ -243,10 +245,10 @@ class Writer:
 
     def _meet(
         self, new: commands.NewJob, siblings: dict[ReceiptKey, receipt.Receipt]
-    ) -> commands.JobRef | Refused | None:
+    ) -> commands.JobRef | Rejection | None:
         """The earlier job that the key belongs to, the refusal, or None when the key is free."""
         held = siblings.get(_key(new)) or self._receipts.get(_key(new))
-        return receipt.meet(held, new) if held is not None else None
+        return receipt.deduplicate(held, new) if held is not None else None
 
     def _state_of(self, ref: commands.JobRef) -> int:
         if (made := self._made.get(ref.number)) is not None:
@@ -263,7 +265,7 @@ class Writer:
         out for the default policy.
         """
         batch, inserts = self._batch, self._inserts
-        now, take, token_of, began = batch.now_ms, self._take_slot, batch.chance.token, batch.staged.started
+        now, take, token_of, began = batch.now_ms, self._take_slot, batch.rng.token, batch.staged.started
         states = bytearray()
         kind: Kind | None = None
         content_type, put_body = "", inserts.bodies("").put
@@ -320,14 +322,14 @@ class Writer:
         number: int,
         effects: list[Effect],
         slot: protocol.Slot,
-        place: job.Place,
+        place: job.FlowPosition,
         node: commands.Node,
     ) -> None:
         """A leaf that takes every default meets an idle worker."""
         if slot.claim_id:
             self._make(new, number, effects, slot=slot, place=place, node=node)
             return
-        batch, now, token = self._batch, self._batch.now_ms, self._batch.chance.token()
+        batch, now, token = self._batch, self._batch.now_ms, self._batch.rng.token()
         queue = batch.get_or_make_queue(new.queue)
         self._inserts.put_started_node(number, new, queue, place, token, slot.worker_id)
         batch.staged.started[token] = (number, now, queue, new.name, 1, slot.worker_id, now, rows.NODE, "")
@@ -344,7 +346,7 @@ class Writer:
         effects: list[Effect],
         origin: job.Origin | None = None,
         slot: protocol.Slot | None = None,
-        place: job.Place | None = None,
+        place: job.FlowPosition | None = None,
         node: commands.Node | None = None,
     ) -> int:
         """A job of any shape. slot: taken for it already. place, node: of one in a flow, which has no children yet."""
@@ -352,9 +354,9 @@ class Writer:
         queue = batch.get_or_make_queue(new.queue)
         policy = policies.merge(new.policy, queue.defaults)
         if place is None:
-            made = job.create(new, number, policy, batch.moment, origin)
+            made = creation.create(new, number, policy, batch.moment, origin)
         else:
-            made = job.create_node(new, number, policy, batch.moment, place, origin)
+            made = creation.create_node(new, number, policy, batch.moment, place, origin)
         due = made.run_at_ms if made.state is State.DELAYED else 0
         batch.log.add(
             events.Kind.ADDED, made.queue, made.name, made.state, 0, number, made.created_ms, 0, due_at_ms=due
@@ -363,8 +365,8 @@ class Writer:
         if slot is None and batch.line_is_clear(queue) and made.state is State.WAITING:
             slot = self._take_slot(new.queue)
         if slot is not None:
-            before, token = made, batch.chance.token()
-            made = job.start(made, token, slot.worker_id, slot.claim_id, batch.now_ms)
+            before, token = made, batch.rng.token()
+            made = execution.start(made, token, slot.worker_id, slot.claim_id, batch.now_ms)
             batch.log.add(
                 events.Kind.STARTED, made.queue, made.name, made.state, before.state, number, made.created_ms,
                 made.attempt, made.worker_id,
@@ -421,7 +423,7 @@ def _asks_for_something(new: commands.NewJob) -> object:
     )  # fmt: skip
 
 
-def _shown(node: commands.NewNode, place: job.Place, above: commands.JobRef | None) -> commands.Node:
+def _shown(node: commands.NewNode, place: job.FlowPosition, above: commands.JobRef | None) -> commands.Node:
     """A new node's place in its flow, as its worker is told."""
     if above is None:
         return commands.Node(place.flow)

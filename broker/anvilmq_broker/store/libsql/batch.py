@@ -14,8 +14,10 @@ from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
-from anvilmq_broker.domain import commands, events, job, refusals, retention
-from anvilmq_broker.domain.errors import Constraint, Refused
+from anvilmq_broker.domain import commands, events, rejections
+from anvilmq_broker.domain.errors import Constraint, Rejection
+from anvilmq_broker.domain.jobs import job, lifecycle
+from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.libsql import (
@@ -118,7 +120,7 @@ class LibsqlBatch:
     def __init__(self, store: LibsqlStore, sql: Sql, now_ms: int, staged: Staged) -> None:
         self.sql = sql
         self.now_ms = now_ms
-        self.chance = store.chance
+        self.rng = store.rng
         self.limits = store.limits
         self.log = events.Log()
         self.staged = staged
@@ -130,7 +132,7 @@ class LibsqlBatch:
         self._deleted = False
         self._pristine = True
         # Nothing here may lead back to the batch: it is freed when it is over, without a collection.
-        self.moment = job.Moment(now_ms, store.chance.spread, staged.take_front)
+        self.moment = job.Context(now_ms, store.rng.spread, staged.take_front)
 
     # ------------------------------------------------------------------------------------------- commands
 
@@ -385,7 +387,7 @@ class LibsqlBatch:
         if before.state is not after.state:
             self.count(queue.id, before.state, -1)
             self.count(queue.id, after.state, 1)
-        change.tell(self.log)
+        change.log_event(self.log)
         if before.ready_at_ms is not None:
             self.set_next_ready_at(queue, claims.IN_DOUBT)
         if change.ended:
@@ -399,7 +401,7 @@ class LibsqlBatch:
 
     def _count_own(self, queue: Queue, ended: job.Job, change: int) -> None:
         """Ended jobs that the queue's retention does not reach, having one of their own."""
-        if job.prune_at_ms(ended) is not None:
+        if lifecycle.prune_at_ms(ended) is not None:
             self.count(queue.id, rows.own_slot(ended.state), change)
 
     def _ready_at(self, queue: Queue) -> int:
@@ -417,13 +419,13 @@ class LibsqlBatch:
             return self.attempt(lambda: carry_out(self, group))
         except Constraint as error:
             if len(group) == 1:
-                return [Applied(refusals.by_schema(error.name), [])]
+                return [Applied(rejections.constraint_violated(error.name), [])]
         applied: list[Applied] = []
         for command in group:
             try:
                 applied += self.attempt(partial(carry_out, self, [command]))
             except Constraint as error:
-                applied.append(Applied(refusals.by_schema(error.name), []))
+                applied.append(Applied(rejections.constraint_violated(error.name), []))
         return applied
 
     def attempt(self, action: Callable[[], T]) -> T:
@@ -452,12 +454,12 @@ class LibsqlBatch:
         self._slots.used_up()
         return done
 
-    def unless_refused(self, action: Callable[[], T | Refused]) -> T | Refused:
+    def unless_refused(self, action: Callable[[], T | Rejection]) -> T | Rejection:
         """Do it so that a refusal leaves nothing of it done; stands inside an `attempt`."""
         kept, logged = self.staged.copy(), self.log.mark()
         self.sql.connection.execute("SAVEPOINT unless_refused")
         done = action()
-        if isinstance(done, Refused):
+        if isinstance(done, Rejection):
             self.sql.connection.execute("ROLLBACK TO unless_refused")
             self.staged.restore(kept)
             self.log.reset(logged)

@@ -161,7 +161,7 @@ def _start(
 ) -> list[protocol.Started]:
     if not heads:
         return []
-    token_of, now, running = batch.chance.token, batch.now_ms, batch.staged.started
+    token_of, now, running = batch.rng.token, batch.now_ms, batch.staged.started
     places: dict[str, dict[str, str]] = {}
     told: dict[tuple[str, int, str], list[int]] = {}
     started: list[protocol.Started] = []

@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from anvilmq_broker.domain import commands, events, flow, view
+from anvilmq_broker.domain import commands, events, export_rows
+from anvilmq_broker.domain.flows import flow
 from anvilmq_broker.store.libsql import records, rows, scheduler_rows, template_rows
 from anvilmq_broker.store.libsql.sql import Sql
 
@@ -27,11 +28,11 @@ def export(store: LibsqlStore, sql: Sql, now_ms: int, counters: tuple[int, int, 
     for number, created in sql.run("export_jobs"):
         found = records.find_job(store, sql, commands.JobRef(number, created))
         assert found is not None
-        jobs.append(view.job_row(found, records.body_of(sql, found)))
+        jobs.append(export_rows.job_row(found, records.body_of(sql, found)))
         for row in sql.run("export_attempts", number):
             attempts.append((number, *msgspec.structs.astuple(rows.to_attempt(row)), *row[10:]))
         for place, at_ms, level, attempt, text in sql.run("list_log_lines", number, 0, _ALL_LINES):
-            logs.append(view.log_row(number, place, commands.LogLine(at_ms, level, text, attempt)))
+            logs.append(export_rows.log_row(number, place, commands.LogLine(at_ms, level, text, attempt)))
     return {
         "jobs": jobs,
         "attempts": attempts,
@@ -44,17 +45,17 @@ def export(store: LibsqlStore, sql: Sql, now_ms: int, counters: tuple[int, int, 
         "events": [
             row
             for first, at_ms, body in sql.run("export_events")
-            for row in view.event_rows(first, at_ms, _unpack_runs(body))
+            for row in export_rows.event_rows(first, at_ms, _unpack_runs(body))
         ],
         "edges": [
-            view.edge_row(parent, child, flow.Edge(key, policy, bool(held)))
+            export_rows.edge_row(parent, child, flow.Edge(key, policy, bool(held)))
             for parent, child, key, policy, held in sql.run("export_edges")
         ],
         "flows": sql.run("export_flows"),
-        "templates": [view.template_row(template_rows.to_template(row)) for row in sql.run("export_templates")],
+        "templates": [export_rows.template_row(template_rows.to_template(row)) for row in sql.run("export_templates")],
         "engine": [(now_ms, *counters)],
         "schedulers": [
-            view.scheduler_row(stored.number, stored.it)
+            export_rows.scheduler_row(stored.number, stored.it)
             for stored in sorted(
                 map(scheduler_rows.to_stored, sql.run("schedulers_after", "", _ALL_LINES)), key=_number
             )

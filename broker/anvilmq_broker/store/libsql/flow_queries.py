@@ -9,8 +9,10 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from anvilmq_broker.domain import commands, flow, job, refusals, view
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain import commands, filters, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows import flow
+from anvilmq_broker.domain.jobs import job, view
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.libsql import records, rows
 from anvilmq_broker.store.libsql.driver import Row
@@ -44,12 +46,12 @@ def held_child(store: LibsqlStore, sql: Sql, it: job.Job) -> job.Job | None:
     return records.find_job(store, sql, commands.JobRef(*found[0])) if found else None
 
 
-def _get(store: LibsqlStore, sql: Sql, query: commands.GetFlow, now_ms: int) -> commands.FlowFound | Refused:
+def _get(store: LibsqlStore, sql: Sql, query: commands.GetFlow, now_ms: int) -> commands.FlowFound | Rejection:
     found = records.find_job(store, sql, query.ref)
     if found is None:
-        return refusals.job_not_found(query.ref)
+        return rejections.job_not_found(query.ref)
     if found.flow is None:
-        return refusals.flow_not_found(query.ref)
+        return rejections.flow_not_found(query.ref)
     root = records.find_job(store, sql, found.flow) if query.from_root else None
     tree = flow.Tree(query, partial(_record, store, sql), partial(_numbers, sql))
     return commands.FlowFound(tree.build((root or found).number), _counts(sql, found.flow, now_ms)[0])
@@ -68,7 +70,7 @@ def _numbers(sql: Sql, number: int) -> list[int]:
 def _counts(sql: Sql, ref: commands.JobRef, now_ms: int) -> tuple[dict[int, int], int]:
     """Nodes by reported state; the first start of any of them, 0 = none."""
     found = [row[1:] for row in sql.run("flow_states", ref.number) if row[0] == ref.created_ms]
-    counts = Counter(int(view.state_reported(State(state), run_at, now_ms)) for state, run_at, _ in found)
+    counts = Counter(int(view.effective_state(State(state), run_at, now_ms)) for state, run_at, _ in found)
     return dict(counts), min((row[2] for row in found if row[2]), default=0)
 
 
@@ -80,10 +82,10 @@ def _summary(store: LibsqlStore, sql: Sql, ref: commands.JobRef, now_ms: int) ->
     return commands.FlowSummary(_record(store, sql, ref.number), started, counts)
 
 
-def _children(store: LibsqlStore, sql: Sql, query: commands.GetChildren) -> commands.ChildPage | Refused:
+def _children(store: LibsqlStore, sql: Sql, query: commands.GetChildren) -> commands.ChildPage | Rejection:
     found = records.find_job(store, sql, query.ref)
     if found is None:
-        return refusals.job_not_found(query.ref)
+        return rejections.job_not_found(query.ref)
     return flow.fill_page(_each_child(store, sql, query), query.limit)
 
 
@@ -112,10 +114,10 @@ def _list(store: LibsqlStore, sql: Sql, query: commands.ListFlows, now_ms: int) 
     page: list[commands.JobRecord] = []
     last = query.after
     for looked, (number, queue_id, state, run_at, template) in enumerate(_roots(sql, query)):
-        if looked == view.MOST_LOOKED_AT:
+        if looked == filters.MAX_SCANNED_ROWS:
             return commands.JobPage(page, last)
         root = _Root(store.queue_names[queue_id], State(state), run_at)
-        if view.flow_matches(query, root, template, now_ms):
+        if filters.flow_matches(query, root, template, now_ms):
             if len(page) == query.limit:
                 return commands.JobPage(page, page[-1].number)
             page.append(_record(store, sql, number))

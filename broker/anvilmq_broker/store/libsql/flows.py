@@ -8,8 +8,11 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands, events, flow, job, receipt, refusals
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain import commands, events, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows import flow
+from anvilmq_broker.domain.jobs import job
+from anvilmq_broker.domain.queues import receipt
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.libsql import adds, prunes
@@ -34,7 +37,7 @@ def add(batch: LibsqlBatch, group: list[commands.AddFlows]) -> list[Applied]:
 def _add_one(batch: LibsqlBatch, writer: adds.Writer, command: commands.AddFlows) -> Applied:
     check = Check(batch, writer)
     for index, nodes in enumerate(command.flows):
-        refused = flow.refuse_size(nodes, batch.limits) or check.refuse(nodes, "root")
+        refused = flow.check_size(nodes, batch.limits) or check.refuse(nodes, "root")
         if refused is not None:
             return Applied(replace(refused, index=index), [])
     effects: list[Effect] = []
@@ -55,7 +58,7 @@ def make(
     """Collect a tree that was checked; the number of its root."""
     root = commands.JobRef(batch.staged.next_number, batch.now_ms)
     writer.put_flow(root.number, template)
-    return writer.add_tree(nodes, flow.places(nodes, root), effects, origin)
+    return writer.add_tree(nodes, flow.positions(nodes, root), effects, origin)
 
 
 def told(nodes: Nodes, source: str = "api") -> list[Effect]:
@@ -73,13 +76,13 @@ class Check:
         self._keys: set[Key] = set()
         self._queues: Counter[str] = Counter()
 
-    def refuse(self, nodes: Nodes, tops: str) -> Refused | None:
+    def refuse(self, nodes: Nodes, tops: str) -> Rejection | None:
         """The refusal of one more tree, or of subtrees."""
         bounded = self._batch.limits.max_queue_jobs
         for index, node in enumerate(nodes):
             new = node.job
             if new.key and (refused := self._refuse_key(new)) is not None:
-                return flow.under(refused, nodes, index, tops)
+                return flow.with_node_path(refused, nodes, index, tops)
             if not bounded:
                 continue
             if (full := self._writer.find_no_room(new.queue, self._queues[new.queue])) is not None:
@@ -87,10 +90,10 @@ class Check:
             self._queues[new.queue] += 1
         return None
 
-    def _refuse_key(self, new: commands.NewJob) -> Refused | None:
+    def _refuse_key(self, new: commands.NewJob) -> Rejection | None:
         key = (new.queue, new.name, new.key)
         if key in self._keys:
-            return refusals.key_twice(new)
+            return rejections.duplicate_key(new)
         self._keys.add(key)
         held = self._writer.find_receipt(new)
         if held is None:
@@ -154,7 +157,7 @@ def after_end(batch: LibsqlBatch, ended: job.Job) -> list[Effect]:
         prunes.unpin_children(batch, [ended.number])
     effects: list[Effect] = []
     for parent, key, policy in batch.sql.run("held_edges_of_child", ended.number):
-        step = flow.after_end(batch.load_many([parent])[0], ended, flow.Edge(key, policy), batch.moment)
+        step = flow.on_child_finished(batch.load_many([parent])[0], ended, flow.Edge(key, policy), batch.moment)
         effects += carry_out(batch, step, ended.number)
     return effects
 

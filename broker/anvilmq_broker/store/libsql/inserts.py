@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from anvilmq_broker.domain import commands, events, job, policies
+from anvilmq_broker.domain import commands, events
+from anvilmq_broker.domain.jobs import job, policies
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.libsql import rows
 from anvilmq_broker.store.libsql.driver import Row
@@ -51,7 +52,7 @@ class NodeKind:
 
     def __init__(self, queue: Queue, name: str, priority: int) -> None:
         self.queue, self.name, self.priority = queue, name, priority
-        self.nodes: list[tuple[int, job.Place]] = []
+        self.nodes: list[tuple[int, job.FlowPosition]] = []
 
 
 class Bodies:
@@ -139,7 +140,7 @@ class Inserts:
         return found
 
     def put_started_node(
-        self, number: int, new: commands.NewJob, queue: Queue, place: job.Place, token: str, worker_id: str
+        self, number: int, new: commands.NewJob, queue: Queue, place: job.FlowPosition, token: str, worker_id: str
     ) -> None:
         """A plain node that met an idle worker, its events and its count with it."""
         log, told = self._batch.log, (number, self._batch.now_ms)
@@ -255,7 +256,7 @@ class Inserts:
             sql.run_rows("insert_started_jobs", started, now)
 
 
-def _plain_node(its: Row, place: job.Place, token: str | None = None, worker_id: str | None = None) -> Row:
+def _plain_node(its: Row, place: job.FlowPosition, token: str | None = None, worker_id: str | None = None) -> Row:
     """A row of `insert_plain_nodes`. its: number, queue, name, state, priority."""
     flow = place.flow
     return (

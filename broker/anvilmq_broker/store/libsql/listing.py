@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from anvilmq_broker.domain import commands, view
+from anvilmq_broker.domain import commands, filters
+from anvilmq_broker.domain.jobs import view
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.libsql import records, rows
 from anvilmq_broker.store.libsql.sql import Sql
@@ -52,7 +53,7 @@ def list_jobs(store: LibsqlStore, sql: Sql, query: commands.ListJobs, now_ms: in
     total, size, last = 0, 0, query.after
     more = capped = False
     for looked, job in enumerate(_walk(store, sql, query)):
-        if looked == view.MOST_LOOKED_AT:
+        if looked == filters.MAX_SCANNED_ROWS:
             more = capped = True
             break
         full = len(found) == query.limit or size >= PAGE_BYTES
@@ -62,7 +63,7 @@ def list_jobs(store: LibsqlStore, sql: Sql, query: commands.ListJobs, now_ms: in
                 break
         else:
             last = job.number
-        if view.matches(query.filter, job, job.labels, now_ms):
+        if filters.matches(query.filter, job, job.labels, now_ms):
             total += 1
             if not full:
                 found.append(_shown(store, sql, query, job))
@@ -70,7 +71,7 @@ def list_jobs(store: LibsqlStore, sql: Sql, query: commands.ListJobs, now_ms: in
     if not first:
         total, capped = 0, False
     elif known is not None:
-        total, capped = min(known, view.MOST_LOOKED_AT), known > view.MOST_LOOKED_AT
+        total, capped = min(known, filters.MAX_SCANNED_ROWS), known > filters.MAX_SCANNED_ROWS
     return commands.JobPage(found, last if more else None, total, capped)
 
 

@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from anvilmq_broker.domain import commands, events, flow, job, refusals
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain import commands, events, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows import flow
+from anvilmq_broker.domain.jobs import job, lifecycle
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.libsql import adds, flows, settlements
 from anvilmq_broker.store.protocol import Applied, Effect
@@ -24,30 +26,30 @@ def merge(batch: LibsqlBatch, group: list[commands.MergeFlow]) -> list[Applied]:
 
 def _merge_one(batch: LibsqlBatch, command: commands.MergeFlow) -> Applied:
     target = _find_target(batch, command)
-    if isinstance(target, Refused):
+    if isinstance(target, Rejection):
         return Applied(target, [])
     found = flow.replay(target, command.nodes, _find_replay(batch, target, command.nodes))
-    if isinstance(found, Refused):
+    if isinstance(found, Rejection):
         return Applied(found, [])
     root = target.flow or target.ref
     if found is not None:
         return Applied(commands.MergedFlow(root, target.ref, int(target.state), found, existing=True), [])
     writer = adds.Writer(batch)
-    refused = flow.refuse_target(target, command) or _refuse_size(batch, target, command.nodes)
+    refused = flow.check_target(target, command) or _refuse_size(batch, target, command.nodes)
     if refused is None:
         writer.look_up_keys([node.job for node in command.nodes])
         refused = flows.Check(batch, writer).refuse(command.nodes, "children")
     return Applied(refused, []) if refused is not None else _attach(batch, writer, target, command.nodes)
 
 
-def _find_target(batch: LibsqlBatch, command: commands.MergeFlow) -> job.Job | Refused:
+def _find_target(batch: LibsqlBatch, command: commands.MergeFlow) -> job.Job | Rejection:
     if command.lease is not None:
-        return batch.load(command.lease) or refusals.lease_lost(command.lease, None)
+        return batch.load(command.lease) or rejections.lease_lost(command.lease, None)
     assert command.key is not None
     named = command.key
     held = settlements.find_receipt(batch, named.queue, named.name, named.key)
     target = batch.load(commands.JobRef(held.number, held.job_created_ms)) if held else None
-    return target or refusals.flow_target_not_found(named)
+    return target or rejections.flow_target_not_found(named)
 
 
 def _find_replay(batch: LibsqlBatch, target: job.Job, nodes: Nodes) -> list[commands.JobRef | None]:
@@ -59,9 +61,9 @@ def _find_replay(batch: LibsqlBatch, target: job.Job, nodes: Nodes) -> list[comm
     return found
 
 
-def _refuse_size(batch: LibsqlBatch, target: job.Job, nodes: Nodes) -> Refused | None:
+def _refuse_size(batch: LibsqlBatch, target: job.Job, nodes: Nodes) -> Rejection | None:
     there, deepest = batch.sql.run("flow_size", target.flow.number)[0] if target.flow else (1, 1)
-    return flow.refuse_size(nodes, batch.limits, target.level or 1, there, deepest)
+    return flow.check_size(nodes, batch.limits, target.level or 1, there, deepest)
 
 
 def _attach(batch: LibsqlBatch, writer: adds.Writer, target: job.Job, nodes: Nodes) -> Applied:
@@ -69,12 +71,12 @@ def _attach(batch: LibsqlBatch, writer: adds.Writer, target: job.Job, nodes: Nod
     root, level = target.flow or target.ref, target.level or 1
     if target.flow is None:
         writer.put_flow(root.number)
-    gated = job.close_gate(target, root, level, sum(node.parent < 0 for node in nodes))
+    gated = lifecycle.close_gate(target, root, level, sum(node.parent < 0 for node in nodes))
     if gated.state is target.state:
         batch.save_quietly(target, gated)
     else:
         effects += batch.save(job.Change(target, gated, events.Kind.AWAITS_CHILDREN))
-    first = writer.add_tree(nodes, flow.places(nodes, root, level), effects, target.origin, target.ref)
+    first = writer.add_tree(nodes, flow.positions(nodes, root, level), effects, target.origin, target.ref)
     writer.flush()
     effects += flows.told(nodes)
     effects.append(protocol.FlowsAdded(merged_nodes=len(nodes)))

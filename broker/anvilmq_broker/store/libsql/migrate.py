@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from anvilmq_broker.domain.errors import StartRefused
+from anvilmq_broker.domain.errors import StartupError
 from anvilmq_broker.store.libsql.driver import Connection
 
 _FILE: Final = re.compile(r"(\d{4})_[a-z0-9_]+\.sql")
@@ -43,10 +43,10 @@ def version(connection: Connection) -> int:
 
 
 def migrate(connection: Connection, known: list[Step]) -> int:
-    """Apply what is missing and return the version reached. Raises StartRefused for a file of a newer program."""
+    """Apply what is missing and return the version reached. Raises StartupError for a file of a newer program."""
     present, newest = version(connection), known[-1].version
     if present > newest:
-        raise StartRefused(
+        raise StartupError(
             "schema_too_new",
             f"the database has schema {present}, this program knows up to {newest}: run the newer version that wrote "
             "it, or restore a backup made before the upgrade",

@@ -7,8 +7,8 @@ from typing import Final
 
 import msgspec
 
-from anvilmq_broker.domain import retention
-from anvilmq_broker.domain.errors import Busy, StartRefused, StorageFull, StorageIO, StoreError
+from anvilmq_broker.domain.errors import Busy, StartupError, StorageFull, StorageIO, StoreError
+from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.libsql import invariants, rows, statements, volume
 from anvilmq_broker.store.libsql.batch import Queue, Running
@@ -45,7 +45,7 @@ class Kept(msgspec.Struct):
 
 
 def connect(folder: Path, durability: str) -> Sql:
-    """Open the file and set its pragmas. Raises StoreError; StartRefused for a driver that was not tested."""
+    """Open the file and set its pragmas. Raises StoreError; StartupError for a driver that was not tested."""
     connection = Connection(folder / volume.DATABASE)
     try:
         _set_up(connection, SYNCHRONOUS[durability])
@@ -58,7 +58,7 @@ def connect(folder: Path, durability: str) -> Sql:
 def _set_up(connection: Connection, synchronous: int) -> None:
     source = connection.execute("SELECT sqlite_source_id()")[0][0]
     if source not in KNOWN_SOURCE_IDS:
-        raise StartRefused(
+        raise StartupError(
             "driver_unknown",
             f"the installed libsql driver carries an engine this broker was not tested with ({source}): install the "
             "version that the broker's package pins",
@@ -70,25 +70,25 @@ def _set_up(connection: Connection, synchronous: int) -> None:
 
 
 def check(sql: Sql, folder: Path, *, always: bool) -> bool:
-    """Look the whole file over when the last stop left doubt, or always; whether it was. Raises StartRefused for a
+    """Look the whole file over when the last stop left doubt, or always; whether it was. Raises StartupError for a
     damaged one."""
     needed = folder / CHECK_NEEDED
     if not always and not needed.exists():
         return False
     found = [row[0] for row in sql.connection.execute("PRAGMA quick_check(20)")]
     if found != ["ok"]:
-        raise StartRefused("database_damaged", f"the database fails its check ({'; '.join(found)}): restore a backup")
+        raise StartupError("database_damaged", f"the database fails its check ({'; '.join(found)}): restore a backup")
     needed.unlink(missing_ok=True)
     return True
 
 
 def take_over(sql: Sql) -> Kept:
-    """Take a new epoch, which fences an older broker, and read what it had kept. Raises StartRefused, StoreError."""
+    """Take a new epoch, which fences an older broker, and read what it had kept. Raises StartupError, StoreError."""
     sql.connection.execute("BEGIN IMMEDIATE")
     epoch, now_ms, next_number, next_front, next_event = sql.run("take_epoch")[0]
     sql.connection.execute("COMMIT")
     if broken := invariants.violations(sql, structural_only=True):
-        raise StartRefused(
+        raise StartupError(
             "invariant_broken",
             f"the database contradicts itself ({'; '.join(broken)}): restore a backup and report this",
         )
@@ -168,25 +168,25 @@ def _held(
     )  # fmt: skip
 
 
-def refusal(error: StoreError, path: Path) -> StartRefused:
+def refusal(error: StoreError, path: Path) -> StartupError:
     """Why a start ended with this error of the store, and what to do."""
     match error:
         case StorageFull():
-            return StartRefused(
+            return StartupError(
                 "storage_full", f"{path} cannot be opened: its volume has no room left; free space, or grow the volume"
             )
         case Busy():
-            return StartRefused(
+            return StartupError(
                 "database_in_use",
                 f"{path} is locked by another program ({error}): end what has it open; only its broker may open it",
             )
         case StorageIO():
-            return StartRefused(
+            return StartupError(
                 "storage_failing",
                 f"{path} cannot be read or written ({error}): look at the volume and at the rights of its files",
             )
         case _:
-            return StartRefused(
+            return StartupError(
                 "database_unusable",
                 f"{path} cannot be used: {error}; restore it from a backup, or move the folder away to start empty",
             )

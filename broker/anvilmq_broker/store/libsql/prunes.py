@@ -12,7 +12,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from anvilmq_broker.domain import commands, retention
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.state import TERMINAL
 from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.store.libsql import rows
@@ -83,7 +84,7 @@ def _present(of: LibsqlStore | LibsqlBatch, key: int) -> int:
 
 def _too_many(present: int, rules: retention.QueueRules, key: int) -> int:
     """How many of them are more than the queue keeps."""
-    most = rules.most(key & 15)
+    most = rules.max_count(key & 15)
     return max(0, present - most) if most else 0
 
 

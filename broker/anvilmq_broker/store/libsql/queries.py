@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from anvilmq_broker.domain import commands, job, refusals, view
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain import commands, filters, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.jobs import job, view
 from anvilmq_broker.store.libsql import claims, flow_queries, listing, records, scheduler_queries, templates
 from anvilmq_broker.store.libsql.driver import Row
 from anvilmq_broker.store.libsql.sql import Sql
@@ -48,10 +49,10 @@ def answer(store: LibsqlStore, sql: Sql, query: commands.Query, now_ms: int) -> 
             raise TypeError(f"{type(query).__name__} is not the store's to answer")
 
 
-def _get_job(store: LibsqlStore, sql: Sql, query: commands.GetJob, now_ms: int) -> commands.JobFound | Refused:
+def _get_job(store: LibsqlStore, sql: Sql, query: commands.GetJob, now_ms: int) -> commands.JobFound | Rejection:
     found = records.find_job(store, sql, query.ref)
     if found is None:
-        return refusals.job_not_found(query.ref)
+        return rejections.job_not_found(query.ref)
     attempts = records.attempts_of(sql, found) if query.full or query.wait else []
     wait = _wait(store, sql, found, attempts, now_ms) if query.wait else None
     node = records.node_of(sql, found)
@@ -69,23 +70,23 @@ def _wait(
 
 
 def _ahead(store: LibsqlStore, sql: Sql, found: job.Job, now_ms: int) -> int:
-    """Claimable jobs before this one in its line; counting stops at view.MOST_AHEAD."""
+    """Claimable jobs before this one in its line; counting stops at view.MAX_JOBS_AHEAD."""
     if found.ready_at_ms is None or found.ready_seq is None:
         return 0
     queue, ahead = store.queues[found.queue].id, 0
     for priority, ready_at in claims.first_of_classes(sql, queue):
-        if priority >= found.priority or ahead == view.MOST_AHEAD:
+        if priority >= found.priority or ahead == view.MAX_JOBS_AHEAD:
             break
         if ready_at <= now_ms:
-            ahead += sql.run("due_in_class", queue, priority, now_ms, view.MOST_AHEAD - ahead)[0][0]
+            ahead += sql.run("due_in_class", queue, priority, now_ms, view.MAX_JOBS_AHEAD - ahead)[0][0]
     place = (found.priority, found.ready_at_ms, found.ready_seq)
-    return ahead + int(sql.run("due_before", queue, *place, now_ms, view.MOST_AHEAD - ahead)[0][0])
+    return ahead + int(sql.run("due_before", queue, *place, now_ms, view.MAX_JOBS_AHEAD - ahead)[0][0])
 
 
-def _list_logs(store: LibsqlStore, sql: Sql, query: commands.ListJobLogs) -> commands.LogPage | Refused:
+def _list_logs(store: LibsqlStore, sql: Sql, query: commands.ListJobLogs) -> commands.LogPage | Rejection:
     found = records.find_job(store, sql, query.ref)
     if found is None:
-        return refusals.job_not_found(query.ref)
+        return rejections.job_not_found(query.ref)
     lines = sql.run("list_log_lines", found.number, query.after, query.limit + 1)
     page = lines[: query.limit]
     return commands.LogPage(
@@ -99,11 +100,11 @@ def _list_logs(store: LibsqlStore, sql: Sql, query: commands.ListJobLogs) -> com
 
 def _get_receipt(
     store: LibsqlStore, sql: Sql, query: commands.GetReceipt, now_ms: int
-) -> commands.ReceiptFound | Refused:
+) -> commands.ReceiptFound | Rejection:
     queue = store.queues.get(query.queue)
     found = sql.run("get_receipt", queue.id, query.name, query.key) if queue else []
     if not found or (found[0][5] and found[0][5] <= now_ms):
-        return refusals.receipt_not_found(query.queue, query.name, query.key)
+        return rejections.receipt_not_found(query.queue, query.name, query.key)
     return commands.ReceiptFound(_receipt(store, sql, query.queue, (query.name, query.key, *found[0])))
 
 
@@ -116,7 +117,7 @@ def _list_receipts(store: LibsqlStore, sql: Sql, query: commands.ListReceipts, n
     looked = 0
     # Of every name a prefix is looked for row by row; else each row found is one of the page.
     piece = _PAGE if query.key_prefix and not query.name else min(query.limit, _PAGE)
-    while looked < view.MOST_LOOKED_AT:
+    while looked < filters.MAX_SCANNED_ROWS:
         found = _receipt_rows(sql, queue.id, query, after, now_ms, piece)
         for row in found:
             looked, after = looked + 1, (row[0], row[1])

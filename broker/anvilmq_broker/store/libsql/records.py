@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from anvilmq_broker.domain import commands, job, view
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.jobs import job, view
 from anvilmq_broker.store.libsql import rows
 from anvilmq_broker.store.libsql.sql import Sql
 

@@ -5,8 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from anvilmq_broker.domain import commands, flow, job, reach, refusals
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain import commands, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows import flow
+from anvilmq_broker.domain.jobs import job, lifecycle
+from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import InterruptCause, State
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.libsql import flows, prunes, settlements
@@ -24,8 +27,8 @@ def cancel_flows(batch: LibsqlBatch, group: list[commands.CancelFlow]) -> list[A
 def _cancel_one(batch: LibsqlBatch, command: commands.CancelFlow) -> Applied:
     nodes = nodes_of(batch, command.flow)
     if not nodes:
-        return Applied(refusals.flow_not_found(command.flow), [])
-    if (refused := reach.refuse(nodes, command.allowed)) is not None:
+        return Applied(rejections.flow_not_found(command.flow), [])
+    if (refused := queue_scope.check(nodes, command.allowed)) is not None:
         return Applied(refused, [])
     cancelled, signalled, effects = settlements.cancel_all(batch, nodes, command.reason)
     return Applied(commands.CancelledFlow(cancelled, signalled), effects)
@@ -48,9 +51,9 @@ def retry_jobs(batch: LibsqlBatch, group: list[commands.RetryJob]) -> list[Appli
 def _retry_one(batch: LibsqlBatch, command: commands.RetryJob) -> Applied:
     found = batch.load(command.ref)
     if found is None:
-        return Applied(refusals.job_not_found(command.ref), [])
+        return Applied(rejections.job_not_found(command.ref), [])
     if not found.terminal:
-        return Applied(refusals.job_state(found, "jobs that have ended"), [])
+        return Applied(rejections.job_state(found, "jobs that have ended"), [])
     if (refused := _refuse_retry(batch, [found])) is not None:
         return Applied(refused, [])
     state, effects = _retry(batch, found, command.reset_attempts)
@@ -65,9 +68,9 @@ def retry_flows(batch: LibsqlBatch, group: list[commands.RetryFlow]) -> list[App
 def _retry_flow(batch: LibsqlBatch, command: commands.RetryFlow) -> Applied:
     nodes = nodes_of(batch, command.flow)
     if not nodes:
-        return Applied(refusals.flow_not_found(command.flow), [])
+        return Applied(rejections.flow_not_found(command.flow), [])
     failed = [it for it in reversed(nodes) if it.state in (State.FAILED, State.CANCELLED)]
-    refused = reach.refuse(nodes, command.allowed) or _refuse_retry(batch, failed)
+    refused = queue_scope.check(nodes, command.allowed) or _refuse_retry(batch, failed)
     if refused is not None:
         return Applied(refused, [])
     effects: list[Effect] = []
@@ -76,16 +79,16 @@ def _retry_flow(batch: LibsqlBatch, command: commands.RetryFlow) -> Applied:
     return Applied(commands.RetriedFlow(len(failed)), effects)
 
 
-def _refuse_retry(batch: LibsqlBatch, jobs: Sequence[job.Job]) -> Refused | None:
+def _refuse_retry(batch: LibsqlBatch, jobs: Sequence[job.Job]) -> Rejection | None:
     """A singleton key that another job has, or that two of them want."""
     taken: dict[tuple[str, str, str], commands.JobRef] = {}
     for it in (one for one in jobs if one.key and one.singleton):
         held = settlements.find_receipt(batch, it.queue, it.name, it.key)
         if held is not None and held.number != it.number:
-            return refusals.key_held(it, commands.JobRef(held.number, held.job_created_ms))
+            return rejections.key_held(it, commands.JobRef(held.number, held.job_created_ms))
         place = (it.queue, it.name, it.key)
         if place in taken:
-            return refusals.key_held(it, taken[place])
+            return rejections.key_held(it, taken[place])
         taken[place] = it.ref
     return None
 
@@ -98,7 +101,7 @@ def _retry(batch: LibsqlBatch, it: job.Job, reset_attempts: bool) -> tuple[State
         if held:
             sql.run_each("hold_edges", held, it.number)
         prunes.unpin(batch, it.number)
-    change = job.retry(it, len(held), batch.moment, reset_attempts=reset_attempts)
+    change = lifecycle.retry(it, len(held), batch.moment, reset_attempts=reset_attempts)
     effects = batch.save(change)
     sql.run("drop_result", it.number)
     if it.key:
@@ -137,14 +140,14 @@ def _delete_one(batch: LibsqlBatch, command: commands.DeleteJob) -> Applied:
     found = batch.load(command.ref)
     if found is None:
         missing = commands.DeletedJobs(0)
-        return Applied(missing if command.allow_missing else refusals.job_not_found(command.ref), [])
+        return Applied(missing if command.allow_missing else rejections.job_not_found(command.ref), [])
     below = sorted(row[0] for row in batch.sql.run("below", found.number)) if found.flow else []
     gone = [found, *batch.load_many(below)]
-    if (refused := reach.refuse(gone, command.allowed)) is not None:
+    if (refused := queue_scope.check(gone, command.allowed)) is not None:
         return Applied(refused, [])
     active = next((it for it in gone if it.token is not None), None)
     if active is not None and not command.force:
-        return Applied(refusals.job_active(active), [])
+        return Applied(rejections.job_active(active), [])
     effects = _forget_in_parents(batch, found) if found.flow else []
     for it in gone:
         effects += _leave(batch, it)
@@ -159,7 +162,7 @@ def _forget_in_parents(batch: LibsqlBatch, it: job.Job) -> list[Effect]:
     for parent, held in batch.sql.run("edges_of_child", it.number):
         batch.sql.run("delete_edge", parent, it.number)
         if held:
-            step = flow.forgotten(batch.load_many([parent])[0], batch.moment)
+            step = flow.on_child_removed(batch.load_many([parent])[0], batch.moment)
             effects += flows.carry_out(batch, step, it.number)
     return effects
 
@@ -172,7 +175,7 @@ def _leave(batch: LibsqlBatch, it: job.Job) -> list[Effect]:
         effects.append(protocol.Interrupted(it.number, it.created_ms, it.token, cause))
         effects.append(protocol.Freed(it.queue, it.number, it.token, 0, it.started_at_ms))
         batch.staged.ended.add(it.token)
-    job.tell_removed(it, batch.log)
+    job.log_removal(it, batch.log)
     if not it.terminal:
         settlements.end_receipt(batch, it, queue)
     batch.left_line(queue, it)

@@ -6,7 +6,9 @@ from typing import Final
 
 import msgspec
 
-from anvilmq_broker.domain import backoff, commands, job, policies, receipt
+from anvilmq_broker.domain import backoff, commands
+from anvilmq_broker.domain.jobs import job, lifecycle, policies
+from anvilmq_broker.domain.queues import receipt
 from anvilmq_broker.domain.state import TERMINAL, State
 from anvilmq_broker.store.libsql.driver import Row, Scalar
 
@@ -245,7 +247,7 @@ def changed_row(before: job.Job, after: job.Job) -> tuple[Scalar, ...]:
         after.last_token or None,
         int(after.last_outcome) or None,
         int(after.last_state) or None,
-        job.prune_at_ms(after) if after.terminal else None,
+        lifecycle.prune_at_ms(after) if after.terminal else None,
         after.expires_at_ms or None,
         *((after.caused_by.number, after.caused_by.created_ms) if after.caused_by else (None, None)),
         traits(after),

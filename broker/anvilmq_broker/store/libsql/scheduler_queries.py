@@ -7,9 +7,12 @@ from collections.abc import Iterator
 from operator import itemgetter
 from typing import Final
 
-from anvilmq_broker.domain import commands, definitions, refusals, template, view
-from anvilmq_broker.domain.errors import Refused
-from anvilmq_broker.domain.scheduler import Scheduler
+from anvilmq_broker.domain import commands, filters, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows import template
+from anvilmq_broker.domain.jobs import view
+from anvilmq_broker.domain.schedules import definitions
+from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.libsql import scheduler_rows
 from anvilmq_broker.store.libsql.driver import Row
@@ -23,11 +26,11 @@ Place = tuple[str, str, str, int, str]
 """Owner's kind, namespace, name; definition's type and name."""
 
 
-def get_scheduler(sql: Sql, query: commands.GetScheduler, now_ms: int) -> commands.SchedulerFound | Refused:
+def get_scheduler(sql: Sql, query: commands.GetScheduler, now_ms: int) -> commands.SchedulerFound | Rejection:
     """Answer GetScheduler."""
     stored = scheduler_rows.find(sql, query.name)
     if stored is None:
-        return refusals.scheduler_not_found(query.name)
+        return rejections.scheduler_not_found(query.name)
     return commands.SchedulerFound(definitions.record(stored.it, last_state(sql, stored.it, now_ms)))
 
 
@@ -36,7 +39,7 @@ def last_state(sql: Sql, it: Scheduler, now_ms: int) -> int:
     found = sql.run("job_state", it.last_run.number, it.last_run.created_ms) if it.last_run else []
     if not found:
         return 0
-    return int(view.state_reported(State(found[0][0]), found[0][1], now_ms))
+    return int(view.effective_state(State(found[0][0]), found[0][1], now_ms))
 
 
 def list_schedulers(sql: Sql, query: commands.ListSchedulers, now_ms: int) -> commands.SchedulerPage:
@@ -44,9 +47,9 @@ def list_schedulers(sql: Sql, query: commands.ListSchedulers, now_ms: int) -> co
     page: list[commands.SchedulerRecord] = []
     last, size = query.after, 0
     for looked, (name, queue, of) in enumerate(_names(sql, query)):
-        if looked == view.MOST_LOOKED_AT:
+        if looked == filters.MAX_SCANNED_ROWS:
             return commands.SchedulerPage(page, last)
-        if view.definition_matches(query, name, queue or "", of or ""):
+        if filters.definition_matches(query, name, queue or "", of or ""):
             stored = scheduler_rows.find(sql, name)
             assert stored is not None
             size += definitions.listed_size(stored.it.spec)
@@ -76,10 +79,10 @@ def list_definitions(sql: Sql, query: commands.ListDefinitions) -> commands.Defi
         key=itemgetter(0),
     )
     for looked, (place, row) in enumerate(found):
-        if len(page) == query.limit or looked == view.MOST_LOOKED_AT:
+        if len(page) == query.limit or looked == filters.MAX_SCANNED_ROWS:
             return commands.DefinitionPage(page, last)
         owner = scheduler_rows.decode_owner(row[4])
-        if view.owner_matches(query, owner):
+        if filters.owner_matches(query, owner):
             page.append(_owned_record(place, row, owner))
         last = place
     return commands.DefinitionPage(page)

@@ -7,8 +7,9 @@ from typing import Final
 
 import msgspec
 
-from anvilmq_broker.domain import commands, scheduler
-from anvilmq_broker.domain.scheduler import Scheduler
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.schedules import scheduler
+from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.store.libsql.driver import Row, Scalar
 from anvilmq_broker.store.libsql.sql import Sql
 

@@ -6,9 +6,11 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands, definitions, events, refusals, template
-from anvilmq_broker.domain.errors import Refused
-from anvilmq_broker.domain.scheduler import Scheduler
+from anvilmq_broker.domain import commands, events, ownership, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows import template
+from anvilmq_broker.domain.schedules import definitions
+from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.libsql import scheduler_queries, scheduler_rows, templates
 from anvilmq_broker.store.protocol import Applied, Effect
@@ -26,8 +28,8 @@ def _upsert_one(batch: LibsqlBatch, command: commands.UpsertScheduler) -> Applie
     if (refused := templates.refuse_target(batch, command.spec.flow)) is not None:
         return Applied(refused, [])
     stored = scheduler_rows.find(batch.sql, command.name)
-    verdict = definitions.upsert(stored.it if stored else None, command, batch.chance.token, batch.now_ms)
-    if isinstance(verdict, Refused):
+    verdict = definitions.upsert(stored.it if stored else None, command, batch.rng.token, batch.now_ms)
+    if isinstance(verdict, Rejection):
         return Applied(verdict, [])
     effects: list[Effect] = []
     if not command.dry_run and (stored is None or verdict.after is not stored.it):
@@ -50,10 +52,10 @@ def _delete_one(batch: LibsqlBatch, command: commands.DeleteScheduler) -> Applie
     stored = scheduler_rows.find(batch.sql, command.name)
     if stored is None:
         missing = commands.DeletedScheduler(False)
-        return Applied(missing if command.allow_missing else refusals.scheduler_not_found(command.name), [])
-    if (refused := definitions.refuse_delete("scheduler", command.name, stored.it.owner, command.owner)) is not None:
+        return Applied(missing if command.allow_missing else rejections.scheduler_not_found(command.name), [])
+    if (refused := ownership.check_delete("scheduler", command.name, stored.it.owner, command.owner)) is not None:
         return Applied(refused, [])
-    if command.owner is not None and not definitions.is_owner(stored.it.owner, command.owner):
+    if command.owner is not None and not ownership.is_owner(stored.it.owner, command.owner):
         return Applied(commands.DeletedScheduler(False), [])
     batch.sql.run("delete_scheduler", stored.number)
     batch.log.add_tick(events.Kind.SCHEDULER_CHANGED, command.name)
@@ -68,9 +70,9 @@ def suspend(batch: LibsqlBatch, group: list[commands.SuspendScheduler]) -> list[
 def _suspend_one(batch: LibsqlBatch, command: commands.SuspendScheduler) -> Applied:
     stored = scheduler_rows.find(batch.sql, command.name)
     if stored is None:
-        return Applied(refusals.scheduler_not_found(command.name), [])
+        return Applied(rejections.scheduler_not_found(command.name), [])
     after = definitions.suspend(stored.it, command.suspended, batch.now_ms)
-    if isinstance(after, Refused):
+    if isinstance(after, Rejection):
         return Applied(after, [])
     effects = _change(batch, stored, after) if after is not stored.it else []
     return Applied(commands.SchedulerFound(_record(batch, after)), effects)
@@ -85,7 +87,7 @@ def _release_one(batch: LibsqlBatch, command: commands.ReleaseDefinition) -> App
     if command.kind == template.TEMPLATE_TYPE:
         return templates.release(batch, command)
     stored = scheduler_rows.find(batch.sql, command.name)
-    if stored is None or not definitions.is_owner(stored.it.owner, command.owner):
+    if stored is None or not ownership.is_owner(stored.it.owner, command.owner):
         return Applied(commands.ReleasedDefinition(False), [])
     after = replace(stored.it, owner=None, updated_ms=batch.now_ms)
     return Applied(commands.ReleasedDefinition(True), _change(batch, stored, after))

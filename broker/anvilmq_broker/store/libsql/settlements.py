@@ -10,8 +10,10 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from anvilmq_broker.domain import commands, events, job, reach, receipt, refusals, retention
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain import commands, events, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.jobs import execution, job, lifecycle
+from anvilmq_broker.domain.queues import queue_scope, receipt, retention
 from anvilmq_broker.domain.state import FinishReason, InterruptCause, SettleOutcome, State
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.libsql import flows, rows
@@ -159,11 +161,11 @@ def _settle_rest(
 ) -> Applied:
     if not rest:
         return Applied(commands.Settled(bytes(states), []), effects)
-    refused: list[Refused] = []
+    refused: list[Rejection] = []
     changes = _Changes(batch, [command.items[index] for index in rest])
     for index in rest:
         answer = _settle_one(batch, command.items[index], changes)
-        if isinstance(answer, Refused):
+        if isinstance(answer, Rejection):
             refused.append(msgspec.structs.replace(answer, index=index))
         else:
             states[index] = answer
@@ -171,21 +173,21 @@ def _settle_rest(
     return Applied(commands.Settled(bytes(states), refused), effects + changes.effects)
 
 
-def _settle_one(batch: LibsqlBatch, item: commands.Settlement, changes: _Changes) -> int | Refused:
+def _settle_one(batch: LibsqlBatch, item: commands.Settlement, changes: _Changes) -> int | Rejection:
     found = changes.load(item)
     if found is None:
-        return refusals.lease_lost(item, None)
+        return rejections.lease_lost(item, None)
     if found.token == item.token:
-        if job.must_await(found, item):
-            return refusals.children_pending(found)
-        change = job.settle(found, item, batch.moment)
+        if execution.must_await(found, item):
+            return rejections.children_pending(found)
+        change = execution.settle(found, item, batch.moment)
         changes.save(change)
         return int(change.job.state)
-    if (answer := job.answer_to_replay(found, item)) is not None:
+    if (answer := execution.replayed_state(found, item)) is not None:
         return answer
     if earlier := batch.sql.run("settled_attempt", item.number, item.token, item.outcome):
         return int(earlier[0][0])
-    return refusals.lease_lost(item, found)
+    return rejections.lease_lost(item, found)
 
 
 def report(batch: LibsqlBatch, group: list[commands.Report]) -> list[Applied]:
@@ -193,10 +195,10 @@ def report(batch: LibsqlBatch, group: list[commands.Report]) -> list[Applied]:
     return [Applied(_report_one(batch, command), []) for command in group]
 
 
-def _report_one(batch: LibsqlBatch, command: commands.Report) -> commands.Done | Refused:
+def _report_one(batch: LibsqlBatch, command: commands.Report) -> commands.Done | Rejection:
     found = batch.load(command.lease)
     if found is None or found.token != command.lease.token:
-        return refusals.lease_lost(command.lease, found)
+        return rejections.lease_lost(command.lease, found)
     if command.progress_json is not None:
         batch.sql.run("set_progress", found.number, command.progress_json)
         batch.log.add(
@@ -230,9 +232,9 @@ def _reap_one(batch: LibsqlBatch, command: commands.Reap) -> list[Effect]:
     leases = [*command.undelivered, *command.timed_out, *command.stalled]
     changes = _Changes(batch, [*leases, *command.expired, *command.parked])
     for decide, found_out in (
-        (job.undeliver, command.undelivered),
-        (job.time_out, command.timed_out),
-        (job.stall, command.stalled),
+        (execution.undeliver, command.undelivered),
+        (execution.time_out, command.timed_out),
+        (execution.stall, command.stalled),
     ):
         for lease in found_out:
             found = changes.load(lease)
@@ -240,11 +242,11 @@ def _reap_one(batch: LibsqlBatch, command: commands.Reap) -> list[Effect]:
                 changes.save(decide(found, batch.moment))
     for ref in command.expired:
         found = changes.load(ref)
-        if found is not None and (change := job.expire(found, batch.now_ms)) is not None:
+        if found is not None and (change := lifecycle.expire(found, batch.now_ms)) is not None:
             changes.save(change)
     for ref in command.parked:
         found = changes.load(ref)
-        if found is not None and (change := job.unpark(found, batch.moment)) is not None:
+        if found is not None and (change := lifecycle.unpark(found, batch.moment)) is not None:
             changes.save(change)
     changes.write()
     return changes.effects
@@ -258,9 +260,9 @@ def cancel(batch: LibsqlBatch, group: list[commands.CancelJob]) -> list[Applied]
 def _cancel_one(batch: LibsqlBatch, command: commands.CancelJob) -> Applied:
     found = batch.load(command.ref)
     if found is None:
-        return Applied(refusals.job_not_found(command.ref), [])
+        return Applied(rejections.job_not_found(command.ref), [])
     below = sorted(row[0] for row in batch.sql.run("below", found.number)) if command.cascade else []
-    if below and (refused := reach.refuse(batch.load_many(below), command.allowed)) is not None:
+    if below and (refused := queue_scope.check(batch.load_many(below), command.allowed)) is not None:
         return Applied(refused, [])
     _, _, effects = cancel_all(batch, [found], command.reason)
     effects += cancel_all(batch, batch.load_many(below), command.reason)[2] if below else []
@@ -281,7 +283,7 @@ def cancel_all(
             again = batch.load(found.ref)
             assert again is not None
             found = again
-        change = job.cancel(found, reason, batch.now_ms, caused_by)
+        change = lifecycle.cancel(found, reason, batch.now_ms, caused_by)
         if change is not None:
             effects += _save_cancel(batch, change)
             signalled += change.job.token is not None

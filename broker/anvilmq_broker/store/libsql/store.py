@@ -8,9 +8,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, Literal
 
-from anvilmq_broker.domain import commands, retention
+from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Constraint, Fenced, StoreError
-from anvilmq_broker.domain.limits import Limits
+from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.domain.queues.limits import Limits
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.store import protocol
@@ -36,7 +37,7 @@ class LibsqlStore:
         self,
         data_dir: Path,
         *,
-        chance: protocol.Chance,
+        rng: protocol.RandomSource,
         durability: Durability = "full",
         limits: Limits | None = None,
         lock_wait_s: float = 0,
@@ -48,7 +49,7 @@ class LibsqlStore:
         monotonic: Callable[[], float] = time.monotonic,
         free_space: Callable[[Path], tuple[int, int]] = volume.space,
     ) -> None:
-        self.chance = chance
+        self.rng = rng
         self.limits = limits or Limits()
         self.schema_version = 0
         self.queues: dict[str, Queue] = {}

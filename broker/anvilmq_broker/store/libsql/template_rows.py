@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.template import Template
+from anvilmq_broker.domain.flows.template import Template
 from anvilmq_broker.store.libsql.driver import Row
 from anvilmq_broker.store.libsql.scheduler_rows import decode_owner
 from anvilmq_broker.store.libsql.sql import Sql

@@ -10,9 +10,12 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands, events, job, refusals, retention, scheduler
-from anvilmq_broker.domain.errors import Constraint, Refused
-from anvilmq_broker.domain.scheduler import Plan, Scheduler
+from anvilmq_broker.domain import commands, events, rejections
+from anvilmq_broker.domain.errors import Constraint, Rejection
+from anvilmq_broker.domain.jobs import job
+from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.domain.schedules import scheduler
+from anvilmq_broker.domain.schedules.scheduler import Plan, Scheduler
 from anvilmq_broker.domain.state import Concurrency
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.libsql import adds, flows, removals, scheduler_rows, settlements, templates
@@ -115,7 +118,7 @@ class _Firing:
         if self._late_ms or self._skipped or self._missed:
             self.effects.append(protocol.Ticked(self._late_ms, self._skipped, self._missed))
 
-    def _fire_tick(self, stored: Stored, tick: int) -> commands.JobRef | Refused | None:
+    def _fire_tick(self, stored: Stored, tick: int) -> commands.JobRef | Rejection | None:
         """The run of the tick; why it was refused; or None: forbidden by a run that goes on [6.6]."""
         it, batch = stored.it, self._batch
         policy, open_runs = it.spec.concurrency_policy, self._open_runs.get(stored.number, [])
@@ -123,7 +126,7 @@ class _Firing:
             return None
         replaces = policy == Concurrency.REPLACE and open_runs
         target = self._replace(stored, tick) if replaces else self._target(it, tick)
-        if isinstance(target, Refused):
+        if isinstance(target, Rejection):
             return target
         origin, root = job.Origin(stored.number, it.name, tick), target[0].job
         run = _make(batch, self._writer, it, target, origin, self.effects)
@@ -135,12 +138,12 @@ class _Firing:
         )
         return run
 
-    def _target(self, it: Scheduler, tick: int) -> list[commands.NewNode] | Refused:
+    def _target(self, it: Scheduler, tick: int) -> list[commands.NewNode] | Rejection:
         if self._error is not None:
-            return refusals.by_schema(self._error.name)
+            return rejections.constraint_violated(self._error.name)
         return _target(self._batch, self._writer, it, tick)
 
-    def _replace(self, stored: Stored, tick: int) -> list[commands.NewNode] | Refused:
+    def _replace(self, stored: Stored, tick: int) -> list[commands.NewNode] | Rejection:
         """What the tick makes in place of the runs that go on, whose keys and room it may need. If it can make nothing
         even so, they are left alone.
 
@@ -151,12 +154,12 @@ class _Firing:
         self._writer.forget_keys()
         effects: list[Effect] = []
 
-        def cancel_and_look() -> list[commands.NewNode] | Refused:
+        def cancel_and_look() -> list[commands.NewNode] | Rejection:
             effects.extend(self._cancel_runs(stored.number))
             return self._target(stored.it, tick)
 
         target = self._batch.unless_refused(cancel_and_look)
-        if not isinstance(target, Refused):
+        if not isinstance(target, Rejection):
             del self._open_runs[stored.number]
             self.effects += effects
         return target
@@ -172,12 +175,12 @@ class _Firing:
         return settlements.cancel_all(batch, top_down, caused_by=by)[2]
 
 
-def _target(batch: LibsqlBatch, writer: adds.Writer, it: Scheduler, tick: int) -> list[commands.NewNode] | Refused:
+def _target(batch: LibsqlBatch, writer: adds.Writer, it: Scheduler, tick: int) -> list[commands.NewNode] | Rejection:
     """What a run of the definition makes; of a job alone, one node."""
     if it.spec.flow is not None:
         return templates.nodes_of_tick(batch, writer, it.spec, tick)
     if it.spec.job is None:
-        return refusals.no_target(it.name)
+        return rejections.no_target(it.name)
     return writer.find_no_room(it.spec.job.queue) or [commands.NewNode(it.spec.job)]
 
 
@@ -202,14 +205,14 @@ def trigger(batch: LibsqlBatch, group: list[commands.TriggerScheduler]) -> list[
 def _trigger_one(batch: LibsqlBatch, command: commands.TriggerScheduler) -> Applied:
     stored = scheduler_rows.find(batch.sql, command.name)
     if stored is None:
-        return Applied(refusals.scheduler_not_found(command.name), [])
+        return Applied(rejections.scheduler_not_found(command.name), [])
     earlier = batch.sql.run("get_trigger", stored.number, command.run_key) if command.run_key else []
     if earlier and earlier[0][2] > batch.now_ms - retention.TRIGGERS_MS:
         run, is_flow = commands.JobRef(*earlier[0][:2]), bool(earlier[0][3])
         return Applied(commands.TriggeredScheduler(run, existing=True, is_flow=is_flow), [])
     writer, effects = adds.Writer(batch), list[Effect]()
     target, is_flow = _target(batch, writer, stored.it, batch.now_ms), stored.it.spec.flow is not None
-    if isinstance(target, Refused):
+    if isinstance(target, Rejection):
         return Applied(target, [])
     run = _make(batch, writer, stored.it, target, job.Origin(stored.number, stored.it.name, batch.now_ms), effects)
     writer.flush()

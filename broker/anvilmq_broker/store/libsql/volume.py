@@ -16,7 +16,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from anvilmq_broker.domain.errors import StartRefused
+from anvilmq_broker.domain.errors import StartupError
 
 NETWORK_FILE_SYSTEMS: Final = (
     "nfs", "nfs4", "cifs", "smb3", "smbfs", "9p", "ceph", "glusterfs", "lustre", "afs", "beegfs", "fuse",
@@ -51,7 +51,7 @@ class Lock:
         sleep: Callable[[float], None] = time.sleep,
         monotonic: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Take it, waiting up to wait_s seconds. Raises StartRefused naming the holder."""
+        """Take it, waiting up to wait_s seconds. Raises StartupError naming the holder."""
         try:
             self._file = os.open(folder / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
@@ -61,7 +61,7 @@ class Lock:
             if monotonic() >= deadline:
                 holder = os.pread(self._file, 200, 0).decode("utf-8", "replace").strip() or "an unknown process"
                 os.close(self._file)
-                raise StartRefused(
+                raise StartupError(
                     "data_folder_in_use",
                     f"{folder} is in use by {holder}: stop that broker first, or wait longer for it with "
                     "ANVILMQ_LOCK_WAIT=60s",
@@ -117,7 +117,7 @@ class Ballast:
 
 
 def prepare(folder: Path) -> None:
-    """Make the folder and `db/` in it, 0700, and the names durable. Raises StartRefused when that fails."""
+    """Make the folder and `db/` in it, 0700, and the names durable. Raises StartupError when that fails."""
     made = folder / "db"
     try:
         made.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -126,14 +126,14 @@ def prepare(folder: Path) -> None:
     except OSError as error:
         raise _unusable(folder, error) from error
     if not os.access(made, os.W_OK | os.X_OK):
-        raise StartRefused(
+        raise StartupError(
             "data_folder_unusable",
             f"{folder} is not writable for user {os.getuid()}: change its owner or ANVILMQ_DATA_DIR",
         )
 
 
 def check_made(folder: Path) -> None:
-    """Raises StartRefused when the database that was once made here is missing or empty: it is lost, not new."""
+    """Raises StartupError when the database that was once made here is missing or empty: it is lost, not new."""
     path = folder / DATABASE
     there = path.exists()
     if there and path.stat().st_size:
@@ -141,7 +141,7 @@ def check_made(folder: Path) -> None:
     # Folders of earlier versions have no mark; the ballast is laid down by a broker that serves.
     signs = [name for name in (MADE_FILE, *([BALLAST_FILE] if there else [])) if (folder / name).exists()]
     if signs:
-        raise StartRefused(
+        raise StartupError(
             "database_lost",
             f"{path} is {'empty' if there else 'missing'}, but {folder} was used before ({signs[0]} is there): restore a "
             "backup into an empty folder, or move this one away to start empty",
@@ -154,7 +154,7 @@ def was_left_open(folder: Path) -> bool:
 
 
 def mark_made(folder: Path) -> None:
-    """From now on a database without content is one that was lost. Raises StartRefused when it cannot be written."""
+    """From now on a database without content is one that was lost. Raises StartupError when it cannot be written."""
     path = folder / MADE_FILE
     if path.exists():
         return
@@ -182,8 +182,8 @@ def _flush(folder: Path) -> None:
         os.close(opened)
 
 
-def _unusable(path: Path, error: OSError) -> StartRefused:
-    return StartRefused(
+def _unusable(path: Path, error: OSError) -> StartupError:
+    return StartupError(
         "data_folder_unusable",
         f"cannot make {path}: {error.strerror}; give ANVILMQ_DATA_DIR a folder this user may write",
     )
@@ -200,7 +200,7 @@ def check_mount(folder: Path, allowed: str, mountinfo: str | None = None) -> str
         mountinfo = Path("/proc/self/mountinfo").read_text("utf-8", "replace")
     kind = _file_system(folder.resolve(), mountinfo)
     if kind.split(".")[0] in NETWORK_FILE_SYSTEMS and kind != allowed:
-        raise StartRefused(
+        raise StartupError(
             "file_system_unsafe",
             f"{folder} lies on {kind}, where locks and flushes cannot be trusted: use a block volume, or accept the risk "
             f"with ANVILMQ_ALLOW_FILESYSTEM={kind}",

@@ -8,20 +8,10 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import (
-    clock_step,
-    commands,
-    events,
-    job,
-    limits,
-    policies,
-    reach,
-    receipt,
-    refusals,
-    retention,
-    view,
-)
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain import commands, events, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.jobs import clock_step, creation, execution, job, lifecycle, policies, view
+from anvilmq_broker.domain.queues import limits, queue_scope, receipt, retention
 from anvilmq_broker.domain.state import TERMINAL, InterruptCause, State
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.memory import flows, schedulers, templates
@@ -42,7 +32,7 @@ class MemoryBatch:
         self.store = store
         self._jobs = store.jobs
         self.now_ms = now_ms
-        self.moment = job.Moment(now_ms, store.chance.spread, self._front)
+        self.moment = job.Context(now_ms, store.rng.spread, self._front)
         self.log = events.Log()
 
     def apply(self, batch: Sequence[commands.Command], take_slot: TakeSlot) -> list[Applied]:
@@ -127,10 +117,10 @@ class MemoryBatch:
         first = self.store.numbers["job"]
         new: list[commands.NewJob] = []
         met: list[tuple[int, commands.JobRef]] = []
-        refused: list[Refused] = []
+        refused: list[Rejection] = []
         for index, item in enumerate(command.jobs):
             verdict = self._meet(item, new, first)
-            if isinstance(verdict, Refused):
+            if isinstance(verdict, Rejection):
                 if command.atomic:
                     return replace(verdict, index=index), []
                 refused.append(replace(verdict, index=index))
@@ -139,7 +129,7 @@ class MemoryBatch:
             else:
                 new.append(item)
         effects: list[Effect] = []
-        if not job.start_in_order(new):
+        if not creation.start_in_order(new):
             take_slot = protocol.no_slot
         states = bytes([self.make(item, first + place, take_slot, effects) for place, item in enumerate(new)])
         earlier = [commands.Earlier(index, ref, self._state(ref)) for index, ref in met]
@@ -149,23 +139,25 @@ class MemoryBatch:
             self.store.producers.put(command.producer_id, (command.seq, answer, self.now_ms))
         return replace(answer, states=states), effects
 
-    def _kept_answer(self, command: commands.AddJobs) -> commands.AddedJobs | Refused | None:
+    def _kept_answer(self, command: commands.AddJobs) -> commands.AddedJobs | Rejection | None:
         seq, answer, _ = self.store.producers.get(command.producer_id, (0, None, 0))
         if command.seq > seq or not command.producer_id:
             return None
-        return answer if command.seq == seq else refusals.sequence_stale(command.producer_id, command.seq, seq)
+        return answer if command.seq == seq else rejections.sequence_stale(command.producer_id, command.seq, seq)
 
-    def _meet(self, item: commands.NewJob, new: list[commands.NewJob], first: int) -> commands.JobRef | Refused | None:
+    def _meet(
+        self, item: commands.NewJob, new: list[commands.NewJob], first: int
+    ) -> commands.JobRef | Rejection | None:
         """What stands in the way of making the job: an earlier one, or a refusal [2.1]. new: to be made, from `first`."""
         for place, sibling in enumerate(new if item.key else ()):
             if (sibling.queue, sibling.name, sibling.key) == (item.queue, item.name, item.key):
-                return receipt.meet(_receipt(sibling, first + place, self.now_ms), item)
+                return receipt.deduplicate(_receipt(sibling, first + place, self.now_ms), item)
         held = self.store.receipts.get((item.queue, item.name, item.key)) if item.key else None
         if held is not None and held.live(self.now_ms):
-            return receipt.meet(held, item)
+            return receipt.deduplicate(held, item)
         return self.find_no_room(item.queue, sum(sibling.queue == item.queue for sibling in new))
 
-    def find_no_room(self, queue: str, new: int = 0) -> Refused | None:
+    def find_no_room(self, queue: str, new: int = 0) -> Rejection | None:
         """The refusal of one more job in the queue, if it is full. new: those about to be made."""
         most = self.store.limits.max_queue_jobs
         unfinished = sum(self._jobs.counts.get((queue, state), 0) for state in set(State) - TERMINAL)
@@ -190,15 +182,15 @@ class MemoryBatch:
         take_slot: TakeSlot,
         effects: list[Effect],
         origin: job.Origin | None = None,
-        place: job.Place | None = None,
+        place: job.FlowPosition | None = None,
     ) -> int:
         """Add the job, and start it at once when a worker is free and nothing claimable stands before it."""
         # A queue has no policy of its own yet.
         policy = policies.merge(item.policy, None)
         if place is None:
-            made = job.create(item, number, policy, self.moment, origin)
+            made = creation.create(item, number, policy, self.moment, origin)
         else:
-            made = job.create_node(item, number, policy, self.moment, place, origin)
+            made = creation.create_node(item, number, policy, self.moment, place, origin)
         clear = next(self._jobs.claimable(item.queue, self.now_ms), None) is None
         self._jobs.put(number, Entry(made, view.Body(item.data, item.content_type, item.headers, item.labels)))
         self.store.numbers.put("job", number + 1)
@@ -237,8 +229,8 @@ class MemoryBatch:
 
     def _start(self, number: int, slot: Slot) -> protocol.Started:
         entry = self._jobs[number]
-        token = self.store.chance.token()
-        started = job.start(entry.job, token, slot.worker_id, slot.claim_id, self.now_ms)
+        token = self.store.rng.token()
+        started = execution.start(entry.job, token, slot.worker_id, slot.claim_id, self.now_ms)
         self._jobs.put(number, replace(entry, job=started))
         _tell(self.log, events.Kind.STARTED, started, entry.job.state)
         delivery = view.delivery(started, entry.body, flows.node_of(self.store, started))
@@ -263,25 +255,25 @@ class MemoryBatch:
         ]
 
     def _settle(self, command: commands.Settle) -> Outcome:
-        states, refused, effects = bytearray(len(command.items)), list[Refused](), list[Effect]()
+        states, refused, effects = bytearray(len(command.items)), list[Rejection](), list[Effect]()
         for index, item in enumerate(command.items):
             entry = self._jobs.find(item)
-            if entry is not None and entry.job.token == item.token and job.must_await(entry.job, item):
-                refused.append(refusals.children_pending(entry.job, index))
+            if entry is not None and entry.job.token == item.token and execution.must_await(entry.job, item):
+                refused.append(rejections.children_pending(entry.job, index))
             elif entry is not None and entry.job.token == item.token:
-                change = job.settle(entry.job, item, self.moment)
+                change = execution.settle(entry.job, item, self.moment)
                 effects += self.save(change)
                 states[index] = change.job.state
             elif entry is not None and (answer := _answer_to_replay(entry, item)) is not None:
                 states[index] = answer
             else:
-                refused.append(refusals.lease_lost(item, entry.job if entry else None, index))
+                refused.append(rejections.lease_lost(item, entry.job if entry else None, index))
         return commands.Settled(bytes(states), refused), effects
 
-    def _report(self, command: commands.Report) -> commands.Done | Refused:
+    def _report(self, command: commands.Report) -> commands.Done | Rejection:
         entry = self._jobs.find(command.lease)
         if entry is None or entry.job.token != command.lease.token:
-            return refusals.lease_lost(command.lease, entry.job if entry else None)
+            return rejections.lease_lost(command.lease, entry.job if entry else None)
         last = entry.log[-1][0] if entry.log else 0
         lines = [(last + n, replace(line, attempt=entry.job.attempt)) for n, line in enumerate(command.lines, 1)]
         body = entry.body
@@ -297,9 +289,9 @@ class MemoryBatch:
     def _reap(self, command: commands.Reap) -> list[Effect]:
         effects: list[Effect] = []
         for decide, leases in (
-            (job.undeliver, command.undelivered),
-            (job.time_out, command.timed_out),
-            (job.stall, command.stalled),
+            (execution.undeliver, command.undelivered),
+            (execution.time_out, command.timed_out),
+            (execution.stall, command.stalled),
         ):
             for lease in leases:
                 entry = self._jobs.find(lease)
@@ -307,11 +299,11 @@ class MemoryBatch:
                     effects += self.save(decide(entry.job, self.moment))
         for ref in command.expired:
             entry = self._jobs.find(ref)
-            if entry is not None and (change := job.expire(entry.job, self.now_ms)) is not None:
+            if entry is not None and (change := lifecycle.expire(entry.job, self.now_ms)) is not None:
                 effects += self.save(change)
         for ref in command.parked:
             entry = self._jobs.find(ref)
-            if entry is not None and (change := job.unpark(entry.job, self.moment)) is not None:
+            if entry is not None and (change := lifecycle.unpark(entry.job, self.moment)) is not None:
                 effects += self.save(change)
         return effects
 
@@ -335,9 +327,9 @@ class MemoryBatch:
     def _cancel(self, command: commands.CancelJob) -> Outcome:
         entry = self._jobs.find(command.ref)
         if entry is None:
-            return refusals.job_not_found(command.ref), []
+            return rejections.job_not_found(command.ref), []
         below = self.store.edges.below(entry.job.number) if command.cascade else []
-        if (refused := reach.refuse((self._jobs[it].job for it in below), command.allowed)) is not None:
+        if (refused := queue_scope.check((self._jobs[it].job for it in below), command.allowed)) is not None:
             return refused, []
         _, _, effects = flows.cancel_all(self, [entry.job.number, *below], command.reason)
         after = self._jobs[entry.job.number].job
@@ -400,7 +392,7 @@ class MemoryBatch:
             body = replace(entry.body, result=change.result, result_content_type=change.result_content_type)
             entry = replace(entry, body=body)
         self._jobs.put(after.number, replace(entry, job=after))
-        change.tell(self.log)
+        change.log_event(self.log)
         effects = protocol.effects_of(change)
         if change.ended:
             self.end_receipt(after)
@@ -442,7 +434,7 @@ def _tell(log: events.Log, kind: events.Kind, of: job.Job, previous: int) -> Non
 
 def _answer_to_replay(entry: Entry, item: commands.Settlement) -> int | None:
     """The answer first given to this token and kind of outcome, in the last settlement or a kept attempt [1.4]."""
-    if (answer := job.answer_to_replay(entry.job, item)) is not None:
+    if (answer := execution.replayed_state(entry.job, item)) is not None:
         return answer
     same = (end.answer_state for end in entry.attempts if (end.token, end.settle_outcome) == (item.token, item.outcome))
     return next(same, None)
@@ -450,14 +442,14 @@ def _answer_to_replay(entry: Entry, item: commands.Settlement) -> int | None:
 
 def _past_retention(ended: list[job.Job], now_ms: int) -> tuple[list[int], list[int]]:
     """Numbers of the jobs to remove: by their own retention, and by their queue's age and number [1.12]."""
-    own = [it.number for it in ended if (at := job.prune_at_ms(it)) is not None and at <= now_ms]
+    own = [it.number for it in ended if (at := lifecycle.prune_at_ms(it)) is not None and at <= now_ms]
     others: list[int] = []
     kept: dict[tuple[str, State], int] = {}
     rules = retention.DEFAULT
     for it in sorted(ended, key=attrgetter("finished_at_ms", "number"), reverse=True):
-        if job.prune_at_ms(it) is None:
+        if lifecycle.prune_at_ms(it) is None:
             newer = kept.get((it.queue, it.state), 0)
-            too_many = rules.most(it.state) and newer >= rules.most(it.state)
+            too_many = rules.max_count(it.state) and newer >= rules.max_count(it.state)
             if too_many or it.finished_at_ms < now_ms - rules.age_ms(it.state):
                 others.append(it.number)
             kept[it.queue, it.state] = newer + 1

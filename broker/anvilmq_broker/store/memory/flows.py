@@ -8,8 +8,11 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands, events, flow, job, reach, receipt, refusals, view
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain import commands, events, filters, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows import flow
+from anvilmq_broker.domain.jobs import creation, job, lifecycle, view
+from anvilmq_broker.domain.queues import queue_scope, receipt
 from anvilmq_broker.domain.state import InterruptCause, State
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.memory.tables import Entry
@@ -57,9 +60,9 @@ def _add(batch: MemoryBatch, command: commands.AddFlows, take_slot: TakeSlot) ->
     return commands.AddedFlows(firsts, batch.now_ms), effects
 
 
-def refuse(batch: MemoryBatch, nodes: Nodes, earlier: Sequence[commands.NewJob] = ()) -> Refused | None:
+def refuse(batch: MemoryBatch, nodes: Nodes, earlier: Sequence[commands.NewJob] = ()) -> Rejection | None:
     """Why the tree cannot be made [5.6]. earlier: jobs that are about to be made before it."""
-    return flow.refuse_size(nodes, batch.store.limits) or _refuse_jobs(batch, nodes, earlier, "root")
+    return flow.check_size(nodes, batch.store.limits) or _refuse_jobs(batch, nodes, earlier, "root")
 
 
 def make(
@@ -72,7 +75,7 @@ def make(
 ) -> int:
     """Make the tree; the number of its root."""
     first = batch.store.numbers["job"]
-    places = flow.places(nodes, commands.JobRef(first, batch.now_ms))
+    places = flow.positions(nodes, commands.JobRef(first, batch.now_ms))
     batch.store.flows.put(first, template)
     _make_nodes(batch, nodes, places, first, take_slot, effects, origin)
     return first
@@ -81,13 +84,13 @@ def make(
 def _make_nodes(
     batch: MemoryBatch,
     nodes: Nodes,
-    places: list[job.Place],
+    places: list[job.FlowPosition],
     first: int,
     take_slot: TakeSlot,
     effects: list[Effect],
     origin: job.Origin | None = None,
 ) -> None:
-    if not job.start_in_order([node.job for node in nodes]):
+    if not creation.start_in_order([node.job for node in nodes]):
         take_slot = protocol.no_slot
     for index, (node, place) in enumerate(zip(nodes, places, strict=True)):
         if node.parent >= 0:
@@ -95,14 +98,14 @@ def _make_nodes(
         batch.make(node.job, first + index, take_slot, effects, origin, place)
 
 
-def _refuse_jobs(batch: MemoryBatch, nodes: Nodes, earlier: Sequence[commands.NewJob], tops: str) -> Refused | None:
+def _refuse_jobs(batch: MemoryBatch, nodes: Nodes, earlier: Sequence[commands.NewJob], tops: str) -> Rejection | None:
     """A key that is in use, here or in the store, or a queue without room."""
     made = list(earlier)
     for index, node in enumerate(nodes):
         new = node.job
         refused = _refuse_key(batch, new, made) if new.key else None
         if refused is not None:
-            return flow.under(refused, nodes, index, tops)
+            return flow.with_node_path(refused, nodes, index, tops)
         full = batch.find_no_room(new.queue, sum(it.queue == new.queue for it in made))
         if full is not None:
             return full
@@ -110,9 +113,9 @@ def _refuse_jobs(batch: MemoryBatch, nodes: Nodes, earlier: Sequence[commands.Ne
     return None
 
 
-def _refuse_key(batch: MemoryBatch, new: commands.NewJob, made: list[commands.NewJob]) -> Refused | None:
+def _refuse_key(batch: MemoryBatch, new: commands.NewJob, made: list[commands.NewJob]) -> Rejection | None:
     if any((it.queue, it.name, it.key) == (new.queue, new.name, new.key) for it in made):
-        return refusals.key_twice(new)
+        return rejections.duplicate_key(new)
     held = batch.store.receipts.get((new.queue, new.name, new.key))
     if held is None or not held.live(batch.now_ms):
         return None
@@ -132,32 +135,32 @@ def told(made: Sequence[commands.NewJob], source: str = "api") -> list[Effect]:
 
 def _merge(batch: MemoryBatch, command: commands.MergeFlow, take_slot: TakeSlot) -> Outcome:
     target = _find_target(batch, command)
-    if isinstance(target, Refused):
+    if isinstance(target, Rejection):
         return target, []
     replay = _find_replay(batch, target, command.nodes)
-    if isinstance(replay, Refused):
+    if isinstance(replay, Rejection):
         return replay, []
     if replay is not None:
         return commands.MergedFlow(target.flow or target.ref, target.ref, int(target.state), replay, existing=True), []
-    refused = flow.refuse_target(target, command) or _refuse_merge(batch, target, command.nodes)
+    refused = flow.check_target(target, command) or _refuse_merge(batch, target, command.nodes)
     if refused is not None:
         return refused, []
     return _attach(batch, target, command.nodes, take_slot)
 
 
-def _find_target(batch: MemoryBatch, command: commands.MergeFlow) -> job.Job | Refused:
+def _find_target(batch: MemoryBatch, command: commands.MergeFlow) -> job.Job | Rejection:
     if command.lease is not None:
         entry = batch.store.jobs.find(command.lease)
-        return entry.job if entry else refusals.lease_lost(command.lease, None)
+        return entry.job if entry else rejections.lease_lost(command.lease, None)
     assert command.key is not None
     named = command.key
     held = batch.store.receipts.get((named.queue, named.name, named.key))
     ref = commands.JobRef(held.number, held.job_created_ms) if held and held.live(batch.now_ms) else None
     entry = batch.store.jobs.find(ref) if ref else None
-    return entry.job if entry else refusals.flow_target_not_found(named)
+    return entry.job if entry else rejections.flow_target_not_found(named)
 
 
-def _find_replay(batch: MemoryBatch, target: job.Job, nodes: Nodes) -> list[commands.JobRef | None] | Refused | None:
+def _find_replay(batch: MemoryBatch, target: job.Job, nodes: Nodes) -> list[commands.JobRef | None] | Rejection | None:
     """What a merge that was made before has made; None: it was not."""
     edges, jobs = batch.store.edges, batch.store.jobs
     found: list[int | None] = []
@@ -169,9 +172,9 @@ def _find_replay(batch: MemoryBatch, target: job.Job, nodes: Nodes) -> list[comm
     return flow.replay(target, nodes, refs)
 
 
-def _refuse_merge(batch: MemoryBatch, target: job.Job, nodes: Nodes) -> Refused | None:
+def _refuse_merge(batch: MemoryBatch, target: job.Job, nodes: Nodes) -> Rejection | None:
     there = [entry.job.level for entry in batch.store.jobs.of_flow(target.flow)] if target.flow else [1]
-    refused = flow.refuse_size(nodes, batch.store.limits, target.level or 1, len(there), max(there))
+    refused = flow.check_size(nodes, batch.store.limits, target.level or 1, len(there), max(there))
     return refused or _refuse_jobs(batch, nodes, (), "children")
 
 
@@ -181,14 +184,14 @@ def _attach(batch: MemoryBatch, target: job.Job, nodes: Nodes, take_slot: TakeSl
     if target.flow is None:
         store.flows.put(target.number, "")
     tops = [index for index, node in enumerate(nodes) if node.parent < 0]
-    gated = job.close_gate(target, root, level, len(tops))
+    gated = lifecycle.close_gate(target, root, level, len(tops))
     if gated.state is target.state:
         _put(batch, gated)
     else:
         effects += batch.save(job.Change(target, gated, events.Kind.AWAITS_CHILDREN))
     for index in tops:
         store.edges.put((target.number, first + index), flow.Edge(nodes[index].key, nodes[index].on_failure))
-    _make_nodes(batch, nodes, flow.places(nodes, root, level), first, take_slot, effects, target.origin)
+    _make_nodes(batch, nodes, flow.positions(nodes, root, level), first, take_slot, effects, target.origin)
     effects += told([node.job for node in nodes])
     effects.append(protocol.FlowsAdded(merged_nodes=len(nodes)))
     refs: list[commands.JobRef | None] = [commands.JobRef(first + n, batch.now_ms) for n in range(len(nodes))]
@@ -206,7 +209,7 @@ def after_end(batch: MemoryBatch, ended: job.Job) -> list[Effect]:
     for parent in edges.parents(ended.number):
         edge = edges[parent, ended.number]
         if edge.held:
-            step = flow.after_end(batch.store.jobs[parent].job, ended, edge, batch.moment)
+            step = flow.on_child_finished(batch.store.jobs[parent].job, ended, edge, batch.moment)
             effects += _carry_out(batch, step, ended.number)
     return effects
 
@@ -243,19 +246,19 @@ def _delete(batch: MemoryBatch, command: commands.DeleteJob) -> Outcome:
     store, entry = batch.store, batch.store.jobs.find(command.ref)
     if entry is None:
         missing = commands.DeletedJobs(0)
-        return missing if command.allow_missing else refusals.job_not_found(command.ref), []
+        return missing if command.allow_missing else rejections.job_not_found(command.ref), []
     gone = [store.jobs[number].job for number in (entry.job.number, *store.edges.below(entry.job.number))]
-    if (refused := reach.refuse(gone, command.allowed)) is not None:
+    if (refused := queue_scope.check(gone, command.allowed)) is not None:
         return refused, []
     active = next((it for it in gone if it.token is not None), None)
     if active is not None and not command.force:
-        return refusals.job_active(active), []
+        return rejections.job_active(active), []
     effects: list[Effect] = []
     for parent in store.edges.parents(entry.job.number):
         edge = store.edges[parent, entry.job.number]
         store.edges.put((parent, entry.job.number), None)
         if edge.held:
-            effects += _carry_out(batch, flow.forgotten(store.jobs[parent].job, batch.moment), entry.job.number)
+            effects += _carry_out(batch, flow.on_child_removed(store.jobs[parent].job, batch.moment), entry.job.number)
     for it in gone:
         effects += _remove(batch, it)
     return commands.DeletedJobs(len(gone)), effects
@@ -267,7 +270,7 @@ def _remove(batch: MemoryBatch, it: job.Job) -> list[Effect]:
         cause = InterruptCause.REMOVED
         effects.append(protocol.Interrupted(it.number, it.created_ms, it.token, cause))
         effects.append(protocol.Freed(it.queue, it.number, it.token, 0, it.started_at_ms))
-    job.tell_removed(it, batch.log)
+    job.log_removal(it, batch.log)
     if not it.terminal:
         batch.end_receipt(it)
     batch.remove(it.number)
@@ -280,8 +283,8 @@ def _remove(batch: MemoryBatch, it: job.Job) -> list[Effect]:
 def _cancel_flow(batch: MemoryBatch, command: commands.CancelFlow) -> Outcome:
     nodes = batch.store.jobs.of_flow(command.flow)
     if not nodes:
-        return refusals.flow_not_found(command.flow), []
-    if (refused := reach.refuse((it.job for it in nodes), command.allowed)) is not None:
+        return rejections.flow_not_found(command.flow), []
+    if (refused := queue_scope.check((it.job for it in nodes), command.allowed)) is not None:
         return refused, []
     cancelled, signalled, effects = cancel_all(batch, [it.job.number for it in nodes], command.reason)
     return commands.CancelledFlow(cancelled, signalled), effects
@@ -293,7 +296,7 @@ def cancel_all(
     """Cancel the jobs, from the top down: those of a parent that has ended, or will, mean nothing for it any more."""
     cancelled, signalled, effects = 0, 0, list[Effect]()
     for number in numbers:
-        change = job.cancel(batch.store.jobs[number].job, reason, batch.now_ms, caused_by)
+        change = lifecycle.cancel(batch.store.jobs[number].job, reason, batch.now_ms, caused_by)
         if change is not None:
             effects += batch.save_cancel(change)
             signalled += change.job.token is not None
@@ -304,9 +307,9 @@ def cancel_all(
 def _retry_job(batch: MemoryBatch, command: commands.RetryJob) -> Outcome:
     entry = batch.store.jobs.find(command.ref)
     if entry is None:
-        return refusals.job_not_found(command.ref), []
+        return rejections.job_not_found(command.ref), []
     if not entry.job.terminal:
-        return refusals.job_state(entry.job, "jobs that have ended"), []
+        return rejections.job_state(entry.job, "jobs that have ended"), []
     if (refused := _refuse_retry(batch, [entry])) is not None:
         return refused, []
     effects = _retry(batch, entry.job.number, command.reset_attempts)
@@ -316,9 +319,9 @@ def _retry_job(batch: MemoryBatch, command: commands.RetryJob) -> Outcome:
 def _retry_flow(batch: MemoryBatch, command: commands.RetryFlow) -> Outcome:
     nodes = batch.store.jobs.of_flow(command.flow)
     if not nodes:
-        return refusals.flow_not_found(command.flow), []
+        return rejections.flow_not_found(command.flow), []
     failed = [it for it in reversed(nodes) if it.job.state in (State.FAILED, State.CANCELLED)]
-    refused = reach.refuse((it.job for it in nodes), command.allowed) or _refuse_retry(batch, failed)
+    refused = queue_scope.check((it.job for it in nodes), command.allowed) or _refuse_retry(batch, failed)
     if refused is not None:
         return refused, []
     effects: list[Effect] = []
@@ -327,16 +330,16 @@ def _retry_flow(batch: MemoryBatch, command: commands.RetryFlow) -> Outcome:
     return commands.RetriedFlow(len(failed)), effects
 
 
-def _refuse_retry(batch: MemoryBatch, entries: Sequence[Entry]) -> Refused | None:
+def _refuse_retry(batch: MemoryBatch, entries: Sequence[Entry]) -> Rejection | None:
     """A singleton key that another job has, or that two of them want."""
     taken: dict[tuple[str, str, str], commands.JobRef] = {}
     for it in (entry.job for entry in entries if entry.job.key and entry.job.singleton):
         place = (it.queue, it.name, it.key)
         held = batch.store.receipts.get(place)
         if held is not None and held.live(batch.now_ms) and held.number != it.number:
-            return refusals.key_held(it, commands.JobRef(held.number, held.job_created_ms))
+            return rejections.key_held(it, commands.JobRef(held.number, held.job_created_ms))
         if place in taken:
-            return refusals.key_held(it, taken[place])
+            return rejections.key_held(it, taken[place])
         taken[place] = it.ref
     return None
 
@@ -348,7 +351,7 @@ def _retry(batch: MemoryBatch, number: int, reset_attempts: bool) -> list[Effect
         held = flow.waits_for(store.jobs[child].job.state, edge.policy)
         pending += held
         store.edges.put((number, child), replace(edge, held=held))
-    change = job.retry(it, pending, batch.moment, reset_attempts=reset_attempts)
+    change = lifecycle.retry(it, pending, batch.moment, reset_attempts=reset_attempts)
     effects = batch.save(change)
     entry = store.jobs[number]
     store.jobs.put(number, replace(entry, body=replace(entry.body, result=b"", result_content_type="")))
@@ -368,7 +371,7 @@ def _hold_key(batch: MemoryBatch, it: job.Job) -> None:
     if held is not None and held.number == it.number:
         batch.store.receipts.put(place, replace(held, expires_at_ms=0))
     elif it.key and it.singleton:
-        batch.store.receipts.put(place, receipt.again(it, batch.now_ms))
+        batch.store.receipts.put(place, receipt.reacquire(it, batch.now_ms))
 
 
 # ----------------------------------------------------------------------------------------------- queries
@@ -410,12 +413,12 @@ def query(store: MemoryStore, query: commands.FlowQuery, now_ms: int) -> command
             return _list(store, query, now_ms)
 
 
-def _get(store: MemoryStore, query: commands.GetFlow, now_ms: int) -> commands.FlowFound | Refused:
+def _get(store: MemoryStore, query: commands.GetFlow, now_ms: int) -> commands.FlowFound | Rejection:
     entry = store.jobs.find(query.ref)
     if entry is None:
-        return refusals.job_not_found(query.ref)
+        return rejections.job_not_found(query.ref)
     if entry.job.flow is None:
-        return refusals.flow_not_found(query.ref)
+        return rejections.flow_not_found(query.ref)
     top = entry.job.number
     if query.from_root and (root := store.jobs.find(entry.job.flow)) is not None:
         top = root.job.number
@@ -441,10 +444,10 @@ def _summary(store: MemoryStore, ref: commands.JobRef, now_ms: int) -> commands.
     return commands.FlowSummary(_record(store, ref.number), started, _counts(nodes, now_ms))
 
 
-def _children(store: MemoryStore, query: commands.GetChildren) -> commands.ChildPage | Refused:
+def _children(store: MemoryStore, query: commands.GetChildren) -> commands.ChildPage | Rejection:
     entry = store.jobs.find(query.ref)
     if entry is None:
-        return refusals.job_not_found(query.ref)
+        return rejections.job_not_found(query.ref)
     after = [number for number in store.edges.children(entry.job.number) if number > query.after]
     found = [(store.edges[entry.job.number, number].key, store.jobs[number]) for number in after]
     return flow.fill_page((view.child(key, it.job, it.body, it.ended) for key, it in found), query.limit)
@@ -452,8 +455,8 @@ def _children(store: MemoryStore, query: commands.GetChildren) -> commands.Child
 
 def _list(store: MemoryStore, query: commands.ListFlows, now_ms: int) -> commands.JobPage:
     numbers = [n for n in sorted(store.flows, reverse=True) if query.after is None or n < query.after]
-    looked_at = numbers[: view.MOST_LOOKED_AT]
-    found = [n for n in looked_at if view.flow_matches(query, store.jobs[n].job, store.flows[n], now_ms)]
+    looked_at = numbers[: filters.MAX_SCANNED_ROWS]
+    found = [n for n in looked_at if filters.flow_matches(query, store.jobs[n].job, store.flows[n], now_ms)]
     page = found[: query.limit]
     last = page[-1] if len(found) > query.limit else looked_at[-1] if len(numbers) > len(looked_at) else None
     return commands.JobPage([_record(store, number) for number in page], last)

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from anvilmq_broker.domain import job, retention
+from anvilmq_broker.domain.jobs import lifecycle
+from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.store.memory import flows
 
 if TYPE_CHECKING:
@@ -19,11 +20,11 @@ def next_due(store: MemoryStore) -> int | None:
     for entry in store.jobs.values():
         it = entry.job
         if it.terminal and not flows.is_needed(store, it.number):
-            own = job.prune_at_ms(it)
+            own = lifecycle.prune_at_ms(it)
             moments.append(it.finished_at_ms + rules.age_ms(it.state) + 1 if own is None else own)
             if own is None:
                 ended[it.queue, it.state] += 1
-    if any(rules.most(state) and count > rules.most(state) for (_, state), count in ended.items()):
+    if any(rules.max_count(state) and count > rules.max_count(state) for (_, state), count in ended.items()):
         return 0
     moments += [it.expires_at_ms for it in store.receipts.values() if it.expires_at_ms]
     moments += [it[2] + retention.PRODUCER_IDLE_MS + 1 for it in store.producers.values()]

@@ -7,9 +7,13 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands, definitions, events, job, refusals, retention, scheduler, template, view
-from anvilmq_broker.domain.errors import Refused
-from anvilmq_broker.domain.scheduler import Scheduler
+from anvilmq_broker.domain import commands, events, export_rows, filters, ownership, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows import template
+from anvilmq_broker.domain.jobs import job, view
+from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.domain.schedules import definitions, scheduler
+from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.state import Concurrency
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.memory import flows, templates
@@ -46,10 +50,10 @@ def apply(batch: MemoryBatch, command: commands.SchedulerCommand, take_slot: Tak
 def _upsert(batch: MemoryBatch, command: commands.UpsertScheduler) -> Outcome:
     store, kept = batch.store, batch.store.schedulers.get(command.name)
     target = command.spec.flow
-    if target is not None and (refused := template.refuse_target(target, store.templates.get)) is not None:
+    if target is not None and (refused := template.check_target(target, store.templates.get)) is not None:
         return refused, []
-    verdict = definitions.upsert(kept.it if kept else None, command, store.chance.token, batch.now_ms)
-    if isinstance(verdict, Refused):
+    verdict = definitions.upsert(kept.it if kept else None, command, store.rng.token, batch.now_ms)
+    if isinstance(verdict, Rejection):
         return verdict, []
     effects: list[Effect] = []
     if not command.dry_run and (kept is None or verdict.after is not kept.it):
@@ -68,10 +72,10 @@ def _delete(batch: MemoryBatch, command: commands.DeleteScheduler) -> Outcome:
     kept = batch.store.schedulers.get(command.name)
     if kept is None:
         missing = commands.DeletedScheduler(False)
-        return missing if command.allow_missing else refusals.scheduler_not_found(command.name), []
-    if (refused := definitions.refuse_delete("scheduler", command.name, kept.it.owner, command.owner)) is not None:
+        return missing if command.allow_missing else rejections.scheduler_not_found(command.name), []
+    if (refused := ownership.check_delete("scheduler", command.name, kept.it.owner, command.owner)) is not None:
         return refused, []
-    if command.owner is not None and not definitions.is_owner(kept.it.owner, command.owner):
+    if command.owner is not None and not ownership.is_owner(kept.it.owner, command.owner):
         return commands.DeletedScheduler(False), []
     batch.store.schedulers.put(command.name, None)
     batch.log.add_tick(events.Kind.SCHEDULER_CHANGED, command.name)
@@ -81,9 +85,9 @@ def _delete(batch: MemoryBatch, command: commands.DeleteScheduler) -> Outcome:
 def _suspend(batch: MemoryBatch, command: commands.SuspendScheduler) -> Outcome:
     kept = batch.store.schedulers.get(command.name)
     if kept is None:
-        return refusals.scheduler_not_found(command.name), []
+        return rejections.scheduler_not_found(command.name), []
     after = definitions.suspend(kept.it, command.suspended, batch.now_ms)
-    if isinstance(after, Refused):
+    if isinstance(after, Rejection):
         return after, []
     effects: list[Effect] = []
     if after is not kept.it:
@@ -96,7 +100,7 @@ def _release(batch: MemoryBatch, command: commands.ReleaseDefinition) -> Outcome
     if command.kind == template.TEMPLATE_TYPE:
         return templates.release(batch, command), []
     kept = batch.store.schedulers.get(command.name)
-    if kept is None or not definitions.is_owner(kept.it.owner, command.owner):
+    if kept is None or not ownership.is_owner(kept.it.owner, command.owner):
         return commands.ReleasedDefinition(False), []
     effects = _save(batch, replace(kept, it=replace(kept.it, owner=None, updated_ms=batch.now_ms)))
     batch.log.add_tick(events.Kind.SCHEDULER_CHANGED, command.name)
@@ -128,13 +132,13 @@ def _uid(kept: Definition) -> str:
 def _trigger(batch: MemoryBatch, command: commands.TriggerScheduler, take_slot: TakeSlot) -> Outcome:
     store, kept = batch.store, batch.store.schedulers.get(command.name)
     if kept is None:
-        return refusals.scheduler_not_found(command.name), []
+        return rejections.scheduler_not_found(command.name), []
     place = (kept.number, command.run_key)
     earlier = store.triggers.get(place) if command.run_key else None
     if earlier is not None and earlier[1] > batch.now_ms - retention.TRIGGERS_MS:
         return commands.TriggeredScheduler(earlier[0], existing=True, is_flow=earlier[2]), []
     target = _target(batch, kept.it, batch.now_ms)
-    if isinstance(target, Refused):
+    if isinstance(target, Rejection):
         return target, []
     effects: list[Effect] = flows.told([node.job for node in target], "scheduler")
     run, is_flow = _run(batch, kept, target, batch.now_ms, take_slot, effects), kept.it.spec.flow is not None
@@ -201,7 +205,7 @@ def _fire_tick(
         # First: the new run may need their keys and their room.
         replaced = flows.cancel_all(batch, _whole(batch, going_on), caused_by=by)[2]
     target = _target(batch, kept.it, tick)
-    if isinstance(target, Refused):
+    if isinstance(target, Rejection):
         batch.reset(before)
         return target.reason, target.message
     effects += replaced
@@ -223,12 +227,12 @@ def _whole(batch: MemoryBatch, runs: list[int]) -> list[int]:
     return sorted(found)
 
 
-def _target(batch: MemoryBatch, it: Scheduler, tick: int) -> list[commands.NewNode] | Refused:
+def _target(batch: MemoryBatch, it: Scheduler, tick: int) -> list[commands.NewNode] | Rejection:
     """What a run of the definition makes; of a job alone, one node."""
     if it.spec.flow is not None:
         return templates.nodes_of_tick(batch, it.spec, tick)
     if it.spec.job is None:
-        return refusals.no_target(it.name)
+        return rejections.no_target(it.name)
     return batch.find_no_room(it.spec.job.queue) or [commands.NewNode(it.spec.job)]
 
 
@@ -257,7 +261,7 @@ def query(
         case commands.GetScheduler():
             kept = store.schedulers.get(query.name)
             if kept is None:
-                return refusals.scheduler_not_found(query.name)
+                return rejections.scheduler_not_found(query.name)
             return commands.SchedulerFound(definitions.record(kept.it, _last_state(store, kept.it, now_ms)))
         case commands.ListSchedulers():
             return _list(store, query, now_ms)
@@ -277,10 +281,10 @@ def _list(store: MemoryStore, query: commands.ListSchedulers, now_ms: int) -> co
     for looked, name in enumerate(names):
         it = store.schedulers[name].it
         queue, of = it.spec.job.queue if it.spec.job else "", it.spec.flow.template if it.spec.flow else ""
-        matched = view.definition_matches(query, name, queue, of)
+        matched = filters.definition_matches(query, name, queue, of)
         size += definitions.listed_size(it.spec) if matched else 0
         full = matched and bool(found) and (len(found) == query.limit or size > PAGE_BYTES)
-        if full or looked == view.MOST_LOOKED_AT:
+        if full or looked == filters.MAX_SCANNED_ROWS:
             return commands.SchedulerPage(found, last)
         last = name
         if matched:
@@ -298,7 +302,7 @@ def _list_owned(store: MemoryStore, query: commands.ListDefinitions) -> commands
         if (of := kept.it.owner) is not None
     ]
     found = sorted(
-        (one for one in owned + templates.owned(store) if view.owner_matches(query, one[1].owner)), key=itemgetter(0)
+        (one for one in owned + templates.owned(store) if filters.owner_matches(query, one[1].owner)), key=itemgetter(0)
     )
     after = [one for one in found if query.after is None or one[0] > query.after]
     page = after[: query.limit]
@@ -309,7 +313,7 @@ def export(store: MemoryStore) -> dict[str, list[tuple[object, ...]]]:
     """Rows of definitions, ticks and triggers, as `view` lays them out."""
     return {
         "schedulers": [
-            view.scheduler_row(kept.number, kept.it)
+            export_rows.scheduler_row(kept.number, kept.it)
             for kept in sorted(store.schedulers.values(), key=attrgetter("number"))
         ],
         "ticks": [(*key, *row) for key, row in sorted(store.ticks.items())],

@@ -5,7 +5,10 @@ from __future__ import annotations
 import msgspec
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands, events, job, limits, receipt, refusals, template, view
+from anvilmq_broker.domain import commands, events, export_rows, filters, rejections
+from anvilmq_broker.domain.flows import template
+from anvilmq_broker.domain.jobs import job, view
+from anvilmq_broker.domain.queues import limits, receipt
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.memory import flows, line_ages, retention_due, schedulers, templates
@@ -20,8 +23,8 @@ class MemoryStore:
 
     schema_version = 1
 
-    def __init__(self, *, chance: protocol.Chance, limits: limits.Limits = limits.NONE) -> None:
-        self.chance = chance
+    def __init__(self, *, rng: protocol.RandomSource, limits: limits.Limits = limits.NONE) -> None:
+        self.rng = rng
         self.limits = limits
         self.journal: Journal = []
         self.jobs = Jobs(self.journal)
@@ -101,7 +104,7 @@ class MemoryStore:
             case commands.GetReceipt():
                 found = self.receipts.get((query.queue, query.name, query.key))
                 if found is None or not found.live(now_ms):
-                    return refusals.receipt_not_found(query.queue, query.name, query.key)
+                    return rejections.receipt_not_found(query.queue, query.name, query.key)
                 return commands.ReceiptFound(self._receipt_record(found))
             case commands.ListReceipts():
                 return self._list_receipts(query, now_ms)
@@ -148,16 +151,16 @@ class MemoryStore:
         """Everything stored, as `view` lays it out."""
         entries = [entry for _, entry in sorted(self.jobs.items())]
         return {
-            "jobs": [view.job_row(entry.job, entry.body) for entry in entries],
-            "attempts": [view.attempt_row(entry.job.number, end) for entry in entries for end in entry.attempts],
-            "job_logs": [view.log_row(entry.job.number, n, line) for entry in entries for n, line in entry.log],
+            "jobs": [export_rows.job_row(entry.job, entry.body) for entry in entries],
+            "attempts": [export_rows.attempt_row(entry.job.number, end) for entry in entries for end in entry.attempts],
+            "job_logs": [export_rows.log_row(entry.job.number, n, line) for entry in entries for n, line in entry.log],
             "receipts": [msgspec.structs.astuple(it) for _, it in sorted(self.receipts.items())],
             "producers": [(producer_id, *kept) for producer_id, kept in sorted(self.producers.items())],
             "events": [row for first, (at_ms, runs) in sorted(self.events.items())
-                       for row in view.event_rows(first, at_ms, runs)],
-            "edges": [view.edge_row(*key, edge) for key, edge in sorted(self.edges.items())],
+                       for row in export_rows.event_rows(first, at_ms, runs)],
+            "edges": [export_rows.edge_row(*key, edge) for key, edge in sorted(self.edges.items())],
             "flows": sorted(self.flows.items()),
-            "templates": [view.template_row(it) for _, it in sorted(self.templates.items())],
+            "templates": [export_rows.template_row(it) for _, it in sorted(self.templates.items())],
             "engine": [tuple(self.numbers[name] for name in ("now_ms", "job", "front", "event"))],
             **schedulers.export(self),
         }  # fmt: skip
@@ -178,7 +181,7 @@ class MemoryStore:
     def _get_job(self, query: commands.GetJob, now_ms: int) -> commands.Answer:
         entry = self.jobs.find(query.ref)
         if entry is None:
-            return refusals.job_not_found(query.ref)
+            return rejections.job_not_found(query.ref)
         held, node = flows.held_child(self, entry.job), flows.node_of(self, entry.job)
         wait = view.wait(entry.job, entry.ended, self._ahead(entry.job, now_ms), now_ms, held) if query.wait else None
         if query.full:
@@ -194,7 +197,7 @@ class MemoryStore:
         numbers = sorted(self.jobs, reverse=not query.oldest_first)
         if query.after is not None:
             numbers = [n for n in numbers if (n > query.after) == query.oldest_first and n != query.after]
-        looked_at = numbers[: view.MOST_LOOKED_AT]
+        looked_at = numbers[: filters.MAX_SCANNED_ROWS]
         found = [n for n in looked_at if self._matches(query.filter, self.jobs[n], now_ms)]
         page = found[: query.limit]
         last = page[-1] if len(found) > query.limit else looked_at[-1] if len(numbers) > len(looked_at) else None
@@ -207,7 +210,7 @@ class MemoryStore:
         )
 
     def _matches(self, wanted: commands.JobFilter, entry: Entry, now_ms: int) -> bool:
-        return view.matches(wanted, entry.job, entry.body.labels, now_ms)
+        return filters.matches(wanted, entry.job, entry.body.labels, now_ms)
 
     def _shown(self, entry: Entry, full: bool) -> commands.JobRecord:
         node = flows.node_of(self, entry.job)
@@ -218,7 +221,7 @@ class MemoryStore:
     def _list_job_logs(self, query: commands.ListJobLogs) -> commands.Answer:
         entry = self.jobs.find(query.ref)
         if entry is None:
-            return refusals.job_not_found(query.ref)
+            return rejections.job_not_found(query.ref)
         after = [(number, line) for number, line in entry.log if number > query.after]
         page = after[: query.limit]
         return commands.LogPage([line for _, line in page], page[-1][0] if len(after) > len(page) else None)
@@ -245,7 +248,7 @@ class MemoryStore:
             it
             for (queue, name, key), it in sorted(self.receipts.items())
             if queue == query.queue
-            and view.receipt_matches(query, name, key)
+            and filters.receipt_matches(query, name, key)
             and (query.after is None or (name, key) > query.after)
             and it.live(now_ms)
         ]

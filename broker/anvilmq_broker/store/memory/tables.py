@@ -9,10 +9,11 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from anvilmq_broker.domain import commands, view
-from anvilmq_broker.domain.flow import Edge
-from anvilmq_broker.domain.job import AttemptEnd, Job
-from anvilmq_broker.domain.scheduler import Scheduler
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.flows.flow import Edge
+from anvilmq_broker.domain.jobs import view
+from anvilmq_broker.domain.jobs.job import AttemptEnd, Job
+from anvilmq_broker.domain.schedules.scheduler import Scheduler
 
 K = TypeVar("K")
 V = TypeVar("V")

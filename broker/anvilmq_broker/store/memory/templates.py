@@ -6,8 +6,11 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands, definitions, ids, job, receipt, refusals, template, view
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain import commands, filters, ids, ownership, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows import template
+from anvilmq_broker.domain.jobs import job
+from anvilmq_broker.domain.queues import receipt
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.memory import flows
 from anvilmq_broker.store.protocol import Effect, TakeSlot
@@ -30,26 +33,26 @@ def apply(batch: MemoryBatch, command: commands.TemplateCommand, take_slot: Take
             return _run(batch, command, take_slot)
 
 
-def _upsert(batch: MemoryBatch, command: commands.UpsertTemplate) -> commands.UpsertedTemplate | Refused:
+def _upsert(batch: MemoryBatch, command: commands.UpsertTemplate) -> commands.UpsertedTemplate | Rejection:
     stored = batch.store.templates.get(command.name)
     if (refused := template.check(command.spec, batch.store.limits)) is not None:
         return refused
     verdict = template.upsert(stored, command, batch.now_ms)
-    if isinstance(verdict, Refused):
+    if isinstance(verdict, Rejection):
         return verdict
     if not command.dry_run and verdict.after is not stored:
         batch.store.templates.put(command.name, verdict.after)
     return commands.UpsertedTemplate(template.record(verdict.after), verdict.outcome)
 
 
-def _delete(batch: MemoryBatch, command: commands.DeleteTemplate) -> commands.DeletedTemplate | Refused:
+def _delete(batch: MemoryBatch, command: commands.DeleteTemplate) -> commands.DeletedTemplate | Rejection:
     stored = batch.store.templates.get(command.name)
     if stored is None:
-        return commands.DeletedTemplate(False) if command.allow_missing else refusals.template_not_found(command.name)
-    refused = definitions.refuse_delete("template", command.name, stored.owner, command.owner)
+        return commands.DeletedTemplate(False) if command.allow_missing else rejections.template_not_found(command.name)
+    refused = ownership.check_delete("template", command.name, stored.owner, command.owner)
     if refused is not None:
         return refused
-    if command.owner is not None and not definitions.is_owner(stored.owner, command.owner):
+    if command.owner is not None and not ownership.is_owner(stored.owner, command.owner):
         return commands.DeletedTemplate(False)
     users = sorted(
         name
@@ -57,7 +60,7 @@ def _delete(batch: MemoryBatch, command: commands.DeleteTemplate) -> commands.De
         if kept.it.spec.flow is not None and kept.it.spec.flow.template == command.name
     )
     if users and not command.force:
-        return refusals.template_in_use(command.name, users[0])
+        return rejections.template_in_use(command.name, users[0])
     batch.store.templates.put(command.name, None)
     return commands.DeletedTemplate(True)
 
@@ -72,13 +75,13 @@ def _run(batch: MemoryBatch, command: commands.RunTemplate, take_slot: TakeSlot)
         if template.is_same(earlier.digest, asked):
             return commands.RanTemplate(ref, earlier.content_hash, existing=True), []
         return template.reused(command, commands.NewJob(earlier.queue, earlier.name), ref), []
-    if (refused := template.refuse_run(found, command)) is not None or found is None:
+    if (refused := template.check_run(found, command)) is not None or found is None:
         assert refused is not None
         return refused, []
     root = store.numbers["job"]
     run = template.Run(template.DRY_RUN if command.dry_run else ids.encode(batch.now_ms, root), batch.now_ms)
     nodes = template.render(found, command.parameters_json, run, store.limits, command.headers)
-    if isinstance(nodes, Refused):
+    if isinstance(nodes, Rejection):
         return nodes, []
     if key:
         nodes[0] = replace(nodes[0], job=replace(nodes[0].job, key=key, singleton=False, digest=asked))
@@ -100,18 +103,18 @@ def _stands(it: receipt.Receipt, now_ms: int) -> bool:
     return bool(it.content_hash) and it.live(now_ms)
 
 
-def nodes_of_tick(batch: MemoryBatch, spec: commands.SchedulerSpec, tick_ms: int) -> list[commands.NewNode] | Refused:
+def nodes_of_tick(batch: MemoryBatch, spec: commands.SchedulerSpec, tick_ms: int) -> list[commands.NewNode] | Rejection:
     """The tree that a tick of this definition makes now."""
     assert spec.flow is not None
     found = batch.store.templates.get(spec.flow.template)
     if found is None:
-        return refusals.template_not_found(spec.flow.template)
+        return rejections.template_not_found(spec.flow.template)
     run = template.Run(ids.encode(batch.now_ms, batch.store.numbers["job"]), tick_ms, spec.time_zone)
     given = template.target_parameters(spec.flow, run)
-    if isinstance(given, Refused):
+    if isinstance(given, Rejection):
         return given
     nodes = template.render(found, given, run, batch.store.limits)
-    if isinstance(nodes, Refused):
+    if isinstance(nodes, Rejection):
         return nodes
     return flows.refuse(batch, nodes) or nodes
 
@@ -132,7 +135,7 @@ def make_run(
 def release(batch: MemoryBatch, command: commands.ReleaseDefinition) -> commands.ReleasedDefinition:
     """Take the owner off a template."""
     stored = batch.store.templates.get(command.name)
-    if stored is None or not definitions.is_owner(stored.owner, command.owner):
+    if stored is None or not ownership.is_owner(stored.owner, command.owner):
         return commands.ReleasedDefinition(False)
     batch.store.templates.put(command.name, replace(stored, owner=None, updated_ms=batch.now_ms))
     return commands.ReleasedDefinition(True)
@@ -144,7 +147,7 @@ def query(store: MemoryStore, query: commands.TemplateQuery) -> commands.Answer:
         case commands.GetTemplate():
             found = store.templates.get(query.name)
             if found is None:
-                return refusals.template_not_found(query.name)
+                return rejections.template_not_found(query.name)
             return commands.TemplateFound(template.record(found))
         case commands.ListTemplates():
             return _list(store, query)
@@ -156,11 +159,11 @@ def _list(store: MemoryStore, query: commands.ListTemplates) -> commands.Templat
     names = [name for name in sorted(store.templates) if name > query.after and name.startswith(query.name_prefix)]
     for looked, name in enumerate(names):
         it = store.templates[name]
-        matched = view.template_matches(query, [node.job.queue for node in it.spec.nodes])
+        matched = filters.template_matches(query, [node.job.queue for node in it.spec.nodes])
         record = template.record(it, nodes=False)
         size += template.listed_size(record) if matched else 0
         full = matched and bool(page) and (len(page) == query.limit or size > template.PAGE_BYTES)
-        if full or looked == view.MOST_LOOKED_AT:
+        if full or looked == filters.MAX_SCANNED_ROWS:
             return commands.TemplatePage(page, last)
         last = name
         if matched:

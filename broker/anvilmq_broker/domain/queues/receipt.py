@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from anvilmq_broker.domain import commands, ids, job, refusals
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain import commands, ids, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.jobs import job
 
 
 class Receipt(msgspec.Struct, frozen=True):
@@ -30,7 +31,7 @@ class Receipt(msgspec.Struct, frozen=True):
         return self.expires_at_ms == 0 or self.expires_at_ms > now_ms
 
 
-def meet(receipt: Receipt, new: commands.NewJob) -> commands.JobRef | Refused:
+def deduplicate(receipt: Receipt, new: commands.NewJob) -> commands.JobRef | Rejection:
     """What an add with a live key gets: the first job, or a refusal when it asks for something else.
 
     The stored mode decides: a singleton matches whatever the request [2.1, 9.6].
@@ -40,7 +41,7 @@ def meet(receipt: Receipt, new: commands.NewJob) -> commands.JobRef | Refused:
     return reused(receipt, new)
 
 
-def reused(receipt: Receipt, new: commands.NewJob, flow: commands.JobRef | None = None) -> Refused:
+def reused(receipt: Receipt, new: commands.NewJob, flow: commands.JobRef | None = None) -> Rejection:
     """The key is another's. flow: the one that its job is part of. A tree is never answered with an earlier one [5.5]:
     whether it is the same request is told for those who repeat it."""
     job_id = ids.encode(receipt.job_created_ms, receipt.number)
@@ -52,10 +53,10 @@ def reused(receipt: Receipt, new: commands.NewJob, flow: commands.JobRef | None 
         "the request unchanged"
     )
     flow_id = ids.encode(flow.created_ms, flow.number) if flow else ""
-    return refusals.key_reused(message, (new.queue, new.name, new.key), job_id, flow_id, same=same)
+    return rejections.key_reused(message, (new.queue, new.name, new.key), job_id, flow_id, same=same)
 
 
-def again(retried: job.Job, now_ms: int) -> Receipt:
+def reacquire(retried: job.Job, now_ms: int) -> Receipt:
     """The singleton key of a job that has ended, taken again for its retry [1.5]."""
     it = retried
     return Receipt(it.queue, it.name, it.key, True, it.number, it.created_ms, b"", now_ms)

@@ -12,11 +12,13 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands, ids, job, limits, reach, refusals
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain import commands, ids, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.jobs import job, lifecycle
+from anvilmq_broker.domain.queues import limits, queue_scope
 from anvilmq_broker.domain.state import TERMINAL, ChildFailure, State
 
-MOST_SHOWN: Final = 1_000
+MAX_TREE_NODES: Final = 1_000
 """Nodes of one GetFlow."""
 PAGE_BYTES: Final = 4 << 20
 """Values of one page of GetChildren; one larger value goes alone."""
@@ -64,23 +66,23 @@ def levels(nodes: Sequence[commands.NewNode], above: int = 0) -> list[int]:
     return found
 
 
-def places(nodes: Sequence[commands.NewNode], flow: commands.JobRef, above: int = 0) -> list[job.Place]:
+def positions(nodes: Sequence[commands.NewNode], flow: commands.JobRef, above: int = 0) -> list[job.FlowPosition]:
     """Where each node stands. above: as in `levels`."""
     children = [0] * len(nodes)
     for node in nodes:
         if node.parent >= 0:
             children[node.parent] += 1
-    return [job.Place(flow, level, below) for level, below in zip(levels(nodes, above), children, strict=True)]
+    return [job.FlowPosition(flow, level, below) for level, below in zip(levels(nodes, above), children, strict=True)]
 
 
-def refuse_size(
+def check_size(
     nodes: Sequence[commands.NewNode], bounds: limits.Limits, above: int = 0, there: int = 0, deepest: int = 0
-) -> Refused | None:
+) -> Rejection | None:
     """Whether the resulting tree is too large or too deep [5.6]. there, deepest: nodes and levels of the tree as it is."""
     if (count := there + len(nodes)) > bounds.max_flow_nodes:
-        return refusals.flow_too_large(count, bounds.max_flow_nodes)
+        return rejections.flow_too_large(count, bounds.max_flow_nodes)
     if (depth := max(deepest, *levels(nodes, above))) > bounds.max_flow_depth:
-        return refusals.flow_too_deep(depth, bounds.max_flow_depth)
+        return rejections.flow_too_deep(depth, bounds.max_flow_depth)
     return None
 
 
@@ -94,7 +96,7 @@ def path(nodes: Sequence[commands.NewNode], index: int, tops: str = "root") -> s
     return top + "".join(reversed(steps))
 
 
-def under(refused: Refused, nodes: Sequence[commands.NewNode], index: int, tops: str = "root") -> Refused:
+def with_node_path(refused: Rejection, nodes: Sequence[commands.NewNode], index: int, tops: str = "root") -> Rejection:
     """The refusal of one node's job with its path."""
     if not refused.field:
         return refused
@@ -111,7 +113,7 @@ def _place_among(nodes: Sequence[commands.NewNode], index: int) -> int:
 
 def replay(
     target: job.Job, nodes: Sequence[commands.NewNode], found: Sequence[commands.JobRef | None]
-) -> list[commands.JobRef | None] | Refused | None:
+) -> list[commands.JobRef | None] | Rejection | None:
     """Whether a merge was made before: what it made then; None: it was not; or a refusal when it was in part [5.5].
 
     found: what is there under the key of each node, in its place.
@@ -124,22 +126,22 @@ def replay(
         return list(found)
     ref = found[there[0]]
     assert ref is not None
-    return refusals.flow_child_exists(target, nodes[there[0]].key, ref, f"{path(nodes, there[0], 'children')}.key")
+    return rejections.flow_child_exists(target, nodes[there[0]].key, ref, f"{path(nodes, there[0], 'children')}.key")
 
 
-def refuse_target(target: job.Job, command: commands.MergeFlow) -> Refused | None:
+def check_target(target: job.Job, command: commands.MergeFlow) -> Rejection | None:
     """Why nothing can be put under the job by this call."""
     if command.lease is not None:
-        return None if target.token == command.lease.token else refusals.lease_lost(command.lease, target)
+        return None if target.token == command.lease.token else rejections.lease_lost(command.lease, target)
     if target.terminal:
-        return refusals.flow_target_terminal(target)
-    return refusals.flow_target_active(target) if target.state is State.ACTIVE else None
+        return rejections.flow_target_terminal(target)
+    return rejections.flow_target_active(target) if target.state is State.ACTIVE else None
 
 
 # ------------------------------------------------------------------------------------------ ends of children
 
 
-def after_end(parent: job.Job, child: job.Job, edge: Edge, moment: job.Moment) -> Step:
+def on_child_finished(parent: job.Job, child: job.Job, edge: Edge, moment: job.Context) -> Step:
     """What the end of a child, whose edge is held, means for its parent, which has not ended [5.2, 5.3]."""
     failed = child.state is not State.COMPLETED
     if failed and edge.policy == ChildFailure.BLOCK_PARENT:
@@ -147,24 +149,24 @@ def after_end(parent: job.Job, child: job.Job, edge: Edge, moment: job.Moment) -
     # One that is to be cancelled ends so, whatever its children say.
     acts = failed and not parent.cancel_requested
     if acts and edge.policy == ChildFailure.FAIL_PARENT:
-        change = job.fail_by_child(parent, child.ref, _sentence(child, edge.key), moment)
+        change = lifecycle.fail_by_child(parent, child.ref, _sentence(child, edge.key), moment)
         return Step(ALL, change.job, change)
     if acts and edge.policy == ChildFailure.CONTINUE_PARENT:
         return dropped(parent, parent.pending, moment)
     return dropped(parent, 1, moment)
 
 
-def dropped(parent: job.Job, children: int, moment: job.Moment) -> Step:
+def dropped(parent: job.Job, children: int, moment: job.Context) -> Step:
     """The parent waits for so many children less; for none: it is runnable."""
     left = parent.pending - children
     clears = THIS if left else ALL
     if left or parent.state is not State.WAITING_CHILDREN:
         return Step(clears, replace(parent, pending=left))
-    change = job.open_gate(parent, moment)
+    change = lifecycle.open_gate(parent, moment)
     return Step(clears, change.job, change)
 
 
-def forgotten(parent: job.Job, moment: job.Moment) -> Step:
+def on_child_removed(parent: job.Job, moment: job.Context) -> Step:
     """A child that the parent waits for was removed, and its edge with it [5.7]."""
     step = dropped(parent, 1, moment)
     return step if step.clears.all else replace(step, clears=NOTHING)
@@ -194,7 +196,7 @@ class Tree:
         self._query = query
         self._record = record
         self._children = children
-        self._left = MOST_SHOWN
+        self._left = MAX_TREE_NODES
 
     def build(self, top: int) -> commands.FlowTree:
         """The node of that number with what is below it."""
@@ -208,7 +210,7 @@ class Tree:
             if not self._left:
                 break
             record = self._record(child)
-            if reach.allowed(record.queue, self._query.allowed):
+            if queue_scope.allowed(record.queue, self._query.allowed):
                 found.append(self._put(child, record, depth - 1))
         return commands.FlowTree(shown, found, len(found) < len(below))
 
@@ -229,4 +231,4 @@ def _sentence(child: job.Job, key: str) -> str:
     what = "was cancelled" if child.state is State.CANCELLED else "failed"
     why = f": {child.finish_message}" if child.finish_message else ""
     told = f"child {key!r} ({child.queue}, {child.name}, {ids.encode(child.created_ms, child.number)}) {what}{why}"
-    return job.shortened(told)
+    return job.truncate_message(told)

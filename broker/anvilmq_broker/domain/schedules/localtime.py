@@ -54,7 +54,7 @@ def has_data() -> bool:
     return datetime(2020, 7, 1, tzinfo=berlin).utcoffset() == timedelta(hours=2)
 
 
-def look_again() -> None:
+def refresh_zone_names() -> None:
     """Have the data read anew for which zones there are: one that was missing may have come."""
     _names.cache_clear()
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from fnmatch import fnmatchcase
 
-from anvilmq_broker.domain import refusals
-from anvilmq_broker.domain.errors import Refused
-from anvilmq_broker.domain.job import Job
+from anvilmq_broker.domain import rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.jobs.job import Job
 
 
 def allowed(queue: str, patterns: Sequence[str] | None) -> bool:
@@ -15,7 +15,7 @@ def allowed(queue: str, patterns: Sequence[str] | None) -> bool:
     return patterns is None or any(fnmatchcase(queue, pattern) for pattern in patterns)
 
 
-def refuse(jobs: Iterable[Job], patterns: Sequence[str] | None) -> Refused | None:
+def check(jobs: Iterable[Job], patterns: Sequence[str] | None) -> Rejection | None:
     """Why nothing is done to these jobs, all of which a command concerns: the queue of one is outside the patterns."""
     outside = (it.queue for it in jobs if not allowed(it.queue, patterns))
-    return next(map(refusals.queue_not_reached, outside), None)
+    return next(map(rejections.queue_not_authorized, outside), None)

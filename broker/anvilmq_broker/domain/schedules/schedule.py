@@ -15,10 +15,10 @@ from typing import Final, Protocol
 
 import msgspec
 
-from anvilmq_broker.domain import cron, localtime
+from anvilmq_broker.domain.schedules import cron, localtime
 
 Invalid = cron.Invalid
-LEAST_EVERY_MS: Final = 100
+MIN_EVERY_MS: Final = 100
 LAST_MS: Final = 253_402_300_799_999
 """No tick lies after the year 9999, in UTC and in its zone."""
 
@@ -217,8 +217,8 @@ class _Piece(msgspec.Struct, frozen=True):
 
 def parse_every(every_ms: int, offset_ms: int = 0) -> Every:
     """Check an interval. Raises Invalid with the path every_ms or offset_ms."""
-    if every_ms < LEAST_EVERY_MS:
-        raise Invalid("every_ms", f"every_ms is {every_ms}: write at least {LEAST_EVERY_MS}")
+    if every_ms < MIN_EVERY_MS:
+        raise Invalid("every_ms", f"every_ms is {every_ms}: write at least {MIN_EVERY_MS}")
     if not 0 <= offset_ms < every_ms:
         raise Invalid("offset_ms", f"offset_ms is {offset_ms}: write 0 to every_ms - 1 ({every_ms - 1})")
     return Every(every_ms, offset_ms)

@@ -34,15 +34,15 @@ _COMPOSITE: Final = "'$({})' is {}: it must be the whole value of a JSON string,
 _TOO_DEEP: Final = "is nested too deeply for JSON that others can read"
 
 
-class Fault(ValueError):
+class SubstitutionError(ValueError):
     """A text that cannot be substituted; the message says what to write instead."""
 
 
-class NoRoom(Exception):
+class BudgetExceeded(Exception):
     """More would be inserted than there is room for."""
 
 
-class Room:
+class Budget:
     """Characters that may still be inserted: a few KiB of placeholders make gigabytes of one large value."""
 
     __slots__ = ("_left",)
@@ -51,10 +51,10 @@ class Room:
         self._left = most
 
     def take(self, size: int) -> None:
-        """So many are to be inserted. Raises NoRoom."""
+        """So many are to be inserted. Raises BudgetExceeded."""
         self._left -= size
         if self._left < 0:
-            raise NoRoom
+            raise BudgetExceeded
 
 
 def has_placeholder(text: str) -> bool:
@@ -63,36 +63,36 @@ def has_placeholder(text: str) -> bool:
 
 
 def names(text: str) -> Iterator[str]:
-    """Names of the placeholders of a text, in order, known or not. Raises Fault for one that is not closed."""
+    """Names of the placeholders of a text, in order, known or not. Raises SubstitutionError for one that is not closed."""
     for match in _PIECE.finditer(text):
         if (name := _name(match)) is not None:
             yield name
 
 
 def check(text: str, known: Collection[str]) -> None:
-    """Raises Fault unless every placeholder is one of `known` or of RUN_NAMES."""
+    """Raises SubstitutionError unless every placeholder is one of `known` or of RUN_NAMES."""
     for name in names(text):
         if name not in known and name not in RUN_NAMES:
-            raise Fault(_unknown(name, known))
+            raise SubstitutionError(_unknown(name, known))
 
 
 def check_json(data: bytes, known: Collection[str]) -> None:
-    """`check` of each string value of a JSON text. Raises Fault, also when it is not JSON."""
+    """`check` of each string value of a JSON text. Raises SubstitutionError, also when it is not JSON."""
     _each_string(data, partial(_checked, known=known))
 
 
-def render(text: str, values: Values, room: Room | None = None) -> str:
+def render(text: str, values: Values, room: Budget | None = None) -> str:
     """The text with its placeholders replaced; room: None: as much as it takes.
 
-    Raises NoRoom, or Fault for an unknown name, an object or an array.
+    Raises BudgetExceeded, or SubstitutionError for an unknown name, an object or an array.
     """
     return _PIECE.sub(partial(_inserted, values=values, room=room), text) if has_placeholder(text) else text
 
 
-def render_json(data: bytes, values: Values, room: Room | None = None) -> bytes:
+def render_json(data: bytes, values: Values, room: Budget | None = None) -> bytes:
     """The JSON text with the placeholders of its string values replaced; everything else byte for byte as it was.
 
-    Raises NoRoom, Fault as `render`, and when the text is not JSON.
+    Raises BudgetExceeded, SubstitutionError as `render`, and when the text is not JSON.
     """
     return _each_string(data, partial(_rendered, values=values, room=room))
 
@@ -115,7 +115,7 @@ def _checked(string: bytes, *, known: Collection[str]) -> bytes:
     return string
 
 
-def _rendered(string: bytes, *, values: Values, room: Room | None) -> bytes:
+def _rendered(string: bytes, *, values: Values, room: Budget | None) -> bytes:
     text = msgspec.json.decode(string, type=str)
     if not has_placeholder(text):
         return string
@@ -129,13 +129,13 @@ def _rendered(string: bytes, *, values: Values, room: Room | None) -> bytes:
     return encoded
 
 
-def _inserted(match: re.Match[str], *, values: Values, room: Room | None) -> str:
+def _inserted(match: re.Match[str], *, values: Values, room: Budget | None) -> str:
     name = _name(match)
     if name is None:
         return "$("
     value = _value(name, values)
     if isinstance(value, dict | list):
-        raise Fault(_COMPOSITE.format(name, "an object" if isinstance(value, dict) else "an array"))
+        raise SubstitutionError(_COMPOSITE.format(name, "an object" if isinstance(value, dict) else "an array"))
     text = value if isinstance(value, str) else msgspec.json.encode(value).decode()
     if room is not None:
         room.take(len(text))
@@ -147,13 +147,13 @@ def _name(match: re.Match[str]) -> str | None:
     if match[1] is None:
         return None
     if not match[2]:
-        raise Fault("'$(' is not closed by ')'; for the two characters themselves write '$$('")
+        raise SubstitutionError("'$(' is not closed by ')'; for the two characters themselves write '$$('")
     return match[1]
 
 
 def _value(name: str, values: Values) -> Any:
     if name not in values:
-        raise Fault(_unknown(name, [known for known in values if known not in RUN_NAMES]))
+        raise SubstitutionError(_unknown(name, [known for known in values if known not in RUN_NAMES]))
     return values[name]
 
 
@@ -167,9 +167,9 @@ def _decode(data: bytes) -> None:
         data.decode()  # Raw alone does not look at it
         msgspec.json.decode(data, type=msgspec.Raw)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise Fault(f"is not JSON ({error}); a template's data must be") from None
+        raise SubstitutionError(f"is not JSON ({error}); a template's data must be") from None
     except RecursionError:
-        raise Fault(_TOO_DEEP) from None
+        raise SubstitutionError(_TOO_DEEP) from None
 
 
 def _encode(value: Any) -> bytes:
@@ -177,4 +177,4 @@ def _encode(value: Any) -> bytes:
     try:
         return msgspec.json.encode(value)
     except RecursionError:
-        raise Fault(_TOO_DEEP) from None
+        raise SubstitutionError(_TOO_DEEP) from None

@@ -1,9 +1,9 @@
-"""Chance that repeats itself: the same seed gives the same tokens and the same jitter."""
+"""RandomSource that repeats itself: the same seed gives the same tokens and the same jitter."""
 
 import random
 
 
-class SeededChance:
+class SeededRandom:
     """Tokens and spreads from one seed. `spreads`, while it has any, are handed out first."""
 
     def __init__(self, seed: int = 0) -> None:

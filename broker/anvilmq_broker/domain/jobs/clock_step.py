@@ -8,7 +8,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.job import Job
+from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.state import State
 
 

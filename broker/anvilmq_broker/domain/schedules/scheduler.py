@@ -14,10 +14,11 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands, schedule
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.schedules import schedule
 from anvilmq_broker.domain.state import CatchUp
 
-MOST_LIVE_RUNS: Final = 1_000
+MAX_LIVE_RUNS: Final = 1_000
 """Ticks of one definition that fire in one turn besides those caught up; what is more waits for the next turn."""
 _MOST_TIMINGS: Final = 16_384
 _ANSWERS_KEPT: Final = 4
@@ -187,8 +188,8 @@ def _plan(it: Scheduler, when: schedule.Timing, first_ms: int, now_ms: int, serv
         return Plan([], it if _due_ms(it, when, first_ms) > now_ms else _counted(it, now_ms))
     down = _last_due(it, when, first_ms, min(serving_since_ms - 1, now_ms)) if first_ms < serving_since_ms else None
     ticks, missed = ([], 0) if down is None else _caught_up(it, when, first_ms, down)
-    live = _walk(when, first_ms - 1 if down is None else down, last, MOST_LIVE_RUNS)
-    done = live[-1] if len(live) == MOST_LIVE_RUNS else last
+    live = _walk(when, first_ms - 1 if down is None else down, last, MAX_LIVE_RUNS)
+    done = live[-1] if len(live) == MAX_LIVE_RUNS else last
     ticks += live
     if deadline := it.spec.starting_deadline_ms:
         kept = [tick for tick in ticks if now_ms - _due_ms(it, when, tick) <= deadline]

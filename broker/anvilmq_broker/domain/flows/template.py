@@ -15,18 +15,11 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import (
-    commands,
-    definitions,
-    flow,
-    ids,
-    limits,
-    localtime,
-    parameters,
-    refusals,
-    substitution,
-)
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain import commands, ids, ownership, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows import flow, parameters, substitution
+from anvilmq_broker.domain.queues import limits
+from anvilmq_broker.domain.schedules import definitions, localtime
 
 TEMPLATE_TYPE: Final = 2
 """`DefinitionRecord.type` of a template."""
@@ -86,9 +79,9 @@ def content_hash(spec: commands.TemplateSpec) -> str:
     return hashlib.sha256(_canonical(spec)).hexdigest()[:32]
 
 
-def check(spec: commands.TemplateSpec, bounds: limits.Limits) -> Refused | None:
+def check(spec: commands.TemplateSpec, bounds: limits.Limits) -> Rejection | None:
     """Why this cannot be stored: TEMPLATE_INVALID with the path, or too large a tree."""
-    if (refused := parameters.check(spec.parameters) or flow.refuse_size(spec.nodes, bounds)) is not None:
+    if (refused := parameters.check(spec.parameters) or flow.check_size(spec.nodes, bounds)) is not None:
         return refused
     if len(_canonical(spec)) > MAX_BYTES:
         return _too_large("template", "the template has", "give it less data")
@@ -106,18 +99,18 @@ def _problems(job: commands.NewJob, known: list[str]) -> Iterator[tuple[str, str
     for field, text in _texts(job):
         try:
             substitution.check(text, known)
-        except substitution.Fault as fault:
+        except substitution.SubstitutionError as fault:
             yield field, str(fault)
     if job.content_type in _JSON and job.data:
         try:
             substitution.check_json(job.data, known)
-        except substitution.Fault as fault:
+        except substitution.SubstitutionError as fault:
             yield "data", str(fault)
 
 
-def invalid(field: str, message: str) -> Refused:
+def invalid(field: str, message: str) -> Rejection:
     """TEMPLATE_INVALID."""
-    return Refused("TEMPLATE_INVALID", f"{field}: {message}", field)
+    return Rejection("TEMPLATE_INVALID", f"{field}: {message}", field)
 
 
 def path_by_key(nodes: Sequence[commands.NewNode], place: int) -> str:
@@ -129,16 +122,16 @@ def path_by_key(nodes: Sequence[commands.NewNode], place: int) -> str:
     return ".".join(["nodes", *reversed(keys)]) if keys else "root"
 
 
-def upsert(stored: Template | None, wanted: commands.UpsertTemplate, now_ms: int) -> Upserted | Refused:
+def upsert(stored: Template | None, wanted: commands.UpsertTemplate, now_ms: int) -> Upserted | Rejection:
     """Make or change a template, idempotent by content; an owned one is its owner's, as a scheduler is [6.7]."""
     hashed = content_hash(wanted.spec)
     if stored is None:
         made = Template(wanted.name, wanted.spec, hashed, now_ms, now_ms, wanted.owner)
         return Upserted(definitions.Outcome.CREATED, made)
-    refused = definitions.not_its_own("template", stored.name, stored.owner, wanted.owner, adopt=wanted.adopt)
+    refused = ownership.check_upsert("template", stored.name, stored.owner, wanted.owner, adopt=wanted.adopt)
     if refused is not None:
         return refused
-    if definitions.is_stale(stored.owner, wanted.owner):
+    if ownership.is_stale(stored.owner, wanted.owner):
         return Upserted(definitions.Outcome.STALE_GENERATION, stored)
     after = stored if wanted.owner == stored.owner else replace(stored, owner=wanted.owner)
     if hashed != stored.content_hash:
@@ -168,9 +161,9 @@ def listed_size(record: commands.TemplateRecord) -> int:
     )
 
 
-def _too_large(field: str, what: str, remedy: str) -> Refused:
+def _too_large(field: str, what: str, remedy: str) -> Rejection:
     message = f"{field}: {what} more than {MAX_BYTES} bytes; {remedy}"
-    return Refused("BATCH_TOO_LARGE", message, field, {"limit": str(MAX_BYTES), "unit": "bytes"})
+    return Rejection("BATCH_TOO_LARGE", message, field, {"limit": str(MAX_BYTES), "unit": "bytes"})
 
 
 # ------------------------------------------------------------------------------------------------- running
@@ -201,7 +194,7 @@ def is_same(kept: bytes, asked: bytes) -> bool:
     return any(half == kept[start : start + 32] for start, half in zip((0, 32), halves, strict=False))
 
 
-def reused(command: commands.RunTemplate, root: commands.NewJob, holder: commands.JobRef) -> Refused:
+def reused(command: commands.RunTemplate, root: commands.NewJob, holder: commands.JobRef) -> Rejection:
     """The run key stands for a run with other parameters."""
     job_id = ids.encode(holder.created_ms, holder.number)
     message = (
@@ -209,41 +202,41 @@ def reused(command: commands.RunTemplate, root: commands.NewJob, holder: command
         "use another key, or repeat the request unchanged"
     )
     place = (root.queue, root.name, run_key(command.name, command.run_key))
-    return refusals.key_reused(message, place, job_id, job_id, field="run_key")
+    return rejections.key_reused(message, place, job_id, job_id, field="run_key")
 
 
-def refuse_run(found: Template | None, command: commands.RunTemplate) -> Refused | None:
+def check_run(found: Template | None, command: commands.RunTemplate) -> Rejection | None:
     """A template that is not there, or is not the one that the caller means."""
     if found is None:
-        return refusals.template_not_found(command.name, "template")
+        return rejections.template_not_found(command.name, "template")
     kept = found.owner.spec_hash if found.owner else ""
     if command.expected_spec_hash and kept != command.expected_spec_hash:
-        return refusals.revision_mismatch(kept)
+        return rejections.revision_mismatch(kept)
     return None
 
 
-def target_parameters(target: commands.FlowTarget, run: Run) -> str | Refused:
+def target_parameters(target: commands.FlowTarget, run: Run) -> str | Rejection:
     """The parameters that a tick gives, its `$(run.…)` filled in."""
     try:
         return substitution.render_json((target.parameters_json or "{}").encode(), run.values()).decode()
-    except substitution.Fault as fault:
-        return Refused("PARAMETER_INVALID", f"parameters_json: {fault}", "parameters_json", {"parameter": ""})
+    except substitution.SubstitutionError as fault:
+        return Rejection("PARAMETER_INVALID", f"parameters_json: {fault}", "parameters_json", {"parameter": ""})
     except localtime.UnknownZone:
         # It was there when the schedule was taken: newer data of zones has dropped or renamed it.
         message = f"the schedule's time zone {run.zone!r} is not known any more; give it one that is"
-        return Refused("TIME_ZONE_UNKNOWN", message, "", {"time_zone": run.zone})
+        return Rejection("TIME_ZONE_UNKNOWN", message, "", {"time_zone": run.zone})
 
 
-def refuse_target(target: commands.FlowTarget, find: Callable[[str], Template | None]) -> Refused | None:
+def check_target(target: commands.FlowTarget, find: Callable[[str], Template | None]) -> Rejection | None:
     """Why a recurring definition cannot have this target: no such template, or parameters that do not fit."""
     found = find(target.template)
     if found is None:
-        return refusals.template_not_found(target.template, "scheduler.spec.flow.template")
+        return rejections.template_not_found(target.template, "scheduler.spec.flow.template")
     given = target_parameters(target, Run(DRY_RUN, 0))
-    if isinstance(given, Refused):
+    if isinstance(given, Rejection):
         return replace(given, field="scheduler.spec.flow.parameters_json")
     bound = parameters.bind(found.spec.parameters, given, "scheduler.spec.flow.parameters_json")
-    return bound if isinstance(bound, Refused) else None
+    return bound if isinstance(bound, Rejection) else None
 
 
 def render(
@@ -252,36 +245,36 @@ def render(
     run: Run,
     bounds: limits.Limits,
     headers: Mapping[str, str] | None = None,
-) -> list[commands.NewNode] | Refused:
+) -> list[commands.NewNode] | Rejection:
     """The tree of a run, or PARAMETER_INVALID, or what is wrong in the tree that it would be.
 
     Nothing much larger than MAX_BYTES is ever made: the engine renders, and has others to serve.
     """
     bound = parameters.bind(it.spec.parameters, parameters_json)
-    if isinstance(bound, Refused):
+    if isinstance(bound, Rejection):
         return bound
     values = {**{f"params.{name}": value for name, value in bound.items()}, **run.values()}
     nodes: list[commands.NewNode] = []
     left = MAX_BYTES
     for place, node in enumerate(it.spec.nodes):
         try:
-            job = _rendered(node.job, values, headers, substitution.Room(left))
-        except substitution.NoRoom:
+            job = _rendered(node.job, values, headers, substitution.Budget(left))
+        except substitution.BudgetExceeded:
             return _too_large("parameters_json", "the flow would have", "give smaller parameters")
-        except substitution.Fault as fault:
+        except substitution.SubstitutionError as fault:
             path = path_by_key(it.spec.nodes, place)
-            return Refused("PARAMETER_INVALID", f"{path}.job: {fault}", "parameters_json", {"parameter": ""})
+            return Rejection("PARAMETER_INVALID", f"{path}.job: {fault}", "parameters_json", {"parameter": ""})
         if (refused := _refuse_job(job, bounds)) is not None:
-            return flow.under(refused, it.spec.nodes, place)
+            return flow.with_node_path(refused, it.spec.nodes, place)
         left -= len(_encode(job))
         if left < 0:
             return _too_large("parameters_json", "the flow would have", "give smaller parameters")
         nodes.append(replace(node, job=job))
-    return flow.refuse_size(nodes, bounds) or nodes
+    return flow.check_size(nodes, bounds) or nodes
 
 
 def _rendered(
-    job: commands.NewJob, values: substitution.Values, headers: Mapping[str, str] | None, room: substitution.Room
+    job: commands.NewJob, values: substitution.Values, headers: Mapping[str, str] | None, room: substitution.Budget
 ) -> commands.NewJob:
     def each(texts: Mapping[str, str] | None) -> dict[str, str] | None:
         return {key: substitution.render(text, values, room) for key, text in texts.items()} if texts else None
@@ -302,12 +295,12 @@ def _rendered(
     return replace(rendered, digest=_sha(msgspec.structs.astuple(rendered))) if key else rendered
 
 
-def _refuse_job(job: commands.NewJob, bounds: limits.Limits) -> Refused | None:
+def _refuse_job(job: commands.NewJob, bounds: limits.Limits) -> Rejection | None:
     """What rendering may have made too long, or empty."""
     if len(job.data) > bounds.max_payload_bytes:
         sizes = {"size": str(len(job.data)), "limit": str(bounds.max_payload_bytes)}
         message = f"data: {len(job.data)} bytes are more than the limit of {bounds.max_payload_bytes}; send less"
-        return Refused("PAYLOAD_TOO_LARGE", message, "data", sizes)
+        return Rejection("PAYLOAD_TOO_LARGE", message, "data", sizes)
     for field, text in (("idempotency_key", job.key), ("group_id", job.group_id)):
         if len(text.encode()) > _MAX_KEY or _CONTROL.search(text):
             return _wrong(field, f"must have at most {_MAX_KEY} bytes and no control characters once rendered")
@@ -320,8 +313,8 @@ def _refuse_job(job: commands.NewJob, bounds: limits.Limits) -> Refused | None:
     return _wrong("headers", "must not have U+0000") if any("\0" in text for text in headers.values()) else None
 
 
-def _wrong(field: str, message: str) -> Refused:
-    return Refused("INVALID_FIELD", f"{field}: {message}", field)
+def _wrong(field: str, message: str) -> Rejection:
+    return Rejection("INVALID_FIELD", f"{field}: {message}", field)
 
 
 def _texts(job: commands.NewJob) -> list[tuple[str, str]]:

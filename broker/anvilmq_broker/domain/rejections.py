@@ -3,22 +3,22 @@
 from __future__ import annotations
 
 from anvilmq_broker.domain import commands, ids
-from anvilmq_broker.domain.errors import Refused
-from anvilmq_broker.domain.job import Job
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.jobs.job import Job
 
 
-def job_not_found(ref: commands.JobRef) -> Refused:
+def job_not_found(ref: commands.JobRef) -> Rejection:
     """No job has this id, or it was removed."""
     job_id = ids.encode(ref.created_ms, ref.number)
-    return Refused(
+    return Rejection(
         "JOB_NOT_FOUND", f"there is no job {job_id}: it was removed, or never added", "job_id", {"job_id": job_id}
     )
 
 
-def lease_lost(lease: commands.LeaseRef | commands.Settlement, holder: Job | None, index: int = 0) -> Refused:
+def lease_lost(lease: commands.LeaseRef | commands.Settlement, holder: Job | None, index: int = 0) -> Rejection:
     """The token is not that of a running attempt. holder: the job as it is, None when it is gone."""
     job_id = ids.encode(lease.created_ms, lease.number)
-    return Refused(
+    return Rejection(
         "LEASE_LOST",
         f"the lease of job {job_id} is no longer held: it ran out, or the job was settled, cancelled or removed",
         "lease_token",
@@ -31,26 +31,26 @@ def lease_lost(lease: commands.LeaseRef | commands.Settlement, holder: Job | Non
     )
 
 
-def children_pending(of: Job, index: int = 0) -> Refused:
+def children_pending(of: Job, index: int = 0) -> Rejection:
     """A completion before the children that the attempt has added have ended; the lease stays good."""
     what = f"waits for {of.pending} children: settle it with AWAIT_CHILDREN, and it runs again when they ended"
     return _by_state("CHILDREN_PENDING", of, what, "outcome", index)
 
 
-def job_state(of: Job, wanted: str) -> Refused:
+def job_state(of: Job, wanted: str) -> Rejection:
     """The job's state does not allow the call. wanted: what would."""
     return _by_state("JOB_STATE", of, f"is {of.state.name.lower()}; this is for {wanted}", "job_id")
 
 
-def job_active(of: Job) -> Refused:
+def job_active(of: Job) -> Rejection:
     """The job, or one below what was to be removed, runs."""
     return _by_state("JOB_ACTIVE", of, "is active: cancel it and wait for its end, or set force", "job_id")
 
 
-def key_held(of: Job, holder: commands.JobRef) -> Refused:
+def key_held(of: Job, holder: commands.JobRef) -> Rejection:
     """Another job has the singleton key that the job would need again."""
     job_id = ids.encode(holder.created_ms, holder.number)
-    return Refused(
+    return Rejection(
         "KEY_HELD",
         f"the key {of.key!r} is held by job {job_id}: wait for its end, or cancel it",
         "job_id",
@@ -58,20 +58,20 @@ def key_held(of: Job, holder: commands.JobRef) -> Refused:
     )
 
 
-def flow_not_found(ref: commands.JobRef) -> Refused:
+def flow_not_found(ref: commands.JobRef) -> Rejection:
     """No flow has this root, or the job is part of none."""
     job_id = ids.encode(ref.created_ms, ref.number)
-    return Refused("FLOW_NOT_FOUND", f"{job_id} is no flow, nor part of one", "flow_id", {"flow_id": job_id})
+    return Rejection("FLOW_NOT_FOUND", f"{job_id} is no flow, nor part of one", "flow_id", {"flow_id": job_id})
 
 
-def queue_not_reached(queue: str) -> Refused:
+def queue_not_authorized(queue: str) -> Rejection:
     """The caller's token does not reach a queue that the command concerns. Who and which scope: the gateway knows."""
-    return Refused("SCOPE_MISSING", f"the token does not reach queue {queue!r}", metadata={"queue": queue})
+    return Rejection("SCOPE_MISSING", f"the token does not reach queue {queue!r}", metadata={"queue": queue})
 
 
-def flow_target_not_found(key: commands.FlowKey) -> Refused:
+def flow_target_not_found(key: commands.FlowKey) -> Rejection:
     """No job has the key under which children were to be put."""
-    return Refused(
+    return Rejection(
         "FLOW_TARGET_NOT_FOUND",
         f"queue {key.queue!r}, job name {key.name!r} has no job with the key {key.key!r}: add it first",
         "key",
@@ -79,23 +79,23 @@ def flow_target_not_found(key: commands.FlowKey) -> Refused:
     )
 
 
-def flow_target_terminal(of: Job) -> Refused:
+def flow_target_terminal(of: Job) -> Rejection:
     """The job under which children were to be put has ended."""
     return _by_state("FLOW_TARGET_TERMINAL", of, "has ended: add a new flow")
 
 
-def flow_target_active(of: Job) -> Refused:
+def flow_target_active(of: Job) -> Rejection:
     """The job under which children were to be put runs, and its lease did not come with the call."""
     return _by_state("FLOW_TARGET_ACTIVE", of, "is active: only its own attempt may add children, with its lease")
 
 
-def _by_state(reason: str, of: Job, what: str, field: str = "", index: int = 0) -> Refused:
+def _by_state(reason: str, of: Job, what: str, field: str = "", index: int = 0) -> Rejection:
     """The job is not in a state for the call. what: is said of it, and the remedy."""
     job_id = ids.encode(of.created_ms, of.number)
-    return Refused(reason, f"job {job_id} {what}", field, {"job_id": job_id, "state": of.state.name}, index)
+    return Rejection(reason, f"job {job_id} {what}", field, {"job_id": job_id, "state": of.state.name}, index)
 
 
-def flow_child_exists(target: Job, key: str, child: commands.JobRef, field: str) -> Refused:
+def flow_child_exists(target: Job, key: str, child: commands.JobRef, field: str) -> Rejection:
     """Some of the children of a merge are there already, others are not."""
     ids_of = {
         "target_job_id": ids.encode(target.created_ms, target.number),
@@ -103,26 +103,26 @@ def flow_child_exists(target: Job, key: str, child: commands.JobRef, field: str)
         "job_id": ids.encode(child.created_ms, child.number),
     }
     message = f"job {ids_of['target_job_id']} already has a child {key!r}: repeat a merge whole, or take another key"
-    return Refused("FLOW_CHILD_EXISTS", message, field, ids_of)
+    return Rejection("FLOW_CHILD_EXISTS", message, field, ids_of)
 
 
-def flow_too_large(nodes: int, limit: int) -> Refused:
+def flow_too_large(nodes: int, limit: int) -> Rejection:
     """The tree would have too many nodes."""
     message = (
         f"the flow would have {nodes} nodes, at most {limit} are allowed: split it, or raise ANVILMQ_MAX_FLOW_NODES"
     )
-    return Refused("FLOW_TOO_LARGE", message, metadata={"value": str(nodes), "limit": str(limit)})
+    return Rejection("FLOW_TOO_LARGE", message, metadata={"value": str(nodes), "limit": str(limit)})
 
 
-def flow_too_deep(depth: int, limit: int) -> Refused:
+def flow_too_deep(depth: int, limit: int) -> Rejection:
     """The tree would have too many levels."""
     message = f"the flow would have {depth} levels, at most {limit} are allowed: raise ANVILMQ_MAX_FLOW_DEPTH"
-    return Refused("FLOW_TOO_DEEP", message, metadata={"value": str(depth), "limit": str(limit)})
+    return Rejection("FLOW_TOO_DEEP", message, metadata={"value": str(depth), "limit": str(limit)})
 
 
-def sequence_stale(producer_id: str, seq: int, last: int) -> Refused:
+def sequence_stale(producer_id: str, seq: int, last: int) -> Rejection:
     """A frame older than the producer's last answered one."""
-    return Refused(
+    return Rejection(
         "SEQUENCE_STALE",
         f"producer {producer_id!r} was already answered up to seq {last}, so {seq} comes too late; send rising numbers",
         "seq",
@@ -130,7 +130,7 @@ def sequence_stale(producer_id: str, seq: int, last: int) -> Refused:
     )
 
 
-def key_twice(new: commands.NewJob) -> Refused:
+def duplicate_key(new: commands.NewJob) -> Rejection:
     """Two nodes of one request have the same key."""
     message = (
         f"two nodes in queue {new.queue!r} with the name {new.name!r} have the idempotency key {new.key!r}: give each its "
@@ -147,10 +147,10 @@ def key_reused(
     *,
     same: bool = False,
     field: str = "idempotency_key",
-) -> Refused:
+) -> Rejection:
     """The key is taken. place: queue, job name, key. job_id, flow_id: whose it is. same: it was by this same request."""
     queue, name, key = place
-    return Refused(
+    return Rejection(
         "IDEMPOTENCY_KEY_REUSED",
         message,
         field,
@@ -165,21 +165,21 @@ def key_reused(
     )
 
 
-def receipt_not_found(queue: str, name: str, key: str) -> Refused:
+def receipt_not_found(queue: str, name: str, key: str) -> Rejection:
     """No live receipt has this key."""
-    return Refused(
+    return Rejection(
         "RECEIPT_NOT_FOUND",
         f"queue {queue!r}, job name {name!r} has no receipt for the key {key!r}",
         metadata={"queue": queue, "name": name, "key": key},
     )
 
 
-def scheduler_not_found(name: str) -> Refused:
+def scheduler_not_found(name: str) -> Rejection:
     """No definition has this name."""
-    return Refused("SCHEDULER_NOT_FOUND", f"there is no scheduler {name!r}", "name", {"name": name})
+    return Rejection("SCHEDULER_NOT_FOUND", f"there is no scheduler {name!r}", "name", {"name": name})
 
 
-def owned_by_crd(name: str, owner: commands.Owner, verb: str, kind: str = "scheduler") -> Refused:
+def owned_by_crd(name: str, owner: commands.Owner, verb: str, kind: str = "scheduler") -> Rejection:
     """A custom resource owns the definition, and the call does not come from it. verb: edit, delete, suspend or resume.
 
     kind: scheduler or template.
@@ -191,7 +191,7 @@ def owned_by_crd(name: str, owner: commands.Owner, verb: str, kind: str = "sched
         command = f"{prefix} patch {resource} --type merge -p '{patch}'"
     else:
         command = f"{prefix} {verb} {resource}"
-    return Refused(
+    return Rejection(
         "OWNED_BY_CRD",
         f"{kind} {name!r} belongs to {owner.kind} {owner.namespace}/{owner.name}: change that, with: {command}",
         metadata={"kind": owner.kind, "namespace": owner.namespace, "name": owner.name},
@@ -200,16 +200,16 @@ def owned_by_crd(name: str, owner: commands.Owner, verb: str, kind: str = "sched
 
 def name_conflict(
     name: str, holder: commands.Owner | None, field: str = "scheduler.name", kind: str = "scheduler"
-) -> Refused:
+) -> Rejection:
     """An owner wants a definition that is not its own. holder: whose it is; None: it has no owner."""
     if holder is None:
-        return Refused(
+        return Rejection(
             "NAME_CONFLICT",
             f"{kind} {name!r} exists and was not made by this resource: delete it, take another name, or set adopt",
             field,
             {"kind": "", "namespace": "", "name": ""},
         )
-    return Refused(
+    return Rejection(
         "NAME_CONFLICT",
         f"{kind} {name!r} belongs to {holder.kind} {holder.namespace}/{holder.name}: take another name",
         field,
@@ -217,14 +217,14 @@ def name_conflict(
     )
 
 
-def template_not_found(name: str, field: str = "name") -> Refused:
+def template_not_found(name: str, field: str = "name") -> Rejection:
     """No flow template has this name."""
-    return Refused("TEMPLATE_NOT_FOUND", f"there is no flow template {name!r}: make it first", field, {"name": name})
+    return Rejection("TEMPLATE_NOT_FOUND", f"there is no flow template {name!r}: make it first", field, {"name": name})
 
 
-def template_in_use(name: str, scheduler: str) -> Refused:
+def template_in_use(name: str, scheduler: str) -> Rejection:
     """A recurring definition names the template."""
-    return Refused(
+    return Rejection(
         "TEMPLATE_IN_USE",
         f"template {name!r} is run by scheduler {scheduler!r}: delete that first, or set force, and its ticks are skipped",
         "name",
@@ -232,21 +232,21 @@ def template_in_use(name: str, scheduler: str) -> Refused:
     )
 
 
-def revision_mismatch(revision: str) -> Refused:
+def revision_mismatch(revision: str) -> Rejection:
     """The definition is not the one that the caller means. revision: the stored one."""
     message = f"the template's owner has written another version, {revision!r}: read it again"
-    return Refused("REVISION_MISMATCH", message, "expected_spec_hash", {"revision": revision})
+    return Rejection("REVISION_MISMATCH", message, "expected_spec_hash", {"revision": revision})
 
 
-def no_target(name: str) -> Refused:
+def no_target(name: str) -> Rejection:
     """The definition says of no job that could be made."""
-    return Refused(
+    return Rejection(
         "TEMPLATE_NOT_FOUND",
         f"scheduler {name!r} has no job that this broker could make: send it again with `job`",
         "name",
     )
 
 
-def by_schema(name: str) -> Refused:
+def constraint_violated(name: str) -> Rejection:
     """A row that the schema of the store does not take. name: of the constraint."""
-    return Refused("INVALID_FIELD", f"the store refuses it: {name}; correct the value and send it again")
+    return Rejection("INVALID_FIELD", f"the store refuses it: {name}; correct the value and send it again")

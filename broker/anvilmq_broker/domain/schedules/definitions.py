@@ -13,9 +13,11 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands, refusals, scheduler
-from anvilmq_broker.domain.errors import Refused
-from anvilmq_broker.domain.scheduler import Scheduler
+from anvilmq_broker.domain import commands, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.ownership import check_upsert, is_stale
+from anvilmq_broker.domain.schedules import scheduler
+from anvilmq_broker.domain.schedules.scheduler import Scheduler
 
 DRY_RUN_UID: Final = "dry-run"
 SCHEDULER_TYPE: Final = 1
@@ -40,12 +42,12 @@ class Upserted(msgspec.Struct, frozen=True):
 
 def upsert(
     stored: Scheduler | None, wanted: commands.UpsertScheduler, make_uid: Callable[[], str], now_ms: int
-) -> Upserted | Refused:
+) -> Upserted | Rejection:
     """Make or change a definition, idempotent by content [6.7]. make_uid: drawn only for one that is really made."""
     if stored is None:
         uid = DRY_RUN_UID if wanted.dry_run else make_uid()
         return Upserted(Outcome.CREATED, _made(wanted, uid, now_ms))
-    refused = not_its_own("scheduler", stored.name, stored.owner, wanted.owner, adopt=wanted.adopt)
+    refused = check_upsert("scheduler", stored.name, stored.owner, wanted.owner, adopt=wanted.adopt)
     if refused is not None:
         return refused
     if is_stale(stored.owner, wanted.owner):
@@ -62,20 +64,10 @@ def upsert(
     return Upserted(Outcome.UPDATED if stored.owner is None and after.owner else Outcome.UNCHANGED, after)
 
 
-def refuse_delete(kind: str, name: str, stored: commands.Owner | None, wanted: commands.Owner | None) -> Refused | None:
-    """A definition with an owner is not deleted by a call without one. kind, stored, wanted: as in not_its_own."""
-    return refusals.owned_by_crd(name, stored, "delete", kind) if stored and wanted is None else None
-
-
-def is_owner(stored: commands.Owner | None, owner: commands.Owner) -> bool:
-    """Whether a definition with the owner `stored` belongs to this very resource."""
-    return stored is not None and stored.uid == owner.uid
-
-
-def suspend(stored: Scheduler, suspended: bool, now_ms: int) -> Scheduler | Refused:
+def suspend(stored: Scheduler, suspended: bool, now_ms: int) -> Scheduler | Rejection:
     """Suspend or resume; the very `stored` one when it is so already. A resumed one counts from now [6.5]."""
     if stored.owner is not None:
-        return refusals.owned_by_crd(stored.name, stored.owner, "suspend" if suspended else "resume")
+        return rejections.owned_by_crd(stored.name, stored.owner, "suspend" if suspended else "resume")
     if stored.suspended == suspended:
         return stored
     return scheduler.edited(stored, stored.spec, suspended, now_ms)
@@ -87,9 +79,6 @@ def reanchored(it: Scheduler, now_ms: int) -> Scheduler:
     if after.next_tick_ms is None or (it.next_tick_ms is not None and it.next_tick_ms <= after.next_tick_ms):
         return it
     return after
-
-
-# ------------------------------------------------------------------------------------------------- shown
 
 
 def listed_size(spec: commands.SchedulerSpec) -> int:
@@ -136,34 +125,6 @@ def owned_record(it: Scheduler, owner: commands.Owner) -> commands.DefinitionRec
         it.problem_message,
         it.last_is_flow,
     )
-
-
-# ------------------------------------------------------------------------------------------------ inside
-
-
-def not_its_own(
-    kind: str, name: str, stored: commands.Owner | None, wanted: commands.Owner | None, *, adopt: bool
-) -> Refused | None:
-    """Why an upsert may not change a definition. kind: scheduler or template. stored, wanted: the owners."""
-    if wanted is None:
-        return refusals.owned_by_crd(name, stored, "edit", kind) if stored else None
-    if stored is None:
-        return None if adopt else refusals.name_conflict(name, None, f"{kind}.name", kind)
-    if _resource(wanted) == _resource(stored):
-        # The same uid, or a resource that was made anew under its old name: that one takes over.
-        return None
-    return refusals.name_conflict(name, stored, f"{kind}.name", kind)
-
-
-def is_stale(stored: commands.Owner | None, wanted: commands.Owner | None) -> bool:
-    """Whether the very resource that owns the definition wants it as it was in an earlier generation."""
-    return (
-        stored is not None and wanted is not None and stored.uid == wanted.uid and wanted.generation < stored.generation
-    )
-
-
-def _resource(owner: commands.Owner) -> tuple[str, str, str]:
-    return owner.kind, owner.namespace, owner.name
 
 
 def _made(wanted: commands.UpsertScheduler, uid: str, now_ms: int) -> Scheduler:

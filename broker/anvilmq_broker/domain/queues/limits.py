@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
 
 _TRY_AGAIN_MS: Final = 1_000
 
@@ -27,9 +27,9 @@ NONE: Final = Limits()
 """No bounds but the defaults of flows."""
 
 
-def queue_full(queue: str, limit: int) -> Refused:
+def queue_full(queue: str, limit: int) -> Rejection:
     """The queue has as many jobs that are not terminal as it may."""
-    return Refused(
+    return Rejection(
         "QUEUE_FULL",
         f"queue {queue!r} has {limit} jobs that have not ended; wait for its workers, or raise ANVILMQ_MAX_QUEUE_JOBS",
         metadata={"queue": queue, "limit": str(limit)},

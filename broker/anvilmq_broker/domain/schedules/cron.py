@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 from croniter import croniter
 
-MOST_BYTES: Final = 128
+MAX_BYTES: Final = 128
 
 
 class Invalid(ValueError):
@@ -115,8 +115,8 @@ _SHORTHANDS: Final = {
 
 def _split(text: str) -> list[str]:
     """The six fields of an expression in upper case, seconds first."""
-    if len(text) > MOST_BYTES:
-        raise Invalid("cron", f"the expression is too long: write at most {MOST_BYTES} bytes")
+    if len(text) > MAX_BYTES:
+        raise Invalid("cron", f"the expression is too long: write at most {MAX_BYTES} bytes")
     if not text.isascii():
         # Also because other digits count as numbers and other letters become these in upper case.
         raise Invalid("cron", f"{text!r}: write plain ASCII, digits 0 to 9 and names such as MON")

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq_broker.domain.errors import Refused
+from anvilmq_broker.domain.errors import Rejection
 
 MAX_INTEGER: Final = 2**53 - 1
 _INTEGER: Final = 2
@@ -50,7 +50,7 @@ class Parameter(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
     enum_json: tuple[str, ...] = ()
 
 
-def check(parameters: Sequence[Parameter], field: str = "parameters") -> Refused | None:
+def check(parameters: Sequence[Parameter], field: str = "parameters") -> Rejection | None:
     """Why these cannot be declared (TEMPLATE_INVALID with the path), or None."""
     seen: set[str] = set()
     for index, it in enumerate(parameters):
@@ -70,7 +70,9 @@ def check(parameters: Sequence[Parameter], field: str = "parameters") -> Refused
     return None
 
 
-def bind(parameters: Sequence[Parameter], given_json: str, field: str = "parameters_json") -> dict[str, Any] | Refused:
+def bind(
+    parameters: Sequence[Parameter], given_json: str, field: str = "parameters_json"
+) -> dict[str, Any] | Rejection:
     """Value of each declared parameter by name, defaults filled in; or PARAMETER_INVALID with the parameter.
 
     given_json: a JSON object; empty: `{}`. Numbers are checked by their value: 3.0 is no integer.
@@ -133,9 +135,9 @@ def _decode(text: str) -> Any:
 _NOTHING: Final = object()
 
 
-def _invalid(field: str, message: str) -> Refused:
-    return Refused("TEMPLATE_INVALID", f"{field}: {message}", field)
+def _invalid(field: str, message: str) -> Rejection:
+    return Rejection("TEMPLATE_INVALID", f"{field}: {message}", field)
 
 
-def _refuse(field: str, name: str, message: str) -> Refused:
-    return Refused("PARAMETER_INVALID", f"{field}: {name + ' ' if name else ''}{message}", field, {"parameter": name})
+def _refuse(field: str, name: str, message: str) -> Rejection:
+    return Rejection("PARAMETER_INVALID", f"{field}: {name + ' ' if name else ''}{message}", field, {"parameter": name})

@@ -41,7 +41,7 @@ class QueueRules(msgspec.Struct, frozen=True):
         """How long a job that ended in `state` is kept."""
         return self.completed_ms if state == State.COMPLETED else self.failed_ms
 
-    def most(self, state: int) -> int:
+    def max_count(self, state: int) -> int:
         """How many jobs that ended in `state` are kept; 0 = no bound."""
         return self.max_completed if state == State.COMPLETED else self.max_failed
 

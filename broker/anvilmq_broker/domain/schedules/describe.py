@@ -12,7 +12,8 @@ from typing import Final
 
 import msgspec
 
-from anvilmq_broker.domain import commands, cron, localtime, schedule, scheduler
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.schedules import cron, localtime, schedule, scheduler
 
 _MONTHS: Final = "January February March April May June July August September October November December".split()
 _WEEKDAYS: Final = "Sunday Monday Tuesday Wednesday Thursday Friday Saturday".split()
@@ -53,10 +54,10 @@ def preview(spec: commands.SchedulerSpec, after_ms: int, count: int) -> Preview:
         ticks.append(tick)
         at = tick
     zone_name = when.zone_name if isinstance(when, schedule.Cron) else localtime.DEFAULT_ZONE
-    return Preview([Tick(tick, _local(tick, zone_name)) for tick in ticks], words(when), warnings(when, ticks))
+    return Preview([Tick(tick, _local(tick, zone_name)) for tick in ticks], description(when), warnings(when, ticks))
 
 
-def words(when: schedule.Timing) -> str:
+def description(when: schedule.Timing) -> str:
     """A schedule in plain English, such as "Every 15 minutes from 09:00 to 17:59, Monday to Friday"."""
     if isinstance(when, schedule.Every):
         shift = f", shifted by {_span(when.offset_ms)}" if when.offset_ms else ""

@@ -1,0 +1,1 @@
+"""Trees of dependent jobs, and the templates that produce them."""

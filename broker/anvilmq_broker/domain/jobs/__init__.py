@@ -1,0 +1,1 @@
+"""The job model and its state transitions."""

@@ -1,0 +1,1 @@
+"""Per-queue rules: limits, retention, idempotency keys and authorization."""

@@ -1,0 +1,1 @@
+"""Cron and interval schedules, and the schedulers that run them."""
