@@ -45,6 +45,17 @@ resources:
   limits:
     memory: 512Mi
 
+# Operator timers, in seconds. The commented values are the defaults.
+timers: {}
+  # Interval between comparisons of each namespace with its broker.
+  # resyncSeconds: 60
+  # Reconnect a watch that has been silent for this long.
+  # watchTimeoutSeconds: 70
+  # Initial interval for polling running flows and brokers that are not ready.
+  # pollSeconds: 5
+  # Delay before creating a default Broker in a namespace that needs one.
+  # implicitBrokerSeconds: 5
+
 # Log of the operator.
 log:
   # debug, info, warning or error.

@@ -29,9 +29,7 @@ REMOVAL: Final = "Removal"
 """Kinds of keys in the queue that are no resources: a namespace that may need a Broker, one to be compared with its
 broker, and a definition whose resource is gone."""
 
-GRACE_S: Final = 5.0
 LOOK_FOR_BROKER_MS: Final = 5_000
-FIRST_ROUND_S: Final = 5.0
 
 
 class Context:
@@ -107,11 +105,11 @@ class Context:
 
     def needs_broker(self, namespace: str) -> None:
         """Give the namespace a Broker, unless its own comes within the grace: it may be in the same apply."""
-        self.queue.add(model.Key(GRACE, namespace, ""), GRACE_S)
+        self.queue.add(model.Key(GRACE, namespace, ""), self.settings.implicit_broker_seconds)
 
     def retry_round(self, namespace: str) -> None:
         """Compare with the broker before the next regular round: it did not answer. Later with each failure."""
-        self.queue.add(model.Key(ROUND, namespace, ""), self._rounds.next_s(namespace, FIRST_ROUND_S))
+        self.queue.add(model.Key(ROUND, namespace, ""), self._rounds.next_s(namespace, self.settings.poll_seconds))
 
     def answered(self, namespace: str) -> None:
         """The broker took a definition."""

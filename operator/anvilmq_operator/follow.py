@@ -16,7 +16,6 @@ from anvilmq_operator.plan.view import BrokerState
 from anvilmq_operator.registry import Entry, Followed
 from anvilmq_proto.v1 import flow_service_pb2
 
-TURN_S: Final = 5.0
 YOUNG_MS: Final = 60_000
 """So old a flow is looked at every turn."""
 OLD_EVERY_MS: Final = 30_000
@@ -34,7 +33,7 @@ class Follower:
     async def run(self) -> None:
         """Turns for ever."""
         while True:
-            await asyncio.sleep(TURN_S)
+            await asyncio.sleep(self._ctx.settings.poll_seconds)
             await self.turn()
 
     async def turn(self) -> None:

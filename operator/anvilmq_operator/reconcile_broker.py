@@ -25,8 +25,6 @@ from anvilmq_proto.v1 import system_service_pb2
 
 PASSES: Final = 3
 """Observe and act at most so often in one reconciliation; what is left then comes with the next event."""
-LOOK_AGAIN_S: Final = 5.0
-"""Until the broker may have read a new token, or answers."""
 REMOVED_S: Final = 2.0
 """Until the garbage collector may be done."""
 _NO_GROWTH: Final = (
@@ -234,11 +232,11 @@ class _Pass:
             await self._ctx.events.post(self._resource, "Resized", f"the volume has {_capacity(status)} now")
         if facts.acted or (observed.serves and not facts.version):
             # Not at one pace for ever: an admission rule that changes what we apply would have us write all day.
-            self._look_again(LOOK_AGAIN_S)
+            self._look_again(self._ctx.settings.poll_seconds)
             return
         self._ctx.looks.forget(self._namespace)
         if facts.rotating:
-            self._ctx.queue.add(self._resource.key, LOOK_AGAIN_S)
+            self._ctx.queue.add(self._resource.key, self._ctx.settings.poll_seconds)
         elif conditions.reason_of(status, Condition.READY) == Reason.PROVISIONING:
             self._ctx.queue.add(self._resource.key, broker_status.PROVISIONING_MS / 1_000)
 

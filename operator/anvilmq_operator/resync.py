@@ -22,7 +22,6 @@ from anvilmq_operator.reasons import Reason
 from anvilmq_operator.registry import Entry, has_drifted, needs_work
 from anvilmq_proto.v1 import system_service_pb2
 
-ROUND_S: Final = 60.0
 AUDIT_S: Final = 600.0
 BEHIND_MS: Final = 60_000
 """How long the memory of an object may be behind before its watch counts as dead."""
@@ -58,7 +57,7 @@ class Resync:
     async def run(self) -> None:
         """Rounds for ever, 60 s ± 20 %."""
         while True:
-            await asyncio.sleep(ROUND_S * random.uniform(0.8, 1.2))
+            await asyncio.sleep(self._ctx.settings.resync_seconds * random.uniform(0.8, 1.2))
             self._measure()
             for namespace in sorted(self._ctx.registry.namespaces()):
                 self._ctx.queue.add(model.Key(ROUND, namespace, ""))

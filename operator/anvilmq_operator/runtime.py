@@ -80,7 +80,7 @@ def kopf_settings(settings: Settings) -> kopf.OperatorSettings:
     made.watching.server_timeout = 300
     made.watching.client_timeout = 310
     made.watching.connect_timeout = 10
-    made.watching.inactivity_timeout = 70
+    made.watching.inactivity_timeout = settings.watch_timeout_seconds
     made.watching.chunk_size = 500
     made.watching.label_selectors["apps", "statefulsets"] = f"{MANAGED_BY}={MANAGER}"
     made.networking.request_timeout = 30

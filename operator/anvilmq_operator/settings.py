@@ -46,6 +46,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     log_level: str
     log_format: str
     pod_name: str = ""
+    resync_seconds: float = 60.0
+    watch_timeout_seconds: float = 70.0
+    poll_seconds: float = 5.0
+    implicit_broker_seconds: float = 5.0
 
     @property
     def is_clusterwide(self) -> bool:
@@ -94,6 +98,16 @@ def _parse_template(text: str) -> str:
     return text
 
 
+def _parse_seconds(text: str) -> float:
+    try:
+        seconds = float(text)
+    except ValueError:
+        seconds = 0.0
+    if not 0.1 <= seconds <= 86_400:
+        raise ValueError("a number of seconds between 0.1 and 86400")
+    return seconds
+
+
 def _one_of(*words: str) -> Callable[[str], str]:
     def parse(text: str) -> str:
         if text not in words:
@@ -139,6 +153,22 @@ TABLE: Final[tuple[Setting, ...]] = (
         "Least important lines to print.", _one_of("debug", "info", "warning", "error"), "debug|info|warning|error",
     ),
     Setting("--log-format", PREFIX + "LOG_FORMAT", "json", "json, or console with colours.", _one_of("json", "console"), "json|console"),
+    Setting(
+        "--resync-seconds", PREFIX + "RESYNC_SECONDS", "60",
+        "Interval between comparisons of each namespace with its broker.", _parse_seconds, "SECONDS",
+    ),
+    Setting(
+        "--watch-timeout-seconds", PREFIX + "WATCH_TIMEOUT_SECONDS", "70",
+        "Reconnect a watch that has been silent for this long.", _parse_seconds, "SECONDS",
+    ),
+    Setting(
+        "--poll-seconds", PREFIX + "POLL_SECONDS", "5",
+        "Initial interval for polling running flows and brokers that are not ready.", _parse_seconds, "SECONDS",
+    ),
+    Setting(
+        "--implicit-broker-seconds", PREFIX + "IMPLICIT_BROKER_SECONDS", "5",
+        "Delay before creating a default Broker in a namespace that needs one.", _parse_seconds, "SECONDS",
+    ),
 )  # fmt: skip
 
 

@@ -13,6 +13,11 @@ brokerDefaults:
       memory: 256Mi
   podTemplate:
     terminationGracePeriodSeconds: 90
+timers:
+  resyncSeconds: 30
+  watchTimeoutSeconds: 35
+  pollSeconds: 2.5
+  implicitBrokerSeconds: 2.5
 log:
   level: debug
   format: console

@@ -73,6 +73,9 @@ spec:
         - --http-address=[::]:8080
         - --log-level={{ .Values.log.level }}
         - --log-format={{ .Values.log.format }}
+        {{- range $name, $seconds := .Values.timers }}
+        - --{{ kebabcase $name }}={{ $seconds }}
+        {{- end }}
         ports:
         - name: http
           containerPort: 8080
