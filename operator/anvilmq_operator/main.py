@@ -15,7 +15,7 @@ def main() -> None:
         # Nothing was begun yet: there is nothing to end. The program takes over when there is.
         signal.signal(number, lambda *_: sys.exit(0))
     try:
-        from anvilmq_operator import program
+        from anvilmq_operator.app import program
 
         code = program.run()
     except ModuleNotFoundError as missing:

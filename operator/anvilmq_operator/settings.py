@@ -14,8 +14,9 @@ from typing import Any, Final
 import msgspec
 import yaml
 
-from anvilmq_operator import drift, model
+from anvilmq_operator import model
 from anvilmq_operator.errors import SettingsInvalid
+from anvilmq_operator.plan import drift
 
 PREFIX: Final = "ANVILMQ_OPERATOR_"
 SERVICE_ACCOUNT: Final = "/var/run/secrets/kubernetes.io/serviceaccount"

@@ -7,10 +7,10 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq_operator import drift, model
+from anvilmq_operator import model
 from anvilmq_operator import render as rendering
 from anvilmq_operator.model import EffectiveBroker
-from anvilmq_operator.plan import pods
+from anvilmq_operator.plan import drift, pods
 from anvilmq_operator.reasons import Reason
 from anvilmq_operator.render import names as n
 from anvilmq_operator.render import tokens as t

@@ -6,11 +6,11 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq_operator import conditions, drift, model
+from anvilmq_operator import conditions, model
 from anvilmq_operator.conditions import Wanted
 from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.plan import broker as plan
-from anvilmq_operator.plan import pods, view
+from anvilmq_operator.plan import drift, pods, view
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import Condition, Reason, Status
 from anvilmq_operator.render import names as n

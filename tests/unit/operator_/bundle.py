@@ -17,12 +17,13 @@ from anvilmq_broker.clock import SystemClock
 from anvilmq_broker.engine.inproc import InprocEngine
 from anvilmq_broker.engine.random_source import SystemRandomSource
 from anvilmq_broker.store.memory.store import MemoryStore
-from anvilmq_operator import model, observe
-from anvilmq_operator.context import Context
-from anvilmq_operator.kube import Kube
+from anvilmq_operator import model
+from anvilmq_operator.clients import observe
+from anvilmq_operator.clients.kube import Kube
+from anvilmq_operator.clients.rpc import Brokers, Endpoint
+from anvilmq_operator.controllers.context import Context
+from anvilmq_operator.controllers.reconciler import Reconciler
 from anvilmq_operator.reasons import TABLE, Condition, Status
-from anvilmq_operator.reconcile import Reconciler
-from anvilmq_operator.rpc import Brokers, Endpoint
 from anvilmq_operator.settings import Access, Settings
 from anvilmq_operator.telemetry import Telemetry
 from anvilmq_proto.v1 import scheduler_service_pb2, system_service_pb2

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from anvilmq_operator import context
+from anvilmq_operator.controllers import context
 from tests.unit.operator_.bundle import Bundle
 from tests.unit.operator_.test_brokers import a_broker, a_claim
 

@@ -8,8 +8,8 @@ import pytest
 import yaml
 from structlog.testing import capture_logs
 
-from anvilmq_operator import context
-from anvilmq_operator.context import broker_key
+from anvilmq_operator.controllers import context
+from anvilmq_operator.controllers.context import broker_key
 from anvilmq_proto.v1 import system_service_pb2
 from tests.unit.operator_.bundle import Bundle, a_scheduler, running
 

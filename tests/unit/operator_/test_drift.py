@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from anvilmq_operator import drift
+from anvilmq_operator.plan import drift
 
 WANTED: dict[str, Any] = {
     "metadata": {"labels": {"a": "1"}},

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 from structlog.testing import capture_logs
 
-from anvilmq_operator import events, model
+from anvilmq_operator import model
+from anvilmq_operator.clients import events
 from tests.unit.operator_.bundle import Bundle, a_scheduler
 
 

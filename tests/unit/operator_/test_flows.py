@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from anvilmq import errors
-from anvilmq_operator import model, program
+from anvilmq_operator import model
+from anvilmq_operator.app import program
 from anvilmq_operator.plan import run as plan
 from anvilmq_proto.v1 import (
     flow_service_pb2,

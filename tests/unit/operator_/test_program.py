@@ -10,10 +10,11 @@ import kopf
 import msgspec
 import pytest
 
-from anvilmq_operator import runtime, settings
+from anvilmq_operator import settings
+from anvilmq_operator.app import runtime
+from anvilmq_operator.app.probes import LAG_FOR_MS, Lag, Probes
+from anvilmq_operator.app.program import Program
 from anvilmq_operator.errors import SettingsInvalid
-from anvilmq_operator.probes import LAG_FOR_MS, Lag, Probes
-from anvilmq_operator.program import Program
 from anvilmq_operator.settings import Access
 from anvilmq_operator.telemetry import Telemetry
 from tests.unit.operator_.bundle import OperatorClock

@@ -5,9 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from anvilmq_operator import kube, model
-from anvilmq_operator.context import broker_key
-from anvilmq_operator.workqueue import AT_A_TIME, Workqueue
+from anvilmq_operator import model
+from anvilmq_operator.clients import kube
+from anvilmq_operator.controllers.context import broker_key
+from anvilmq_operator.controllers.workqueue import AT_A_TIME, Workqueue
 from anvilmq_proto.v1 import system_service_pb2
 from tests.unit.operator_.bundle import Bundle, a_scheduler, running
 

@@ -7,7 +7,7 @@ import copy
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from anvilmq_operator import runtime
+from anvilmq_operator.app import runtime
 from tests.unit.operator_.bundle import Bundle, a_scheduler
 
 PATIENCE_S = 10

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 
 from anvilmq_operator import model
-from anvilmq_operator.kube import Kube, broker_lane
+from anvilmq_operator.clients.kube import Kube, broker_lane
+from anvilmq_operator.clients.rpc import Endpoint
 from anvilmq_operator.plan import pods
 from anvilmq_operator.plan.broker import REFS, Observed
 from anvilmq_operator.render import names as n
 from anvilmq_operator.render import tokens as t
-from anvilmq_operator.rpc import Endpoint
 
 
 async def resource(kube: Kube, key: model.Key) -> model.Resource | None:

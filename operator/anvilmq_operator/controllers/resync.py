@@ -12,20 +12,23 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from anvilmq import errors
-from anvilmq_operator import conditions, kube, model, observe, reconcile_definition, reconcile_run
-from anvilmq_operator.context import GRACE, ROUND, Context, broker_key
+from anvilmq_operator import conditions, model
+from anvilmq_operator.clients import kube, observe
+from anvilmq_operator.controllers import definition as definition_controller
+from anvilmq_operator.controllers import run as run_controller
+from anvilmq_operator.controllers.context import GRACE, ROUND, Context, broker_key
+from anvilmq_operator.controllers.registry import Entry, has_drifted, needs_work
 from anvilmq_operator.definitions import TYPES
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan.definition import Stored, stored_of
 from anvilmq_operator.plan.view import BrokerState
 from anvilmq_operator.reasons import Reason
-from anvilmq_operator.registry import Entry, has_drifted, needs_work
 from anvilmq_proto.v1 import system_service_pb2
 
 AUDIT_S: Final = 600.0
 BEHIND_MS: Final = 60_000
 """How long the memory of an object may be behind before its watch counts as dead."""
-OVERDUE_MS: Final = reconcile_run.LET_GO_MS + 120_000
+OVERDUE_MS: Final = run_controller.LET_GO_MS + 120_000
 """How long after its deletion a run may still have its finalizer."""
 WRITE_EVERY_S: Final = 0.1
 """Between two objects whose times alone have changed."""
@@ -163,7 +166,7 @@ class Resync:
         ctx.telemetry.drift.labels(key.kind, "release" if found.owner.retain else "delete").inc()
         ctx.log.info("orphan_swept", kind=key.kind, namespace=namespace, name=key.name, retain=found.owner.retain)
         try:
-            await reconcile_definition.take_away(ctx, namespace, key, found.owner)
+            await definition_controller.take_away(ctx, namespace, key, found.owner)
         except errors.AnvilError as error:
             # Such as a template that a scheduler names: the next round finds it again.
             ctx.log.info("sweep_failed", kind=key.kind, namespace=namespace, name=key.name, error=str(error))

@@ -10,9 +10,9 @@ from typing import Final
 import structlog
 
 from anvilmq_operator import conditions, model
+from anvilmq_operator.clients.kube import Kube
 from anvilmq_operator.clock import Clock
 from anvilmq_operator.errors import KubeError
-from anvilmq_operator.kube import Kube
 from anvilmq_operator.render.names import MANAGER
 
 BURST: Final = 100

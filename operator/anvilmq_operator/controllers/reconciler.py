@@ -7,15 +7,19 @@ from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from anvilmq import errors
-from anvilmq_operator import context, model, reconcile_broker, reconcile_definition, reconcile_run
-from anvilmq_operator.context import Context, broker_key
+from anvilmq_operator import model
+from anvilmq_operator.controllers import broker as broker_controller
+from anvilmq_operator.controllers import context
+from anvilmq_operator.controllers import definition as definition_controller
+from anvilmq_operator.controllers import run as run_controller
+from anvilmq_operator.controllers.context import Context, broker_key
+from anvilmq_operator.controllers.follow import Follower
+from anvilmq_operator.controllers.registry import Removal
+from anvilmq_operator.controllers.resync import Resync
+from anvilmq_operator.controllers.workqueue import Workqueue
 from anvilmq_operator.errors import KubeError
-from anvilmq_operator.follow import Follower
 from anvilmq_operator.plan.run import holds_on
-from anvilmq_operator.registry import Removal
 from anvilmq_operator.render.names import NAME
-from anvilmq_operator.resync import Resync
-from anvilmq_operator.workqueue import Workqueue
 
 DELETED: Final = "DELETED"
 _RETRIED: Final = (KubeError, errors.AnvilError)
@@ -64,7 +68,7 @@ class Reconciler:
             # Work that is under way may be starting the flow. Not held for longer: others would wait for ten minutes.
             async with self._lock(resource.key):
                 pass
-            await reconcile_run.let_go(self._ctx, resource)
+            await run_controller.let_go(self._ctx, resource)
         except Exception as error:
             self._ctx.log.exception("let_go_crashed", namespace=resource.key.namespace, name=resource.key.name)
             self._failed(resource.key, repr(error))
@@ -109,13 +113,13 @@ class Reconciler:
         ctx = self._ctx
         match key.kind:
             case model.BROKER:
-                await reconcile_broker.reconcile(ctx, key)
+                await broker_controller.reconcile(ctx, key)
             case model.JOB_SCHEDULER | model.FLOW_TEMPLATE:
-                await reconcile_definition.reconcile(ctx, key, resource)
+                await definition_controller.reconcile(ctx, key, resource)
             case model.FLOW_RUN:
-                await reconcile_run.reconcile(ctx, key, resource)
+                await run_controller.reconcile(ctx, key, resource)
             case context.GRACE:
-                await reconcile_broker.ensure(ctx, key.namespace)
+                await broker_controller.ensure(ctx, key.namespace)
             case context.ROUND:
                 await self.resync.round(key.namespace)
             case context.REMOVAL:
@@ -128,9 +132,9 @@ class Reconciler:
             async with self._lock(removal.resource.key):
                 if removal.resource.key.kind == model.FLOW_RUN:
                     del self._ctx.registry.removals[key]
-                    await reconcile_run.cancel_once(self._ctx, removal.resource)
+                    await run_controller.cancel_once(self._ctx, removal.resource)
                 else:
-                    await reconcile_definition.remove(self._ctx, key)
+                    await definition_controller.remove(self._ctx, key)
 
     def _failed(self, key: model.Key, error: str) -> None:
         self._ctx.telemetry.reconcile_errors.labels(key.kind).inc()

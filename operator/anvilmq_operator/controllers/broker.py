@@ -9,12 +9,13 @@ from typing import Any, Final
 import msgspec
 
 from anvilmq import errors
-from anvilmq_operator import conditions, drift, kube, model, observe
-from anvilmq_operator.context import Context, broker_key
+from anvilmq_operator import conditions, model
+from anvilmq_operator.clients import kube, observe
+from anvilmq_operator.controllers.context import Context, broker_key
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.plan import broker as plan
-from anvilmq_operator.plan import broker_status, definition, pods, view
+from anvilmq_operator.plan import broker_status, definition, drift, pods, view
 from anvilmq_operator.plan.broker_status import Facts
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.plan.view import BrokerState

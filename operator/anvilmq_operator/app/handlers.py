@@ -11,8 +11,8 @@ from typing import Any
 import kopf
 
 from anvilmq_operator import model
+from anvilmq_operator.controllers.reconciler import Reconciler
 from anvilmq_operator.plan.run import holds_on
-from anvilmq_operator.reconcile import Reconciler
 
 
 def register(registry: kopf.OperatorRegistry, reconciler: Reconciler, *, with_finalizer: bool) -> None:

@@ -5,15 +5,16 @@ from __future__ import annotations
 from typing import Any, Final
 
 from anvilmq import errors
-from anvilmq_operator import definitions, model, observe
-from anvilmq_operator.context import Context
+from anvilmq_operator import definitions, model
+from anvilmq_operator.clients import observe
+from anvilmq_operator.controllers.context import Context
+from anvilmq_operator.controllers.registry import Removal, has_drifted
 from anvilmq_operator.plan import definition as plan
 from anvilmq_operator.plan import verdicts
 from anvilmq_operator.plan.definition import Stored
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.plan.view import BrokerState, BrokerView
 from anvilmq_operator.reasons import Reason
-from anvilmq_operator.registry import Removal, has_drifted
 from anvilmq_proto.v1 import (
     flow_template_service_pb2,
     scheduler_service_pb2,

@@ -9,11 +9,11 @@ from typing import Final
 
 from anvilmq import errors
 from anvilmq_operator import model
-from anvilmq_operator.context import Context
+from anvilmq_operator.controllers.context import Context
+from anvilmq_operator.controllers.registry import Entry, Followed
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import run
 from anvilmq_operator.plan.view import BrokerState
-from anvilmq_operator.registry import Entry, Followed
 from anvilmq_proto.v1 import flow_service_pb2
 
 YOUNG_MS: Final = 60_000

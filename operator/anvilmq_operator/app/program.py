@@ -11,15 +11,16 @@ from typing import Any, Final
 
 import structlog
 
-from anvilmq_operator import model, observe
+from anvilmq_operator import model
 from anvilmq_operator import settings as operator_settings
+from anvilmq_operator.app.probes import Probes
+from anvilmq_operator.clients import observe
+from anvilmq_operator.clients.kube import Kube
+from anvilmq_operator.clients.rpc import Brokers, Endpoint, GrpcConnect
 from anvilmq_operator.clock import SystemClock
-from anvilmq_operator.context import Context
+from anvilmq_operator.controllers.context import Context
+from anvilmq_operator.controllers.reconciler import Reconciler
 from anvilmq_operator.errors import KubeError, SettingsInvalid
-from anvilmq_operator.kube import Kube
-from anvilmq_operator.probes import Probes
-from anvilmq_operator.reconcile import Reconciler
-from anvilmq_operator.rpc import Brokers, Endpoint, GrpcConnect
 from anvilmq_operator.settings import Settings
 from anvilmq_operator.telemetry import Telemetry, configure_logs
 
@@ -75,7 +76,7 @@ class Program:
     async def run(self) -> int:
         """Until SIGTERM, or until it cannot go on; the exit code."""
         # Imported here: what only reads the settings needs no kopf.
-        from anvilmq_operator import runtime
+        from anvilmq_operator.app import runtime
 
         self._watch_signals()
         port = await self._probes.start()

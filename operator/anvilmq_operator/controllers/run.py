@@ -8,8 +8,9 @@ from typing import Any, Final
 import msgspec
 
 from anvilmq import errors
-from anvilmq_operator import conditions, definitions, model, observe
-from anvilmq_operator.context import Context
+from anvilmq_operator import conditions, definitions, model
+from anvilmq_operator.clients import observe
+from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import definition, verdicts
 from anvilmq_operator.plan import run as plan

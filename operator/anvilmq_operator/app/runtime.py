@@ -12,8 +12,9 @@ from typing import Any, Final
 import aiohttp
 import kopf
 
-from anvilmq_operator import handlers, model
-from anvilmq_operator.reconcile import Reconciler
+from anvilmq_operator import model
+from anvilmq_operator.app import handlers
+from anvilmq_operator.controllers.reconciler import Reconciler
 from anvilmq_operator.render.names import MANAGED_BY, MANAGER
 from anvilmq_operator.settings import Access, Settings
 

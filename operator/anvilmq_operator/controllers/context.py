@@ -9,19 +9,20 @@ from typing import Any, Final
 
 import structlog
 
-from anvilmq_operator import conditions, kube, model, observe
+from anvilmq_operator import conditions, model
+from anvilmq_operator.clients import kube, observe
+from anvilmq_operator.clients.events import Events
+from anvilmq_operator.clients.rpc import Brokers
 from anvilmq_operator.clock import Clock
+from anvilmq_operator.controllers.registry import Registry
+from anvilmq_operator.controllers.workqueue import Pauses, Workqueue
 from anvilmq_operator.errors import KubeError
-from anvilmq_operator.events import Events
 from anvilmq_operator.plan import view
 from anvilmq_operator.plan.broker import GrowthRefused
 from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
 from anvilmq_operator.reasons import STALLED, Condition, Reason
-from anvilmq_operator.registry import Registry
-from anvilmq_operator.rpc import Brokers
 from anvilmq_operator.settings import Settings
 from anvilmq_operator.telemetry import Telemetry
-from anvilmq_operator.workqueue import Pauses, Workqueue
 
 GRACE: Final = "Grace"
 ROUND: Final = "Round"

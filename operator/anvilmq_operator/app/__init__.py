@@ -1,0 +1,1 @@
+"""Process lifecycle, kopf integration and health probes."""

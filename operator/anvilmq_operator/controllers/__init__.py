@@ -1,0 +1,1 @@
+"""Reconciliation: read the live state, compute a plan and apply it."""
