@@ -13,8 +13,8 @@ from typing import Any, Final
 import typer
 
 from anvilmq.cli import exits
-from anvilmq.cli.command import shared_options
 from anvilmq.cli.main import build_app
+from anvilmq.cli.registration import shared_options
 
 TARGET: Final = Path(__file__).resolve().parent.parent / "docs" / "reference" / "cli.md"
 HEAD: Final = """\

@@ -6,13 +6,22 @@ import contextlib
 import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING
 
-from anvilmq import _retry, _settings, errors
-from anvilmq._channel import Channel
-from anvilmq._clock import SystemClock
-from anvilmq.admin import GET_SERVER_INFO, Admin
-from anvilmq.cli.command import Connection
-from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest
+import msgspec
+
+if TYPE_CHECKING:
+    from anvilmq._channel import Channel
+    from anvilmq.admin import Admin
+
+
+class Connection(msgspec.Struct, frozen=True):
+    """What flags say about the way to the broker; None leaves it to the environment. timeout_s: None = by call."""
+
+    url: str | None = None
+    token_file: str | None = None
+    ca_file: str | None = None
+    timeout_s: float | None = None
 
 
 @asynccontextmanager
@@ -21,6 +30,10 @@ async def open_admin(connection: Connection) -> AsyncIterator[Admin]:
 
     Who names a time gives it to a broker that is starting, too; who does not learns at once that none is there.
     """
+    from anvilmq import _settings
+    from anvilmq._channel import Channel
+    from anvilmq.admin import Admin
+
     channel = Channel(_settings.read(url=connection.url, token_file=connection.token_file, ca_file=connection.ca_file))
     try:
         if connection.timeout_s is not None:
@@ -32,6 +45,11 @@ async def open_admin(connection: Connection) -> AsyncIterator[Admin]:
 
 async def _wait_ready(channel: Channel, within_s: float) -> None:
     """Return once the broker serves, or after that time: the command's own call then says why it does not."""
+    from anvilmq import _retry, errors
+    from anvilmq._clock import SystemClock
+    from anvilmq.admin import GET_SERVER_INFO
+    from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest
+
     clock = SystemClock()
     deadline = clock.monotonic() + within_s
     with contextlib.suppress(errors.AnvilError):

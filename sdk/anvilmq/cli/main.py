@@ -9,22 +9,12 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, NoReturn
 
 import typer
 
-from anvilmq.cli import (
-    adds,
-    conversion,
-    dev,
-    exits,
-    flow_templates,
-    flows,
-    jobs,
-    loads,
-    receipts,
-    schedules,
-    versions,
-    workers,
-)
-from anvilmq.cli.command import Connection, World, register, shared_options, with_signature
-from anvilmq.cli.terminal import Terminal
+from anvilmq.cli import conversion, exits
+from anvilmq.cli.commands import add, dev, flow_templates, flows, jobs, load, receipts, schedules, version, workers
+from anvilmq.cli.connections import Connection
+from anvilmq.cli.context import World
+from anvilmq.cli.output.terminal import Terminal
+from anvilmq.cli.registration import register, shared_options, with_signature
 
 if TYPE_CHECKING:
     import inspect
@@ -66,14 +56,14 @@ def build_app() -> typer.Typer:
     app = _group(_HELP)
     app.callback(help=_HELP)(with_signature(_shared, _root_parameters()))
     register(app, "dev", dev.dev, prints_data=False, connects=False)
-    register(app, "add", adds.add)
-    register(app, "load", loads.load)
+    register(app, "add", add.add)
+    register(app, "load", load.load)
     app.add_typer(_jobs(), name="job")
     app.add_typer(_workers(), name="worker")
     app.add_typer(_flows(), name="flow")
     app.add_typer(_schedules(), name="schedule")
     app.add_typer(_receipts(), name="receipt")
-    register(app, "version", versions.version)
+    register(app, "version", version.version)
     return app
 
 

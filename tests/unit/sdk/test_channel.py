@@ -21,7 +21,7 @@ from anvilmq import _settings, errors
 from anvilmq._channel import Channel, _read_failure
 from anvilmq._entries import ADD_STREAM
 from anvilmq._transport import method
-from anvilmq.cli.command import told
+from anvilmq.cli.output.messages import describe_error
 from anvilmq_proto.v1 import event_service_pb2, job_service_pb2
 from anvilmq_proto.v1 import job_service_pb2 as wire
 from tests.support import certificates
@@ -175,7 +175,7 @@ async def test_without_a_broker_a_call_is_unavailable_and_says_where_none_answer
             await get(channel)
     assert (caught.value.address, caught.value.cause) == (url, "Connection refused")
     assert str(caught.value) == f"{url}: no broker answers there (ANVILMQ_URL names the address): Connection refused"
-    assert f"no broker answers at {url} (Connection refused); start one" in told(caught.value)
+    assert f"no broker answers at {url} (Connection refused); start one" in describe_error(caught.value)
 
 
 def test_of_the_history_that_grpc_tells_only_the_cause_is_left() -> None:

@@ -15,8 +15,9 @@ from anvilmq._clock import Timer
 from anvilmq._transport import Method, Req, Resp
 from anvilmq.admin import Admin
 from anvilmq.cli import main
-from anvilmq.cli.command import Connection, World
-from anvilmq.cli.terminal import Terminal
+from anvilmq.cli.connections import Connection
+from anvilmq.cli.context import World
+from anvilmq.cli.output.terminal import Terminal
 
 NOW_MS = 1_900_000_000_000
 """2030-03-17T17:46:40Z."""

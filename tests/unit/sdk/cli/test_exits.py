@@ -9,7 +9,7 @@ import pytest
 
 from anvilmq import errors
 from anvilmq.cli import exits
-from anvilmq.cli.command import told
+from anvilmq.cli.output.messages import describe_error
 from anvilmq_proto.v1 import system_service_pb2 as system
 from tests.support.rules import rule
 from tests.unit.sdk.cli.shell import NOW_MS, Shell
@@ -56,13 +56,13 @@ def test_errors_that_are_no_calls_have_exit_codes_too() -> None:
 
 
 def test_a_setting_is_named_by_its_flag_and_its_variable() -> None:
-    assert told(errors.SettingInvalid("ANVILMQ_URL", "'x' has no valid port")) == (
+    assert describe_error(errors.SettingInvalid("ANVILMQ_URL", "'x' has no valid port")) == (
         "--url (ANVILMQ_URL): 'x' has no valid port"
     )
 
 
 def test_a_message_of_several_lines_is_told_in_one() -> None:
-    assert told(errors.Internal("a\n  b", reason="R")) == "a b (R)"
+    assert describe_error(errors.Internal("a\n  b", reason="R")) == "a b (R)"
 
 
 def test_versions_of_both_sides_are_told(shell: Shell) -> None:
@@ -91,13 +91,13 @@ def test_without_a_broker_the_version_of_the_client_is_told_and_the_exit_code_is
 
 
 def test_a_broker_that_cannot_be_reached_is_told_with_the_remedy() -> None:
-    shown = told(errors.Unreachable("b:1", "Connection refused: by a proxy"))
+    shown = describe_error(errors.Unreachable("b:1", "Connection refused: by a proxy"))
     assert shown.startswith("no broker answers at b:1 (Connection refused: by a proxy); start one with `anvilmq dev`")
 
 
 def test_what_the_connection_says_of_tls_is_told_as_it_is_but_for_the_name_of_the_option() -> None:
     text = "b:1: the certificate is not trusted: self signed; name its authority as ANVILMQ_CA_FILE"
-    assert told(errors.Unavailable(text)) == text.replace("ANVILMQ_CA_FILE", "--ca-file (ANVILMQ_CA_FILE)")
+    assert describe_error(errors.Unavailable(text)) == text.replace("ANVILMQ_CA_FILE", "--ca-file (ANVILMQ_CA_FILE)")
 
 
 def test_a_missing_token_is_told_with_the_option_that_names_it(shell: Shell) -> None:

@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from anvilmq import _times, durations
-from anvilmq.cli import tables, yaml_text
-from anvilmq.cli.terminal import visible
+from anvilmq.cli.output import tables, yaml_text
+from anvilmq.cli.output.terminal import visible
 
 JSON = st.recursive(
     st.none()

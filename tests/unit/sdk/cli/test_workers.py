@@ -9,9 +9,9 @@ import pytest
 
 from anvilmq import errors
 from anvilmq.app import Anvil
-from anvilmq.cli import log_lines, running
-from anvilmq.cli.command import Connection
+from anvilmq.cli.connections import Connection
 from anvilmq.cli.exits import Stopped, UsageProblem
+from anvilmq.cli.operations import worker_runner
 from anvilmq_proto.v1 import worker_service_pb2 as workers
 from tests.unit.sdk.cli.shell import NOW_MS, Shell
 
@@ -71,7 +71,7 @@ async def two(job, args: None) -> None: ...
 
 def test_an_app_is_found_in_the_current_folder(folder: Path) -> None:
     (folder / "shop_jobs.py").write_text(APP)
-    assert isinstance(running.load_app("shop_jobs:broker"), Anvil)
+    assert isinstance(worker_runner.load_app("shop_jobs:broker"), Anvil)
 
 
 @pytest.mark.parametrize(
@@ -87,7 +87,7 @@ def test_an_app_is_found_in_the_current_folder(folder: Path) -> None:
 def test_an_app_that_is_not_there_is_told_with_the_remedy(folder: Path, target: str, said: str) -> None:
     (folder / "shop_jobs.py").write_text(APP)
     with pytest.raises(UsageProblem) as told:
-        running.load_app(target)
+        worker_runner.load_app(target)
     assert said in str(told.value)
 
 
@@ -97,21 +97,21 @@ def test_an_app_without_jobs_is_refused_since_another_module_defines_them(folder
         "from shop_app import app\n@app.job(queue='a')\nasync def one(job, args: None): ...\n"
     )
     with pytest.raises(UsageProblem, match="shop_app:app has no jobs; name the module that defines them"):
-        running.load_app("shop_app:app")
-    assert len(running.load_app("shop_jobs:app").registry) == 1
+        worker_runner.load_app("shop_app:app")
+    assert len(worker_runner.load_app("shop_jobs:app").registry) == 1
 
 
 def test_a_module_that_fails_shows_where_in_the_users_own_code(folder: Path) -> None:
     (folder / "shop_bad.py").write_text("import shop_worse\n")
     (folder / "shop_worse.py").write_text("import shop_missing\n")
     with pytest.raises(Stopped) as told:
-        running.load_app("shop_bad:app")
+        worker_runner.load_app("shop_bad:app")
     assert told.value.exit_code == 1
     text = str(told.value)
     assert "shop_worse.py" in text
     assert "No module named 'shop_missing'" in text
     assert "importlib" not in text
-    assert "running.py" not in text
+    assert "worker_runner.py" not in text
 
 
 class WorkerOf:
@@ -129,8 +129,8 @@ class WorkerOf:
 
 def test_flags_reach_the_worker(shell: Shell, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (folder / "shop_jobs.py").write_text(APP)
-    monkeypatch.setattr(running, "Worker", WorkerOf)
-    monkeypatch.setattr(log_lines, "write_to", lambda stream: None)
+    monkeypatch.setattr(worker_runner, "Worker", WorkerOf)
+    monkeypatch.setattr(worker_runner.worker_logs, "write_to", lambda stream: None)
     flags = "--queues a,pdf --pool pdf=2 --concurrency 3 --prefetch 0 --grace 10s --http :8081 --name blue"
     assert shell.run("worker", "run", "shop_jobs:broker", *flags.split()).code == 0
     made = WorkerOf.made
@@ -152,8 +152,8 @@ def test_a_worker_for_queues_without_a_job_is_refused_with_those_there_are(
     shell: Shell, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (folder / "shop_jobs.py").write_text(APP)
-    monkeypatch.setattr(running, "Worker", WorkerOf)
-    monkeypatch.setattr(log_lines, "write_to", lambda stream: None)
+    monkeypatch.setattr(worker_runner, "Worker", WorkerOf)
+    monkeypatch.setattr(worker_runner.worker_logs, "write_to", lambda stream: None)
     WorkerOf.made = {}
     shown = shell.run("worker", "run", "shop_jobs:broker", "--queues", "imags", "--pool", "pdf=1")
     assert shown.code == 2
@@ -166,10 +166,10 @@ def test_a_worker_for_queues_without_a_job_is_refused_with_those_there_are(
 
 def test_a_url_on_the_command_line_goes_before_that_of_the_app() -> None:
     app = Anvil("localhost:1")
-    running.connect(app, Connection())
+    worker_runner.connect(app, Connection())
     with app:
         assert app.client.settings.address == "localhost:1"
-    running.connect(app, Connection(url="localhost:2"))
+    worker_runner.connect(app, Connection(url="localhost:2"))
     with app:
         assert app.client.settings.address == "localhost:2"
 

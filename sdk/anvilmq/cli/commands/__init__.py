@@ -1,0 +1,1 @@
+"""The arguments, options and help text of each command, with one module per command group."""

@@ -1,0 +1,1 @@
+"""Multi-step work that commands delegate, such as paging, waiting and bulk loading."""

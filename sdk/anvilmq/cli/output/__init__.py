@@ -1,0 +1,1 @@
+"""Tables, JSON, YAML, progress and error messages."""

@@ -1,0 +1,162 @@
+"""How jobs are shown."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from anvilmq import _reasons, _times, _words
+from anvilmq.cli.output.printer import Shape
+from anvilmq.cli.output.tables import Column
+from anvilmq_proto.v1 import types_pb2 as types
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from anvilmq_proto.v1.flow_service_pb2 import FlowSummary
+
+_STACK_LINES: Final = 12
+
+
+def state_of(it: types.Job | FlowSummary) -> str:
+    """Its state, as a word."""
+    return _words.shown(types.JobState, it.state)
+
+
+def reason_of(it: types.Job | FlowSummary) -> str:
+    """Why it ended, as a word and in words; "" while it goes on."""
+    reason = _words.shown(types.FinishReason, it.finish_reason)
+    return ": ".join(part for part in (reason, it.finish_message) if part)
+
+
+def shape(now_ms: int) -> Shape[types.Job]:
+    """Columns, details and name of a job, as seen at that time."""
+    return Shape(
+        columns=(
+            Column("ID", lambda job: job.job_id),
+            Column("QUEUE", lambda job: job.queue),
+            Column("NAME", lambda job: job.name),
+            Column("STATE", _state_now),
+            Column("ATTEMPT", lambda job: str(job.attempt)),
+            Column("AGE", lambda job: _times.age(job.created_at_ms, now_ms)),
+            Column("PRIORITY", lambda job: str(job.priority), wide=True),
+            Column("CREATED", lambda job: _times.iso(job.created_at_ms), wide=True),
+            Column("DUE", lambda job: _times.iso(job.due_at_ms), wide=True),
+            Column("STARTED", lambda job: _times.iso(job.started_at_ms), wide=True),
+            Column("FINISHED", lambda job: _times.iso(job.finished_at_ms), wide=True),
+            Column("REASON", lambda job: _words.shown(types.FinishReason, job.finish_reason), wide=True),
+            Column("WORKER", lambda job: job.worker_id, wide=True),
+            Column("KEY", lambda job: job.idempotency_key, wide=True),
+            Column("SCHEDULE", lambda job: job.scheduler, wide=True),
+            Column("LABELS", lambda job: _pairs(job.labels), wide=True),
+        ),
+        details=lambda job: details(job, now_ms),
+        name=lambda job: job.job_id,
+    )
+
+
+def details(job: types.Job, now_ms: int) -> list[tuple[str, str]]:
+    """Everything worth reading about one job; a field without a value is left out by who prints it."""
+    return [
+        ("Id", job.job_id),
+        ("Queue", job.queue),
+        ("Name", job.name),
+        ("State", _state_now(job)),
+        *_why(job, now_ms),
+        ("Attempt", f"{job.attempt} of {job.policy.max_attempts}"),
+        ("Starts", str(job.starts)),
+        ("Stalls", str(job.stalled_count or "")),
+        ("Priority", str(job.priority)),
+        ("Group", job.group_id),
+        ("Idempotency key", job.idempotency_key),
+        ("Flow", _flow(job)),
+        ("Parent", ", ".join(job.parent_ids)),
+        ("Children", _children(job)),
+        ("Caused by", job.caused_by_job_id),
+        ("Schedule", job.scheduler),
+        ("Tick", _times.iso(job.tick_at_ms)),
+        ("Labels", _pairs(job.labels)),
+        ("Headers", _pairs(job.headers)),
+        ("Created", _times.relative(job.created_at_ms, now_ms)),
+        ("Due", _times.relative(job.due_at_ms, now_ms)),
+        ("Expires", _times.relative(job.expires_at_ms, now_ms)),
+        ("Started", _times.relative(job.started_at_ms, now_ms)),
+        ("Finished", _times.relative(job.finished_at_ms, now_ms)),
+        ("Worker", job.worker_id),
+        ("Lease ends", _times.relative(job.lease_expires_at_ms, now_ms)),
+        ("Policy", policy_text(job.policy)),
+        ("Data", payload_text(job.data, job.content_type)),
+        ("Progress", job.progress_json),
+        ("Result", payload_text(job.result, job.result_content_type)),
+        *((f"Attempt {attempt.number}", attempt_text(attempt, now_ms)) for attempt in job.attempts),
+    ]
+
+
+def last_error(job: types.Job) -> str:
+    """Type and message of its last failed attempt; "" without one."""
+    failed = [attempt.error for attempt in job.attempts if attempt.HasField("error")]
+    return _words.error_text(failed[-1]) if failed else ""
+
+
+def payload_text(data: bytes, content_type: str) -> str:
+    """A payload for reading: text as it is, else its size and kind."""
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return f"{len(data)} bytes of {content_type or 'no known kind'}"
+
+
+def policy_text(policy: types.JobPolicy) -> str:
+    """What of the policy the job has itself, one field a line, named as the flags of `add`; the rest is the queue's."""
+    lines = [f"backoff {_backoff_text(policy.backoff)}"] if policy.HasField("backoff") else []
+    for field, _ in policy.ListFields():
+        name, is_duration = field.name.removesuffix("_ms"), field.name.endswith("_ms")
+        if name not in {"backoff", "max_attempts"}:
+            value = getattr(policy, field.name)
+            lines.append(f"{name.replace('_', '-')} {_times.exact(value) if is_duration else value}")
+    return "\n".join(lines)
+
+
+def _backoff_text(backoff: types.Backoff) -> str:
+    kind = _words.shown(types.BackoffKind, backoff.kind) or "exponential"
+    longest = f",max={_times.exact(backoff.max_delay_ms)}" if kind == "exponential" else ""
+    return f"{kind}:{_times.exact(backoff.delay_ms)}{longest},jitter={backoff.jitter:g}"
+
+
+def attempt_text(attempt: types.Attempt, now_ms: int) -> str:
+    """One attempt: how it ended, where, for how long, and the end of its stack."""
+    outcome = _words.shown(types.AttemptOutcome, attempt.outcome) or "running"
+    took = _times.short((attempt.ended_at_ms or now_ms) - attempt.started_at_ms)
+    lines = [f"{outcome} after {took} on {attempt.worker_id}, started {_times.iso(attempt.started_at_ms)}"]
+    if attempt.HasField("error"):
+        lines.append(_words.error_text(attempt.error))
+        lines.extend(attempt.error.stack.splitlines()[-_STACK_LINES:])
+    return "\n".join(lines)
+
+
+def _flow(job: types.Job) -> str:
+    key = f"as {job.node_key}" if job.node_key else ""
+    policy = _words.shown(types.ChildFailurePolicy, job.on_failure)
+    return ", ".join(
+        part for part in (f"{job.flow_id} {key}".strip(), f"on failure {policy}" if policy else "") if part
+    )
+
+
+def _children(job: types.Job) -> str:
+    waits = f", it waits for {job.pending_children}" if job.pending_children else ""
+    return f"{job.child_count}{waits}" if job.child_count else ""
+
+
+def _why(job: types.Job, now_ms: int) -> list[tuple[str, str]]:
+    if job.finished_at_ms:
+        return [("Reason", reason_of(job))]
+    if job.HasField("wait"):
+        return [("Why", _reasons.of_wait(job, now_ms))]
+    return []
+
+
+def _state_now(job: types.Job) -> str:
+    return f"{state_of(job)}, to be cancelled" if job.cancel_requested and not job.finished_at_ms else state_of(job)
+
+
+def _pairs(mapping: Mapping[str, str]) -> str:
+    return ",".join(f"{key}={value}" for key, value in sorted(mapping.items()))
