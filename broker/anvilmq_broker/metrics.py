@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
+from itertools import accumulate
 from typing import Final
 
 import msgspec
@@ -147,37 +148,29 @@ def _sum(one: Sample, other: Sample) -> Sample:
 
 
 def render(snapshot: Snapshot) -> str:
-    """The text exposition format of Prometheus (0.0.4)."""
-    lines: list[str] = []
-    for family in snapshot:
-        lines += (f"# HELP {family.name} {family.help}", f"# TYPE {family.name} {family.kind}")
+    """Format a snapshot in the Prometheus text format."""
+    # Only the supervisor renders metrics, so the other processes do not pay for this import.
+    from prometheus_client import Metric, generate_latest
+    from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
+    from prometheus_client.registry import Collector
+
+    def convert(family: Family) -> Metric:
+        if family.kind == "histogram":
+            histogram = HistogramMetricFamily(family.name, family.help, labels=family.label_names)
+            # Queries match the `le` label as a string, so whole numbers must be written as "5" rather than "5.0".
+            bounds = [*(f"{bound:g}" for bound in family.bounds), "+Inf"]
+            for sample in family.samples:
+                buckets = list(zip(bounds, accumulate(sample.buckets), strict=True))
+                histogram.add_metric(sample.labels, buckets, sample.value)
+            return histogram
+        metric_type = CounterMetricFamily if family.kind == "counter" else GaugeMetricFamily
+        metric = metric_type(family.name, family.help, labels=family.label_names)
         for sample in family.samples:
-            if family.kind == "histogram":
-                lines += _histogram_lines(family, sample)
-            else:
-                lines.append(f"{family.name}{_labels(family.label_names, sample.labels)} {_number(sample.value)}")
-    return "\n".join(lines) + "\n"
+            metric.add_metric(sample.labels, sample.value)
+        return metric
 
+    class SnapshotCollector(Collector):
+        def collect(self) -> Iterable[Metric]:
+            return map(convert, snapshot)
 
-def _histogram_lines(family: Family, sample: Sample) -> list[str]:
-    names, lines, total = [*family.label_names, "le"], [], 0
-    for bound, count in zip([*map(_number, family.bounds), "+Inf"], sample.buckets, strict=True):
-        total += count
-        lines.append(f"{family.name}_bucket{_labels(names, [*sample.labels, bound])} {total}")
-    labels = _labels(family.label_names, sample.labels)
-    lines += (f"{family.name}_sum{labels} {_number(sample.value)}", f"{family.name}_count{labels} {total}")
-    return lines
-
-
-def _labels(names: Sequence[str], values: Sequence[str]) -> str:
-    if not names:
-        return ""
-    return "{" + ",".join(f'{name}="{_escape(value)}"' for name, value in zip(names, values, strict=True)) + "}"
-
-
-def _escape(value: str) -> str:
-    return value.replace("\\", "\\\\").replace("\n", "\\n").replace('"', '\\"')
-
-
-def _number(value: float) -> str:
-    return str(int(value)) if value == int(value) else repr(value)
+    return generate_latest(SnapshotCollector()).decode()

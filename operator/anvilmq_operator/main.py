@@ -19,10 +19,8 @@ def main() -> None:
 
         code = program.run()
     except ModuleNotFoundError as missing:
-        if (missing.name or "").startswith("anvilmq"):
-            raise
-        sys.exit(
-            f"error: {missing.name} is not installed; remedy: install AnvilMQ with its extra: pip install 'CHECKOUT[operator]'"
-        )
+        from anvilmq_common.install import missing_dependency
+
+        sys.exit(f"error: {missing_dependency(missing, 'operator')}")
 
     sys.exit(code)

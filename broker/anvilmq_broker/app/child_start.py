@@ -46,6 +46,12 @@ def run_child(argv: list[str], run: Callable[[Start, Line], int]) -> int:
     except StartupError as refused:
         line.fatal(refused.reason, refused.message)
         return EXIT_START_REFUSED
+    except ModuleNotFoundError as error:
+        from anvilmq_common.install import missing_dependency
+
+        extra = "postgres" if start.settings.store == "postgres" else "broker"
+        line.fatal("dependency_missing", missing_dependency(error, extra))
+        return EXIT_START_REFUSED
     except Exception as error:
         log.exception("child_failed")
         line.fatal("internal", f"{type(error).__name__}: {error}")

@@ -13,6 +13,7 @@ from typing import Final
 from anvilmq_broker.app import lean
 from anvilmq_broker.app import settings as app_settings
 from anvilmq_broker.app.control import EXIT_START_REFUSED
+from anvilmq_common.settings import SettingsInvalid
 
 TERMINATION_LOG: Final = Path("/dev/termination-log")
 """Where Kubernetes looks for why a container ended, when it has mounted it."""
@@ -22,8 +23,8 @@ def run() -> int:
     """Run the broker; its exit code."""
     try:
         settings = app_settings.read()
-    except app_settings.SettingsInvalid as invalid:
-        return _refuse("settings_invalid", "; ".join(invalid.faults))
+    except SettingsInvalid as invalid:
+        return _refuse("settings_invalid", str(invalid))
     os.umask(0o077)
     lean.leave_out_rich()
     import structlog

@@ -12,29 +12,35 @@ import ipaddress
 import os
 import re
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final
 
 import msgspec
 
+from anvilmq_broker.app import resources
+from anvilmq_common.settings import (
+    BOOLEAN,
+    DURATION_MS,
+    LOG_LEVEL,
+    PATH,
+    TEXT,
+    Setting,
+    SettingsInvalid,
+    ValueType,
+    build_parser,
+    integer,
+    one_of,
+    resolve,
+    size,
+)
+
 PREFIX: Final = "ANVILMQ_"
-NOT_OURS: Final = frozenset(f"{PREFIX}{name}" for name in ("URL", "TOKEN", "TOKEN_FILE", "CA_FILE"))
+CLIENT_VARIABLES: Final = frozenset(f"{PREFIX}{name}" for name in ("URL", "TOKEN", "TOKEN_FILE", "CA_FILE"))
 """Variables of the SDK and the CLI, which may stand in the same environment."""
-INJECTED: Final = re.compile(r"^ANVILMQ_([A-Z0-9_]+_)?(PORT(_.*)?|SERVICE_(HOST|PORT)(_.*)?)$")
+SERVICE_LINK_VARIABLE: Final = re.compile(r"^ANVILMQ_([A-Z0-9_]+_)?(PORT(_.*)?|SERVICE_(HOST|PORT)(_.*)?)$")
 """What Kubernetes puts into pods for Services of our name; no setting may match it."""
-_DURATION: Final = re.compile(r"(?:(\d+)d)?(?:(\d+)h)?(?:(\d+)m)?(?:(\d+)s)?(?:(\d+)ms)?")
-_DURATION_UNITS_MS: Final = (86_400_000, 3_600_000, 60_000, 1_000, 1)
-_SIZE: Final = re.compile(r"(\d+)\s*(KiB|MiB|GiB)?")
-_SIZE_UNITS: Final = {"": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
-
-
-class SettingsInvalid(Exception):
-    """One line for each fault, naming the variable and what it may be."""
-
-    def __init__(self, faults: Sequence[str]) -> None:
-        super().__init__("; ".join(faults))
-        self.faults = list(faults)
 
 
 class Address(msgspec.Struct, frozen=True):
@@ -86,186 +92,134 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     log_format: str
 
 
-class Form(NamedTuple):
-    """How values are written. shown: as in the usage of a command. parse: raises ValueError with what it must be."""
-
-    shown: str
-    parse: Callable[[str], Any]
-
-
-class Setting(msgspec.Struct, frozen=True):
-    """One row of the table. default: as it would be written; None = computed, as `shown` says. help: one sentence."""
-
-    name: str
-    form: Form
-    default: Callable[[], str] | str
-    help: str
-    shown: str = ""
-
-    @property
-    def variable(self) -> str:
-        """Its environment variable."""
-        return PREFIX + self.name.upper()
-
-    @property
-    def flag(self) -> str:
-        """Its flag."""
-        return "--" + self.name.replace("_", "-")
-
-    def default_text(self) -> str:
-        """The default in effect on this machine, as it would be written."""
-        return self.default if isinstance(self.default, str) else self.default()
-
-
-def parse_duration_ms(text: str) -> int:
-    """Ms of a duration such as 110s, 2m or 1h30m. Raises ValueError; a bare number is refused, but 0."""
-    if text == "0":
-        return 0
-    match = _DURATION.fullmatch(text)
-    if not text or match is None:
-        raise ValueError("a duration with its unit, such as 110s, 2m or 1h30m")
-    return sum(int(number) * unit for number, unit in zip(match.groups(default="0"), _DURATION_UNITS_MS, strict=True))
-
-
-def _parse_size(text: str) -> int:
-    match = _SIZE.fullmatch(text)
-    if match is None:
-        raise ValueError("a number of bytes, or with a unit, such as 512KiB or 1MiB")
-    return int(match[1]) * _SIZE_UNITS[match[2] or ""]
-
-
 def _parse_address(text: str) -> Address:
     host, colon, port = text.rpartition(":")
     bracketed = host.startswith("[") and host.endswith("]")
     host = host[1:-1] if bracketed else host
     if not colon or not host or (":" in host) != bracketed or not port.isdecimal() or int(port) > 65_535:
-        raise ValueError("host:port, such as 127.0.0.1:50051 or [::]:50051; port 0 takes any free one")
+        raise ValueError("host:port, such as 127.0.0.1:50051 or [::]:50051 (port 0 picks a free port)")
     return Address(host, int(port))
 
 
-def _one_of(*words: str) -> Form:
-    def parse(text: str) -> str:
-        if text not in words:
-            raise ValueError(f"one of {', '.join(words)}")
-        return text
+_ADDRESS: Final = ValueType("HOST:PORT", _parse_address)
+_setting: Final = partial(Setting, PREFIX)
 
-    return Form("|".join(words), parse)
-
-
-def _between(low: int, high: int, parse_number: Callable[[str], int] = int) -> Form:
-    def parse(text: str) -> int:
-        try:
-            number = parse_number(text)
-        except ValueError as error:
-            raise ValueError(f"a number from {low} to {high}" if parse_number is int else str(error)) from None
-        if not low <= number <= high:
-            raise ValueError(f"from {low} to {high}")
-        return number
-
-    return Form("N" if parse_number is int else "SIZE", parse)
-
-
-def _parse_yes(text: str) -> bool:
-    if text not in ("0", "1"):
-        raise ValueError("0 or 1")
-    return text == "1"
-
-
-def _cores() -> str:
-    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    return str(max(1, cores - 1))
-
-
-_TEXT: Final = Form("TEXT", str)
-_PATH: Final = Form("PATH", str)
-_YES: Final = Form("0|1", _parse_yes)
-_ADDRESS: Final = Form("HOST:PORT", _parse_address)
-_DURATION_FORM: Final = Form("DURATION", parse_duration_ms)
-
-TABLE: Final[tuple[Setting, ...]] = (
-    Setting("store", _one_of("libsql", "memory", "postgres"), "libsql", "Where jobs are kept; memory forgets them at exit."),
-    Setting("data_dir", _PATH, "./anvilmq-data", "Folder of the database."),
-    Setting("postgres_url", _TEXT, "", "PostgreSQL connection URL. Required when the store is postgres."),
-    Setting("grpc_address", _ADDRESS, "127.0.0.1:50051", "Where workers and producers connect."),
-    Setting("http_address", _ADDRESS, "127.0.0.1:9090", "Where /metrics, /livez, /readyz and /startupz are."),
-    Setting("auth", _one_of("token", "none"), "token", "none lets everybody in; token wants ANVILMQ_TOKENS_FILE."),
-    Setting("tokens_file", _PATH, "", "YAML list of tokens with their scopes; read again when it changes."),
-    Setting("allow_open", _YES, "0", "1 permits ANVILMQ_AUTH=none on an address that others can reach."),
-    Setting("tls_cert_file", _PATH, "", "Certificate chain, PEM; read again when it changes."),
-    Setting("tls_key_file", _PATH, "", "Its private key, PEM."),
-    Setting("tls_client_ca_file", _PATH, "", "Roots that clients' certificates must come from; none: clients need no certificate."),
-    Setting("gateways", _between(1, 256), _cores, "Processes that speak gRPC.", "cores - 1, at least 1"),
-    Setting("lock_wait", _DURATION_FORM, "0", "How long to wait for another broker to leave the data folder."),
-    Setting("durability", _one_of("full", "relaxed"), "full", "relaxed may lose the last answers at a power cut."),
-    Setting("namespace", _TEXT, "", "Kubernetes namespace, told to clients."),
-    Setting("grace", _DURATION_FORM, "25s", "Longest drain after SIGTERM."),
-    Setting("max_flow_depth", _between(1, 100), "10", "Levels of a flow."),
-    Setting("max_flow_nodes", _between(1, 100_000), "1000", "Nodes of a flow."),
-    Setting("max_flow_bulk", _between(1, 1_000), "100", "Flows of a bulk."),
-    Setting("max_payload_bytes", _between(1 << 10, 15 << 20, _parse_size), "1MiB", "Size of a job's data."),
-    Setting("max_queue_jobs", _between(0, 1 << 52), "0", "Jobs of a queue that have not ended; 0 = no limit."),
-    Setting("allow_filesystem", _TEXT, "", "File systems to accept although they are refused, such as nfs; comma-separated."),
-    Setting("startup_check", _one_of("auto", "always"), "auto", "always: check the database's pages at each start."),
-    Setting("log_level", _one_of("debug", "info", "warning", "error"), "info", "Least important lines to print."),
-    Setting(
-        "log_format", _one_of("auto", "json", "console"), "auto", "json, or console with colours; auto: json when not on a terminal."
+TABLE: Final = (
+    _setting(
+        "store",
+        one_of("libsql", "memory", "postgres"),
+        "libsql",
+        "Database to store jobs in. The memory store loses all jobs when the broker exits.",
     ),
-)  # fmt: skip
+    _setting("data_dir", PATH, "./anvilmq-data", "Directory for the libsql store's files."),
+    _setting(
+        "postgres_url",
+        ValueType("URL", str),
+        "",
+        "Connection URL for the postgres store. If it contains a password, use the environment variable, "
+        "because other users can see flags in the process list.",
+    ),
+    _setting("grpc_address", _ADDRESS, "127.0.0.1:50051", "Address to listen on for workers and producers."),
+    _setting(
+        "http_address", _ADDRESS, "127.0.0.1:9090", "Address that serves /metrics, /livez, /readyz and /startupz."
+    ),
+    _setting(
+        "auth",
+        one_of("token", "none"),
+        "token",
+        "Authentication mode. 'token' requires a tokens file. 'none' gives every client full access.",
+    ),
+    _setting("tokens_file", PATH, "", "YAML file that lists tokens and their scopes. It is reloaded when it changes."),
+    _setting("allow_open", BOOLEAN, "0", "Set to 1 to allow ANVILMQ_AUTH=none on a non-loopback address."),
+    _setting("tls_cert_file", PATH, "", "TLS certificate chain in PEM format. It is reloaded when it changes."),
+    _setting("tls_key_file", PATH, "", "Private key for the TLS certificate, in PEM format."),
+    _setting(
+        "tls_client_ca_file",
+        PATH,
+        "",
+        "CA certificates for mutual TLS. If set, clients must present a certificate signed by one of them.",
+    ),
+    _setting(
+        "gateways",
+        integer(1, 256),
+        lambda: str(resources.default_gateways()),
+        "Number of gRPC server processes. The default is the number of available CPUs minus one, "
+        f"between 1 and {resources.MAX_GATEWAYS}. It respects the container's CPU and memory limits.",
+    ),
+    _setting("lock_wait", DURATION_MS, "0", "How long to wait at startup for another broker to release the database."),
+    _setting(
+        "durability",
+        one_of("full", "relaxed"),
+        "full",
+        "'full' flushes writes to disk before acknowledging them. 'relaxed' can lose recent writes on power loss.",
+    ),
+    _setting("namespace", TEXT, "", "Kubernetes namespace that the broker reports to clients."),
+    _setting("grace", DURATION_MS, "25s", "Maximum time for a graceful shutdown after SIGTERM."),
+    _setting("max_flow_depth", integer(1, 100), "10", "Maximum number of levels in a flow."),
+    _setting("max_flow_nodes", integer(1, 100_000), "1000", "Maximum number of jobs in a flow."),
+    _setting("max_flow_bulk", integer(1, 1_000), "100", "Maximum number of flows in one bulk request."),
+    _setting("max_payload_bytes", size(1 << 10, 15 << 20), "1MiB", "Maximum size of a job's payload."),
+    _setting("max_queue_jobs", integer(0, 1 << 52), "0", "Maximum unfinished jobs per queue. Use 0 for no limit."),
+    _setting(
+        "allow_filesystem",
+        TEXT,
+        "",
+        "Comma-separated file system types, such as nfs, to allow for the data directory even though they are unsafe.",
+    ),
+    _setting(
+        "startup_check",
+        one_of("auto", "always"),
+        "auto",
+        "When to check the database file for corruption. 'auto' checks after an unclean shutdown, "
+        "and 'always' checks at every start.",
+    ),
+    _setting("log_level", LOG_LEVEL, "info", "Minimum severity of log messages."),
+    _setting(
+        "log_format",
+        one_of("auto", "json", "console"),
+        "auto",
+        "Log format. 'auto' selects 'console' on a terminal and 'json' otherwise.",
+    ),
+)
 
 
 def read(arguments: Sequence[str] | None = None, environ: Mapping[str, str] | None = None) -> Settings:
-    """The settings in effect: flags, else the environment, else the defaults.
+    """The settings in effect: flags, else the environment, else the deproblems.
 
     arguments, environ: None = the process's own. Raises SettingsInvalid; --help and a wrong flag exit as argparse does.
     """
     environ = os.environ if environ is None else environ
-    flags = vars(parser().parse_args(arguments))
-    faults = [_unknown(name) for name in sorted(environ) if _is_unknown(name)]
-    values: dict[str, Any] = {}
-    for setting in TABLE:
-        source, text = setting.flag, flags[setting.name]
-        if text is None:
-            source, text = setting.variable, environ.get(setting.variable) or setting.default_text()
-        try:
-            values[setting.name] = setting.form.parse(text)
-        except ValueError as error:
-            faults.append(f"{source} is {text!r}; it must be {error}")
-    if not faults:
+    values, problems = resolve(TABLE, vars(parser().parse_args(arguments)), environ)
+    problems += [_describe_unknown(name) for name in sorted(environ) if _is_unknown(name)]
+    if not problems:
         settings = Settings(**values)
-        faults = _contradictions(settings)
-        if not faults:
+        problems = _check_combinations(settings)
+        if not problems:
             return settings
-    raise SettingsInvalid(faults)
+    raise SettingsInvalid(problems)
 
 
 def parser() -> argparse.ArgumentParser:
     """The command line of `anvilmq-broker`."""
-    top = argparse.ArgumentParser(
-        prog="anvilmq-broker",
-        description="The AnvilMQ broker: one engine and its gateways. Stops on SIGTERM.",
-        epilog="Each option may also be given as the environment variable named beside it; the option wins. "
-        "Exit codes: 0 stopped, 1 failed, 2 wrong usage, 78 start refused, with {reason, message} as the last line.",
-        allow_abbrev=False,
+    return build_parser(
+        TABLE,
+        "anvilmq-broker",
+        "Run the AnvilMQ broker. Send SIGTERM to shut it down gracefully.",
+        "The exit code is 0 after a clean shutdown, 1 after a failure, 2 for a usage error, and 78 if the broker "
+        "cannot start. With 78, the last line of output is a JSON object with a reason and a message.",
     )
-    for setting in TABLE:
-        default = setting.shown or setting.default_text() or "none"
-        top.add_argument(
-            setting.flag,
-            dest=setting.name,
-            metavar=setting.form.shown,
-            help=f"{setting.help} [{setting.variable}, default {default}]".replace("%", "%%"),
-        )
-    return top
 
 
 def warnings(settings: Settings) -> list[str]:
     """What works but should be known; printed at start."""
-    found = []
+    messages = []
     if settings.auth == "none":
-        found.append("ANVILMQ_AUTH=none: whoever reaches the gRPC address may do everything")
+        messages.append("ANVILMQ_AUTH=none: any client that can connect has full access")
     if settings.durability == "relaxed":
-        found.append("ANVILMQ_DURABILITY=relaxed: a power cut may lose the last answered calls")
-    return found
+        messages.append("ANVILMQ_DURABILITY=relaxed: recently acknowledged writes can be lost on power loss")
+    if settings.postgres_url and settings.store != "postgres":
+        messages.append("ANVILMQ_POSTGRES_URL is ignored; set ANVILMQ_STORE=postgres to use it")
+    return messages
 
 
 def runtime_dirs() -> list[Path]:
@@ -277,38 +231,40 @@ def runtime_dirs() -> list[Path]:
 def _is_unknown(name: str) -> bool:
     return (
         name.startswith(PREFIX)
-        and name not in NOT_OURS
+        and name not in CLIENT_VARIABLES
         and all(name != setting.variable for setting in TABLE)
-        and INJECTED.match(name) is None
+        and SERVICE_LINK_VARIABLE.match(name) is None
     )
 
 
-def _unknown(name: str) -> str:
+def _describe_unknown(name: str) -> str:
     near = difflib.get_close_matches(name, [setting.variable for setting in TABLE], 1, 0)[0]
-    return f"{name} is no setting; did you mean {near}?"
+    return f"{name} is not a known setting; did you mean {near}?"
 
 
-def _contradictions(settings: Settings) -> list[str]:
-    faults = []
+def _check_combinations(settings: Settings) -> list[str]:
+    problems = []
+    if settings.store == "postgres" and not settings.postgres_url:
+        problems.append("ANVILMQ_STORE=postgres requires ANVILMQ_POSTGRES_URL, such as postgresql://user@host/database")
     if settings.auth == "none" and not settings.allow_open and not settings.grpc_address.is_loopback:
-        faults.append(
-            f"ANVILMQ_AUTH=none opens {settings.grpc_address} to everybody who can reach it; set ANVILMQ_TOKENS_FILE and "
-            "ANVILMQ_AUTH=token, or ANVILMQ_ALLOW_OPEN=1 if that is meant"
+        problems.append(
+            f"ANVILMQ_AUTH=none would expose {settings.grpc_address} without authentication; set "
+            "ANVILMQ_AUTH=token and ANVILMQ_TOKENS_FILE, or set ANVILMQ_ALLOW_OPEN=1 to allow this"
         )
     if settings.auth == "token" and not settings.tokens_file:
-        faults.append(
-            "ANVILMQ_TOKENS_FILE is not set; name the file of tokens, or set ANVILMQ_AUTH=none to let everybody in"
+        problems.append(
+            "ANVILMQ_TOKENS_FILE is not set; set it to a tokens file, or set ANVILMQ_AUTH=none to disable authentication"
         )
     if bool(settings.tls_cert_file) != bool(settings.tls_key_file):
-        faults.append("ANVILMQ_TLS_CERT_FILE and ANVILMQ_TLS_KEY_FILE belong together; set both or none")
+        problems.append("ANVILMQ_TLS_CERT_FILE and ANVILMQ_TLS_KEY_FILE must be set together")
     if settings.tls_client_ca_file and not settings.tls_cert_file:
-        faults.append("ANVILMQ_TLS_CLIENT_CA_FILE needs ANVILMQ_TLS_CERT_FILE and ANVILMQ_TLS_KEY_FILE")
-    faults += [
-        f"{PREFIX}{name.upper()} names {path!r}, which is no file that can be read"
+        problems.append("ANVILMQ_TLS_CLIENT_CA_FILE needs ANVILMQ_TLS_CERT_FILE and ANVILMQ_TLS_KEY_FILE")
+    problems += [
+        f"{PREFIX}{name.upper()} is {path!r}, which is not a readable file"
         for name in ("tokens_file", "tls_cert_file", "tls_key_file", "tls_client_ca_file")
         if (path := getattr(settings, name)) and not (Path(path).is_file() and os.access(path, os.R_OK))
     ]
-    return faults
+    return problems
 
 
 def log_as_json(settings: Settings) -> bool:

@@ -142,7 +142,7 @@ class Supervisor:
     def _note_refusal(self, child: Child) -> None:
         self._refused.add(child.name)
         self._restarts[child.name] = self._restarts.get(child.name, 0) + 1
-        why = child.fatal or Fatal("unknown", "it did not say why")
+        why = child.fatal or Fatal("unknown", "the process exited without giving a reason")
         self._log.error("child_start_refused", child=child.name, reason=why.reason, text=why.message)
 
     def _look(self) -> None:
@@ -229,7 +229,7 @@ class Supervisor:
         """Processes answer; never a word about the disk."""
         children = self._children.values()
         silent = [child.name for child in children if child.ready and child.unanswered_s() > _ALIVE_WITHIN_S]
-        return (503, f"no answer from {', '.join(silent)}\n") if silent else (200, "alive\n")
+        return (503, f"no response from {', '.join(silent)}\n") if silent else (200, "alive\n")
 
     async def _metrics(self) -> Answer:
         asked = [child for child in self._children.values() if child.ready]
@@ -244,9 +244,11 @@ class Supervisor:
         return f"{waiting}\n"
 
     def _snapshot(self) -> metrics.Snapshot:
-        build = metrics.Gauge("anvilmq_build_info", "Always 1; the version in its label.", "version")
+        build = metrics.Gauge(
+            "anvilmq_build_info", "Reports the broker version as a label. The value is always 1.", "version"
+        )
         build.set(1, (importlib.metadata.version("anvilmq"),))
-        restarts = metrics.Counter("anvilmq_restarts_total", "Processes started again after they died.", "process")
+        restarts = metrics.Counter("anvilmq_restarts_total", "Restarts of the engine and gateway processes.", "process")
         for name, number in self._restarts.items():
             restarts.add((name,), number)
         return [build.family(), restarts.family()]

@@ -27,28 +27,42 @@ class Telemetry:
         self._log = structlog.get_logger("anvilmq.engine")
         self._queues = metrics.QueueNames()
         self._added = Counter("anvilmq_jobs_added_total", "Jobs added.", "queue", "source")
-        self._existing = Counter("anvilmq_jobs_existing_total", "Adds that met an earlier job.", "queue", "matched_by")
+        self._existing = Counter(
+            "anvilmq_jobs_existing_total",
+            "Jobs that were not added because they duplicated an existing job.",
+            "queue",
+            "matched_by",
+        )
         self._finished = Counter(
-            "anvilmq_jobs_finished_total", "Jobs that became terminal.", "queue", "state", "reason"
+            "anvilmq_jobs_finished_total", "Jobs that reached a terminal state.", "queue", "state", "reason"
         )
-        self._attempts = Counter("anvilmq_attempts_total", "Attempts that ended.", "queue", "outcome")
+        self._attempts = Counter("anvilmq_attempts_total", "Finished job attempts, by outcome.", "queue", "outcome")
         self._wait = Histogram(
-            "anvilmq_job_wait_seconds", "From arrival or due time to the start of an attempt.", "queue"
+            "anvilmq_job_wait_seconds",
+            "Time from when a job was added or became due until its attempt started.",
+            "queue",
         )
-        self._run = Histogram("anvilmq_job_run_seconds", "From the start of an attempt to its end.", "queue")
-        self._due_lag = Histogram("anvilmq_job_due_lag_seconds", "From a delayed job's due time to its start.", "queue")
-        self._ticks = Counter("anvilmq_scheduler_ticks_total", "Ticks of recurring definitions.", "outcome")
-        self._tick_lag = Histogram("anvilmq_scheduler_tick_lag_seconds", "From when a tick was due to its firing.")
+        self._run = Histogram("anvilmq_job_run_seconds", "Duration of job attempts.", "queue")
+        self._due_lag = Histogram(
+            "anvilmq_job_due_lag_seconds", "Time from when a delayed job became due until it started.", "queue"
+        )
+        self._ticks = Counter(
+            "anvilmq_scheduler_ticks_total", "Scheduled runs that were fired, skipped or missed.", "outcome"
+        )
+        self._tick_lag = Histogram(
+            "anvilmq_scheduler_tick_lag_seconds", "Time from when a scheduled run was due until it fired."
+        )
         self._flows = Counter("anvilmq_flows_created_total", "Flows added.")
-        self._flow_nodes = Counter("anvilmq_flow_nodes_created_total", "Nodes of flows added.")
+        self._flow_nodes = Counter("anvilmq_flow_nodes_created_total", "Jobs created as part of new flows.")
         self._parent_failures = Counter(
-            "anvilmq_flow_parent_failures_total", "Jobs that failed because a child with FAIL_PARENT did."
+            "anvilmq_flow_parent_failures_total",
+            "Parent jobs that failed because a child with the FAIL_PARENT policy failed.",
         )
-        self._merges = Counter("anvilmq_flow_merges_total", "Merges that added children.")
-        self._merge_nodes = Counter("anvilmq_flow_merge_nodes_total", "Nodes added by merges.")
-        self._commit = Histogram("anvilmq_store_commit_seconds", "Duration of a batch's commit.")
+        self._merges = Counter("anvilmq_flow_merges_total", "Merge requests that added children to an existing job.")
+        self._merge_nodes = Counter("anvilmq_flow_merge_nodes_total", "Jobs added to flows by merge requests.")
+        self._commit = Histogram("anvilmq_store_commit_seconds", "Duration of database commits.")
         self._batch = Histogram(
-            "anvilmq_store_batch_commands", "Commands carried out in a batch.", bounds=metrics.COUNTS
+            "anvilmq_store_batch_commands", "Number of commands per database transaction.", bounds=metrics.COUNTS
         )
         # Label tuples of a queue, made once: the hot calls then only look up.
         self._queue_labels: dict[str, Labels] = {}
@@ -187,12 +201,12 @@ class Telemetry:
     ) -> metrics.Snapshot:
         """Everything counted, and what stands now. ages: ms, by queue with a claimable job. sizes: None for a store
         without a volume."""
-        jobs = Gauge("anvilmq_jobs", "Jobs by stored state.", "queue", "state")
+        jobs = Gauge("anvilmq_jobs", "Current number of jobs in each state.", "queue", "state")
         for (queue, state), number in counts.items():
             jobs.add((self._queues(queue), _STATES[state]), number)
-        waiting = Gauge("anvilmq_flow_waiting_children", "Jobs that wait for children.")
+        waiting = Gauge("anvilmq_flow_waiting_children", "Jobs that are waiting for their children to finish.")
         waiting.set(sum(number for (_, state), number in counts.items() if state == State.WAITING_CHILDREN))
-        schedulers = Gauge("anvilmq_schedulers", "Recurring definitions.", "state")
+        schedulers = Gauge("anvilmq_schedulers", "Current number of job schedulers in each state.", "state")
         for standing, number in definitions.items():
             schedulers.set(number, (standing,))
         families: list[Counter | Histogram] = [
@@ -224,7 +238,7 @@ class Telemetry:
     def _oldest(self, ages: dict[str, int]) -> Gauge:
         oldest = Gauge(
             "anvilmq_queue_oldest_waiting_age_seconds",
-            "Since the longest waiting claimable job arrived or was due.",
+            "How long the oldest ready job has been waiting for a worker.",
             "queue",
         )
         of_label: dict[str, int] = {}
@@ -236,9 +250,12 @@ class Telemetry:
         return oldest
 
     def _worker_gauges(self, sessions: Sessions, held: Iterable[Lease]) -> list[Gauge]:
-        workers = Gauge("anvilmq_workers", "Sessions with a pool for the queue.", "queue", "state")
+        workers = Gauge("anvilmq_workers", "Connected workers that serve the queue.", "queue", "state")
         slots = Gauge(
-            "anvilmq_worker_slots", "Slots by use; open ones count for each queue of their pool.", "queue", "state"
+            "anvilmq_worker_slots",
+            "Busy and open worker slots. An open slot is counted once for each queue that it serves.",
+            "queue",
+            "state",
         )
         for queue, session in sessions.by_queue():
             workers.add((self._queues(queue), "draining" if session.draining else "working"))
@@ -269,9 +286,9 @@ class Telemetry:
 
 
 def _volume_gauges(sizes: protocol.Sizes) -> list[Gauge]:
-    parts = Gauge("anvilmq_store_bytes", "Bytes of the database and of its write-ahead log.", "part")
+    parts = Gauge("anvilmq_store_bytes", "Size of the database and its write-ahead log.", "part")
     for part, size in sizes.parts.items():
         parts.set(size, (part,))
-    free = Gauge("anvilmq_store_free_bytes", "Bytes free on the volume of the store.")
+    free = Gauge("anvilmq_store_free_bytes", "Free space on the data volume.")
     free.set(sizes.free)
     return [parts, free]

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from anvilmq_broker.app import settings as app_settings
-from anvilmq_broker.app.settings import INJECTED, NOT_OURS, TABLE, Address, Settings, SettingsInvalid
+from anvilmq_broker.app.settings import CLIENT_VARIABLES, SERVICE_LINK_VARIABLE, TABLE, Address, Settings
+from anvilmq_common.settings import SettingsInvalid
 
 OPEN = {"ANVILMQ_AUTH": "none"}
 
@@ -17,13 +18,13 @@ def read(*flags: str, **variables: str) -> Settings:
     return app_settings.read(list(flags), OPEN | {f"ANVILMQ_{name}": value for name, value in variables.items()})
 
 
-def faults(*flags: str, **variables: str) -> str:
+def problems(*flags: str, **variables: str) -> str:
     with pytest.raises(SettingsInvalid) as caught:
         read(*flags, **variables)
-    return "\n".join(caught.value.faults)
+    return "\n".join(caught.value.problems)
 
 
-def test_the_defaults_are_those_of_the_documentation() -> None:
+def test_the_deproblems_are_those_of_the_documentation() -> None:
     settings = read()
     assert settings.store == "libsql"
     assert settings.data_dir == "./anvilmq-data"
@@ -67,9 +68,9 @@ def test_a_value_is_read_as_it_is_meant(name: str, text: str, value: Any) -> Non
 @pytest.mark.parametrize(
     ("name", "text", "hint"),
     [
-        ("GRACE", "25", "a duration with its unit"),
-        ("GRACE", "soon", "a duration with its unit"),
-        ("GRACE", "1s1m", "a duration with its unit"),
+        ("GRACE", "25", "a duration with a unit"),
+        ("GRACE", "soon", "a duration with a unit"),
+        ("GRACE", "1s1m", "a duration with a unit"),
         ("STORE", "redis", "one of libsql, memory"),
         ("GRPC_ADDRESS", "50051", "host:port"),
         ("GRPC_ADDRESS", "::1:50051", "host:port"),
@@ -83,25 +84,25 @@ def test_a_value_is_read_as_it_is_meant(name: str, text: str, value: Any) -> Non
     ],
 )
 def test_a_wrong_value_is_refused_naming_the_variable_and_what_it_may_be(name: str, text: str, hint: str) -> None:
-    message = faults(**{name: text})
+    message = problems(**{name: text})
     assert f"ANVILMQ_{name} is {text!r}" in message
     assert hint in message
 
 
 def test_a_wrong_flag_is_named_as_the_flag_it_was_given_as() -> None:
-    assert "--grace is '25'" in faults("--grace", "25")
+    assert "--grace is '25'" in problems("--grace", "25")
 
 
-def test_all_faults_are_told_at_once() -> None:
-    message = faults(GRACE="25", STORE="redis", DATADIR="/x")
+def test_all_problems_are_told_at_once() -> None:
+    message = problems(GRACE="25", STORE="redis", DATADIR="/x")
     assert len(message.splitlines()) == 3
 
 
 def test_an_unknown_variable_is_refused_with_the_nearest_known_one() -> None:
-    assert faults(DATADIR="/data") == "ANVILMQ_DATADIR is no setting; did you mean ANVILMQ_DATA_DIR?"
+    assert problems(DATADIR="/data") == "ANVILMQ_DATADIR is not a known setting; did you mean ANVILMQ_DATA_DIR?"
 
 
-@pytest.mark.parametrize("name", sorted(NOT_OURS))
+@pytest.mark.parametrize("name", sorted(CLIENT_VARIABLES))
 def test_variables_of_the_sdk_and_the_command_line_are_left_alone(name: str) -> None:
     app_settings.read([], OPEN | {name: "x"})
 
@@ -122,7 +123,7 @@ def test_what_kubernetes_injects_for_services_is_left_alone(name: str) -> None:
 
 
 def test_no_setting_looks_like_what_kubernetes_injects() -> None:
-    assert [row.variable for row in TABLE if INJECTED.match(row.variable)] == []
+    assert [row.variable for row in TABLE if SERVICE_LINK_VARIABLE.match(row.variable)] == []
 
 
 def test_everything_that_is_not_ours_is_ignored() -> None:
@@ -131,7 +132,7 @@ def test_everything_that_is_not_ours_is_ignored() -> None:
 
 def test_without_authentication_only_the_loopback_is_served_unless_said_otherwise() -> None:
     for address in ("0.0.0.0:50051", "[::]:50051", "10.0.0.1:50051", "broker:50051"):
-        assert "ANVILMQ_ALLOW_OPEN=1" in faults(GRPC_ADDRESS=address)
+        assert "ANVILMQ_ALLOW_OPEN=1" in problems(GRPC_ADDRESS=address)
         assert read(GRPC_ADDRESS=address, ALLOW_OPEN="1").auth == "none"
     for address in ("127.0.0.2:50051", "[::1]:50051", "localhost:50051"):
         assert read(GRPC_ADDRESS=address).auth == "none"
@@ -141,7 +142,7 @@ def test_tokens_are_the_default_and_want_a_file_that_is_there(tmp_path: Path) ->
     with pytest.raises(SettingsInvalid, match="ANVILMQ_TOKENS_FILE is not set"):
         app_settings.read([], {})
     missing = tmp_path / "tokens.yaml"
-    with pytest.raises(SettingsInvalid, match="no file that can be read"):
+    with pytest.raises(SettingsInvalid, match="not a readable file"):
         app_settings.read([], {"ANVILMQ_TOKENS_FILE": str(missing)})
     missing.write_text("[]")
     assert app_settings.read([], {"ANVILMQ_TOKENS_FILE": str(missing)}).auth == "token"
@@ -150,8 +151,8 @@ def test_tokens_are_the_default_and_want_a_file_that_is_there(tmp_path: Path) ->
 def test_half_of_tls_is_refused(tmp_path: Path) -> None:
     pem = tmp_path / "a.pem"
     pem.write_text("x")
-    assert "belong together" in faults(TLS_CERT_FILE=str(pem))
-    assert "needs ANVILMQ_TLS_CERT_FILE" in faults(TLS_CLIENT_CA_FILE=str(pem))
+    assert "must be set together" in problems(TLS_CERT_FILE=str(pem))
+    assert "needs ANVILMQ_TLS_CERT_FILE" in problems(TLS_CLIENT_CA_FILE=str(pem))
     assert read(TLS_CERT_FILE=str(pem), TLS_KEY_FILE=str(pem)).tls_key_file == str(pem)
 
 
@@ -160,7 +161,7 @@ def test_the_help_names_every_flag_every_variable_and_every_default() -> None:
     for row in TABLE:
         assert row.flag in text
         assert row.variable in text
-        assert (row.shown or row.default_text() or "none") in text
+        assert row.default_text() in text
 
 
 def test_what_is_dangerous_is_said_at_start() -> None:
@@ -176,3 +177,8 @@ def test_the_help_shows_what_each_flag_takes() -> None:
     assert "[--auth token|none]" in shown
     assert "[--grace DURATION]" in shown
     assert "[--grpc-address HOST:PORT]" in shown
+
+
+def test_postgres_store_requires_a_url():
+    assert "requires ANVILMQ_POSTGRES_URL" in problems(STORE="postgres")
+    assert read(STORE="postgres", POSTGRES_URL="postgresql:///jobs").postgres_url == "postgresql:///jobs"

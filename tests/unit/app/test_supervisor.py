@@ -87,6 +87,6 @@ async def test_a_broker_is_alive_until_a_child_has_owed_a_sign_of_life_for_fifte
     supervisor._children = children
     assert await supervisor._live() == (200, "alive\n")
     children["engine"] = _OwingChild("engine", 15.1)
-    assert await supervisor._live() == (503, "no answer from engine\n")
+    assert await supervisor._live() == (503, "no response from engine\n")
     children["engine"] = _OwingChild("engine", 15.1, ready=False)
     assert await supervisor._live() == (200, "alive\n"), "one that still starts was not asked"

@@ -62,7 +62,7 @@ def test_the_broker_takes_every_setting_that_the_pod_gives_it() -> None:
         if files:
             with pytest.raises(broker_settings.SettingsInvalid) as refused:
                 broker_settings.read([], environ)
-            assert len(refused.value.faults) == len(files), refused.value.faults
+            assert len(refused.value.problems) == len(files), refused.value.problems
         else:
             broker_settings.read([], environ)
 

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from anvilmq_common.install import install_command
+
 
 @pytest.mark.parametrize(
     ("module", "missing", "extra"),
@@ -20,5 +22,5 @@ def test_a_command_without_its_extra_names_it(
     monkeypatch.setenv("ANVILMQ_DATA_DIR", str(tmp_path))
     code = f"import sys; sys.modules[{missing!r}] = None; from {module} import main; main()"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
-    remedy = f"remedy: install AnvilMQ with its extra: pip install 'CHECKOUT[{extra}]'"
+    remedy = f"install it with: {install_command(extra)}"
     assert (done.returncode, done.stderr) == (1, f"error: {missing} is not installed; {remedy}\n")

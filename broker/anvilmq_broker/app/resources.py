@@ -1,0 +1,59 @@
+"""Chooses the default number of gateways from the CPU and memory that the broker may use."""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+MAX_GATEWAYS: Final = 4
+"""All gateways share one single-threaded engine, so their number should not grow with the size of the node."""
+RESERVED_BYTES: Final = 256 << 20
+"""Memory set aside for the engine and the supervisor."""
+GATEWAY_BYTES: Final = 128 << 20
+"""Memory budgeted for each gateway, including its buffers."""
+
+
+def default_gateways(root: Path = Path("/")) -> int:
+    """Return the number of gateways that fit, leaving one CPU for the engine.
+
+    Args:
+        root: The directory that contains `proc` and `sys`.
+    """
+    cpus = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    bounds = [MAX_GATEWAYS, cpus - 1]
+    for cgroup in _cgroups(root, "cpu"):
+        match _read_limit(cgroup, "cpu.max") or _read_limit(cgroup, "cpu.cfs_quota_us", "cpu.cfs_period_us"):
+            case [quota, period]:
+                bounds.append(math.ceil(quota / period) - 1)
+    for cgroup in _cgroups(root, "memory"):
+        match _read_limit(cgroup, "memory.max") or _read_limit(cgroup, "memory.limit_in_bytes"):
+            case [limit]:
+                bounds.append((limit - RESERVED_BYTES) // GATEWAY_BYTES)
+    return max(1, min(bounds))
+
+
+def _cgroups(root: Path, controller: str) -> Iterator[Path]:
+    """Yield the directory of this process's cgroup and those of its ancestors, whose limits also apply."""
+    for line in _read(root / "proc/self/cgroup").splitlines():
+        _, controllers, name = line.split(":", 2)
+        # Cgroup v1 has a hierarchy per controller. Cgroup v2 has a single one, listed without controllers.
+        if not controllers or controller in controllers.split(","):
+            mount = root / "sys/fs/cgroup" / (controller if controllers else "")
+            path = Path(name.lstrip("/"))
+            yield from (mount / level for level in (path, *path.parents))
+
+
+def _read_limit(cgroup: Path, *files: str) -> list[int]:
+    """Return the numbers in the files, or an empty list if they are missing or unlimited ("max" or -1)."""
+    words = [word for file in files for word in _read(cgroup / file).split()]
+    return [int(word) for word in words] if all(word.isdecimal() for word in words) else []
+
+
+def _read(path: Path) -> str:
+    try:
+        return os.fsdecode(path.read_bytes())
+    except OSError:
+        return ""
