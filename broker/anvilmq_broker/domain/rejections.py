@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from anvilmq_broker.domain import commands, ids
+from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs.job import Job
 
@@ -25,7 +26,7 @@ def lease_lost(lease: commands.LeaseRef | commands.Settlement, holder: Job | Non
         {
             "job_id": job_id,
             "state": holder.state.name if holder else "",
-            "worker_id": holder.worker_id if holder and holder.token else "",
+            "worker_id": unscoped(holder.worker_id) if holder and holder.token else "",
         },
         index,
     )
@@ -124,9 +125,9 @@ def sequence_stale(producer_id: str, seq: int, last: int) -> Rejection:
     """A frame older than the producer's last answered one."""
     return Rejection(
         "SEQUENCE_STALE",
-        f"producer {producer_id!r} was already answered up to seq {last}, so {seq} comes too late; send rising numbers",
+        f"producer {unscoped(producer_id)!r} was already answered up to seq {last}, so {seq} comes too late; send rising numbers",
         "seq",
-        {"producer_id": producer_id, "seq": str(last)},
+        {"producer_id": unscoped(producer_id), "seq": str(last)},
     )
 
 

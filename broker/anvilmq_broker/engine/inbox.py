@@ -12,6 +12,7 @@ import msgspec
 
 from anvilmq_broker.clock import Clock
 from anvilmq_broker.domain import commands, errors
+from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.state import SettleOutcome
 from anvilmq_broker.engine import waits
 from anvilmq_broker.engine.iteration import Item, Turn
@@ -168,7 +169,7 @@ class Inbox:
 
     def _drain_worker(self, peer: Peer, call: int, message: commands.DrainWorker, turn: Turn) -> None:
         found = self._memory.sessions.ask_to_leave(message, turn.said)
-        turn.answers.append((peer, call, commands.Done() if found else _no_worker(message.worker_id)))
+        turn.answers.append((peer, call, commands.Done() if found else _no_worker(unscoped(message.worker_id))))
 
     def _forget(self, peer: Peer, call: int, message: link.Forget, turn: Turn) -> None:
         self._memory.claims.forget((peer.id, message.call))

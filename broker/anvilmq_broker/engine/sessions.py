@@ -14,6 +14,7 @@ import msgspec
 
 from anvilmq_broker.clock import Clock
 from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import InterruptCause
 from anvilmq_broker.engine.dispatch import Dispatcher, Pool
@@ -99,9 +100,12 @@ class Sessions:
         interrupts = [found for ref in message.resume if (found := self.renew(ref, worker_id)) is not None]
         said.before.append((peer, commands.Opened(message.session, interrupts)))
         listed = {ref.token for ref in message.resume}
-        missing = [
-            lease.ref for lease in self._leases.held_by(worker_id) if not lease.claim_id and lease.token not in listed
-        ]
+        held = list(self._leases.held_by(worker_id))
+        if unscoped(worker_id) != worker_id:
+            # Leases stored without an identity belong to this worker only if it serves their queue.
+            queues = {queue for pool in message.pools for queue in pool.queues}
+            held += [lease for lease in self._leases.held_by(unscoped(worker_id)) if lease.queue in queues]
+        missing = [lease.ref for lease in held if not lease.claim_id and lease.token not in listed]
         return commands.Reap(undelivered=missing) if missing else None
 
     def add_credit(self, peer: Peer, message: commands.AddCredit) -> None:

@@ -8,6 +8,7 @@ from typing import Final
 import structlog
 
 from anvilmq_broker import metrics
+from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, State
 from anvilmq_broker.engine.leases import Lease
 from anvilmq_broker.engine.sessions import Session, Sessions
@@ -162,11 +163,11 @@ class Telemetry:
     def lease_ran_out(self, lease: Lease, outcome: int) -> None:
         """An attempt was ended by the broker: its lease ran out, or its time."""
         event = "attempt_timed_out" if outcome == AttemptOutcome.TIMED_OUT else "attempt_stalled"
-        self._log.warning(event, queue=lease.queue, job_number=lease.number, worker_id=lease.worker_id)
+        self._log.warning(event, queue=lease.queue, job_number=lease.number, worker_id=unscoped(lease.worker_id))
 
     def worker_connected(self, session: Session) -> None:
         """A session stands."""
-        self._log.info("worker_connected", worker_id=session.worker.worker_id, name=session.worker.name)
+        self._log.info("worker_connected", worker_id=unscoped(session.worker.worker_id), name=session.worker.name)
 
     def gateway_lost(self, peer_id: int) -> None:
         """A connection ended."""

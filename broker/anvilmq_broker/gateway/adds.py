@@ -13,7 +13,7 @@ from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.gateway import status
 from anvilmq_broker.gateway.context import Call, Context, expected
-from anvilmq_broker.gateway.refusals import Rejected, draining, malformed, not_ready
+from anvilmq_broker.gateway.refusals import Rejected, draining, drop_tracebacks, malformed, not_ready
 from anvilmq_broker.gateway.services import jobs
 from anvilmq_broker.gateway.wire import Wire
 from anvilmq_broker.ipc.link import EngineLost
@@ -61,6 +61,8 @@ class AddStream:
                 raise draining()
             reading.result()
         finally:
+            # The traceback of a cancelled reader references this object and the last request.
+            self._reading = None
             await self._abandon(reading, writing)
 
     def leave(self) -> None:
@@ -90,10 +92,12 @@ class AddStream:
             outcome = None if batch.command is None else self._context.broker.ask(batch.command, self._call.source)
             return _Asked(batch, outcome)
         except jobs.BatchRefused as refused:
+            drop_tracebacks(refused)
             return _Asked(refused=refused)
         except DecodeError:
             return _Asked(error=malformed("JobService/AddJobStream"))
         except Rejected as error:
+            drop_tracebacks(error)
             return _Asked(error=error)
 
     async def _answer(self, asked: _Asked) -> pb.AddJobStreamResponse:

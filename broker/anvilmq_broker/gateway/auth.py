@@ -12,6 +12,8 @@ import msgspec
 import structlog
 import yaml
 
+from anvilmq_broker.domain.client_ids import identity_tag
+from anvilmq_broker.gateway.limits import MAX_NAME_BYTES
 from anvilmq_broker.gateway.refusals import scope_missing, token_invalid, token_missing
 
 log: Final = structlog.get_logger()
@@ -20,6 +22,8 @@ SCOPES: Final = ("produce", "work", "read", "operate", "admin")
 _PATTERN: Final = re.compile(r"[A-Za-z0-9_.:*-]{1,128}")
 _SHA256: Final = re.compile(r"[0-9a-fA-F]{64}")
 _MOST_REMEMBERED: Final = 4_096
+_ROTATED_SUFFIX: Final = "-previous"
+"""During a rotation, the operator keeps the old token under its entry's name plus this suffix."""
 
 
 class TokensInvalid(Exception):
@@ -32,9 +36,14 @@ class Caller:
     def __init__(self, name: str, digest: bytes, grants: Mapping[str, Sequence[str]]) -> None:
         self.name = name
         self.digest = digest
+        self._identity_tag = identity_tag(name.removesuffix(_ROTATED_SUFFIX)) if digest else ""
         self.grants = {scope: tuple(patterns) for scope, patterns in grants.items() if patterns}
         self._regexes = {scope: _compile(patterns) for scope, patterns in self.grants.items()}
         self._known: dict[tuple[tuple[str, ...], str], bool] = {}
+
+    def scoped(self, client_id: str) -> str:
+        """Scope a producer ID or worker ID to this caller's identity. An empty ID stays empty."""
+        return client_id and client_id + self._identity_tag
 
     def allows(self, scopes: tuple[str, ...], queue: str) -> bool:
         """Whether one of the scopes reaches the queue."""
@@ -44,7 +53,9 @@ class Caller:
         found = any(scope in self._regexes and self._regexes[scope].fullmatch(queue) for scope in scopes)
         if len(self._known) >= _MOST_REMEMBERED:
             self._known.clear()
-        self._known[scopes, queue] = found
+        # The name has not been validated yet, so it can be as large as the request.
+        if len(queue) <= MAX_NAME_BYTES:
+            self._known[scopes, queue] = found
         return found
 
     def patterns(self, scopes: tuple[str, ...]) -> list[str] | None:

@@ -17,9 +17,11 @@ from google.protobuf.message import Message
 from msgspec.structs import force_setattr
 
 from anvilmq_broker.domain import backoff, commands, ids
+from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.gateway import features, limits, validate
-from anvilmq_broker.gateway.refusals import invalid, lease_lost, payload_too_large, required
+from anvilmq_broker.gateway.auth import Caller
+from anvilmq_broker.gateway.refusals import invalid, lease_lost, payload_too_large, required, too_many_entries
 from anvilmq_proto.v1 import job_service_pb2, receipt_service_pb2, types_pb2, worker_service_pb2
 
 JSON: Final = "application/json"
@@ -106,7 +108,7 @@ def _new_job(spec: types_pb2.JobSpec, data: bytes, in_flow: bool) -> commands.Ne
         digest,
         validate.headers(spec.headers) if len(spec.headers) else None,
         validate.labels(spec.labels) if len(spec.labels) else None,
-        _policy(spec.policy.SerializeToString(deterministic=True)) if spec.HasField("policy") else None,
+        _policy(spec.policy) if spec.HasField("policy") else None,
     )
 
 
@@ -186,19 +188,21 @@ def _other_settlement(item: worker_service_pb2.Settlement, outcome: int, ref: co
     raise invalid("outcome", "must be COMPLETE, FAIL, RELEASE or AWAIT_CHILDREN")
 
 
-def worker_identity(worker: worker_service_pb2.WorkerIdentity, field: str = "worker") -> commands.WorkerIdentity:
+def worker_identity(
+    worker: worker_service_pb2.WorkerIdentity, caller: Caller, field: str = "worker"
+) -> commands.WorkerIdentity:
     """Who works."""
     worker_id = validate.name(worker.worker_id, f"{field}.worker_id")
     told = (worker.name, worker.pod, worker.node, worker.sdk, worker.sdk_version)
     for name, value in zip(("name", "pod", "node", "sdk", "sdk_version"), told, strict=True):
         validate.text(value, f"{field}.{name}", limits.MAX_KEY_BYTES)
-    return commands.WorkerIdentity(worker_id, *told)
+    return commands.WorkerIdentity(caller.scoped(worker_id), *told)
 
 
 def pool(message: worker_service_pb2.Pool, field: str) -> commands.Pool:
     """Slots that serve 1–64 queues."""
     validate.number(message.id, f"{field}.id", 1, 0xFFFF_FFFF)
-    validate.batch(len(message.queues), f"{field}.queues", limits.MAX_POOL_QUEUES)
+    validate.batch(len(message.queues), f"{field}.queues", limits.MAX_POOL_QUEUES, too_many_entries)
     validate.number(message.concurrency, f"{field}.concurrency", 0, 0x7FFF_FFFF)
     queues = [validate.queue(queue, f"{field}.queues[{index}]") for index, queue in enumerate(message.queues)]
     return commands.Pool(message.id, queues, message.concurrency)
@@ -267,8 +271,14 @@ def _times(spec: types_pb2.JobSpec) -> None:
         raise invalid("lifo", "excludes delay_ms and run_at_ms")
 
 
+def _policy(policy: types_pb2.JobPolicy) -> commands.PolicyPatch:
+    # Unknown fields can have any size, and the cache would keep them as part of its key.
+    policy.DiscardUnknownFields()
+    return _parse_policy(policy.SerializeToString(deterministic=True))
+
+
 @lru_cache(maxsize=1_024)
-def _policy(encoded: bytes) -> commands.PolicyPatch:
+def _parse_policy(encoded: bytes) -> commands.PolicyPatch:
     # Jobs of one kind carry the same options: they are checked once.
     policy = types_pb2.JobPolicy.FromString(encoded)
     found = {
@@ -491,7 +501,7 @@ def job(record: commands.JobRecord, now_ms: int, *, full: bool) -> types_pb2.Job
         finished_at_ms=record.finished_at_ms,
         expires_at_ms=record.expires_at_ms,
         lease_expires_at_ms=record.lease_expires_at_ms,
-        worker_id=record.worker_id,
+        worker_id=unscoped(record.worker_id),
         finish_reason=enum(record.finish_reason),
         finish_message=record.finish_message,
         idempotency_key=record.key,
@@ -555,7 +565,7 @@ def worker(record: commands.WorkerRecord) -> worker_service_pb2.Worker:
     who = record.identity
     return worker_service_pb2.Worker(
         identity=worker_service_pb2.WorkerIdentity(
-            worker_id=who.worker_id,
+            worker_id=unscoped(who.worker_id),
             name=who.name,
             pod=who.pod,
             node=who.node,
@@ -637,7 +647,7 @@ def _backoff_message(it: backoff.Backoff) -> types_pb2.Backoff:
 def _attempt(record: commands.AttemptRecord) -> types_pb2.Attempt:
     message = types_pb2.Attempt(
         number=record.number,
-        worker_id=record.worker_id,
+        worker_id=unscoped(record.worker_id),
         started_at_ms=record.started_at_ms,
         ended_at_ms=record.ended_at_ms,
         outcome=enum(record.outcome),
@@ -652,7 +662,7 @@ def _wait(record: commands.Wait) -> types_pb2.WaitInfo:
     return types_pb2.WaitInfo(
         reason=enum(record.reason),
         holder_job_id=job_id(record.holder),
-        holder_worker_id=record.holder_worker_id,
+        holder_worker_id=unscoped(record.holder_worker_id),
         since_at_ms=record.since_at_ms,
         until_at_ms=record.until_at_ms,
         jobs_ahead=record.jobs_ahead,

@@ -17,6 +17,18 @@ class Rejected(Exception):
         self.refused = refused
 
 
+def drop_tracebacks(error: BaseException | None) -> None:
+    """Detach an exception and its causes from their stack frames, which reference the request.
+
+    Exceptions often end up in reference cycles. The cycle collector is triggered by object counts rather than bytes, so
+    it would let gigabytes of rejected requests accumulate.
+    """
+    while error is not None:
+        cause = error.__context__
+        error.__traceback__ = error.__context__ = None
+        error = cause
+
+
 def under(refused: Rejection, prefix: str) -> Rejection:
     """The refusal with its field path put below `prefix`, such as "job."."""
     return replace(refused, field=prefix + refused.field) if refused.field else refused
@@ -43,11 +55,18 @@ def payload_too_large(field: str, size: int, limit: int, remedy: str = "send les
     return Rejected(Rejection("PAYLOAD_TOO_LARGE", message, field, {"size": str(size), "limit": str(limit)}))
 
 
-def batch_too_large(field: str, size: int, limit: int, unit: str = "items") -> Rejected:
+def batch_too_large(
+    field: str, size: int, limit: int, unit: str = "items", remedy: str = "send several smaller batches"
+) -> Rejected:
     """BATCH_TOO_LARGE; unit: items or bytes."""
-    message = f"{field}: {size} {unit} are more than the limit of {limit} {unit}; send several smaller batches"
+    message = f"{field}: {size} {unit} are more than the limit of {limit} {unit}; {remedy}"
     metadata = {"size": str(size), "limit": str(limit), "unit": unit}
     return Rejected(Rejection("BATCH_TOO_LARGE", message, field, metadata))
+
+
+def too_many_entries(field: str, size: int, limit: int) -> Rejected:
+    """Build the error for a list or map that cannot be split across requests, such as the labels of a job."""
+    return batch_too_large(field, size, limit, remedy=f"remove at least {size - limit}")
 
 
 def not_built(field: str) -> Rejected:

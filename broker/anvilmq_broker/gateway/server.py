@@ -13,7 +13,7 @@ from grpc_health.v1 import health, health_pb2
 
 from anvilmq_broker.gateway import limits, status, tls
 from anvilmq_broker.gateway.methods import METHODS, SERVICES, Method
-from anvilmq_broker.gateway.refusals import malformed
+from anvilmq_broker.gateway.refusals import drop_tracebacks, malformed
 from anvilmq_broker.gateway.rpc import Gateway
 from anvilmq_broker.gateway.status import Failure
 from anvilmq_broker.gateway.wire import Broken
@@ -43,6 +43,8 @@ OPTIONS: Final[tuple[tuple[str, Any], ...]] = (
     ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.keepalive_timeout_ms", 10_000),
+    # gRPC applies this separate timeout, one minute by default, while TCP still acknowledges the unanswered ping.
+    ("grpc.http2.ping_timeout_ms", 10_000),
 )
 
 
@@ -170,6 +172,7 @@ def _unary(gateway: Gateway, path: str) -> Callable[[bytes, Context], Awaitable[
         try:
             return await gateway.unary(path, data, _metadata(context), context.time_remaining(), context.peer())
         except Failure as failure:
+            del data
             await _abort(context, failure)
 
     return call
@@ -184,7 +187,13 @@ def _stream(gateway: Gateway, path: str) -> Callable[[AsyncIterator[bytes], Cont
 
 def _answers(gateway: Gateway, path: str) -> Callable[[bytes, Context], Awaitable[None]]:
     async def call(data: bytes, context: Context) -> None:
-        await _serve(gateway, path, _OneRequest(context, data), context)
+        wire = _OneRequest(context, data)
+        del data
+        try:
+            await _serve(gateway, path, wire, context)
+        finally:
+            # Discard the request if the call was rejected before reading it.
+            await wire.read()
 
     return call
 
@@ -210,9 +219,9 @@ async def _serve(gateway: Gateway, path: str, wire: _GrpcWire, context: Context)
         await gateway.stream(path, wire, _metadata(context), context.peer())
     except Failure as failure:
         await _abort(context, failure)
-    except Broken:
-        # The client is gone; whatever the call ends with, nobody reads it.
-        return
+    except Broken as error:
+        # The client has disconnected, so there is no status to send.
+        drop_tracebacks(error)
 
 
 def _health_handlers(servicer: Any) -> grpc.GenericRpcHandler:
@@ -223,6 +232,7 @@ def _health_handlers(servicer: Any) -> grpc.GenericRpcHandler:
             try:
                 request = health_pb2.HealthCheckRequest.FromString(data)
             except DecodeError:
+                del data
                 await _abort(context, status.failure(malformed(label).refused))
             return await answer(request, context)
 
@@ -243,6 +253,12 @@ def _metadata(context: Context) -> dict[str, str]:
 
 
 async def _abort(context: Context, failure: Failure) -> NoReturn:
+    """End the call with an error status.
+
+    gRPC keeps the abort exception, and with it every calling frame, in a reference cycle. Callers must therefore delete
+    their reference to the request.
+    """
+    drop_tracebacks(failure)
     details = ((DETAILS_KEY, failure.status.SerializeToString()),)
     await context.abort(_CODES[failure.code], failure.status.message, trailing_metadata=details)
     raise AssertionError("abort raises")

@@ -16,18 +16,19 @@ from typing import Any, Final
 from google.protobuf.message import DecodeError
 
 from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.gateway import features, limits, mapping, validate
 from anvilmq_broker.gateway.context import Call, Context, Handle, expected
 from anvilmq_broker.gateway.frames import Outbox, lease_of
 from anvilmq_broker.gateway.refusals import (
     Rejected,
-    batch_too_large,
     invalid,
     malformed,
     not_ready,
     required,
     session_protocol,
+    too_many_entries,
 )
 from anvilmq_broker.gateway.reports import Reports
 from anvilmq_broker.gateway.services import workers
@@ -73,7 +74,7 @@ class Session:
     @property
     def worker_id(self) -> str:
         """Whose session it is; "" before the first frame."""
-        return self._worker.worker_id
+        return unscoped(self._worker.worker_id)
 
     async def run(self) -> None:
         """Serve until the worker closes the stream. Raises Rejected when the broker ends it, Broken when it breaks."""
@@ -126,6 +127,8 @@ class Session:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         await self._reports.close()
+        # These messages keep the whole opening frame alive, and only the cycle collector frees a session.
+        self._dead = []
         asking = list(self._asking)
         for asked in asking:
             asked.cancel()
@@ -154,14 +157,14 @@ class Session:
         opening = frame.open
         if not opening.HasField("worker"):
             raise required("open.worker")
-        self._worker = mapping.worker_identity(opening.worker, "open.worker")
+        self._worker = mapping.worker_identity(opening.worker, self._call.caller, "open.worker")
         self._pools = _pools(opening)
         self._check_queues()
         validate.number(opening.max_frame_bytes, "open.max_frame_bytes", 0, limits.MAX_INTEGER)
         wanted = min(opening.max_frame_bytes or limits.MAX_FRAME_BYTES, limits.MAX_MESSAGE_BYTES)
         self._outbox.max_bytes = max(wanted, self._context.limits.least_frame_bytes)
         if len(opening.resume) > MAX_RESUME:
-            raise batch_too_large("open.resume", len(opening.resume), MAX_RESUME)
+            raise too_many_entries("open.resume", len(opening.resume), MAX_RESUME)
         good, self._dead = workers.leases(opening.resume, "open.resume")
         self._broker = self._context.broker
         self._broker.attach(
@@ -199,7 +202,7 @@ class Session:
         self._outbox.settled(batch.answer(expected(outcome, commands.Settled)))
 
     async def _renew(self, request: pb.RenewLeasesRequest) -> None:
-        batch = workers.renew_batch(request, self.worker_id, "renew.")
+        batch = workers.renew_batch(request, self._worker.worker_id, "renew.")
         await self._ask(batch.command, partial(self._renewed, batch))
 
     def _renewed(self, batch: workers.RenewBatch, outcome: commands.Outcome) -> None:
@@ -364,7 +367,7 @@ def _parse(message: bytes) -> pb.WorkRequest:
 
 
 def _pools(opening: pb.WorkRequest.Open) -> dict[int, commands.Pool]:
-    validate.batch(len(opening.pools), "open.pools", limits.MAX_POOLS)
+    validate.batch(len(opening.pools), "open.pools", limits.MAX_POOLS, too_many_entries)
     pools: dict[int, commands.Pool] = {}
     served: set[str] = set()
     for index, message in enumerate(opening.pools):

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from google.rpc import error_details_pb2, status_pb2
+from msgspec.structs import replace
 
 from anvilmq_broker.domain.errors import (
     CODES,
@@ -20,6 +21,10 @@ from anvilmq_proto.v1 import types_pb2
 DOMAIN: Final = "anvilmq.io"
 INTERNAL: Final = 13
 DEFAULT_RETRY_MS: Final = 1_000
+# gRPC clients may replace a status whose trailers exceed 8 KiB with RESOURCE_EXHAUSTED. The message appears in the
+# trailers three times, one of them percent-encoded.
+MAX_MESSAGE_BYTES: Final = 1_024
+MAX_DETAIL_BYTES: Final = 512
 _WITH_FIELD: Final = frozenset({INVALID_ARGUMENT, UNIMPLEMENTED})
 _MAY_REPEAT: Final = frozenset({RESOURCE_EXHAUSTED, UNAVAILABLE})
 
@@ -57,6 +62,7 @@ class Failure(Exception):
 
 def of(refused: Rejection, *, index: int | None = None) -> status_pb2.Status:
     """The status of a refused call. index: place of the item that refused its batch, told in the metadata."""
+    refused = _bounded(refused)
     code = CODES[refused.reason]
     status = status_pb2.Status(code=code, message=refused.message)
     metadata = dict(refused.metadata)
@@ -95,6 +101,7 @@ def internal() -> Failure:
 
 def item_error(refused: Rejection, index: int) -> types_pb2.ItemError:
     """The refusal of item `index` of a batch; its field path stays relative to the item."""
+    refused = _bounded(refused)
     return types_pb2.ItemError(
         index=index,
         code=CODES[refused.reason],
@@ -111,3 +118,21 @@ def retry_after_ms(refused: Rejection) -> int:
     if CODES[refused.reason] not in _MAY_REPEAT:
         return 0
     return refused.retry_after_ms or DEFAULT_RETRY_MS
+
+
+def _bounded(refused: Rejection) -> Rejection:
+    return replace(
+        refused,
+        message=_shorten(refused.message, MAX_MESSAGE_BYTES),
+        field=_shorten(refused.field, MAX_DETAIL_BYTES),
+        metadata={key: _shorten(value, MAX_DETAIL_BYTES) for key, value in refused.metadata.items()},
+    )
+
+
+def _shorten(text: str, max_bytes: int) -> str:
+    """Remove the middle of a long string, because a message starts with the field and ends with the remedy."""
+    encoded = text.encode()
+    if len(encoded) <= max_bytes:
+        return text
+    half = (max_bytes - 3) // 2
+    return (encoded[:half] + b"..." + encoded[-half:]).decode(errors="ignore")

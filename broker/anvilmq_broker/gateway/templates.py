@@ -12,7 +12,13 @@ from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.flows import parameters
 from anvilmq_broker.gateway import definitions, limits, mapping, trees, validate
 from anvilmq_broker.gateway.context import Call, Context
-from anvilmq_broker.gateway.refusals import Rejected, batch_too_large, invalid, parameter_invalid, required
+from anvilmq_broker.gateway.refusals import (
+    Rejected,
+    invalid,
+    parameter_invalid,
+    required,
+    too_many_entries,
+)
 from anvilmq_proto.v1 import flow_template_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
@@ -29,7 +35,7 @@ def spec(context: Context, call: Call, template: pb.FlowTemplate) -> commands.Te
     if not template.HasField("root"):
         raise required("template.root")
     if len(template.parameters) > MAX_PARAMETERS:
-        raise batch_too_large("template.parameters", len(template.parameters), MAX_PARAMETERS)
+        raise too_many_entries("template.parameters", len(template.parameters), MAX_PARAMETERS)
     description = validate.text(template.description, "template.description", limits.MAX_DESCRIPTION_BYTES)
     declared = [_parameter(it, f"template.parameters[{place}]") for place, it in enumerate(template.parameters)]
     if (refused := parameters.check(declared, "template.parameters")) is not None:
@@ -46,7 +52,7 @@ def spec(context: Context, call: Call, template: pb.FlowTemplate) -> commands.Te
 
 def _parameter(it: pb.FlowParameter, field: str) -> parameters.Parameter:
     if len(it.enum_json) > MAX_VALUES:
-        raise batch_too_large(f"{field}.enum_json", len(it.enum_json), MAX_VALUES)
+        raise too_many_entries(f"{field}.enum_json", len(it.enum_json), MAX_VALUES)
     return parameters.Parameter(
         it.name,
         int(it.type),

@@ -6,7 +6,7 @@ Each takes a value and the field's path, and returns the value, or raises Reject
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any, Final
 
@@ -16,7 +16,15 @@ from google.protobuf.message import Message
 
 from anvilmq_broker.domain import ids
 from anvilmq_broker.gateway import limits
-from anvilmq_broker.gateway.refusals import batch_too_large, invalid, job_not_found, payload_too_large, required
+from anvilmq_broker.gateway.refusals import (
+    Rejected,
+    batch_too_large,
+    invalid,
+    job_not_found,
+    payload_too_large,
+    required,
+    too_many_entries,
+)
 
 _QUEUE: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}")
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
@@ -176,12 +184,12 @@ def page_size(value: int) -> int:
     return min(value or limits.DEFAULT_PAGE_SIZE, limits.MAX_PAGE_SIZE)
 
 
-def batch(size: int, field: str, limit: int) -> None:
+def batch(size: int, field: str, limit: int, error: Callable[[str, int, int], Rejected] = batch_too_large) -> None:
     """A batch of 1..limit entries."""
     if not size:
         raise invalid(field, "must have at least one entry")
     if size > limit:
-        raise batch_too_large(field, size, limit)
+        raise error(field, size, limit)
 
 
 def message(request: Message, path: str = "") -> None:
@@ -217,7 +225,7 @@ def _scalar(field: FieldDescriptor, value: Any, path: str) -> None:
 
 def _count(entries: Mapping[str, str], field: str) -> None:
     if len(entries) > limits.MAX_ENTRIES:
-        raise batch_too_large(field, len(entries), limits.MAX_ENTRIES)
+        raise too_many_entries(field, len(entries), limits.MAX_ENTRIES)
 
 
 def _entry_text(key_: str, value: str, field: str) -> None:

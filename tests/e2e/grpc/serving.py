@@ -40,9 +40,9 @@ class Serving:
 
 
 @asynccontextmanager
-async def serving(files: TlsFiles | None = None) -> AsyncIterator[Serving]:
+async def serving(files: TlsFiles | None = None, **options: Any) -> AsyncIterator[Serving]:
     """A broker with a memory store behind a port of its own."""
-    broker = Inproc(InprocEngine(MemoryStore(rng=SystemRandomSource()), SystemClock()))
+    broker = Inproc(InprocEngine(MemoryStore(rng=SystemRandomSource()), SystemClock()), **options)
     await broker.start()
     server = Server(broker.gateway, Binding("127.0.0.1", 0, files))
     try:
@@ -63,14 +63,14 @@ async def call(channel: grpc.aio.Channel, name: str, request: Message | bytes, *
     return METHODS[path].response.FromString(answer)
 
 
-def stream(channel: grpc.aio.Channel, name: str) -> Any:
+def stream(channel: grpc.aio.Channel, name: str, **options: Any) -> Any:
     """A stream in both directions."""
     method = METHODS[f"/anvilmq.v1.{name}"]
     return channel.stream_stream(
         method.path,
         request_serializer=method.request.SerializeToString,
         response_deserializer=method.response.FromString,
-    )(timeout=TIMEOUT_S)
+    )(timeout=TIMEOUT_S, **options)
 
 
 def reason_of(error: grpc.aio.AioRpcError) -> str:

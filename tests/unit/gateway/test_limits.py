@@ -303,3 +303,9 @@ def _info() -> Any:
     from anvilmq_proto.v1 import system_service_pb2
 
     return system_service_pb2.GetServerInfoRequest()
+
+
+@pytest.mark.parametrize("field", ["labels", "headers"])
+def test_too_many_entries_on_one_job_suggests_removing_some(field: str) -> None:
+    with pytest.raises(Rejected, match=r"; remove at least 1$"):
+        mapping.new_job(spec(**{field: {str(index): "" for index in range(33)}}), Limits())

@@ -145,7 +145,7 @@ async def test_a_worker_is_asked_to_drain_by_its_id() -> None:
     bundle = Bundle()
     request = worker_service_pb2.DrainWorkerRequest(worker_id="w", reason="node leaves")
     await bundle.call("WorkerService/DrainWorker", request)
-    assert bundle.broker.asked == [commands.DrainWorker("w", "node leaves")]
+    assert bundle.broker.of(commands.DrainWorker) == [commands.DrainWorker("w", "node leaves")]
     bundle.broker.answers[commands.DrainWorker] = Rejection("WORKER_NOT_FOUND", "none")
     assert (await bundle.refusal("WorkerService/DrainWorker", request)).code == 5
 

@@ -112,7 +112,7 @@ def prepare(context: Context, call: Call, request: Any, size: int) -> Batch:
         else:
             if places is not None:
                 places.append(index)
-    command = commands.AddJobs(jobs, atomic, producer_id, seq) if jobs else None
+    command = commands.AddJobs(jobs, atomic, call.caller.scoped(producer_id), seq) if jobs else None
     return Batch(command, len(specs), places, refused)
 
 

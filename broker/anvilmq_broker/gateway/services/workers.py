@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import AsyncIterator, Iterable
 
 import msgspec
 
 from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.state import InterruptCause
 from anvilmq_broker.gateway import frames, limits, mapping, status, validate
 from anvilmq_broker.gateway.context import Call, Context
-from anvilmq_broker.gateway.refusals import Rejected, at, under
+from anvilmq_broker.gateway.refusals import Rejected, at, scope_missing, too_many_entries, under
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1 import worker_service_pb2 as pb
 
@@ -58,8 +59,8 @@ class RenewBatch(msgspec.Struct):
 
 async def claim_jobs(context: Context, call: Call, request: pb.ClaimJobsRequest) -> pb.ClaimJobsResponse:
     """Start up to max_jobs jobs for a caller without a session."""
-    worker = mapping.worker_identity(request.worker)
-    validate.batch(len(request.queues), "queues", limits.MAX_POOL_QUEUES)
+    worker = mapping.worker_identity(request.worker, call.caller)
+    validate.batch(len(request.queues), "queues", limits.MAX_POOL_QUEUES, too_many_entries)
     queues = [validate.queue(queue, f"queues[{index}]") for index, queue in enumerate(request.queues)]
     for queue in queues:
         call.caller.require(call.scopes, queue)
@@ -70,6 +71,9 @@ async def claim_jobs(context: Context, call: Call, request: pb.ClaimJobsRequest)
     claim = commands.Claim(worker, queues, max_jobs, wait_ms, claim_id)
     # A claim that is given up is taken back by the link: its jobs return uncounted.
     claimed = await context.long_poll(context.submit(claim, commands.Claimed))
+    # A replayed claim may have been made with another token of this identity, or before the token lost a queue.
+    for queue in {delivery.queue for delivery in claimed.deliveries}:
+        call.caller.require(call.scopes, queue)
     count = frames.fitting(claimed.deliveries, limits.MAX_FRAME_BYTES, limits.MAX_CLAIM_JOBS)
     _undeliver(context, claimed.deliveries[count:])
     response = pb.ClaimJobsResponse()
@@ -123,9 +127,9 @@ async def drain_worker(context: Context, call: Call, request: pb.DrainWorkerRequ
     """Ask a worker to finish and leave. The caller's scopes must reach every queue that it serves."""
     worker_id = validate.name(request.worker_id, "worker_id")
     reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
-    if call.caller.patterns(call.scopes) is not None:
-        await _require_queues_of(context, call, worker_id)
-    await context.submit(commands.DrainWorker(worker_id, reason), commands.Done)
+    # The engine reports WORKER_NOT_FOUND if there is no such session.
+    for scoped_id in await _sessions_to_drain(context, call, worker_id) or [worker_id]:
+        await context.submit(commands.DrainWorker(scoped_id, reason), commands.Done)
     return pb.DrainWorkerResponse()
 
 
@@ -186,15 +190,28 @@ def _undeliver(context: Context, deliveries: list[commands.Delivery]) -> None:
         context.broker.attach(commands.Undeliver(0, [frames.lease_of(one) for one in deliveries]))
 
 
-async def _require_queues_of(context: Context, call: Call, worker_id: str) -> None:
+async def _sessions_to_drain(context: Context, call: Call, worker_id: str) -> list[str]:
+    """Return the scoped IDs of the sessions that use this worker ID and that the caller is authorized to drain."""
+    sessions: list[str] = []
+    denied: list[str] = []
+    async for worker in _all_workers(context):
+        if unscoped(worker.identity.worker_id) != worker_id:
+            continue
+        queues = [queue for pool in worker.pools for queue in pool.queues]
+        if unauthorized := [queue for queue in queues if not call.caller.allows(call.scopes, queue)]:
+            denied += unauthorized
+        elif worker.session:
+            sessions.append(worker.identity.worker_id)
+    if denied and not sessions:
+        raise scope_missing(call.caller.name, call.scopes, denied[0])
+    return sessions
+
+
+async def _all_workers(context: Context) -> AsyncIterator[commands.WorkerRecord]:
     after = ""
     while True:
         page = await context.query(commands.ListWorkers(limit=limits.MAX_PAGE_SIZE, after=after), commands.WorkerPage)
-        for record in page.workers:
-            if record.identity.worker_id == worker_id:
-                for pool in record.pools:
-                    for queue in pool.queues:
-                        call.caller.require(call.scopes, queue)
-                return
+        for worker in page.workers:
+            yield worker
         if not (after := page.next):
             return

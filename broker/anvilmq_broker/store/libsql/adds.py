@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from anvilmq_broker.domain import commands, events, rejections
+from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs import creation, execution, job, policies, view
 from anvilmq_broker.domain.queues import limits, receipt
@@ -61,7 +62,7 @@ class Writer:
         sql = self._batch.sql
         named = {command.producer_id for command in group if command.producer_id}
         if unknown := [name for name in named if self._batch.known_producer(name) is None]:
-            for producer, seq, answer in sql.run_each("get_producers", unknown):
+            for producer, seq, answer in sql.run_each("get_producers", sorted({*unknown, *map(unscoped, unknown)})):
                 self._answered[producer] = (seq, _unpack_answer(answer))
         keyed = [new for command in group for new in command.jobs if new.key]
         self._keyed = bool(keyed)
@@ -198,6 +199,8 @@ class Writer:
     def _kept_answer(self, command: commands.AddJobs) -> commands.AddedJobs | Rejection | None:
         producer = command.producer_id
         known = self._answered.get(producer) or self._batch.known_producer(producer)
+        # Fall back to a response that was stored without an identity.
+        known = known or self._answered.get(unscoped(producer))
         if known is None or command.seq > known[0]:
             return None
         seq, answer = known

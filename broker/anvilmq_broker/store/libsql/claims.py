@@ -8,6 +8,7 @@ from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Final
 
 from anvilmq_broker.domain import commands, events
+from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.libsql import rows
@@ -141,7 +142,17 @@ def _claim_one(batch: LibsqlBatch, command: commands.Claim) -> Applied:
 
 def _held(batch: LibsqlBatch, command: commands.Claim) -> list[commands.Delivery]:
     """What the same claim has got before, as far as its leases live [1.4]."""
-    found = batch.sql.run("held_by_claim", command.worker.worker_id, command.claim_id)
+    worker_id = command.worker.worker_id
+    held = _held_by(batch, worker_id, command.claim_id)
+    if held or unscoped(worker_id) == worker_id:
+        return held
+    # A claim stored without an identity is replayed only for the requested queues, which the gateway has authorized.
+    held = _held_by(batch, unscoped(worker_id), command.claim_id)
+    return [delivery for delivery in held if delivery.queue in command.queues]
+
+
+def _held_by(batch: LibsqlBatch, worker_id: str, claim_id: str) -> list[commands.Delivery]:
+    found = batch.sql.run("held_by_claim", worker_id, claim_id)
     nodes = _nodes_of(batch, [row[0] for row in found if row[-1] & rows.NODE])
     return [
         _delivery(
