@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import functools
 import re
+from collections.abc import Callable
 from typing import Any, Final, Protocol, TypeVar, cast
 
 import msgspec
 
-from anvilmq import errors
+from anvilmq import _pydantic, errors
 
 T = TypeVar("T")
 
@@ -68,11 +69,9 @@ def _encode(value: object) -> tuple[bytes, str]:
 
 
 def _encode_foreign(value: object) -> object:
-    # pydantic is not imported here: a model brings its own way.
-    dump = getattr(value, "__pydantic_serializer__", None)
-    if dump is None:
+    if not hasattr(value, "__pydantic_serializer__"):
         raise TypeError(f"objects of type {_name(type(value))} have no JSON form")
-    return msgspec.Raw(dump.to_json(value))
+    return msgspec.Raw(_pydantic.encode(value))
 
 
 _ENCODER: Final = msgspec.json.Encoder(enc_hook=_encode_foreign)
@@ -81,25 +80,32 @@ _ENCODER: Final = msgspec.json.Encoder(enc_hook=_encode_foreign)
 
 def _decode_json(data: bytes, type_: Any) -> Any:
     try:
-        return _decoder(type_).decode(data)
+        return _decoder(type_)(data)
     except msgspec.ValidationError as error:
         path, message = _where(str(error))
         raise errors.PayloadInvalid(path, message) from error
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise errors.PayloadInvalid("$", f"is not JSON: {error}") from error
+    except ValueError as error:
+        raise errors.PayloadInvalid("$", str(error)) from error
 
 
 @functools.lru_cache(maxsize=1_024)
-def _decoder(type_: object) -> msgspec.json.Decoder[Any]:
+def _decoder(type_: Any) -> Callable[[bytes], Any]:
     """Making a decoder costs as much as a hundred uses of it."""
-    return msgspec.json.Decoder(cast("type[Any]", type_), dec_hook=_decode_foreign)
+    try:
+        return msgspec.json.Decoder(type_, dec_hook=_decode_foreign).decode
+    except TypeError:
+        # msgspec does not support unions of custom types.
+        if _pydantic.contains_model(type_):
+            return _pydantic.decoder(type_)
+        raise
 
 
 def _decode_foreign(type_: type, value: object) -> object:
-    validate = getattr(type_, "model_validate", None)
-    if validate is None:
+    if not hasattr(type_, "model_validate"):
         raise NotImplementedError(f"type {_name(type_)} cannot be decoded")
-    return validate(value)
+    return _pydantic.validate(type_, value)
 
 
 def _where(message: str) -> tuple[str, str]:

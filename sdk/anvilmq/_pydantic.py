@@ -1,0 +1,87 @@
+"""JSON encoding and decoding of pydantic models. Pydantic is optional, so it is imported only when a model is used."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import inspect
+import typing
+from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import Any, Final
+
+import msgspec
+
+_SECRET_MASK: Final = b'"**********"'
+
+
+def contains_model(annotation: object) -> bool:
+    return hasattr(annotation, "__pydantic_validator__") or any(map(contains_model, typing.get_args(annotation)))
+
+
+def encode(model: Any) -> bytes:
+    """Serialize a model in a form that decodes to an equal model.
+
+    The model's default JSON is preferred, because other consumers and idempotency receipts depend on those bytes.
+    Aliases, computed fields and `Json` fields can make it unreadable, in which case a round-trip form is used.
+    """
+    serializer = model.__pydantic_serializer__
+    default: bytes = serializer.to_json(model)
+    if _SECRET_MASK in default and (path := next(_secret_paths(serializer.to_python(model)), None)) is not None:
+        raise ValueError(
+            f"{type(model).__name__}{path} is a secret and would be stored as asterisks. "
+            "Send a reference to it instead, or add a field_serializer that returns get_secret_value()"
+        )
+    alternatives = [serializer.to_json(model, round_trip=True, by_alias=by_alias) for by_alias in (False, True)]
+    candidates: list[bytes] = list(dict.fromkeys([default, *alternatives]))
+    if len(candidates) == 1:
+        return default
+    readable = []
+    for data in candidates:
+        # Validators and __eq__ are user code and can raise anything.
+        with contextlib.suppress(Exception):
+            decoded = validate(type(model), msgspec.json.decode(data))
+            readable.append(data)
+            if decoded == model:
+                return data
+    # Excluded fields, private attributes and validators that transform their input all prevent equality.
+    return readable[0] if readable else default
+
+
+def validate(model_type: Any, value: object) -> object:
+    """Build a model from parsed JSON."""
+    if model_type.model_validate.__module__ != "pydantic.main":
+        # The class overrides validation, as SQLModel does.
+        return model_type.model_validate(value)
+    try:
+        # A strict model accepts a string for a UUID or datetime only in JSON mode.
+        return decoder(model_type)(msgspec.json.encode(value))
+    except ValueError as error:
+        # Some custom types and validators work only in Python mode.
+        try:
+            return model_type.model_validate(value, **_validation_options())
+        except ValueError:
+            raise error from None
+
+
+@functools.lru_cache(maxsize=1_024)
+def decoder(annotation: Any) -> Callable[[bytes], Any]:
+    """Return a JSON decoder that accepts both field names and aliases."""
+    from pydantic import TypeAdapter
+
+    return functools.partial(TypeAdapter(annotation).validate_json, **_validation_options())
+
+
+@functools.cache
+def _validation_options() -> dict[str, Any]:
+    from pydantic import BaseModel
+
+    # Before pydantic 2.11 only aliases are accepted, and `encode` selects the aliased form.
+    return {"by_name": True} if "by_name" in inspect.signature(BaseModel.model_validate).parameters else {}
+
+
+def _secret_paths(value: object, path: str = "") -> Iterator[str]:
+    if hasattr(value, "get_secret_value"):
+        yield path
+    elif isinstance(value, Collection) and not isinstance(value, (str, bytes)):
+        for key, item in value.items() if isinstance(value, Mapping) else enumerate(value):
+            yield from _secret_paths(item, f"{path}.{key}")
