@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from typing import Final
 
 from anvilmq import _settings
-from anvilmq._channel import Channel
+from anvilmq._transport.channel import Channel
 from anvilmq.admin import Admin
 from anvilmq_proto.v1 import job_service_pb2, scheduler_service_pb2, types_pb2
 

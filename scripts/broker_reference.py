@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from anvilmq._metrics import Metrics
+from anvilmq._worker.metrics import Metrics
 from anvilmq_broker.app import resources, settings
 from anvilmq_common.settings import Setting
 

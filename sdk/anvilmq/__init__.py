@@ -17,6 +17,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from anvilmq._version import __version__ as __version__
     from anvilmq.app import Anvil as Anvil
     from anvilmq.bulk import BulkResult as BulkResult
     from anvilmq.context import Job as Job
@@ -60,6 +61,7 @@ if TYPE_CHECKING:
     from anvilmq.worker import Worker as Worker
 
 _MODULES = {
+    "_version": ("__version__",),
     "app": ("Anvil",),
     "bulk": ("BulkResult",),
     "context": ("Job", "current_job"),
@@ -92,18 +94,18 @@ _MODULES = {
     "schedules": ("SchedulePreview", "Scheduler"),
     "worker": ("Pool", "Worker"),
 }
-_HOME = {name: module for module, names in _MODULES.items() for name in names}
+_MODULE_BY_NAME = {name: module for module, names in _MODULES.items() for name in names}
 
-__all__ = sorted(_HOME)  # noqa: PLE0605 - one list of names
+__all__ = sorted(_MODULE_BY_NAME.keys() - {"__version__"})  # noqa: PLE0605
 
 
 def __getattr__(name: str) -> object:
-    if name not in _HOME:
+    if name not in _MODULE_BY_NAME:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value: object = getattr(import_module(f"{__name__}.{_HOME[name]}"), name)
+    value: object = getattr(import_module(f"{__name__}.{_MODULE_BY_NAME[name]}"), name)
     globals()[name] = value
     return value
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *_HOME})
+    return sorted({*globals(), *_MODULE_BY_NAME})

@@ -11,7 +11,7 @@ import msgspec
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
 if TYPE_CHECKING:
-    from anvilmq._pools import Slots
+    from anvilmq._worker.pools import Slots
     from anvilmq.jobs import JobDef
 
     AnyJobDef = JobDef[Any, Any]

@@ -19,7 +19,7 @@ from anvilmq_proto.v1 import receipt_service_pb2, types_pb2
 if TYPE_CHECKING:
     from google.protobuf.internal.containers import RepeatedCompositeFieldContainer
 
-    from anvilmq._client import Client
+    from anvilmq._producer.client import Client
     from anvilmq.jobs import JobRef
 
 FLOW_S: Final = 30.0

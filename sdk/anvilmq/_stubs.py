@@ -10,7 +10,7 @@ from typing import Any, cast
 
 from anvilmq import _codec
 from anvilmq._attempts import Attempt, Cause
-from anvilmq._pools import Slots
+from anvilmq._worker.pools import Slots
 from anvilmq.context import Job
 from anvilmq_proto.v1 import flow_service_pb2 as flow
 from anvilmq_proto.v1 import types_pb2 as types

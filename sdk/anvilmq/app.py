@@ -9,18 +9,18 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, cast, overload
 
 from anvilmq import bulk, durations
-from anvilmq._app_flows import FlowCalls
-from anvilmq._app_schedules import ScheduleCalls
-from anvilmq._bulks import TRY_S
+from anvilmq._app.flows import FlowCalls
+from anvilmq._app.schedules import ScheduleCalls
 from anvilmq._codec import Codec
-from anvilmq._iothread import forbid_on_loop
+from anvilmq._producer.bulks import TRY_S
+from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq.bulk import BulkResult, Progress
 from anvilmq.durations import Duration
 from anvilmq.jobs import AsyncJob, Decorator, ForeignJob, JobDef, JobRef, PlainJob, Registry, Spec
 from anvilmq.options import JobOptions
 
 if TYPE_CHECKING:
-    from anvilmq._runner import Observer
+    from anvilmq._worker.runner import Observer
     from anvilmq.context import Job
     from anvilmq.worker import Pool, Worker
     from anvilmq_proto.v1 import types_pb2

@@ -7,13 +7,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from anvilmq import errors
-from anvilmq._bulks import BATCH_BYTES, BATCH_JOBS
-from anvilmq._entries import Added, read_answers
-from anvilmq._iothread import Reply
+from anvilmq._producer.bulks import BATCH_BYTES, BATCH_JOBS
+from anvilmq._producer.entries import Added, read_answers
+from anvilmq._transport.iothread import Reply
 from anvilmq.jobs import Spec, no_spec
 
 if TYPE_CHECKING:
-    from anvilmq._client import Client
+    from anvilmq._producer.client import Client
     from anvilmq.handles import Handle
     from anvilmq_proto.v1 import job_service_pb2
 

@@ -12,7 +12,7 @@ import msgspec
 
 from anvilmq import _flow_calls, _words, flows
 from anvilmq._attempts import Attempt, Cause
-from anvilmq._iothread import Reply, forbid_on_loop
+from anvilmq._transport.iothread import Reply, forbid_on_loop
 from anvilmq_proto.v1 import types_pb2
 
 if TYPE_CHECKING:

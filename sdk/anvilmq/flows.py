@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 import msgspec
 
 from anvilmq import _codec, _flow_calls, _words, errors
-from anvilmq._iothread import Reply, forbid_on_loop
+from anvilmq._transport.iothread import Reply, forbid_on_loop
 from anvilmq.durations import Duration
 from anvilmq.handles import Handle, State, Wait, state_of
 from anvilmq.options import OnFailure

@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeVar, cast
 
 import msgspec
 
-from anvilmq import _codec, _reasons, _retry, _words, durations, errors
-from anvilmq._iothread import Reply, forbid_on_loop
-from anvilmq._transport import method
+from anvilmq import _codec, _reasons, _words, durations, errors
+from anvilmq._transport import method, retry
+from anvilmq._transport.iothread import Reply, forbid_on_loop
 from anvilmq.admin import Admin
 from anvilmq.durations import Duration
 from anvilmq_proto.v1 import job_service_pb2, types_pb2
 
 if TYPE_CHECKING:
-    from anvilmq._client import Client
+    from anvilmq._producer.client import Client
     from anvilmq.jobs import JobRef
 
 R = TypeVar("R")
@@ -204,12 +204,12 @@ async def _wait(client: Client, job_id: str, timeout_s: float | None) -> types_p
         except errors.CallError as error:
             now = client.clock.monotonic()
             away_since = now if away_since is None else away_since
-            pause_s = _retry.delay_s(now - away_since, client.chance(), error)
-            if not _retry.is_transient(error):
+            pause_s = retry.delay_s(now - away_since, client.chance(), error)
+            if not retry.is_transient(error):
                 raise
             if now + pause_s >= until:
                 raise errors.WaitTimeout(f"job {job_id}: {error}") from error
-            await _retry.pause(pause_s, client.clock, client.transport())
+            await retry.pause(pause_s, client.clock, client.transport())
             continue
         away_since = None
         if answer.finished:

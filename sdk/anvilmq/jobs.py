@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar, Unpack
 import msgspec
 
 from anvilmq import _codec, _values, durations, errors, options
-from anvilmq._entries import Added, EncodedJob
-from anvilmq._iothread import forbid_on_loop
+from anvilmq._producer.entries import Added, EncodedJob
+from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq.handles import MATCHED_BY, Handle
 from anvilmq.options import AddOptions, OnFailure, SpecOptions
 from anvilmq_proto.v1 import types_pb2

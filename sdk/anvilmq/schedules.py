@@ -21,7 +21,7 @@ from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
 if TYPE_CHECKING:
-    from anvilmq._client import Client
+    from anvilmq._producer.client import Client
 
 ConcurrencyPolicy = Literal["allow", "forbid", "replace"]
 CatchUp = Literal["latest", "none", "all"]

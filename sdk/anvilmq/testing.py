@@ -26,13 +26,13 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Self, cast
 
 from anvilmq import _words, durations
 from anvilmq._attempts import Attempt
-from anvilmq._client import Client
 from anvilmq._clock import ManualClock
-from anvilmq._iothread import InlineIo
-from anvilmq._loopback import InprocBroker, Loopback
+from anvilmq._producer.client import Client
 from anvilmq._settings import Settings
 from anvilmq._stubs import Reports, reports
 from anvilmq._transport import Method, Req, Resp
+from anvilmq._transport.iothread import InlineIo
+from anvilmq._transport.loopback import InprocBroker, Loopback
 from anvilmq.admin import Admin
 from anvilmq.context import Job
 from anvilmq.durations import Duration
@@ -85,7 +85,7 @@ class Env:
         self._loop = asyncio.get_running_loop()
         self._clock = ManualClock(start_ms=START_MS)
         self._broker, self._engine = inproc.in_memory(
-            _HeldClock(self._clock), self._clock, draw=random.Random(self._seed).randbytes
+            _EngineClock(self._clock), self._clock, draw=random.Random(self._seed).randbytes
         )
         await self._broker.start()
         self._loopback = _Wire(self._broker, self._may_go_on)
@@ -312,7 +312,7 @@ class _Wire(Loopback):
         )
 
 
-class _HeldClock:
+class _EngineClock:
     """The engine's clock: both of a machine, and the SDK's moves along."""
 
     def __init__(self, clock: ManualClock) -> None:

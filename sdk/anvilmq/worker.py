@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import importlib.metadata
 import logging
 import os
 import platform
@@ -19,9 +18,10 @@ from typing import TYPE_CHECKING, Final, Self
 import msgspec
 
 from anvilmq import durations
-from anvilmq._crew import Crew
-from anvilmq._pools import Slots
-from anvilmq._runner import Observer
+from anvilmq._version import __version__
+from anvilmq._worker.pools import Slots
+from anvilmq._worker.runner import Observer
+from anvilmq._worker.runtime import Crew
 from anvilmq.durations import Duration
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
@@ -230,9 +230,8 @@ def find_strange_queues(jobs: Registry, asked: Iterable[str], app: str = "the ap
 
 def _identity(worker_id: str, name: str) -> wire.WorkerIdentity:
     # In a pod the host's name is the pod's.
-    version = importlib.metadata.version("anvilmq")
     return wire.WorkerIdentity(
-        worker_id=worker_id, name=name, pod=platform.node()[:128], sdk="python", sdk_version=version
+        worker_id=worker_id, name=name, pod=platform.node()[:128], sdk="python", sdk_version=__version__
     )
 
 

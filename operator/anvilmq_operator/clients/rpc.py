@@ -129,7 +129,7 @@ class GrpcConnect:
 
     def __call__(self, endpoint: Endpoint) -> Transport:
         """See Connect."""
-        from anvilmq._channel import Channel
+        from anvilmq._transport.channel import Channel
 
         return Channel(
             _settings.Settings(

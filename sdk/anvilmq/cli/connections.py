@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 if TYPE_CHECKING:
-    from anvilmq._channel import Channel
+    from anvilmq._transport.channel import Channel
     from anvilmq.admin import Admin
 
 
@@ -31,7 +31,7 @@ async def open_admin(connection: Connection) -> AsyncIterator[Admin]:
     Who names a time gives it to a broker that is starting, too; who does not learns at once that none is there.
     """
     from anvilmq import _settings
-    from anvilmq._channel import Channel
+    from anvilmq._transport.channel import Channel
     from anvilmq.admin import Admin
 
     channel = Channel(_settings.read(url=connection.url, token_file=connection.token_file, ca_file=connection.ca_file))
@@ -45,14 +45,15 @@ async def open_admin(connection: Connection) -> AsyncIterator[Admin]:
 
 async def _wait_ready(channel: Channel, within_s: float) -> None:
     """Return once the broker serves, or after that time: the command's own call then says why it does not."""
-    from anvilmq import _retry, errors
+    from anvilmq import errors
     from anvilmq._clock import SystemClock
+    from anvilmq._transport import retry
     from anvilmq.admin import GET_SERVER_INFO
     from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest
 
     clock = SystemClock()
     deadline = clock.monotonic() + within_s
     with contextlib.suppress(errors.AnvilError):
-        await _retry.call_until(
+        await retry.call_until(
             deadline, lambda: channel, clock, random.random, GET_SERVER_INFO, GetServerInfoRequest(), try_s=within_s
         )

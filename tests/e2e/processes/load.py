@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager, contextmanager
 import msgspec
 
 from anvilmq import Anvil, Job, _settings, errors
-from anvilmq._channel import Channel
+from anvilmq._transport.channel import Channel
 from anvilmq.admin import Admin
 from anvilmq_proto.v1 import job_service_pb2 as job_pb
 from anvilmq_proto.v1 import types_pb2 as types_pb

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from anvilmq import Anvil, Job, OwnedByCrd, ScheduleInvalid, _settings
-from anvilmq._channel import Channel
+from anvilmq._transport.channel import Channel
 from anvilmq.admin import Admin
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import system_service_pb2, types_pb2

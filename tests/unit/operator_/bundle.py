@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from anvilmq import errors
-from anvilmq._loopback import Loopback
 from anvilmq._transport import Method, Transport
+from anvilmq._transport.loopback import Loopback
 from anvilmq.admin import Admin
 from anvilmq_broker.app.inproc import Inproc
 from anvilmq_broker.clock import SystemClock

@@ -11,11 +11,11 @@ from typing import Any, Final
 import msgspec
 
 from anvilmq import Anvil, errors
-from anvilmq._client import Client
 from anvilmq._clock import ManualClock
-from anvilmq._iothread import InlineIo
+from anvilmq._producer.client import Client
 from anvilmq._settings import Settings
 from anvilmq._transport import Method
+from anvilmq._transport.iothread import InlineIo
 from anvilmq_proto.v1 import job_service_pb2 as wire
 from anvilmq_proto.v1 import types_pb2 as types
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from anvilmq import Handle, JobRef, errors
-from anvilmq._backlog import FRAME_JOBS, MAX_BYTES, MAX_JOBS
+from anvilmq._producer.backlog import FRAME_JOBS, MAX_BYTES, MAX_JOBS
 from anvilmq_proto.v1 import job_service_pb2 as wire
 from anvilmq_proto.v1 import types_pb2 as types
 from tests.support.rules import rule

@@ -18,9 +18,9 @@ from grpc import aio
 from grpc_status import rpc_status
 
 from anvilmq import _settings, errors
-from anvilmq._channel import Channel, _read_failure
-from anvilmq._entries import ADD_STREAM
+from anvilmq._producer.entries import ADD_STREAM
 from anvilmq._transport import method
+from anvilmq._transport.channel import Channel, _read_failure
 from anvilmq.cli.output.messages import describe_error
 from anvilmq_proto.v1 import event_service_pb2, job_service_pb2
 from anvilmq_proto.v1 import job_service_pb2 as wire

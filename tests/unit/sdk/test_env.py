@@ -11,7 +11,7 @@ import pytest
 
 from anvilmq import Anvil, JobCancelled, JobFailed, errors, exponential, outcomes, testing
 from anvilmq._clock import SystemClock
-from anvilmq._dispatcher import Dispatcher
+from anvilmq._worker.dispatcher import Dispatcher
 from anvilmq.context import Interrupted, Job, current_job
 from tests.support.rules import rule
 

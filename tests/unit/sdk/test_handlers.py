@@ -12,9 +12,9 @@ import pytest_asyncio
 
 from anvilmq import Anvil
 from anvilmq._attempts import Attempt, Cause, Ending
-from anvilmq._handlers import Handlers
-from anvilmq._pools import Slots
-from anvilmq._runner import Runner
+from anvilmq._worker.handlers import Handlers
+from anvilmq._worker.pools import Slots
+from anvilmq._worker.runner import Runner
 from anvilmq.context import Job, current_job
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 from tests.unit.sdk.scripted import delivery, turns

@@ -11,9 +11,9 @@ from typing import Any, cast
 import pytest
 
 from anvilmq import Anvil, errors
-from anvilmq._client import Client
-from anvilmq._iothread import Io, IoThread, Mailbox, SharedIo
+from anvilmq._producer.client import Client
 from anvilmq._settings import Settings
+from anvilmq._transport.iothread import Io, IoThread, Mailbox, SharedIo
 from anvilmq.context import Job
 from tests.unit.sdk.fake_broker import FakeBroker
 from tests.unit.sdk.scripted import ScriptedBroker, delivery, turns

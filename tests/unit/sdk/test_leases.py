@@ -2,7 +2,7 @@
 
 import math
 
-from anvilmq._leases import Lease, LeaseTable
+from anvilmq._worker.leases import Lease, LeaseTable
 from tests.support.rules import rule
 
 

@@ -7,8 +7,9 @@ from datetime import timedelta
 
 import pytest
 
-from anvilmq import _retry, errors
+from anvilmq import errors
 from anvilmq._clock import ManualClock
+from anvilmq._transport import retry
 from tests.unit.sdk.fake_broker import FakeBroker
 
 ALMOST_ONE = 0.999_999
@@ -16,7 +17,7 @@ ALMOST_ONE = 0.999_999
 
 def pausing(seconds: float, clock: ManualClock, broker: FakeBroker) -> asyncio.Task[None]:
     """A pause on its way."""
-    return asyncio.create_task(_retry.pause(seconds, clock, broker))
+    return asyncio.create_task(retry.pause(seconds, clock, broker))
 
 
 async def turns() -> None:
@@ -27,14 +28,14 @@ async def turns() -> None:
 
 @pytest.mark.parametrize(("away_s", "most_s"), [(0, 0.2), (0.4, 0.2), (1.2, 0.6), (10, 5), (40, 20), (86_400, 20)])
 def test_a_pause_adds_at_most_half_to_the_time_away_but_for_its_bounds(away_s: float, most_s: float) -> None:
-    assert _retry.delay_s(away_s, ALMOST_ONE) == pytest.approx(most_s, rel=0.001)
-    assert _retry.delay_s(away_s, 0.0) == 0.0, "full jitter: all of them at one time are what a start does not need"
+    assert retry.delay_s(away_s, ALMOST_ONE) == pytest.approx(most_s, rel=0.001)
+    assert retry.delay_s(away_s, 0.0) == 0.0, "full jitter: all of them at one time are what a start does not need"
 
 
 def test_what_the_broker_asks_for_is_the_least() -> None:
     error = errors.Overloaded("much to do", retry_after=timedelta(seconds=3))
-    assert _retry.delay_s(0, 0.0, error) == 3
-    assert _retry.delay_s(2, 0.5, error) == 3.5
+    assert retry.delay_s(0, 0.0, error) == 3
+    assert retry.delay_s(2, 0.5, error) == 3.5
 
 
 async def test_a_pause_ends_at_its_time() -> None:

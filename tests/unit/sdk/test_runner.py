@@ -13,9 +13,9 @@ import pytest
 
 from anvilmq import outcomes
 from anvilmq._attempts import Attempt, Cause, Ending
-from anvilmq._outbox import Said
-from anvilmq._pools import Slots
-from anvilmq._runner import Runner, refused
+from anvilmq._worker.outbox import Said
+from anvilmq._worker.pools import Slots
+from anvilmq._worker.runner import Runner, refused
 from anvilmq.context import Interrupted, Job, current_job
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
@@ -153,7 +153,7 @@ async def test_any_exception_fails_and_leaves_the_rest_to_the_policy(bench: Benc
     assert not it.HasField("retry_after_ms")
     assert (it.error.type, it.error.message) == ("ValueError", "no such file")
     assert "in handler" in it.error.stack
-    assert "anvilmq/_runner.py" not in it.error.stack
+    assert "anvilmq/_worker/runner.py" not in it.error.stack
 
 
 @pytest.mark.parametrize("error", [SystemExit(3), KeyboardInterrupt(), asyncio.CancelledError(), StopAsyncIteration()])

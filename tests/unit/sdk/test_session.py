@@ -12,10 +12,10 @@ import pytest_asyncio
 from anvilmq import errors
 from anvilmq._attempts import Attempt, Cause, Ending
 from anvilmq._clock import ManualClock
-from anvilmq._iothread import InlineIo
-from anvilmq._outbox import Said
-from anvilmq._pools import Slots
-from anvilmq._session import Session
+from anvilmq._transport.iothread import InlineIo
+from anvilmq._worker.outbox import Said
+from anvilmq._worker.pools import Slots
+from anvilmq._worker.session import Session
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 from tests.support.rules import rule

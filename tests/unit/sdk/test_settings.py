@@ -81,7 +81,7 @@ def test_nothing_is_read_before_the_first_use(monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_grpc_is_calmed_before_it_is_loaded_and_users_settings_stay() -> None:
-    program = "import anvilmq._channel, os; print(os.environ['GRPC_ENABLE_FORK_SUPPORT'], os.environ['GRPC_VERBOSITY'])"
+    program = "import anvilmq._transport.channel, os; print(os.environ['GRPC_ENABLE_FORK_SUPPORT'], os.environ['GRPC_VERBOSITY'])"
     environ = {"GRPC_VERBOSITY": "DEBUG"}
     done = subprocess.run(
         [sys.executable, "-c", program], env=environ, check=True, capture_output=True, text=True, timeout=60

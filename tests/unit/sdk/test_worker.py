@@ -14,10 +14,10 @@ import pytest
 import pytest_asyncio
 
 from anvilmq import Anvil, errors, outcomes
-from anvilmq._client import Client
 from anvilmq._clock import ManualClock
-from anvilmq._iothread import InlineIo
+from anvilmq._producer.client import Client
 from anvilmq._settings import Settings
+from anvilmq._transport.iothread import InlineIo
 from anvilmq.context import Job
 from anvilmq.jobs import Registry
 from anvilmq.worker import Worker

@@ -11,11 +11,11 @@ import pytest
 
 from anvilmq import errors
 from anvilmq._attempts import Attempt, Ending
-from anvilmq._http import HttpServer
-from anvilmq._logs import JobFields
-from anvilmq._metrics import Metrics
-from anvilmq._pools import Slots
-from anvilmq._watchdog import Watchdog
+from anvilmq._worker.logs import JobFields
+from anvilmq._worker.metrics import Metrics
+from anvilmq._worker.pools import Slots
+from anvilmq._worker.probes import HttpServer
+from anvilmq._worker.watchdog import Watchdog
 from anvilmq.context import Job, enter
 from tests.unit.sdk.scripted import delivery
 

@@ -17,7 +17,8 @@ from typing import IO, TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from anvilmq import _retry, errors
+from anvilmq import errors
+from anvilmq._transport import retry
 from anvilmq.cli.input import job_specs
 from anvilmq.cli.input.json_lines import LONGEST_LINE, Line, Source
 from anvilmq.cli.operations.retrying import LONGEST_S, Patience
@@ -170,7 +171,7 @@ class Loader:
                 stuck_s = self._cli.clock.monotonic() - stuck_since
                 if stuck_s > LONGEST_S:
                     raise last
-                await self._cli.clock.sleep(_retry.delay_s(stuck_s, random.random(), last))
+                await self._cli.clock.sleep(retry.delay_s(stuck_s, random.random(), last))
             batch = again
 
     def _request(self, of: list[JobSpec], atomic: jobs.Atomicity) -> jobs.AddJobBulkRequest:

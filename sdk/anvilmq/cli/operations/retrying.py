@@ -6,7 +6,8 @@ import random
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from anvilmq import _retry, errors
+from anvilmq import errors
+from anvilmq._transport import retry
 
 if TYPE_CHECKING:
     from anvilmq._clock import Clock
@@ -41,7 +42,7 @@ class Patience:
                 answer = await make()
             except errors.CallError as error:
                 now = self._clock.monotonic()
-                pause_s = _retry.delay_s(now - began_at, self._chance(), error)
+                pause_s = retry.delay_s(now - began_at, self._chance(), error)
                 if not self._may_help(error) or now + pause_s > ends_at:
                     raise
                 if not noted:
@@ -55,4 +56,4 @@ class Patience:
 
     def _may_help(self, error: errors.CallError) -> bool:
         # An error with a reason comes from the broker itself.
-        return (self._was_there or bool(error.reason)) and _retry.is_transient(error)
+        return (self._was_there or bool(error.reason)) and retry.is_transient(error)

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from anvilmq import _settings
-from anvilmq._client import Client
+from anvilmq._producer.client import Client
 from anvilmq.app import Anvil
 from anvilmq.cli import exits
 from anvilmq.cli.input import times

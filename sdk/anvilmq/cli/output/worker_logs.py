@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from anvilmq._logs import JobFields
+from anvilmq._worker.logs import JobFields
 
 if TYPE_CHECKING:
     from typing import TextIO

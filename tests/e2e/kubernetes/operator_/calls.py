@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from anvilmq import _settings
-from anvilmq._channel import Channel
+from anvilmq._transport.channel import Channel
 from anvilmq.admin import Admin
 from tests.support.broker_process import BrokerProcess
 

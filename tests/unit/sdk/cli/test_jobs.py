@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from anvilmq import errors
-from anvilmq._dispatcher import UNKNOWN_DELAY_MS
+from anvilmq._worker.dispatcher import UNKNOWN_DELAY_MS
 from anvilmq_proto.v1 import job_service_pb2 as jobs
 from anvilmq_proto.v1 import types_pb2 as types
 from tests.support.rules import rule

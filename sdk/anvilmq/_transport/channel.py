@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import ssl
 from collections.abc import AsyncGenerator, AsyncIterator
-from importlib import metadata
 from typing import Any, Final, cast
 
 from google.protobuf.message import DecodeError, Message
@@ -15,6 +14,7 @@ from google.rpc import status_pb2
 from anvilmq import errors
 from anvilmq._settings import Settings, calm_grpc
 from anvilmq._transport import Method, Req, Resp
+from anvilmq._version import __version__
 
 # Work at import, for once: gRPC reads the environment when it is loaded, which is below.
 calm_grpc()
@@ -48,7 +48,7 @@ class Channel:
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self._callables: dict[str, Any] = {}
-        self._client = f"python/{metadata.version('anvilmq')}"
+        self._client = f"python/{__version__}"
         self._token = settings.token or _read_token(settings)
         self._closed = False
         self._back: asyncio.Task[None] | None = None

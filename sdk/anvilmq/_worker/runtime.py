@@ -6,19 +6,19 @@ import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from anvilmq._dispatcher import Dispatcher, Registry
-from anvilmq._handlers import Handlers
-from anvilmq._http import HttpServer
-from anvilmq._logs import AttemptLog
-from anvilmq._metrics import Metrics
-from anvilmq._pools import Slots
-from anvilmq._runner import Observer, Runner
-from anvilmq._session import Session
+from anvilmq._worker.dispatcher import Dispatcher, Registry
+from anvilmq._worker.handlers import Handlers
+from anvilmq._worker.logs import AttemptLog
+from anvilmq._worker.metrics import Metrics
+from anvilmq._worker.pools import Slots
+from anvilmq._worker.probes import HttpServer
+from anvilmq._worker.runner import Observer, Runner
+from anvilmq._worker.session import Session
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
 if TYPE_CHECKING:
-    from anvilmq._client import Client
     from anvilmq._codec import Codec
+    from anvilmq._producer.client import Client
 
 
 class Crew:

@@ -9,8 +9,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
 from anvilmq import _settings
-from anvilmq._client import Client
-from anvilmq._iothread import forbid_on_loop
+from anvilmq._producer.client import Client
+from anvilmq._transport.iothread import forbid_on_loop
 
 if TYPE_CHECKING:
     from anvilmq.jobs import JobRef

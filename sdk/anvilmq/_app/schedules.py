@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Unpack
 
 from anvilmq import options, schedules
-from anvilmq._app_connection import AppConnection
-from anvilmq._iothread import Reply, forbid_on_loop
+from anvilmq._app.connection import AppConnection
+from anvilmq._transport.iothread import Reply, forbid_on_loop
 from anvilmq.handles import Handle
 from anvilmq.jobs import Spec
 from anvilmq.schedules import PreviewOptions, ScheduleOptions, SchedulePreview, Scheduler

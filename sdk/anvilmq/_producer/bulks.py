@@ -9,10 +9,10 @@ import secrets
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from anvilmq import _retry, errors
+from anvilmq import errors
 from anvilmq._clock import Clock
-from anvilmq._entries import EncodedJob, put_jobs
-from anvilmq._transport import Transport, method
+from anvilmq._producer.entries import EncodedJob, put_jobs
+from anvilmq._transport import Transport, method, retry
 from anvilmq_proto.v1 import job_service_pb2
 
 ADD_BULK: Final = method(
@@ -70,7 +70,7 @@ class Lanes:
         put_jobs(request.jobs, batch)
         deadline = self._clock.monotonic() + timeout_s
         try:
-            return await _retry.call_until(
+            return await retry.call_until(
                 deadline, self._transport, self._clock, self._chance, ADD_BULK, request, try_s=TRY_S
             )
         except (errors.DeadlineExceeded, errors.Cancelled) as error:

@@ -24,12 +24,12 @@ from typing import Final
 
 import msgspec
 
-from anvilmq import _retry, errors
-from anvilmq._backlog import Backlog
+from anvilmq import errors
 from anvilmq._clock import Timer
-from anvilmq._entries import ADD_STREAM, Added, EncodedJob, Entry, Frame, deliver, read_answers
-from anvilmq._iothread import Io
-from anvilmq._transport import Transport
+from anvilmq._producer.backlog import Backlog
+from anvilmq._producer.entries import ADD_STREAM, Added, EncodedJob, Entry, Frame, deliver, read_answers
+from anvilmq._transport import Transport, retry
+from anvilmq._transport.iothread import Io
 from anvilmq_proto.v1 import job_service_pb2
 
 _log = logging.getLogger("anvilmq.adds")
@@ -196,7 +196,7 @@ class Adds:
                 self._broken_since, self._refused_tokens, self._broken = None, 0, ""
             # Without an open frame it broke with nothing to say: the next add finds out.
             if self._open is not None and (pause_s := self._after(error)):
-                await _retry.pause(pause_s, self._clock, self._connect())
+                await retry.pause(pause_s, self._clock, self._connect())
 
     def _after(self, error: errors.AnvilError) -> float:
         """What a break means for the open frame: it is given up, or goes again after so many seconds."""
@@ -205,7 +205,7 @@ class Adds:
             # The transport has read the token file again.
             self._refused_tokens += 1
             return 0.0
-        if not isinstance(error, errors.CallError) or not _retry.is_transient(error):
+        if not isinstance(error, errors.CallError) or not retry.is_transient(error):
             self._fail_open(error)
             return 0.0
         if self._open.gone:
@@ -216,7 +216,7 @@ class Adds:
         if self._broken_since is None:
             self._broken_since = now
             _log.warning("add_stream_broken: %s", error, extra={"reason": error.reason})
-        return _retry.delay_s(now - self._broken_since, self._chance(), error)
+        return retry.delay_s(now - self._broken_since, self._chance(), error)
 
     async def _use(self, link: _Link) -> errors.AnvilError:
         """One stream, from its opening to its end. Why it ended."""
@@ -298,7 +298,7 @@ class Adds:
             self._fail_open(error)
             return
         self._held = True
-        self._pause = self._clock.call_later(_retry.delay_s(0.0, self._chance(), error), self._go_on)
+        self._pause = self._clock.call_later(retry.delay_s(0.0, self._chance(), error), self._go_on)
 
     def _go_on(self) -> None:
         self._held = False

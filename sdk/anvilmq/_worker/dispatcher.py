@@ -11,16 +11,17 @@ from collections.abc import Sequence
 from concurrent import futures
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
-from anvilmq import _runner, errors
+from anvilmq import errors
 from anvilmq._attempts import Attempt, Cause, Ending
 from anvilmq._clock import Timer
-from anvilmq._handlers import Handlers
-from anvilmq._iothread import Io
-from anvilmq._outbox import Said
-from anvilmq._pools import Slots
-from anvilmq._runner import Runner
-from anvilmq._session import Session
-from anvilmq._watchdog import Watchdog
+from anvilmq._transport.iothread import Io
+from anvilmq._worker import runner
+from anvilmq._worker.handlers import Handlers
+from anvilmq._worker.outbox import Said
+from anvilmq._worker.pools import Slots
+from anvilmq._worker.runner import Runner
+from anvilmq._worker.session import Session
+from anvilmq._worker.watchdog import Watchdog
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
@@ -101,13 +102,13 @@ class Dispatcher:
         if not attempt.interrupt(cause, text):
             return
         if attempt.slots.withdraw(attempt):
-            self._end_unstarted(attempt, _runner.interrupted(attempt))
+            self._end_unstarted(attempt, runner.interrupted(attempt))
         else:
             self._handlers.interrupt(attempt)
 
     def refused(self, said: Said, error: types.ItemError) -> tuple[wire.Settlement, int] | None:
         """A failure in place of a refused result."""
-        return _runner.refused(said, error)
+        return runner.refused(said, error)
 
     def drain_asked(self, reason: str) -> None:
         """Leave, as after SIGTERM."""
@@ -174,7 +175,7 @@ class Dispatcher:
         await self._wait_quiet(end_at)
         # 4: the rest is handed back. What its handlers say later finds no lease and is dropped.
         for attempt in self.running():
-            self._session.end(attempt, _runner.release(attempt, "its worker left before its handler ended"))
+            self._session.end(attempt, runner.release(attempt, "its worker left before its handler ended"))
         self._session.summon()
         await self._wait_answers()
         await self._session.close()
@@ -216,7 +217,7 @@ class Dispatcher:
         return attempt
 
     def _hand_back(self, attempt: Attempt, reason: str, *, delay_ms: int = 0) -> None:
-        self._end_unstarted(attempt, _runner.release(attempt, reason, delay_ms=delay_ms))
+        self._end_unstarted(attempt, runner.release(attempt, reason, delay_ms=delay_ms))
 
     def _end_unstarted(self, attempt: Attempt, ending: Ending) -> None:
         self._runner.end_unstarted(attempt, ending)

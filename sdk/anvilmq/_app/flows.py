@@ -6,9 +6,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from anvilmq import _flow_calls, durations, options
-from anvilmq._app_connection import AppConnection
+from anvilmq._app.connection import AppConnection
 from anvilmq._flow_calls import AddedFlow
-from anvilmq._iothread import Reply, forbid_on_loop
+from anvilmq._transport.iothread import Reply, forbid_on_loop
 from anvilmq.durations import Duration
 from anvilmq.flows import FlowHandle, Merged
 from anvilmq.handles import Handle, state_of

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import importlib.metadata
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import aclosing
 from typing import Any, Protocol, cast
@@ -12,6 +11,7 @@ from google.protobuf.message import Message
 
 from anvilmq import errors
 from anvilmq._transport import Method, Req, Resp
+from anvilmq._version import __version__
 
 
 class InprocBroker(Protocol):
@@ -38,7 +38,7 @@ class Loopback:
 
     def __init__(self, broker: InprocBroker) -> None:
         self._broker = broker
-        self._metadata = {"anvilmq-client": f"python/{importlib.metadata.version('anvilmq')}"}
+        self._metadata = {"anvilmq-client": f"python/{__version__}"}
         self._to_lose: list[str] = []
 
     def lose_answer(self, method: str) -> None:

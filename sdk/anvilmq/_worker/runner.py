@@ -13,15 +13,16 @@ import traceback
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
-from anvilmq import _codec, _logs, context, errors, outcomes
+from anvilmq import _codec, context, errors, outcomes
 from anvilmq._attempts import DONE, Attempt, Ending
+from anvilmq._worker import logs
 from anvilmq.context import Job
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
 if TYPE_CHECKING:
     from anvilmq._attempts import AnyJobDef
-    from anvilmq._outbox import Said
+    from anvilmq._worker.outbox import Said
 
 _log = logging.getLogger("anvilmq.worker")
 
@@ -227,7 +228,7 @@ def refused(said: Said, error: types.ItemError) -> tuple[wire.Settlement, int] |
     )
     settlement = cast("wire.Settlement", ending.settlement)
     # Its observers were told of another end, and are not told twice.
-    _logs.tell_failure(said.lease.owner, ending, settlement.error)
+    logs.tell_failure(said.lease.owner, ending, settlement.error)
     return settlement, ending.size
 
 

@@ -17,15 +17,15 @@ from typing import Final, Protocol, cast
 
 import msgspec
 
-from anvilmq import _retry, errors
+from anvilmq import errors
 from anvilmq._attempts import Attempt, Cause, Ending
 from anvilmq._clock import Timer
-from anvilmq._iothread import Io
-from anvilmq._leases import Lease, LeaseTable
-from anvilmq._outbox import Outbox, Said
-from anvilmq._pools import Slots
-from anvilmq._reconnect import Reconnect
-from anvilmq._transport import Transport, method
+from anvilmq._transport import Transport, method, retry
+from anvilmq._transport.iothread import Io
+from anvilmq._worker.leases import Lease, LeaseTable
+from anvilmq._worker.outbox import Outbox, Said
+from anvilmq._worker.pools import Slots
+from anvilmq._worker.reconnect import Reconnect
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
@@ -201,7 +201,7 @@ class Session:
         try:
             while True:
                 seconds = await self._one_session()
-                await _retry.pause(seconds, self._clock, await self._connect())
+                await retry.pause(seconds, self._clock, await self._connect())
         except Exception as error:  # noqa: BLE001 - whatever it is, the worker must learn that its session is gone
             self._listener.failed(error)
         finally:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-from anvilmq import _retry, errors
+from anvilmq import errors
+from anvilmq._transport import retry
 
 _log = logging.getLogger("anvilmq.session")
 
@@ -29,7 +30,7 @@ class Reconnect:
 
     def moved_s(self) -> float:
         """Seconds to wait after `go_away`: many workers are told at once, and should not all come at once."""
-        return self._chance() * _retry.FIRST_S
+        return self._chance() * retry.FIRST_S
 
     def delay_s(self, error: errors.CallError, now: float) -> float:
         """Seconds to wait after this failure, as `_retry` says. Raises it when trying again cannot help."""
@@ -41,7 +42,7 @@ class Reconnect:
         self.reconnects += 1
         if isinstance(error, errors.Unauthenticated):
             self._refused_tokens += 1
-        return _retry.delay_s(now - self._broken_since, self._chance(), error)
+        return retry.delay_s(now - self._broken_since, self._chance(), error)
 
     def _is_final(self, error: errors.CallError) -> bool:
         """A token or right that was good once may be so again; one that never was is to be told, not tried for ever.

@@ -22,8 +22,8 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, cast
 
 from anvilmq._attempts import Attempt
-from anvilmq._iothread import Mailbox
-from anvilmq._runner import Runner
+from anvilmq._transport.iothread import Mailbox
+from anvilmq._worker.runner import Runner
 
 if TYPE_CHECKING:
     from anvilmq._attempts import AnyJobDef

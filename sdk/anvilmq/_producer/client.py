@@ -10,12 +10,12 @@ import random
 from collections.abc import Callable
 from typing import Final
 
-from anvilmq import _retry, errors
-from anvilmq._adds import Adds
-from anvilmq._bulks import Lanes
-from anvilmq._iothread import SHARED, Io, Reply
+from anvilmq import errors
+from anvilmq._producer.adds import Adds
+from anvilmq._producer.bulks import Lanes
 from anvilmq._settings import Settings
-from anvilmq._transport import Method, Req, Resp, Transport
+from anvilmq._transport import Method, Req, Resp, Transport, retry
+from anvilmq._transport.iothread import SHARED, Io, Reply
 from anvilmq.admin import CALL_S
 
 EXIT_S: Final = 5.0
@@ -55,7 +55,7 @@ class Client:
         """The client of a program: I/O in the thread of this process, gRPC to the broker of the settings."""
 
         def connect() -> Transport:
-            from anvilmq._channel import Channel
+            from anvilmq._transport.channel import Channel
 
             return Channel(settings)
 
@@ -80,7 +80,7 @@ class Client:
 
         async def made() -> Resp:
             deadline = self.clock.monotonic() + timeout_s
-            return await _retry.call_until(
+            return await retry.call_until(
                 deadline, self.transport, self.clock, self.chance, method, request, try_s=timeout_s
             )
 

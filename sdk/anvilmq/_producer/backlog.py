@@ -14,7 +14,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from anvilmq import errors
-from anvilmq._entries import Entry
+from anvilmq._producer.entries import Entry
 
 MAX_JOBS: Final = 10_000
 MAX_BYTES: Final = 64 << 20

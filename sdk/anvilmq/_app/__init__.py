@@ -1,0 +1,1 @@
+"""Base classes that provide the connection, flow and schedule methods of `Anvil`."""

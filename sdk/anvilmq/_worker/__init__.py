@@ -1,0 +1,1 @@
+"""The worker runtime. DESIGN.md describes its threads and invariants."""
