@@ -7,6 +7,8 @@ from typing import Any, Final, Literal, TypeVar
 
 import msgspec
 
+from anvilmq.manifests.specs import TemplateRef
+
 GROUP: Final = "anvilmq.io"
 VERSION: Final = "v1alpha1"
 API_VERSION: Final = f"{GROUP}/{VERSION}"
@@ -255,95 +257,6 @@ def effective(spec: BrokerSpec, defaults: BrokerDefaults, image: str, operator_n
 
 
 # --------------------------------------------------------------------------------- schedulers and flows
-
-
-class Backoff(msgspec.Struct, frozen=True, rename="camel"):
-    """Delay before a retry. None = not said."""
-
-    type: Literal["Fixed", "Exponential"] = "Exponential"
-    delay_seconds: int | None = None
-    max_delay_seconds: int | None = None
-    jitter_percent: int | None = None
-
-
-class JobTemplate(msgspec.Struct, frozen=True, rename="camel"):
-    """One job, of a scheduler or of a node. None = not said: the queue's default decides."""
-
-    queue: str
-    name: str
-    data: Any = msgspec.UNSET
-    data_json: str | None = msgspec.field(default=None, name="dataJSON")
-    headers: dict[str, str] = msgspec.field(default_factory=dict)
-    labels: dict[str, str] = msgspec.field(default_factory=dict)
-    priority: int = 0
-    delay_seconds: int = 0
-    max_attempts: int | None = None
-    backoff: Backoff | None = None
-    lease_seconds: int | None = None
-    attempt_timeout_seconds: int | None = None
-    expires_after_seconds: int = 0
-    max_stalled: int | None = None
-    group_id: str = ""
-    ttl_seconds_after_finished: int | None = None
-
-
-class TemplateRef(msgspec.Struct, frozen=True):
-    """A FlowTemplate of the namespace."""
-
-    name: str
-
-
-class FlowTarget(msgspec.Struct, frozen=True, rename="camel"):
-    """Which template to run, with what."""
-
-    template_ref: TemplateRef
-    params: dict[str, Any] = msgspec.field(default_factory=dict)
-
-
-class SchedulerSpec(msgspec.Struct, frozen=True, rename="camel"):
-    """A JobScheduler's spec."""
-
-    schedule: str = ""
-    every_seconds: int = 0
-    offset_seconds: int = 0
-    time_zone: str = "Etc/UTC"
-    start_time: str | None = None
-    end_time: str | None = None
-    limit: int = 0
-    jitter_seconds: int = 0
-    suspend: bool = False
-    concurrency_policy: Literal["Allow", "Forbid", "Replace"] = "Allow"
-    starting_deadline_seconds: int = 0
-    catch_up_policy: Literal["Latest", "None", "All"] = "Latest"
-    max_catch_up_runs: int = 100
-    job_template: JobTemplate | None = None
-    flow: FlowTarget | None = None
-
-
-class Param(msgspec.Struct, frozen=True):
-    """A parameter of a template. Without a default it is required."""
-
-    name: str
-    type: Literal["String", "Integer", "Number", "Boolean", "Object", "Array"] = "String"
-    default: Any = msgspec.UNSET
-    enum: list[Any] = msgspec.field(default_factory=list)
-    description: str = ""
-
-
-class Node(msgspec.Struct, frozen=True, rename="camel"):
-    """A node of a template. One has no parent: the root."""
-
-    name: str
-    job: JobTemplate
-    parent: str | None = None
-    on_failure: Literal["Ignore", "FailParent", "ContinueParent", "BlockParent"] | None = None
-
-
-class TemplateSpec(msgspec.Struct, frozen=True):
-    """A FlowTemplate's spec. A parent stands before its children."""
-
-    nodes: list[Node]
-    params: list[Param] = msgspec.field(default_factory=list)
 
 
 class RunSpec(msgspec.Struct, frozen=True, rename="camel"):

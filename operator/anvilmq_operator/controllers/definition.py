@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from anvilmq import errors
+from anvilmq.manifests.specs import TemplateSpec
 from anvilmq_operator import definitions, model
 from anvilmq_operator.clients import observe
 from anvilmq_operator.controllers.context import Context
@@ -118,7 +119,7 @@ def _verdict(resource: model.Resource, error: errors.AnvilError) -> Verdict:
     verdict = verdicts.of_error(error)
     if resource.key.kind != model.FLOW_TEMPLATE or not isinstance(error, errors.CallError):
         return verdict
-    node = definitions.node_at_fault(model.parse(resource.spec, model.TemplateSpec).nodes, error.fields)
+    node = definitions.node_at_fault(model.parse(resource.spec, TemplateSpec).nodes, error.fields)
     return Verdict(verdict.reason, f"node {node}: {verdict.message}") if node else verdict
 
 

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
+from anvilmq.manifests.specs import TemplateSpec
 from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.conditions import Wanted
 from anvilmq_operator.plan import verdicts, view
@@ -208,7 +209,7 @@ def _with_hash(resource: model.Resource, status: dict[str, Any], stored: Stored)
 
 
 def _shape(resource: model.Resource) -> dict[str, Any]:
-    spec = model.parse(resource.spec, model.TemplateSpec)
+    spec = model.parse(resource.spec, TemplateSpec)
     return {
         "nodeCount": len(spec.nodes),
         "depth": definitions.tree_height(spec.nodes),

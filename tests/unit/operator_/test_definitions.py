@@ -1,4 +1,4 @@
-"""A resource as a request: every field, and the hash."""
+"""Conversion of custom resources to broker requests."""
 
 from typing import Any
 
@@ -19,7 +19,7 @@ def sent(**spec: Any) -> scheduler_service_pb2.SchedulerSpec:
     return definitions.scheduler_request(a_resource(**spec), MANAGER).scheduler.spec
 
 
-def test_every_field_of_a_job_reaches_its_place() -> None:
+def test_every_job_field_is_converted() -> None:
     job = {
         "queue": "reports",
         "name": "nightly",
@@ -60,11 +60,11 @@ def test_every_field_of_a_job_reaches_its_place() -> None:
     )
 
 
-def test_what_is_not_said_is_left_to_the_queue() -> None:
+def test_unset_policy_is_omitted() -> None:
     assert not sent(jobTemplate={"queue": "q", "name": "n"}).job.HasField("policy")
 
 
-def test_zero_is_zero_and_never_what_is_not_said() -> None:
+def test_zero_is_distinct_from_unset() -> None:
     job = {"maxStalled": 0, "ttlSecondsAfterFinished": 0, "backoff": {"delaySeconds": 0, "jitterPercent": 0}}
     policy = sent(jobTemplate={"queue": "q", "name": "n", **job}).job.policy
     for field in ("max_stalled", "retain_completed_ms", "retain_failed_ms"):
@@ -74,11 +74,11 @@ def test_zero_is_zero_and_never_what_is_not_said() -> None:
 
 
 @pytest.mark.parametrize("text", ['{"n":  1.0}', "[1, 2]", '"text"', "12345678901234567890"])
-def test_data_given_as_text_is_sent_as_it_is_written(text: str) -> None:
+def test_data_json_is_sent_verbatim(text: str) -> None:
     assert sent(jobTemplate={"queue": "q", "name": "n", "dataJSON": text}).job.data == text.encode()
 
 
-def test_every_field_of_a_scheduler_reaches_its_place() -> None:
+def test_every_scheduler_field_is_converted() -> None:
     spec = sent(
         startTime="2027-01-01T00:00:00Z",
         endTime="2028-01-01T00:00:00+01:00",
@@ -97,18 +97,18 @@ def test_every_field_of_a_scheduler_reaches_its_place() -> None:
     assert spec.starting_deadline_ms == 3_600_000
 
 
-def test_an_interval_is_sent_without_the_zone_that_the_schema_fills_in() -> None:
+def test_interval_omits_the_default_time_zone() -> None:
     resource = a_resource(everySeconds=300, offsetSeconds=15, schedule="", timeZone="Etc/UTC")
     schedule = definitions.scheduler_request(resource, MANAGER).scheduler.spec.schedule
     assert (schedule.every_ms, schedule.offset_ms, schedule.time_zone, schedule.cron) == (300_000, 15_000, "", "")
 
 
-def test_suspended_is_always_said_so_that_the_resource_decides() -> None:
+def test_suspended_is_always_set() -> None:
     assert sent().HasField("suspended")
     assert not sent().suspended
 
 
-def test_the_owner_names_resource_installation_and_hash() -> None:
+def test_owner_identifies_the_resource_and_installation() -> None:
     resource = a_resource(deletionPolicy="Retain")
     owner = definitions.owner(resource, MANAGER)
     assert owner == types_pb2.Owner(
@@ -123,19 +123,19 @@ def test_the_owner_names_resource_installation_and_hash() -> None:
     )
 
 
-def test_the_hash_knows_name_and_spec_and_not_the_order_of_keys() -> None:
+def test_hash_is_stable_and_ignores_key_order() -> None:
     assert definitions.spec_hash("a", {"x": 1, "y": {"p": 1, "q": 2}}) == definitions.spec_hash(
         "a", {"y": {"q": 2, "p": 1}, "x": 1}
     )
     assert definitions.spec_hash("a", {"x": 1}) != definitions.spec_hash("b", {"x": 1})
     assert definitions.spec_hash("a", {"x": 1}) != definitions.spec_hash("a", {"x": 1.5})
-    # Another value here would send every definition of every cluster anew at an upgrade.
+    # Changing this hash would make an upgraded operator resend every definition.
     assert definitions.spec_hash("nightly", {"schedule": "@daily"}) == (
         "5face4cc802e578e712220c4d61939a2e86ac2ebe4e1ced6f5a54ca7831fa4c3"
     )
 
 
-def test_a_template_becomes_a_tree_in_the_order_of_its_nodes() -> None:
+def test_template_tree_preserves_node_order() -> None:
     nodes = [
         {"name": "a", "job": {"queue": "q", "name": "n"}},
         {"name": "b", "parent": "a", "job": {"queue": "q", "name": "n"}, "onFailure": "BlockParent"},
@@ -148,7 +148,7 @@ def test_a_template_becomes_a_tree_in_the_order_of_its_nodes() -> None:
         {"name": "none", "type": "Object", "default": None},
     ]
     template = definitions.template_request(a_resource("FlowTemplate", nodes=nodes, params=params), MANAGER).template
-    assert [each.key for each in template.root.children] == ["b", "c"]
+    assert [child.key for child in template.root.children] == ["b", "c"]
     assert template.root.children[0].children[0].key == "d"
     assert template.root.children[0].on_failure == types_pb2.CHILD_FAILURE_POLICY_BLOCK_PARENT
     day, parts, none = template.parameters
@@ -160,11 +160,11 @@ def test_a_template_becomes_a_tree_in_the_order_of_its_nodes() -> None:
 @pytest.mark.parametrize(
     "spec", [{"nodes": []}, {"nodes": [{"name": "a", "parent": "b", "job": {"queue": "q", "name": "n"}}]}]
 )
-def test_a_template_without_a_root_is_malformed_with_the_field(spec: dict[str, Any]) -> None:
+def test_template_without_a_root_is_malformed(spec: dict[str, Any]) -> None:
     with pytest.raises(model.Malformed, match=r"spec\.nodes"):
         definitions.template_request(a_resource("FlowTemplate", **spec), MANAGER)
 
 
-def test_a_word_that_the_schema_does_not_know_is_malformed_with_its_path() -> None:
+def test_unknown_enum_value_is_malformed() -> None:
     with pytest.raises(model.Malformed, match="concurrencyPolicy"):
         sent(concurrencyPolicy="Sometimes")

@@ -1,0 +1,162 @@
+"""Converts manifest specs to protobuf messages.
+
+The caller supplies the JSON encoder because the broker hashes payload bytes. The operator sorts keys and the CLI keeps
+the order in the file. Changing either would make an unchanged definition look modified.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from datetime import datetime
+from typing import Any
+
+import msgspec
+
+from anvilmq.manifests import specs
+from anvilmq.manifests.specs import ManifestError
+from anvilmq_proto.v1 import flow_template_service_pb2, scheduler_service_pb2, types_pb2
+
+JsonEncoder = Callable[[Any], bytes]
+
+
+def scheduler(name: str, spec: specs.SchedulerSpec, encode: JsonEncoder) -> scheduler_service_pb2.Scheduler:
+    """Convert a JobScheduler.
+
+    Raises:
+        ManifestError: The start or end time is not a valid timestamp.
+    """
+    message = scheduler_service_pb2.SchedulerSpec(
+        schedule=_schedule(spec),
+        job=_job(spec.job_template, encode) if spec.job_template else None,
+        concurrency_policy=_enum_name("CONCURRENCY_POLICY", spec.concurrency_policy),
+        catch_up=_enum_name("CATCH_UP_POLICY", spec.catch_up_policy),
+        max_catch_up_runs=spec.max_catch_up_runs,
+        starting_deadline_ms=_ms(spec.starting_deadline_seconds),
+    )
+    if spec.suspend is not None:
+        message.suspended = spec.suspend
+    if spec.flow:
+        message.flow.template = spec.flow.template_ref.name
+        message.flow.parameters_json = encode(spec.flow.params).decode()
+    return scheduler_service_pb2.Scheduler(name=name, spec=message)
+
+
+def template(name: str, spec: specs.TemplateSpec, encode: JsonEncoder) -> flow_template_service_pb2.FlowTemplate:
+    """Convert a FlowTemplate, turning its flat list of nodes into a tree.
+
+    Raises:
+        ManifestError: The nodes do not form a tree with each parent listed before its children.
+    """
+    if not spec.nodes:
+        raise ManifestError("nodes: must contain at least the root node")
+    message = flow_template_service_pb2.FlowTemplate(
+        name=name, parameters=[_parameter(param, encode) for param in spec.params]
+    )
+    by_name: dict[str, types_pb2.FlowNode] = {}
+    for index, node in enumerate(spec.nodes):
+        if node.name in by_name:
+            raise ManifestError(f"nodes[{index}].name: duplicate name {node.name!r}")
+        if node.parent is None and index > 0:
+            raise ManifestError(f"nodes[{index}].parent: is required on every node except the first")
+        if node.parent is not None and index == 0:
+            raise ManifestError("nodes[0].parent: the first node is the root and cannot have a parent")
+        if node.parent is not None and node.parent not in by_name:
+            raise ManifestError(f"nodes[{index}].parent: {node.parent!r} must be the name of an earlier node")
+        on_failure = _enum_name("CHILD_FAILURE_POLICY", node.on_failure) if node.on_failure else None
+        by_name[node.name] = message.root if node.parent is None else by_name[node.parent].children.add()
+        by_name[node.name].CopyFrom(
+            types_pb2.FlowNode(job=_job(node.job, encode), key=node.name, on_failure=on_failure)
+        )
+    return message
+
+
+def node_index(nodes: Sequence[specs.Node], path: str) -> int | None:
+    """Return the index of the node that a path such as `root.children[1].job` points into, or None if there is none."""
+    index, parent = 0, None
+    for position in (0, *map(int, re.findall(r"\.children\[(\d+)\]", path))):
+        children = [candidate for candidate, node in enumerate(nodes) if node.parent == parent]
+        if position >= len(children):
+            return None
+        index = children[position]
+        parent = nodes[index].name
+    return index
+
+
+def _schedule(spec: specs.SchedulerSpec) -> scheduler_service_pb2.Schedule:
+    message = scheduler_service_pb2.Schedule(
+        start_at_ms=_timestamp_ms("startTime", spec.start_time),
+        end_at_ms=_timestamp_ms("endTime", spec.end_time),
+        limit=spec.limit,
+        jitter_ms=_ms(spec.jitter_seconds),
+    )
+    if spec.every_seconds:
+        # The CRD always fills in a time zone, but the broker rejects one on an interval.
+        message.every_ms, message.offset_ms = spec.every_seconds * 1_000, spec.offset_seconds * 1_000
+    else:
+        message.cron, message.time_zone = spec.schedule or "", spec.time_zone
+    return message
+
+
+def _job(job: specs.JobTemplate, encode: JsonEncoder) -> types_pb2.JobSpec:
+    policy = types_pb2.JobPolicy(
+        max_attempts=job.max_attempts,
+        backoff=_backoff(job.backoff) if job.backoff else None,
+        lease_ms=_ms(job.lease_seconds),
+        attempt_timeout_ms=_ms(job.attempt_timeout_seconds),
+        max_stalled=job.max_stalled,
+        retain_completed_ms=_ms(job.ttl_seconds_after_finished),
+        retain_failed_ms=_ms(job.ttl_seconds_after_finished),
+    )
+    return types_pb2.JobSpec(
+        queue=job.queue,
+        name=job.name,
+        data=(job.data_json or "").encode() if job.data is msgspec.UNSET else encode(job.data),
+        headers=job.headers,
+        labels=job.labels,
+        priority=job.priority,
+        delay_ms=_ms(job.delay_seconds),
+        group_id=job.group_id,
+        policy=policy if policy.ByteSize() else None,
+        expires_after_ms=_ms(job.expires_after_seconds),
+    )
+
+
+def _backoff(backoff: specs.Backoff) -> types_pb2.Backoff:
+    return types_pb2.Backoff(
+        kind=_enum_name("BACKOFF_KIND", backoff.type),
+        delay_ms=_ms(backoff.delay_seconds),
+        max_delay_ms=_ms(backoff.max_delay_seconds),
+        jitter=None if backoff.jitter_percent is None else backoff.jitter_percent / 100,
+    )
+
+
+def _parameter(param: specs.Param, encode: JsonEncoder) -> flow_template_service_pb2.FlowParameter:
+    return flow_template_service_pb2.FlowParameter(
+        name=param.name,
+        type=_enum_name("PARAMETER_TYPE", param.type),
+        default_json=None if param.default is msgspec.UNSET else encode(param.default).decode(),
+        description=param.description,
+        enum_json=[encode(value).decode() for value in param.enum],
+    )
+
+
+def _enum_name(prefix: str, value: str) -> str:
+    """Turn a manifest value such as FailParent into the protobuf name PREFIX_FAIL_PARENT."""
+    return prefix + re.sub(r"(?=[A-Z])", "_", value).upper()
+
+
+def _ms(seconds: int | None) -> int | None:
+    return None if seconds is None else seconds * 1_000
+
+
+def _timestamp_ms(field: str, text: str | None) -> int:
+    if not text:
+        return 0
+    try:
+        moment = datetime.fromisoformat(text.upper())
+    except ValueError:
+        moment = None
+    if moment is None or moment.tzinfo is None:
+        raise ManifestError(f"{field}: expected a time with a UTC offset, such as 2030-01-31T09:30:00Z, got {text!r}")
+    return round(moment.timestamp() * 1_000)

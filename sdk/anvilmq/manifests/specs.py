@@ -1,0 +1,116 @@
+"""Typed versions of the `spec` section of JobScheduler and FlowTemplate manifests.
+
+The CRDs document the individual fields. Unknown fields are ignored here so that the operator tolerates a newer CRD.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Final, Literal
+
+import msgspec
+from msgspec import UNSET, Meta
+
+_MAX_SECONDS: Final = 100 * 365 * 86_400
+
+Seconds = Annotated[int, Meta(ge=0, le=_MAX_SECONDS)]
+PositiveSeconds = Annotated[int, Meta(ge=1, le=_MAX_SECONDS)]
+BackoffSeconds = Annotated[int, Meta(ge=0, le=604_800)]
+
+
+class ManifestError(ValueError):
+    """A manifest is invalid. The message starts with the path of the offending field, if there is one."""
+
+
+class _Spec(msgspec.Struct, frozen=True, rename="camel"):
+    pass
+
+
+class Backoff(_Spec, frozen=True):
+    """The delay between attempts."""
+
+    type: Literal["Fixed", "Exponential"] = "Exponential"
+    delay_seconds: BackoffSeconds | None = None
+    max_delay_seconds: BackoffSeconds | None = None
+    jitter_percent: Annotated[int, Meta(ge=0, le=100)] | None = None
+
+
+class JobTemplate(_Spec, frozen=True):
+    """The job that a schedule or flow node creates. Unset policy fields use the queue's defaults."""
+
+    queue: str
+    name: str
+    data: Any = UNSET
+    data_json: str | None = msgspec.field(default=None, name="dataJSON")
+    headers: dict[str, str] = msgspec.field(default_factory=dict)
+    labels: dict[str, str] = msgspec.field(default_factory=dict)
+    priority: Annotated[int, Meta(ge=0, le=2_097_151)] = 0
+    delay_seconds: Seconds = 0
+    max_attempts: Annotated[int, Meta(ge=1, le=1_000)] | None = None
+    backoff: Backoff | None = None
+    lease_seconds: Annotated[int, Meta(ge=1, le=3_600)] | None = None
+    attempt_timeout_seconds: Seconds | None = None
+    expires_after_seconds: PositiveSeconds = 0
+    max_stalled: Annotated[int, Meta(ge=0, le=100)] | None = None
+    group_id: str = ""
+    ttl_seconds_after_finished: Seconds | None = None
+
+
+class TemplateRef(_Spec, frozen=True):
+    """A reference to a flow template."""
+
+    name: str
+
+
+class FlowTarget(_Spec, frozen=True):
+    """The flow template that a schedule runs, and its parameter values."""
+
+    template_ref: TemplateRef
+    params: dict[str, Any] = msgspec.field(default_factory=dict)
+
+
+class SchedulerSpec(_Spec, frozen=True):
+    """The spec of a JobScheduler."""
+
+    schedule: str | None = None
+    every_seconds: PositiveSeconds | None = None
+    offset_seconds: Seconds = 0
+    time_zone: str = ""
+    start_time: str | None = None
+    end_time: str | None = None
+    limit: Annotated[int, Meta(ge=1)] = 0
+    jitter_seconds: Seconds = 0
+    suspend: bool | None = None
+    concurrency_policy: Literal["Allow", "Forbid", "Replace"] = "Allow"
+    starting_deadline_seconds: PositiveSeconds = 0
+    catch_up_policy: Literal["Latest", "None", "All"] = "Latest"
+    max_catch_up_runs: Annotated[int, Meta(ge=1, le=1_000)] | None = None
+    job_template: JobTemplate | None = None
+    flow: FlowTarget | None = None
+    deletion_policy: Literal["Delete", "Retain"] = "Delete"
+
+
+class Param(_Spec, frozen=True):
+    """A template parameter. It is required unless it has a default."""
+
+    name: str
+    type: Literal["String", "Integer", "Number", "Boolean", "Object", "Array"] = "String"
+    default: Any = UNSET
+    enum: list[Any] = msgspec.field(default_factory=list)
+    description: str = ""
+
+
+class Node(_Spec, frozen=True):
+    """One job in a flow. Every node except the root names the parent that waits for it."""
+
+    name: str
+    job: JobTemplate
+    parent: str | None = None
+    on_failure: Literal["Ignore", "FailParent", "ContinueParent", "BlockParent"] | None = None
+
+
+class TemplateSpec(_Spec, frozen=True):
+    """The spec of a FlowTemplate. Parents are listed before their children."""
+
+    nodes: list[Node]
+    params: list[Param] = msgspec.field(default_factory=list)
+    deletion_policy: Literal["Delete", "Retain"] = "Delete"
