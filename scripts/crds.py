@@ -3,7 +3,7 @@
 - The chart's templates. The chart makes and upgrades the kinds as templates behind a value, because Helm never upgrades
   what stands in its own folder `crds/`; they stay at an uninstall, since deleting a kind deletes every object of it.
 - JSON schemas in deploy/schemas, in the layout that kubeconform and editors look up: <group>/<kind>_<version>.json.
-- brokerDefaults in the chart's values.schema.json: each field is as strict as in a Broker's spec.
+- brokerDestale_files in the chart's values.schema.json: each field is as strict as in a Broker's spec.
 
 --check writes nothing and exits 1 when something is not what crds/ makes.
 """
@@ -33,12 +33,12 @@ BROKER_DEFAULTS: Final[Mapping[str, tuple[str, ...]]] = {
     "resources": (),
     "podTemplate": (),
 }
-"""Fields of a Broker's spec that the chart has defaults for, and which of their own fields; () = all of them."""
+"""Fields of a Broker's spec that the chart has destale_files for, and which of their own fields; () = all of them."""
 _METADATA: Final = "metadata:\n"
 _KEEP: Final = "metadata:\n  annotations:\n    helm.sh/resource-policy: keep\n"
 
 
-def made() -> dict[Path, str]:
+def generate() -> dict[Path, str]:
     """Text of each file by where it belongs."""
     kinds = {path.name: path.read_text(encoding="utf-8") for path in sorted(SOURCE.glob("*.yaml"))}
     files = {TEMPLATES / name: _template(name, text) for name, text in kinds.items()}
@@ -48,32 +48,32 @@ def made() -> dict[Path, str]:
     return files
 
 
-def faults() -> list[str]:
+def stale_files() -> list[str]:
     """What differs from crds/, one line a file."""
-    wanted = made()
-    there = {*TEMPLATES.glob("*"), *SCHEMAS.rglob("*.json"), VALUES}
+    wanted = generate()
+    existing = {*TEMPLATES.glob("*"), *SCHEMAS.rglob("*.json"), VALUES}
     return [
-        f"{path.relative_to(ROOT)} differs from crds/; remedy: python scripts/crds.py"
-        for path in sorted({*wanted, *there})
+        f"{path.relative_to(ROOT)} is out of date; run: python scripts/crds.py"
+        for path in sorted({*wanted, *existing})
         if path not in wanted or not path.exists() or path.read_text(encoding="utf-8") != wanted[path]
     ]
 
 
-def closed(node: Mapping[str, Any]) -> dict[str, Any]:
+def to_json_schema(node: Mapping[str, Any]) -> dict[str, Any]:
     """A field's schema as JSON Schema, which knows neither Kubernetes' own words nor that unknown fields are refused."""
-    found = {key: value for key, value in node.items() if not key.startswith("x-kubernetes-") and key != "nullable"}
+    schema = {key: value for key, value in node.items() if not key.startswith("x-kubernetes-") and key != "nullable"}
     if "x-kubernetes-int-or-string" in node:
-        found.pop("type", None)
+        schema.pop("type", None)
     elif node.get("nullable") and "type" in node:
-        found["type"] = [node["type"], "null"]
+        schema["type"] = [node["type"], "null"]
     if "properties" in node:
-        found["properties"] = {name: closed(field) for name, field in node["properties"].items()}
+        schema["properties"] = {name: to_json_schema(field) for name, field in node["properties"].items()}
         if "x-kubernetes-preserve-unknown-fields" not in node:
-            found["additionalProperties"] = False
+            schema["additionalProperties"] = False
     for key in ("items", "additionalProperties"):
         if isinstance(node.get(key), Mapping):
-            found[key] = closed(node[key])
-    return found
+            schema[key] = to_json_schema(node[key])
+    return schema
 
 
 def _schemas(kind: Mapping[str, Any]) -> dict[Path, str]:
@@ -86,22 +86,22 @@ def _schemas(kind: Mapping[str, Any]) -> dict[Path, str]:
 
 def _object_schema(group: str, kind: str, version: Mapping[str, Any]) -> dict[str, Any]:
     """Schema of a whole object: what every object has, besides what the kind says."""
-    found = closed(version["schema"]["openAPIV3Schema"])
+    schema = to_json_schema(version["schema"]["openAPIV3Schema"])
     own = {
         "apiVersion": {"type": "string", "enum": [f"{group}/{version['name']}"]},
         "kind": {"type": "string", "enum": [kind]},
         "metadata": {"type": "object"},
     }
-    found["properties"] = own | {name: field for name, field in found["properties"].items() if name not in own}
-    found["required"] = ["apiVersion", "kind", "metadata", *found.get("required", ())]
-    return {"$schema": "http://json-schema.org/draft-07/schema#", **found}
+    schema["properties"] = own | {name: field for name, field in schema["properties"].items() if name not in own}
+    schema["required"] = ["apiVersion", "kind", "metadata", *schema.get("required", ())]
+    return {"$schema": "http://json-schema.org/draft-07/schema#", **schema}
 
 
 def _values(broker: Mapping[str, Any]) -> str:
     (version,) = broker["spec"]["versions"]
-    fields = closed(version["schema"]["openAPIV3Schema"])["properties"]["spec"]["properties"]
+    fields = to_json_schema(version["schema"]["openAPIV3Schema"])["properties"]["spec"]["properties"]
     values = json.loads(VALUES.read_text(encoding="utf-8"))
-    values["properties"]["brokerDefaults"]["properties"] = {
+    values["properties"]["brokerDestale_files"]["properties"] = {
         name: _only(fields[name], parts) for name, parts in BROKER_DEFAULTS.items()
     }
     return _text(values)
@@ -112,11 +112,11 @@ def _only(field: Mapping[str, Any], parts: tuple[str, ...]) -> dict[str, Any]:
 
 
 def _template(name: str, text: str) -> str:
-    before, found, after = text.partition(_METADATA)
-    if not found or "{{" in text:
-        raise SystemExit(f"error: crds/{name} has no metadata, or holds what Helm would render")
+    before, separator, after = text.partition(_METADATA)
+    if not separator or "{{" in text:
+        raise SystemExit(f"error: crds/{name} must have metadata and must not contain Helm template syntax")
     body = f"{before}{_KEEP}{after}".rstrip()
-    return f"{{{{- /* Made from crds/{name} by scripts/crds.py. */ -}}}}\n{{{{- if .Values.crds.install }}}}\n{body}\n{{{{- end }}}}\n"
+    return f"{{{{- /* Generated from crds/{name} by scripts/crds.py. */ -}}}}\n{{{{- if .Values.crds.install }}}}\n{body}\n{{{{- end }}}}\n"
 
 
 def _text(value: object) -> str:
@@ -126,12 +126,12 @@ def _text(value: object) -> str:
 def main() -> int:
     """Write or check. The exit code."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("--check", action="store_true", help="write nothing; exit 1 when something differs")
+    parser.add_argument("--check", action="store_true", help="exit with status 1 if any file is out of date")
     if parser.parse_args().check:
-        found = faults()
-        print(*found, sep="\n", end="")
-        return 1 if found else 0
-    for path, text in made().items():
+        problems = stale_files()
+        print(*problems, sep="\n", end="")
+        return 1 if problems else 0
+    for path, text in generate().items():
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text, encoding="utf-8")
     return 0

@@ -32,8 +32,8 @@ def generate(target: Path) -> None:
 
 def generated(root: Path) -> dict[str, bytes]:
     """The generated files below root, by their name."""
-    folder = root / PACKAGE
-    return {path.name: path.read_bytes() for path in folder.glob("*_pb2*.py*") if path.is_file()}
+    directory = root / PACKAGE
+    return {path.name: path.read_bytes() for path in directory.glob("*_pb2*.py*") if path.is_file()}
 
 
 def write() -> None:
@@ -41,11 +41,11 @@ def write() -> None:
     with tempfile.TemporaryDirectory() as scratch:
         generate(Path(scratch))
         expected = generated(Path(scratch))
-    folder = SOURCE / PACKAGE
+    directory = SOURCE / PACKAGE
     for name in generated(SOURCE).keys() - expected.keys():
-        (folder / name).unlink()
+        (directory / name).unlink()
     for name, content in expected.items():
-        (folder / name).write_bytes(content)
+        (directory / name).write_bytes(content)
 
 
 def differing() -> list[str]:
@@ -60,16 +60,14 @@ def differing() -> list[str]:
 
 def main() -> int:
     """Entry point; the exit status."""
-    parser = argparse.ArgumentParser(description="Generate the code of the contract.")
-    parser.add_argument("--check", action="store_true", help="change nothing, fail if the committed code is stale")
+    parser = argparse.ArgumentParser(description="Generate the Python code for the gRPC API.")
+    parser.add_argument("--check", action="store_true", help="exit with status 1 if any file is out of date")
     if not parser.parse_args().check:
         write()
         return 0
     stale = differing()
     for name in stale:
-        print(
-            f"{Path('proto') / PACKAGE / name} is not what its .proto file generates; run: make proto", file=sys.stderr
-        )
+        print(f"{Path('proto') / PACKAGE / name} is out of date; run: make proto", file=sys.stderr)
     return 1 if stale else 0
 
 

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: anvilmq
-description: The operator of AnvilMQ, a job broker that lives inside a Kubernetes namespace.
+description: The operator for AnvilMQ, a durable job broker for Kubernetes.
 type: application
 version: 0.1.0
 # Tag of the images, unless the values name another.

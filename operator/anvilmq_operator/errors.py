@@ -24,7 +24,7 @@ class KubeError(OperatorError):
     """
 
     def __init__(self, code: int, reason: str, message: str, causes: Sequence[str] = ()) -> None:
-        super().__init__(f"{code} {reason}: {message}" if code else f"no answer: {message}")
+        super().__init__(f"{code} {reason}: {message}" if code else f"no response: {message}")
         self.code = code
         self.reason = reason
         self.message = message

@@ -19,21 +19,21 @@ class Telemetry:
         self.registry = CollectorRegistry()
         self.reconcile_seconds = Histogram(
             "anvilmq_operator_reconcile_seconds",
-            "Time of one reconciliation.",
+            "Duration of each reconciliation.",
             ["kind"],
             registry=self.registry,
             buckets=(0.005, 0.02, 0.1, 0.5, 2, 10, 60, 600),
         )
         self.reconcile_errors = self._counter("reconcile_errors", "Reconciliations that failed.", "kind")
         self.watch_age_seconds = self._gauge(
-            "watch_age_seconds", "Time since an event of the kind, or a clean audit.", "kind"
+            "watch_age_seconds", "Time since the last watch event or successful audit.", "kind"
         )
         self.api_requests = self._counter("api_requests", "Requests to the API server.", "verb", "code")
-        self.broker_rpc = self._counter("broker_rpc", "Calls of brokers.", "method", "code")
-        self.objects = self._gauge("objects", "Custom resources.", "kind", "ready")
-        self.drift = self._counter("drift", "What the loop and the audit have put right.", "kind", "action")
-        self.event_loop_lag_seconds = self._gauge("event_loop_lag_seconds", "How late the event loop is.")
-        build = self._gauge("build_info", "1, with the version.", "version")
+        self.broker_rpc = self._counter("broker_rpc", "RPCs sent to brokers.", "method", "code")
+        self.objects = self._gauge("objects", "Number of custom resources.", "kind", "ready")
+        self.drift = self._counter("drift", "Inconsistencies corrected by resyncs and audits.", "kind", "action")
+        self.event_loop_lag_seconds = self._gauge("event_loop_lag_seconds", "Scheduling delay of the event loop.")
+        build = self._gauge("build_info", "Always 1. The label holds the operator version.", "version")
         build.labels(metadata.version("anvilmq")).set(1)
 
     def text(self) -> bytes:

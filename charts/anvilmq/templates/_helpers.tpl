@@ -12,7 +12,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end }}
 
-{{/* An image by digest, else by tag. Takes a dict of image and chart. */}}
+{{/* Render an image reference, preferring the digest to the tag. Takes a dict with the keys image and chart. */}}
 {{- define "anvilmq.image" -}}
 {{- if .image.digest -}}
 {{ .image.repository }}@{{ .image.digest }}

@@ -1,4 +1,4 @@
-{{- /* One set of rules: a ClusterRole for the whole cluster, or a Role in each of watchNamespaces. */ -}}
+{{- /* These rules go into a ClusterRole, or into one Role per namespace if watchNamespaces is set. */ -}}
 {{- define "anvilmq.rules" -}}
 - apiGroups: [anvilmq.io]
   resources: [brokers]

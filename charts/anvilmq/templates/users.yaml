@@ -1,4 +1,4 @@
-{{- /* Who has view, edit or admin in a namespace has it for our kinds too. Of the cluster, so they come with the kinds. */ -}}
+{{- /* Extend the built-in view, edit and admin roles. These are cluster-scoped, so they are installed with the CRDs. */ -}}
 {{- if .Values.crds.install }}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole

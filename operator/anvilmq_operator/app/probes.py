@@ -89,7 +89,7 @@ class Lag:
         """ "" unless the loop has been late for too long."""
         since = self._late_since_ms
         late = since is not None and self._clock.monotonic_ms() - since >= LAG_FOR_MS
-        return "the event loop has been late for 30 s" if late else ""
+        return "the event loop has been lagging for 30 seconds" if late else ""
 
 
 def _answer(why: str) -> web.Response:

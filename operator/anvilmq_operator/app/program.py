@@ -85,10 +85,10 @@ class Program:
         try:
             if await self._unless_stopped(self._wait_for_kinds()):
                 background += [
-                    self._background("rounds", self._reconciler.resync.run()),
-                    self._background("following flows", self._reconciler.follower.run()),
-                    self._background("audits", self._audit()),
-                    self._background("watching over it", self._watch_over()),
+                    self._background("resync", self._reconciler.resync.run()),
+                    self._background("flow poller", self._reconciler.follower.run()),
+                    self._background("audit", self._audit()),
+                    self._background("watchdog", self._watch_over()),
                 ]
                 await runtime.run(self._settings, self._reconciler, self._stop, self._watching)
         finally:
@@ -154,9 +154,9 @@ class Program:
         """End the process for what only a new one can put right."""
         while not self._stop.is_set():
             if self._reconciler.resync.dead_watches >= DEAD_WATCHES:
-                self._fail("a watch was found dead twice")
+                self._fail("two audits found that a watch had missed changes")
             elif self._reconciler.resync.is_kind_gone and await self._kinds_gone():
-                self._fail("a kind is not served any more")
+                self._fail("an AnvilMQ CRD was removed from the cluster")
             await asyncio.sleep(POLL_S)
 
     async def _missing_kinds(self) -> set[str]:
@@ -176,8 +176,8 @@ class Program:
 
     def _why_unready(self) -> str:
         if not self._watching.is_set():
-            return "the kinds are not served, or not watched, yet"
-        return "" if self._reconciler.resync.is_listed else "the first listing is not done"
+            return "waiting for the CRDs to be installed and the watches to start"
+        return "" if self._reconciler.resync.is_listed else "waiting for the initial list of resources"
 
     def _why_unhealthy(self) -> str:
         return self._failed

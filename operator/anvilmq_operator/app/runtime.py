@@ -112,7 +112,7 @@ class _Login:
         before, at = self._last
         # The same token again would be refused again, and kopf would end the process: wait for a new file.
         if token == before and time.monotonic() - at < SAME_TOKEN_S:
-            raise kopf.TemporaryError("the token was refused and its file is unchanged", delay=2)
+            raise kopf.TemporaryError("the service account token was rejected and has not been renewed yet", delay=2)
         self._last = (token, time.monotonic())
         https = self._access.server.startswith("https:")
         context = ssl.create_default_context(cafile=str(self._access.ca_file)) if https else False

@@ -113,7 +113,7 @@ class Brokers:
             if found is None:
                 endpoint = await self._load(namespace)
                 if endpoint is None:
-                    raise errors.Unavailable("the Secret anvilmq-admin is not there yet", outcome="not_sent")
+                    raise errors.Unavailable("Secret anvilmq-admin does not exist yet", outcome="not_sent")
                 found = self._open[namespace] = (endpoint, self._connect(endpoint))
         return Admin(found[1], timeout_s=DEADLINE_S)
 

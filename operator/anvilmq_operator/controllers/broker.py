@@ -29,7 +29,7 @@ PASSES: Final = 3
 REMOVED_S: Final = 2.0
 """Until the garbage collector may be done."""
 _NO_GROWTH: Final = (
-    "the volume's class does not let it grow; once it does, that is noticed within an hour or so, or at an edit"
+    "the storage class does not allow volume expansion; enable it, then edit the Broker or wait up to an hour"
 )
 
 
@@ -195,7 +195,9 @@ class _Pass:
         if self._stalled is not None:
             return
         if difference := plan.mismatch(observed, self._broker):
-            self._stalled = Verdict(Reason.STORAGE_CLASS_MISMATCH, f"{difference}; it cannot be changed")
+            self._stalled = Verdict(
+                Reason.STORAGE_CLASS_MISMATCH, f"{difference}; an existing volume cannot be changed, so update the spec"
+            )
             return
         reason, said = pods.last_words(observed.pod)
         if reason is not None and not pods.is_stuck(observed.pod, observed.stateful_set):
@@ -230,7 +232,7 @@ class _Pass:
         await _write(self._ctx, self._resource, status)
         before = self._resource.status
         if _capacity(status) and _capacity(before) and _grown(before, status):
-            await self._ctx.events.post(self._resource, "Resized", f"the volume has {_capacity(status)} now")
+            await self._ctx.events.post(self._resource, "Resized", f"the volume was expanded to {_capacity(status)}")
         if facts.acted or (observed.serves and not facts.version):
             # Not at one pace for ever: an admission rule that changes what we apply would have us write all day.
             self._look_again(self._ctx.settings.poll_seconds)
@@ -263,7 +265,7 @@ def _word(action: plan.Action) -> str:
             return f"delete {kind} {name}"
         case plan.PatchClaim(grows=grows):
             return f"{'grow' if grows else 'own'} claim"
-    return "take the label off"
+    return "remove implicit label"
 
 
 def _capacity(status: Mapping[str, Any]) -> str:

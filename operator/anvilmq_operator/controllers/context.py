@@ -145,7 +145,7 @@ class Context:
             told = str(conditions.find(status, Condition.STALLED).get("message", ""))
             await self.events.post(resource, "Invalid", f"{stalled}: {told}", warning=True)
         elif after == Reason.APPLIED and before != Reason.COMPLETED:
-            await self.events.post(resource, "Applied", "the broker holds this generation")
+            await self.events.post(resource, "Applied", "the broker has stored the current generation")
         elif before == Reason.AVAILABLE and not resource.spec.get("suspend"):
             # Of the Broker alone: thousands of definitions that wait for it would say the same.
             message = str(conditions.find(status, main).get("message", ""))

@@ -79,7 +79,7 @@ async def remove(ctx: Context, key: model.Key) -> None:
     ctx.registry.removals.pop(key, None)
     if broker.state is not BrokerState.MISSING:
         await ctx.events.post(
-            resource, "DeferredToSweep", "the broker did not answer; it is done once it does", warning=True
+            resource, "DeferredToSweep", "the broker is unavailable; cleanup will resume when it recovers", warning=True
         )
 
 

@@ -67,11 +67,11 @@ async def let_go(ctx: Context, resource: model.Resource) -> None:
             resource = live
             if await _is_free(ctx, resource) or await _cancelled(ctx, resource):
                 return
-            why = "the broker does not answer"
+            why = "cannot cancel the flow because the broker is not responding"
         except KubeError as error:
             why = str(error)
         if ctx.clock.wall_ms() >= deadline:
-            message = "the broker did not answer for 600 s: the flow is not cancelled, and runs on"
+            message = "the flow was not cancelled because the broker did not respond for 10 minutes"
             await ctx.events.post(resource, "BrokerUnavailable", message, warning=True)
             return
         if not told:

@@ -124,10 +124,10 @@ def blocked(observed: Observed) -> Blocked | None:
     """Whether a name that the Broker needs is taken."""
     for (kind, name), found in observed.objects.items():
         if (found["metadata"].get("labels") or {}).get(n.MANAGED_BY) != n.MANAGER:
-            return Blocked(f"{kind} {name} exists and is not the operator's; rename or remove it", conflict=True)
+            return Blocked(f"{kind} {name} is not managed by the operator; rename or remove it", conflict=True)
     for (kind, name), found in observed.objects.items():
         if "deletionTimestamp" in found["metadata"] or _is_former(found, observed.broker.uid):
-            return Blocked(f"waits for the former {kind} {name} to be removed", conflict=False)
+            return Blocked(f"waiting for the previous {kind} {name} to be deleted", conflict=False)
     return None
 
 
@@ -176,9 +176,9 @@ def mismatch(observed: Observed, broker: EffectiveBroker) -> str:
     said, claim = broker.spec.storage, observed.claim["spec"]
     has_class, has_modes = claim.get("storageClassName", ""), claim.get("accessModes") or []
     if said.storage_class_name is not None and said.storage_class_name != has_class:
-        return f"spec.storage.storageClassName is {said.storage_class_name}, the volume has {has_class or 'none'}"
+        return f"spec.storage.storageClassName is {said.storage_class_name}, but the volume has {has_class or 'none'}"
     if said.access_mode is not None and said.access_mode not in has_modes:
-        return f"spec.storage.accessMode is {said.access_mode}, the volume has {', '.join(has_modes)}"
+        return f"spec.storage.accessMode is {said.access_mode}, but the volume has {', '.join(has_modes)}"
     return ""
 
 

@@ -65,7 +65,9 @@ def _ready(observed: plan.Observed, broker: EffectiveBroker, facts: Facts, now_m
     if facts.stalled is not None:
         return Wanted(Condition.READY, Status.FALSE, facts.stalled.reason, facts.stalled.message)
     if _is_new(observed, facts, now_ms):
-        return Wanted(Condition.READY, Status.FALSE, Reason.PROVISIONING, _why(observed, broker) or "the pod starts")
+        return Wanted(
+            Condition.READY, Status.FALSE, Reason.PROVISIONING, _why(observed, broker) or "the pod is starting"
+        )
     return Wanted(Condition.READY, Status.FALSE, Reason.POD_NOT_READY, _why(observed, broker) or "the pod is not ready")
 
 
@@ -79,18 +81,18 @@ def _is_new(observed: plan.Observed, facts: Facts, now_ms: int) -> bool:
 def _why(observed: plan.Observed, broker: EffectiveBroker) -> str:
     """What is known about a pod that is not ready."""
     if broker.spec.tls.enabled and observed.tls is None:
-        return f"Secret {n.TLS} is missing; make it with tls.crt, tls.key and ca.crt"
+        return f"Secret {n.TLS} is missing; create it with tls.crt, tls.key and ca.crt"
     _, said = pods.last_words(observed.pod)
     if said:
         return said
     if observed.serves:
-        return "the broker does not answer the operator yet"
+        return "the broker has not responded to the operator yet"
     if observed.pod is not None:
         return pods.waits_for(observed.pod)
     if observed.stateful_set is None:
         return ""
     phase = ((observed.claim or {}).get("status") or {}).get("phase", "absent")
-    return f"there is no pod; claim {n.CLAIM} is {phase}; see kubectl describe statefulset {n.NAME}"
+    return f"the pod does not exist and volume claim {n.CLAIM} is {phase}; see kubectl describe statefulset {n.NAME}"
 
 
 def _smaller(observed: plan.Observed, broker: EffectiveBroker) -> str:
@@ -98,7 +100,7 @@ def _smaller(observed: plan.Observed, broker: EffectiveBroker) -> str:
         return ""
     has = plan.requested(observed.claim)
     if drift.quantity(broker.spec.storage.size) < drift.quantity(has):
-        return f"spec.storage.size is {broker.spec.storage.size}, the volume has {has}: volumes do not shrink"
+        return f"spec.storage.size is {broker.spec.storage.size}, but the volume has {has}; volumes do not shrink"
     return ""
 
 
@@ -119,9 +121,9 @@ def _reconciling(observed: plan.Observed, broker: EffectiveBroker, facts: Facts,
             return conditions.reconciling(yes=False, reason=Reason.DEADLINE_EXCEEDED, message=ready.message)
         return conditions.reconciling(yes=True, reason=Reason.PROGRESSING, message=ready.message)
     if plan.is_resizing(observed):
-        return conditions.reconciling(yes=True, reason=Reason.RESIZING, message="the volume grows")
+        return conditions.reconciling(yes=True, reason=Reason.RESIZING, message="the volume is being expanded")
     if facts.acted or not pods.is_settled(observed.stateful_set):
-        return conditions.reconciling(yes=True, reason=Reason.PROGRESSING, message="a change is rolled out")
+        return conditions.reconciling(yes=True, reason=Reason.PROGRESSING, message="a rollout is in progress")
     if facts.rotating:
         return conditions.reconciling(
             yes=True, reason=Reason.PROGRESSING, message="the broker has not read the new token yet"

@@ -196,7 +196,7 @@ def _missing_feature(resource: model.Resource, broker: BrokerView) -> str:
 def _too_old(feature: str, broker: BrokerView) -> verdicts.Verdict:
     return verdicts.Verdict(
         Reason.BROKER_TOO_OLD,
-        f"the broker ({broker.version}) has no {feature}; set a newer spec.image in Broker default",
+        f"broker version {broker.version} does not support {feature}; set a newer spec.image on the Broker",
     )
 
 

@@ -30,7 +30,7 @@ def quantity(text: str) -> Decimal:
     """The number of a Kubernetes quantity such as 10Gi or 500m. Raises ValueError."""
     match = _QUANTITY.fullmatch(text)
     if match is None:
-        raise ValueError(f"{text!r} is no quantity, such as 10Gi")
+        raise ValueError(f"{text!r} is not a valid quantity; use a value such as 10Gi")
     return Decimal(match[1]) * _FACTORS[match[2]]
 
 

@@ -40,7 +40,7 @@ def decide(resource: model.Resource, broker: BrokerView, template: TemplateView,
         return Step()
     submitted = conditions.parse_ms(resource.status.get("submitTime"))
     if submitted is not None and now_ms - submitted > RECEIPT_MS:
-        message = "it is not known whether the flow was started, and too late to ask; make a new FlowRun"
+        message = "submission was not confirmed within 24 hours; check whether the flow ran, then create a new FlowRun"
         return Step(status=ended(resource, Reason.SUBMISSION_UNKNOWN, message, now_ms))
     obstacle = view.broker_obstacle(broker)
     if obstacle is None and submitted is None:
@@ -104,7 +104,7 @@ def deleting(resource: model.Resource, message: str, now_ms: int) -> dict[str, A
 def followed(resource: model.Resource, found: flow_service_pb2.FlowSummary | None, now_ms: int) -> dict[str, Any]:
     """The status that a look at the flow gives. found: None = the broker does not know it."""
     if found is None:
-        return ended(resource, Reason.FLOW_NOT_FOUND, "the broker has no such flow any more", now_ms)
+        return ended(resource, Reason.FLOW_NOT_FOUND, "the flow no longer exists in the broker", now_ms)
     facts = _facts(found)
     if (reason := _END.get(found.state)) is None:
         return _open(resource, Reason.RUNNING, "", now_ms) | facts

@@ -68,9 +68,12 @@ def broker_obstacle(view: BrokerView) -> tuple[Reason, str] | None:
     """Why the broker cannot be asked now; None when it can."""
     match view.state:
         case BrokerState.MISSING:
-            return Reason.BROKER_MISSING, "the namespace has no Broker; one is made within seconds unless it is ending"
+            return (
+                Reason.BROKER_MISSING,
+                "the namespace has no Broker; the operator will create one unless the namespace is terminating",
+            )
         case BrokerState.SUSPENDED:
-            return Reason.BROKER_SUSPENDED, "the Broker is suspended; it goes on with spec.suspend: false"
+            return Reason.BROKER_SUSPENDED, "the Broker is suspended; set its spec.suspend to false to resume"
         case BrokerState.NOT_READY:
             return Reason.BROKER_NOT_READY, "the Broker is not ready; see kubectl describe broker default"
     return None
@@ -81,7 +84,7 @@ def template_obstacle(view: TemplateView) -> tuple[Reason, str] | None:
     if view.hash:
         return None
     if not view.exists:
-        return Reason.TEMPLATE_NOT_READY, f"there is no FlowTemplate {view.name}"
+        return Reason.TEMPLATE_NOT_READY, f"FlowTemplate {view.name} does not exist"
     return Reason.TEMPLATE_NOT_READY, f"FlowTemplate {view.name} is not ready; see kubectl describe flowtemplate"
 
 
@@ -93,7 +96,9 @@ def suspended(resource: model.Resource) -> Wanted:
 def paused_status(resource: model.Resource, now_ms: int) -> dict[str, Any]:
     """The status as it stands, with a word that nothing is done about it."""
     note = conditions.reconciling(
-        yes=False, reason=Reason.PAUSED, message=f"annotation {model.PAUSE}: paused; remove it to go on"
+        yes=False,
+        reason=Reason.PAUSED,
+        message=f"reconciliation is paused; remove the {model.PAUSE} annotation to resume",
     )
     return with_conditions(resource, (note,), now_ms, seen=False)
 

@@ -23,7 +23,7 @@ DEFINITIONS: Final = samples.definitions()
 OURS: Final = [f"{each['kind']}/{each['metadata']['name']}".lower() for each in (samples.broker(), *DEFINITIONS)]
 RUN: Final = "flowrun/import-sample"
 CODE: Final = Path(__file__).with_name("pods") / "catalogue.py"
-NO_SECRET: Final = "Secret anvilmq-tls is missing; make it with tls.crt, tls.key and ca.crt"
+NO_SECRET: Final = "Secret anvilmq-tls is missing; create it with tls.crt, tls.key and ca.crt"
 
 
 @pytest.fixture(scope="module")

@@ -40,7 +40,7 @@ def job_of(kind: str) -> dict[str, Any]:
 
 
 def test_the_chart_installs_what_the_folder_of_kinds_says() -> None:
-    assert runpy.run_path(str(ROOT / "scripts" / "crds.py"))["faults"]() == []
+    assert runpy.run_path(str(ROOT / "scripts" / "crds.py"))["stale_files"]() == []
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -23,7 +23,7 @@ OPEN: Final = {
     ".status.kopf",
 }
 """Where anything may stand; whatever else is an object says which fields or which values it has."""
-closed: Final = runpy.run_path(str(ROOT / "scripts" / "crds.py"))["closed"]
+to_json_schema: Final = runpy.run_path(str(ROOT / "scripts" / "crds.py"))["to_json_schema"]
 
 
 def nodes(node: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[str, Any]]]:
@@ -60,12 +60,12 @@ def test_nothing_is_left_that_only_an_api_server_understands(name: str) -> None:
 
 def test_a_quantity_may_be_a_number_or_a_text() -> None:
     quantity = {"type": "string", "x-kubernetes-int-or-string": True, "anyOf": [{"type": "integer"}]}
-    assert closed(quantity) == {"anyOf": [{"type": "integer"}]}
+    assert to_json_schema(quantity) == {"anyOf": [{"type": "integer"}]}
 
 
 def test_a_field_that_may_be_null_says_so_in_its_type() -> None:
-    assert closed({"type": "string", "nullable": True}) == {"type": ["string", "null"]}
-    assert closed({"nullable": True, "x-kubernetes-preserve-unknown-fields": True}) == {}
+    assert to_json_schema({"type": "string", "nullable": True}) == {"type": ["string", "null"]}
+    assert to_json_schema({"nullable": True, "x-kubernetes-preserve-unknown-fields": True}) == {}
 
 
 def test_defaults_for_brokers_in_the_chart_are_as_strict_as_a_brokers_spec() -> None:

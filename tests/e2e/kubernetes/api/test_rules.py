@@ -60,11 +60,11 @@ REFUSED: dict[str, tuple[Object, str]] = {
     "both schedule and interval": (scheduler(everySeconds=60), "either schedule or everySeconds"),
     "neither job nor flow": (scheduler(jobTemplate=None), "either jobTemplate or flow"),
     "both job and flow": (scheduler(flow=FLOW), "either jobTemplate or flow"),
-    "an offset alone": (scheduler(offsetSeconds=1), "offsetSeconds goes with everySeconds"),
+    "an offset alone": (scheduler(offsetSeconds=1), "offsetSeconds requires everySeconds"),
     "an offset as long": (scheduler(schedule=None, everySeconds=60, offsetSeconds=60), "less than it"),
     "an interval in a zone": (scheduler(schedule=None, everySeconds=60, timeZone="Asia/Tokyo"), "leave timeZone out"),
     "an interval of 0": (scheduler(schedule=None, everySeconds=0), "spec.everySeconds"),
-    "a zone in the schedule": (scheduler(schedule="TZ=Asia/Tokyo 0 2 * * *"), "stands in timeZone"),
+    "a zone in the schedule": (scheduler(schedule="TZ=Asia/Tokyo 0 2 * * *"), "belongs in timeZone"),
     "the zone Local": (scheduler(timeZone="Local"), "name one, such as Europe/Berlin"),
     "an unknown zone": (scheduler(timeZone="Europe/Berlim"), "spec.timeZone"),
     "start after end": (scheduler(startTime="2030-01-02T00:00:00Z", endTime="2030-01-01T00:00:00Z"), "before endTime"),
@@ -84,7 +84,7 @@ REFUSED: dict[str, tuple[Object, str]] = {
     "onFailure at the root": (template({"name": "root", "onFailure": "Ignore"}), "the root has none"),
     "a child before its parent": (
         template(ROOT, {"name": "a", "parent": "b"}, {"name": "b", "parent": "root"}),
-        "a parent stands before its children",
+        "a parent must be listed before its children",
     ),
     "a parent that is not there": (template(ROOT, {"name": "a", "parent": "x"}), "correct the name in parent"),
     "two nodes of one name": (template(ROOT, {"name": "root", "parent": "root"}), "Duplicate value"),
@@ -123,12 +123,12 @@ CHANGES: dict[str, tuple[Object, Object, str]] = {
     "storage is taken away, its class too": (
         broker(storage={"storageClassName": "a"}),
         broker(),
-        "cannot be taken away",
+        "cannot be removed",
     ),
     "storage is taken away, its access mode too": (
         broker(storage={"accessMode": "ReadWriteOnce"}),
         broker(),
-        "cannot be taken away",
+        "cannot be removed",
     ),
     "all of a Broker but storage is taken away": (
         broker(suspend=True, storage={"size": "1Gi"}),

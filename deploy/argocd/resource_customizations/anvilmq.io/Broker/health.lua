@@ -2,7 +2,7 @@
 -- Suspended counts as healthy: a status of that name would hold up the wave of a sync for ever.
 local status = obj.status
 if status == nil or status.conditions == nil or status.observedGeneration ~= obj.metadata.generation then
-  return { status = "Progressing", message = "the operator has not seen this generation yet" }
+  return { status = "Progressing", message = "the operator has not observed this generation yet" }
 end
 local conditions = {}
 for _, condition in ipairs(status.conditions) do

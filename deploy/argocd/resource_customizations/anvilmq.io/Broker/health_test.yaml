@@ -1,7 +1,7 @@
 tests:
 - healthStatus:
     status: Progressing
-    message: the operator has not seen this generation yet
+    message: the operator has not observed this generation yet
   inputPath: testdata/edited.yaml
 - healthStatus:
     status: Healthy
@@ -13,7 +13,7 @@ tests:
   inputPath: testdata/resizing.yaml
 - healthStatus:
     status: Degraded
-    message: the volume's class does not let it grow
+    message: the storage class does not allow volume expansion
   inputPath: testdata/stalled.yaml
 - healthStatus:
     status: Progressing

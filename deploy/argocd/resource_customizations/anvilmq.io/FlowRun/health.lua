@@ -1,7 +1,7 @@
 -- Health of a FlowRun: healthy once it has succeeded, degraded once it has ended otherwise.
 local status = obj.status
 if status == nil or status.conditions == nil or status.observedGeneration ~= obj.metadata.generation then
-  return { status = "Progressing", message = "the operator has not seen this generation yet" }
+  return { status = "Progressing", message = "the operator has not observed this generation yet" }
 end
 for _, condition in ipairs(status.conditions) do
   if condition.type == "Succeeded" then

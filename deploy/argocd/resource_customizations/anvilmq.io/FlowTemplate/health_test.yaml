@@ -10,5 +10,5 @@ tests:
   inputPath: testdata/stalled.yaml
 - healthStatus:
     status: Progressing
-    message: the namespace has no Broker; one is made within seconds unless it is ending
+    message: the namespace has no Broker; the operator will create one unless the namespace is terminating
   inputPath: testdata/waiting.yaml

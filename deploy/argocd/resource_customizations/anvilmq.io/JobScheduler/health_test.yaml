@@ -1,7 +1,7 @@
 tests:
 - healthStatus:
     status: Progressing
-    message: the operator has not seen this generation yet
+    message: the operator has not observed this generation yet
   inputPath: testdata/edited.yaml
 - healthStatus:
     status: Healthy
@@ -17,5 +17,5 @@ tests:
   inputPath: testdata/suspended.yaml
 - healthStatus:
     status: Progressing
-    message: the namespace has no Broker; one is made within seconds unless it is ending
+    message: the namespace has no Broker; the operator will create one unless the namespace is terminating
   inputPath: testdata/waiting.yaml

@@ -19,7 +19,7 @@ status:
     status: 'True'
     type: Ready
   - lastTransitionTime: '2026-12-01T01:26:11Z'
-    message: the volume grows
+    message: the volume is being expanded
     observedGeneration: 2
     reason: Resizing
     status: 'True'

@@ -25,7 +25,7 @@ status:
     status: 'False'
     type: Reconciling
   - lastTransitionTime: '2026-12-01T01:27:07Z'
-    message: the volume's class does not let it grow
+    message: the storage class does not allow volume expansion
     observedGeneration: 2
     reason: ExpansionRefused
     status: 'True'

@@ -29,13 +29,13 @@ spec:
 status:
   conditions:
   - lastTransitionTime: '2026-12-01T01:30:13Z'
-    message: the namespace has no Broker; one is made within seconds unless it is ending
+    message: the namespace has no Broker; the operator will create one unless the namespace is terminating
     observedGeneration: 1
     reason: BrokerMissing
     status: 'False'
     type: Ready
   - lastTransitionTime: '2026-12-01T01:30:13Z'
-    message: the namespace has no Broker; one is made within seconds unless it is ending
+    message: the namespace has no Broker; the operator will create one unless the namespace is terminating
     observedGeneration: 1
     reason: Retrying
     status: 'True'
