@@ -3,7 +3,7 @@
 - The chart's templates. The chart makes and upgrades the kinds as templates behind a value, because Helm never upgrades
   what stands in its own folder `crds/`; they stay at an uninstall, since deleting a kind deletes every object of it.
 - JSON schemas in deploy/schemas, in the layout that kubeconform and editors look up: <group>/<kind>_<version>.json.
-- brokerDestale_files in the chart's values.schema.json: each field is as strict as in a Broker's spec.
+- brokerDefaults in the chart's values.schema.json: each field is as strict as in a Broker's spec.
 
 --check writes nothing and exits 1 when something is not what crds/ makes.
 """
@@ -33,7 +33,7 @@ BROKER_DEFAULTS: Final[Mapping[str, tuple[str, ...]]] = {
     "resources": (),
     "podTemplate": (),
 }
-"""Fields of a Broker's spec that the chart has destale_files for, and which of their own fields; () = all of them."""
+"""Fields of a Broker's spec that the chart has defaults for, and which of their own fields; () = all of them."""
 _METADATA: Final = "metadata:\n"
 _KEEP: Final = "metadata:\n  annotations:\n    helm.sh/resource-policy: keep\n"
 
@@ -101,7 +101,7 @@ def _values(broker: Mapping[str, Any]) -> str:
     (version,) = broker["spec"]["versions"]
     fields = to_json_schema(version["schema"]["openAPIV3Schema"])["properties"]["spec"]["properties"]
     values = json.loads(VALUES.read_text(encoding="utf-8"))
-    values["properties"]["brokerDestale_files"]["properties"] = {
+    values["properties"]["brokerDefaults"]["properties"] = {
         name: _only(fields[name], parts) for name, parts in BROKER_DEFAULTS.items()
     }
     return _text(values)

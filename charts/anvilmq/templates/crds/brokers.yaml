@@ -1,8 +1,7 @@
-{{- /* Made from crds/brokers.yaml by scripts/crds.py. */ -}}
+{{- /* Generated from crds/brokers.yaml by scripts/crds.py. */ -}}
 {{- if .Values.crds.install }}
-# The broker of a namespace. Nobody has to write one: the first definition in a namespace brings an empty Broker "default".
-# No schema defaults below spec: a default would be owned by whoever creates the object, here the operator, and the
-# user's own server-side apply would conflict with it. The defaults named in descriptions are the operator's.
+# The spec has no schema defaults, and the operator applies the documented ones itself. It creates an empty Broker when
+# a namespace needs one, so it would own any defaulted fields and a user's server-side apply would conflict with them.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -28,7 +27,7 @@ spec:
     - name: Ready
       type: string
       jsonPath: .status.conditions[?(@.type=="Ready")].status
-      description: Whether the broker takes and hands out jobs.
+      description: Whether the broker is accepting and delivering jobs.
     - name: Version
       type: string
       jsonPath: .status.version
@@ -41,7 +40,7 @@ spec:
       type: string
       priority: 1
       jsonPath: .status.endpoint
-      description: Where clients inside the cluster connect.
+      description: In-cluster address of the broker.
     - name: Age
       type: date
       jsonPath: .metadata.creationTimestamp
@@ -49,44 +48,46 @@ spec:
       openAPIV3Schema:
         type: object
         description: >-
-          The job broker of a namespace: one pod, one volume, the Services and Secrets that workers need. Its name is
-          always "default". Deleting it removes all of that but the volume (see spec.storage.deletionPolicy).
+          Broker runs the job broker for a namespace. It consists of one pod, one volume, and the Services and Secrets
+          that clients need. It must be named "default". Deleting it keeps the volume unless spec.storage.deletionPolicy
+          is Delete.
         x-kubernetes-validations:
         - rule: self.metadata.name == 'default'
-          message: 'a namespace has one Broker, and its name is default: set metadata.name to default'
+          message: only one Broker is allowed per namespace; set metadata.name to default
         properties:
           spec:
             type: object
-            description: What the broker is to look like. Everything is optional; an empty spec is a working broker.
+            description: Desired state of the broker. All fields are optional.
             default: {}
-            # The rules of storage compare it with what it was; without this one, whoever takes it away for a moment
-            # would be free of them.
+            # Without this rule, removing storage and adding it back would bypass its transition rules.
             x-kubernetes-validations:
             - rule: >-
                 has(self.storage) || !has(oldSelf.storage) ||
                 !(has(oldSelf.storage.storageClassName) || has(oldSelf.storage.accessMode))
-              message: 'storage cannot be taken away: a volume keeps its class and mode'
+              message: storage cannot be removed because storageClassName and accessMode are immutable
             properties:
               image:
                 type: string
                 description: >-
-                  Image of the broker, with tag or digest. Pins the broker to it; without it the broker follows the
-                  operator's release.
+                  Broker image, including a tag or digest. If unset, the broker is upgraded together with the operator.
                 minLength: 1
                 maxLength: 1024
               imagePullPolicy:
                 type: string
-                description: When the node pulls the image. Default of the chart, else Kubernetes' own.
+                description: >-
+                  Image pull policy. Defaults to brokerDefaults in the Helm chart, or else to the Kubernetes default.
                 enum: [Always, IfNotPresent, Never]
               imagePullSecrets:
                 type: array
-                description: Secrets of this namespace with which the node pulls the image. Default of the chart.
+                description: >-
+                  Secrets in the Broker's namespace that are used to pull the image. Defaults to brokerDefaults in the
+                  Helm chart.
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [name]
                 items:
                   type: object
-                  description: A Secret of this namespace.
+                  description: Reference to a Secret in the Broker's namespace.
                   required: [name]
                   properties:
                     name:
@@ -97,62 +98,64 @@ spec:
               suspend:
                 type: boolean
                 description: >-
-                  Stops the broker and keeps its volume: no job is taken or handed out, no tick fires. Default false.
+                  Stops the broker but keeps its volume. A suspended broker does not accept jobs, deliver jobs or run
+                  schedules. Defaults to false.
               storage:
                 type: object
-                description: The volume on which all jobs live.
+                description: Persistent volume that stores the jobs.
                 x-kubernetes-validations:
                 - rule: >-
                     !has(oldSelf.size) || !has(self.size) || quantity(self.size).compareTo(quantity(oldSelf.size)) >= 0
-                  message: 'a volume cannot shrink: set size to what it was, or more'
+                  message: a volume cannot shrink; set size to at least its previous value
                 - rule: >-
                     (has(self.storageClassName) ? self.storageClassName : '') ==
                     (has(oldSelf.storageClassName) ? oldSelf.storageClassName : '')
-                  message: 'storageClassName cannot be changed: a volume keeps its class'
+                  message: storageClassName cannot be changed; restore its previous value
                 - rule: >-
                     (has(self.accessMode) ? self.accessMode : '') ==
                     (has(oldSelf.accessMode) ? oldSelf.accessMode : '')
-                  message: 'accessMode cannot be changed: a volume keeps its mode'
+                  message: accessMode cannot be changed; restore its previous value
                 properties:
                   size:
                     type: string
                     description: >-
-                      Capacity, a whole number with Mi, Gi or Ti. May grow where the storage class allows it, never
-                      shrink. Default of the chart: 10Gi.
+                      Volume size, as an integer followed by Mi, Gi or Ti. It can be increased if the storage class
+                      supports expansion, but not decreased. The Helm chart's default is 10Gi.
                     maxLength: 20
                     pattern: ^[1-9][0-9]*(Mi|Gi|Ti)$
                   storageClassName:
                     type: string
                     description: >-
-                      StorageClass of the volume; cannot be changed. Default of the chart, else the cluster's default
-                      class.
+                      StorageClass of the volume. Immutable. Defaults to brokerDefaults in the Helm chart, or else to
+                      the cluster's default class.
                     minLength: 1
                     maxLength: 253
                   accessMode:
                     type: string
                     description: >-
-                      How the volume may be attached; cannot be changed. ReadWriteOncePod needs a CSI driver. Default of
-                      the chart: ReadWriteOnce.
+                      Access mode of the volume. Immutable. ReadWriteOncePod requires a CSI driver. The Helm chart's
+                      default is ReadWriteOnce.
                     enum: [ReadWriteOnce, ReadWriteOncePod]
                   deletionPolicy:
                     type: string
                     description: >-
-                      What becomes of the volume when the Broker is deleted. Retain keeps it, and the next Broker of the
-                      namespace goes on with its jobs; Delete removes it. Default Retain.
+                      Controls whether the volume is deleted with the Broker. Retain keeps it, and the next Broker in
+                      this namespace resumes its jobs. Delete removes it. Defaults to Retain.
                     enum: [Retain, Delete]
               durability:
                 type: string
                 description: >-
-                  Full writes every commit through to the disk before it is answered; Relaxed does so a moment later,
-                  and a power failure may lose the last commits. Default Full.
+                  Full flushes each write to disk before acknowledging it. Relaxed flushes shortly afterwards, so a
+                  power failure can lose the most recent writes. Defaults to Full.
                 enum: [Full, Relaxed]
               resources:
                 type: object
-                description: What the broker's container asks for and may use. Default of the chart.
+                description: >-
+                  Resource requests and limits for the broker container. Defaults to brokerDefaults in the Helm chart.
                 properties:
                   requests:
                     type: object
-                    description: What the scheduler reserves, by resource, such as cpu and memory.
+                    description: Resources to reserve for the container, such as cpu and memory.
                     maxProperties: 16
                     additionalProperties:
                       description: A quantity, such as 500m or 1Gi.
@@ -164,7 +167,7 @@ spec:
                       pattern: ^(\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))))?$
                   limits:
                     type: object
-                    description: What the container may use at most, by resource, such as cpu and memory.
+                    description: Maximum resources that the container can use, such as cpu and memory.
                     maxProperties: 16
                     additionalProperties:
                       description: A quantity, such as 500m or 1Gi.
@@ -176,28 +179,28 @@ spec:
                       pattern: ^(\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))))?$
               tls:
                 type: object
-                description: Encryption of the port that clients use.
+                description: TLS settings for the gRPC port.
                 properties:
                   enabled:
                     type: boolean
                     description: >-
-                      Whether the port speaks TLS with the Secret anvilmq-tls of this namespace (keys tls.crt, tls.key,
-                      ca.crt), which must exist. A renewed certificate is picked up without a restart. Default false.
+                      Enables TLS. Requires a Secret named anvilmq-tls in this namespace, with the keys tls.crt, tls.key
+                      and ca.crt. Renewed certificates are loaded without a restart. Defaults to false.
               auth:
                 type: object
-                description: Who may call the broker.
+                description: Client authentication settings.
                 properties:
                   mode:
                     type: string
                     description: >-
-                      Token asks every client for a token of the Secrets anvilmq-binding or anvilmq-admin, which the
-                      operator makes. None lets everybody in who reaches the port. Default Token.
+                      Token requires clients to present a token from the anvilmq-binding or anvilmq-admin Secret, which
+                      the operator creates. None disables authentication. Defaults to Token.
                     enum: [Token, None]
               env:
                 type: array
                 description: >-
-                  Further settings of the broker (see its reference of settings). What the operator sets itself cannot
-                  be set here.
+                  Additional broker settings, as environment variables. See the settings reference. Variables that the
+                  operator manages cannot be set here.
                 maxItems: 64
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [name]
@@ -208,29 +211,29 @@ spec:
                     'ANVILMQ_DURABILITY', 'ANVILMQ_GRACE', 'ANVILMQ_NAMESPACE'])
                     && !e.name.startsWith('ANVILMQ_TLS_'))
                   message: >-
-                    the operator sets this variable itself: use durability, tls, auth, storage or
+                    the operator manages this variable; use durability, tls, auth, storage or
                     podTemplate.terminationGracePeriodSeconds instead
                 items:
                   type: object
-                  description: A setting.
+                  description: An environment variable.
                   required: [name, value]
                   properties:
                     name:
                       type: string
-                      description: The variable, such as ANVILMQ_MAX_FLOW_NODES.
+                      description: Name of the variable, such as ANVILMQ_MAX_FLOW_NODES.
                       maxLength: 128
                       pattern: ^ANVILMQ_[A-Z0-9_]+$
                     value:
                       type: string
-                      description: Its value, always a string.
+                      description: Value of the variable, as a string.
                       maxLength: 4096
               podTemplate:
                 type: object
-                description: What may be said about the broker's pod. Each field has the chart's default.
+                description: Settings for the broker pod. Unset fields default to brokerDefaults in the Helm chart.
                 properties:
                   labels:
                     type: object
-                    description: Further labels of the pod; those the operator needs cannot be replaced.
+                    description: Additional pod labels. They cannot override the labels that the operator sets.
                     maxProperties: 64
                     additionalProperties:
                       type: string
@@ -246,7 +249,7 @@ spec:
                       maxLength: 4096
                   nodeSelector:
                     type: object
-                    description: Labels that a node must have.
+                    description: Labels that a node must have to run the pod.
                     maxProperties: 32
                     additionalProperties:
                       type: string
@@ -254,40 +257,42 @@ spec:
                       maxLength: 63
                   tolerations:
                     type: array
-                    description: Taints of nodes that the pod tolerates.
+                    description: Node taints that the pod tolerates.
                     maxItems: 32
                     x-kubernetes-list-type: atomic
                     items:
                       type: object
-                      description: A taint that is tolerated.
+                      description: A toleration.
                       properties:
                         key:
                           type: string
-                          description: Key of the taint. Absent with operator Exists = every taint.
+                          description: Taint key to match. Omit it and set operator to Exists to match all taints.
                           maxLength: 317
                         operator:
                           type: string
-                          description: How key and value are compared with the taint's. Default Equal.
+                          description: Operator used to match the taint. Defaults to Equal.
                           enum: [Equal, Exists, Lt, Gt]
                         value:
                           type: string
-                          description: Value of the taint; none with operator Exists.
+                          description: Taint value to match. Omit it when operator is Exists.
                           maxLength: 63
                         effect:
                           type: string
-                          description: Effect of the taint. Absent = every effect.
+                          description: Taint effect to match. If unset, all effects match.
                           enum: [NoSchedule, PreferNoSchedule, NoExecute]
                         tolerationSeconds:
                           type: integer
                           format: int64
-                          description: How long a NoExecute taint is tolerated. Absent = for ever.
+                          description: >-
+                            Number of seconds to tolerate a NoExecute taint. If unset, the taint is tolerated
+                            indefinitely.
                           minimum: 0
                           maximum: 315360000
                   affinity:
                     type: object
                     description: >-
-                      Rules for the choice of a node, exactly as in a pod's spec.affinity (nodeAffinity, podAffinity,
-                      podAntiAffinity). Checked when the StatefulSet is applied.
+                      Scheduling constraints, in the format of a pod's spec.affinity (nodeAffinity, podAffinity and
+                      podAntiAffinity). They are validated when the StatefulSet is applied.
                     maxProperties: 3
                     x-kubernetes-preserve-unknown-fields: true
                   priorityClassName:
@@ -299,35 +304,37 @@ spec:
                     type: integer
                     format: int64
                     description: >-
-                      Time between the order to stop and the kill. 15 of it are kept back, the rest is for clients to
-                      settle what they have. Default of the chart, else 60.
+                      Number of seconds that the pod has to shut down gracefully. Clients can use all but 15 seconds of
+                      it to finish running jobs. Defaults to brokerDefaults in the Helm chart, or else to 60.
                     minimum: 30
                     maximum: 86400
               networkPolicy:
                 type: object
-                description: Who may connect to the broker, where the cluster enforces NetworkPolicies.
+                description: >-
+                  Restricts incoming connections to the broker. Requires a cluster that enforces NetworkPolicies.
                 properties:
                   enabled:
                     type: boolean
                     description: >-
-                      Makes a NetworkPolicy that lets in the pods of this namespace, the operator, and who is named
-                      here. Default false.
+                      Creates a NetworkPolicy that allows connections from pods in this namespace, the operator and the
+                      peers listed here. Defaults to false.
                   from:
                     type: array
-                    description: Who else may connect to the port that clients use.
+                    description: Additional peers that can connect to the gRPC port.
                     maxItems: 32
                     x-kubernetes-list-type: atomic
                     items:
                       type: object
-                      description: A peer, as in a NetworkPolicy. namespaceSelector and podSelector together = both hold.
+                      description: >-
+                        A NetworkPolicy peer. If both namespaceSelector and podSelector are set, a pod must match both.
                       properties:
                         namespaceSelector:
                           type: object
-                          description: Namespaces, by label. Empty = all of them.
+                          description: Selects namespaces by label. An empty selector matches all namespaces.
                           properties:
                             matchLabels:
                               type: object
-                              description: Labels that all must be there.
+                              description: Labels that must all match.
                               maxProperties: 32
                               additionalProperties:
                                 type: string
@@ -335,12 +342,12 @@ spec:
                                 maxLength: 63
                             matchExpressions:
                               type: array
-                              description: Conditions that all must hold.
+                              description: Label selector requirements that must all match.
                               maxItems: 32
                               x-kubernetes-list-type: atomic
                               items:
                                 type: object
-                                description: A condition on one label.
+                                description: A label selector requirement.
                                 required: [key, operator]
                                 properties:
                                   key:
@@ -349,11 +356,12 @@ spec:
                                     maxLength: 317
                                   operator:
                                     type: string
-                                    description: How the label is compared with the values.
+                                    description: Operator used to compare the label with the values.
                                     enum: [In, NotIn, Exists, DoesNotExist]
                                   values:
                                     type: array
-                                    description: Values for In and NotIn; none for Exists and DoesNotExist.
+                                    description: >-
+                                      Values for the In and NotIn operators. Omit them for Exists and DoesNotExist.
                                     maxItems: 64
                                     x-kubernetes-list-type: atomic
                                     items:
@@ -362,11 +370,13 @@ spec:
                                       maxLength: 63
                         podSelector:
                           type: object
-                          description: Pods, by label; of this namespace unless namespaceSelector is there too. Empty = all of them.
+                          description: >-
+                            Selects pods by label, in this namespace unless namespaceSelector is also set. An empty
+                            selector matches all pods.
                           properties:
                             matchLabels:
                               type: object
-                              description: Labels that all must be there.
+                              description: Labels that must all match.
                               maxProperties: 32
                               additionalProperties:
                                 type: string
@@ -374,12 +384,12 @@ spec:
                                 maxLength: 63
                             matchExpressions:
                               type: array
-                              description: Conditions that all must hold.
+                              description: Label selector requirements that must all match.
                               maxItems: 32
                               x-kubernetes-list-type: atomic
                               items:
                                 type: object
-                                description: A condition on one label.
+                                description: A label selector requirement.
                                 required: [key, operator]
                                 properties:
                                   key:
@@ -388,11 +398,12 @@ spec:
                                     maxLength: 317
                                   operator:
                                     type: string
-                                    description: How the label is compared with the values.
+                                    description: Operator used to compare the label with the values.
                                     enum: [In, NotIn, Exists, DoesNotExist]
                                   values:
                                     type: array
-                                    description: Values for In and NotIn; none for Exists and DoesNotExist.
+                                    description: >-
+                                      Values for the In and NotIn operators. Omit them for Exists and DoesNotExist.
                                     maxItems: 64
                                     x-kubernetes-list-type: atomic
                                     items:
@@ -401,38 +412,39 @@ spec:
                                       maxLength: 63
                         ipBlock:
                           type: object
-                          description: Addresses. Stands alone.
+                          description: Selects an IP address range. Cannot be combined with a selector.
                           required: [cidr]
                           properties:
                             cidr:
                               type: string
-                              description: The range, such as 10.0.0.0/8.
+                              description: Address range in CIDR notation, such as 10.0.0.0/8.
                               maxLength: 49
                             except:
                               type: array
-                              description: Ranges within it that are left out.
+                              description: Address ranges to exclude from cidr.
                               maxItems: 32
                               x-kubernetes-list-type: atomic
                               items:
                                 type: string
-                                description: A range.
+                                description: Address range in CIDR notation.
                                 maxLength: 49
                   metricsFrom:
                     type: array
-                    description: Who else may connect to the port of metrics and health.
+                    description: Peers that can connect to the HTTP port, which serves metrics and health checks.
                     maxItems: 32
                     x-kubernetes-list-type: atomic
                     items:
                       type: object
-                      description: A peer, as in a NetworkPolicy. namespaceSelector and podSelector together = both hold.
+                      description: >-
+                        A NetworkPolicy peer. If both namespaceSelector and podSelector are set, a pod must match both.
                       properties:
                         namespaceSelector:
                           type: object
-                          description: Namespaces, by label. Empty = all of them.
+                          description: Selects namespaces by label. An empty selector matches all namespaces.
                           properties:
                             matchLabels:
                               type: object
-                              description: Labels that all must be there.
+                              description: Labels that must all match.
                               maxProperties: 32
                               additionalProperties:
                                 type: string
@@ -440,12 +452,12 @@ spec:
                                 maxLength: 63
                             matchExpressions:
                               type: array
-                              description: Conditions that all must hold.
+                              description: Label selector requirements that must all match.
                               maxItems: 32
                               x-kubernetes-list-type: atomic
                               items:
                                 type: object
-                                description: A condition on one label.
+                                description: A label selector requirement.
                                 required: [key, operator]
                                 properties:
                                   key:
@@ -454,11 +466,12 @@ spec:
                                     maxLength: 317
                                   operator:
                                     type: string
-                                    description: How the label is compared with the values.
+                                    description: Operator used to compare the label with the values.
                                     enum: [In, NotIn, Exists, DoesNotExist]
                                   values:
                                     type: array
-                                    description: Values for In and NotIn; none for Exists and DoesNotExist.
+                                    description: >-
+                                      Values for the In and NotIn operators. Omit them for Exists and DoesNotExist.
                                     maxItems: 64
                                     x-kubernetes-list-type: atomic
                                     items:
@@ -467,11 +480,13 @@ spec:
                                       maxLength: 63
                         podSelector:
                           type: object
-                          description: Pods, by label; of this namespace unless namespaceSelector is there too. Empty = all of them.
+                          description: >-
+                            Selects pods by label, in this namespace unless namespaceSelector is also set. An empty
+                            selector matches all pods.
                           properties:
                             matchLabels:
                               type: object
-                              description: Labels that all must be there.
+                              description: Labels that must all match.
                               maxProperties: 32
                               additionalProperties:
                                 type: string
@@ -479,12 +494,12 @@ spec:
                                 maxLength: 63
                             matchExpressions:
                               type: array
-                              description: Conditions that all must hold.
+                              description: Label selector requirements that must all match.
                               maxItems: 32
                               x-kubernetes-list-type: atomic
                               items:
                                 type: object
-                                description: A condition on one label.
+                                description: A label selector requirement.
                                 required: [key, operator]
                                 properties:
                                   key:
@@ -493,11 +508,12 @@ spec:
                                     maxLength: 317
                                   operator:
                                     type: string
-                                    description: How the label is compared with the values.
+                                    description: Operator used to compare the label with the values.
                                     enum: [In, NotIn, Exists, DoesNotExist]
                                   values:
                                     type: array
-                                    description: Values for In and NotIn; none for Exists and DoesNotExist.
+                                    description: >-
+                                      Values for the In and NotIn operators. Omit them for Exists and DoesNotExist.
                                     maxItems: 64
                                     x-kubernetes-list-type: atomic
                                     items:
@@ -506,25 +522,25 @@ spec:
                                       maxLength: 63
                         ipBlock:
                           type: object
-                          description: Addresses. Stands alone.
+                          description: Selects an IP address range. Cannot be combined with a selector.
                           required: [cidr]
                           properties:
                             cidr:
                               type: string
-                              description: The range, such as 10.0.0.0/8.
+                              description: Address range in CIDR notation, such as 10.0.0.0/8.
                               maxLength: 49
                             except:
                               type: array
-                              description: Ranges within it that are left out.
+                              description: Address ranges to exclude from cidr.
                               maxItems: 32
                               x-kubernetes-list-type: atomic
                               items:
                                 type: string
-                                description: A range.
+                                description: Address range in CIDR notation.
                                 maxLength: 49
               service:
                 type: object
-                description: The Service anvilmq.
+                description: Settings for the anvilmq Service.
                 properties:
                   annotations:
                     type: object
@@ -536,83 +552,83 @@ spec:
                       maxLength: 4096
           status:
             type: object
-            description: What the operator has seen. Written by the operator alone.
+            description: Most recently observed state. Populated by the operator.
             properties:
               observedGeneration:
                 type: integer
                 format: int64
-                description: The metadata.generation that this status speaks of.
+                description: Most recent metadata.generation that the operator has observed.
                 minimum: 0
               endpoint:
                 type: string
-                description: Where clients inside the cluster connect, host and port.
+                description: In-cluster address of the broker, as host:port.
                 maxLength: 512
               binding:
                 type: object
-                description: What workloads mount to reach the broker.
+                description: Reference to the Secret that workloads mount to connect to the broker.
                 properties:
                   name:
                     type: string
-                    description: Name of the Secret with address and token.
+                    description: Name of the Secret that contains the broker's address and token.
                     maxLength: 253
               version:
                 type: string
-                description: Version that the running broker tells.
+                description: Version reported by the running broker.
                 maxLength: 128
               image:
                 type: string
-                description: Image that the pod is to run.
+                description: Image that the broker pod is configured to run.
                 maxLength: 1024
               storage:
                 type: object
-                description: The volume as it is.
+                description: Current state of the volume.
                 properties:
                   requested:
                     type: string
-                    description: Size that was asked for.
+                    description: Requested size of the volume.
                     maxLength: 32
                   capacity:
                     type: string
-                    description: Size that the volume has.
+                    description: Actual size of the volume.
                     maxLength: 32
               conditions:
                 type: array
-                description: 'State of the object: Ready, Reconciling, Stalled and Suspended, all of them at any time.'
+                description: The Ready, Reconciling, Stalled and Suspended conditions of the resource.
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]
                 items:
                   type: object
-                  description: One aspect of the state.
+                  description: A condition describes one aspect of the resource's current state.
                   required: [type, status, lastTransitionTime, reason, message]
                   properties:
                     type:
                       type: string
-                      description: Name of the aspect.
+                      description: Type of the condition.
                       minLength: 1
                       maxLength: 316
                     status:
                       type: string
-                      description: Whether it holds.
+                      description: Status of the condition.
                       enum: ['True', 'False', Unknown]
                     observedGeneration:
                       type: integer
                       format: int64
-                      description: The metadata.generation that the condition speaks of.
+                      description: The metadata.generation that the condition is based on.
                       minimum: 0
                     lastTransitionTime:
                       type: string
                       format: date-time
-                      description: When status last changed.
+                      description: Time when the condition last changed its status.
                       maxLength: 64
                     reason:
                       type: string
-                      description: Why, as one word for programs.
+                      description: Machine-readable reason for the status.
                       minLength: 1
                       maxLength: 128
                       pattern: ^[A-Za-z][A-Za-z0-9]*$
                     message:
                       type: string
-                      description: Why, as a sentence for people, with the remedy.
+                      description: Human-readable explanation of the status, with a suggested fix where applicable.
                       maxLength: 32768
 {{- end }}

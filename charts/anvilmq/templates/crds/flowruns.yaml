@@ -1,6 +1,5 @@
-{{- /* Made from crds/flowruns.yaml by scripts/crds.py. */ -}}
+{{- /* Generated from crds/flowruns.yaml by scripts/crds.py. */ -}}
 {{- if .Values.crds.install }}
-# One run of a FlowTemplate. Whole spec immutable: a run is what it was.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -26,15 +25,15 @@ spec:
     - name: Template
       type: string
       jsonPath: .spec.templateRef.name
-      description: The FlowTemplate that runs.
+      description: Name of the FlowTemplate.
     - name: State
       type: string
       jsonPath: .status.conditions[?(@.type=="Succeeded")].reason
-      description: How far it is, or how it ended.
+      description: Current phase or final outcome of the run.
     - name: Progress
       type: string
       jsonPath: .status.progress
-      description: Jobs that have ended, of how many.
+      description: Number of finished jobs out of the total.
     - name: Age
       type: date
       jsonPath: .metadata.creationTimestamp
@@ -42,20 +41,21 @@ spec:
       openAPIV3Schema:
         type: object
         description: >-
-          One run of a FlowTemplate. Its end is told by the condition Succeeded: True, False, or Unknown until then.
+          FlowRun runs a FlowTemplate once. Its Succeeded condition is Unknown until the flow finishes, and then becomes
+          True or False.
         required: [spec]
         properties:
           spec:
             type: object
-            description: What to run. Cannot be changed; make another FlowRun instead.
+            description: Template and parameters to run. Immutable. Create another FlowRun to use different values.
             required: [templateRef]
             x-kubernetes-validations:
             - rule: self == oldSelf
-              message: 'a FlowRun cannot be changed: create another one'
+              message: a FlowRun cannot be changed; create another one
             properties:
               templateRef:
                 type: object
-                description: The FlowTemplate to run, of this namespace.
+                description: Reference to the FlowTemplate to run, which must be in the same namespace.
                 required: [name]
                 properties:
                   name:
@@ -65,104 +65,106 @@ spec:
                     pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
               params:
                 type: object
-                description: Parameters of the template, by name.
+                description: Values for the template's parameters, keyed by name.
                 maxProperties: 32
                 additionalProperties:
-                  description: Value of the parameter, of the type that the template says.
+                  description: Parameter value. It must have the type that the template declares.
                   nullable: true
                   x-kubernetes-preserve-unknown-fields: true
               ttlSecondsAfterFinished:
                 type: integer
                 format: int64
-                description: How long after its end this object is deleted. 0 = at once. Absent = never.
+                description: >-
+                  Number of seconds to keep this FlowRun after it finishes. Use 0 to delete it immediately. If unset, it
+                  is kept indefinitely.
                 minimum: 0
                 maximum: 315360000
               deletionPolicy:
                 type: string
                 description: >-
-                  What becomes of the running flow when this object is deleted. Cancel cancels its jobs, Retain lets them
-                  go on.
+                  Controls what happens to a running flow when this FlowRun is deleted. Cancel cancels its jobs. Retain
+                  lets them continue.
                 default: Cancel
                 enum: [Cancel, Retain]
           status:
             type: object
-            description: What the operator has seen. Written by the operator alone.
+            description: Most recently observed state. Populated by the operator.
             properties:
               observedGeneration:
                 type: integer
                 format: int64
-                description: The metadata.generation that this status speaks of.
+                description: Most recent metadata.generation that the operator has observed.
                 minimum: 0
               submitTime:
                 type: string
                 format: date-time
-                description: When the operator first asked the broker for the run.
+                description: Time when the operator first submitted the run to the broker.
                 maxLength: 64
               flowId:
                 type: string
-                description: Id of the flow in the broker.
+                description: ID of the flow in the broker.
                 maxLength: 128
               templateHash:
                 type: string
-                description: Hash of the template that runs.
+                description: Hash of the template version that this run uses.
                 maxLength: 128
               progress:
                 type: string
-                description: Jobs that have ended, of how many, such as 3/7.
+                description: Number of finished jobs out of the total, such as 3/7.
                 maxLength: 32
               startTime:
                 type: string
                 format: date-time
-                description: When the flow was made.
+                description: Time when the flow started.
                 maxLength: 64
               completionTime:
                 type: string
                 format: date-time
-                description: When the flow ended.
+                description: Time when the flow finished.
                 maxLength: 64
               conditions:
                 type: array
-                description: 'State of the run: Succeeded, Reconciling and Stalled, all of them at any time.'
+                description: The Succeeded, Reconciling and Stalled conditions of the run.
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]
                 items:
                   type: object
-                  description: One aspect of the state.
+                  description: A condition describes one aspect of the resource's current state.
                   required: [type, status, lastTransitionTime, reason, message]
                   properties:
                     type:
                       type: string
-                      description: Name of the aspect.
+                      description: Type of the condition.
                       minLength: 1
                       maxLength: 316
                     status:
                       type: string
-                      description: Whether it holds.
+                      description: Status of the condition.
                       enum: ['True', 'False', Unknown]
                     observedGeneration:
                       type: integer
                       format: int64
-                      description: The metadata.generation that the condition speaks of.
+                      description: The metadata.generation that the condition is based on.
                       minimum: 0
                     lastTransitionTime:
                       type: string
                       format: date-time
-                      description: When status last changed.
+                      description: Time when the condition last changed its status.
                       maxLength: 64
                     reason:
                       type: string
-                      description: Why, as one word for programs.
+                      description: Machine-readable reason for the status.
                       minLength: 1
                       maxLength: 128
                       pattern: ^[A-Za-z][A-Za-z0-9]*$
                     message:
                       type: string
-                      description: Why, as a sentence for people, with the remedy.
+                      description: Human-readable explanation of the status, with a suggested fix where applicable.
                       maxLength: 32768
               kopf:
                 type: object
-                description: Notes of the operator's framework; no part of the interface.
+                description: Internal state of the kopf operator framework. Not part of the API.
                 maxProperties: 64
                 x-kubernetes-preserve-unknown-fields: true
 {{- end }}

@@ -1,6 +1,5 @@
-{{- /* Made from crds/flowtemplates.yaml by scripts/crds.py. */ -}}
+{{- /* Generated from crds/flowtemplates.yaml by scripts/crds.py. */ -}}
 {{- if .Values.crds.install }}
-# A tree of jobs with parameters, for FlowRuns and JobSchedulers to run.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -26,11 +25,11 @@ spec:
     - name: Nodes
       type: integer
       jsonPath: .status.nodeCount
-      description: Jobs in the tree.
+      description: Number of jobs in the tree.
     - name: Ready
       type: string
       jsonPath: .status.conditions[?(@.type=="Ready")].status
-      description: Whether the broker durably holds this generation.
+      description: Whether the broker has stored the current generation.
     - name: Age
       type: date
       jsonPath: .metadata.creationTimestamp
@@ -38,12 +37,12 @@ spec:
       openAPIV3Schema:
         type: object
         description: >-
-          A tree of jobs with parameters, kept by the broker of the namespace. A FlowRun runs it once, a JobScheduler again and
-          again. A job runs when all jobs that name it as their parent have ended.
+          FlowTemplate defines a parameterized tree of jobs that is stored in the namespace's broker. Run it once with a
+          FlowRun, or repeatedly with a JobScheduler. Each job runs after all of its children have finished.
         required: [spec]
         x-kubernetes-validations:
         - rule: size(self.metadata.name) <= 63
-          message: 'the name is longer than 63 characters: shorten metadata.name'
+          message: the name is longer than 63 characters; shorten metadata.name
         properties:
           spec:
             type: object
@@ -52,7 +51,7 @@ spec:
             properties:
               params:
                 type: array
-                description: Parameters that a run gives. $(params.NAME) stands for them in the nodes.
+                description: Parameters that the template accepts. Nodes refer to them as $(params.NAME).
                 maxItems: 32
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [name]
@@ -63,21 +62,21 @@ spec:
                   properties:
                     name:
                       type: string
-                      description: Its name.
+                      description: Name of the parameter.
                       maxLength: 63
                       pattern: ^[A-Za-z_][A-Za-z0-9_]{0,62}$
                     type:
                       type: string
-                      description: Type of its value in JSON.
+                      description: JSON type of the parameter.
                       default: String
                       enum: [String, Integer, Number, Boolean, Object, Array]
                     default:
-                      description: Value of a run that does not give it. Absent = every run must give it.
+                      description: Default value. A parameter without a default is required.
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     enum:
                       type: array
-                      description: The values it may have. Absent = any of its type.
+                      description: Allowed values. If unset, any value of the declared type is allowed.
                       maxItems: 64
                       x-kubernetes-list-type: atomic
                       items:
@@ -86,76 +85,80 @@ spec:
                         x-kubernetes-preserve-unknown-fields: true
                     description:
                       type: string
-                      description: What it is for.
+                      description: Human-readable description of the parameter.
                       maxLength: 1024
               nodes:
                 type: array
                 description: >-
-                  The jobs of the tree, a parent before its children. The first is the root: it has no parent and runs
-                  last. At most 128; depth and size in all are the broker's to check.
+                  Jobs in the tree. List each parent before its children. The first node is the root, which has no
+                  parent and runs last. The broker also limits the depth and total size of the tree.
                 minItems: 1
                 maxItems: 128
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [name]
                 x-kubernetes-validations:
                 - rule: self.exists_one(n, !has(n.parent))
-                  message: 'exactly one node has no parent: the root'
+                  message: the tree needs one root; make sure that exactly one node has no parent
                 - rule: self.all(n, has(n.parent) || !has(n.onFailure))
-                  message: 'onFailure speaks to the parent: the root has none'
+                  message: onFailure applies to a node's parent and the root has none; remove onFailure from the root
                 - rule: self.all(i, n, !has(n.parent) || self.exists(j, p, j < i && p.name == n.parent))
-                  message: 'a parent stands before its children: move it up, or correct the name in parent'
+                  message: a parent must be listed before its children; move it up, or correct the name in parent
                 items:
                   type: object
-                  description: A job of the tree.
+                  description: A job in the tree.
                   required: [name, job]
                   properties:
                     name:
                       type: string
-                      description: Its name in the tree.
+                      description: Name of the node, unique within the template.
                       minLength: 1
                       maxLength: 128
                       pattern: ^[^\x00-\x1f\x7f]+$
                     parent:
                       type: string
-                      description: The node that runs after this one. Absent = this is the root.
+                      description: Name of the node that runs after this one. Omit it for the root.
                       minLength: 1
                       maxLength: 128
                     job:
                       type: object
                       description: >-
-                        The job. $(params.NAME), $(run.id), $(run.time), $(run.date) may stand in data, dataJSON, groupId and values of
-                        headers and labels; $$( gives $(.
+                        Job to create for this node. You can use $(params.NAME), $(run.id), $(run.time) and $(run.date)
+                        in data, dataJSON, groupId, header values and label values. Write $$( for a literal $(.
                       required: [queue, name]
                       x-kubernetes-validations:
                       - rule: '!(has(self.data) && has(self.dataJSON))'
-                        message: 'data and dataJSON are two ways to say the same: leave one out'
+                        message: data and dataJSON are mutually exclusive; leave one out
                       properties:
                         queue:
                           type: string
-                          description: The queue that the job goes to. Its first job makes it.
+                          description: Queue to add the job to. The queue is created automatically.
                           maxLength: 128
                           pattern: ^[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}$
                         name:
                           type: string
-                          description: What the job is to a worker; workers choose the handler by it.
+                          description: Job name. Workers use it to select the handler.
                           minLength: 1
                           maxLength: 128
                           pattern: ^[^\x00-\x1f\x7f]+$
                         data:
                           type: object
                           description: >-
-                            What the handler gets, as an object. Sent as JSON with sorted keys. Client-side apply drops nulls and rounds
-                            numbers from 2^53; use dataJSON for these.
+                            Payload passed to the handler, as an object. It is sent as JSON with sorted keys.
+                            Client-side apply drops nulls and rounds numbers of 2^53 or more, so use dataJSON for such
+                            values.
                           maxProperties: 4096
                           x-kubernetes-preserve-unknown-fields: true
                         dataJSON:
                           type: string
-                          description: What the handler gets, as JSON text of any type; sent as written.
+                          description: >-
+                            Payload passed to the handler, as a string containing any JSON value. It is sent unchanged.
                           minLength: 1
                           maxLength: 1048576
                         headers:
                           type: object
-                          description: Text beside the data, such as trace context. Keys in lower case; 8 KiB in all.
+                          description: >-
+                            Metadata sent with the payload, such as trace context. Keys must be lowercase. The total
+                            size is limited to 8 KiB.
                           maxProperties: 32
                           additionalProperties:
                             type: string
@@ -163,7 +166,8 @@ spec:
                             maxLength: 8192
                         labels:
                           type: object
-                          description: Labels of the job, by which jobs are found and counted. Not those of a Kubernetes object.
+                          description: >-
+                            Labels used to find and count jobs in the broker. These are not Kubernetes labels.
                           maxProperties: 32
                           additionalProperties:
                             type: string
@@ -172,163 +176,176 @@ spec:
                         priority:
                           type: integer
                           format: int32
-                          description: Place in the queue, 0 first. Absent = 0. Does not reorder a group.
+                          description: >-
+                            Priority of the job. Lower values run first. It does not affect the order within a group.
+                            Defaults to 0.
                           minimum: 0
                           maximum: 2097151
                         delaySeconds:
                           type: integer
                           format: int64
-                          description: Time from the making of the job until it may start; for a node with children, from their end. Absent = none.
+                          description: >-
+                            Number of seconds to wait before the job can start. The delay begins when the job is created
+                            or, if it has children, when they finish. Defaults to no delay.
                           minimum: 0
                           maximum: 315360000
                         maxAttempts:
                           type: integer
                           format: int32
-                          description: Tries in all, the first included. Absent = the queue's default.
+                          description: Maximum number of attempts, including the first. Defaults to the queue's setting.
                           minimum: 1
                           maximum: 1000
                         backoff:
                           type: object
-                          description: How long a failed job waits for its next try. Absent = the queue's default.
+                          description: Delay before a failed job is retried. Defaults to the queue's setting.
                           properties:
                             type:
                               type: string
-                              description: Fixed waits delaySeconds each time, Exponential doubles it each time. Absent = Exponential.
+                              description: >-
+                                Fixed waits delaySeconds before every retry. Exponential doubles the delay after each
+                                retry. Defaults to Exponential.
                               enum: [Fixed, Exponential]
                             delaySeconds:
                               type: integer
                               format: int64
-                              description: Wait after the first failed try.
+                              description: Delay before the first retry, in seconds.
                               minimum: 0
                               maximum: 604800
                             maxDelaySeconds:
                               type: integer
                               format: int64
-                              description: Longest wait.
+                              description: Maximum delay between retries, in seconds.
                               minimum: 0
                               maximum: 604800
                             jitterPercent:
                               type: integer
                               format: int32
-                              description: By how much of itself a wait may be shorter, by chance.
+                              description: Maximum percentage by which each delay is randomly shortened.
                               minimum: 0
                               maximum: 100
                         leaseSeconds:
                           type: integer
                           format: int64
                           description: >-
-                            Time after which a try counts as stalled unless its worker renews it; workers do so by themselves. Absent = the
-                            queue's default.
+                            Duration of a worker's lease on the job (the visibility timeout), in seconds. Workers renew
+                            leases automatically. An attempt whose lease expires is considered stalled. Defaults to the
+                            queue's setting.
                           minimum: 1
                           maximum: 3600
                         attemptTimeoutSeconds:
                           type: integer
                           format: int64
-                          description: Longest time of one try. Absent = the queue's default.
+                          description: Maximum duration of one attempt, in seconds. Defaults to the queue's setting.
                           minimum: 1
                           maximum: 315360000
                         expiresAfterSeconds:
                           type: integer
                           format: int64
-                          description: A job that has not started by then is cancelled. Absent = never.
+                          description: >-
+                            Cancels the job if it has not started within this many seconds. If unset, the job does not
+                            expire.
                           minimum: 1
                           maximum: 315360000
                         maxStalled:
                           type: integer
                           format: int32
-                          description: Stalls that the job survives. Absent = the queue's default.
+                          description: >-
+                            Number of times that the job's lease can expire without failing the job. Defaults to the
+                            queue's setting.
                           minimum: 0
                           maximum: 100
                         groupId:
                           type: string
-                          description: Jobs of one group run one after another, in order. Absent = no group.
+                          description: Optional group ID. Jobs in the same group run one at a time, in order.
                           minLength: 1
                           maxLength: 255
                         ttlSecondsAfterFinished:
                           type: integer
                           format: int64
-                          description: How long the ended job is kept, however it ended. 0 = not at all. Absent = the queue's defaults.
+                          description: >-
+                            Number of seconds to keep the job after it finishes, regardless of the outcome. Use 0 to
+                            delete it immediately. Defaults to the queue's retention settings.
                           minimum: 0
                           maximum: 315360000
                     onFailure:
                       type: string
                       description: >-
-                        What the parent does when this job has failed. Ignore runs it all the same, FailParent fails it,
-                        ContinueParent runs it at once, BlockParent keeps it waiting until the job is retried or removed.
-                        Absent = Ignore.
+                        Controls what happens to the parent when this job fails. Ignore treats the job as finished.
+                        FailParent fails the parent. ContinueParent runs the parent immediately. BlockParent keeps the
+                        parent waiting until this job is retried or removed. Defaults to Ignore.
                       enum: [Ignore, FailParent, ContinueParent, BlockParent]
           status:
             type: object
-            description: What the operator has seen. Written by the operator alone.
+            description: Most recently observed state. Populated by the operator.
             properties:
               observedGeneration:
                 type: integer
                 format: int64
-                description: The metadata.generation that this status speaks of.
+                description: Most recent metadata.generation that the operator has observed.
                 minimum: 0
               appliedHash:
                 type: string
-                description: Hash of name and spec that the broker holds.
+                description: Hash of the name and spec that are stored in the broker.
                 maxLength: 128
               nodeCount:
                 type: integer
                 format: int32
-                description: Jobs in the tree.
+                description: Number of jobs in the tree.
                 minimum: 0
                 maximum: 100000
               depth:
                 type: integer
                 format: int32
-                description: Levels of the tree.
+                description: Number of levels in the tree.
                 minimum: 0
                 maximum: 1000
               queues:
                 type: array
-                description: Queues that its jobs go to.
+                description: Queues that the template's jobs use.
                 maxItems: 128
                 x-kubernetes-list-type: atomic
                 items:
                   type: string
-                  description: A queue.
+                  description: A queue name.
                   maxLength: 128
               conditions:
                 type: array
-                description: 'State of the object: Ready, Reconciling, Stalled and Suspended, all of them at any time.'
+                description: The Ready, Reconciling, Stalled and Suspended conditions of the resource.
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]
                 items:
                   type: object
-                  description: One aspect of the state.
+                  description: A condition describes one aspect of the resource's current state.
                   required: [type, status, lastTransitionTime, reason, message]
                   properties:
                     type:
                       type: string
-                      description: Name of the aspect.
+                      description: Type of the condition.
                       minLength: 1
                       maxLength: 316
                     status:
                       type: string
-                      description: Whether it holds.
+                      description: Status of the condition.
                       enum: ['True', 'False', Unknown]
                     observedGeneration:
                       type: integer
                       format: int64
-                      description: The metadata.generation that the condition speaks of.
+                      description: The metadata.generation that the condition is based on.
                       minimum: 0
                     lastTransitionTime:
                       type: string
                       format: date-time
-                      description: When status last changed.
+                      description: Time when the condition last changed its status.
                       maxLength: 64
                     reason:
                       type: string
-                      description: Why, as one word for programs.
+                      description: Machine-readable reason for the status.
                       minLength: 1
                       maxLength: 128
                       pattern: ^[A-Za-z][A-Za-z0-9]*$
                     message:
                       type: string
-                      description: Why, as a sentence for people, with the remedy.
+                      description: Human-readable explanation of the status, with a suggested fix where applicable.
                       maxLength: 32768
 {{- end }}

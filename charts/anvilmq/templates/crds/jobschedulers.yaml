@@ -1,6 +1,5 @@
-{{- /* Made from crds/jobschedulers.yaml by scripts/crds.py. */ -}}
+{{- /* Generated from crds/jobschedulers.yaml by scripts/crds.py. */ -}}
 {{- if .Values.crds.install }}
-# A job or a flow that the broker makes again and again. The broker ticks, not the operator.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -31,7 +30,7 @@ spec:
       type: integer
       priority: 1
       jsonPath: .spec.everySeconds
-      description: Seconds between two ticks.
+      description: Interval between runs, in seconds.
     - name: TZ
       type: string
       priority: 1
@@ -40,19 +39,19 @@ spec:
     - name: Suspend
       type: boolean
       jsonPath: .spec.suspend
-      description: Whether no ticks fire.
+      description: Whether the schedule is suspended.
     - name: Last
       type: date
       jsonPath: .status.lastScheduleTime
-      description: When it last ticked.
+      description: Scheduled time of the most recent run.
     - name: Next
       type: string
       jsonPath: .status.nextScheduleTime
-      description: When it ticks next.
+      description: Scheduled time of the next run.
     - name: Ready
       type: string
       jsonPath: .status.conditions[?(@.type=="Ready")].status
-      description: Whether the broker durably holds this generation.
+      description: Whether the broker has stored the current generation.
     - name: Age
       type: date
       jsonPath: .metadata.creationTimestamp
@@ -60,67 +59,72 @@ spec:
       openAPIV3Schema:
         type: object
         description: >-
-          A job or a flow that the broker of the namespace makes again and again, by a cron expression or at an interval.
-          Each tick makes one job or flow in the broker; no Kubernetes object is made for it.
+          JobScheduler creates a job or flow on a cron schedule or at a fixed interval. The schedule runs inside the
+          namespace's broker, so individual runs do not create Kubernetes objects.
         required: [spec]
         x-kubernetes-validations:
         - rule: size(self.metadata.name) <= 63
-          message: 'the name is longer than 63 characters: shorten metadata.name'
+          message: the name is longer than 63 characters; shorten metadata.name
         properties:
           spec:
             type: object
-            description: When to tick, and what a tick makes.
+            description: The schedule, and the job or flow to create on each run.
             x-kubernetes-validations:
             - rule: has(self.schedule) != has(self.everySeconds)
-              message: 'say either schedule or everySeconds, one of them'
+              message: set either schedule or everySeconds, but not both
             - rule: has(self.jobTemplate) != has(self.flow)
-              message: 'say either jobTemplate or flow, one of them'
+              message: set either jobTemplate or flow, but not both
             - rule: '!has(self.offsetSeconds) || (has(self.everySeconds) && self.offsetSeconds < self.everySeconds)'
-              message: 'offsetSeconds goes with everySeconds and is less than it'
+              message: offsetSeconds requires everySeconds and must be less than it
             - rule: '!has(self.everySeconds) || self.timeZone == ''Etc/UTC'''
-              message: 'everySeconds is counted in UTC: leave timeZone out'
+              message: everySeconds always uses UTC; leave timeZone out
             - rule: '!has(self.startTime) || !has(self.endTime) || timestamp(self.startTime) < timestamp(self.endTime)'
               message: 'startTime must be before endTime'
             properties:
               schedule:
                 type: string
                 description: >-
-                  Cron expression in timeZone: five fields, or six with seconds first, or @daily and the like. Names,
-                  ranges, steps, lists, L, 5L and 5#2 are understood. Or say everySeconds.
+                  Cron expression, evaluated in timeZone. Use five fields, six fields with seconds first, or a macro
+                  such as @daily. Names, ranges, steps, lists, L, 5L and 5#2 are supported. Set exactly one of schedule
+                  and everySeconds.
                 minLength: 1
                 maxLength: 100
                 x-kubernetes-validations:
                 - rule: '!self.contains(''TZ='')'
-                  message: 'the time zone stands in timeZone, not in schedule'
+                  message: the time zone belongs in timeZone, not in schedule
               everySeconds:
                 type: integer
                 format: int64
-                description: Seconds between two ticks, counted from 1970-01-01T00:00:00Z. Or say schedule.
+                description: >-
+                  Interval between runs in seconds, aligned to the Unix epoch. Set exactly one of schedule and
+                  everySeconds.
                 minimum: 1
                 maximum: 315360000
               offsetSeconds:
                 type: integer
                 format: int64
-                description: By how much each tick of everySeconds is moved; less than everySeconds. Absent = 0.
+                description: >-
+                  Shifts each run of an interval schedule later by this many seconds. Must be less than everySeconds.
+                  Defaults to 0.
                 minimum: 0
                 maximum: 315360000
               timeZone:
                 type: string
                 description: >-
-                  Time zone of schedule, as the IANA names it. A time that the clocks skip fires right after the gap, one
-                  that they repeat fires once.
+                  IANA time zone for the cron expression. If a daylight saving change skips a scheduled time, the run
+                  starts right after the gap. If it repeats a scheduled time, the run starts only once.
                 default: Etc/UTC
                 maxLength: 64
                 pattern: ^[A-Za-z][A-Za-z0-9_+-]*(/[A-Za-z0-9_+-]+){0,2}$
                 x-kubernetes-validations:
                 - rule: self.lowerAscii() != 'local'
-                  message: 'Local is the zone of whoever reads it: name one, such as Europe/Berlin'
+                  message: Local is not a specific time zone; name one, such as Europe/Berlin
                 - rule: timestamp('2000-01-02T00:00:00Z').getFullYear(self) > 1900
-                  message: 'unknown time zone: use an IANA name, such as Europe/Berlin'
+                  message: unknown time zone; use an IANA name, such as Europe/Berlin
               startTime:
                 type: string
                 format: date-time
-                description: No tick before it.
+                description: No runs are scheduled before this time.
                 maxLength: 64
                 x-kubernetes-validations:
                 - rule: timestamp(self) > timestamp('1970-01-01T00:00:00Z')
@@ -128,7 +132,7 @@ spec:
               endTime:
                 type: string
                 format: date-time
-                description: No tick after it.
+                description: No runs are scheduled after this time.
                 maxLength: 64
                 x-kubernetes-validations:
                 - rule: timestamp(self) > timestamp('1970-01-01T00:00:00Z')
@@ -136,83 +140,88 @@ spec:
               limit:
                 type: integer
                 format: int64
-                description: Ticks in all, after which the scheduler is completed. Absent = no limit.
+                description: Total number of runs after which the schedule is complete. If unset, there is no limit.
                 minimum: 1
                 maximum: 2147483647
               jitterSeconds:
                 type: integer
                 format: int64
                 description: >-
-                  Each tick's job may be up to this late, by an amount that is always the same for the same tick. Spreads
-                  schedulers that share a time.
+                  Maximum delay added to each run, in seconds. Use it to spread out schedules that fire at the same
+                  time. The delay is deterministic for a given run.
                 default: 0
                 minimum: 0
                 maximum: 3600
               suspend:
                 type: boolean
-                description: No ticks while true. Ticks of that time are not caught up.
+                description: Pauses the schedule. Runs that are missed while it is suspended are not caught up.
                 default: false
               concurrencyPolicy:
                 type: string
                 description: >-
-                  What a tick does while the run of an earlier one has not ended, retries included. Allow makes another
-                  run, Forbid makes none, Replace cancels the earlier one.
+                  Controls what happens when a run is due while an earlier one is unfinished or waiting for a retry.
+                  Allow starts the new run. Forbid skips it. Replace cancels the earlier run and starts the new one.
                 default: Allow
                 enum: [Allow, Forbid, Replace]
               startingDeadlineSeconds:
                 type: integer
                 format: int64
-                description: A tick that is found this late is dropped. Absent = however late.
+                description: >-
+                  Skips a run that cannot be created within this many seconds of its scheduled time. If unset, there is
+                  no deadline.
                 minimum: 1
                 maximum: 315360000
               catchUpPolicy:
                 type: string
                 description: >-
-                  What becomes of ticks missed while the broker was away. Latest makes up for the last of them, None for
-                  none, All for the latest maxCatchUpRuns.
+                  Controls how runs that were missed during broker downtime are handled. Latest starts only the most
+                  recent one. None skips them all. All starts the most recent ones, up to maxCatchUpRuns.
                 default: Latest
                 enum: [Latest, None, All]
               maxCatchUpRuns:
                 type: integer
                 format: int32
-                description: Most missed ticks that catchUpPolicy All makes up for at a time.
+                description: Maximum number of missed runs to start at once when catchUpPolicy is All.
                 default: 100
                 minimum: 1
                 maximum: 1000
               jobTemplate:
                 type: object
-                description: The job that a tick makes. Or say flow.
+                description: Job to create on each run. Set exactly one of jobTemplate and flow.
                 required: [queue, name]
                 x-kubernetes-validations:
                 - rule: '!(has(self.data) && has(self.dataJSON))'
-                  message: 'data and dataJSON are two ways to say the same: leave one out'
+                  message: data and dataJSON are mutually exclusive; leave one out
                 properties:
                   queue:
                     type: string
-                    description: The queue that the job goes to. Its first job makes it.
+                    description: Queue to add the job to. The queue is created automatically.
                     maxLength: 128
                     pattern: ^[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}$
                   name:
                     type: string
-                    description: What the job is to a worker; workers choose the handler by it.
+                    description: Job name. Workers use it to select the handler.
                     minLength: 1
                     maxLength: 128
                     pattern: ^[^\x00-\x1f\x7f]+$
                   data:
                     type: object
                     description: >-
-                      What the handler gets, as an object. Sent as JSON with sorted keys. Client-side apply drops nulls and rounds
-                      numbers from 2^53; use dataJSON for these.
+                      Payload passed to the handler, as an object. It is sent as JSON with sorted keys. Client-side
+                      apply drops nulls and rounds numbers of 2^53 or more, so use dataJSON for such values.
                     maxProperties: 4096
                     x-kubernetes-preserve-unknown-fields: true
                   dataJSON:
                     type: string
-                    description: What the handler gets, as JSON text of any type; sent as written.
+                    description: >-
+                      Payload passed to the handler, as a string containing any JSON value. It is sent unchanged.
                     minLength: 1
                     maxLength: 1048576
                   headers:
                     type: object
-                    description: Text beside the data, such as trace context. Keys in lower case; 8 KiB in all.
+                    description: >-
+                      Metadata sent with the payload, such as trace context. Keys must be lowercase. The total size is
+                      limited to 8 KiB.
                     maxProperties: 32
                     additionalProperties:
                       type: string
@@ -220,7 +229,7 @@ spec:
                       maxLength: 8192
                   labels:
                     type: object
-                    description: Labels of the job, by which jobs are found and counted. Not those of a Kubernetes object.
+                    description: Labels used to find and count jobs in the broker. These are not Kubernetes labels.
                     maxProperties: 32
                     additionalProperties:
                       type: string
@@ -229,92 +238,104 @@ spec:
                   priority:
                     type: integer
                     format: int32
-                    description: Place in the queue, 0 first. Absent = 0. Does not reorder a group.
+                    description: >-
+                      Priority of the job. Lower values run first. It does not affect the order within a group. Defaults
+                      to 0.
                     minimum: 0
                     maximum: 2097151
                   delaySeconds:
                     type: integer
                     format: int64
-                    description: Time from the making of the job until it may start; for a node with children, from their end. Absent = none.
+                    description: >-
+                      Number of seconds to wait before the job can start. The delay begins when the job is created or,
+                      if it has children, when they finish. Defaults to no delay.
                     minimum: 0
                     maximum: 315360000
                   maxAttempts:
                     type: integer
                     format: int32
-                    description: Tries in all, the first included. Absent = the queue's default.
+                    description: Maximum number of attempts, including the first. Defaults to the queue's setting.
                     minimum: 1
                     maximum: 1000
                   backoff:
                     type: object
-                    description: How long a failed job waits for its next try. Absent = the queue's default.
+                    description: Delay before a failed job is retried. Defaults to the queue's setting.
                     properties:
                       type:
                         type: string
-                        description: Fixed waits delaySeconds each time, Exponential doubles it each time. Absent = Exponential.
+                        description: >-
+                          Fixed waits delaySeconds before every retry. Exponential doubles the delay after each retry.
+                          Defaults to Exponential.
                         enum: [Fixed, Exponential]
                       delaySeconds:
                         type: integer
                         format: int64
-                        description: Wait after the first failed try.
+                        description: Delay before the first retry, in seconds.
                         minimum: 0
                         maximum: 604800
                       maxDelaySeconds:
                         type: integer
                         format: int64
-                        description: Longest wait.
+                        description: Maximum delay between retries, in seconds.
                         minimum: 0
                         maximum: 604800
                       jitterPercent:
                         type: integer
                         format: int32
-                        description: By how much of itself a wait may be shorter, by chance.
+                        description: Maximum percentage by which each delay is randomly shortened.
                         minimum: 0
                         maximum: 100
                   leaseSeconds:
                     type: integer
                     format: int64
                     description: >-
-                      Time after which a try counts as stalled unless its worker renews it; workers do so by themselves. Absent = the
-                      queue's default.
+                      Duration of a worker's lease on the job (the visibility timeout), in seconds. Workers renew leases
+                      automatically. An attempt whose lease expires is considered stalled. Defaults to the queue's
+                      setting.
                     minimum: 1
                     maximum: 3600
                   attemptTimeoutSeconds:
                     type: integer
                     format: int64
-                    description: Longest time of one try. Absent = the queue's default.
+                    description: Maximum duration of one attempt, in seconds. Defaults to the queue's setting.
                     minimum: 1
                     maximum: 315360000
                   expiresAfterSeconds:
                     type: integer
                     format: int64
-                    description: A job that has not started by then is cancelled. Absent = never.
+                    description: >-
+                      Cancels the job if it has not started within this many seconds. If unset, the job does not expire.
                     minimum: 1
                     maximum: 315360000
                   maxStalled:
                     type: integer
                     format: int32
-                    description: Stalls that the job survives. Absent = the queue's default.
+                    description: >-
+                      Number of times that the job's lease can expire without failing the job. Defaults to the queue's
+                      setting.
                     minimum: 0
                     maximum: 100
                   groupId:
                     type: string
-                    description: Jobs of one group run one after another, in order. Absent = no group.
+                    description: Optional group ID. Jobs in the same group run one at a time, in order.
                     minLength: 1
                     maxLength: 255
                   ttlSecondsAfterFinished:
                     type: integer
                     format: int64
-                    description: How long the ended job is kept, however it ended. 0 = not at all. Absent = the queue's defaults.
+                    description: >-
+                      Number of seconds to keep the job after it finishes, regardless of the outcome. Use 0 to delete it
+                      immediately. Defaults to the queue's retention settings.
                     minimum: 0
                     maximum: 315360000
               flow:
                 type: object
-                description: The flow that a tick makes. Or say jobTemplate.
+                description: Flow to create on each run. Set exactly one of jobTemplate and flow.
                 required: [templateRef]
                 properties:
                   templateRef:
                     type: object
-                    description: The FlowTemplate to run, of this namespace.
+                    description: Reference to the FlowTemplate to run, which must be in the same namespace.
                     required: [name]
                     properties:
                       name:
@@ -324,88 +345,90 @@ spec:
                         pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
                   params:
                     type: object
-                    description: Parameters of the template, by name. Strings may hold $(run.id), $(run.time) and $(run.date), of the tick.
+                    description: >-
+                      Values for the template's parameters, keyed by name. Strings can contain $(run.id), $(run.time)
+                      and $(run.date), which refer to the scheduled run.
                     maxProperties: 32
                     additionalProperties:
-                      description: Value of the parameter, of the type that the template says.
+                      description: Parameter value. It must have the type that the template declares.
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
               deletionPolicy:
                 type: string
                 description: >-
-                  What becomes of the definition in the broker when this object is deleted. Delete removes it; Retain
-                  leaves it ticking there, owned by nobody. Jobs and flows that it made stay either way.
+                  Controls what happens to the schedule in the broker when this resource is deleted. Delete removes it.
+                  Retain keeps it running without an owner. Existing jobs and flows are kept in both cases.
                 default: Delete
                 enum: [Delete, Retain]
           status:
             type: object
-            description: What the operator has seen. Written by the operator alone.
+            description: Most recently observed state. Populated by the operator.
             properties:
               observedGeneration:
                 type: integer
                 format: int64
-                description: The metadata.generation that this status speaks of.
+                description: Most recent metadata.generation that the operator has observed.
                 minimum: 0
               appliedHash:
                 type: string
-                description: Hash of name and spec that the broker holds.
+                description: Hash of the name and spec that are stored in the broker.
                 maxLength: 128
               lastScheduleTime:
                 type: string
                 format: date-time
-                description: Time of the last tick that made a run.
+                description: Scheduled time of the most recent run.
                 maxLength: 64
               nextScheduleTime:
                 type: string
                 format: date-time
-                description: Time of the next tick, without jitter.
+                description: Scheduled time of the next run, excluding jitter.
                 maxLength: 64
               lastJobId:
                 type: string
-                description: Id of the last job that a tick made.
+                description: ID of the most recently created job.
                 maxLength: 128
               lastFlowId:
                 type: string
-                description: Id of the last flow that a tick made.
+                description: ID of the most recently created flow.
                 maxLength: 128
               conditions:
                 type: array
-                description: 'State of the object: Ready, Reconciling, Stalled and Suspended, all of them at any time.'
+                description: The Ready, Reconciling, Stalled and Suspended conditions of the resource.
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]
                 items:
                   type: object
-                  description: One aspect of the state.
+                  description: A condition describes one aspect of the resource's current state.
                   required: [type, status, lastTransitionTime, reason, message]
                   properties:
                     type:
                       type: string
-                      description: Name of the aspect.
+                      description: Type of the condition.
                       minLength: 1
                       maxLength: 316
                     status:
                       type: string
-                      description: Whether it holds.
+                      description: Status of the condition.
                       enum: ['True', 'False', Unknown]
                     observedGeneration:
                       type: integer
                       format: int64
-                      description: The metadata.generation that the condition speaks of.
+                      description: The metadata.generation that the condition is based on.
                       minimum: 0
                     lastTransitionTime:
                       type: string
                       format: date-time
-                      description: When status last changed.
+                      description: Time when the condition last changed its status.
                       maxLength: 64
                     reason:
                       type: string
-                      description: Why, as one word for programs.
+                      description: Machine-readable reason for the status.
                       minLength: 1
                       maxLength: 128
                       pattern: ^[A-Za-z][A-Za-z0-9]*$
                     message:
                       type: string
-                      description: Why, as a sentence for people, with the remedy.
+                      description: Human-readable explanation of the status, with a suggested fix where applicable.
                       maxLength: 32768
 {{- end }}
