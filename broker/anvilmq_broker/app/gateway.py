@@ -11,17 +11,17 @@ from anvilmq_broker.app.child_start import run_child
 if TYPE_CHECKING:
     from anvilmq_broker.app.control import Line, Start
     from anvilmq_broker.app.settings import Settings
-    from anvilmq_broker.gateway.tls import TlsFiles
+    from anvilmq_broker.gateway.auth.tls import TlsFiles
 
 
 def _run(start: Start, line: Line) -> int:
     from anvilmq_broker.domain.errors import StartupError
     from anvilmq_broker.gateway import main
-    from anvilmq_broker.gateway.auth import TokensInvalid
+    from anvilmq_broker.gateway.auth.tls import TlsInvalid
+    from anvilmq_broker.gateway.auth.tokens import TokensInvalid
     from anvilmq_broker.gateway.context import Identity
     from anvilmq_broker.gateway.limits import Limits
     from anvilmq_broker.gateway.server import BindFailed, Binding
-    from anvilmq_broker.gateway.tls import TlsInvalid
 
     settings = start.settings
     config = main.Config(
@@ -46,7 +46,7 @@ def _run(start: Start, line: Line) -> int:
 
 
 def _tls_files(settings: Settings) -> TlsFiles | None:
-    from anvilmq_broker.gateway.tls import TlsFiles
+    from anvilmq_broker.gateway.auth.tls import TlsFiles
 
     if not settings.tls_cert_file:
         return None

@@ -18,14 +18,14 @@ from google.rpc import status_pb2
 from anvilmq_broker.clock import Clock, SystemClock
 from anvilmq_broker.engine.inproc import HeldClock, InprocBroker, InprocEngine
 from anvilmq_broker.engine.random_source import SystemRandomSource
-from anvilmq_broker.gateway.auth import Authenticator, Open
+from anvilmq_broker.gateway.auth.tokens import Authenticator, Open
 from anvilmq_broker.gateway.context import Context, Identity, LoopTimers, Timers
 from anvilmq_broker.gateway.limits import Limits
 from anvilmq_broker.gateway.methods import METHODS
 from anvilmq_broker.gateway.rpc import Gateway
 from anvilmq_broker.gateway.status import Failure
+from anvilmq_broker.gateway.streams.wire import Broken
 from anvilmq_broker.gateway.telemetry import Telemetry
-from anvilmq_broker.gateway.wire import Broken
 from anvilmq_broker.store.memory.store import MemoryStore
 
 __all__ = ["Failure", "Inproc", "in_memory"]

@@ -12,11 +12,10 @@ import msgspec
 from anvilmq_broker.clock import Clock
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.gateway.auth import Caller
+from anvilmq_broker.gateway.auth.tokens import Caller
+from anvilmq_broker.gateway.errors import Rejected, draining, not_ready
 from anvilmq_broker.gateway.limits import Limits
-from anvilmq_broker.gateway.mapping import Shapes
 from anvilmq_broker.gateway.paging import Pages
-from anvilmq_broker.gateway.refusals import Rejected, draining, not_ready
 from anvilmq_broker.ipc.link import Broker, EngineLost
 
 T = TypeVar("T")
@@ -79,7 +78,7 @@ class Context:
         self.identity = identity
         self.limits = limits
         self.ping_every_ms = ping_every_ms
-        self.shapes: Shapes = {}
+        self.shapes: dict[bytes, commands.NewJob] = {}
         """Shapes of jobs that were checked."""
         self._broker: Broker | None = None
         self._pages: Pages | None = None

@@ -10,7 +10,7 @@ from typing import Final
 
 from google.protobuf.message import Message
 
-from anvilmq_broker.gateway.refusals import not_built
+from anvilmq_broker.gateway.errors import not_built
 
 NOT_BUILT: Final[Mapping[str, tuple[str, ...]]] = {
     "anvilmq.v1.JobSpec": ("group_id", "order_key", "deduplication"),

@@ -13,7 +13,7 @@ import structlog
 import uvloop
 
 from anvilmq_broker.clock import Clock, SystemClock
-from anvilmq_broker.gateway.auth import Authenticator, Open, TokensFile
+from anvilmq_broker.gateway.auth.tokens import Authenticator, Open, TokensFile
 from anvilmq_broker.gateway.context import Context, Identity, LoopTimers
 from anvilmq_broker.gateway.limits import Limits
 from anvilmq_broker.gateway.rpc import Gateway

@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 from google.protobuf.message import Message
 
-from anvilmq_broker.gateway.refusals import page_token_invalid
+from anvilmq_broker.gateway.errors import page_token_invalid
 
 _MAC_BYTES: Final = 16
 _MAX_TOKEN: Final = 2_048

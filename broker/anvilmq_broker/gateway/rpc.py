@@ -13,16 +13,17 @@ from typing import Any, Final
 import structlog
 from google.protobuf.message import DecodeError, Message
 
-from anvilmq_broker.gateway import access, status, validate
-from anvilmq_broker.gateway.adds import AddStream
-from anvilmq_broker.gateway.auth import Authenticator
+from anvilmq_broker.gateway import status, validate
+from anvilmq_broker.gateway.auth import access
+from anvilmq_broker.gateway.auth.tokens import Authenticator
 from anvilmq_broker.gateway.context import Call, Context
+from anvilmq_broker.gateway.errors import Rejected, call_not_built, draining, malformed, token_invalid
 from anvilmq_broker.gateway.methods import METHODS, Method
-from anvilmq_broker.gateway.refusals import Rejected, call_not_built, draining, malformed, token_invalid
 from anvilmq_broker.gateway.services import flows, jobs, receipts, schedulers, system, templates, workers
-from anvilmq_broker.gateway.session import Session
+from anvilmq_broker.gateway.streams.adds import AddStream
+from anvilmq_broker.gateway.streams.session import Session
+from anvilmq_broker.gateway.streams.wire import Broken, Wire
 from anvilmq_broker.gateway.telemetry import Telemetry
-from anvilmq_broker.gateway.wire import Broken, Wire
 
 log: Final = structlog.get_logger()
 

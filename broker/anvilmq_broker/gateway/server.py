@@ -11,12 +11,13 @@ import msgspec
 from google.protobuf.message import DecodeError
 from grpc_health.v1 import health, health_pb2
 
-from anvilmq_broker.gateway import limits, status, tls
+from anvilmq_broker.gateway import limits, status
+from anvilmq_broker.gateway.auth import tls
+from anvilmq_broker.gateway.errors import drop_tracebacks, malformed
 from anvilmq_broker.gateway.methods import METHODS, SERVICES, Method
-from anvilmq_broker.gateway.refusals import drop_tracebacks, malformed
 from anvilmq_broker.gateway.rpc import Gateway
 from anvilmq_broker.gateway.status import Failure
-from anvilmq_broker.gateway.wire import Broken
+from anvilmq_broker.gateway.streams.wire import Broken
 
 DETAILS_KEY: Final = "grpc-status-details-bin"
 STREAMS_END_MS: Final = 1_000

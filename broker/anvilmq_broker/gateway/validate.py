@@ -16,7 +16,7 @@ from google.protobuf.message import Message
 
 from anvilmq_broker.domain import ids
 from anvilmq_broker.gateway import limits
-from anvilmq_broker.gateway.refusals import (
+from anvilmq_broker.gateway.errors import (
     Rejected,
     batch_too_large,
     invalid,

@@ -14,9 +14,9 @@ from anvilmq_broker.app.inproc import Inproc
 from anvilmq_broker.clock import SystemClock
 from anvilmq_broker.engine.inproc import InprocEngine
 from anvilmq_broker.engine.random_source import SystemRandomSource
+from anvilmq_broker.gateway.auth.tls import TlsFiles
 from anvilmq_broker.gateway.methods import METHODS
 from anvilmq_broker.gateway.server import Binding, Server
-from anvilmq_broker.gateway.tls import TlsFiles
 from anvilmq_broker.store.memory import MemoryStore
 
 TIMEOUT_S = 20.0

@@ -10,7 +10,7 @@ import grpc
 import pytest
 
 from anvilmq_broker.clock import SystemClock
-from anvilmq_broker.gateway.auth import TokensInvalid
+from anvilmq_broker.gateway.auth.tokens import TokensInvalid
 from anvilmq_broker.gateway.context import Identity
 from anvilmq_broker.gateway.main import Config, Process
 from anvilmq_broker.gateway.server import Binding

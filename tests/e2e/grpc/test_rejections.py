@@ -6,7 +6,7 @@ import tracemalloc
 import grpc
 import pytest
 
-from anvilmq_broker.gateway.auth import Tokens, parse_tokens
+from anvilmq_broker.gateway.auth.tokens import Tokens, parse_tokens
 from anvilmq_broker.gateway.methods import METHODS
 from anvilmq_proto.v1 import job_service_pb2
 from tests.e2e.grpc.serving import call, reason_of, serving

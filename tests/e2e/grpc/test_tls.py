@@ -7,7 +7,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from anvilmq_broker.gateway.tls import TlsFiles, TlsInvalid, credentials
+from anvilmq_broker.gateway.auth.tls import TlsFiles, TlsInvalid, credentials
 from anvilmq_proto.v1 import system_service_pb2
 from tests.e2e.grpc.serving import call, serving
 from tests.support import certificates

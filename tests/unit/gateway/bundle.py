@@ -12,14 +12,14 @@ from google.protobuf.message import Message
 from google.rpc import error_details_pb2
 
 from anvilmq_broker.domain import commands, ids
-from anvilmq_broker.gateway.auth import Authenticator, Open
+from anvilmq_broker.gateway.auth.tokens import Authenticator, Open
 from anvilmq_broker.gateway.context import Context, Identity
 from anvilmq_broker.gateway.limits import Limits
 from anvilmq_broker.gateway.methods import METHODS
 from anvilmq_broker.gateway.rpc import Gateway
 from anvilmq_broker.gateway.status import Failure
+from anvilmq_broker.gateway.streams.wire import Broken
 from anvilmq_broker.gateway.telemetry import Telemetry
-from anvilmq_broker.gateway.wire import Broken
 from anvilmq_broker.ipc.link import EngineLost, Hello
 from anvilmq_proto.v1 import types_pb2
 from tests.support.clock import START_MS, FakeClock

@@ -10,9 +10,9 @@ import pytest
 from google.protobuf.message import Message
 
 from anvilmq_broker.domain import commands, rejections
-from anvilmq_broker.gateway import access
-from anvilmq_broker.gateway.access import RULES, Rule, Where
-from anvilmq_broker.gateway.auth import SCOPES, Caller, Tokens
+from anvilmq_broker.gateway.auth import access
+from anvilmq_broker.gateway.auth.access import RULES, Rule, Where
+from anvilmq_broker.gateway.auth.tokens import SCOPES, Caller, Tokens
 from anvilmq_broker.gateway.methods import METHODS
 from anvilmq_broker.gateway.rpc import SERVICES, STREAMS
 from anvilmq_proto.v1 import (

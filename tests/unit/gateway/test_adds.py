@@ -7,7 +7,7 @@ from typing import Any
 
 from anvilmq_broker.domain import commands, ids
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.gateway.adds import AHEAD
+from anvilmq_broker.gateway.streams.adds import AHEAD
 from anvilmq_proto.v1 import job_service_pb2
 from tests.support.clock import START_MS
 from tests.support.rules import rule

@@ -7,7 +7,7 @@ import pytest
 from anvilmq_broker.domain import commands, ids
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.state import ChildFailure, FinishReason, State
-from anvilmq_broker.gateway import mapping
+from anvilmq_broker.gateway.convert.digests import request_digest
 from anvilmq_broker.gateway.limits import Limits
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1 import job_service_pb2, types_pb2, worker_service_pb2
@@ -67,7 +67,7 @@ async def test_the_digest_of_a_tree_is_that_of_its_message() -> None:
     root = node(full, node(key="other", on_failure=99), key="top", job=keyed)
     key = pb.AddFlowMergeRequest.KeyTarget(queue="q", name="n", idempotency_key="k")
     merge = pb.AddFlowMergeRequest(key=key, children=[root, full])
-    wanted = [mapping.request_digest(it) for it in (root, root, merge)]
+    wanted = [request_digest(it) for it in (root, root, merge)]
     bundle = Bundle()
     for _ in range(2):
         await bundle.call("FlowService/AddFlow", pb.AddFlowRequest(root=root))

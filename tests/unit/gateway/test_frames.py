@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.gateway import frames, mapping
-from anvilmq_broker.gateway.frames import Outbox
+from anvilmq_broker.gateway.convert.deliveries import append_deliveries, count_fitting, max_encoded_size
 from anvilmq_broker.gateway.limits import KIB, MIB
+from anvilmq_broker.gateway.streams.outbox import Outbox
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1 import worker_service_pb2 as pb
 from tests.support.clock import START_MS
@@ -102,7 +102,7 @@ def test_the_weight_of_a_delivery_is_never_less_than_what_it_takes() -> None:
     for one in (heavy, delivery(), delivery(queue="q" * 128, name="n" * 128, content_type="t" * 128, key="k" * 255)):
         box = outbox()
         box.deliveries([one])
-        assert len(box.next_frame()[0]) <= frames.weight(one)
+        assert len(box.next_frame()[0]) <= max_encoded_size(one)
 
 
 def test_a_delivery_larger_than_a_frame_goes_alone() -> None:
@@ -149,9 +149,9 @@ def test_a_go_away_that_drains_is_not_replaced_by_one_that_does_not() -> None:
 
 
 def test_the_first_deliveries_that_fit_together_are_counted() -> None:
-    assert frames.fitting([], MIB, 256) == 0
-    assert frames.fitting([delivery(data=b"x" * MIB)], 1, 256) == 1
-    assert frames.fitting([delivery()] * 300, 4 * MIB, 256) == 256
+    assert count_fitting([], MIB, 256) == 0
+    assert count_fitting([delivery(data=b"x" * MIB)], 1, 256) == 1
+    assert count_fitting([delivery()] * 300, 4 * MIB, 256) == 256
 
 
 def test_the_bytes_of_a_delivery_are_those_of_its_message() -> None:
@@ -171,7 +171,7 @@ def test_the_bytes_of_a_delivery_are_those_of_its_message() -> None:
         )
     ]
     plain = pb.WorkResponse()
-    mapping.put_deliveries(plain.deliveries, many)
+    append_deliveries(plain.deliveries, many)
     box = outbox(64 * MIB)
     box.deliveries(many)
     (frame,) = all_frames(box)

@@ -7,9 +7,12 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.gateway import limits, mapping
+from anvilmq_broker.gateway import limits
+from anvilmq_broker.gateway.convert.job_specs import parse_job_spec
+from anvilmq_broker.gateway.convert.reports import parse_log_lines, parse_progress
+from anvilmq_broker.gateway.convert.settlements import SettlementParser
+from anvilmq_broker.gateway.errors import Rejected
 from anvilmq_broker.gateway.limits import KIB, MIB, Limits
-from anvilmq_broker.gateway.refusals import Rejected
 from anvilmq_proto.v1 import job_service_pb2, types_pb2, worker_service_pb2
 from tests.support.rules import rule
 from tests.unit.gateway.bundle import JOB_ID, TOKEN, Bundle, spec
@@ -93,17 +96,17 @@ POLICIES: list[tuple[str, types_pb2.JobPolicy, types_pb2.JobPolicy]] = [
 def test_a_job_at_its_limit_is_taken_and_one_beyond_names_the_field(
     field: str, good: types_pb2.JobSpec, bad: types_pb2.JobSpec
 ) -> None:
-    mapping.new_job(good, Limits())
+    parse_job_spec(good, Limits())
     with pytest.raises(Rejected) as caught:
-        mapping.new_job(bad, Limits())
+        parse_job_spec(bad, Limits())
     assert caught.value.refused.field == field
 
 
 def test_a_payload_counts_bytes_and_says_size_and_limit() -> None:
     bounds = Limits(max_payload_bytes=4)
-    mapping.new_job(spec(data="€x".encode()), bounds)
+    parse_job_spec(spec(data="€x".encode()), bounds)
     with pytest.raises(Rejected) as caught:
-        mapping.new_job(spec(data="€€".encode()), bounds)
+        parse_job_spec(spec(data="€€".encode()), bounds)
     assert caught.value.refused.reason == "PAYLOAD_TOO_LARGE"
     assert caught.value.refused.metadata == {"size": "6", "limit": "4"}
 
@@ -137,15 +140,15 @@ SETTLEMENTS: list[tuple[str, worker_service_pb2.Settlement, worker_service_pb2.S
 def test_a_settlement_at_its_limit_is_taken_and_one_beyond_names_the_field(
     field: str, good: worker_service_pb2.Settlement, bad: worker_service_pb2.Settlement
 ) -> None:
-    mapping.Settlements().map(good)
+    SettlementParser().map(good)
     with pytest.raises(Rejected) as caught:
-        mapping.Settlements().map(bad)
+        SettlementParser().map(bad)
     assert caught.value.refused.field == field
 
 
 @rule("1.8")
 def test_texts_of_an_error_are_cut_at_whole_characters_and_a_stack_keeps_its_end() -> None:
-    mapped = mapping.Settlements().map(error(type="ä" * 200, message="€" * 4_096, stack="a" + "€" * 20_000)).error
+    mapped = SettlementParser().map(error(type="ä" * 200, message="€" * 4_096, stack="a" + "€" * 20_000)).error
     assert mapped is not None
     assert mapped.type == "ä" * 127
     assert mapped.message == "€" * (4 * KIB // 3)
@@ -158,10 +161,10 @@ def test_progress_is_one_json_text_of_at_most_64_kib() -> None:
         return worker_service_pb2.ReportProgressRequest(job_id=JOB_ID, lease_token=TOKEN, progress_json=text)
 
     largest = '"' + "x" * (64 * KIB - 2) + '"'
-    assert mapping.progress(report(largest)).progress_json == largest
+    assert parse_progress(report(largest)).progress_json == largest
     for text in (largest[:-1] + 'x"', "", "{", "1 2", '"\0"', "[" * 60_000, "[" * 30_000 + "]" * 30_000):
         with pytest.raises(Rejected):
-            mapping.progress(report(text))
+            parse_progress(report(text))
 
 
 @rule("1.8")
@@ -170,12 +173,12 @@ def test_a_log_line_is_cut_at_4_kib_and_a_call_has_at_most_100() -> None:
         line = types_pb2.JobLogLine(**{"line": "x", **fields})
         return worker_service_pb2.AppendJobLogsRequest(job_id=JOB_ID, lease_token=TOKEN, lines=[line] * count)
 
-    assert len(mapping.log_lines(lines(100)).lines) == 100
-    assert len(mapping.log_lines(lines(1, line="x" * 5_000)).lines[0].line) == 4 * KIB
-    assert mapping.log_lines(lines(1, level="l" * 16)).lines[0].level == "l" * 16
+    assert len(parse_log_lines(lines(100)).lines) == 100
+    assert len(parse_log_lines(lines(1, line="x" * 5_000)).lines[0].line) == 4 * KIB
+    assert parse_log_lines(lines(1, level="l" * 16)).lines[0].level == "l" * 16
     for bad in (lines(101), lines(0), lines(1, level="l" * 17), lines(1, at_ms=-1), lines(1, line="\0")):
         with pytest.raises(Rejected):
-            mapping.log_lines(bad)
+            parse_log_lines(bad)
 
 
 async def test_a_bulk_of_1000_jobs_is_taken_and_one_of_1001_or_none_is_not() -> None:
@@ -308,4 +311,4 @@ def _info() -> Any:
 @pytest.mark.parametrize("field", ["labels", "headers"])
 def test_too_many_entries_on_one_job_suggests_removing_some(field: str) -> None:
     with pytest.raises(Rejected, match=r"; remove at least 1$"):
-        mapping.new_job(spec(**{field: {str(index): "" for index in range(33)}}), Limits())
+        parse_job_spec(spec(**{field: {str(index): "" for index in range(33)}}), Limits())

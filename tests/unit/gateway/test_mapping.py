@@ -8,9 +8,15 @@ import pytest
 
 from anvilmq_broker.domain import backoff, commands, ids
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.gateway import mapping, status
+from anvilmq_broker.gateway import status
+from anvilmq_broker.gateway.convert.deliveries import append_deliveries
+from anvilmq_broker.gateway.convert.digests import request_digest
+from anvilmq_broker.gateway.convert.job_specs import ShapeCache, parse_job_spec
+from anvilmq_broker.gateway.convert.jobs import job_message
+from anvilmq_broker.gateway.convert.receipts import receipt_message
+from anvilmq_broker.gateway.convert.settlements import SettlementParser, parse_lease
+from anvilmq_broker.gateway.errors import Rejected
 from anvilmq_broker.gateway.limits import Limits
-from anvilmq_broker.gateway.refusals import Rejected
 from anvilmq_proto.v1 import types_pb2, worker_service_pb2
 from tests.support.clock import START_MS
 from tests.support.rules import rule
@@ -19,9 +25,9 @@ from tests.unit.gateway.bundle import JOB_ID, TOKEN, delivery, receipt, record, 
 
 def new_job(**fields: Any) -> commands.NewJob:
     """The job, which is the same whether its shape is remembered or not."""
-    shapes: mapping.Shapes = {}
-    found = mapping.new_job(spec(**fields), Limits())
-    assert [mapping.new_job(spec(**fields), Limits(), shapes) for _ in range(2)] == [found, found]
+    shapes: ShapeCache = {}
+    found = parse_job_spec(spec(**fields), Limits())
+    assert [parse_job_spec(spec(**fields), Limits(), shapes) for _ in range(2)] == [found, found]
     return found
 
 
@@ -62,22 +68,22 @@ def test_a_job_without_options_is_as_small_as_it_can_be() -> None:
 
 
 def test_jobs_of_one_shape_keep_their_own_data_and_their_own_limits() -> None:
-    shapes: mapping.Shapes = {}
+    shapes: ShapeCache = {}
     sent = [spec(data=b"%d" % number, priority=number // 2) for number in range(4)]
-    found = [mapping.new_job(each, Limits(), shapes) for each in sent]
+    found = [parse_job_spec(each, Limits(), shapes) for each in sent]
     assert found == [commands.NewJob("q", "n", b"%d" % number, priority=number // 2) for number in range(4)]
     assert len(shapes) == 2
     with pytest.raises(Rejected, match="bytes"):
-        mapping.new_job(spec(data=b"12345"), Limits(max_payload_bytes=4), shapes)
+        parse_job_spec(spec(data=b"12345"), Limits(max_payload_bytes=4), shapes)
 
 
 def test_what_is_wrong_or_has_a_key_is_not_remembered() -> None:
-    shapes: mapping.Shapes = {}
+    shapes: ShapeCache = {}
     for _ in range(2):
-        mapping.new_job(spec(idempotency_key="k"), Limits(), shapes)
-        mapping.new_job(spec(headers={"traceparent": "00-1"}), Limits(), shapes)
+        parse_job_spec(spec(idempotency_key="k"), Limits(), shapes)
+        parse_job_spec(spec(headers={"traceparent": "00-1"}), Limits(), shapes)
         with pytest.raises(Rejected):
-            mapping.new_job(spec(priority=-1), Limits(), shapes)
+            parse_job_spec(spec(priority=-1), Limits(), shapes)
     assert shapes == {}
 
 
@@ -142,13 +148,13 @@ OTHER: list[tuple[dict[str, Any], dict[str, Any]]] = [
 @rule("2.1")
 @pytest.mark.parametrize(("one", "other"), SAME)
 def test_requests_that_mean_the_same_have_the_same_digest(one: dict[str, Any], other: dict[str, Any]) -> None:
-    assert mapping.request_digest(spec(**one)) == mapping.request_digest(spec(**other))
+    assert request_digest(spec(**one)) == request_digest(spec(**other))
 
 
 @rule("2.1")
 @pytest.mark.parametrize(("one", "other"), OTHER)
 def test_requests_that_differ_have_other_digests(one: dict[str, Any], other: dict[str, Any]) -> None:
-    assert mapping.request_digest(spec(**one)) != mapping.request_digest(spec(**other))
+    assert request_digest(spec(**one)) != request_digest(spec(**other))
 
 
 @rule("2.1")
@@ -161,7 +167,7 @@ def test_the_digest_is_the_same_in_every_release() -> None:
         headers={"x": "y"},
         policy=types_pb2.JobPolicy(max_attempts=3, backoff=types_pb2.Backoff(jitter=0.25)),
     )
-    assert mapping.request_digest(sent).hex() == "2356a5bdcae473af5b269f09de3848a47950835adc62931ea9470d457ffe7d1c"
+    assert request_digest(sent).hex() == "2356a5bdcae473af5b269f09de3848a47950835adc62931ea9470d457ffe7d1c"
 
 
 @pytest.mark.parametrize(
@@ -186,9 +192,7 @@ def test_the_digest_is_the_same_in_every_release() -> None:
 )
 def test_a_settlement_carries_what_its_outcome_asks_for(sent: dict[str, Any], mapped: dict[str, Any]) -> None:
     message = worker_service_pb2.Settlement(job_id=JOB_ID, lease_token=TOKEN, **sent)
-    assert mapping.Settlements().map(message) == commands.Settlement(
-        number=7, created_ms=START_MS, token=TOKEN, **mapped
-    )
+    assert SettlementParser().map(message) == commands.Settlement(number=7, created_ms=START_MS, token=TOKEN, **mapped)
 
 
 @rule("1.4")
@@ -197,7 +201,7 @@ def test_a_settlement_carries_what_its_outcome_asks_for(sent: dict[str, Any], ma
 )
 def test_a_lease_that_the_broker_cannot_have_given_is_lost(job_id: str, token: str) -> None:
     with pytest.raises(Rejected) as caught:
-        mapping.lease(types_pb2.Lease(job_id=job_id, lease_token=token))
+        parse_lease(types_pb2.Lease(job_id=job_id, lease_token=token))
     assert caught.value.refused.reason == "LEASE_LOST"
 
 
@@ -217,7 +221,7 @@ def test_a_delivery_has_every_field_of_the_attempt() -> None:
         group_id="g",
         order_key=5,
     )
-    mapping.put_deliveries(target.deliveries, [full, delivery(8)])
+    append_deliveries(target.deliveries, [full, delivery(8)])
     first, second = target.deliveries
     assert first == worker_service_pb2.Delivery(
         job_id=JOB_ID,
@@ -249,8 +253,8 @@ def test_a_delivery_has_every_field_of_the_attempt() -> None:
 @rule("1.1")
 def test_a_delayed_job_is_told_as_waiting_once_it_is_due() -> None:
     delayed = record(state=2, due_at_ms=START_MS + 10)
-    assert mapping.job(delayed, START_MS + 9, full=False).state == types_pb2.JOB_STATE_DELAYED
-    assert mapping.job(delayed, START_MS + 10, full=False).state == types_pb2.JOB_STATE_WAITING
+    assert job_message(delayed, START_MS + 9, full=False).state == types_pb2.JOB_STATE_DELAYED
+    assert job_message(delayed, START_MS + 10, full=False).state == types_pb2.JOB_STATE_WAITING
 
 
 def test_a_job_in_full_has_payload_policy_and_attempts_and_a_basic_one_has_not() -> None:
@@ -266,7 +270,7 @@ def test_a_job_in_full_has_payload_policy_and_attempts_and_a_basic_one_has_not()
         key="k",
         singleton=True,
     )
-    full = mapping.job(stored, START_MS, full=True)
+    full = job_message(stored, START_MS, full=True)
     assert (full.data, full.content_type, dict(full.headers)) == (b"d", "application/json", {"h": "1"})
     assert (full.result, full.result_content_type, full.progress_json) == (b"r", "application/json", "1")
     assert full.policy.max_attempts == 3
@@ -275,7 +279,7 @@ def test_a_job_in_full_has_payload_policy_and_attempts_and_a_basic_one_has_not()
     assert full.policy.backoff.jitter == 0.25
     assert full.attempts[0].error == types_pb2.JobError(type="T", message="m", stack="s", details_json="{}")
     assert full.idempotency_mode == types_pb2.IDEMPOTENCY_MODE_RELEASE_ON_FINISH
-    basic = mapping.job(stored, START_MS, full=False)
+    basic = job_message(stored, START_MS, full=False)
     for field in ("data", "content_type", "headers", "result", "result_content_type", "progress_json", "attempts"):
         basic_value = getattr(basic, field)
         assert not basic_value, field
@@ -286,7 +290,7 @@ def test_a_job_in_full_has_payload_policy_and_attempts_and_a_basic_one_has_not()
 @rule("1.1")
 def test_a_wait_reason_names_what_holds_the_job() -> None:
     wait = commands.Wait(9, commands.JobRef(8, START_MS), "w", 1, 2, 3, 4, True, 6)
-    assert mapping.job(record(wait=wait), START_MS, full=False).wait == types_pb2.WaitInfo(
+    assert job_message(record(wait=wait), START_MS, full=False).wait == types_pb2.WaitInfo(
         reason=types_pb2.WAIT_REASON_NO_WORKER,
         holder_job_id=ids.encode(START_MS, 8),
         holder_worker_id="w",
@@ -301,9 +305,9 @@ def test_a_wait_reason_names_what_holds_the_job() -> None:
 
 @rule("2.2")
 def test_a_receipt_shows_its_digest_in_hexadecimal_but_a_singleton_has_none() -> None:
-    assert mapping.receipt(receipt()).digest == "0102"
-    assert mapping.receipt(receipt()).job_id == JOB_ID
-    singleton = mapping.receipt(receipt(singleton=True))
+    assert receipt_message(receipt()).digest == "0102"
+    assert receipt_message(receipt()).job_id == JOB_ID
+    singleton = receipt_message(receipt(singleton=True))
     assert (singleton.digest, singleton.mode) == ("", types_pb2.IDEMPOTENCY_MODE_RELEASE_ON_FINISH)
 
 

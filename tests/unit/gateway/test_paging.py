@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from anvilmq_broker.domain import commands
+from anvilmq_broker.gateway.errors import Rejected
 from anvilmq_broker.gateway.paging import Pages
-from anvilmq_broker.gateway.refusals import Rejected
 from anvilmq_proto.v1 import job_service_pb2, receipt_service_pb2
 from tests.unit.gateway.bundle import JOB_ID, Bundle, receipt, record
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.gateway.reports import Reports
+from anvilmq_broker.gateway.streams.reports import Reports
 from tests.support.clock import START_MS
 from tests.support.rules import rule
 from tests.unit.gateway.bundle import Bundle, turns

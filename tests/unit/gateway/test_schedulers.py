@@ -7,9 +7,12 @@ from typing import Any
 import pytest
 
 from anvilmq_broker.domain import backoff, commands, rejections
-from anvilmq_broker.gateway import definitions, mapping
+from anvilmq_broker.gateway.convert.deliveries import append_deliveries
+from anvilmq_broker.gateway.convert.jobs import job_message
+from anvilmq_broker.gateway.convert.owners import parse_owner
+from anvilmq_broker.gateway.convert.schedulers import scheduler_message
+from anvilmq_broker.gateway.errors import Rejected
 from anvilmq_broker.gateway.limits import KIB, Limits
-from anvilmq_broker.gateway.refusals import Rejected
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import system_service_pb2, types_pb2, worker_service_pb2
 from tests.support.clock import START_MS
@@ -359,7 +362,7 @@ async def test_what_is_answered_can_be_upserted_again_as_the_same_content() -> N
             suspended=False,
         )
     )
-    told = definitions.scheduler(scheduler(spec=sent.spec))
+    told = scheduler_message(scheduler(spec=sent.spec))
     again = await handed_over(pb.UpsertSchedulerRequest(scheduler=told))
     assert again.spec == sent.spec
 
@@ -514,19 +517,19 @@ async def test_a_run_now_answers_its_job_and_whether_it_was_made_before() -> Non
 
 
 def test_a_job_and_a_delivery_of_a_tick_name_both() -> None:
-    made = mapping.job(record(scheduler="nightly", tick_at_ms=5), START_MS, full=False)
+    made = job_message(record(scheduler="nightly", tick_at_ms=5), START_MS, full=False)
     assert (made.scheduler, made.tick_at_ms) == ("nightly", 5)
-    replaced = mapping.job(record(caused_by=commands.JobRef(7, START_MS)), START_MS, full=False)
+    replaced = job_message(record(caused_by=commands.JobRef(7, START_MS)), START_MS, full=False)
     assert replaced.caused_by_job_id == JOB_ID
     sent = worker_service_pb2.ClaimJobsResponse()
-    mapping.put_deliveries(sent.deliveries, [delivery(scheduler="nightly", tick_at_ms=5), delivery()])
+    append_deliveries(sent.deliveries, [delivery(scheduler="nightly", tick_at_ms=5), delivery()])
     assert [(each.scheduler, each.tick_at_ms) for each in sent.deliveries] == [("nightly", 5), ("", 0)]
 
 
 def test_an_owner_with_the_names_of_a_resource_is_taken_as_it_is() -> None:
-    assert definitions.owner(OWNER_MESSAGE, "owner") == OWNER
+    assert parse_owner(OWNER_MESSAGE, "owner") == OWNER
     with pytest.raises(Rejected):
-        definitions.owner(types_pb2.Owner(kind="K", namespace="n", name="x." * 126 + "xx", uid="u"), "owner")
+        parse_owner(types_pb2.Owner(kind="K", namespace="n", name="x." * 126 + "xx", uid="u"), "owner")
 
 
 # ----------------------------------------------------------------------------------------------- preview

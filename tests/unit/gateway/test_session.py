@@ -10,7 +10,7 @@ import pytest
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.gateway.limits import MIB, Limits
-from anvilmq_broker.gateway.session import AHEAD, MAX_BACKLOG_BYTES
+from anvilmq_broker.gateway.streams.session import AHEAD, MAX_BACKLOG_BYTES
 from anvilmq_broker.ipc.link import Backlog
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1 import worker_service_pb2 as pb

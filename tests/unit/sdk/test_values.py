@@ -6,7 +6,7 @@ import pytest
 
 from anvilmq import _values
 from anvilmq_broker.gateway import validate
-from anvilmq_broker.gateway.refusals import Rejected
+from anvilmq_broker.gateway.errors import Rejected
 
 NAMES = ["a", "", "a b", "_a.b:c-d", ".a", "-a", "a\n", "ä", "a" * 128, "a" * 129, "ä" * 64, "ä" * 65, "\x7f", "\x85"]
 

@@ -13,9 +13,13 @@ from msgspec.structs import replace
 from anvilmq_broker.domain import commands, ids
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.gateway import limits, mapping, status, trees, validate
+from anvilmq_broker.gateway import limits, status, validate
 from anvilmq_broker.gateway.context import Call, Context
-from anvilmq_broker.gateway.refusals import Rejected, batch_too_large, invalid, required
+from anvilmq_broker.gateway.convert.common import JSON, format_job_id, proto_enum
+from anvilmq_broker.gateway.convert.flows import FlowParser, added_nodes, counts_message, flow_tree_message
+from anvilmq_broker.gateway.convert.jobs import child_error_message, job_message
+from anvilmq_broker.gateway.convert.settlements import parse_lease
+from anvilmq_broker.gateway.errors import Rejected, batch_too_large, invalid, required
 from anvilmq_broker.gateway.services import jobs
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
@@ -31,7 +35,7 @@ async def add_flow(context: Context, call: Call, request: pb.AddFlowRequest) -> 
     """Add one tree."""
     if not request.HasField("root"):
         raise required("root")
-    nodes = trees.Reader(context, call).read_root(request.root, "root")
+    nodes = FlowParser(context, call).read_root(request.root, "root")
     done = await context.submit(commands.AddFlows([nodes]), commands.AddedFlows, call.source)
     return pb.AddFlowResponse(**_added(request.root, nodes, done.first_numbers[0], done.created_ms))
 
@@ -44,7 +48,7 @@ async def add_flow_bulk(context: Context, call: Call, request: pb.AddFlowBulkReq
     flows: list[list[commands.NewNode]] = []
     for index, root in enumerate(request.roots):
         try:
-            flows.append(trees.Reader(context, call).read_root(root, f"roots[{index}]"))
+            flows.append(FlowParser(context, call).read_root(root, f"roots[{index}]"))
         except Rejected as error:
             raise status.failure(error.refused, index=index) from None
     try:
@@ -58,7 +62,7 @@ async def add_flow_bulk(context: Context, call: Call, request: pb.AddFlowBulkReq
 def _added(root: types_pb2.FlowNode, nodes: list[commands.NewNode], first: int, created_ms: int) -> dict[str, Any]:
     """What an answer tells of a tree, as fields: the ids of its nodes, which have numbers from `first` on."""
     job_ids = ids.encode_run(created_ms, first, len(nodes))
-    (top,) = trees.added(nodes, job_ids)
+    (top,) = added_nodes(nodes, job_ids)
     return {"flow_id": job_ids[0], "root": top | {"key": root.key}}
 
 
@@ -82,18 +86,18 @@ async def add_flow_merge(context: Context, call: Call, request: pb.AddFlowMergeR
             )
             call.caller.require(call.scopes, key.queue)
         case "lease":
-            lease = mapping.lease(request.lease)
+            lease = parse_lease(request.lease)
         case _:
             raise invalid("key", "is required, or lease: say under which job")
     validate.batch(len(request.children), "children", context.limits.max_flow_nodes)
-    nodes = trees.Reader(context, call).read_merge(request)
+    nodes = FlowParser(context, call).read_merge(request)
     done = await context.submit(commands.MergeFlow(nodes, key, lease), commands.MergedFlow)
     return pb.AddFlowMergeResponse(
-        flow_id=mapping.job_id(done.flow),
-        target_job_id=mapping.job_id(done.target),
-        target_state=mapping.enum(done.target_state),
+        flow_id=format_job_id(done.flow),
+        target_job_id=format_job_id(done.target),
+        target_state=proto_enum(done.target_state),
         existing=done.existing,
-        children=trees.added(nodes, [mapping.job_id(ref) for ref in done.nodes]),
+        children=added_nodes(nodes, [format_job_id(ref) for ref in done.nodes]),
     )
 
 
@@ -105,7 +109,9 @@ async def get_flow(context: Context, call: Call, request: pb.GetFlowRequest) -> 
     query = commands.GetFlow(ref, request.from_root, depth, children, call.caller.patterns(call.scopes))
     found = await context.query(query, commands.FlowFound)
     call.caller.require(call.scopes, found.root.job.queue)
-    return pb.GetFlowResponse(root=trees.tree(found.root, context.clock.wall_ms()), counts=trees.counts(found.counts))
+    return pb.GetFlowResponse(
+        root=flow_tree_message(found.root, context.clock.wall_ms()), counts=counts_message(found.counts)
+    )
 
 
 async def batch_get_flows(context: Context, call: Call, request: pb.BatchGetFlowsRequest) -> pb.BatchGetFlowsResponse:
@@ -121,7 +127,7 @@ async def batch_get_flows(context: Context, call: Call, request: pb.BatchGetFlow
 
 
 def _summary(it: commands.FlowSummary, now_ms: int) -> pb.FlowSummary:
-    root = mapping.job(it.root, now_ms, full=False)
+    root = job_message(it.root, now_ms, full=False)
     return pb.FlowSummary(
         flow_id=root.job_id,
         state=root.state,
@@ -130,7 +136,7 @@ def _summary(it: commands.FlowSummary, now_ms: int) -> pb.FlowSummary:
         created_at_ms=root.created_at_ms,
         started_at_ms=it.started_at_ms,
         finished_at_ms=root.finished_at_ms,
-        counts=trees.counts(it.counts),
+        counts=counts_message(it.counts),
     )
 
 
@@ -150,17 +156,17 @@ async def get_children_values(
 def _child(child: commands.Child) -> pb.ChildValue:
     message = pb.ChildValue(
         key=child.key,
-        job_id=mapping.job_id(child.ref),
+        job_id=format_job_id(child.ref),
         queue=child.queue,
         name=child.name,
-        state=mapping.enum(child.state),
+        state=proto_enum(child.state),
     )
     if child.state == State.COMPLETED:
         message.value = child.value
-        message.value_content_type = child.value_content_type or mapping.JSON
+        message.value_content_type = child.value_content_type or JSON
     elif child.finish_reason:
-        message.finish_reason = mapping.enum(child.finish_reason)
-        message.error.CopyFrom(mapping.child_error(child))
+        message.finish_reason = proto_enum(child.finish_reason)
+        message.error.CopyFrom(child_error_message(child))
     return message
 
 
@@ -180,7 +186,7 @@ async def list_flows(context: Context, call: Call, request: pb.ListFlowsRequest)
     page = await context.query(query, commands.JobPage)
     now_ms = context.clock.wall_ms()
     return pb.ListFlowsResponse(
-        roots=[mapping.job(record, now_ms, full=False) for record in page.jobs],
+        roots=[job_message(record, now_ms, full=False) for record in page.jobs],
         next_page_token=context.pages.token(request, page.next),
     )
 

@@ -10,9 +10,13 @@ import msgspec
 from anvilmq_broker.domain import commands, ids
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.gateway import limits, mapping, status, validate
+from anvilmq_broker.gateway import limits, status, validate
 from anvilmq_broker.gateway.context import Call, Context
-from anvilmq_broker.gateway.refusals import Rejected, at, batch_too_large, invalid, scope_missing, under
+from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum
+from anvilmq_broker.gateway.convert.job_specs import parse_job_spec
+from anvilmq_broker.gateway.convert.jobs import job_message, parse_job_filter
+from anvilmq_broker.gateway.convert.reports import log_line_message
+from anvilmq_broker.gateway.errors import Rejected, at, batch_too_large, invalid, scope_missing, under
 from anvilmq_proto.v1 import job_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
@@ -49,7 +53,7 @@ async def add_job(context: Context, call: Call, request: pb.AddJobRequest) -> pb
     if not request.HasField("job"):
         raise invalid("job", "is required")
     try:
-        new = mapping.new_job(request.job, context.limits, context.shapes)
+        new = parse_job_spec(request.job, context.limits, context.shapes)
         call.caller.require(call.scopes, new.queue)
         added = await context.submit(commands.AddJobs([new]), commands.AddedJobs, call.source)
     except Rejected as error:
@@ -57,13 +61,13 @@ async def add_job(context: Context, call: Call, request: pb.AddJobRequest) -> pb
     if added.earlier:
         met = added.earlier[0]
         return pb.AddJobResponse(
-            job_id=mapping.job_id(met.ref),
-            state=mapping.enum(met.state),
+            job_id=format_job_id(met.ref),
+            state=proto_enum(met.state),
             existing=True,
-            matched_by=mapping.enum(met.matched_by),
+            matched_by=proto_enum(met.matched_by),
         )
     state = added.states[0] if added.states else State.WAITING
-    return pb.AddJobResponse(job_id=ids.encode(added.created_ms, added.first_number), state=mapping.enum(state))
+    return pb.AddJobResponse(job_id=ids.encode(added.created_ms, added.first_number), state=proto_enum(state))
 
 
 async def add_job_bulk(context: Context, call: Call, request: pb.AddJobBulkRequest) -> pb.AddJobBulkResponse:
@@ -95,7 +99,7 @@ def prepare(context: Context, call: Call, request: Any, size: int) -> Batch:
     jobs: list[commands.NewJob] = []
     places: list[int] | None = None
     refused: list[Rejection] = []
-    new_job, bounds, shapes, allowed = mapping.new_job, context.limits, context.shapes, None
+    new_job, bounds, shapes, allowed = parse_job_spec, context.limits, context.shapes, None
     for index, spec in enumerate(specs):
         try:
             new = new_job(spec, bounds, shapes)
@@ -145,7 +149,7 @@ async def get_job(context: Context, call: Call, request: pb.GetJobRequest) -> pb
     """One job, with the reason why it waits."""
     full = request.view != types_pb2.JOB_VIEW_BASIC
     record = await _find(context, call, request.job_id, full=full, wait=True)
-    return pb.GetJobResponse(job=mapping.job(record, context.clock.wall_ms(), full=full))
+    return pb.GetJobResponse(job=job_message(record, context.clock.wall_ms(), full=full))
 
 
 async def wait_job(context: Context, call: Call, request: pb.WaitJobRequest) -> pb.WaitJobResponse:
@@ -159,7 +163,7 @@ async def wait_job(context: Context, call: Call, request: pb.WaitJobRequest) -> 
         wait = commands.WaitJob(ref, wait_ms, full)
         record = (await context.long_poll(context.query(wait, commands.JobFound))).job
     finished = record.state >= State.COMPLETED
-    return pb.WaitJobResponse(job=mapping.job(record, context.clock.wall_ms(), full=full), finished=finished)
+    return pb.WaitJobResponse(job=job_message(record, context.clock.wall_ms(), full=full), finished=finished)
 
 
 async def list_jobs(context: Context, call: Call, request: pb.ListJobsRequest) -> pb.ListJobsResponse:
@@ -167,7 +171,7 @@ async def list_jobs(context: Context, call: Call, request: pb.ListJobsRequest) -
     allowed = None if request.filter.queue else call.caller.patterns(call.scopes)
     full = request.view == types_pb2.JOB_VIEW_FULL
     query = commands.ListJobs(
-        mapping.job_filter(request.filter, allowed),
+        parse_job_filter(request.filter, allowed),
         validate.page_size(request.page_size),
         context.pages.position(request, int),
         request.oldest_first,
@@ -176,7 +180,7 @@ async def list_jobs(context: Context, call: Call, request: pb.ListJobsRequest) -
     page = await context.query(query, commands.JobPage)
     now_ms = context.clock.wall_ms()
     return pb.ListJobsResponse(
-        jobs=[mapping.job(record, now_ms, full=full) for record in page.jobs],
+        jobs=[job_message(record, now_ms, full=full) for record in page.jobs],
         next_page_token=context.pages.token(request, page.next),
         total=page.total,
         total_is_capped=page.total_is_capped,
@@ -190,7 +194,7 @@ async def list_job_logs(context: Context, call: Call, request: pb.ListJobLogsReq
     ref = await find_ref(context, call, request.job_id)
     page = await context.query(commands.ListJobLogs(ref, size, after), commands.LogPage)
     return pb.ListJobLogsResponse(
-        lines=[mapping.log_line(line) for line in page.lines], next_page_token=context.pages.token(request, page.next)
+        lines=[log_line_message(line) for line in page.lines], next_page_token=context.pages.token(request, page.next)
     )
 
 
@@ -200,16 +204,14 @@ async def cancel_job(context: Context, call: Call, request: pb.CancelJobRequest)
     ref = await find_ref(context, call, request.job_id)
     command = commands.CancelJob(ref, reason, request.cascade, call.caller.patterns(call.scopes))
     done = await submit_within_reach(context, call, command, commands.CancelledJob)
-    return pb.CancelJobResponse(
-        state=mapping.enum(done.state), signalled=done.signalled, ended_before=done.ended_before
-    )
+    return pb.CancelJobResponse(state=proto_enum(done.state), signalled=done.signalled, ended_before=done.ended_before)
 
 
 async def retry_job(context: Context, call: Call, request: pb.RetryJobRequest) -> pb.RetryJobResponse:
     """Run a job that has ended once more."""
     ref = await find_ref(context, call, request.job_id)
     done = await context.submit(commands.RetryJob(ref, request.reset_attempts), commands.RetriedJob)
-    return pb.RetryJobResponse(state=mapping.enum(done.state))
+    return pb.RetryJobResponse(state=proto_enum(done.state))
 
 
 async def delete_job(context: Context, call: Call, request: pb.DeleteJobRequest) -> pb.DeleteJobResponse:
@@ -279,6 +281,6 @@ def _ids(
     fresh = count - len(earlier) - len(refused)
     new = iter(ids.encode_run(added.created_ms, added.first_number, fresh))
     return [
-        "" if index in refused else mapping.job_id(earlier[index].ref) if index in earlier else next(new, "")
+        "" if index in refused else format_job_id(earlier[index].ref) if index in earlier else next(new, "")
         for index in range(count)
     ]

@@ -5,15 +5,17 @@ from __future__ import annotations
 from typing import Any
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.gateway import limits, mapping, validate
+from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.context import Call, Context
+from anvilmq_broker.gateway.convert.common import format_job_id
+from anvilmq_broker.gateway.convert.receipts import receipt_message
 from anvilmq_proto.v1 import receipt_service_pb2 as pb
 
 
 async def get_receipt(context: Context, _call: Call, request: pb.GetReceiptRequest) -> pb.GetReceiptResponse:
     """One receipt by its key."""
     found = await context.query(commands.GetReceipt(*_key(request)), commands.ReceiptFound)
-    return pb.GetReceiptResponse(receipt=mapping.receipt(found.receipt))
+    return pb.GetReceiptResponse(receipt=receipt_message(found.receipt))
 
 
 async def list_receipts(context: Context, _call: Call, request: pb.ListReceiptsRequest) -> pb.ListReceiptsResponse:
@@ -27,7 +29,7 @@ async def list_receipts(context: Context, _call: Call, request: pb.ListReceiptsR
     )
     page = await context.query(query, commands.ReceiptPage)
     return pb.ListReceiptsResponse(
-        receipts=[mapping.receipt(record) for record in page.receipts],
+        receipts=[receipt_message(record) for record in page.receipts],
         next_page_token=context.pages.token(request, page.next),
     )
 
@@ -39,13 +41,13 @@ async def release_receipt(
     created_ms, number = validate.job_id(request.expected_job_id, "expected_job_id")
     command = commands.ReleaseReceipt(*_key(request), commands.JobRef(number, created_ms))
     freed = await context.submit(command, commands.FreedReceipt)
-    return pb.ReleaseReceiptResponse(released=freed.freed, job_id="" if freed.freed else mapping.job_id(freed.holder))
+    return pb.ReleaseReceiptResponse(released=freed.freed, job_id="" if freed.freed else format_job_id(freed.holder))
 
 
 async def delete_receipt(context: Context, _call: Call, request: pb.DeleteReceiptRequest) -> pb.DeleteReceiptResponse:
     """Free a key whoever has it."""
     freed = await context.submit(commands.DeleteReceipt(*_key(request)), commands.FreedReceipt)
-    return pb.DeleteReceiptResponse(deleted=freed.freed, job_id=mapping.job_id(freed.holder))
+    return pb.DeleteReceiptResponse(deleted=freed.freed, job_id=format_job_id(freed.holder))
 
 
 def _key(request: Any) -> tuple[str, str, str]:

@@ -8,9 +8,17 @@ from typing import Final
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.schedules import describe
-from anvilmq_broker.gateway import definitions, limits, mapping, validate
+from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.context import Call, Context
-from anvilmq_broker.gateway.refusals import Rejected, required
+from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum
+from anvilmq_broker.gateway.convert.owners import parse_owner
+from anvilmq_broker.gateway.convert.schedulers import (
+    parse_schedule,
+    parse_scheduler_name,
+    parse_scheduler_spec,
+    scheduler_message,
+)
+from anvilmq_broker.gateway.errors import Rejected, required
 from anvilmq_broker.gateway.services import templates
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 
@@ -26,24 +34,22 @@ async def upsert_scheduler(
     if not request.HasField("scheduler"):
         raise required("scheduler")
     wanted = request.scheduler
-    name = definitions.scheduler_name(wanted.name, "scheduler.name")
+    name = parse_scheduler_name(wanted.name, "scheduler.name")
     if not wanted.HasField("spec"):
         raise required("scheduler.spec")
-    spec = definitions.scheduler_spec(wanted.spec, "scheduler.spec", context.limits)
-    owner = definitions.owner(wanted.owner, "scheduler.owner") if wanted.HasField("owner") else None
+    spec = parse_scheduler_spec(wanted.spec, "scheduler.spec", context.limits)
+    owner = parse_owner(wanted.owner, "scheduler.owner") if wanted.HasField("owner") else None
     await _require(context, call, spec)
     await _reach_stored(context, call, name)
     command = commands.UpsertScheduler(name, spec, owner, request.dry_run, request.adopt)
     done = await context.submit(command, commands.UpsertedScheduler)
-    return pb.UpsertSchedulerResponse(
-        scheduler=definitions.scheduler(done.scheduler), outcome=mapping.enum(done.outcome)
-    )
+    return pb.UpsertSchedulerResponse(scheduler=scheduler_message(done.scheduler), outcome=proto_enum(done.outcome))
 
 
 async def get_scheduler(context: Context, call: Call, request: pb.GetSchedulerRequest) -> pb.GetSchedulerResponse:
     """One definition by its name."""
-    record = await _find(context, call, definitions.scheduler_name(request.name))
-    return pb.GetSchedulerResponse(scheduler=definitions.scheduler(record))
+    record = await _find(context, call, parse_scheduler_name(request.name))
+    return pb.GetSchedulerResponse(scheduler=scheduler_message(record))
 
 
 async def list_schedulers(context: Context, call: Call, request: pb.ListSchedulersRequest) -> pb.ListSchedulersResponse:
@@ -58,7 +64,7 @@ async def list_schedulers(context: Context, call: Call, request: pb.ListSchedule
     )
     page = await context.query(query, commands.SchedulerPage)
     return pb.ListSchedulersResponse(
-        schedulers=[definitions.scheduler(record) for record in page.schedulers],
+        schedulers=[scheduler_message(record) for record in page.schedulers],
         next_page_token=context.pages.token(request, page.next or None),
     )
 
@@ -67,8 +73,8 @@ async def delete_scheduler(
     context: Context, call: Call, request: pb.DeleteSchedulerRequest
 ) -> pb.DeleteSchedulerResponse:
     """Delete a definition; its jobs go on."""
-    name = definitions.scheduler_name(request.name)
-    owner = definitions.owner(request.owner, "owner") if request.HasField("owner") else None
+    name = parse_scheduler_name(request.name)
+    owner = parse_owner(request.owner, "owner") if request.HasField("owner") else None
     await _reach_stored(context, call, name)
     command = commands.DeleteScheduler(name, owner, request.allow_missing)
     done = await context.submit(command, commands.DeletedScheduler)
@@ -79,21 +85,21 @@ async def set_scheduler_suspended(
     context: Context, call: Call, request: pb.SetSchedulerSuspendedRequest
 ) -> pb.SetSchedulerSuspendedResponse:
     """Suspend or resume a definition; what would have been due meanwhile is not caught up."""
-    name = definitions.scheduler_name(request.name)
+    name = parse_scheduler_name(request.name)
     await _reach_stored(context, call, name)
     done = await context.submit(commands.SuspendScheduler(name, request.suspended), commands.SchedulerFound)
-    return pb.SetSchedulerSuspendedResponse(scheduler=definitions.scheduler(done.scheduler))
+    return pb.SetSchedulerSuspendedResponse(scheduler=scheduler_message(done.scheduler))
 
 
 async def trigger_scheduler(
     context: Context, call: Call, request: pb.TriggerSchedulerRequest
 ) -> pb.TriggerSchedulerResponse:
     """One run now."""
-    name = definitions.scheduler_name(request.name)
+    name = parse_scheduler_name(request.name)
     run_key = validate.plain_text(request.run_key, "run_key", limits.MAX_RUN_KEY_BYTES)
     await _reach_stored(context, call, name)
     done = await context.submit(commands.TriggerScheduler(name, run_key), commands.TriggeredScheduler)
-    run = mapping.job_id(done.run)
+    run = format_job_id(done.run)
     if done.is_flow:
         return pb.TriggerSchedulerResponse(flow_id=run, existing=done.existing)
     return pb.TriggerSchedulerResponse(job_id=run, existing=done.existing)
@@ -103,7 +109,7 @@ async def preview_schedule(
     context: Context, _call: Call, request: pb.PreviewScheduleRequest
 ) -> pb.PreviewScheduleResponse:
     """The next ticks, the expression in words, what the clocks' changes do to it; nothing is stored."""
-    spec = definitions.schedule_of(request, "schedule")
+    spec = parse_schedule(request, "schedule")
     count = validate.number(request.count, "count", 0, MAX_PREVIEW) or DEFAULT_PREVIEW
     after_ms = validate.instant(request.after_at_ms, "after_at_ms") or context.clock.wall_ms()
     # Ticks that are decades apart take a second to find: other calls go on meanwhile.

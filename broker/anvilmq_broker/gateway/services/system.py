@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.gateway import definitions, features, limits, mapping, validate
+from anvilmq_broker.gateway import features, limits, validate
 from anvilmq_broker.gateway.context import Call, Context
-from anvilmq_broker.gateway.refusals import required
+from anvilmq_broker.gateway.convert.common import proto_enum
+from anvilmq_broker.gateway.convert.owners import definition_message, parse_owner, parse_owner_filter
+from anvilmq_broker.gateway.convert.schedulers import parse_scheduler_name
+from anvilmq_broker.gateway.errors import required
 from anvilmq_proto.v1 import system_service_pb2 as pb
 
 
@@ -20,7 +23,7 @@ async def get_server_info(context: Context, _call: Call, _request: pb.GetServerI
         instance_id=hello.instance_id,
         started_at_ms=hello.started_at_ms,
         now_at_ms=info.now_ms,
-        durability=mapping.enum(info.durability),
+        durability=proto_enum(info.durability),
         limits=limits_message(context.limits),
         schema_version=info.schema_version,
     )
@@ -31,15 +34,15 @@ async def list_definitions(
 ) -> pb.ListDefinitionsResponse:
     """One page of the definitions that have an owner, for its controller to compare."""
     query = commands.ListDefinitions(
-        definitions.owner_filter(request.owner_namespace, "owner_namespace"),
-        definitions.owner_filter(request.owner_kind, "owner_kind"),
-        definitions.owner_filter(request.owner_manager, "owner_manager"),
+        parse_owner_filter(request.owner_namespace, "owner_namespace"),
+        parse_owner_filter(request.owner_kind, "owner_kind"),
+        parse_owner_filter(request.owner_manager, "owner_manager"),
         validate.page_size(request.page_size),
         context.pages.position(request, tuple[str, str, str, int, str]),
     )
     page = await context.query(query, commands.DefinitionPage)
     return pb.ListDefinitionsResponse(
-        definitions=[definitions.definition(record) for record in page.definitions],
+        definitions=[definition_message(record) for record in page.definitions],
         next_page_token=context.pages.token(request, page.next),
     )
 
@@ -50,10 +53,10 @@ async def release_definition(
     """Take the owner off a definition, which goes on."""
     if request.type not in (pb.DEFINITION_TYPE_SCHEDULER, pb.DEFINITION_TYPE_FLOW_TEMPLATE):
         raise required("type")
-    name = definitions.scheduler_name(request.name)
+    name = parse_scheduler_name(request.name)
     if not request.HasField("owner"):
         raise required("owner")
-    command = commands.ReleaseDefinition(name, definitions.owner(request.owner, "owner"), int(request.type))
+    command = commands.ReleaseDefinition(name, parse_owner(request.owner, "owner"), int(request.type))
     done = await context.submit(command, commands.ReleasedDefinition)
     return pb.ReleaseDefinitionResponse(released=done.released)
 

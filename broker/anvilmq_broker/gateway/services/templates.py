@@ -5,9 +5,17 @@ from __future__ import annotations
 from typing import Final
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.gateway import definitions, limits, mapping, templates, validate
+from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.context import Call, Context
-from anvilmq_broker.gateway.refusals import Rejected, required
+from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum
+from anvilmq_broker.gateway.convert.owners import parse_owner
+from anvilmq_broker.gateway.convert.templates import (
+    parse_parameters,
+    parse_template,
+    template_message,
+    template_tree_message,
+)
+from anvilmq_broker.gateway.errors import Rejected, required
 from anvilmq_proto.v1 import flow_template_service_pb2 as pb
 
 _NOT_FOUND: Final = "TEMPLATE_NOT_FOUND"
@@ -21,12 +29,12 @@ async def upsert_flow_template(
         raise required("template")
     wanted = request.template
     name = validate.queue(wanted.name, "template.name")
-    spec = templates.spec(context, call, wanted)
-    owner = definitions.owner(wanted.owner, "template.owner") if wanted.HasField("owner") else None
+    spec = parse_template(context, call, wanted)
+    owner = parse_owner(wanted.owner, "template.owner") if wanted.HasField("owner") else None
     await reach(context, call, name, missing_is_fine=True)
     command = commands.UpsertTemplate(name, spec, owner, request.dry_run, request.adopt)
     done = await context.submit(command, commands.UpsertedTemplate)
-    return pb.UpsertFlowTemplateResponse(template=templates.message(done.template), outcome=mapping.enum(done.outcome))
+    return pb.UpsertFlowTemplateResponse(template=template_message(done.template), outcome=proto_enum(done.outcome))
 
 
 async def get_flow_template(
@@ -34,7 +42,7 @@ async def get_flow_template(
 ) -> pb.GetFlowTemplateResponse:
     """One template by its name."""
     record = await _find(context, call, validate.queue(request.name, "name"))
-    return pb.GetFlowTemplateResponse(template=templates.message(record))
+    return pb.GetFlowTemplateResponse(template=template_message(record))
 
 
 async def list_flow_templates(
@@ -49,7 +57,7 @@ async def list_flow_templates(
     )
     page = await context.query(query, commands.TemplatePage)
     return pb.ListFlowTemplatesResponse(
-        templates=[templates.message(record) for record in page.templates],
+        templates=[template_message(record) for record in page.templates],
         next_page_token=context.pages.token(request, page.next or None),
     )
 
@@ -59,7 +67,7 @@ async def delete_flow_template(
 ) -> pb.DeleteFlowTemplateResponse:
     """Delete a template; its flows go on."""
     name = validate.queue(request.name, "name")
-    owner = definitions.owner(request.owner, "owner") if request.HasField("owner") else None
+    owner = parse_owner(request.owner, "owner") if request.HasField("owner") else None
     await reach(context, call, name, missing_is_fine=True)
     command = commands.DeleteTemplate(name, owner, request.allow_missing, request.force)
     done = await context.submit(command, commands.DeletedTemplate)
@@ -73,7 +81,7 @@ async def run_flow_template(
     name = validate.queue(request.template, "template")
     command = commands.RunTemplate(
         name,
-        templates.parameters_json(request.parameters_json, "parameters_json"),
+        parse_parameters(request.parameters_json, "parameters_json"),
         validate.plain_text(request.run_key, "run_key", limits.MAX_RUN_KEY_BYTES),
         validate.headers(request.headers) or None,
         request.dry_run,
@@ -82,10 +90,10 @@ async def run_flow_template(
     await reach(context, call, name, missing_is_fine=bool(request.run_key))
     done = await context.submit(command, commands.RanTemplate)
     response = pb.RunFlowTemplateResponse(
-        flow_id=mapping.job_id(done.flow), existing=done.existing, content_hash=done.content_hash
+        flow_id=format_job_id(done.flow), existing=done.existing, content_hash=done.content_hash
     )
     if done.nodes:
-        response.rendered.CopyFrom(templates.tree(done.nodes))
+        response.rendered.CopyFrom(template_tree_message(done.nodes))
     return response
 
 

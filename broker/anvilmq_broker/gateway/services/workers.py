@@ -10,9 +10,14 @@ from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.state import InterruptCause
-from anvilmq_broker.gateway import frames, limits, mapping, status, validate
+from anvilmq_broker.gateway import limits, status, validate
 from anvilmq_broker.gateway.context import Call, Context
-from anvilmq_broker.gateway.refusals import Rejected, at, scope_missing, too_many_entries, under
+from anvilmq_broker.gateway.convert.common import proto_enum
+from anvilmq_broker.gateway.convert.deliveries import append_deliveries, append_interrupts, count_fitting, lease_of
+from anvilmq_broker.gateway.convert.reports import parse_log_lines, parse_progress
+from anvilmq_broker.gateway.convert.settlements import SettlementParser, parse_lease
+from anvilmq_broker.gateway.convert.workers import parse_worker, worker_message
+from anvilmq_broker.gateway.errors import Rejected, at, scope_missing, too_many_entries, under
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1 import worker_service_pb2 as pb
 
@@ -29,7 +34,7 @@ class SettleBatch(msgspec.Struct):
     def answer(self, outcome: commands.Settled) -> pb.SettleJobsResponse:
         """The response, once the engine has said what became of the command."""
         if self.places is None:
-            response = pb.SettleJobsResponse(seq=self.seq, states=mapping.enum(outcome.states))
+            response = pb.SettleJobsResponse(seq=self.seq, states=proto_enum(outcome.states))
             response.errors.extend(status.item_error(each, each.index) for each in outcome.refused)
             return response
         states = [0] * self.count
@@ -37,7 +42,7 @@ class SettleBatch(msgspec.Struct):
             states[place] = state
         errors = [*self.refused, *(at(each, self.places[each.index]) for each in outcome.refused)]
         errors.sort(key=lambda each: each.index)
-        response = pb.SettleJobsResponse(seq=self.seq, states=mapping.enum(states))
+        response = pb.SettleJobsResponse(seq=self.seq, states=proto_enum(states))
         response.errors.extend(status.item_error(each, each.index) for each in errors)
         return response
 
@@ -52,14 +57,14 @@ class RenewBatch(msgspec.Struct):
     def answer(self, outcome: commands.Renewed) -> pb.RenewLeasesResponse:
         """The response, once the engine has said which leases are lost."""
         response = pb.RenewLeasesResponse(seq=self.seq)
-        mapping.put_interrupts(response.interrupts, outcome.interrupts)
+        append_interrupts(response.interrupts, outcome.interrupts)
         put_lost(response.interrupts, self.dead)
         return response
 
 
 async def claim_jobs(context: Context, call: Call, request: pb.ClaimJobsRequest) -> pb.ClaimJobsResponse:
     """Start up to max_jobs jobs for a caller without a session."""
-    worker = mapping.worker_identity(request.worker, call.caller)
+    worker = parse_worker(request.worker, call.caller)
     validate.batch(len(request.queues), "queues", limits.MAX_POOL_QUEUES, too_many_entries)
     queues = [validate.queue(queue, f"queues[{index}]") for index, queue in enumerate(request.queues)]
     for queue in queues:
@@ -74,10 +79,10 @@ async def claim_jobs(context: Context, call: Call, request: pb.ClaimJobsRequest)
     # A replayed claim may have been made with another token of this identity, or before the token lost a queue.
     for queue in {delivery.queue for delivery in claimed.deliveries}:
         call.caller.require(call.scopes, queue)
-    count = frames.fitting(claimed.deliveries, limits.MAX_FRAME_BYTES, limits.MAX_CLAIM_JOBS)
+    count = count_fitting(claimed.deliveries, limits.MAX_FRAME_BYTES, limits.MAX_CLAIM_JOBS)
     _undeliver(context, claimed.deliveries[count:])
     response = pb.ClaimJobsResponse()
-    mapping.put_deliveries(response.deliveries, claimed.deliveries[:count])
+    append_deliveries(response.deliveries, claimed.deliveries[:count])
     return response
 
 
@@ -99,13 +104,13 @@ async def report_progress(
     context: Context, _call: Call, request: pb.ReportProgressRequest
 ) -> pb.ReportProgressResponse:
     """Keep the progress of a running attempt."""
-    await context.submit(mapping.progress(request), commands.Done)
+    await context.submit(parse_progress(request), commands.Done)
     return pb.ReportProgressResponse()
 
 
 async def append_job_logs(context: Context, _call: Call, request: pb.AppendJobLogsRequest) -> pb.AppendJobLogsResponse:
     """Keep log lines of a running attempt."""
-    await context.submit(mapping.log_lines(request), commands.Done)
+    await context.submit(parse_log_lines(request), commands.Done)
     return pb.AppendJobLogsResponse()
 
 
@@ -118,7 +123,7 @@ async def list_workers(context: Context, call: Call, request: pb.ListWorkersRequ
     query = commands.ListWorkers(request.queue, validate.page_size(request.page_size), after, allowed)
     page = await context.query(query, commands.WorkerPage)
     return pb.ListWorkersResponse(
-        workers=[mapping.worker(record) for record in page.workers],
+        workers=[worker_message(record) for record in page.workers],
         next_page_token=context.pages.token(request, page.next or None),
     )
 
@@ -140,7 +145,7 @@ def settle_batch(request: pb.SettleJobsRequest, path: str = "", *, patient: bool
     good: list[commands.Settlement] = []
     places: list[int] | None = None
     refused: list[Rejection] = []
-    map_one = mapping.Settlements().map
+    map_one = SettlementParser().map
     for index, item in enumerate(request.settlements):
         try:
             good.append(map_one(item))
@@ -169,7 +174,7 @@ def leases(items: Iterable[types_pb2.Lease], path: str) -> tuple[list[commands.L
     dead: list[types_pb2.Lease] = []
     for index, item in enumerate(items):
         try:
-            good.append(mapping.lease(item))
+            good.append(parse_lease(item))
         except Rejected as error:
             if error.refused.reason != "LEASE_LOST":
                 raise Rejected(under(error.refused, f"{path}[{index}].")) from None
@@ -187,7 +192,7 @@ def put_lost(target: Iterable[pb.Interrupt], dead: Iterable[types_pb2.Lease]) ->
 
 def _undeliver(context: Context, deliveries: list[commands.Delivery]) -> None:
     if deliveries and context.ready:
-        context.broker.attach(commands.Undeliver(0, [frames.lease_of(one) for one in deliveries]))
+        context.broker.attach(commands.Undeliver(0, [lease_of(one) for one in deliveries]))
 
 
 async def _sessions_to_drain(context: Context, call: Call, worker_id: str) -> list[str]:

@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 from google.protobuf.message import Message
 
-from anvilmq_broker.gateway.auth import Caller
+from anvilmq_broker.gateway.auth.tokens import Caller
 
 
 class Where(Enum):

@@ -13,9 +13,9 @@ from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.gateway import status
 from anvilmq_broker.gateway.context import Call, Context, expected
-from anvilmq_broker.gateway.refusals import Rejected, draining, drop_tracebacks, malformed, not_ready
+from anvilmq_broker.gateway.errors import Rejected, draining, drop_tracebacks, malformed, not_ready
 from anvilmq_broker.gateway.services import jobs
-from anvilmq_broker.gateway.wire import Wire
+from anvilmq_broker.gateway.streams.wire import Wire
 from anvilmq_broker.ipc.link import EngineLost
 from anvilmq_proto.v1 import job_service_pb2 as pb
 

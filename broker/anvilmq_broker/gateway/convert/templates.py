@@ -1,4 +1,4 @@
-"""protobuf ↔ domain of flow templates; each value is checked on its way in, faults of the tree are TEMPLATE_INVALID."""
+"""Conversion of flow templates and their parameters."""
 
 from __future__ import annotations
 
@@ -10,9 +10,13 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.flows import parameters
-from anvilmq_broker.gateway import definitions, limits, mapping, trees, validate
+from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.context import Call, Context
-from anvilmq_broker.gateway.refusals import (
+from anvilmq_broker.gateway.convert.common import proto_enum
+from anvilmq_broker.gateway.convert.flows import FlowParser
+from anvilmq_broker.gateway.convert.job_specs import job_spec_message
+from anvilmq_broker.gateway.convert.owners import owner_message
+from anvilmq_broker.gateway.errors import (
     Rejected,
     invalid,
     parameter_invalid,
@@ -30,19 +34,19 @@ _ABSOLUTE: Final = {
 }
 
 
-def spec(context: Context, call: Call, template: pb.FlowTemplate) -> commands.TemplateSpec:
+def parse_template(context: Context, call: Call, template: pb.FlowTemplate) -> commands.TemplateSpec:
     """What a template says, checked alone; every node's queue is one that the caller reaches."""
     if not template.HasField("root"):
         raise required("template.root")
     if len(template.parameters) > MAX_PARAMETERS:
         raise too_many_entries("template.parameters", len(template.parameters), MAX_PARAMETERS)
     description = validate.text(template.description, "template.description", limits.MAX_DESCRIPTION_BYTES)
-    declared = [_parameter(it, f"template.parameters[{place}]") for place, it in enumerate(template.parameters)]
+    declared = [_parse_parameter(it, f"template.parameters[{place}]") for place, it in enumerate(template.parameters)]
     if (refused := parameters.check(declared, "template.parameters")) is not None:
         raise Rejected(refused)
     try:
-        _refuse_absolute(template.root, "template.root")
-        nodes = trees.Reader(context, call).read_template(template.root, "template.root")
+        _reject_absolute_times(template.root, "template.root")
+        nodes = FlowParser(context, call).read_template(template.root, "template.root")
     except Rejected as error:
         if error.refused.reason != "INVALID_FIELD":
             raise
@@ -50,7 +54,7 @@ def spec(context: Context, call: Call, template: pb.FlowTemplate) -> commands.Te
     return commands.TemplateSpec(nodes, declared, description)
 
 
-def _parameter(it: pb.FlowParameter, field: str) -> parameters.Parameter:
+def _parse_parameter(it: pb.FlowParameter, field: str) -> parameters.Parameter:
     if len(it.enum_json) > MAX_VALUES:
         raise too_many_entries(f"{field}.enum_json", len(it.enum_json), MAX_VALUES)
     return parameters.Parameter(
@@ -62,15 +66,15 @@ def _parameter(it: pb.FlowParameter, field: str) -> parameters.Parameter:
     )
 
 
-def _refuse_absolute(node: types_pb2.FlowNode, path: str) -> None:
+def _reject_absolute_times(node: types_pb2.FlowNode, path: str) -> None:
     for field, why in _ABSOLUTE.items():
         if getattr(node.job, field):
             raise invalid(f"{path}.job.{field}", why)
     for place, child in enumerate(node.children):
-        _refuse_absolute(child, f"{path}.children[{place}]")
+        _reject_absolute_times(child, f"{path}.children[{place}]")
 
 
-def parameters_json(text: str, field: str) -> str:
+def parse_parameters(text: str, field: str) -> str:
     """Parameters of a run: one JSON object, or nothing."""
     if not text:
         return ""
@@ -84,10 +88,7 @@ def parameters_json(text: str, field: str) -> str:
     return text
 
 
-# ----------------------------------------------------------------------------------------------- outwards
-
-
-def message(record: commands.TemplateRecord) -> pb.FlowTemplate:
+def template_message(record: commands.TemplateRecord) -> pb.FlowTemplate:
     """A template as readers see it; without its tree when the record has none."""
     told = pb.FlowTemplate(
         name=record.name,
@@ -99,21 +100,21 @@ def message(record: commands.TemplateRecord) -> pb.FlowTemplate:
         updated_at_ms=record.updated_at_ms,
     )
     if record.spec.nodes:
-        told.root.CopyFrom(tree(record.spec.nodes))
+        told.root.CopyFrom(template_tree_message(record.spec.nodes))
     if record.owner is not None:
-        told.owner.CopyFrom(definitions.owner_message(record.owner))
+        told.owner.CopyFrom(owner_message(record.owner))
     return told
 
 
-def tree(nodes: Sequence[commands.NewNode]) -> types_pb2.FlowNode:
+def template_tree_message(nodes: Sequence[commands.NewNode]) -> types_pb2.FlowNode:
     """The nodes as a tree."""
     made: list[types_pb2.FlowNode] = []
     root = types_pb2.FlowNode()
     for node in nodes:
         place = root if node.parent < 0 else made[node.parent].children.add()
-        place.job.CopyFrom(mapping.job_spec(node.job))
+        place.job.CopyFrom(job_spec_message(node.job))
         if node.parent >= 0:
-            place.key, place.on_failure = node.key, mapping.enum(node.on_failure)
+            place.key, place.on_failure = node.key, proto_enum(node.on_failure)
         made.append(place)
     return root
 
@@ -121,7 +122,7 @@ def tree(nodes: Sequence[commands.NewNode]) -> types_pb2.FlowNode:
 def _parameter_message(it: parameters.Parameter) -> pb.FlowParameter:
     return pb.FlowParameter(
         name=it.name,
-        type=mapping.enum(it.type),
+        type=proto_enum(it.type),
         default_json=it.default_json,
         description=it.description,
         enum_json=it.enum_json,

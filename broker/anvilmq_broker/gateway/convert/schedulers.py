@@ -1,11 +1,7 @@
-"""protobuf ↔ domain of recurring definitions and their owners; each value is checked on its way in (api 9.13-9.16).
-
-Every fault of a schedule is SCHEDULE_INVALID, of its zone TIME_ZONE_UNKNOWN, with the path of the field in the request.
-"""
+"""Conversion of schedulers and their schedules."""
 
 from __future__ import annotations
 
-import re
 from typing import Any, Final
 
 import msgspec
@@ -14,41 +10,38 @@ from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.schedules import schedule
 from anvilmq_broker.domain.state import CatchUp, Concurrency
-from anvilmq_broker.gateway import limits, mapping, validate
-from anvilmq_broker.gateway.refusals import (
+from anvilmq_broker.gateway import limits, validate
+from anvilmq_broker.gateway.convert.common import enum_or_default, format_job_id, proto_enum
+from anvilmq_broker.gateway.convert.job_specs import job_spec_message, parse_job_spec
+from anvilmq_broker.gateway.convert.owners import owner_message
+from anvilmq_broker.gateway.errors import (
     Rejected,
     invalid,
     parameter_invalid,
-    required,
     schedule_invalid,
     under,
 )
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
-from anvilmq_proto.v1 import system_service_pb2, types_pb2
 
 DEFAULT_CATCH_UP_RUNS: Final = 100
 MAX_CATCH_UP_RUNS: Final = 1_000
-_RESOURCE_NAME: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9])?")
-_MAX_OWNER_TEXT: Final = 253
-
-# ------------------------------------------------------------------------------------------------ inwards
 
 
-def scheduler_name(text: str, field: str = "name") -> str:
+def parse_scheduler_name(text: str, field: str = "name") -> str:
     """A definition's name: the letters of a queue's."""
     return validate.queue(text, field)
 
 
-def scheduler_spec(message: pb.SchedulerSpec, field: str, bounds: limits.Limits) -> commands.SchedulerSpec:
+def parse_scheduler_spec(message: pb.SchedulerSpec, field: str, bounds: limits.Limits) -> commands.SchedulerSpec:
     """A definition's content, checked alone, with defaults filled in. field: its path, such as "scheduler.spec"."""
-    timing = schedule_of(message, f"{field}.schedule")
+    timing = parse_schedule(message, f"{field}.schedule")
     runs = message.max_catch_up_runs if message.HasField("max_catch_up_runs") else DEFAULT_CATCH_UP_RUNS
     return msgspec.structs.replace(
         timing,
-        job=_job(message, field, bounds) if message.WhichOneof("target") != "flow" else None,
-        flow=_flow(message.flow, f"{field}.flow") if message.WhichOneof("target") == "flow" else None,
-        concurrency_policy=mapping.known(pb.ConcurrencyPolicy, message.concurrency_policy) or int(Concurrency.ALLOW),
-        catch_up=mapping.known(pb.CatchUpPolicy, message.catch_up) or int(CatchUp.LATEST),
+        job=_parse_job_target(message, field, bounds) if message.WhichOneof("target") != "flow" else None,
+        flow=_parse_flow_target(message.flow, f"{field}.flow") if message.WhichOneof("target") == "flow" else None,
+        concurrency_policy=enum_or_default(pb.ConcurrencyPolicy, message.concurrency_policy) or int(Concurrency.ALLOW),
+        catch_up=enum_or_default(pb.CatchUpPolicy, message.catch_up) or int(CatchUp.LATEST),
         max_catch_up_runs=validate.number(runs, f"{field}.max_catch_up_runs", 1, MAX_CATCH_UP_RUNS),
         starting_deadline_ms=validate.duration(message.starting_deadline_ms, f"{field}.starting_deadline_ms"),
         suspended=message.suspended if message.HasField("suspended") else None,
@@ -56,7 +49,7 @@ def scheduler_spec(message: pb.SchedulerSpec, field: str, bounds: limits.Limits)
     )
 
 
-def schedule_of(message: pb.SchedulerSpec | pb.PreviewScheduleRequest, field: str) -> commands.SchedulerSpec:
+def parse_schedule(message: pb.SchedulerSpec | pb.PreviewScheduleRequest, field: str) -> commands.SchedulerSpec:
     """The timing of a message with a `schedule`, in a spec without a target. Raises Rejected SCHEDULE_INVALID."""
     if not message.HasField("schedule"):
         raise schedule_invalid(field, "is required: set cron or every_ms in it")
@@ -64,9 +57,9 @@ def schedule_of(message: pb.SchedulerSpec | pb.PreviewScheduleRequest, field: st
     timing = it.WhichOneof("timing")
     try:
         if timing == "cron":
-            found = _cron(it, field)
+            found = _parse_cron(it, field)
         elif timing == "every_ms":
-            found = _every(it, field)
+            found = _parse_interval(it, field)
         else:
             raise schedule_invalid(field, "needs one of cron and every_ms")
     except schedule.Invalid as error:
@@ -75,41 +68,14 @@ def schedule_of(message: pb.SchedulerSpec | pb.PreviewScheduleRequest, field: st
     return _with_bounds(found, it, field)
 
 
-def owner(message: types_pb2.Owner, field: str) -> commands.Owner:
-    """The custom resource that a request comes from."""
-    for part in ("kind", "namespace", "name", "uid"):
-        if not getattr(message, part):
-            raise required(f"{field}.{part}")
-    for part in ("kind", "namespace", "name"):
-        # They stand in a command that a refusal tells its reader to type.
-        if _RESOURCE_NAME.fullmatch(getattr(message, part)) is None:
-            raise invalid(f"{field}.{part}", "must be 1-253 of A-Z a-z 0-9 . - as Kubernetes has it")
-    validate.number(message.generation, f"{field}.generation", 0, limits.MAX_INTEGER)
-    return commands.Owner(
-        kind=message.kind,
-        namespace=message.namespace,
-        name=message.name,
-        uid=validate.plain_text(message.uid, f"{field}.uid", limits.MAX_NAME_BYTES),
-        generation=message.generation,
-        spec_hash=validate.plain_text(message.spec_hash, f"{field}.spec_hash", limits.MAX_NAME_BYTES),
-        manager=validate.plain_text(message.manager, f"{field}.manager", _MAX_OWNER_TEXT),
-        retain=message.retain,
-    )
-
-
-def owner_filter(text: str, field: str) -> str:
-    """What a list of definitions is narrowed to; "" = everything."""
-    return validate.plain_text(text, field, _MAX_OWNER_TEXT)
-
-
-def _cron(it: pb.Schedule, field: str) -> commands.SchedulerSpec:
+def _parse_cron(it: pb.Schedule, field: str) -> commands.SchedulerSpec:
     if it.offset_ms:
         raise schedule_invalid(f"{field}.offset_ms", "is for every_ms: leave it out with cron")
     parsed = schedule.parse_cron(it.cron, it.time_zone)
     return commands.SchedulerSpec(cron=it.cron.strip(), time_zone=parsed.zone_name)
 
 
-def _every(it: pb.Schedule, field: str) -> commands.SchedulerSpec:
+def _parse_interval(it: pb.Schedule, field: str) -> commands.SchedulerSpec:
     if it.time_zone:
         raise schedule_invalid(f"{field}.time_zone", "every_ms is counted in UTC: leave time_zone out, or use cron")
     if it.every_ms > limits.MAX_DURATION_MS:
@@ -146,19 +112,19 @@ _NOT_IN_TEMPLATES: Final = {
 }
 
 
-def _job(message: pb.SchedulerSpec, field: str, bounds: limits.Limits) -> commands.NewJob:
+def _parse_job_target(message: pb.SchedulerSpec, field: str, bounds: limits.Limits) -> commands.NewJob:
     if message.WhichOneof("target") != "job":
         raise invalid(f"{field}.job", "is required, or flow: say what a tick makes")
     for name, _ in message.job.ListFields():
         if (why := _NOT_IN_TEMPLATES.get(name.name)) is not None:
             raise invalid(f"{field}.job.{name.name}", why)
     try:
-        return mapping.new_job(message.job, bounds)
+        return parse_job_spec(message.job, bounds)
     except Rejected as error:
         raise Rejected(under(error.refused, f"{field}.job.")) from None
 
 
-def _flow(target: pb.FlowTarget, field: str) -> commands.FlowTarget:
+def _parse_flow_target(target: pb.FlowTarget, field: str) -> commands.FlowTarget:
     name = validate.queue(target.template, f"{field}.template")
     text = target.parameters_json
     if text:
@@ -170,10 +136,7 @@ def _flow(target: pb.FlowTarget, field: str) -> commands.FlowTarget:
     return commands.FlowTarget(name, text)
 
 
-# ----------------------------------------------------------------------------------------------- outwards
-
-
-def scheduler(record: commands.SchedulerRecord) -> pb.Scheduler:
+def scheduler_message(record: commands.SchedulerRecord) -> pb.Scheduler:
     """A definition as readers see it."""
     message = pb.Scheduler(
         name=record.name,
@@ -182,9 +145,9 @@ def scheduler(record: commands.SchedulerRecord) -> pb.Scheduler:
         content_hash=record.content_hash,
         next_tick_at_ms=record.next_tick_at_ms,
         last_tick_at_ms=record.last_tick_at_ms,
-        last_job_id="" if record.last_is_flow else mapping.job_id(record.last_run),
-        last_flow_id=mapping.job_id(record.last_run) if record.last_is_flow else "",
-        last_state=mapping.enum(record.last_state),
+        last_job_id="" if record.last_is_flow else format_job_id(record.last_run),
+        last_flow_id=format_job_id(record.last_run) if record.last_is_flow else "",
+        last_state=proto_enum(record.last_state),
         run_count=record.run_count,
         skipped_count=record.skipped_count,
         missed_count=record.missed_count,
@@ -198,31 +161,16 @@ def scheduler(record: commands.SchedulerRecord) -> pb.Scheduler:
     return message
 
 
-def definition(record: commands.DefinitionRecord) -> system_service_pb2.Definition:
-    """A definition as its owner's controller compares it."""
-    return system_service_pb2.Definition(
-        type=mapping.enum(record.type),
-        name=record.name,
-        owner=owner_message(record.owner),
-        last_tick_at_ms=record.last_tick_at_ms,
-        next_tick_at_ms=record.next_tick_at_ms,
-        last_job_id="" if record.last_is_flow else mapping.job_id(record.last_run),
-        last_flow_id=mapping.job_id(record.last_run) if record.last_is_flow else "",
-        problem_reason=record.problem_reason,
-        problem_message=record.problem_message,
-    )
-
-
 def _spec_message(spec: commands.SchedulerSpec) -> pb.SchedulerSpec:
     target = spec.flow
     return pb.SchedulerSpec(
         schedule=_schedule_message(spec),
-        job=None if spec.job is None else mapping.job_spec(spec.job),
+        job=None if spec.job is None else job_spec_message(spec.job),
         flow=None
         if target is None
         else pb.FlowTarget(template=target.template, parameters_json=target.parameters_json),
-        concurrency_policy=mapping.enum(spec.concurrency_policy),
-        catch_up=mapping.enum(spec.catch_up),
+        concurrency_policy=proto_enum(spec.concurrency_policy),
+        catch_up=proto_enum(spec.catch_up),
         max_catch_up_runs=spec.max_catch_up_runs,
         starting_deadline_ms=spec.starting_deadline_ms,
         suspended=bool(spec.suspended),
@@ -244,17 +192,3 @@ def _schedule_message(spec: commands.SchedulerSpec) -> pb.Schedule:
     else:
         message.every_ms = spec.every_ms
     return message
-
-
-def owner_message(it: commands.Owner) -> types_pb2.Owner:
-    """The resource that owns a definition."""
-    return types_pb2.Owner(
-        kind=it.kind,
-        namespace=it.namespace,
-        name=it.name,
-        uid=it.uid,
-        generation=it.generation,
-        spec_hash=it.spec_hash,
-        manager=it.manager,
-        retain=it.retain,
-    )

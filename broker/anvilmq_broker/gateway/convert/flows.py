@@ -1,4 +1,4 @@
-"""FlowNode ↔ the flat nodes of a command: a tree of the wire is read root first, and answered in its own shape."""
+"""Conversion between protobuf flow trees and the flat, pre-order node lists that the engine uses."""
 
 from __future__ import annotations
 
@@ -9,10 +9,13 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.state import ChildFailure
-from anvilmq_broker.gateway import mapping, validate
+from anvilmq_broker.gateway import validate
 from anvilmq_broker.gateway.context import Call, Context
-from anvilmq_broker.gateway.mapping import Content
-from anvilmq_broker.gateway.refusals import Rejected, invalid, required, under
+from anvilmq_broker.gateway.convert.common import enum_or_default
+from anvilmq_broker.gateway.convert.digests import Content, canonical_content, content_digest, job_content
+from anvilmq_broker.gateway.convert.job_specs import parse_job_spec
+from anvilmq_broker.gateway.convert.jobs import job_message
+from anvilmq_broker.gateway.errors import Rejected, invalid, required, under
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
@@ -27,7 +30,7 @@ Path = tuple["Path | str", int]
 """Where a node stands: its parent's path, and its place there. Spelled out for refusals alone."""
 
 
-class Reader:
+class FlowParser:
     """Reads the trees of one request, whose jobs have no data any more then.
 
     Runs for every node: terse on purpose.
@@ -55,12 +58,12 @@ class Reader:
                 raise required(f"children[{place}].key")
         children = self._read_siblings(request.children, "", -1)
         request.ClearField("children")
-        return self._signed([*mapping.content(request), _MERGED, children])
+        return self._signed([*canonical_content(request), _MERGED, children])
 
     def _signed(self, request: Content) -> list[commands.NewNode]:
         """The nodes. By the digest of the request, which goes with each key, "same request" is decided."""
         if keyed := [place for place, node in enumerate(self._nodes) if node.job.key]:
-            digest = mapping.digest(request)
+            digest = content_digest(request)
             for place in keyed:
                 node = self._nodes[place]
                 self._nodes[place] = replace(node, job=replace(node.job, digest=digest))
@@ -73,20 +76,20 @@ class Reader:
 
     def _read(self, node: types_pb2.FlowNode, path: Path | str, parent: int, key: str) -> Content:
         if not node.HasField("job"):
-            raise required(f"{_spelled(path)}.job")
+            raise required(f"{_format_path(path)}.job")
         spec = node.job
         try:
-            job = mapping.new_job(spec, self._context.limits, self._context.shapes, in_flow=True)
+            job = parse_job_spec(spec, self._context.limits, self._context.shapes, in_flow=True)
             if job.queue not in self._reached:
                 self._call.caller.require(self._call.scopes, job.queue)
                 self._reached.add(job.queue)
         except Rejected as error:
-            raise Rejected(under(error.refused, f"{_spelled(path)}.job.")) from None
+            raise Rejected(under(error.refused, f"{_format_path(path)}.job.")) from None
         policy = node.on_failure
-        on_failure = policy and mapping.known(types_pb2.ChildFailurePolicy, policy)
+        on_failure = policy and enum_or_default(types_pb2.ChildFailurePolicy, policy)
         self._nodes.append(commands.NewNode(job, parent, key, on_failure or _IGNORE))
-        # What mapping.content finds in the node: here most of it is known, and the data has been taken out.
-        content: Content = [_JOB, (mapping.job_content(spec, job.data),)]
+        # What canonical_content finds in the node: here most of it is known, and the data has been taken out.
+        content: Content = [_JOB, (job_content(spec, job.data),)]
         if node.children:
             content += (_CHILDREN, self._read_siblings(node.children, path, len(self._nodes) - 1))
         if given := node.key:
@@ -104,22 +107,22 @@ class Reader:
                 validate.name(key)
             except Rejected:
                 # Once more, for the path in the refusal.
-                validate.name(key, f"{_spelled((path, place))}.key")
+                validate.name(key, f"{_format_path((path, place))}.key")
             if key in taken:
-                raise invalid(f"{_spelled((path, place))}.key", f"{key!r} is the key of another child of this node")
+                raise invalid(f"{_format_path((path, place))}.key", f"{key!r} is the key of another child of this node")
             taken.add(key)
             contents.append(self._read(child, (path, place), parent, key))
         return contents
 
 
-def _spelled(path: Path | str) -> str:
+def _format_path(path: Path | str) -> str:
     if isinstance(path, str):
         return path
     above, place = path
-    return f"{_spelled(above)}.children[{place}]".removeprefix(".")
+    return f"{_format_path(above)}.children[{place}]".removeprefix(".")
 
 
-def added(nodes: Sequence[commands.NewNode], job_ids: Sequence[str]) -> list[dict[str, Any]]:
+def added_nodes(nodes: Sequence[commands.NewNode], job_ids: Sequence[str]) -> list[dict[str, Any]]:
     """The trees of these nodes as fields of AddedNode, with the ids of their jobs."""
     # Fields, for the answer is made of them in one call: to add message by message costs twice as much.
     made: list[dict[str, Any]] = []
@@ -132,16 +135,16 @@ def added(nodes: Sequence[commands.NewNode], job_ids: Sequence[str]) -> list[dic
     return tops
 
 
-def tree(found: commands.FlowTree, now_ms: int) -> pb.FlowTree:
+def flow_tree_message(found: commands.FlowTree, now_ms: int) -> pb.FlowTree:
     """A flow as readers see it."""
     return pb.FlowTree(
-        job=mapping.job(found.job, now_ms, full=False),
-        children=[tree(child, now_ms) for child in found.children],
+        job=job_message(found.job, now_ms, full=False),
+        children=[flow_tree_message(child, now_ms) for child in found.children],
         truncated=found.truncated,
     )
 
 
-def counts(found: dict[int, int]) -> types_pb2.JobCounts:
+def counts_message(found: dict[int, int]) -> types_pb2.JobCounts:
     """Nodes by state."""
     return types_pb2.JobCounts(**{_STATES[state]: count for state, count in found.items()})
 

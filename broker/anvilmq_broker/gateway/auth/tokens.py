@@ -13,8 +13,8 @@ import structlog
 import yaml
 
 from anvilmq_broker.domain.client_ids import identity_tag
+from anvilmq_broker.gateway.errors import scope_missing, token_invalid, token_missing
 from anvilmq_broker.gateway.limits import MAX_NAME_BYTES
-from anvilmq_broker.gateway.refusals import scope_missing, token_invalid, token_missing
 
 log: Final = structlog.get_logger()
 

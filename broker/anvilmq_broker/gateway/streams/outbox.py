@@ -1,41 +1,24 @@
-"""What a worker's session has to say, and how it is cut into frames. Runs for every job: terse on purpose."""
+"""Buffers the outgoing messages of a worker session and packs them into frames."""
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Final
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.gateway import limits, mapping
-from anvilmq_broker.gateway.deliveries import Deliveries
+from anvilmq_broker.gateway import limits
+from anvilmq_broker.gateway.convert.deliveries import (
+    DELIVERY_OVERHEAD_BYTES,
+    append_deliveries,
+    append_interrupts,
+    lease_of,
+    max_encoded_size,
+)
 from anvilmq_proto.v1 import worker_service_pb2 as pb
 
-_DELIVERY_BYTES: Final = 1_024
 _ERROR_BYTES: Final = 512
 _MAX_INTERRUPTS: Final = 1_000
-
-
-def weight(one: commands.Delivery) -> int:
-    """Bytes that a delivery takes in a frame, at most."""
-    size = len(one.data) + _DELIVERY_BYTES
-    if one.progress_json:
-        size += 4 * len(one.progress_json)
-    if one.headers:
-        size += limits.MAX_HEADER_BYTES + 8 * len(one.headers)
-    if one.labels:
-        size += 256 * len(one.labels)
-    return size
-
-
-def fitting(deliveries: Sequence[commands.Delivery], max_bytes: int, max_count: int) -> int:
-    """How many of the first deliveries fit together; at least one, whatever its size."""
-    room = max_bytes
-    for index, one in enumerate(deliveries):
-        room -= weight(one)
-        if index and (room < 0 or index >= max_count):
-            return index
-    return len(deliveries)
 
 
 class Outbox:
@@ -43,7 +26,6 @@ class Outbox:
 
     def __init__(self, max_bytes: int) -> None:
         self.max_bytes = max_bytes
-        self._encoder = Deliveries()
         self._may_speak = False
         self._opened: pb.WorkResponse.Opened | None = None
         self._settled: deque[pb.SettleJobsResponse] = deque()
@@ -82,7 +64,7 @@ class Outbox:
         """Started attempts."""
         for one in found:
             self._deliveries.append(one)
-            self.backlog_bytes += _held(one)
+            self.backlog_bytes += _backlog_size(one)
 
     def renewed(self, message: pb.RenewLeasesResponse) -> None:
         """The answer to a renew part."""
@@ -120,17 +102,16 @@ class Outbox:
             self._opened = None
             return frame.SerializeToString(), []
         room = self._take_settled(frame, self.max_bytes)
-        sent, encoded = self._take_deliveries(room, frame)
+        sent = self._take_deliveries(room, frame)
         if self._renewed:
             frame.renewed.CopyFrom(self._renewed.popleft())
         if not self._deliveries and not self._settled:
             # What follows speaks of deliveries that are in here, or have left.
             if self._interrupts:
                 count = min(len(self._interrupts), _MAX_INTERRUPTS)
-                mapping.put_interrupts(frame.interrupts, [self._interrupts.popleft() for _ in range(count)])
+                append_interrupts(frame.interrupts, [self._interrupts.popleft() for _ in range(count)])
             self._take_rest(frame)
-        # An encoding and another one behind it are the encoding of both together.
-        return b"".join((frame.SerializeToString(), *encoded)), sent
+        return frame.SerializeToString(), sent
 
     def _take_settled(self, frame: pb.WorkResponse, room: int) -> int:
         while self._settled and room > 0:
@@ -139,19 +120,18 @@ class Outbox:
             frame.settled.append(one)
         return room
 
-    def _take_deliveries(self, room: int, frame: pb.WorkResponse) -> tuple[list[commands.Delivery], list[bytes]]:
-        waiting, sent, encoded = self._deliveries, list[commands.Delivery](), list[bytes]()
-        encode = self._encoder.encode
+    def _take_deliveries(self, room: int, frame: pb.WorkResponse) -> list[commands.Delivery]:
+        waiting = self._deliveries
+        sent: list[commands.Delivery] = []
         while waiting and len(sent) < limits.MAX_FRAME_DELIVERIES:
-            one = encode(waiting[0])
-            room -= len(one)
-            # A delivery waits for a frame of its own when others, or settlements, have used the room up.
+            room -= max_encoded_size(waiting[0])
+            # A delivery that does not fit waits for the next frame, unless this frame is still empty.
             if room < 0 and (sent or frame.settled):
                 break
             sent.append(waiting.popleft())
-            self.backlog_bytes -= _held(sent[-1])
-            encoded.append(one)
-        return sent, encoded
+            self.backlog_bytes -= _backlog_size(sent[-1])
+        append_deliveries(frame.deliveries, sent)
+        return sent
 
     def _take_rest(self, frame: pb.WorkResponse) -> None:
         if self._drained is not None:
@@ -167,10 +147,5 @@ class Outbox:
             self._pong = None
 
 
-def _held(one: commands.Delivery) -> int:
-    return len(one.data) + _DELIVERY_BYTES
-
-
-def lease_of(one: commands.Delivery) -> commands.LeaseRef:
-    """The lease that a delivery brings."""
-    return commands.LeaseRef(one.number, one.created_ms, one.token)
+def _backlog_size(one: commands.Delivery) -> int:
+    return len(one.data) + DELIVERY_OVERHEAD_BYTES

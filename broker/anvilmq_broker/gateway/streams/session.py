@@ -18,10 +18,12 @@ from google.protobuf.message import DecodeError
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.gateway import features, limits, mapping, validate
+from anvilmq_broker.gateway import features, limits, validate
 from anvilmq_broker.gateway.context import Call, Context, Handle, expected
-from anvilmq_broker.gateway.frames import Outbox, lease_of
-from anvilmq_broker.gateway.refusals import (
+from anvilmq_broker.gateway.convert.deliveries import append_interrupts, lease_of
+from anvilmq_broker.gateway.convert.reports import parse_log_lines, parse_progress
+from anvilmq_broker.gateway.convert.workers import parse_pool, parse_worker
+from anvilmq_broker.gateway.errors import (
     Rejected,
     invalid,
     malformed,
@@ -30,10 +32,11 @@ from anvilmq_broker.gateway.refusals import (
     session_protocol,
     too_many_entries,
 )
-from anvilmq_broker.gateway.reports import Reports
 from anvilmq_broker.gateway.services import workers
+from anvilmq_broker.gateway.streams.outbox import Outbox, lease_of
+from anvilmq_broker.gateway.streams.reports import Reports
+from anvilmq_broker.gateway.streams.wire import Wire
 from anvilmq_broker.gateway.telemetry import Telemetry
-from anvilmq_broker.gateway.wire import Wire
 from anvilmq_broker.ipc.link import Backlog, Broker, EngineLost, SessionMessage
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1 import worker_service_pb2 as pb
@@ -157,7 +160,7 @@ class Session:
         opening = frame.open
         if not opening.HasField("worker"):
             raise required("open.worker")
-        self._worker = mapping.worker_identity(opening.worker, self._call.caller, "open.worker")
+        self._worker = parse_worker(opening.worker, self._call.caller, "open.worker")
         self._pools = _pools(opening)
         self._check_queues()
         validate.number(opening.max_frame_bytes, "open.max_frame_bytes", 0, limits.MAX_INTEGER)
@@ -244,9 +247,9 @@ class Session:
 
     def _report(self, frame: pb.WorkRequest) -> None:
         for message in frame.progress:
-            self._put_report(mapping.progress, message)
+            self._put_report(parse_progress, message)
         for lines in frame.logs:
-            self._put_report(mapping.log_lines, lines)
+            self._put_report(parse_log_lines, lines)
 
     def _put_report(self, map_report: Callable[[Any], commands.Report], message: Any) -> None:
         try:
@@ -317,7 +320,7 @@ class Session:
             broker_version=self._context.identity.version,
             features=features.BUILT,
         )
-        mapping.put_interrupts(message.interrupts, notice.interrupts)
+        append_interrupts(message.interrupts, notice.interrupts)
         workers.put_lost(message.interrupts, self._dead)
         return message
 
@@ -372,7 +375,7 @@ def _pools(opening: pb.WorkRequest.Open) -> dict[int, commands.Pool]:
     served: set[str] = set()
     for index, message in enumerate(opening.pools):
         path = f"open.pools[{index}]"
-        pool = mapping.pool(message, path)
+        pool = parse_pool(message, path)
         if pool.id in pools:
             raise invalid(f"{path}.id", f"there are two pools {pool.id}")
         for place, queue in enumerate(pool.queues):

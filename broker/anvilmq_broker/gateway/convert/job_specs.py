@@ -1,0 +1,130 @@
+"""Conversion of the JobSpec messages that describe new jobs."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+from msgspec.structs import force_setattr
+
+from anvilmq_broker.domain import commands
+from anvilmq_broker.gateway import features, limits, validate
+from anvilmq_broker.gateway.convert.common import JSON
+from anvilmq_broker.gateway.convert.digests import MAX_SHAPE_BYTES, MAX_SHAPES, request_digest
+from anvilmq_broker.gateway.convert.policies import parse_policy, policy_message
+from anvilmq_broker.gateway.errors import invalid, payload_too_large
+from anvilmq_proto.v1 import types_pb2
+
+_SINGLETON: Final = types_pb2.IDEMPOTENCY_MODE_RELEASE_ON_FINISH
+_RETAIN: Final = types_pb2.IDEMPOTENCY_MODE_RETAIN
+_RAISE_PAYLOAD_LIMIT: Final = "store it elsewhere and send a reference, or raise ANVILMQ_MAX_PAYLOAD_BYTES"
+
+
+ShapeCache = dict[bytes, commands.NewJob]
+"""Jobs that were checked, by their encoding without data: one for all that differ in their data alone."""
+
+
+def parse_job_spec(
+    spec: types_pb2.JobSpec, bounds: limits.Limits, shapes: ShapeCache | None = None, *, in_flow: bool = False
+) -> commands.NewJob:
+    """A JobSpec, checked alone. shapes: remembers what was checked; the spec then has lost its data.
+
+    in_flow: leave the digest out, which is that of the whole flow.
+    """
+    data = spec.data
+    if len(data) > bounds.max_payload_bytes:
+        raise payload_too_large("data", len(data), bounds.max_payload_bytes, _RAISE_PAYLOAD_LIMIT)
+    if shapes is None:
+        return _parse_fields(spec, data, in_flow)
+    # To read each field costs more than to encode them all.
+    spec.ClearField("data")
+    shape = spec.SerializeToString()
+    if (kept := shapes.get(shape)) is not None:
+        # copy.copy would cost as much again.
+        new: commands.NewJob = kept.__copy__()  # type: ignore[attr-defined]
+        force_setattr(new, "data", data)
+        return new
+    spec.data = data
+    made = _parse_fields(spec, data, in_flow)
+    if not made.key and made.headers is None and len(shape) <= MAX_SHAPE_BYTES:
+        if len(shapes) >= MAX_SHAPES:
+            shapes.clear()
+        shapes[shape] = msgspec.structs.replace(made, data=b"")
+    return made
+
+
+def _parse_fields(spec: types_pb2.JobSpec, data: bytes, in_flow: bool) -> commands.NewJob:
+    if spec.group_id or spec.HasField("order_key") or spec.HasField("deduplication"):
+        features.refuse_unbuilt(spec)
+    content_type, priority, key = spec.content_type, spec.priority, spec.idempotency_key
+    delay_ms, run_at_ms = spec.delay_ms, spec.run_at_ms
+    expires_at_ms, expires_after_ms = spec.expires_at_ms, spec.expires_after_ms
+    if content_type:
+        validate.plain_text(content_type, "content_type", limits.MAX_CONTENT_TYPE_BYTES)
+    if priority:
+        validate.number(priority, "priority", 0, limits.MAX_PRIORITY)
+    if delay_ms or run_at_ms or expires_at_ms or expires_after_ms:
+        _validate_times(spec)
+    singleton, digest = False, b""
+    if key:
+        validate.key(key)
+        singleton = spec.idempotency_mode == _SINGLETON
+        if not singleton and not in_flow:
+            digest = request_digest(spec)
+    return commands.NewJob(
+        validate.queue(spec.queue),
+        validate.name(spec.name),
+        data,
+        "" if content_type == JSON else content_type,
+        priority,
+        delay_ms,
+        run_at_ms,
+        expires_at_ms,
+        expires_after_ms,
+        spec.lifo,
+        key,
+        singleton,
+        digest,
+        validate.headers(spec.headers) if len(spec.headers) else None,
+        validate.labels(spec.labels) if len(spec.labels) else None,
+        parse_policy(spec.policy) if spec.HasField("policy") else None,
+    )
+
+
+def _validate_times(spec: types_pb2.JobSpec) -> None:
+    validate.duration(spec.delay_ms, "delay_ms")
+    validate.instant(spec.run_at_ms, "run_at_ms")
+    validate.instant(spec.expires_at_ms, "expires_at_ms")
+    validate.duration(spec.expires_after_ms, "expires_after_ms")
+    if spec.delay_ms and spec.run_at_ms:
+        raise invalid("run_at_ms", "excludes delay_ms; set one of them")
+    if spec.expires_at_ms and spec.expires_after_ms:
+        raise invalid("expires_after_ms", "excludes expires_at_ms; set one of them")
+    if spec.lifo and (spec.delay_ms or spec.run_at_ms):
+        raise invalid("lifo", "excludes delay_ms and run_at_ms")
+
+
+def job_spec_message(new: commands.NewJob) -> types_pb2.JobSpec:
+    """The job of a stored definition, as it was sent with defaults of its own filled in."""
+    message = types_pb2.JobSpec(
+        queue=new.queue,
+        name=new.name,
+        data=new.data,
+        content_type=new.content_type or JSON,
+        headers=new.headers or {},
+        labels=new.labels or {},
+        priority=new.priority,
+        delay_ms=new.delay_ms,
+        lifo=new.lifo,
+        expires_after_ms=new.expires_after_ms,
+        group_id=new.group_id,
+        idempotency_key=new.key,
+        idempotency_mode=_SINGLETON if new.key and new.singleton else None,
+    )
+    if new.policy is not None:
+        message.policy.CopyFrom(policy_message(new.policy))
+    return message
+
+
+def idempotency_mode_of(singleton: bool) -> types_pb2.IdempotencyMode:
+    return _SINGLETON if singleton else _RETAIN

@@ -1,0 +1,155 @@
+"""Conversion of stored jobs and job filters."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from anvilmq_broker.domain import commands, ids
+from anvilmq_broker.domain.client_ids import unscoped
+from anvilmq_broker.domain.state import State
+from anvilmq_broker.gateway import features, limits, validate
+from anvilmq_broker.gateway.convert.common import JSON, enum_or_default, format_job_id, proto_enum
+from anvilmq_broker.gateway.convert.job_specs import idempotency_mode_of
+from anvilmq_broker.gateway.convert.policies import policy_message
+from anvilmq_broker.gateway.errors import invalid
+from anvilmq_proto.v1 import job_service_pb2, types_pb2
+
+_DELAYED: Final = State.DELAYED
+_WAITING: Final = State.WAITING
+
+
+def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | None) -> commands.JobFilter:
+    """A filter of ListJobs. allowed: queue patterns of the token, None = all."""
+    features.refuse_unbuilt(message, "filter.")
+    if message.queue:
+        validate.queue(message.queue, "filter.queue")
+    if message.name:
+        validate.name(message.name, "filter.name")
+    for index, state in enumerate(message.states):
+        if int(state) not in _STATES:
+            raise invalid(f"filter.states[{index}]", "must be a state of jobs")
+    for field in ("created_after_at_ms", "created_before_at_ms", "finished_before_at_ms"):
+        validate.instant(getattr(message, field), f"filter.{field}")
+    return commands.JobFilter(
+        queue=message.queue,
+        states=list(message.states),
+        name=message.name,
+        labels=validate.labels(message.labels, "filter.labels"),
+        created_after_ms=message.created_after_at_ms,
+        created_before_ms=message.created_before_at_ms,
+        finished_before_ms=message.finished_before_at_ms,
+        finish_reason=enum_or_default(types_pb2.FinishReason, message.finish_reason),
+        search=validate.text(message.search, "filter.search", limits.MAX_KEY_BYTES),
+        allowed=allowed,
+        scheduler=validate.queue(message.scheduler, "filter.scheduler") if message.scheduler else "",
+        flow=_parse_flow_id(message.flow_id, "filter.flow_id") if message.flow_id else None,
+    )
+
+
+def _parse_flow_id(text: str, field: str) -> commands.JobRef:
+    place = ids.decode(text)
+    if place is None:
+        raise invalid(field, "is not the id of a flow")
+    return commands.JobRef(place[1], place[0])
+
+
+_STATES: Final = frozenset(map(int, State))
+
+
+def job_message(record: commands.JobRecord, now_ms: int, *, full: bool) -> types_pb2.Job:
+    """A job as readers see it: stored `delayed` is told as waiting once it is due [api 9.22]. full: JOB_VIEW_FULL."""
+    due = record.state == _DELAYED and record.due_at_ms <= now_ms
+    message = types_pb2.Job(
+        job_id=ids.encode(record.created_ms, record.number),
+        queue=record.queue,
+        name=record.name,
+        state=proto_enum(_WAITING if due else record.state),
+        labels=record.labels or {},
+        priority=record.priority,
+        group_id=record.group_id,
+        order_key=record.order_key if record.group_id else 0,
+        attempt=record.attempt,
+        starts=record.starts,
+        stalled_count=record.stalled,
+        created_at_ms=record.created_ms,
+        due_at_ms=record.due_at_ms,
+        started_at_ms=record.started_at_ms,
+        finished_at_ms=record.finished_at_ms,
+        expires_at_ms=record.expires_at_ms,
+        lease_expires_at_ms=record.lease_expires_at_ms,
+        worker_id=unscoped(record.worker_id),
+        finish_reason=proto_enum(record.finish_reason),
+        finish_message=record.finish_message,
+        idempotency_key=record.key,
+        idempotency_mode=idempotency_mode_of(record.singleton) if record.key else None,
+        cancel_requested=record.cancel_requested,
+        revision=record.revision,
+        scheduler=record.scheduler,
+        tick_at_ms=record.tick_at_ms,
+        caused_by_job_id=format_job_id(record.caused_by),
+    )
+    if record.node is not None:
+        _set_flow_fields(message, record.node)
+        message.pending_children = record.pending_children
+    if full:
+        _set_full_view_fields(message, record)
+    if record.wait is not None:
+        message.wait.CopyFrom(_wait_message(record.wait))
+    return message
+
+
+def _set_flow_fields(message: types_pb2.Job, node: commands.Node) -> None:
+    message.flow_id = format_job_id(node.flow)
+    message.node_key = node.key
+    message.parent_ids.extend(format_job_id(parent) for parent in node.parents)
+    message.child_count = node.child_count
+    message.on_failure = proto_enum(node.on_failure)
+
+
+def child_error_message(child: commands.Child) -> types_pb2.JobError:
+    """Why a child did not complete: the error of its last attempt, else what ended it."""
+    error = child.error or commands.ErrorInfo(message=child.finish_message)
+    return types_pb2.JobError(
+        type=error.type, message=error.message, stack=error.stack, details_json=error.details_json
+    )
+
+
+def _set_full_view_fields(message: types_pb2.Job, record: commands.JobRecord) -> None:
+    message.data = record.data
+    message.content_type = record.content_type or JSON
+    message.headers.update(record.headers or {})
+    message.result = record.result
+    message.progress_json = record.progress_json
+    if record.state == State.COMPLETED:
+        message.result_content_type = record.result_content_type or JSON
+    if record.policy is not None:
+        message.policy.CopyFrom(policy_message(record.policy))
+    message.attempts.extend(_attempt_message(each) for each in record.attempts)
+
+
+def _attempt_message(record: commands.AttemptRecord) -> types_pb2.Attempt:
+    message = types_pb2.Attempt(
+        number=record.number,
+        worker_id=unscoped(record.worker_id),
+        started_at_ms=record.started_at_ms,
+        ended_at_ms=record.ended_at_ms,
+        outcome=proto_enum(record.outcome),
+    )
+    if (error := record.error) is not None:
+        message.error.type, message.error.message = error.type, error.message
+        message.error.stack, message.error.details_json = error.stack, error.details_json
+    return message
+
+
+def _wait_message(record: commands.Wait) -> types_pb2.WaitInfo:
+    return types_pb2.WaitInfo(
+        reason=proto_enum(record.reason),
+        holder_job_id=format_job_id(record.holder),
+        holder_worker_id=unscoped(record.holder_worker_id),
+        since_at_ms=record.since_at_ms,
+        until_at_ms=record.until_at_ms,
+        jobs_ahead=record.jobs_ahead,
+        pending_children=record.pending_children,
+        by_group=record.by_group,
+        holder_state=proto_enum(record.holder_state),
+    )

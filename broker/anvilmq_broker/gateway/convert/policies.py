@@ -1,0 +1,84 @@
+"""Conversion of job policies: attempts, backoff, timeouts and retention."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Final
+
+from anvilmq_broker.domain import backoff, commands
+from anvilmq_broker.gateway import limits, validate
+from anvilmq_broker.gateway.convert.common import proto_enum
+from anvilmq_broker.gateway.errors import invalid
+from anvilmq_proto.v1 import types_pb2
+
+_FIXED: Final = types_pb2.BACKOFF_KIND_FIXED
+_DEFAULT_MAX_ATTEMPTS: Final = commands.Policy().max_attempts
+
+
+def parse_policy(policy: types_pb2.JobPolicy) -> commands.PolicyPatch:
+    # Unknown fields can have any size, and the cache would keep them as part of its key.
+    policy.DiscardUnknownFields()
+    return _parse_encoded(policy.SerializeToString(deterministic=True))
+
+
+@lru_cache(maxsize=1_024)
+def _parse_encoded(encoded: bytes) -> commands.PolicyPatch:
+    # Jobs of one kind carry the same options: they are checked once.
+    policy = types_pb2.JobPolicy.FromString(encoded)
+    found = {
+        name: validate.number(getattr(policy, name), f"policy.{name}", low, high)
+        for name, (low, high) in _POLICY_RANGES.items()
+        if policy.HasField(name)
+    }
+    at_least = found.get("max_attempts", _DEFAULT_MAX_ATTEMPTS)
+    if found.get("max_starts", at_least) < at_least:
+        raise invalid("policy.max_starts", f"must not be below max_attempts, which is {at_least}")
+    return commands.PolicyPatch(backoff=_parse_backoff(policy.backoff) if policy.HasField("backoff") else None, **found)
+
+
+_POLICY_RANGES: Final = {
+    "max_attempts": (1, limits.MAX_ATTEMPTS),
+    "lease_ms": (limits.MIN_LEASE_MS, limits.MAX_LEASE_MS),
+    "attempt_timeout_ms": (0, limits.MAX_DURATION_MS),
+    "max_stalled": (0, limits.MAX_STALLED),
+    "max_starts": (1, limits.MAX_STARTS),
+    "retain_completed_ms": (0, limits.MAX_DURATION_MS),
+    "retain_failed_ms": (0, limits.MAX_DURATION_MS),
+    "receipt_ttl_ms": (0, limits.MAX_DURATION_MS),
+}
+
+
+def _parse_backoff(message: types_pb2.Backoff) -> backoff.Backoff:
+    default = backoff.DEFAULT
+    delay, longest, jitter = default.delay_ms, default.max_delay_ms, default.jitter_permille
+    if message.HasField("delay_ms"):
+        delay = validate.duration(message.delay_ms, "policy.backoff.delay_ms", limits.MAX_BACKOFF_MS)
+    if message.HasField("max_delay_ms"):
+        longest = validate.duration(message.max_delay_ms, "policy.backoff.max_delay_ms", limits.MAX_BACKOFF_MS)
+    if message.HasField("jitter"):
+        if not 0 <= message.jitter <= 1:
+            raise invalid("policy.backoff.jitter", "is not in 0..1")
+        jitter = round(message.jitter * 1_000)
+    kind = backoff.Kind.FIXED if message.kind == _FIXED else backoff.Kind.EXPONENTIAL
+    return backoff.Backoff(kind, delay, longest, jitter)
+
+
+def policy_message(policy: commands.Policy | commands.PolicyPatch) -> types_pb2.JobPolicy:
+    # A field that is None stays unset.
+    return types_pb2.JobPolicy(
+        max_attempts=policy.max_attempts,
+        backoff=None if policy.backoff is None else _backoff_message(policy.backoff),
+        lease_ms=policy.lease_ms,
+        attempt_timeout_ms=policy.attempt_timeout_ms,
+        max_stalled=policy.max_stalled,
+        max_starts=policy.max_starts,
+        retain_completed_ms=policy.retain_completed_ms,
+        retain_failed_ms=policy.retain_failed_ms,
+        receipt_ttl_ms=policy.receipt_ttl_ms,
+    )
+
+
+def _backoff_message(it: backoff.Backoff) -> types_pb2.Backoff:
+    return types_pb2.Backoff(
+        kind=proto_enum(it.kind), delay_ms=it.delay_ms, max_delay_ms=it.max_delay_ms, jitter=it.jitter_permille / 1_000
+    )

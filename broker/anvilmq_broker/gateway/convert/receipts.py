@@ -1,0 +1,24 @@
+"""Conversion of idempotency receipts."""
+
+from __future__ import annotations
+
+from anvilmq_broker.domain import commands
+from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum
+from anvilmq_broker.gateway.convert.job_specs import idempotency_mode_of
+from anvilmq_proto.v1 import receipt_service_pb2
+
+
+def receipt_message(record: commands.ReceiptRecord) -> receipt_service_pb2.Receipt:
+    """A receipt."""
+    return receipt_service_pb2.Receipt(
+        queue=record.queue,
+        name=record.name,
+        idempotency_key=record.key,
+        mode=idempotency_mode_of(record.singleton),
+        job_id=format_job_id(record.ref),
+        flow_id=format_job_id(record.flow),
+        job_state=proto_enum(record.job_state),
+        digest="" if record.singleton else record.digest.hex(),
+        created_at_ms=record.created_at_ms,
+        expires_at_ms=record.expires_at_ms,
+    )

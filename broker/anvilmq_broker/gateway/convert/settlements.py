@@ -1,0 +1,103 @@
+"""Parsing of leases and settlements."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from anvilmq_broker.domain import commands, ids
+from anvilmq_broker.gateway import limits, validate
+from anvilmq_broker.gateway.convert.common import JSON
+from anvilmq_broker.gateway.errors import invalid, lease_lost, payload_too_large, required
+from anvilmq_proto.v1 import types_pb2, worker_service_pb2
+
+_COMPLETE: Final = int(worker_service_pb2.SETTLE_OUTCOME_COMPLETE)
+
+
+def parse_lease(item: Any) -> commands.LeaseRef:
+    """The lease that a message with job_id and lease_token names. Raises Rejected LEASE_LOST for what cannot be one."""
+    job_id, token = item.job_id, item.lease_token
+    if not job_id:
+        raise required("job_id")
+    if not token:
+        raise required("lease_token")
+    place = ids.decode(job_id)
+    if place is None or len(token) > limits.MAX_LEASE_TOKEN_BYTES or not token.isascii():
+        raise lease_lost(job_id[: ids.LENGTH])
+    return commands.LeaseRef(place[1], place[0], token)
+
+
+class SettlementParser:
+    """Maps the settlements of a request. Fields of other outcomes are left aside."""
+
+    __slots__ = ("_created_ms", "_first", "_stem")
+
+    def __init__(self) -> None:
+        # Jobs that were made together are settled together: the beginning of the last id is mostly that of the next.
+        self._stem = ""
+        self._created_ms = self._first = 0
+
+    def map(self, item: worker_service_pb2.Settlement) -> commands.Settlement:
+        """The end of one attempt."""
+        job_id, token, outcome = item.job_id, item.lease_token, item.outcome
+        stem, place = job_id[: ids.STEM], ids.PLACES.get(job_id[ids.STEM :])
+        if stem != self._stem and (found := ids.decode_stem(stem)) is not None:
+            self._stem, (self._created_ms, self._first) = stem, found
+        if (
+            place is None or stem != self._stem or not token or len(token) > limits.MAX_LEASE_TOKEN_BYTES
+            or not token.isascii()
+        ):  # fmt: skip
+            # For its refusals.
+            parse_lease(item)
+            raise AssertionError("a lease that is none")
+        number = self._first | place
+        if outcome != _COMPLETE:
+            return _parse_other_outcome(item, outcome, commands.LeaseRef(number, self._created_ms, token))
+        result, content_type = item.result, item.result_content_type
+        if content_type or len(result) > limits.MAX_RESULT_BYTES:
+            content_type = _check_result(result, content_type)
+        return commands.Settlement(number, self._created_ms, token, _COMPLETE, result, content_type)
+
+
+def _parse_other_outcome(
+    item: worker_service_pb2.Settlement, outcome: int, ref: commands.LeaseRef
+) -> commands.Settlement:
+    if outcome == worker_service_pb2.SETTLE_OUTCOME_FAIL:
+        retry_after = None
+        if item.HasField("retry_after_ms"):
+            retry_after = validate.duration(item.retry_after_ms, "retry_after_ms", limits.MAX_BACKOFF_MS)
+        error = _parse_error(item.error) if item.HasField("error") else None
+        return commands.Settlement(
+            ref.number, ref.created_ms, ref.token, outcome, b"", "", error, item.non_retryable, retry_after
+        )
+    if outcome == worker_service_pb2.SETTLE_OUTCOME_RELEASE:
+        delay = validate.duration(item.delay_ms, "delay_ms")
+        reason = validate.text(item.reason, "reason", limits.MAX_REASON_BYTES)
+        return commands.Settlement(ref.number, ref.created_ms, ref.token, outcome, delay_ms=delay, reason=reason)
+    if outcome == worker_service_pb2.SETTLE_OUTCOME_AWAIT_CHILDREN:
+        return commands.Settlement(ref.number, ref.created_ms, ref.token, outcome)
+    raise invalid("outcome", "must be COMPLETE, FAIL, RELEASE or AWAIT_CHILDREN")
+
+
+def _check_result(result: bytes, content_type: str) -> str:
+    """The content type as the domain has it."""
+    if len(result) > limits.MAX_RESULT_BYTES:
+        raise payload_too_large(
+            "result",
+            len(result),
+            limits.MAX_RESULT_BYTES,
+            "store it elsewhere and return a reference; the lease is good",
+        )
+    if content_type:
+        validate.plain_text(content_type, "result_content_type", limits.MAX_CONTENT_TYPE_BYTES)
+    return "" if content_type == JSON else content_type
+
+
+def _parse_error(message: types_pb2.JobError) -> commands.ErrorInfo:
+    if message.details_json:
+        validate.json_text(message.details_json, "error.details_json", limits.MAX_ERROR_DETAILS_BYTES)
+    return commands.ErrorInfo(
+        validate.cut(validate.without_nul(message.type, "error.type"), limits.MAX_ERROR_TYPE_BYTES),
+        validate.cut(validate.without_nul(message.message, "error.message"), limits.MAX_ERROR_MESSAGE_BYTES),
+        validate.cut_front(validate.without_nul(message.stack, "error.stack"), limits.MAX_ERROR_STACK_BYTES),
+        message.details_json,
+    )

@@ -1,0 +1,1 @@
+"""The streaming RPCs: AddJobStream and worker sessions."""
