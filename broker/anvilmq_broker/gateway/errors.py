@@ -49,9 +49,9 @@ def required(field: str) -> Rejected:
     return invalid(field, "is required")
 
 
-def payload_too_large(field: str, size: int, limit: int, remedy: str = "send less") -> Rejected:
+def payload_too_large(field: str, size: int, limit: int, remedy: str = "reduce its size") -> Rejected:
     """PAYLOAD_TOO_LARGE; size and limit in bytes."""
-    message = f"{field}: {size} bytes are more than the limit of {limit}; {remedy}"
+    message = f"{field}: {size} bytes exceeds the limit of {limit} bytes; {remedy}"
     return Rejected(Rejection("PAYLOAD_TOO_LARGE", message, field, {"size": str(size), "limit": str(limit)}))
 
 
@@ -59,7 +59,7 @@ def batch_too_large(
     field: str, size: int, limit: int, unit: str = "items", remedy: str = "send several smaller batches"
 ) -> Rejected:
     """BATCH_TOO_LARGE; unit: items or bytes."""
-    message = f"{field}: {size} {unit} are more than the limit of {limit} {unit}; {remedy}"
+    message = f"{field}: {size} {unit} exceeds the limit of {limit} {unit}; {remedy}"
     metadata = {"size": str(size), "limit": str(limit), "unit": unit}
     return Rejected(Rejection("BATCH_TOO_LARGE", message, field, metadata))
 
@@ -71,21 +71,19 @@ def too_many_entries(field: str, size: int, limit: int) -> Rejected:
 
 def not_built(field: str) -> Rejected:
     """FEATURE_NOT_BUILT of a set field, or of a whole call when `field` names one."""
-    return Rejected(
-        Rejection("FEATURE_NOT_BUILT", f"{field}: this broker does not have the feature yet; leave it out", field)
-    )
+    return Rejected(Rejection("FEATURE_NOT_BUILT", f"{field}: is not supported by this broker; omit the field", field))
 
 
 def call_not_built(method: str) -> Rejected:
     """FEATURE_NOT_BUILT of a whole call."""
-    return Rejected(Rejection("FEATURE_NOT_BUILT", f"this broker does not have {method} yet"))
+    return Rejected(Rejection("FEATURE_NOT_BUILT", f"{method} is not implemented by this broker"))
 
 
 def malformed(method: str) -> Rejected:
     """MALFORMED_MESSAGE: the bytes are not a message of the call."""
     return Rejected(
         Rejection(
-            "MALFORMED_MESSAGE", f"the bytes are not a request of {method}; client and broker disagree on the contract"
+            "MALFORMED_MESSAGE", f"cannot decode the {method} request; check that the client uses the anvilmq.v1 protos"
         )
     )
 
@@ -100,7 +98,7 @@ def job_not_found(job_id: str) -> Rejected:
     return Rejected(
         Rejection(
             "JOB_NOT_FOUND",
-            f"there is no job {job_id!r}; take the id as the broker gave it",
+            f"job {job_id!r} not found; use the ID exactly as the broker returned it",
             metadata={"job_id": job_id},
         )
     )
@@ -111,7 +109,7 @@ def lease_lost(job_id: str) -> Rejected:
     return Rejected(
         Rejection(
             "LEASE_LOST",
-            f"the lease on job {job_id!r} is not one of this broker; stop the attempt, and do not settle it",
+            f"the lease on job {job_id!r} was not issued by this broker; stop the attempt without settling it",
             metadata={"job_id": job_id, "state": "", "worker_id": ""},
         )
     )
@@ -131,33 +129,33 @@ def scope_missing(who: str, scopes: Iterable[str], queue: str) -> Rejected:
     """SCOPE_MISSING. scopes: any of these would do; queue "" = any queue."""
     names = " or ".join(scopes)
     where = f" for queue {queue!r}" if queue else ""
-    message = f"token {who!r} does not have the scope {names}{where}; add it to the token's entry in the tokens file"
+    message = f"token {who!r} lacks the {names} scope{where}; add it to the token's entry in the tokens file"
     return Rejected(Rejection("SCOPE_MISSING", message, metadata={"scope": names, "queue": queue}))
 
 
 def token_missing() -> Rejected:
     """TOKEN_MISSING: no bearer token came with the call."""
     return Rejected(
-        Rejection("TOKEN_MISSING", "the call has no token; send the metadata 'authorization: Bearer <token>'")
+        Rejection("TOKEN_MISSING", "the request has no token; send the metadata 'authorization: Bearer <token>'")
     )
 
 
 def token_invalid() -> Rejected:
     """TOKEN_INVALID: the broker does not know the token."""
-    return Rejected(Rejection("TOKEN_INVALID", "the broker does not know this token; compare it with the tokens file"))
+    return Rejected(Rejection("TOKEN_INVALID", "the token is not valid; check it against the broker's tokens file"))
 
 
 def page_token_invalid() -> Rejected:
     """PAGE_TOKEN_INVALID: not a token of this broker, or of another filter."""
-    message = "page_token: not a token of this list and filter; start again without one"
+    message = "page_token: is not valid for this request; restart the listing without a page token"
     return Rejected(Rejection("PAGE_TOKEN_INVALID", message, "page_token"))
 
 
 def not_ready() -> Rejected:
     """NOT_READY: there is no engine now. The outcome of a write that was under way is unknown."""
-    return Rejected(Rejection("NOT_READY", "the broker's engine is not there; try again", retry_after_ms=200))
+    return Rejected(Rejection("NOT_READY", "the broker is not ready; retry shortly", retry_after_ms=200))
 
 
 def draining() -> Rejected:
     """DRAINING: the broker is shutting down."""
-    return Rejected(Rejection("DRAINING", "the broker is shutting down; connect again", retry_after_ms=1_000))
+    return Rejected(Rejection("DRAINING", "the broker is shutting down; reconnect and retry", retry_after_ms=1_000))

@@ -110,7 +110,7 @@ class Server:
                 return server.add_insecure_port(address)
             return server.add_secure_port(address, tls.credentials(files))
         except RuntimeError as error:
-            raise BindFailed(f"{address} cannot be listened on: {error}") from error
+            raise BindFailed(f"cannot listen on {address}: {error}") from error
 
 
 class _Handlers(grpc.GenericRpcHandler):
@@ -262,4 +262,4 @@ async def _abort(context: Context, failure: Failure) -> NoReturn:
     drop_tracebacks(failure)
     details = ((DETAILS_KEY, failure.status.SerializeToString()),)
     await context.abort(_CODES[failure.code], failure.status.message, trailing_metadata=details)
-    raise AssertionError("abort raises")
+    raise AssertionError("context.abort() always raises")

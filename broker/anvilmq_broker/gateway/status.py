@@ -96,7 +96,7 @@ def reason_of(failure: Failure) -> str:
 
 def internal() -> Failure:
     """What a fault of the broker itself is answered with; the log has the rest."""
-    return Failure(status_pb2.Status(code=INTERNAL, message="the broker failed; its log says why"))
+    return Failure(status_pb2.Status(code=INTERNAL, message="internal error; see the broker log for details"))
 
 
 def item_error(refused: Rejection, index: int) -> types_pb2.ItemError:

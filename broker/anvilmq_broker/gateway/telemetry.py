@@ -14,17 +14,19 @@ class Telemetry:
     def __init__(self, process: str) -> None:
         self._process: Final = process
         self._requests = Counter(
-            "anvilmq_rpc_requests_total", "Calls that have ended, by their gRPC code.", "method", "code", "process"
+            "anvilmq_rpc_requests_total", "Finished RPCs, by gRPC status code.", "method", "code", "process"
         )
-        self._seconds = Histogram("anvilmq_rpc_seconds", "Time of unary calls.", "method", "process")
-        self._streams = Gauge("anvilmq_rpc_streams", "Streams that are open.", "method", "process")
+        self._seconds = Histogram("anvilmq_rpc_seconds", "Duration of unary RPCs.", "method", "process")
+        self._streams = Gauge("anvilmq_rpc_streams", "Open streaming RPCs.", "method", "process")
         self._dropped = Counter(
-            "anvilmq_reports_dropped_total", "Progress and logs on streams that were not valid.", "process"
+            "anvilmq_reports_dropped_total", "Invalid progress and log reports dropped from streams.", "process"
         )
         self._flows_rejected = Counter(
-            "anvilmq_flows_rejected_total", "AddFlow, AddFlowBulk and AddFlowMerge that were refused.", "reason"
+            "anvilmq_flows_rejected_total", "Rejected AddFlow, AddFlowBulk and AddFlowMerge calls.", "reason"
         )
-        self._lag = Histogram("anvilmq_loop_lag_seconds", "Lateness of a timer on the loop.", "process")
+        self._lag = Histogram(
+            "anvilmq_loop_lag_seconds", "Event loop lag, measured as the delay of a timer.", "process"
+        )
 
     def ended(self, method: str, code: int, seconds: float | None) -> None:
         """A call has ended. seconds: None for a stream."""

@@ -45,7 +45,9 @@ def queue(text: str, field: str = "queue") -> str:
     if not text:
         raise required(field)
     if _QUEUE.fullmatch(text) is None:
-        raise invalid(field, "must be 1-128 of A-Z a-z 0-9 _ . : - and must not start with . : -")
+        raise invalid(
+            field, "must be 1 to 128 characters from [A-Za-z0-9_.:-] and start with a letter, digit or underscore"
+        )
     return text
 
 
@@ -69,9 +71,9 @@ def plain_text(value: str, field: str, limit: int) -> str:
     if value.isascii() and value.isprintable() and len(value) <= limit:
         return value
     if (size := byte_length(value)) > limit:
-        raise invalid(field, f"has {size} bytes, at most {limit} are allowed")
+        raise invalid(field, f"must be at most {limit} bytes, got {size}")
     if _CONTROL.search(value):
-        raise invalid(field, "must not have control characters")
+        raise invalid(field, "must not contain control characters")
     return value
 
 
@@ -79,14 +81,14 @@ def text(value: str, field: str, limit: int) -> str:
     """Free text of at most `limit` bytes, without U+0000."""
     without_nul(value, field)
     if len(value) * 4 > limit and (size := byte_length(value)) > limit:
-        raise invalid(field, f"has {size} bytes, at most {limit} are allowed")
+        raise invalid(field, f"must be at most {limit} bytes, got {size}")
     return value
 
 
 def without_nul(value: str, field: str) -> str:
     """A text without U+0000."""
     if "\0" in value:
-        raise invalid(field, "must not have the character U+0000")
+        raise invalid(field, "must not contain the NUL character (U+0000)")
     return value
 
 
@@ -98,9 +100,9 @@ def json_text(value: str, field: str, limit: int) -> str:
     try:
         msgspec.json.decode(value, type=msgspec.Raw)
     except msgspec.DecodeError:
-        raise invalid(field, "must be one JSON text") from None
+        raise invalid(field, "must be valid JSON") from None
     except RecursionError:
-        raise invalid(field, "is nested too deeply for a JSON text that others can read") from None
+        raise invalid(field, "is nested too deeply; flatten the JSON value") from None
     return value
 
 
@@ -126,7 +128,7 @@ def cut_front(value: str, limit: int) -> str:
 def number(value: int, field: str, low: int, high: int) -> int:
     """An integer in low..high."""
     if not low <= value <= high:
-        raise invalid(field, f"{value} is not in {low}..{high}")
+        raise invalid(field, f"must be between {low} and {high}, got {value}")
     return value
 
 
@@ -148,7 +150,7 @@ def headers(entries: Mapping[str, str], field: str = "headers") -> dict[str, str
     for key_, value in found.items():
         _entry_text(key_, value, field)
         if not key_ or key_ != key_.lower():
-            raise invalid(f"{field}.{key_}", "keys must not be empty and must be in lower case")
+            raise invalid(f"{field}.{key_}", "header names must be non-empty and lowercase")
         size += byte_length(key_) + byte_length(value)
     if size > limits.MAX_HEADER_BYTES:
         raise payload_too_large(field, size, limits.MAX_HEADER_BYTES)
@@ -162,9 +164,9 @@ def labels(entries: Mapping[str, str], field: str = "labels") -> dict[str, str]:
     for key_, value in found.items():
         _entry_text(key_, value, field)
         if not 1 <= byte_length(key_) <= limits.MAX_LABEL_KEY_BYTES:
-            raise invalid(f"{field}.{key_[:80]}", f"keys have 1-{limits.MAX_LABEL_KEY_BYTES} bytes")
+            raise invalid(f"{field}.{key_[:80]}", f"label keys must be 1 to {limits.MAX_LABEL_KEY_BYTES} bytes")
         if byte_length(value) > limits.MAX_LABEL_VALUE_BYTES:
-            raise invalid(f"{field}.{key_}", f"values have at most {limits.MAX_LABEL_VALUE_BYTES} bytes")
+            raise invalid(f"{field}.{key_}", f"label values must be at most {limits.MAX_LABEL_VALUE_BYTES} bytes")
     return found
 
 
@@ -220,7 +222,7 @@ def _scalar(field: FieldDescriptor, value: Any, path: str) -> None:
     if field.type == FieldDescriptor.TYPE_STRING:
         without_nul(value, path)
     elif field.type in _WIDE and abs(value) > limits.MAX_INTEGER:
-        raise invalid(path, "must be below 2^53")
+        raise invalid(path, "must be less than 2^53")
 
 
 def _count(entries: Mapping[str, str], field: str) -> None:
@@ -230,4 +232,4 @@ def _count(entries: Mapping[str, str], field: str) -> None:
 
 def _entry_text(key_: str, value: str, field: str) -> None:
     if "\0" in key_ or "\0" in value:
-        raise invalid(field, "must not have the character U+0000")
+        raise invalid(field, "must not contain the NUL character (U+0000)")

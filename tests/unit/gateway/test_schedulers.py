@@ -117,7 +117,7 @@ async def test_suspended_is_left_to_the_stored_value_when_it_is_not_sent() -> No
 INVALID, SCHEDULE, ZONE = "INVALID_FIELD", "SCHEDULE_INVALID", "TIME_ZONE_UNKNOWN"
 DAILY = {"cron": "@daily"}
 TIMINGS: list[tuple[str, str, dict[str, Any], str]] = [
-    (SCHEDULE, "", {}, "needs one of cron and every_ms"),
+    (SCHEDULE, "", {}, "either cron or every_ms"),
     (SCHEDULE, "cron", {"cron": ""}, "five"),
     (SCHEDULE, "cron", {"cron": "* * * *"}, "minute hour day month weekday"),
     (SCHEDULE, "cron", {"cron": "0 0 0 * * * 2030"}, "year"),
@@ -132,19 +132,19 @@ TIMINGS: list[tuple[str, str, dict[str, Any], str]] = [
     (SCHEDULE, "cron", {"cron": "TZ=Asia/Tokyo 0 0 * * *"}, "the field time_zone"),
     (ZONE, "time_zone", {"cron": "@daily", "time_zone": "Europe/Berln"}, "Europe/Berlin"),
     (ZONE, "time_zone", {"cron": "@daily", "time_zone": "../etc/passwd"}, "IANA"),
-    (SCHEDULE, "time_zone", {"every_ms": 1_000, "time_zone": "Etc/UTC"}, "leave time_zone out"),
+    (SCHEDULE, "time_zone", {"every_ms": 1_000, "time_zone": "Etc/UTC"}, "omit time_zone"),
     (SCHEDULE, "every_ms", {"every_ms": 99}, "at least 100"),
     (SCHEDULE, "every_ms", {"every_ms": 0}, "at least 100"),
     (SCHEDULE, "every_ms", {"every_ms": YEARS_100 + 1}, "100 years"),
     (SCHEDULE, "offset_ms", {"every_ms": 100, "offset_ms": 100}, "every_ms - 1 (99)"),
     (SCHEDULE, "offset_ms", {"every_ms": 100, "offset_ms": -1}, "every_ms - 1 (99)"),
-    (SCHEDULE, "offset_ms", {"cron": "@daily", "offset_ms": 1}, "leave it out"),
-    (SCHEDULE, "start_at_ms", {**DAILY, "start_at_ms": -1}, f"0..{LAST_INSTANT}"),
-    (SCHEDULE, "end_at_ms", {**DAILY, "end_at_ms": LAST_INSTANT + 1}, f"0..{LAST_INSTANT}"),
+    (SCHEDULE, "offset_ms", {"cron": "@daily", "offset_ms": 1}, "omit it"),
+    (SCHEDULE, "start_at_ms", {**DAILY, "start_at_ms": -1}, f"between 0 and {LAST_INSTANT}"),
+    (SCHEDULE, "end_at_ms", {**DAILY, "end_at_ms": LAST_INSTANT + 1}, f"between 0 and {LAST_INSTANT}"),
     (SCHEDULE, "end_at_ms", {**DAILY, "start_at_ms": 5, "end_at_ms": 4}, "start_at_ms"),
-    (SCHEDULE, "limit", {**DAILY, "limit": -1}, "0.."),
-    (SCHEDULE, "jitter_ms", {**DAILY, "jitter_ms": -1}, "0.."),
-    (SCHEDULE, "jitter_ms", {**DAILY, "jitter_ms": YEARS_100 + 1}, "0.."),
+    (SCHEDULE, "limit", {**DAILY, "limit": -1}, "between 0 and "),
+    (SCHEDULE, "jitter_ms", {**DAILY, "jitter_ms": -1}, "between 0 and "),
+    (SCHEDULE, "jitter_ms", {**DAILY, "jitter_ms": YEARS_100 + 1}, "between 0 and "),
 ]
 
 

@@ -18,12 +18,12 @@ from anvilmq_broker.gateway.auth.tokens import Caller
 class Where(Enum):
     """Where the queue of a call is found."""
 
-    TOKEN = "any token will do"
-    ANYWHERE = "one queue is enough: the call concerns none, or is proven by a lease token"
-    ITEMS = "each job or pool in the request, looked at while it is mapped"
-    STORED = "the queue of the stored job, receipt or worker, once it is found"
-    QUEUE = "the request's queue"
-    LIST = "the request's queue, if it names one; else the answer is narrowed to the token's patterns"
+    TOKEN = "Any valid token is accepted."
+    ANYWHERE = "The scope may be for any queue, because the call involves no queue or presents a lease token."
+    ITEMS = "The handler checks each job or pool in the request."
+    STORED = "The handler looks up the job, definition or worker and checks its queues."
+    QUEUE = "The queue named in the request is checked."
+    LIST = "The queue named in the request is checked. Without one, results are limited to authorized queues."
 
 
 class Rule(msgspec.Struct, frozen=True):

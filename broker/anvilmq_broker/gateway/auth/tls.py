@@ -35,7 +35,9 @@ def credentials(files: TlsFiles) -> grpc.ServerCredentials:
     try:
         first = _Reloading(files)
     except OSError as error:
-        raise TlsInvalid(f"{error}; check ANVILMQ_TLS_CERT_FILE, _KEY_FILE, _CLIENT_CA_FILE") from error
+        raise TlsInvalid(
+            f"{error}; check ANVILMQ_TLS_CERT_FILE, ANVILMQ_TLS_KEY_FILE and ANVILMQ_TLS_CLIENT_CA_FILE"
+        ) from error
     return grpc.dynamic_ssl_server_credentials(
         first.configuration,
         # The stubs do not know that None means: go on with the old one.

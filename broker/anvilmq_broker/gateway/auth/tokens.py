@@ -175,7 +175,7 @@ def read_tokens(path: Path) -> dict[bytes, Caller]:
     try:
         return parse_tokens(path.read_text(encoding="utf-8"))
     except (OSError, UnicodeDecodeError) as error:
-        raise TokensInvalid(f"{path} cannot be read: {error}; name the tokens file in ANVILMQ_TOKENS_FILE") from error
+        raise TokensInvalid(f"cannot read {path}: {error}; check ANVILMQ_TOKENS_FILE") from error
     except TokensInvalid as error:
         raise TokensInvalid(f"{path}: {error}") from error
 
@@ -189,10 +189,10 @@ def parse_tokens(text: str) -> dict[bytes, Caller]:
         # The parser's message quotes the line, which may hold a secret.
         mark = getattr(error, "problem_mark", None)
         where = f" at line {mark.line + 1}" if mark else ""
-        raise TokensInvalid(f"is not YAML{where}") from None
+        raise TokensInvalid(f"invalid YAML{where}") from None
     except msgspec.ValidationError as error:
         raise TokensInvalid(
-            f"{error}; an entry is {{name, token or token_sha256, scopes: [{{scope, queues}}]}}"
+            f"{error}; each entry must have the form {{name, token or token_sha256, scopes: [{{scope, queues}}]}}"
         ) from None
     callers: dict[bytes, Caller] = {}
     for entry in entries:
@@ -209,22 +209,22 @@ def _load(text: str) -> Any:
         return yaml.safe_load(text)
     except (ValueError, LookupError, AttributeError, TypeError, ArithmeticError, RecursionError):
         # The parser lets through what making a value raises: a date that does not exist, an empty !!int, deep nesting.
-        raise TokensInvalid("has text that is no value of its kind, such as a date that does not exist") from None
+        raise TokensInvalid("invalid YAML value, such as a nonexistent date; put string values in quotes") from None
 
 
 def _caller(entry: _Entry) -> Caller:
     if bool(entry.token) == bool(entry.token_sha256):
-        raise TokensInvalid(f"entry {entry.name!r} needs either token or token_sha256")
+        raise TokensInvalid(f"entry {entry.name!r} must set exactly one of token and token_sha256")
     if entry.token_sha256 and not _SHA256.fullmatch(entry.token_sha256):
-        raise TokensInvalid(f"token_sha256 of entry {entry.name!r} is not 64 hexadecimal digits")
+        raise TokensInvalid(f"token_sha256 of entry {entry.name!r} must be 64 hexadecimal digits")
     digest = bytes.fromhex(entry.token_sha256) if entry.token_sha256 else hashlib.sha256(entry.token.encode()).digest()
     grants: dict[str, list[str]] = {}
     for grant in entry.scopes:
         if grant.scope not in SCOPES:
-            raise TokensInvalid(f"entry {entry.name!r}: scope {grant.scope!r} is none of {', '.join(SCOPES)}")
+            raise TokensInvalid(f"entry {entry.name!r}: unknown scope {grant.scope!r}; use one of {', '.join(SCOPES)}")
         for pattern in grant.queues:
             if not _PATTERN.fullmatch(pattern):
-                raise TokensInvalid(f"entry {entry.name!r}: {pattern!r} is not a queue name with * in it")
+                raise TokensInvalid(f"entry {entry.name!r}: {pattern!r} is not a valid queue name or * pattern")
         grants.setdefault(grant.scope, []).extend(grant.queues)
     return Caller(entry.name, digest, grants)
 

@@ -71,7 +71,7 @@ class FlowParser:
 
     def _read_root(self, root: types_pb2.FlowNode, path: str) -> Content:
         if root.on_failure:
-            raise invalid(f"{path}.on_failure", "has no meaning for a root, which has no parent; leave it out")
+            raise invalid(f"{path}.on_failure", "does not apply to the root node, which has no parent; omit it")
         return self._read(root, path, -1, "")
 
     def _read(self, node: types_pb2.FlowNode, path: Path | str, parent: int, key: str) -> Content:
@@ -109,7 +109,9 @@ class FlowParser:
                 # Once more, for the path in the refusal.
                 validate.name(key, f"{_format_path((path, place))}.key")
             if key in taken:
-                raise invalid(f"{_format_path((path, place))}.key", f"{key!r} is the key of another child of this node")
+                raise invalid(
+                    f"{_format_path((path, place))}.key", f"duplicate key {key!r}; sibling keys must be unique"
+                )
             taken.add(key)
             contents.append(self._read(child, (path, place), parent, key))
         return contents

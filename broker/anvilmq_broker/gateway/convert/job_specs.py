@@ -97,11 +97,11 @@ def _validate_times(spec: types_pb2.JobSpec) -> None:
     validate.instant(spec.expires_at_ms, "expires_at_ms")
     validate.duration(spec.expires_after_ms, "expires_after_ms")
     if spec.delay_ms and spec.run_at_ms:
-        raise invalid("run_at_ms", "excludes delay_ms; set one of them")
+        raise invalid("run_at_ms", "cannot be combined with delay_ms; set only one of them")
     if spec.expires_at_ms and spec.expires_after_ms:
-        raise invalid("expires_after_ms", "excludes expires_at_ms; set one of them")
+        raise invalid("expires_after_ms", "cannot be combined with expires_at_ms; set only one of them")
     if spec.lifo and (spec.delay_ms or spec.run_at_ms):
-        raise invalid("lifo", "excludes delay_ms and run_at_ms")
+        raise invalid("lifo", "cannot be combined with delay_ms or run_at_ms")
 
 
 def job_spec_message(new: commands.NewJob) -> types_pb2.JobSpec:

@@ -27,7 +27,7 @@ def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | No
         validate.name(message.name, "filter.name")
     for index, state in enumerate(message.states):
         if int(state) not in _STATES:
-            raise invalid(f"filter.states[{index}]", "must be a state of jobs")
+            raise invalid(f"filter.states[{index}]", "must be a valid job state")
     for field in ("created_after_at_ms", "created_before_at_ms", "finished_before_at_ms"):
         validate.instant(getattr(message, field), f"filter.{field}")
     return commands.JobFilter(
@@ -49,7 +49,7 @@ def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | No
 def _parse_flow_id(text: str, field: str) -> commands.JobRef:
     place = ids.decode(text)
     if place is None:
-        raise invalid(field, "is not the id of a flow")
+        raise invalid(field, "is not a valid flow ID")
     return commands.JobRef(place[1], place[0])
 
 

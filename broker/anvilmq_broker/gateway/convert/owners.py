@@ -26,7 +26,7 @@ def parse_owner(message: types_pb2.Owner, field: str) -> commands.Owner:
     for part in ("kind", "namespace", "name"):
         # They stand in a command that a refusal tells its reader to type.
         if _RESOURCE_NAME.fullmatch(getattr(message, part)) is None:
-            raise invalid(f"{field}.{part}", "must be 1-253 of A-Z a-z 0-9 . - as Kubernetes has it")
+            raise invalid(f"{field}.{part}", "must be a Kubernetes name of 1 to 253 letters, digits, dots or hyphens")
     validate.number(message.generation, f"{field}.generation", 0, limits.MAX_INTEGER)
     return commands.Owner(
         kind=message.kind,

@@ -32,7 +32,7 @@ def _parse_encoded(encoded: bytes) -> commands.PolicyPatch:
     }
     at_least = found.get("max_attempts", _DEFAULT_MAX_ATTEMPTS)
     if found.get("max_starts", at_least) < at_least:
-        raise invalid("policy.max_starts", f"must not be below max_attempts, which is {at_least}")
+        raise invalid("policy.max_starts", f"must be at least max_attempts ({at_least})")
     return commands.PolicyPatch(backoff=_parse_backoff(policy.backoff) if policy.HasField("backoff") else None, **found)
 
 
@@ -57,7 +57,7 @@ def _parse_backoff(message: types_pb2.Backoff) -> backoff.Backoff:
         longest = validate.duration(message.max_delay_ms, "policy.backoff.max_delay_ms", limits.MAX_BACKOFF_MS)
     if message.HasField("jitter"):
         if not 0 <= message.jitter <= 1:
-            raise invalid("policy.backoff.jitter", "is not in 0..1")
+            raise invalid("policy.backoff.jitter", f"must be between 0 and 1, got {message.jitter}")
         jitter = round(message.jitter * 1_000)
     kind = backoff.Kind.FIXED if message.kind == _FIXED else backoff.Kind.EXPONENTIAL
     return backoff.Backoff(kind, delay, longest, jitter)

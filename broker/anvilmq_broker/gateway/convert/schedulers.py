@@ -52,7 +52,7 @@ def parse_scheduler_spec(message: pb.SchedulerSpec, field: str, bounds: limits.L
 def parse_schedule(message: pb.SchedulerSpec | pb.PreviewScheduleRequest, field: str) -> commands.SchedulerSpec:
     """The timing of a message with a `schedule`, in a spec without a target. Raises Rejected SCHEDULE_INVALID."""
     if not message.HasField("schedule"):
-        raise schedule_invalid(field, "is required: set cron or every_ms in it")
+        raise schedule_invalid(field, "is required; set its cron or every_ms field")
     it = message.schedule
     timing = it.WhichOneof("timing")
     try:
@@ -61,7 +61,7 @@ def parse_schedule(message: pb.SchedulerSpec | pb.PreviewScheduleRequest, field:
         elif timing == "every_ms":
             found = _parse_interval(it, field)
         else:
-            raise schedule_invalid(field, "needs one of cron and every_ms")
+            raise schedule_invalid(field, "must set either cron or every_ms")
     except schedule.Invalid as error:
         path = f"{field}.{error.field}"
         raise Rejected(Rejection(error.reason, f"{path}: {error}", path)) from None
@@ -70,16 +70,16 @@ def parse_schedule(message: pb.SchedulerSpec | pb.PreviewScheduleRequest, field:
 
 def _parse_cron(it: pb.Schedule, field: str) -> commands.SchedulerSpec:
     if it.offset_ms:
-        raise schedule_invalid(f"{field}.offset_ms", "is for every_ms: leave it out with cron")
+        raise schedule_invalid(f"{field}.offset_ms", "applies only to every_ms; omit it when using cron")
     parsed = schedule.parse_cron(it.cron, it.time_zone)
     return commands.SchedulerSpec(cron=it.cron.strip(), time_zone=parsed.zone_name)
 
 
 def _parse_interval(it: pb.Schedule, field: str) -> commands.SchedulerSpec:
     if it.time_zone:
-        raise schedule_invalid(f"{field}.time_zone", "every_ms is counted in UTC: leave time_zone out, or use cron")
+        raise schedule_invalid(f"{field}.time_zone", "applies only to cron, because intervals use UTC; omit time_zone")
     if it.every_ms > limits.MAX_DURATION_MS:
-        raise schedule_invalid(f"{field}.every_ms", f"{it.every_ms} is more than 100 years")
+        raise schedule_invalid(f"{field}.every_ms", f"must be at most 100 years, got {it.every_ms} ms")
     parsed = schedule.parse_every(it.every_ms, it.offset_ms)
     return commands.SchedulerSpec(every_ms=parsed.every_ms, offset_ms=parsed.offset_ms)
 
@@ -88,9 +88,9 @@ def _with_bounds(found: commands.SchedulerSpec, it: pb.Schedule, field: str) -> 
     for name, highest in _SCHEDULE_RANGES.items():
         value = getattr(it, name)
         if not 0 <= value <= highest:
-            raise schedule_invalid(f"{field}.{name}", f"{value} is not in 0..{highest}")
+            raise schedule_invalid(f"{field}.{name}", f"must be between 0 and {highest}, got {value}")
     if it.end_at_ms and it.end_at_ms < it.start_at_ms:
-        raise schedule_invalid(f"{field}.end_at_ms", "must not lie before start_at_ms")
+        raise schedule_invalid(f"{field}.end_at_ms", "must not be earlier than start_at_ms")
     return msgspec.structs.replace(
         found, start_at_ms=it.start_at_ms, end_at_ms=it.end_at_ms, limit=it.limit, jitter_ms=it.jitter_ms
     )
@@ -104,17 +104,17 @@ _SCHEDULE_RANGES: Final = {
 }
 
 _NOT_IN_TEMPLATES: Final = {
-    "idempotency_key": "the tick is the key of its job: leave it out",
-    "idempotency_mode": "the tick is the key of its job: leave it out",
-    "deduplication": "is not for jobs of a schedule: use concurrency_policy",
-    "run_at_ms": "the schedule says when: use delay_ms for a time after the tick",
-    "expires_at_ms": "is the same for every tick: use expires_after_ms",
+    "idempotency_key": "is not allowed in a scheduled job, because each tick already runs at most once; omit it",
+    "idempotency_mode": "is not allowed in a scheduled job, because each tick already runs at most once; omit it",
+    "deduplication": "is not allowed in a scheduled job; use concurrency_policy instead",
+    "run_at_ms": "is not allowed in a scheduled job; use delay_ms to run after the scheduled time",
+    "expires_at_ms": "is not allowed in a scheduled job, because it is an absolute time; use expires_after_ms",
 }
 
 
 def _parse_job_target(message: pb.SchedulerSpec, field: str, bounds: limits.Limits) -> commands.NewJob:
     if message.WhichOneof("target") != "job":
-        raise invalid(f"{field}.job", "is required, or flow: say what a tick makes")
+        raise invalid(f"{field}.job", "is required unless flow is set")
     for name, _ in message.job.ListFields():
         if (why := _NOT_IN_TEMPLATES.get(name.name)) is not None:
             raise invalid(f"{field}.job.{name.name}", why)
@@ -132,7 +132,7 @@ def _parse_flow_target(target: pb.FlowTarget, field: str) -> commands.FlowTarget
         try:
             msgspec.json.decode(text, type=dict[str, Any])
         except (msgspec.DecodeError, RecursionError):
-            raise parameter_invalid(f"{field}.parameters_json", "must be one JSON object, such as {}") from None
+            raise parameter_invalid(f"{field}.parameters_json", "must be a JSON object, such as {}") from None
     return commands.FlowTarget(name, text)
 
 

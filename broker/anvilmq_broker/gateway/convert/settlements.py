@@ -48,7 +48,7 @@ class SettlementParser:
         ):  # fmt: skip
             # For its refusals.
             parse_lease(item)
-            raise AssertionError("a lease that is none")
+            raise AssertionError("parse_lease accepted an invalid lease")
         number = self._first | place
         if outcome != _COMPLETE:
             return _parse_other_outcome(item, outcome, commands.LeaseRef(number, self._created_ms, token))
@@ -85,7 +85,7 @@ def _check_result(result: bytes, content_type: str) -> str:
             "result",
             len(result),
             limits.MAX_RESULT_BYTES,
-            "store it elsewhere and return a reference; the lease is good",
+            "store it elsewhere and settle again with a reference (the lease is still valid)",
         )
     if content_type:
         validate.plain_text(content_type, "result_content_type", limits.MAX_CONTENT_TYPE_BYTES)

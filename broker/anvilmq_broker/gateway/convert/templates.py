@@ -29,8 +29,8 @@ from anvilmq_proto.v1 import types_pb2
 MAX_PARAMETERS: Final = 64
 MAX_VALUES: Final = 64
 _ABSOLUTE: Final = {
-    "run_at_ms": "is the same for every run: use delay_ms",
-    "expires_at_ms": "is the same for every run: use expires_after_ms",
+    "run_at_ms": "is not allowed in a template, because it is an absolute time; use delay_ms",
+    "expires_at_ms": "is not allowed in a template, because it is an absolute time; use expires_after_ms",
 }
 
 
@@ -84,7 +84,7 @@ def parse_parameters(text: str, field: str) -> str:
     except (Rejected, msgspec.DecodeError, RecursionError) as error:
         if isinstance(error, Rejected) and error.refused.reason != "INVALID_FIELD":
             raise
-        raise parameter_invalid(field, "must be one JSON object, such as {}") from None
+        raise parameter_invalid(field, "must be a JSON object, such as {}") from None
     return text
 
 

@@ -88,7 +88,7 @@ async def add_flow_merge(context: Context, call: Call, request: pb.AddFlowMergeR
         case "lease":
             lease = parse_lease(request.lease)
         case _:
-            raise invalid("key", "is required, or lease: say under which job")
+            raise invalid("key", "is required unless lease is set; one of them must identify the parent job")
     validate.batch(len(request.children), "children", context.limits.max_flow_nodes)
     nodes = FlowParser(context, call).read_merge(request)
     done = await context.submit(commands.MergeFlow(nodes, key, lease), commands.MergedFlow)
@@ -174,7 +174,7 @@ async def list_flows(context: Context, call: Call, request: pb.ListFlowsRequest)
     """One page of roots, newest first."""
     for index, state in enumerate(request.root_states):
         if int(state) not in set(State):
-            raise invalid(f"root_states[{index}]", "must be a state of jobs")
+            raise invalid(f"root_states[{index}]", "must be a valid job state")
     query = commands.ListFlows(
         validate.queue(request.queue) if request.queue else "",
         validate.queue(request.template, "template") if request.template else "",
@@ -217,7 +217,5 @@ async def _find_flow(context: Context, call: Call, flow_id: str) -> commands.Job
     except Rejected as error:
         if error.refused.reason != "JOB_NOT_FOUND":
             raise
-        refused = Rejection(
-            "FLOW_NOT_FOUND", f"there is no flow {flow_id[:64]!r}", "flow_id", {"flow_id": flow_id[:64]}
-        )
+        refused = Rejection("FLOW_NOT_FOUND", f"flow {flow_id[:64]!r} not found", "flow_id", {"flow_id": flow_id[:64]})
         raise Rejected(refused) from None

@@ -266,9 +266,9 @@ def _check_producer(producer_id: str, seq: int) -> None:
     validate.plain_text(producer_id, "producer_id", limits.MAX_PRODUCER_ID_BYTES)
     validate.number(seq, "seq", 0, limits.MAX_INTEGER)
     if not producer_id:
-        raise invalid("producer_id", "is required with seq")
+        raise invalid("producer_id", "is required when seq is set")
     if not seq:
-        raise invalid("seq", "is required with producer_id, from 1")
+        raise invalid("seq", "must be at least 1 when producer_id is set")
 
 
 def _place(batch: Batch, index: int) -> int:

@@ -33,7 +33,7 @@ from anvilmq_broker.gateway.errors import (
     too_many_entries,
 )
 from anvilmq_broker.gateway.services import workers
-from anvilmq_broker.gateway.streams.outbox import Outbox, lease_of
+from anvilmq_broker.gateway.streams.outbox import Outbox
 from anvilmq_broker.gateway.streams.reports import Reports
 from anvilmq_broker.gateway.streams.wire import Wire
 from anvilmq_broker.gateway.telemetry import Telemetry
@@ -156,7 +156,7 @@ class Session:
 
     def _open(self, frame: pb.WorkRequest) -> None:
         if not frame.HasField("open") or len(frame.ListFields()) != 1:
-            raise session_protocol("the first frame of a session must have `open` and nothing else")
+            raise session_protocol("the first frame of a session must contain only `open`")
         opening = frame.open
         if not opening.HasField("worker"):
             raise required("open.worker")
@@ -190,7 +190,7 @@ class Session:
             self._outbox.pong(validate.number(frame.ping.at_ms, "ping.at_ms", 0, limits.MAX_INTEGER))
             self._something.set()
         if frame.HasField("open"):
-            raise session_protocol("`open` comes once, in the first frame")
+            raise session_protocol("`open` is allowed only in the first frame of a session")
 
     async def _settle(self, request: pb.SettleJobsRequest) -> None:
         batch = workers.settle_batch(request, "settle.", patient=True)
@@ -234,7 +234,7 @@ class Session:
             answered(asked.result())
         except EngineLost:
             self.end(not_ready())
-        except Exception as error:  # noqa: BLE001  # whoever ends the session tells what is no refusal
+        except Exception as error:  # noqa: BLE001  # run() re-raises it, and the gateway logs it.
             self.end(error)
 
     def _credit(self, credits: Iterable[pb.Credit]) -> None:
@@ -377,10 +377,12 @@ def _pools(opening: pb.WorkRequest.Open) -> dict[int, commands.Pool]:
         path = f"open.pools[{index}]"
         pool = parse_pool(message, path)
         if pool.id in pools:
-            raise invalid(f"{path}.id", f"there are two pools {pool.id}")
+            raise invalid(f"{path}.id", f"duplicate pool ID {pool.id}")
         for place, queue in enumerate(pool.queues):
             if queue in served:
-                raise invalid(f"{path}.queues[{place}]", f"queue {queue!r} stands twice; one pool serves it")
+                raise invalid(
+                    f"{path}.queues[{place}]", f"queue {queue!r} is listed twice; assign each queue to one pool"
+                )
             served.add(queue)
         pools[pool.id] = pool
     return pools
@@ -388,11 +390,11 @@ def _pools(opening: pb.WorkRequest.Open) -> dict[int, commands.Pool]:
 
 def _ended_by_engine(reason: str, worker_id: str) -> Rejected:
     if reason == "SESSION_REPLACED":
-        message = f"worker {worker_id!r} has opened another session; only the newest of a worker_id is served"
+        message = f"worker {worker_id!r} opened a newer session, which replaces this one; give each worker a unique ID"
         return Rejected(Rejection(reason, message, metadata={"worker_id": worker_id}))
     return not_ready()
 
 
 def _silent(worker_id: str, longest_ms: int) -> Rejected:
-    message = f"nothing was heard of worker {worker_id!r} for {longest_ms // 1_000} s; connect again with `resume`"
+    message = f"worker {worker_id!r} sent nothing for {longest_ms // 1_000} seconds; reconnect with `resume`"
     return Rejected(Rejection("SESSION_TIMEOUT", message, metadata={"worker_id": worker_id}))
