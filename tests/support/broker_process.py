@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import os
 import random
@@ -16,9 +17,11 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-_START_S = 30.0
+_START_S = 60.0
 _STOP_S = 40.0
-_LOOK_EVERY_S = 0.01
+_POLL_INTERVAL_S = 0.01
+_port_reservations = contextlib.ExitStack()
+atexit.register(_port_reservations.close)
 
 
 class BrokerProcess:
@@ -84,15 +87,15 @@ class BrokerProcess:
             assert self.process.poll() is None, f"the broker exited with {self.process.poll()}:\n{self.tail()}"
             if self.ready():
                 return time.monotonic() - began
-            time.sleep(_LOOK_EVERY_S)
+            time.sleep(_POLL_INTERVAL_S)
         raise AssertionError(f"not ready within {within_s} s:\n{self.tail()}")
 
     def wait_gone_and_back(self, parts: tuple[str, ...]) -> float:
         """After a kill of these children: seconds until new ones stand in their place and it is ready."""
         began = time.monotonic()
         while not set(parts) <= set(self.children().values()) or not self.ready():
-            assert time.monotonic() - began < _START_S, f"not back within {_START_S} s:\n{self.tail()}"
-            time.sleep(_LOOK_EVERY_S)
+            assert time.monotonic() - began < _START_S, f"not restarted within {_START_S} s:\n{self.tail()}"
+            time.sleep(_POLL_INTERVAL_S)
         return time.monotonic() - began
 
     def ready(self) -> bool:
@@ -125,7 +128,7 @@ class BrokerProcess:
             return self._process.wait(_STOP_S)
         except subprocess.TimeoutExpired:
             self.kill_all()
-            raise AssertionError(f"the broker did not leave within {_STOP_S} s:\n{self.tail()}") from None
+            raise AssertionError(f"the broker did not exit within {_STOP_S} s:\n{self.tail()}") from None
         finally:
             self._process = None
 
@@ -140,7 +143,7 @@ class BrokerProcess:
         os.kill(pid, signal.SIGKILL)
         # Gone from the table, or a zombie that the supervisor has not reaped yet: either way it does nothing more.
         while self.children().get(pid):
-            time.sleep(_LOOK_EVERY_S)
+            time.sleep(_POLL_INTERVAL_S)
 
     def children(self) -> dict[int, str]:
         """Each child of the supervisor with its part."""
@@ -161,12 +164,20 @@ class BrokerProcess:
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports of the loopback that were free a moment ago. None of those that the kernel hands out: they may go any time."""
-    with contextlib.ExitStack() as stack:
-        found: list[int] = []
-        while len(found) < count:
-            port = random.randrange(20_000, 32_000)
-            with contextlib.suppress(OSError):
-                stack.enter_context(socket.socket()).bind(("127.0.0.1", port))
-                found.append(port)
-        return found
+    """Reserve loopback TCP ports until this process exits.
+
+    A port is unbound while its server starts or restarts. To keep parallel tests from picking it in that window, the
+    UDP port with the same number is held as a lock. The range is below the kernel's ephemeral ports.
+    """
+    ports: list[int] = []
+    while len(ports) < count:
+        port = random.randrange(20_000, 32_000)
+        with socket.socket(type=socket.SOCK_DGRAM) as lock, socket.socket() as probe:
+            try:
+                lock.bind(("127.0.0.1", port))
+                probe.bind(("127.0.0.1", port))
+            except OSError:
+                continue
+            _port_reservations.enter_context(lock.dup())
+            ports.append(port)
+    return ports

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import time
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 
 import msgspec
@@ -15,6 +15,7 @@ from anvilmq._transport.channel import Channel
 from anvilmq.admin import Admin
 from anvilmq_proto.v1 import job_service_pb2 as job_pb
 from anvilmq_proto.v1 import types_pb2 as types_pb
+from anvilmq_proto.v1 import worker_service_pb2 as worker_pb
 from tests.support.history import Add, Answer, End, Final, History, Start
 
 PRODUCERS = 4
@@ -127,3 +128,13 @@ async def _all_jobs(client: Admin) -> AsyncIterator[Final]:
         request.page_token = page.next_page_token
         if not request.page_token:
             return
+
+
+async def wait_for_worker(url: str, queue: str, condition: Callable[..., bool]) -> None:
+    """Wait until the broker lists a worker for the queue that satisfies the condition."""
+    async with admin(url) as client, asyncio.timeout(30):
+        while True:
+            page = await client.list_workers(worker_pb.ListWorkersRequest(queue=queue))
+            if any(map(condition, page.workers)):
+                return
+            await asyncio.sleep(0.02)

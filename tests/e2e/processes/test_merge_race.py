@@ -35,7 +35,7 @@ LAST: Final = "last"
 """The queue of the children that the test itself claims and settles."""
 
 
-@pytest.mark.timeout(120)
+@pytest.mark.timeout(400)
 @rule("5.2")
 @rule("5.5")
 async def test_a_parent_runs_once_after_everything_that_was_accepted_whoever_is_first(tmp_path: Path) -> None:

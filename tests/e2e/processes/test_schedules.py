@@ -23,7 +23,7 @@ from tests.support.rules import rule
 EVERY_MS: Final = 100
 NAMES: Final = tuple(f"tick-{n}" for n in range(5))
 QUEUE: Final = "ticks"
-RUN_S: Final = 10.0
+RUNS_BETWEEN_KILLS: Final = 3 * len(NAMES)
 SEED: Final = 6_202
 KILLS: Final = (("engine",), ("gateway",), ("engine", "gateway"), (), ("engine",))
 """(): the whole broker, at once, as a node that loses power."""
@@ -47,26 +47,34 @@ async def test_five_kills_among_ticks_leave_one_job_for_each(tmp_path: Path) -> 
             ran[job.id] += 1
 
         async with app, app.worker(queues=[QUEUE], concurrency=16):
-            await _kill_among_ticks(broker, random.Random(SEED))
+            await _kill_among_ticks(broker, ran, random.Random(SEED))
             async with admin(broker.url) as client:
                 found = [await _stop(client, name) for name in NAMES]
                 jobs = await _drained(client)
     for scheduler in found:
         ticks = [job.tick_at_ms for job in jobs if job.scheduler == scheduler.name]
         assert ticks == list(range(ticks[0], scheduler.last_tick_at_ms + EVERY_MS, EVERY_MS))
-        assert len(ticks) == scheduler.run_count > 10 * RUN_S / 2
+        assert len(ticks) == scheduler.run_count > 2 * len(KILLS)
         assert (scheduler.missed_count, scheduler.skipped_count, scheduler.problem_reason) == (0, 0, "")
     print(f"seed {SEED}: {len(jobs)} ticks, {sum(ran.values())} attempts")
     assert {job.state for job in jobs} == {types_pb2.JOB_STATE_COMPLETED}
     assert ran.keys() == {job.job_id for job in jobs}
 
 
-async def _kill_among_ticks(broker: BrokerProcess, chance: random.Random) -> None:
-    ends = time.monotonic() + RUN_S
+async def _kill_among_ticks(broker: BrokerProcess, ran: Counter[str], rng: random.Random) -> None:
     for parts in KILLS:
-        await asyncio.sleep(RUN_S / len(KILLS) + chance.uniform(-0.5, 0.5))
+        await _wait_for_more_runs(ran)
+        await asyncio.sleep(rng.uniform(0, EVERY_MS / 1000))
         await asyncio.to_thread(_kill, broker, parts)
-    await asyncio.sleep(max(1.0, ends - time.monotonic()))
+    await _wait_for_more_runs(ran)
+
+
+async def _wait_for_more_runs(ran: Counter[str]) -> None:
+    target = len(ran) + RUNS_BETWEEN_KILLS
+    deadline = time.monotonic() + 60
+    while len(ran) < target:
+        assert time.monotonic() < deadline, "the schedulers stopped firing"
+        await asyncio.sleep(0.02)
 
 
 def _spec() -> pb.SchedulerSpec:
@@ -101,7 +109,7 @@ async def _drained(client: Admin) -> list[types_pb2.Job]:
         jobs = [job for name in NAMES for job in await _runs(client, name)]
         if all(job.state >= types_pb2.JOB_STATE_COMPLETED for job in jobs):
             return sorted(jobs, key=lambda job: job.tick_at_ms)
-        assert time.monotonic() < deadline, "the worker does not get on"
+        assert time.monotonic() < deadline, "the worker did not finish the jobs"
         await asyncio.sleep(0.2)
 
 

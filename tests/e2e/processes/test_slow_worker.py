@@ -11,6 +11,7 @@ import grpc
 
 from anvilmq_proto.v1 import job_service_pb2, types_pb2
 from anvilmq_proto.v1 import worker_service_pb2 as pb
+from tests.e2e.processes.load import wait_for_worker
 from tests.support.broker_process import BrokerProcess
 
 JOBS = 300
@@ -31,9 +32,9 @@ async def test_a_worker_that_never_reads_does_not_fill_the_gateway_and_others_ge
             await add(job_service_pb2.AddJobBulkRequest(jobs=[job]))
             before = _resident_mib(gateway)
             silent = _work(channel, "silent")
+            await wait_for_worker(broker.url, "large", lambda worker: worker.running > 0)
             for _ in range(JOBS // 3):
                 await add(job_service_pb2.AddJobBulkRequest(jobs=[job] * 3))
-            await asyncio.sleep(2)
             grown = _resident_mib(gateway) - before
             print(f"{JOBS} jobs of {JOB_BYTES} bytes, none read: the gateway grew by {grown} MiB")
             assert grown < MOST_GROWTH_MIB

@@ -18,6 +18,7 @@ from anvilmq import Anvil, Handle
 from anvilmq.admin import Admin
 from anvilmq_proto.v1 import job_service_pb2 as job_pb
 from anvilmq_proto.v1 import types_pb2 as types_pb
+from tests.e2e.processes.load import wait_for_worker
 from tests.support.broker_process import BrokerProcess
 from tests.support.rules import rule
 
@@ -25,6 +26,7 @@ WITHIN_S = 30.0
 
 SHOP = """
 import asyncio
+import os
 import signal
 import threading
 import time
@@ -34,24 +36,25 @@ from anvilmq import Anvil, Job
 app = Anvil()
 
 
-def say(*words: object) -> None:
+def report(*words: object) -> None:
     print(*words, flush=True)
 
 
 @app.job(queue="QUEUE")
-async def hold(job: Job, seconds: float) -> str:
-    say("started", job.id)
+async def hold(job: Job, release_file: str) -> str:
+    report("started", job.id)
     try:
-        await asyncio.sleep(seconds)
+        while not os.path.exists(release_file):
+            await asyncio.sleep(0.01)
     except asyncio.CancelledError:
-        say("interrupted", job.cause)
+        report("interrupted", job.cause)
         raise
     return "held"
 
 
 @app.job(queue="QUEUE")
 async def block(job: Job, seconds: float) -> None:
-    say("started", job.id)
+    report("started", job.id)
     time.sleep(seconds)
 
 
@@ -122,7 +125,7 @@ class WorkerProcess:
         assert self.process.stdout is not None
         async with asyncio.timeout(WITHIN_S):
             line = await asyncio.to_thread(self.process.stdout.readline)
-        assert line, f"the worker has ended:\n{self.errors.read_text()}"
+        assert line, f"the worker has exited:\n{self.errors.read_text()}"
         return line.decode().split()
 
     def signal(self, number: int) -> None:
@@ -157,10 +160,12 @@ async def test_at_sigterm_the_running_job_ends_and_the_process_with_exit_code_0(
 ) -> None:
     async with Anvil(broker.url) as app:
         with WorkerProcess(broker, tmp_path, "term") as worker:
-            handle = await app.ref("term", "hold", float, str).add(2.0)
+            handle = await app.ref("term", "hold", str, str).add(str(tmp_path / "release"))
             await worker.line()
             worker.signal(signal.SIGTERM)
-            late = await app.ref("term", "hold", float, str).add(0.0)
+            await wait_for_worker(broker.url, "term", lambda info: info.draining)
+            late = await app.ref("term", "hold", str, str).add(str(tmp_path / "release"))
+            (tmp_path / "release").touch()
             assert await worker.exit_code() == 0
         assert await handle.result() == "held"
         assert await late.state() == "waiting"
@@ -181,7 +186,7 @@ async def test_at_the_end_of_the_grace_the_handler_is_cancelled_and_its_job_hand
 ) -> None:
     async with Anvil(broker.url) as app:
         with WorkerProcess(broker, tmp_path, "grace", grace="6s") as worker:
-            handle = await app.ref("grace", "hold", float, str).add(600.0)
+            handle = await app.ref("grace", "hold", str, str).add(str(tmp_path / "release"))
             await worker.line()
             worker.signal(signal.SIGTERM)
             assert await worker.line() == ["interrupted", "shutdown"]
@@ -223,13 +228,14 @@ async def test_a_stopped_worker_that_wakes_after_its_lease_changes_nothing(
 ) -> None:
     async with Anvil(broker.url) as app:
         with WorkerProcess(broker, tmp_path / "a", "stopped") as first:
-            handle = await app.ref("stopped", "hold", float, str).add(3.0, lease="1s")
+            handle = await app.ref("stopped", "hold", str, str).add(str(tmp_path / "release"), lease="1s")
             await first.line()
             first.signal(signal.SIGSTOP)
             with WorkerProcess(broker, tmp_path / "b", "stopped") as second:
                 assert await second.line() == ["started", handle.id]
                 first.signal(signal.SIGCONT)
                 assert await first.line() == ["interrupted", "lease_lost"]
+                (tmp_path / "release").touch()
                 assert await handle.result(timeout="30s") == "held"
         job = await stored(app, handle)
         assert (job.attempt, job.starts, job.stalled_count) == (1, 2, 1)
@@ -239,9 +245,11 @@ async def test_a_stopped_worker_that_wakes_after_its_lease_changes_nothing(
 async def test_a_job_outlives_the_gateway_it_came_through(broker: BrokerProcess, tmp_path: Path) -> None:
     async with Anvil(broker.url) as app:
         with WorkerProcess(broker, tmp_path, "gateway") as worker:
-            handle = await app.ref("gateway", "hold", float, str).add(4.0)
+            handle = await app.ref("gateway", "hold", str, str).add(str(tmp_path / "release"))
             await worker.line()
             await asyncio.to_thread(broker.kill, "gateway")
+            await asyncio.to_thread(broker.wait_gone_and_back, ("gateway",))
+            (tmp_path / "release").touch()
             assert await handle.result(timeout="30s") == "held"
         job = await stored(app, handle)
         assert (job.attempt, job.starts, job.stalled_count) == (1, 1, 0)

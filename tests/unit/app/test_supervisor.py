@@ -76,6 +76,7 @@ class _OwingChild:
 
     def __init__(self, name: str, owed_s: float, *, ready: bool = True) -> None:
         self.name, self.ready, self._owed_s = name, ready, owed_s
+        self.serving = ready
 
     def unanswered_s(self) -> float:
         return self._owed_s
@@ -90,3 +91,10 @@ async def test_a_broker_is_alive_until_a_child_has_owed_a_sign_of_life_for_fifte
     assert await supervisor._live() == (503, "no response from engine\n")
     children["engine"] = _OwingChild("engine", 15.1, ready=False)
     assert await supervisor._live() == (200, "alive\n"), "one that still starts was not asked"
+
+
+@pytest.mark.parametrize(("silent_s", "status"), [(2.0, 200), (2.3, 503)])
+async def test_readiness_tolerates_an_engine_that_is_busy_for_two_seconds(silent_s, status):
+    supervisor = Supervisor(settings.read(["--auth", "none", "--gateways", "1"], {}), [])
+    supervisor._children = {"engine": _OwingChild("engine", silent_s), "gateway-0": _OwingChild("gateway-0", 0.0)}
+    assert (await supervisor._readyz())[0] == status
