@@ -1,7 +1,6 @@
-"""Writes docs/reference/settings.md and metrics.md from the code, or checks that what is committed is what would be written.
+"""Generate docs/reference/settings.md and metrics.md from the source code.
 
-python scripts/broker_reference.py            write them
-python scripts/broker_reference.py --check    exit 1 when one differs
+With --check, write nothing and exit with status 1 if a page is out of date.
 """
 
 import argparse
@@ -17,7 +16,7 @@ from anvilmq_broker.app import resources, settings
 from anvilmq_common.settings import Setting
 
 ROOT: Final = Path(__file__).resolve().parent.parent
-FOLDER: Final = ROOT / "docs" / "reference"
+DIRECTORY: Final = ROOT / "docs" / "reference"
 SETTINGS_HEAD: Final = """\
 # Broker settings
 
@@ -62,7 +61,7 @@ A worker serves `/metrics` on the address given to `anvilmq worker run --http` o
 
 
 class Metric(NamedTuple):
-    """One line of the table."""
+    """A row of the metrics table."""
 
     name: str
     kind: str
@@ -71,15 +70,14 @@ class Metric(NamedTuple):
 
 
 def settings_page() -> str:
-    """The whole page."""
     others = ", ".join(f"`{name}`" for name in sorted(settings.CLIENT_VARIABLES))
-    rows = [f"| `{_flag(one)}` | `{one.variable}` | {_default(one)} | {one.help} |" for one in settings.TABLE]
+    rows = [f"| `{_flag(row)}` | `{row.variable}` | {_default(row)} | {row.help} |" for row in settings.TABLE]
     head = SETTINGS_HEAD.replace("{others}", others)
     return "\n".join([head, "| Flag | Variable | Default | Description |", "|---|---|---|---|", *rows, SETTINGS_FOOT])
 
 
 def _flag(setting: Setting) -> str:
-    # A bar of its own would end the cell, also within code.
+    # An unescaped pipe would end the Markdown table cell, even inside backticks.
     return f"{setting.flag} {setting.type.metavar}".replace("|", "\\|")
 
 
@@ -90,38 +88,37 @@ def _default(setting: Setting) -> str:
 
 
 def metrics_page() -> str:
-    """The whole page."""
     return METRICS_HEAD + _table(broker_metrics()) + WORKERS_HEAD + _table(worker_metrics())
 
 
 def broker_metrics() -> list[Metric]:
-    """Every metric that the broker's code makes, found where it is made: `Counter("anvilmq_…", "help", "label" …)`."""
-    found = {
+    """Find the broker's metrics by scanning its source for Counter, Gauge and Histogram calls."""
+    metrics = {
         metric.name: metric
         for path in sorted((ROOT / "broker").rglob("*.py"))
-        for metric in _made_in(ast.parse(path.read_text(encoding="utf-8")))
+        for metric in _declared_in(ast.parse(path.read_text(encoding="utf-8")))
     }
-    return sorted(found.values())
+    return sorted(metrics.values())
 
 
-def _made_in(module: ast.Module) -> Iterator[Metric]:
+def _declared_in(module: ast.Module) -> Iterator[Metric]:
     for node in ast.walk(module):
         if not isinstance(node, ast.Call):
             continue
         kind = node.func.attr if isinstance(node.func, ast.Attribute) else getattr(node.func, "id", "")
-        texts = [arg.value for arg in node.args if isinstance(arg, ast.Constant) and isinstance(arg.value, str)]
-        if kind in {"Counter", "Gauge", "Histogram"} and texts and texts[0].startswith("anvilmq_"):
-            name, text, *labels = texts
+        strings = [arg.value for arg in node.args if isinstance(arg, ast.Constant) and isinstance(arg.value, str)]
+        if kind in {"Counter", "Gauge", "Histogram"} and strings and strings[0].startswith("anvilmq_"):
+            name, text, *labels = strings
             yield Metric(name, kind.lower(), ", ".join(labels), text)
 
 
 def worker_metrics() -> list[Metric]:
-    """Every metric of a worker that has done nothing yet."""
+    """Return the metrics that a new worker exports."""
     text = Metrics(loop_stalls=_zero, reconnects=_zero, leases_lost=_zero, adds_pending=_zero).text().decode()
     helps = dict(re.findall(r"^# HELP (\S+) (.*)$", text, re.MULTILINE))
     labels = {"anvilmq_worker_run_seconds": "queue"}
-    found = re.findall(r"^# TYPE (\S+) (\S+)$", text, re.MULTILINE)
-    return sorted(Metric(name, kind, labels.get(name, ""), helps[name]) for name, kind in found)
+    metrics = re.findall(r"^# TYPE (\S+) (\S+)$", text, re.MULTILINE)
+    return sorted(Metric(name, kind, labels.get(name, ""), helps[name]) for name, kind in metrics)
 
 
 def _zero() -> float:
@@ -129,17 +126,16 @@ def _zero() -> float:
 
 
 def _table(metrics: list[Metric]) -> str:
-    rows = [f"| `{one.name}` | {one.kind} | {one.labels or '–'} | {one.help} |" for one in metrics]
+    rows = [f"| `{row.name}` | {row.kind} | {row.labels or '–'} | {row.help} |" for row in metrics]
     return "\n".join(["| Metric | Type | Labels | Description |", "|---|---|---|---|", *rows]) + "\n"
 
 
 def pages() -> dict[Path, str]:
-    """What is to stand in each file."""
-    return {FOLDER / "settings.md": settings_page(), FOLDER / "metrics.md": metrics_page()}
+    """Return the expected contents of each generated file."""
+    return {DIRECTORY / "settings.md": settings_page(), DIRECTORY / "metrics.md": metrics_page()}
 
 
 def main() -> int:
-    """Write or check."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--check", action="store_true")
     if not parser.parse_args().check:

@@ -1,7 +1,7 @@
-"""Kept counters, gauges and histograms, their snapshot, and its text form for Prometheus.
+"""Collects metrics in each broker process and merges them for Prometheus.
 
-Each process counts for itself; the supervisor merges the snapshots, so there is no registry and no module state. A
-sample is found by its label values; labels hold no ids, and queues beyond 200 are `_other`.
+These collectors run on the hot path. Unlike those in prometheus-client, they take no locks and can record many equal
+observations in one call. The supervisor merges the snapshots and formats them with prometheus-client.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ import msgspec
 SECONDS: Final = (
     0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, 900.0, 3600.0,
 )  # fmt: skip
-"""Bounds of every histogram of times: 1 ms … 1 h."""
+"""Bucket bounds for durations, from 1 ms to 1 hour."""
 COUNTS: Final = (1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1000.0)
-"""Bounds of a histogram of sizes."""
+"""Bucket bounds for batch sizes."""
 MAX_QUEUES: Final = 200
 OTHER: Final = "_other"
 
@@ -26,7 +26,10 @@ Labels = tuple[str, ...]
 
 
 class Sample(msgspec.Struct, frozen=True, array_like=True):
-    """One line: label values, and the value, or for a histogram its bucket counts (not cumulative), last +Inf, and sum."""
+    """The value of a metric for one combination of labels.
+
+    For a histogram, `value` is the sum and `buckets` holds non-cumulative counts, ending with the +Inf bucket.
+    """
 
     labels: list[str]
     value: float = 0.0
@@ -34,7 +37,7 @@ class Sample(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Family(msgspec.Struct, frozen=True, array_like=True):
-    """One metric with its samples. kind: counter, gauge, histogram. bounds: of a histogram."""
+    """A metric and its samples. `kind` is "counter", "gauge" or "histogram". Only histograms have `bounds`."""
 
     name: str
     kind: str
@@ -48,7 +51,7 @@ Snapshot = list[Family]
 
 
 class Counter:
-    """Rises only. `add` is the hot call: one dictionary update."""
+    """A metric that only increases."""
 
     __slots__ = ("help", "kind", "label_names", "name", "values")
 
@@ -57,18 +60,18 @@ class Counter:
         self.values: dict[Labels, float] = {}
 
     def add(self, labels: Labels = (), amount: float = 1.0) -> None:
-        """Add to the sample of these label values."""
+        """Increase the value for these labels."""
         values = self.values
         values[labels] = values.get(labels, 0.0) + amount
 
     def family(self) -> Family:
-        """What a snapshot holds of it."""
+        """Return a serializable copy of the current values."""
         samples = [Sample(list(labels), value) for labels, value in self.values.items()]
         return Family(self.name, self.kind, self.help, list(self.label_names), samples)
 
 
 class Gauge(Counter):
-    """Goes up and down."""
+    """A metric that can increase and decrease."""
 
     __slots__ = ()
 
@@ -76,7 +79,7 @@ class Gauge(Counter):
         super().__init__(name, help, *label_names, kind="gauge")
 
     def set(self, value: float, labels: Labels = ()) -> None:
-        """Set the sample of these label values."""
+        """Set the value for these labels."""
         self.values[labels] = value
 
 
@@ -89,7 +92,7 @@ class _Buckets:
 
 
 class Histogram:
-    """Counts observations by their size."""
+    """A metric that counts observations in buckets."""
 
     __slots__ = ("bounds", "help", "label_names", "name", "samples")
 
@@ -98,7 +101,7 @@ class Histogram:
         self.samples: dict[Labels, _Buckets] = {}
 
     def observe(self, value: float, labels: Labels = (), times: int = 1) -> None:
-        """Count one observation, or several equal ones."""
+        """Record a value, optionally several times."""
         buckets = self.samples.get(labels)
         if buckets is None:
             buckets = self.samples[labels] = _Buckets(len(self.bounds) + 1)
@@ -106,13 +109,13 @@ class Histogram:
         buckets.sum += value * times
 
     def family(self) -> Family:
-        """What a snapshot holds of it."""
+        """Return a serializable copy of the current values."""
         samples = [Sample(list(labels), b.sum, list(b.counts)) for labels, b in self.samples.items()]
         return Family(self.name, "histogram", self.help, list(self.label_names), samples, list(self.bounds))
 
 
 class QueueNames:
-    """Label values for queues: the first 200 by name, all later ones `_other`."""
+    """Limits label cardinality. The first MAX_QUEUES queues keep their names, and the rest share `_other`."""
 
     __slots__ = ("_names",)
 
@@ -120,7 +123,7 @@ class QueueNames:
         self._names: dict[str, str] = {}
 
     def __call__(self, queue: str) -> str:
-        """The label value of this queue."""
+        """Return the label value for a queue."""
         name = self._names.get(queue)
         if name is None:
             if len(self._names) >= MAX_QUEUES:
@@ -130,7 +133,7 @@ class QueueNames:
 
 
 def merge(snapshots: Iterable[Snapshot]) -> Snapshot:
-    """One snapshot out of several processes': equal samples are added up, families keep the order of first sight."""
+    """Combine the snapshots of several processes, summing samples that have the same name and labels."""
     merged: dict[str, tuple[Family, dict[Labels, Sample]]] = {}
     for snapshot in snapshots:
         for family in snapshot:

@@ -1,1 +1,1 @@
-"""Puts the broker together: settings, supervisor, signals, exit codes."""
+"""The broker's settings, supervisor and process entry points."""

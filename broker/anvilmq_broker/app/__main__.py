@@ -1,4 +1,4 @@
-"""`python -m anvilmq_broker.app` is `anvilmq-broker`."""
+"""Runs `anvilmq-broker` as `python -m anvilmq_broker.app`."""
 
 from anvilmq_broker.app.main import main
 

@@ -1,4 +1,4 @@
-"""The supervisor's end of one child: start it, talk to it, end it."""
+"""The supervisor's handle on an engine or gateway process."""
 
 from __future__ import annotations
 
@@ -20,9 +20,12 @@ _LINE_BYTES: Final = 64 << 20
 
 
 class Child:
-    """One process. Made by `spawn`; `ended` must be awaited by its owner.
+    """A child process. Create one with `spawn`, then await `monitor` to receive its messages.
 
-    ready: it has said so once. serving: what it said last. fatal: its last words, if it had any.
+    Attributes:
+        ready: Whether the process has finished starting.
+        serving: Whether it last reported that it can serve requests.
+        fatal: The error that it reported before exiting, if any.
     """
 
     def __init__(
@@ -41,102 +44,104 @@ class Child:
         self._reader = reader
         self._writer = writer
         self._changed = changed
-        self._asks: dict[int, asyncio.Future[control.Told]] = {}
+        self._pings: dict[int, asyncio.Future[control.Pong]] = {}
         self._numbers = count(1)
-        self._pulse: tuple[int, float] | None = None
+        self._heartbeat: tuple[int, float] | None = None
         self._encoder = msgspec.json.Encoder()
         self._decoder = msgspec.json.Decoder(control.FromChild)
-        self._say(start)
+        self._send(start)
 
     @classmethod
     async def spawn(cls, start: control.Start, changed: Callable[[], None]) -> Child:
-        """Start the process by exec, never by fork. changed: called when it has said how it is."""
-        ours, theirs = socket.socketpair()
+        """Start a new interpreter for the child. `changed` is called whenever it reports its readiness.
+
+        The settings can contain secrets, so they are sent over a socket rather than on the command line.
+        """
+        parent_socket, child_socket = socket.socketpair()
         try:
             process = await asyncio.create_subprocess_exec(
                 sys.executable,
                 "-P",
                 "-m",
                 f"anvilmq_broker.app.{start.role}",
-                str(theirs.fileno()),
+                str(child_socket.fileno()),
                 stdin=asyncio.subprocess.DEVNULL,
-                pass_fds=(theirs.fileno(),),
+                pass_fds=(child_socket.fileno(),),
             )
         except BaseException:
-            ours.close()
+            parent_socket.close()
             raise
         finally:
-            theirs.close()
-        reader, writer = await asyncio.open_connection(sock=ours, limit=_LINE_BYTES)
+            child_socket.close()
+        reader, writer = await asyncio.open_connection(sock=parent_socket, limit=_LINE_BYTES)
         return cls(start, process, reader, writer, changed)
 
     @property
     def pid(self) -> int:
-        """Its process id."""
         return self._process.pid
 
-    async def ended(self) -> int:
-        """Listen to it until it has ended; its exit code, negative for a signal."""
+    async def monitor(self) -> int:
+        """Handle the child's messages until it exits. Return its exit code, which is negative for a signal."""
         try:
             with contextlib.suppress(ConnectionError):
                 while line := await self._reader.readline():
-                    self._take(self._decoder.decode(line))
+                    self._on_message(self._decoder.decode(line))
             return await self._process.wait()
         finally:
             self.ready = self.serving = False
-            for ask in self._asks.values():
-                ask.cancel()
-            self._asks.clear()
+            for ping in self._pings.values():
+                ping.cancel()
+            self._pings.clear()
             self._writer.close()
 
     async def exited(self) -> None:
-        """Wait until the process has ended; `ended` goes on for itself."""
+        """Wait for the process to exit."""
         await self._process.wait()
 
-    async def ask_metrics(self, within_s: float) -> Snapshot | None:
-        """What it has counted; None when no answer came in time."""
+    async def fetch_metrics(self, timeout_s: float) -> Snapshot | None:
+        """Return the child's metrics, or None if it does not respond in time."""
         number = next(self._numbers)
-        told: asyncio.Future[control.Told] = asyncio.get_running_loop().create_future()
-        self._asks[number] = told
-        self._say(control.Ask(number, metrics=True))
-        done, _ = await asyncio.wait({told}, timeout=within_s)
-        self._asks.pop(number, None)
-        return told.result().metrics if done and not told.cancelled() else None
+        pong: asyncio.Future[control.Pong] = asyncio.get_running_loop().create_future()
+        self._pings[number] = pong
+        self._send(control.Ping(number, metrics=True))
+        done, _ = await asyncio.wait({pong}, timeout=timeout_s)
+        self._pings.pop(number, None)
+        return pong.result().metrics if done and not pong.cancelled() else None
 
-    def feel_pulse(self) -> None:
-        """Ask for a sign of life without waiting for it, unless one is owed still."""
-        if self._pulse is None:
-            self._pulse = next(self._numbers), time.monotonic()
-            self._say(control.Ask(self._pulse[0]))
+    def send_heartbeat(self) -> None:
+        """Send a heartbeat request, unless one is already pending."""
+        if self._heartbeat is None:
+            self._heartbeat = next(self._numbers), time.monotonic()
+            self._send(control.Ping(self._heartbeat[0]))
 
-    def unanswered_s(self) -> float:
-        """For how long it has owed a sign of life; 0 when it owes none."""
-        return time.monotonic() - self._pulse[1] if self._pulse is not None else 0.0
+    def unresponsive_s(self) -> float:
+        """Return the age of the pending heartbeat request in seconds, or 0 if there is none."""
+        return time.monotonic() - self._heartbeat[1] if self._heartbeat is not None else 0.0
 
     def stop(self, grace_ms: int) -> None:
-        """Ask it to leave in good order."""
-        self._say(control.Stop(max(1, grace_ms)))
+        """Ask the process to shut down gracefully."""
+        self._send(control.Stop(max(1, grace_ms)))
 
     def kill(self) -> None:
-        """End it at once."""
+        """Kill the process immediately."""
         with contextlib.suppress(ProcessLookupError):
             self._process.kill()
 
-    def _say(self, message: control.ToChild) -> None:
+    def _send(self, message: control.ToChild) -> None:
         if not self._writer.is_closing():
             self._writer.write(self._encoder.encode(message) + b"\n")
 
-    def _take(self, message: control.FromChild) -> None:
+    def _on_message(self, message: control.FromChild) -> None:
         match message:
             case control.Ready():
                 self.ready, self.serving = True, message.serving
                 self._changed()
-            case control.Told():
-                if self._pulse is not None and self._pulse[0] == message.number:
-                    self._pulse = None
-                ask = self._asks.get(message.number)
-                if ask is not None and not ask.done():
-                    ask.set_result(message)
+            case control.Pong():
+                if self._heartbeat is not None and self._heartbeat[0] == message.number:
+                    self._heartbeat = None
+                ping = self._pings.get(message.number)
+                if ping is not None and not ping.done():
+                    ping.set_result(message)
             case control.Stopping():
                 self.serving = False
             case control.Fatal():

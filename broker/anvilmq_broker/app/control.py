@@ -1,7 +1,7 @@
-"""What the supervisor and its children say to each other, over a socket pair, a JSON line each.
+"""The control protocol between the supervisor and its child processes.
 
-The child's end comes as an inherited descriptor. The first line is `Start`; after it the supervisor asks and the child
-reports. When the supervisor's end closes it is gone, and the child must stop at once; that is how children die with it.
+Messages are lines of JSON on a socket pair that the child inherits. The supervisor sends `Start` first. If the socket
+closes, the supervisor has exited and the child must stop immediately.
 """
 
 from __future__ import annotations
@@ -16,15 +16,18 @@ from anvilmq_broker.app.settings import Settings
 from anvilmq_broker.ipc.reporting import Handler
 from anvilmq_broker.metrics import Snapshot
 
-EXIT_START_REFUSED: Final = 78
+EXIT_STARTUP_ERROR: Final = 78
 _READ_BYTES: Final = 65_536
 
 
 class Start(msgspec.Struct, frozen=True, tag="start"):
-    """The first line to a child.
+    """The first message to a child, which configures it.
 
-    role: engine or gateway. index: of the gateway, from 0. grpc_host, grpc_port: where gateways listen, with
-    SO_REUSEPORT; the port is never 0. engine_socket: path of the engine's Unix socket.
+    Attributes:
+        role: Either "engine" or "gateway".
+        index: The gateway's number, starting at 0.
+        engine_socket: The path of the engine's Unix socket.
+        grpc_port: The port that the gateways share with SO_REUSEPORT. It is never 0.
     """
 
     role: str
@@ -36,55 +39,54 @@ class Start(msgspec.Struct, frozen=True, tag="start"):
 
     @property
     def process(self) -> str:
-        """Name of the process, in logs and metrics."""
+        """The name of the process in logs and metrics."""
         return self.role if self.role == "engine" else f"{self.role}-{self.index}"
 
 
-class Ask(msgspec.Struct, frozen=True, tag="ask"):
-    """Asks for a sign of life and, if metrics, for what was counted; answered by Told with the same number."""
+class Ping(msgspec.Struct, frozen=True, tag="ping"):
+    """Requests a `Pong` with the same number, optionally including the child's metrics."""
 
     number: int
     metrics: bool = False
 
 
 class Stop(msgspec.Struct, frozen=True, tag="stop"):
-    """Finish what is open within grace_ms and exit with 0."""
+    """Asks the child to finish its open requests within the grace period and exit."""
 
     grace_ms: int
 
 
 class Ready(msgspec.Struct, frozen=True, tag="ready"):
-    """Serving. facts: what the supervisor prints at start. For a gateway, said again whenever `serving` changes:
-    it has lost its engine, or has found it again."""
+    """Reports that the child has started. A gateway resends it when it loses or regains its engine connection."""
 
     serving: bool = True
     facts: dict[str, str] = {}
 
 
-class Told(msgspec.Struct, frozen=True, tag="told"):
-    """Answer to Ask."""
+class Pong(msgspec.Struct, frozen=True, tag="pong"):
+    """The response to a `Ping`."""
 
     number: int
     metrics: Snapshot = []
 
 
 class Stopping(msgspec.Struct, frozen=True, tag="stopping"):
-    """The child is on its way out in good order."""
+    """Reports that the child is shutting down cleanly."""
 
 
 class Fatal(msgspec.Struct, frozen=True, tag="fatal"):
-    """Why the child is about to exit. reason: snake_case word; message: with the remedy."""
+    """Reports why the child is exiting. `reason` is a snake_case code, and `message` explains how to fix it."""
 
     reason: str
     message: str
 
 
-ToChild = Start | Ask | Stop
-FromChild = Ready | Told | Stopping | Fatal
+ToChild = Start | Ping | Stop
+FromChild = Ready | Pong | Stopping | Fatal
 
 
-class Line:
-    """The child's end: a `reporting.Reporter`. Nothing here blocks but `receive_start` and `finish`."""
+class ControlChannel:
+    """The child's end of the socket, which implements `Reporter`. Only `receive_start` and `fatal` block."""
 
     def __init__(self, sock: socket.socket) -> None:
         self._sock = sock
@@ -95,25 +97,23 @@ class Line:
         self._encoder = msgspec.json.Encoder()
 
     @classmethod
-    def inherited(cls, descriptor: int) -> Line:
-        """The line over this inherited descriptor."""
+    def inherited(cls, descriptor: int) -> ControlChannel:
+        """Create a channel from an inherited file descriptor."""
         return cls(socket.socket(fileno=descriptor))
 
     @property
     def unsent(self) -> bool:
-        """Whether something waits for room in the socket."""
         return bool(self._unsent)
 
     def fileno(self) -> int:
-        """For a selector."""
         return self._sock.fileno()
 
     def receive_start(self) -> Start:
-        """Wait for the first line. Raises EOFError when the supervisor is gone."""
+        """Wait for the Start message. Raises EOFError if the supervisor has exited."""
         while b"\n" not in self._received:
             data = self._sock.recv(_READ_BYTES)
             if not data:
-                raise EOFError("the supervisor is gone")
+                raise EOFError("the supervisor has exited")
             self._received += data
         line, self._received = self._received.split(b"\n", 1)
         self._sock.setblocking(False)
@@ -122,13 +122,12 @@ class Line:
         return start
 
     def serve(self, handler: Handler) -> None:
-        """From now on `readable` answers with the help of this handler; what came with the start is answered now."""
+        """Set the handler, and process any requests that arrived together with the Start message."""
         self._handler = handler
-        self._answer(b"")
+        self._respond(b"")
 
     def readable(self) -> None:
-        """Read and answer what the supervisor said."""
-        assert self._handler is not None, "serve() comes first"
+        assert self._handler is not None, "call serve() first"
         try:
             data = self._sock.recv(_READ_BYTES)
         except BlockingIOError:
@@ -136,36 +135,34 @@ class Line:
         except OSError:
             data = b""
         if data:
-            self._answer(data)
+            self._respond(data)
         else:
             self._handler.stop(0)
 
-    def _answer(self, data: bytes) -> None:
+    def _respond(self, data: bytes) -> None:
         assert self._handler is not None
         *lines, self._received = (self._received + data).split(b"\n")
         for line in lines:
             match self._decoder.decode(line):
-                case Ask() as ask:
-                    self._tell(Told(ask.number, self._handler.snapshot() if ask.metrics else []))
+                case Ping() as ping:
+                    self._send(Pong(ping.number, self._handler.snapshot() if ping.metrics else []))
                 case Stop() as stop:
                     self._handler.stop(stop.grace_ms)
                 case Start():
                     pass
 
     def ready(self, *, serving: bool = True, facts: dict[str, str] | None = None) -> None:
-        """Serving, or, for a gateway, not any more."""
-        self._tell(Ready(serving, facts or {}))
+        self._send(Ready(serving, facts or {}))
 
     def stopping(self) -> None:
-        """On the way out in good order."""
-        self._tell(Stopping())
+        self._send(Stopping())
 
-    def _tell(self, message: FromChild) -> None:
+    def _send(self, message: FromChild) -> None:
         self._unsent += self._encoder.encode(message) + b"\n"
         self.flush()
 
     def flush(self) -> None:
-        """Send as much as there is room for. A supervisor that is gone shows at the next `readable`."""
+        """Write as much buffered output as possible. A closed socket is detected by the next `readable` call."""
         try:
             while self._unsent:
                 del self._unsent[: self._sock.send(self._unsent)]
@@ -175,7 +172,7 @@ class Line:
             self._unsent.clear()
 
     def fatal(self, reason: str, message: str) -> None:
-        """Last words; wait up to a second for them to leave."""
+        """Report a fatal error, waiting up to one second for it to be sent."""
         self._sock.settimeout(1.0)
         self._unsent += self._encoder.encode(Fatal(reason, message)) + b"\n"
         with contextlib.suppress(OSError):
@@ -183,5 +180,5 @@ class Line:
         self._unsent.clear()
 
     def close(self) -> None:
-        """Close the line; safe twice."""
+        """Close the connection. This is idempotent."""
         self._sock.close()

@@ -1,4 +1,4 @@
-"""The engine's process: `python -m anvilmq_broker.app.engine DESCRIPTOR`, started by the supervisor."""
+"""Entry point of the engine process, which the supervisor starts."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 from anvilmq_broker.app.child_start import run_child
 
 if TYPE_CHECKING:
-    from anvilmq_broker.app.control import Line, Start
+    from anvilmq_broker.app.control import ControlChannel, Start
 
 
-def _run(start: Start, line: Line) -> int:
+def _run(start: Start, channel: ControlChannel) -> int:
     import structlog
 
     from anvilmq_broker.domain.queues.limits import Limits
@@ -36,7 +36,7 @@ def _run(start: Start, line: Line) -> int:
         allow_filesystem=settings.allow_filesystem,
         startup_check=settings.startup_check,
     )
-    return run_engine(config, line, lambda message: log.warning("store_warning", text=message))
+    return run_engine(config, channel, lambda message: log.warning("store_warning", text=message))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""A gateway's process: `python -m anvilmq_broker.app.gateway DESCRIPTOR`, started by the supervisor."""
+"""Entry point of a gateway process, which the supervisor starts."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING
 from anvilmq_broker.app.child_start import run_child
 
 if TYPE_CHECKING:
-    from anvilmq_broker.app.control import Line, Start
+    from anvilmq_broker.app.control import ControlChannel, Start
     from anvilmq_broker.app.settings import Settings
     from anvilmq_broker.gateway.auth.tls import TlsFiles
 
 
-def _run(start: Start, line: Line) -> int:
+def _run(start: Start, channel: ControlChannel) -> int:
     from anvilmq_broker.domain.errors import StartupError
     from anvilmq_broker.gateway import main
     from anvilmq_broker.gateway.auth.tls import TlsInvalid
@@ -36,7 +36,7 @@ def _run(start: Start, line: Line) -> int:
         grace_ms=settings.grace,
     )
     try:
-        return main.run(config, line)
+        return main.run(config, channel)
     except TokensInvalid as invalid:
         raise StartupError("tokens_invalid", f"ANVILMQ_TOKENS_FILE: {invalid}") from invalid
     except TlsInvalid as invalid:

@@ -1,6 +1,6 @@
-"""A whole broker in one process and on one event loop, without gRPC and sockets: for `anvilmq dev` and for tests.
+"""A complete broker that runs on the caller's event loop without sockets, for tests.
 
-The calls are bytes all the same and run through the gateway's one place, so what works here works over gRPC.
+Requests are serialized and pass through the same gateway code as gRPC requests.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from google.protobuf.message import Message
 from google.rpc import status_pb2
 
 from anvilmq_broker.clock import Clock, SystemClock
-from anvilmq_broker.engine.inproc import HeldClock, InprocBroker, InprocEngine
+from anvilmq_broker.engine.inproc import InprocBroker, InprocEngine, ManualClock
 from anvilmq_broker.engine.random_source import SystemRandomSource
 from anvilmq_broker.gateway.auth.tokens import Authenticator, Open
 from anvilmq_broker.gateway.context import Context, Identity, LoopTimers, Timers
@@ -32,17 +32,17 @@ __all__ = ["Failure", "Inproc", "in_memory"]
 
 DEADLINE_EXCEEDED: Final = 4
 PING_EVERY_MS: Final = 10_000
-HELD_PING_EVERY_MS: Final = 3_600_000
-"""Nothing can vanish silently within a process, and each ping is a stop on the way of a clock that a test turns."""
+MANUAL_CLOCK_PING_EVERY_MS: Final = 3_600_000
+"""Ping interval with a manual clock. It is long because every ping slows down a test that advances the clock."""
 _READ_AHEAD: Final = 16
-"""Answers of a stream that may wait for its reader."""
+"""Maximum number of unread responses per stream."""
 
 
 class Inproc:
-    """A gateway over an engine of this process.
+    """A gateway and an engine in the current process.
 
-    engine: not started; started and stopped by this. clock: the engine's. authenticator: None = everyone may do all.
-    Failures are raised as `Failure`, whose `status` is a google.rpc.Status.
+    This class starts and stops the engine, and `clock` must be the engine's clock. Without an authenticator, every call
+    is allowed. Failed calls raise an exception whose `status` is a google.rpc.Status.
     """
 
     def __init__(
@@ -69,14 +69,14 @@ class Inproc:
         self._broker: InprocBroker | None = None
 
     async def start(self) -> None:
-        """Start the engine, and connect. Raises errors.StartupError."""
+        """Start the engine and connect to it. Raises StartupError if the store cannot be opened."""
         await self._engine.start()
         self._broker = await self._engine.connect()
         self._broker.lost.add_done_callback(lambda _: self._context.lost())
         self._context.connected(self._broker)
 
     async def stop(self) -> None:
-        """End what is open, and stop the engine. Works unstarted and twice."""
+        """End all open calls and stop the engine. This is safe to call at any time."""
         broker, self._broker = self._broker, None
         if broker is None:
             return
@@ -92,28 +92,28 @@ class Inproc:
         metadata: Mapping[str, str] | None = None,
         timeout_s: float | None = None,
     ) -> Message:
-        """One call, named as on the wire: "/anvilmq.v1.JobService/AddJob". Raises Failure."""
+        """Call a unary method by its full name, such as "/anvilmq.v1.JobService/AddJob"."""
         call = self.gateway.unary(method, request.SerializeToString(), metadata or {}, timeout_s)
         try:
             async with asyncio.timeout(timeout_s):
-                answer = await call
+                response = await call
         except TimeoutError:
             raise Failure(
-                status_pb2.Status(code=DEADLINE_EXCEEDED, message=f"{method} was not answered in {timeout_s} s")
+                status_pb2.Status(code=DEADLINE_EXCEEDED, message=f"{method} timed out after {timeout_s} s")
             ) from None
-        return METHODS[method].response.FromString(answer)
+        return METHODS[method].response.FromString(response)
 
     async def stream(
         self, method: str, requests: AsyncIterator[Message], *, metadata: Mapping[str, str] | None = None
     ) -> AsyncGenerator[Message, None]:
-        """The answers of a streaming call. Closing the iterator cancels the call. Raises Failure."""
+        """Call a streaming method and yield its responses. Closing the iterator cancels the call."""
         wire = _Channel(requests)
         serving = asyncio.create_task(self.gateway.stream(method, wire, metadata or {}))
         serving.add_done_callback(lambda _: wire.end())
-        response = METHODS[method].response
+        response_type = METHODS[method].response
         try:
-            while (answer := await wire.next_answer()) is not None:
-                yield response.FromString(answer)
+            while (response := await wire.next_response()) is not None:
+                yield response_type.FromString(response)
             await serving
         finally:
             wire.end()
@@ -122,52 +122,52 @@ class Inproc:
 
 
 def in_memory(
-    clock: HeldClock, timers: Timers, *, draw: Callable[[int], bytes] = os.urandom
+    clock: ManualClock, timers: Timers, *, draw: Callable[[int], bytes] = os.urandom
 ) -> tuple[Inproc, InprocEngine]:
-    """A broker for tests, and its engine, with which to let time pass: memory is its store, and its time is held.
+    """Create an in-memory broker on a manual clock. Return it with its engine, which is used to advance time.
 
-    draw: so many bytes of chance, for tokens and jitter.
+    `draw(n)` supplies n random bytes for lease tokens and jitter.
     """
     engine = InprocEngine(MemoryStore(rng=SystemRandomSource(draw)), clock, held=True)
-    return Inproc(engine, clock=clock, timers=timers, ping_every_ms=HELD_PING_EVERY_MS), engine
+    return Inproc(engine, clock=clock, timers=timers, ping_every_ms=MANUAL_CLOCK_PING_EVERY_MS), engine
 
 
 class _Channel:
-    """The broker's end of a stream within the process, and the client's ear."""
+    """An in-memory bidirectional stream between a client and the gateway."""
 
     def __init__(self, requests: AsyncIterator[Message]) -> None:
         self._requests = requests
-        self._answers: deque[bytes] = deque()
+        self._responses: deque[bytes] = deque()
         self._changed = asyncio.Event()
-        self._room = asyncio.Semaphore(_READ_AHEAD)
+        self._capacity = asyncio.Semaphore(_READ_AHEAD)
         self._ended = False
 
     async def read(self) -> bytes | None:
-        """The client's next message."""
+        """Return the client's next message, or None at the end of the stream."""
         with contextlib.suppress(StopAsyncIteration):
             return (await anext(self._requests)).SerializeToString()
         return None
 
     async def write(self, message: bytes) -> None:
-        """Hand an answer to the client; waits while it has many to read."""
-        await self._room.acquire()
+        """Queue a response for the client, waiting if the buffer is full."""
+        await self._capacity.acquire()
         if self._ended:
             raise Broken
-        self._answers.append(message)
+        self._responses.append(message)
         self._changed.set()
 
-    async def next_answer(self) -> bytes | None:
-        """The next answer; None when the call has ended and all are read."""
-        while not self._answers and not self._ended:
+    async def next_response(self) -> bytes | None:
+        """Return the next response, or None once the call has finished and all responses have been read."""
+        while not self._responses and not self._ended:
             self._changed.clear()
             await self._changed.wait()
-        if not self._answers:
+        if not self._responses:
             return None
-        self._room.release()
-        return self._answers.popleft()
+        self._capacity.release()
+        return self._responses.popleft()
 
     def end(self) -> None:
-        """The call is over; nothing more can be written."""
+        """Close the stream to further writes."""
         self._ended = True
         self._changed.set()
-        self._room.release()
+        self._capacity.release()

@@ -1,4 +1,4 @@
-"""What keeps the start of the broker's processes short. To be called before anything that it concerns is loaded."""
+"""Keeps unneeded libraries from slowing down the broker's startup."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import sys
 from typing import Any, cast
 
 
-def leave_out_rich() -> None:
-    """Have imports of rich fail in this process, which is the broker's own.
+def block_rich_import() -> None:
+    """Make `import rich` fail in this process. Call this before importing structlog.
 
-    structlog takes it along where it finds it, a quarter of a start, to print tracebacks that reach it as text here.
+    structlog imports rich if it is installed, which takes a quarter of the startup time. The broker never uses it.
     """
     cast("dict[str, Any]", sys.modules)["rich"] = None

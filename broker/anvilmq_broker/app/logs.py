@@ -1,4 +1,4 @@
-"""How every process of the broker prints its lines: structlog, JSON in pods, colours on a terminal, to stderr."""
+"""Configures structured logging to stderr for all broker processes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from anvilmq_broker.app.settings import Settings, log_as_json
 
 
 def configure(settings: Settings, process: str) -> None:
-    """Set up logging for this process, once at its start. process: supervisor, engine, gateway-0, …"""
+    """Set up logging at startup. `process` is the name added to every entry, such as "gateway-0"."""
     level = getattr(logging, settings.log_level.upper())
     as_json = log_as_json(settings)
     renderer = (
@@ -26,10 +26,11 @@ def configure(settings: Settings, process: str) -> None:
             renderer,
         ],
         wrapper_class=structlog.make_filtering_bound_logger(level),
-        # One write a line: print makes two where Python is unbuffered, as in images, and lines of processes would mix.
+        # Write each line with a single call. Unbuffered print() uses two, so output from different processes could
+        # interleave.
         logger_factory=structlog.WriteLoggerFactory(sys.stderr),
         cache_logger_on_first_use=True,
     )
-    # Bound once for good: there is one context a process, and tasks inherit it.
+    # All tasks inherit this context, so binding it once is enough.
     structlog.contextvars.bind_contextvars(process=process)
     logging.basicConfig(level=max(level, logging.WARNING), stream=sys.stderr)

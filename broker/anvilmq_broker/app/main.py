@@ -1,4 +1,4 @@
-"""`anvilmq-broker`. Loads next to nothing before a signal finds someone: the rest takes a tenth of a second to load."""
+"""The `anvilmq-broker` command. It installs signal handlers before importing the rest of the program."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ import sys
 
 
 def main() -> None:
-    """Entry point of the console script."""
+    """Run the broker and exit with its exit code."""
     for number in (signal.SIGTERM, signal.SIGINT):
-        # Nothing was started yet: there is nothing to end. The supervisor takes over when there is.
+        # There is nothing to clean up yet. The supervisor replaces these handlers when it starts.
         signal.signal(number, lambda *_: sys.exit(0))
     try:
         from anvilmq_broker.app import program

@@ -1,4 +1,4 @@
-"""The broker's HTTP side: /livez, /readyz, /startupz, /metrics. A few lines of HTTP/1.1, one request a connection."""
+"""A minimal HTTP/1.1 server for the health probes and /metrics. It handles one request per connection."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ _REASONS: Final = {
     503: "Service Unavailable",
 }
 
-Answer = tuple[int, str]
-"""Status and text."""
-Page = Callable[[], Awaitable[Answer]]
+Response = tuple[int, str]
+"""An HTTP status code and a response body."""
+Page = Callable[[], Awaitable[Response]]
 
 
 class Probes:
-    """Serves pages by path. `start` binds (OSError when the address is taken), `stop` closes; both safe twice."""
+    """Serves a fixed set of paths. `start` and `stop` are idempotent."""
 
     def __init__(self, address: Address, pages: dict[str, Page]) -> None:
         self._address = address
@@ -34,14 +34,14 @@ class Probes:
         self._server: asyncio.Server | None = None
 
     async def start(self) -> Address:
-        """Listen; the address with its port."""
+        """Start listening and return the bound address. Raises OSError if the address is unavailable."""
         if self._server is None:
             listener = _listener(self._address)
             self._server = await asyncio.start_server(self._serve, sock=listener, limit=_MAX_HEAD_BYTES)
         return Address(self._address.host, self._server.sockets[0].getsockname()[1])
 
     async def stop(self) -> None:
-        """Take no further request."""
+        """Stop accepting connections."""
         if self._server is not None:
             self._server.close()
             self._server = None
@@ -49,7 +49,7 @@ class Probes:
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError, TimeoutError, asyncio.IncompleteReadError):
             async with asyncio.timeout(_TIMEOUT_S):
-                status, text, with_body = await self._answer(reader)
+                status, text, with_body = await self._respond(reader)
                 body = text.encode()
                 head = (
                     f"HTTP/1.1 {status} {_REASONS[status]}\r\ncontent-type: text/plain; version=0.0.4; charset=utf-8\r\n"
@@ -59,21 +59,21 @@ class Probes:
                 await writer.drain()
         writer.close()
 
-    async def _answer(self, reader: asyncio.StreamReader) -> tuple[int, str, bool]:
+    async def _respond(self, reader: asyncio.StreamReader) -> tuple[int, str, bool]:
         try:
             head = await reader.readuntil(b"\r\n\r\n")
             method, target, _ = head.split(b"\r\n", 1)[0].decode("ascii").split(" ")
         except (ValueError, asyncio.LimitOverrunError):
-            return 400, "not a request\n", True
+            return 400, "malformed request\n", True
         if method not in ("GET", "HEAD"):
-            return 405, "only GET\n", True
+            return 405, "only GET and HEAD are supported\n", True
         page = self._pages.get(target.partition("?")[0])
-        status, text = (404, "nothing here\n") if page is None else await page()
+        status, text = (404, "not found\n") if page is None else await page()
         return status, text, method == "GET"
 
 
 def _listener(address: Address) -> socket.socket:
     if ":" in address.host:
-        # [::] serves IPv4 too, as gRPC does; asyncio by itself would not, and kubelets ask the pod's IPv4 address.
+        # Accept IPv4 connections on [::] too. asyncio does not by default, but the kubelet may probe an IPv4 address.
         return socket.create_server((address.host, address.port), family=socket.AF_INET6, dualstack_ipv6=True)
     return socket.create_server((address.host, address.port))

@@ -1,4 +1,4 @@
-"""The broker's process: reads the settings, runs the supervisor, turns how it ended into an exit code and last words."""
+"""Reads the settings, runs the supervisor, and reports why the broker exited."""
 
 from __future__ import annotations
 
@@ -12,21 +12,21 @@ from typing import Final
 
 from anvilmq_broker.app import lean
 from anvilmq_broker.app import settings as app_settings
-from anvilmq_broker.app.control import EXIT_START_REFUSED
+from anvilmq_broker.app.control import EXIT_STARTUP_ERROR
 from anvilmq_common.settings import SettingsInvalid
 
 TERMINATION_LOG: Final = Path("/dev/termination-log")
-"""Where Kubernetes looks for why a container ended, when it has mounted it."""
+"""Kubernetes reads a container's termination message from this file."""
 
 
 def run() -> int:
-    """Run the broker; its exit code."""
+    """Run the broker and return its exit code."""
     try:
         settings = app_settings.read()
     except SettingsInvalid as invalid:
-        return _refuse("settings_invalid", str(invalid))
+        return _fail_startup("settings_invalid", str(invalid))
     os.umask(0o077)
-    lean.leave_out_rich()
+    lean.block_rich_import()
     import structlog
 
     from anvilmq_broker.app import logs
@@ -39,19 +39,19 @@ def run() -> int:
     try:
         code = asyncio.run(supervisor.run())
     except AddressTaken as taken:
-        return _refuse("address_taken", str(taken))
+        return _fail_startup("address_taken", str(taken))
     if supervisor.fatal is not None:
-        _last_words(supervisor.fatal.reason, supervisor.fatal.message)
+        _report_fatal(supervisor.fatal.reason, supervisor.fatal.message)
     return code
 
 
-def _refuse(reason: str, message: str) -> int:
-    _last_words(reason, message)
-    return EXIT_START_REFUSED
+def _fail_startup(reason: str, message: str) -> int:
+    _report_fatal(reason, message)
+    return EXIT_STARTUP_ERROR
 
 
-def _last_words(reason: str, message: str) -> None:
-    """One JSON line, on stderr and where Kubernetes looks: reason in CamelCase, as it wants it."""
+def _report_fatal(reason: str, message: str) -> None:
+    """Write the error as JSON to stderr and the termination log. The reason is CamelCase, as is usual in Kubernetes."""
     line = json.dumps({"reason": "".join(word.capitalize() for word in reason.split("_")), "message": message})
     sys.stderr.write(line + "\n")
     with contextlib.suppress(OSError):

@@ -1,7 +1,7 @@
-"""The folder of the engine's socket: of this user alone, on a path short enough, and gone with its broker.
+"""Manages the private temporary directory that holds the engine's socket.
 
-A supervisor that was killed cannot remove its folder; the next one does. Each holds a lock in its own as long as it
-lives, so a folder whose lock can be taken belongs to nobody.
+A running supervisor holds a lock in its directory. If it is killed, the next supervisor finds the directory unlocked
+and removes it.
 """
 
 from __future__ import annotations
@@ -17,47 +17,48 @@ from typing import Final
 
 PREFIX: Final = "anvilmq-"
 LOCK_FILE: Final = "held"
-_LONGEST_SOCKET_PATH: Final = 107
-_ROOM_FOR_NAMES: Final = 40
+_MAX_SOCKET_PATH: Final = 107
+_RESERVED_PATH_LENGTH: Final = 40
 
 
 @contextlib.contextmanager
-def run_folder(candidates: list[Path]) -> Iterator[Path]:
-    """A new folder in the first candidate that takes one, else in the temp folder; removed in the end.
+def runtime_dir(candidates: list[Path]) -> Iterator[Path]:
+    """Create a private directory and remove it on exit.
 
-    What killed brokers left there is removed first. Raises OSError when no folder can be made.
+    It is created in the first usable candidate, or else in the system's temporary directory. Stale directories in the
+    same location are removed first. Raises OSError if it cannot be created.
     """
     parent = next(filter(_is_usable, candidates), Path(tempfile.gettempdir()))
-    remove_left(parent)
-    made = Path(tempfile.mkdtemp(prefix=f".{PREFIX}", dir=parent))
-    lock = os.open(made / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    remove_stale(parent)
+    staging = Path(tempfile.mkdtemp(prefix=f".{PREFIX}", dir=parent))
+    lock = os.open(staging / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     fcntl.flock(lock, fcntl.LOCK_EX)
-    # Held before it has the name that others look for, or one that starts now could take it for left behind.
-    folder = made.rename(parent / made.name.removeprefix("."))
+    # Rename only after locking. Otherwise a broker starting at the same time could remove the directory as stale.
+    directory = staging.rename(parent / staging.name.removeprefix("."))
     try:
-        yield folder
+        yield directory
     finally:
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
         os.close(lock)
 
 
-def remove_left(parent: Path) -> None:
-    """Remove the folders in here whose supervisor is gone. Others' folders, and what cannot be removed, stay."""
-    for folder in parent.glob(f"{PREFIX}*"):
-        # One without a lock is not a broker's.
+def remove_stale(parent: Path) -> None:
+    """Remove the current user's runtime directories whose supervisor has exited, ignoring errors."""
+    for directory in parent.glob(f"{PREFIX}*"):
+        # A directory without a lock file does not belong to a broker.
         with contextlib.suppress(OSError):
-            lock = os.open(folder / LOCK_FILE, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
+            lock = os.open(directory / LOCK_FILE, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 if os.fstat(lock).st_uid == os.getuid():
-                    shutil.rmtree(folder)
+                    shutil.rmtree(directory)
             finally:
                 os.close(lock)
 
 
 def _is_usable(candidate: Path) -> bool:
     return (
-        len(str(candidate)) < _LONGEST_SOCKET_PATH - _ROOM_FOR_NAMES
+        len(str(candidate)) < _MAX_SOCKET_PATH - _RESERVED_PATH_LENGTH
         and candidate.is_dir()
         and os.access(candidate, os.W_OK | os.X_OK)
     )

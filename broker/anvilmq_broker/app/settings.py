@@ -1,7 +1,6 @@
-"""The settings of the broker: one table, one frozen value, the only reader of its environment.
+"""The broker's settings. No other broker module reads the environment.
 
-Each setting is a variable ANVILMQ_<NAME> and a flag --<name>; the flag wins. An empty variable counts as not set. An
-unknown ANVILMQ_ variable is refused with the nearest known one: a typo must not become a default.
+Unknown variables that start with ANVILMQ_ are rejected, so that a typo cannot silently select a default.
 """
 
 from __future__ import annotations
@@ -38,13 +37,13 @@ from anvilmq_common.settings import (
 
 PREFIX: Final = "ANVILMQ_"
 CLIENT_VARIABLES: Final = frozenset(f"{PREFIX}{name}" for name in ("URL", "TOKEN", "TOKEN_FILE", "CA_FILE"))
-"""Variables of the SDK and the CLI, which may stand in the same environment."""
+"""Variables used by the SDK and the CLI, which may share the broker's environment."""
 SERVICE_LINK_VARIABLE: Final = re.compile(r"^ANVILMQ_([A-Z0-9_]+_)?(PORT(_.*)?|SERVICE_(HOST|PORT)(_.*)?)$")
-"""What Kubernetes puts into pods for Services of our name; no setting may match it."""
+"""Matches the variables that Kubernetes sets for Services named anvilmq or anvilmq-*. No setting may match it."""
 
 
 class Address(msgspec.Struct, frozen=True):
-    """Where to listen. host: without brackets. port: 0 = any free one."""
+    """An address to listen on. An IPv6 host has no brackets, and port 0 picks a free port."""
 
     host: str
     port: int
@@ -55,7 +54,7 @@ class Address(msgspec.Struct, frozen=True):
 
     @property
     def is_loopback(self) -> bool:
-        """Whether only this machine can reach it; a name counts as loopback only when it is localhost."""
+        """Whether the host is a loopback address or "localhost"."""
         try:
             return ipaddress.ip_address(self.host).is_loopback
         except ValueError:
@@ -63,7 +62,7 @@ class Address(msgspec.Struct, frozen=True):
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """All settings in effect. Durations in ms, sizes in bytes, "" and 0 = none where the table says so."""
+    """The parsed values of the settings in TABLE. Durations are in milliseconds, and sizes are in bytes."""
 
     store: str
     data_dir: str
@@ -184,9 +183,11 @@ TABLE: Final = (
 
 
 def read(arguments: Sequence[str] | None = None, environ: Mapping[str, str] | None = None) -> Settings:
-    """The settings in effect: flags, else the environment, else the deproblems.
+    """Read the settings from the given arguments and environment, which default to those of the process.
 
-    arguments, environ: None = the process's own. Raises SettingsInvalid; --help and a wrong flag exit as argparse does.
+    Raises:
+        SettingsInvalid: One or more settings are invalid.
+        SystemExit: The arguments contain --help or an unknown flag.
     """
     environ = os.environ if environ is None else environ
     values, problems = resolve(TABLE, vars(parser().parse_args(arguments)), environ)
@@ -200,7 +201,7 @@ def read(arguments: Sequence[str] | None = None, environ: Mapping[str, str] | No
 
 
 def parser() -> argparse.ArgumentParser:
-    """The command line of `anvilmq-broker`."""
+    """Create the command-line parser for `anvilmq-broker`."""
     return build_parser(
         TABLE,
         "anvilmq-broker",
@@ -211,7 +212,7 @@ def parser() -> argparse.ArgumentParser:
 
 
 def warnings(settings: Settings) -> list[str]:
-    """What works but should be known; printed at start."""
+    """Return warnings about settings that are valid but risky or ineffective."""
     messages = []
     if settings.auth == "none":
         messages.append("ANVILMQ_AUTH=none: any client that can connect has full access")
@@ -223,7 +224,7 @@ def warnings(settings: Settings) -> list[str]:
 
 
 def runtime_dirs() -> list[Path]:
-    """Where the engine's socket may be made, best first; the last resort is the temp folder."""
+    """Return the preferred locations for the engine's socket, best first."""
     given = os.environ.get("XDG_RUNTIME_DIR")
     return [*([Path(given)] if given else []), Path("/run/anvilmq")]
 
@@ -268,7 +269,7 @@ def _check_combinations(settings: Settings) -> list[str]:
 
 
 def log_as_json(settings: Settings) -> bool:
-    """Whether lines are JSON: as set, else when nobody reads them on a terminal."""
+    """Return whether logs should be written as JSON."""
     if settings.log_format == "auto":
         return not sys.stderr.isatty()
     return settings.log_format == "json"

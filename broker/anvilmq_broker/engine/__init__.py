@@ -1,1 +1,1 @@
-"""Every decision and every write: one loop, one thread, one store. Knows neither gRPC nor Kubernetes."""
+"""The single-threaded loop that makes every job decision and database write. See DESIGN.md."""

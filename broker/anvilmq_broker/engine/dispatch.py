@@ -1,8 +1,8 @@
-"""Credit × claimable jobs → started jobs: which worker gets the next job of which queue. Hot file: terse on purpose.
+"""Decides which worker receives the next job from which queue.
 
-The least recently served queue goes first, and in it the pool that was served or given credit longest ago. A queue's
-`ready_at` is a hint, never above the truth: a hint that is too low costs one statement, so hints may be taken in
-before the commit. Lines without unmet credit, or without a claimable job, cost nothing.
+Workers grant credit, which is the number of jobs they are willing to receive. The least recently served queue goes
+first. Within a queue, the worker pools that have credit are served round robin. Queues without credit or without ready
+jobs cost nothing.
 """
 
 from __future__ import annotations
@@ -16,15 +16,20 @@ from anvilmq_broker.store import protocol
 
 MAX_CREDIT: Final = 1_000
 CLAIM_SLOTS: Final = 256
-"""Slots of one pass; the widest statement of the stores."""
+"""Maximum number of slots assigned in one pass. This matches the store's largest claim statement."""
 MAX_STARTED: Final = 1_000
 MAX_STARTED_BYTES: Final = 8 << 20
 
 
-class Line:
-    """A queue as dispatch sees it. ring: pools that may have credit. pools: all pools that serve it.
+class QueueState:
+    """The dispatch state of one queue.
 
-    served: number of the turn in which it was served last; of lines that become hot together the least goes first.
+    Attributes:
+        ready_at: A lower bound on when the next job can be claimed, or None if the queue is empty. A value that is too
+            early only costs one query, so it is safe to lower it before the commit.
+        ring: The pools that may have credit, in round-robin order.
+        pools: The number of pools that serve this queue, with or without credit.
+        served: The sequence number of the last assignment from this queue.
     """
 
     __slots__ = ("name", "pools", "ready_at", "ring", "served")
@@ -38,9 +43,9 @@ class Line:
 
 
 class Pool:
-    """Slots that serve some queues: a pool of a session, or the one grant of a waiting ClaimJobs."""
+    """A group of worker slots that serves a set of queues. It belongs to a session or a waiting ClaimJobs call."""
 
-    __slots__ = ("concurrency", "credit", "id", "in_a_row", "lines", "peer", "queues", "silent", "slot")
+    __slots__ = ("concurrency", "consecutive", "credit", "id", "paused", "peer", "queue_states", "queues", "slot")
 
     def __init__(self, id: int, peer: Peer, queues: list[str], slot: protocol.Slot) -> None:
         self.id = id
@@ -49,254 +54,249 @@ class Pool:
         self.slot = slot
         self.concurrency = 0
         self.credit = 0
-        self.in_a_row = 0
-        self.silent = False
-        self.lines: list[Line] = []
+        self.consecutive = 0
+        self.paused = False
+        self.queue_states: list[QueueState] = []
 
 
 class Dispatcher:
-    """All credit and all lines."""
+    """Tracks worker credit and matches it to queues that have ready jobs."""
 
     def __init__(self) -> None:
-        self._lines: dict[str, Line] = {}
-        self._hot: dict[Line, None] = {}
+        self._queues: dict[str, QueueState] = {}
+        self._ready: dict[QueueState, None] = {}
         self._later: Timers[str] = Timers()
         self._by_handle: dict[int, Pool] = {}
         self._congested: dict[Pool, None] = {}
-        self._turns = 0
+        self._sequence = 0
         self._now_ms = 0
         self.taken: dict[int, int] = {}
-        """By handle: slots taken in this batch; whoever sees one become a started job counts it down."""
-
-    # ----------------------------------------------------------------------------------------------- pools
+        """The number of slots reserved in this batch that have not started a job yet, by slot handle."""
 
     def open(self, pool: Pool) -> None:
-        """A pool without credit."""
+        """Register a pool. It starts with no credit."""
         self._by_handle[pool.slot.handle] = pool
         for queue in dict.fromkeys(pool.queues):
-            line = self._line(queue)
-            line.pools += 1
-            pool.lines.append(line)
+            state = self._queue_state(queue)
+            state.pools += 1
+            pool.queue_states.append(state)
 
     def close(self, pool: Pool) -> None:
-        """The pool is gone, its credit with it; unknown ones are no error."""
+        """Remove a pool and discard its credit. Unknown pools are ignored."""
         if self._by_handle.pop(pool.slot.handle, None) is None:
             return
         pool.credit = 0
         self._congested.pop(pool, None)
-        for line in pool.lines:
-            line.pools -= 1
-            line.ring.pop(pool, None)
+        for state in pool.queue_states:
+            state.pools -= 1
+            state.ring.pop(pool, None)
 
     def find(self, handle: int) -> Pool | None:
-        """The open pool that gave this slot."""
+        """Return the open pool that owns a slot handle."""
         return self._by_handle.get(handle)
 
     def add_credit(self, pool: Pool, jobs: int) -> None:
-        """More jobs may be sent to this pool."""
+        """Allow more jobs to be sent to the pool."""
         pool.credit = min(MAX_CREDIT, pool.credit + jobs)
         if pool.credit and pool.slot.handle in self._by_handle:
-            for line in sorted(pool.lines, key=_served):
-                if pool not in line.ring:
-                    line.ring[pool] = None
-                    if line.ready_at is not None:
-                        self._watch(line)
+            for state in sorted(pool.queue_states, key=_served):
+                if pool not in state.ring:
+                    state.ring[pool] = None
+                    if state.ready_at is not None:
+                        self._watch(state)
 
-    def take_back(self, pool: Pool) -> None:
-        """No job may be sent to this pool until it is given credit again."""
+    def revoke_credit(self, pool: Pool) -> None:
+        """Discard the pool's credit, so that it receives no jobs until it grants more."""
         pool.credit = 0
 
-    def hush(self, pool: Pool) -> None:
-        """Its worker let a lease run out, or does not read: send it nothing until it is heard of. Its credit stays."""
-        pool.silent = True
+    def pause(self, pool: Pool) -> None:
+        """Stop sending jobs to the pool, but keep its credit."""
+        pool.paused = True
 
-    def heard(self, pool: Pool) -> None:
-        """Its worker is there."""
-        if pool.silent:
-            pool.silent = False
+    def resume(self, pool: Pool) -> None:
+        """Start sending jobs to a paused pool again."""
+        if pool.paused:
+            pool.paused = False
             self.add_credit(pool, 0)
 
     def is_served(self, queue: str) -> bool:
-        """Whether any pool serves the queue; its credit does not count [9.9]."""
-        line = self._lines.get(queue)
-        return line is not None and line.pools > 0
-
-    # --------------------------------------------------------------------------------------------- arrivals
+        """Return whether any pool serves the queue, regardless of credit (rule 9.9)."""
+        state = self._queues.get(queue)
+        return state is not None and state.pools > 0
 
     def queued(self, queue: str, ready_at_ms: int) -> None:
-        """A job has joined the queue's line, claimable from this moment on."""
-        line = self._lines.get(queue) or self._line(queue)
-        if line.ready_at is None or ready_at_ms < line.ready_at:
-            line.ready_at = ready_at_ms
-            if line.ring:
-                self._watch(line)
+        """Record that the queue has a job that can be claimed from `ready_at_ms` onwards."""
+        state = self._queues.get(queue) or self._queue_state(queue)
+        if state.ready_at is None or ready_at_ms < state.ready_at:
+            state.ready_at = ready_at_ms
+            if state.ring:
+                self._watch(state)
 
     def restore(self, queue: str, ready_at_ms: int | None) -> None:
-        """What the store says of the line at start."""
-        self._line(queue).ready_at = ready_at_ms
+        """Set the queue's ready time from the store at startup."""
+        self._queue_state(queue).ready_at = ready_at_ms
 
-    def doubt(self) -> None:
-        """The clock was set back, or a batch undone: every line may be claimable."""
-        for line in self._lines.values():
-            line.ready_at = 0
-            if line.ring:
-                self._watch(line)
-
-    # ------------------------------------------------------------------------------------------ direct starts
+    def invalidate_hints(self) -> None:
+        """Assume that every queue may have ready jobs. This is needed after a rollback or a backward clock step."""
+        for state in self._queues.values():
+            state.ready_at = 0
+            if state.ring:
+                self._watch(state)
 
     def take_slot(self, queue: str) -> protocol.Slot | None:
-        """`protocol.TakeSlot`: a slot of the pool whose turn it is, unless the turn is another of its queues'."""
-        line = self._lines.get(queue)
-        if line is None or not line.ring or (pool := self._next_pool(line)) is None:
+        """Reserve a slot so that a new job can start without being queued.
+
+        Return None if no pool has credit, or if the next pool should serve one of its other queues first.
+        """
+        state = self._queues.get(queue)
+        if state is None or not state.ring or (pool := self._next_pool(state)) is None:
             return None
-        if (self._hot or self._later) and any(self._goes_before(other, line) for other in pool.lines):
+        if (self._ready or self._later) and any(self._goes_before(other, state) for other in pool.queue_states):
             return None
-        self._serve(line, pool)
+        self._serve(state, pool)
         slot, taken = pool.slot, self.taken
         handle = slot.handle
         taken[handle] = taken.get(handle, 0) + 1
         return slot
 
-    def give_back_untaken(self) -> None:
-        """Slots that were taken by an add which was refused in the end are free again."""
+    def release_unused(self) -> None:
+        """Return the credit that was reserved for jobs that the store then rejected."""
         if self.taken:
             for handle, count in self.taken.items():
                 if count:
-                    self.give_back(handle, count)
+                    self.release(handle, count)
             self.taken.clear()
 
-    def give_back(self, handle: int, count: int = 1) -> None:
-        """What these slots were taken for did not happen."""
+    def release(self, handle: int, count: int = 1) -> None:
+        """Return the credit for unused slots to their pool."""
         pool = self._by_handle.get(handle)
         if pool is not None:
             self.add_credit(pool, count)
 
-    # -------------------------------------------------------------------------------------------- dispatching
-
-    def wanted(self, now_ms: int) -> bool:
-        """Whether some line may be claimable and has unmet credit; asks no store."""
+    def has_work(self, now_ms: int) -> bool:
+        """Return whether any queue may have both ready jobs and credit. This does not query the store."""
         self._now_ms = now_ms
         if self._congested:
             self._recover()
         if self._later:
-            due = [self._lines[queue] for queue in self._later.pop_due(now_ms, 1 << 30)]
-            self._hot |= dict.fromkeys(sorted(due, key=_served))
-        hot = self._hot
-        for line in [line for line in hot if self._next_pool(line) is None]:
-            del hot[line]
-        return bool(hot)
+            due = [self._queues[queue] for queue in self._later.pop_due(now_ms, 1 << 30)]
+            self._ready |= dict.fromkeys(sorted(due, key=_served))
+        ready = self._ready
+        for state in [state for state in ready if self._next_pool(state) is None]:
+            del ready[state]
+        return bool(ready)
 
     def next_ms(self) -> float | None:
-        """When the next line with unmet credit becomes claimable."""
+        """Return the earliest time at which a queue with credit will have a ready job."""
         return self._later.next_ms()
 
     def dispatch(
         self, batch: protocol.Batch, now_ms: int, in_time: Callable[[], bool], effects: list[protocol.Effect]
     ) -> None:
-        """Let idle workers claim; what they start is put behind `effects`, also when a claim fails.
+        """Claim jobs for the pools that have credit, up to the limits of one batch.
 
-        What is left when the bounds of a batch are reached stays wanted.
+        Started jobs are appended to `effects` as they are claimed, so the caller can undo them if a later claim raises.
         """
         jobs = size = 0
-        while jobs < MAX_STARTED and size < MAX_STARTED_BYTES and in_time() and self.wanted(now_ms):
+        while jobs < MAX_STARTED and size < MAX_STARTED_BYTES and in_time() and self.has_work(now_ms):
             plan = self._plan()
             try:
                 while plan and size < MAX_STARTED_BYTES:
-                    line, slots = next(iter(plan.items()))
-                    started = batch.claim(line.name, slots)
-                    del plan[line]
+                    state, slots = next(iter(plan.items()))
+                    started = batch.claim(state.name, slots)
+                    del plan[state]
                     effects += started
                     jobs += len(started)
                     for item in started:
                         size += len(item.delivery.data)
                     if len(started) < len(slots):
-                        self._exhaust(batch, line, slots[len(started) :], now_ms)
+                        self._exhaust(batch, state, slots[len(started) :], now_ms)
             finally:
                 for slots in plan.values():
                     self._return(slots)
 
-    def _plan(self) -> dict[Line, list[protocol.Slot]]:
-        plan: dict[Line, list[protocol.Slot]] = {}
-        left, hot = CLAIM_SLOTS, self._hot
-        while left and hot:
-            line = next(iter(hot))
-            del hot[line]
-            pool = self._next_pool(line)
+    def _plan(self) -> dict[QueueState, list[protocol.Slot]]:
+        plan: dict[QueueState, list[protocol.Slot]] = {}
+        remaining, ready = CLAIM_SLOTS, self._ready
+        while remaining and ready:
+            state = next(iter(ready))
+            del ready[state]
+            pool = self._next_pool(state)
             if pool is None:
                 continue
-            # To the end: the others are served first.
-            hot[line] = None
-            self._serve(line, pool)
-            plan.setdefault(line, []).append(pool.slot)
-            left -= 1
+            # Move this queue to the back so that the others are served first.
+            ready[state] = None
+            self._serve(state, pool)
+            plan.setdefault(state, []).append(pool.slot)
+            remaining -= 1
         return plan
 
-    def _exhaust(self, batch: protocol.Batch, line: Line, unused: list[protocol.Slot], now_ms: int) -> None:
-        self._hot.pop(line, None)
-        line.ready_at = batch.next_ready_at(line.name)
-        if line.ready_at is not None and line.ready_at <= now_ms:
-            # The store gave less than there is; asking again in this batch could go on for ever.
-            line.ready_at = now_ms + 1
+    def _exhaust(self, batch: protocol.Batch, state: QueueState, unused: list[protocol.Slot], now_ms: int) -> None:
+        self._ready.pop(state, None)
+        state.ready_at = batch.next_ready_at(state.name)
+        if state.ready_at is not None and state.ready_at <= now_ms:
+            # The store returned fewer jobs than are ready. Retrying within this batch could loop forever.
+            state.ready_at = now_ms + 1
         self._return(unused)
-        if line.ready_at is not None and line.ring:
-            self._watch(line)
+        if state.ready_at is not None and state.ring:
+            self._watch(state)
 
     def _return(self, unused: list[protocol.Slot]) -> None:
         for slot in unused:
-            self.give_back(slot.handle)
+            self.release(slot.handle)
 
-    def _goes_before(self, other: Line, line: Line) -> bool:
-        """Whether jobs may wait in the other line, and it was served less recently."""
-        return other.served < line.served and other.ready_at is not None and other.ready_at <= self._now_ms
+    def _goes_before(self, other: QueueState, state: QueueState) -> bool:
+        """Return whether `other` may have ready jobs and was served less recently."""
+        return other.served < state.served and other.ready_at is not None and other.ready_at <= self._now_ms
 
-    def _next_pool(self, line: Line) -> Pool | None:
-        """The pool whose turn it is; those without credit, silent, or whose peer does not read, leave the ring."""
-        ring = line.ring
+    def _next_pool(self, state: QueueState) -> Pool | None:
+        """Return the next pool that can receive a job, removing those that cannot from the ring."""
+        ring = state.ring
         while ring:
             pool = next(iter(ring))
-            if pool.credit and not pool.silent and not pool.peer.congested:
+            if pool.credit and not pool.paused and not pool.peer.congested:
                 return pool
             del ring[pool]
-            if pool.credit and not pool.silent:
+            if pool.credit and not pool.paused:
                 self._congested[pool] = None
         return None
 
-    def _serve(self, line: Line, pool: Pool) -> None:
-        """Use up one of the pool's credit; then it is another's turn.
+    def _serve(self, state: QueueState, pool: Pool) -> None:
+        """Consume one credit and move the pool to the back of the ring.
 
-        A pool that prefetches (credit beyond its slots: its jobs are short) keeps its turn for as many jobs as it has
-        slots. Spread one by one, short jobs would travel in frames of one, which cost more than the jobs.
+        A pool with more credit than slots is prefetching short jobs, so it stays in front for one job per slot.
+        Otherwise each job would be sent in its own frame, which costs more than running it.
         """
-        self._turns += 1
-        line.served = self._turns
+        self._sequence += 1
+        state.served = self._sequence
         pool.credit -= 1
-        pool.in_a_row += 1
-        if pool.credit > pool.concurrency and pool.in_a_row < pool.concurrency:
+        pool.consecutive += 1
+        if pool.credit > pool.concurrency and pool.consecutive < pool.concurrency:
             return
-        pool.in_a_row = 0
-        del line.ring[pool]
+        pool.consecutive = 0
+        del state.ring[pool]
         if pool.credit:
-            line.ring[pool] = None
+            state.ring[pool] = None
 
     def _recover(self) -> None:
         for pool in [pool for pool in self._congested if not pool.peer.congested]:
             del self._congested[pool]
             self.add_credit(pool, 0)
 
-    def _watch(self, line: Line) -> None:
-        """Look at this line at its `ready_at`; 0 is now."""
-        assert line.ready_at is not None
-        if line.ready_at:
-            self._later.set(line.name, line.ready_at)
+    def _watch(self, state: QueueState) -> None:
+        """Schedule a check of the queue at its `ready_at` time. A time of 0 means immediately."""
+        assert state.ready_at is not None
+        if state.ready_at:
+            self._later.set(state.name, state.ready_at)
         else:
-            self._hot[line] = None
+            self._ready[state] = None
 
-    def _line(self, queue: str) -> Line:
-        line = self._lines.get(queue)
-        if line is None:
-            line = self._lines[queue] = Line(queue)
-        return line
+    def _queue_state(self, queue: str) -> QueueState:
+        state = self._queues.get(queue)
+        if state is None:
+            state = self._queues[queue] = QueueState(queue)
+        return state
 
 
-def _served(line: Line) -> int:
-    return line.served
+def _served(state: QueueState) -> int:
+    return state.served

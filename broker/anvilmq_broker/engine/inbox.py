@@ -1,6 +1,6 @@
-"""What gateways send: decoded, carried out where it is memory's alone, handed to the loop where it must be written.
+"""Decodes messages from the gateways.
 
-Hot file: terse on purpose.
+Messages that only affect in-memory state are handled immediately. The rest are passed to the loop to be written.
 """
 
 from __future__ import annotations
@@ -15,38 +15,38 @@ from anvilmq_broker.domain import commands, errors
 from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.state import SettleOutcome
 from anvilmq_broker.engine import waits
-from anvilmq_broker.engine.iteration import Item, Turn
+from anvilmq_broker.engine.iteration import Item, Iteration
 from anvilmq_broker.engine.memory import Memory
 from anvilmq_broker.engine.telemetry import Telemetry
 from anvilmq_broker.ipc import link
 from anvilmq_broker.ipc.server import Hub, Peer
 
 CHUNK_ITEMS: Final = 256
-"""Jobs or settlements applied between two looks at the clock."""
+"""Number of jobs or settlements to apply between checks of the time budget."""
 MAX_BYTES: Final = 8 << 20
-"""Bytes of frames taken in one turn."""
-PATIENCE_MS: Final = 5
-"""How long completions that nobody waits for may wait for others to share their commit."""
+"""Maximum total size of the frames read in one loop iteration."""
+LINGER_MS: Final = 5
+"""How long a completion can be deferred so that it shares a commit with other writes."""
 _QUERIES: Final = get_args(commands.Query)
 _COMPLETE: Final = int(SettleOutcome.COMPLETE)
 
 
 class Inbox:
-    """Takes frames from the hub.
+    """Reads frames from the hub and converts them to commands.
 
-    A commit costs about the same for one settlement as for twenty. So completions that nobody waits for are kept until
-    something else is to be written, at most patience_ms; 0: not at all.
+    A commit costs about the same for one settlement as for twenty. Completions that nothing is waiting for are
+    therefore deferred until the next write, for at most `linger_ms`. A value of 0 disables this.
     """
 
-    def __init__(self, hub: Hub, memory: Memory, clock: Clock, telemetry: Telemetry, patience_ms: int = 0) -> None:
+    def __init__(self, hub: Hub, memory: Memory, clock: Clock, telemetry: Telemetry, linger_ms: int = 0) -> None:
         self._hub = hub
         self._memory = memory
         self._clock = clock
         self._telemetry = telemetry
-        self._patience_ms = patience_ms
-        self._kept: list[Item] = []
-        self._kept_until_ms = 0.0
-        self._handlers: dict[type, Callable[[Peer, int, Any, Turn], Item | None]] = {
+        self._linger_ms = linger_ms
+        self._deferred: list[Item] = []
+        self._linger_deadline_ms = 0.0
+        self._handlers: dict[type, Callable[[Peer, int, Any, Iteration], Item | None]] = {
             commands.Renew: self._renew,
             commands.OpenSession: self._open_session,
             commands.AddCredit: self._add_credit,
@@ -61,24 +61,24 @@ class Inbox:
             **dict.fromkeys(_QUERIES, self._query),
         }
 
-    def take(self, turn: Turn) -> list[Item]:
-        """The commands of the next frames, as many as are applied at once; empty when no frame waits.
+    def take(self, iteration: Iteration) -> list[Item]:
+        """Return the next chunk of commands, or an empty list if there is nothing to write.
 
-        Reports come first, then settlements. Nobody has an answer to any of these yet, so their order is ours, and what
-        one connection sent of one kind keeps its own. Settlements free slots, and are cheapest in one run; an attempt's
-        last words are sent before its settlement, and behind it their token would be dead.
+        None of the commands has been acknowledged, so they can be reordered by kind. Progress reports go first because
+        a settlement invalidates their lease token. Settlements go next because they free slots and are cheaper to apply
+        together. Commands of one kind from one connection keep their order.
         """
         reports: list[Item] = []
         settlements: list[Item] = []
         others: list[Item] = []
         size, handlers, hub = 0, self._handlers, self._hub
-        while size < CHUNK_ITEMS and turn.bytes < MAX_BYTES and (frame := hub.take()) is not None:
+        while size < CHUNK_ITEMS and iteration.bytes < MAX_BYTES and (frame := hub.take()) is not None:
             peer, payload = frame
-            turn.bytes += len(payload)
+            iteration.bytes += len(payload)
             try:
                 call, message = link.decode_message(payload)
-            except link.Breach as breach:
-                self._telemetry.gateway_breach(peer.id, breach)
+            except link.ProtocolError as error:
+                self._telemetry.protocol_error(peer.id, error)
                 hub.drop(peer)
                 continue
             if isinstance(message, commands.AddJobs):
@@ -98,35 +98,35 @@ class Inbox:
                 handler = handlers.get(type(message))
                 if handler is None:
                     others.append(Item(peer, call, cast("commands.Command", message)))
-                elif (item := handler(peer, call, message, turn)) is not None:
+                elif (item := handler(peer, call, message, iteration)) is not None:
                     others.append(item)
-        turn.size += size
-        if not (reports or others or turn.items) and self._may_wait(settlements):
-            self._keep(settlements)
+        iteration.size += size
+        if not (reports or others or iteration.items) and self._can_defer(settlements):
+            self._defer(settlements)
             return []
-        return [*reports, *self.pop_kept(), *settlements, *others]
+        return [*reports, *self.pop_deferred(), *settlements, *others]
 
     def next_ms(self) -> float | None:
-        """When what is kept must be written, monotonic; None: nothing is kept."""
-        return self._kept_until_ms if self._kept else None
+        """Return the monotonic deadline for writing the deferred completions, if there are any."""
+        return self._linger_deadline_ms if self._deferred else None
 
-    def pop_kept(self) -> list[Item]:
-        """The kept completions: something is written now."""
-        kept, self._kept = self._kept, []
-        return kept
+    def pop_deferred(self) -> list[Item]:
+        """Remove and return the deferred completions."""
+        deferred, self._deferred = self._deferred, []
+        return deferred
 
-    def _keep(self, settlements: list[Item]) -> None:
-        if settlements and not self._kept:
-            self._kept_until_ms = self._clock.monotonic_ms() + self._patience_ms
-        self._kept += settlements
+    def _defer(self, settlements: list[Item]) -> None:
+        if settlements and not self._deferred:
+            self._linger_deadline_ms = self._clock.monotonic_ms() + self._linger_ms
+        self._deferred += settlements
 
-    def _may_wait(self, settlements: list[Item]) -> bool:
-        if not self._patience_ms or len(self._kept) + len(settlements) > CHUNK_ITEMS:
+    def _can_defer(self, settlements: list[Item]) -> bool:
+        if not self._linger_ms or len(self._deferred) + len(settlements) > CHUNK_ITEMS:
             return False
         return not any(self._is_awaited(cast("commands.Settle", item.command)) for item in settlements)
 
     def _is_awaited(self, command: commands.Settle) -> bool:
-        """Whether anybody, a job included, may wait for the answer or for what it brings about."""
+        """Return whether a client or a parent job may be waiting for this settlement."""
         if not command.patient:
             return True
         find, is_watched = self._memory.leases.find, self._memory.watches.is_watched
@@ -136,58 +136,62 @@ class Inbox:
                 return True
         return False
 
-    def _query(self, peer: Peer, call: int, message: commands.Query, turn: Turn) -> None:
+    def _query(self, peer: Peer, call: int, message: commands.Query, iteration: Iteration) -> None:
         self._memory.queries.append((peer, call, message))
 
-    def _renew(self, peer: Peer, call: int, message: commands.Renew, turn: Turn) -> None:
+    def _renew(self, peer: Peer, call: int, message: commands.Renew, iteration: Iteration) -> None:
         renew, worker_id = self._memory.sessions.renew, message.worker_id
-        interrupts = [found for ref in message.leases if (found := renew(ref, worker_id)) is not None]
-        turn.answers.append((peer, call, commands.Renewed(interrupts)))
+        interrupts = [interrupt for ref in message.leases if (interrupt := renew(ref, worker_id)) is not None]
+        iteration.responses.append((peer, call, commands.Renewed(interrupts)))
 
-    def _open_session(self, peer: Peer, call: int, message: commands.OpenSession, turn: Turn) -> Item | None:
-        command = None if peer.closed else self._memory.sessions.open(peer, message, turn.said)
+    def _open_session(self, peer: Peer, call: int, message: commands.OpenSession, iteration: Iteration) -> Item | None:
+        command = None if peer.closed else self._memory.sessions.open(peer, message, iteration.notices)
         return None if command is None else Item(None, 0, command)
 
-    def _add_credit(self, peer: Peer, call: int, message: commands.AddCredit, turn: Turn) -> None:
+    def _add_credit(self, peer: Peer, call: int, message: commands.AddCredit, iteration: Iteration) -> None:
         self._memory.sessions.add_credit(peer, message)
 
-    def _drain_session(self, peer: Peer, call: int, message: commands.DrainSession, turn: Turn) -> None:
-        self._memory.sessions.drain(peer, message, turn.said)
+    def _drain_session(self, peer: Peer, call: int, message: commands.DrainSession, iteration: Iteration) -> None:
+        self._memory.sessions.drain(peer, message, iteration.notices)
 
-    def _close_session(self, peer: Peer, call: int, message: commands.CloseSession, turn: Turn) -> None:
+    def _close_session(self, peer: Peer, call: int, message: commands.CloseSession, iteration: Iteration) -> None:
         self._memory.sessions.close(peer, message.session)
 
-    def _undeliver(self, peer: Peer, call: int, message: commands.Undeliver, turn: Turn) -> Item | None:
+    def _undeliver(self, peer: Peer, call: int, message: commands.Undeliver, iteration: Iteration) -> Item | None:
         held = [ref for ref in message.leases if self._memory.leases.find(ref.token) is not None]
         return Item(None, 0, commands.Reap(undelivered=held)) if held else None
 
-    def _seen(self, peer: Peer, call: int, message: commands.SessionSeen, turn: Turn) -> None:
+    def _seen(self, peer: Peer, call: int, message: commands.SessionSeen, iteration: Iteration) -> None:
         self._memory.sessions.seen(peer, message.session)
 
-    def _backlog(self, peer: Peer, call: int, message: link.Backlog, turn: Turn) -> None:
+    def _backlog(self, peer: Peer, call: int, message: link.Backlog, iteration: Iteration) -> None:
         self._memory.sessions.backlog(peer, message.session, full=message.full)
 
-    def _drain_worker(self, peer: Peer, call: int, message: commands.DrainWorker, turn: Turn) -> None:
-        found = self._memory.sessions.ask_to_leave(message, turn.said)
-        turn.answers.append((peer, call, commands.Done() if found else _no_worker(unscoped(message.worker_id))))
+    def _drain_worker(self, peer: Peer, call: int, message: commands.DrainWorker, iteration: Iteration) -> None:
+        connected = self._memory.sessions.request_drain(message, iteration.notices)
+        iteration.responses.append(
+            (peer, call, commands.Done() if connected else _no_worker(unscoped(message.worker_id)))
+        )
 
-    def _forget(self, peer: Peer, call: int, message: link.Forget, turn: Turn) -> None:
+    def _forget(self, peer: Peer, call: int, message: link.Forget, iteration: Iteration) -> None:
         self._memory.claims.forget((peer.id, message.call))
         self._memory.watches.forget((peer.id, message.call))
 
-    def _claim(self, peer: Peer, call: int, message: commands.Claim, turn: Turn) -> Item:
+    def _claim(self, peer: Peer, call: int, message: commands.Claim, iteration: Iteration) -> Item:
         self._memory.sessions.claimed(message)
         if message.claim_id:
             return Item(peer, call, message)
-        # A claim without an id is still no session: its leases must not be taken for one's [9.11].
-        claim = msgspec.structs.replace(message, claim_id=f"{waits.UNNAMED}{self._clock.wall_ms()}.{peer.id}.{call}")
+        # Generate a claim ID, because an empty one marks a lease as belonging to a session (rule 9.11).
+        claim = msgspec.structs.replace(
+            message, claim_id=f"{waits.GENERATED_ID_PREFIX}{self._clock.wall_ms()}.{peer.id}.{call}"
+        )
         return Item(peer, call, claim)
 
 
 def _no_worker(worker_id: str) -> errors.Rejection:
     return errors.Rejection(
         "WORKER_NOT_FOUND",
-        f"no worker {worker_id!r} has a session; `anvilmq worker list` shows those that have",
+        f"worker {worker_id!r} is not connected; run `anvilmq worker list` to see the connected workers",
         "worker_id",
         {"worker_id": worker_id},
     )

@@ -1,7 +1,6 @@
-"""An engine on the event loop of the process it is used in: `anvilmq dev`, the testing environment, tests.
+"""Runs the engine on the caller's asyncio event loop, for tests.
 
-The same loop, the same frames, encoded and decoded; only the socket is missing. With the machine's clock it steps by
-itself; with a clock that a test holds, `advance` moves it and fires what falls due, in order.
+It uses the same loop and message encoding as the engine process, but no socket.
 """
 
 from __future__ import annotations
@@ -20,19 +19,19 @@ from anvilmq_broker.ipc.server import InprocHub, InprocPeer
 from anvilmq_broker.metrics import Snapshot
 from anvilmq_broker.store import protocol
 
-_QUIET_TURNS: Final = 20
-"""Turns of the event loop without a frame after which nothing more is expected to happen by itself."""
+_IDLE_ITERATIONS: Final = 20
+"""The engine counts as idle after this many event loop iterations without a frame."""
 
 
-class HeldClock(Clock, Protocol):
-    """A clock that moves only when told to."""
+class ManualClock(Clock, Protocol):
+    """A clock that only moves when `advance` is called."""
 
     def advance(self, by_ms: int) -> None:
-        """Let time pass."""
+        """Move the clock forward."""
 
 
 class InprocBroker(FramedBroker):
-    """A `link.Broker` of the same process; made by `InprocEngine.connect`."""
+    """A connection to an engine in the same process. Create one with `InprocEngine.connect`."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, hub: InprocHub) -> None:
         super().__init__(loop)
@@ -40,32 +39,36 @@ class InprocBroker(FramedBroker):
         self._peer: InprocPeer = hub.connect(self._arrived)
 
     async def close(self) -> None:
-        """End the connection, as a gateway that stops; safe twice."""
+        """Close the connection. This is idempotent."""
         self._drop()
 
     def _arrived(self, data: bytes) -> None:
-        # Never inside the engine's step: what a receiver does at once must not meet a turn that is under way.
+        # Defer the callback so that receivers never run in the middle of an engine iteration.
         self._loop.call_soon(self._received if data else self._gone, data)
 
     def _gone(self, data: bytes) -> None:
-        self._lose()
+        self._on_disconnect()
 
     def _send(self, data: bytes) -> None:
         self._hub.feed(self._peer, data)
 
     def _drop(self) -> None:
         self._hub.drop(self._peer)
-        self._lose()
+        self._on_disconnect()
 
 
 class InprocEngine:
-    """Engine and store of one broker. store: not started; it is stopped by `stop`.
+    """An engine that runs in the current process.
 
-    clock: the machine's, or one that a test holds (then only `advance` lets time pass). durability: 1 full, 2 relaxed.
+    Args:
+        store: A store that has not been started. The engine starts and stops it.
+        clock: The system clock or a manual clock.
+        held: Whether the clock is manual. If so, use `advance` to move it.
+        durability: The level reported to clients: 1 for full, 2 for relaxed.
     """
 
     def __init__(
-        self, store: protocol.Store, clock: Clock | HeldClock, *, held: bool = False, durability: int = 1
+        self, store: protocol.Store, clock: Clock | ManualClock, *, held: bool = False, durability: int = 1
     ) -> None:
         self._store = store
         self._clock = clock
@@ -76,10 +79,10 @@ class InprocEngine:
         self._scheduled = False
         self._stopped = False
         self.failure: errors.StoreError | None = None
-        """Why the engine stopped by itself; None while it has not."""
+        """The error that stopped the engine, if any."""
 
     async def start(self) -> None:
-        """Open the store and serve. Raises errors.StartupError."""
+        """Open the store and start serving. Raises StartupError if the store cannot be opened."""
         self._loop = asyncio.get_running_loop()
         opening = self._store.start()
         hello = link.Hello(
@@ -96,42 +99,39 @@ class InprocEngine:
         self._wake()
 
     async def connect(self) -> InprocBroker:
-        """A new connection, as a gateway has one."""
-        assert self._hub is not None, "start() comes first"
+        """Open a new gateway connection."""
+        assert self._hub is not None, "call start() first"
         broker = InprocBroker(self._loop, self._hub)
-        await broker.greeting()
+        await broker.handshake()
         return broker
 
     async def stop(self) -> None:
-        """End all connections and stop the store; safe unstarted and twice."""
+        """Close all connections and stop the store. This is safe to call at any time."""
         self._end()
         self._store.stop()
 
     async def advance(self, by_ms: int) -> None:
-        """Let time pass on a held clock, stopping at each moment at which something falls due.
-
-        After each, whoever runs on this event loop has its turn before time goes on.
-        """
+        """Move a manual clock forward, pausing at each timer to let other tasks on the event loop run."""
         clock = self._clock
-        assert self._held, "this clock moves by itself"
+        assert self._held, "advance() requires a manual clock"
         until = clock.monotonic_ms() + by_ms
         await self.settle()
         while not self._stopped and clock.monotonic_ms() < until:
             left = until - clock.monotonic_ms()
-            # Whole ms, at least one: a moment in between is reached by the ms after it.
-            clock.advance(max(1, -int(-self._engine.leap_ms(left) // 1)))  # type: ignore[union-attr]
+            # Round up to whole milliseconds so that the timer is reached.
+            clock.advance(max(1, -int(-self._engine.max_advance_ms(left) // 1)))  # type: ignore[union-attr]
             self._step()
             await self.settle()
 
     async def settle(self) -> None:
-        """Wait until nothing happens by itself any more: no frame on its way, no task of this loop that sends one."""
+        """Wait until no frames are in flight and the other tasks have stopped sending."""
         hub, quiet = self._hub, 0
-        while hub is not None and quiet < _QUIET_TURNS and not self._stopped:
+        while hub is not None and quiet < _IDLE_ITERATIONS and not self._stopped:
             quiet = 0 if self._scheduled or hub.pending() else quiet + 1
             await asyncio.sleep(0)
 
     def snapshot(self) -> Snapshot:
-        """The engine's metrics."""
+        """Return the engine's current metrics."""
         return self._engine.snapshot()
 
     def _wake(self) -> None:
@@ -158,7 +158,7 @@ class InprocEngine:
         try:
             self._engine.step()
         except errors.StoreError as error:
-            # Nothing was answered: to the callers the engine is gone.
+            # The batch was not acknowledged. Callers see a lost connection, as if the process had exited.
             self.failure = error
             self._store.abandon()
             self._end()

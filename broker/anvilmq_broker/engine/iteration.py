@@ -1,4 +1,4 @@
-"""What one turn of the loop gathers, from the frames it takes to the frames it sends."""
+"""The commands, effects and responses collected during one iteration of the engine loop."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from anvilmq_broker.ipc.server import Peer
 from anvilmq_broker.store import protocol
 
 MAX_FRAME_BYTES: Final = 4 << 20
-"""Data of the deliveries in one frame; one larger delivery goes alone."""
+"""Maximum total payload size of the deliveries in one frame. A larger delivery is sent in its own frame."""
 
 
 class Item(NamedTuple):
-    """A command to carry out; peer None: the engine's own."""
+    """A command to execute. `peer` is None if the engine generated the command itself."""
 
     peer: Peer | None
     call: int
     command: commands.Command
 
 
-class Said:
-    """Notices for after the commit: those before its deliveries, and those after them."""
+class PendingNotices:
+    """Session notices to send after the commit, split into those that precede its deliveries and those that follow."""
 
     __slots__ = ("after", "before")
 
@@ -33,16 +33,30 @@ class Said:
         self.after: list[tuple[Peer, commands.Notice]] = []
 
 
-class Turn:
-    """Nothing of it is in memory or on its way before the commit.
+class Iteration:
+    """The pending work of one loop iteration. None of it is visible until the batch commits.
 
-    started_ms: monotonic. now_ms: the broker's time for all that its batch decides, set when that begins.
-    size: jobs, settlements and other messages taken. reaped: tokens that the timers found. claims: what waiting
-    ClaimJobs got. wrote: a batch was committed.
+    Attributes:
+        started_ms: The monotonic time at which the iteration began.
+        now_ms: The broker time used for every decision in the batch.
+        size: The number of jobs, settlements and other messages read so far.
+        reaped: The tokens of the leases that the engine is ending in this batch.
+        claims: The jobs assigned to waiting ClaimJobs calls.
+        wrote: Whether a batch was committed.
     """
 
     __slots__ = (
-        "answers", "bytes", "claims", "effects", "items", "now_ms", "reaped", "said", "size", "started_ms", "wrote",
+        "bytes",
+        "claims",
+        "effects",
+        "items",
+        "notices",
+        "now_ms",
+        "reaped",
+        "responses",
+        "size",
+        "started_ms",
+        "wrote",
     )  # fmt: skip
 
     def __init__(self, started_ms: float) -> None:
@@ -52,20 +66,20 @@ class Turn:
         self.size = 0
         self.bytes = 0
         self.wrote = False
-        self.answers: list[tuple[Peer, int, link.Reply]] = []
+        self.responses: list[tuple[Peer, int, link.Reply]] = []
         self.effects: list[protocol.Effect] = []
         self.reaped: list[str] = []
-        self.said = Said()
+        self.notices = PendingNotices()
         self.claims: dict[WaitingClaim, list[commands.Delivery]] = {}
 
 
-def pieces(deliveries: list[commands.Delivery]) -> Iterator[list[commands.Delivery]]:
-    """The deliveries in frames of at most 4 MiB of data, at least one in each."""
+def split_deliveries(deliveries: list[commands.Delivery]) -> Iterator[list[commands.Delivery]]:
+    """Split deliveries into non-empty groups that each fit in one frame."""
     start = size = 0
-    for place, delivery in enumerate(deliveries):
+    for index, delivery in enumerate(deliveries):
         size += len(delivery.data)
-        if size > MAX_FRAME_BYTES and place > start:
-            yield deliveries[start:place]
-            start, size = place, len(delivery.data)
+        if size > MAX_FRAME_BYTES and index > start:
+            yield deliveries[start:index]
+            start, size = index, len(delivery.data)
     if start < len(deliveries):
         yield deliveries[start:]

@@ -1,7 +1,7 @@
-"""Leases held in memory: who holds which attempt, and until when. A renewal costs O(1) and writes nothing.
+"""Tracks which worker holds each running job and when its lease expires.
 
-A lease stands in one bucket of 100 ms; renewing it moves only its expiry. When the bucket falls due, leases renewed
-meanwhile go to the bucket of their new expiry, the others have run out: noticed within 100 ms [1.5]. Hot file.
+Leases are grouped by expiry time into 100 ms buckets, so an expiry is detected within 100 ms (rule 1.5). A renewal only
+updates the expiry time in memory. When a bucket becomes due, its renewed leases move to later buckets.
 """
 
 from __future__ import annotations
@@ -19,9 +19,13 @@ BUCKET_MS: Final = 100
 
 
 class Lease(msgspec.Struct, eq=False, gc=False):
-    """The right to one attempt. expires_ms: monotonic. claim_id "": given to a session. cancel: the reason, once asked.
+    """A worker's exclusive right to run one attempt of a job.
 
-    awaited: other jobs may wait for the end of this one.
+    Attributes:
+        claim_id: The ID of the ClaimJobs call, or an empty string if the job was delivered to a session.
+        expires_ms: The expiry time on the monotonic clock.
+        awaited: Whether other jobs may be waiting for this one to finish.
+        cancel: The cancellation reason, if cancellation was requested.
     """
 
     token: str
@@ -38,12 +42,12 @@ class Lease(msgspec.Struct, eq=False, gc=False):
 
     @property
     def ref(self) -> commands.LeaseRef:
-        """Its name in commands."""
+        """The reference that identifies this lease in commands."""
         return commands.LeaseRef(self.number, self.created_ms, self.token)
 
 
 class Leases:
-    """Every lease, by token, by job, by worker and by expiry."""
+    """All current leases, indexed by token, job, worker and expiry time."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -60,33 +64,33 @@ class Leases:
         return iter(self._by_token.values())
 
     def find(self, token: str) -> Lease | None:
-        """The lease with this token, if it is held."""
+        """Return the current lease with this token, if any."""
         return self._by_token.get(token)
 
     def held_by(self, worker_id: str) -> Iterable[Lease]:
-        """The leases of this worker."""
+        """Return the leases that a worker holds."""
         held = self._by_worker.get(worker_id)
         return list(held.values()) if held else ()
 
-    def count_of(self, worker_id: str) -> int:
-        """How many leases this worker holds."""
+    def count_held_by(self, worker_id: str) -> int:
+        """Return the number of leases that a worker holds."""
         held = self._by_worker.get(worker_id)
         return len(held) if held else 0
 
     def expires_at_ms(self, number: int) -> int:
-        """Unix ms at which the lease on this job runs out; 0 when there is none."""
+        """Return the Unix time at which the job's lease expires, or 0 if it has no lease."""
         lease = self._by_job.get(number)
         return int(lease.expires_ms + self._clock.wall_ms() - self._clock.monotonic_ms()) if lease else 0
 
     def start(self, starts: Iterable[protocol.Started], now_ms: float) -> None:
-        """A fresh full lease for each attempt that has just begun."""
+        """Create a lease for each attempt that has just started."""
         by_token, by_worker, buckets = self._by_token, self._by_worker, self._buckets
         by_job = self._by_job
         for effect in starts:
             slot, delivery = effect.slot, effect.delivery
             token, worker_id, lease_ms = delivery.token, slot.worker_id, delivery.lease_ms
             expires = now_ms + lease_ms
-            # Rounded up, as in _watch.
+            # Round up, as `_watch` does.
             number = -int(-expires // BUCKET_MS)
             lease = Lease(
                 token, delivery.number, delivery.created_ms, delivery.queue, worker_id, slot.claim_id, lease_ms, expires,
@@ -103,7 +107,7 @@ class Leases:
             bucket[token] = lease
 
     def restore(self, held: protocol.HeldLease, now_ms: float) -> None:
-        """A fresh full lease for an attempt found active at start: its worker could not renew meanwhile [1.5]."""
+        """Restore a lease at startup. It gets its full duration, because the worker could not renew it (rule 1.5)."""
         lease = Lease(
             held.token, held.number, held.created_ms, held.queue, held.worker_id, held.claim_id, held.lease_ms
         )
@@ -112,7 +116,10 @@ class Leases:
         self._add(lease, now_ms)
 
     def renew(self, ref: commands.LeaseRef, worker_id: str, now_ms: float) -> Lease | None:
-        """Extend to a full lease from now; a good token under another worker_id moves the lease. None: it is lost."""
+        """Extend a lease to its full duration and return it, or return None if it has been lost.
+
+        A valid token presented by a different worker transfers the lease to that worker.
+        """
         lease = self._by_token.get(ref.token)
         if lease is None or lease.number != ref.number:
             return None
@@ -124,13 +131,13 @@ class Leases:
         return lease
 
     def end(self, token: str) -> Lease | None:
-        """The attempt ended, or its lease ran out; returns what was held."""
+        """Remove and return the lease with this token, if any."""
         lease = self._by_token.get(token)
         self.end_all((token,))
         return lease
 
     def end_all(self, tokens: Iterable[str]) -> None:
-        """The attempts with these tokens ended; unknown ones are no error."""
+        """Remove the leases with these tokens. Unknown tokens are ignored."""
         by_token, by_worker, buckets = self._by_token, self._by_worker, self._buckets
         by_job = self._by_job
         for token in tokens:
@@ -148,16 +155,16 @@ class Leases:
                         del by_worker[lease.worker_id]
 
     def postpone(self, by_ms: float) -> None:
-        """Nobody could renew for so long: every lease ends later by it."""
+        """Extend every lease to make up for a period in which the engine could not process renewals."""
         for lease in self._by_token.values():
             lease.expires_ms += by_ms
 
     def next_ms(self) -> float | None:
-        """The moment (monotonic) at which to look for leases that ran out."""
+        """Return the monotonic time of the next check for expired leases."""
         return None if self._next_bucket is None else float(self._next_bucket * BUCKET_MS)
 
     def pop_expired(self, now_ms: float, limit: int) -> list[Lease]:
-        """At most `limit` leases that ran out. They are no longer watched: each is to be reaped, then ended."""
+        """Return up to `limit` expired leases. Each is returned only once, and the caller must end it."""
         expired: list[Lease] = []
         while self._next_bucket is not None and self._next_bucket * BUCKET_MS <= now_ms and len(expired) < limit:
             bucket = self._buckets[self._next_bucket]
@@ -182,7 +189,7 @@ class Leases:
         self._watch(lease)
 
     def _watch(self, lease: Lease) -> None:
-        # Rounded up: a bucket falls due when every expiry in it has passed.
+        # Round up so that a bucket becomes due only after every expiry time in it has passed.
         number = -int(-lease.expires_ms // BUCKET_MS)
         lease.bucket = number
         bucket = self._buckets.get(number)

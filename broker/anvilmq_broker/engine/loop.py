@@ -1,7 +1,7 @@
-"""The engine: take every command that has arrived, decide and write all in one transaction, commit, answer, repeat.
+"""The engine's main loop.
 
-One thread, no locks, no polling; everything durable is a command, everything in memory follows the commit. A test
-drives it by `step`. Hot file: terse on purpose. See DESIGN.md for the invariant and each failure.
+Each iteration reads the pending commands, applies them in one transaction, commits, and then sends the responses.
+DESIGN.md describes the invariants and the failure handling.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Final
 from anvilmq_broker.clock import BrokerTime, Clock
 from anvilmq_broker.domain import commands, errors
 from anvilmq_broker.engine.inbox import MAX_BYTES, Inbox
-from anvilmq_broker.engine.iteration import Item, Turn, pieces
+from anvilmq_broker.engine.iteration import Item, Iteration, split_deliveries
 from anvilmq_broker.engine.memory import Memory
 from anvilmq_broker.engine.pruner import Pruner
 from anvilmq_broker.engine.reader import Reader
@@ -25,19 +25,19 @@ from anvilmq_broker.metrics import Snapshot
 from anvilmq_broker.store import protocol
 
 MAX_ITEMS: Final = 1_000
-"""Jobs and settlements of a batch; the last command may pass it."""
+"""Maximum number of jobs and settlements per batch. The last command may take the batch over this limit."""
 MAX_APPLY_MS: Final = 20
-"""Time to apply what has arrived, and again to dispatch, and again to answer queries."""
-LONGEST_WAIT_MS: Final = 10_000
-"""A wall clock set forward is noticed after this time at the latest."""
+"""Time budget for each phase of an iteration: applying commands, dispatching jobs and running queries."""
+MAX_WAIT_MS: Final = 10_000
+"""An idle engine wakes this often, so that it notices when the wall clock jumps forward."""
 IDLE_MS: Final = 1_000
-"""Quiet time after which the store may do its upkeep for idle hours."""
-STANDSTILL_MS: Final = 1_000
-"""A turn that was late by more gives every lease the time that was lost."""
+"""How long the engine must be idle before the store runs its heavier maintenance."""
+PAUSE_THRESHOLD_MS: Final = 1_000
+"""If an iteration is delayed by more than this, every lease is extended by the delay."""
 STORAGE_FULL_RETRY_AFTER_MS: Final = 5_000
 _STORAGE_FULL: Final = errors.Rejection(
     "STORAGE_FULL",
-    "the volume has too little free space for new jobs; enlarge it, or wait until jobs were worked off and pruned",
+    "not enough disk space for new jobs; expand the volume, or wait for finished jobs to be pruned",
     retry_after_ms=STORAGE_FULL_RETRY_AFTER_MS,
 )
 _ADDING: Final = (
@@ -53,9 +53,10 @@ _ADDING: Final = (
 
 
 class Engine:
-    """The loop of one broker over one store. store: started by the caller. durability: 1 full, 2 relaxed.
+    """Executes the gateways' commands against a store.
 
-    patience_ms: see Inbox.
+    The caller starts the store. `durability` is the level reported to clients (1 for full, 2 for relaxed). See `Inbox`
+    for `linger_ms`.
     """
 
     def __init__(
@@ -65,7 +66,7 @@ class Engine:
         clock: Clock,
         telemetry: Telemetry,
         durability: int = 1,
-        patience_ms: int = 0,
+        linger_ms: int = 0,
     ) -> None:
         self._store = store
         self._hub = hub
@@ -73,229 +74,233 @@ class Engine:
         self._telemetry = telemetry
         self._time = BrokerTime(clock)
         self.memory = Memory(clock, telemetry)
-        self._inbox = Inbox(hub, self.memory, clock, telemetry, patience_ms)
+        self._inbox = Inbox(hub, self.memory, clock, telemetry, linger_ms)
         self._reader = Reader(store, self.memory.leases, self.memory.sessions, durability)
         self._pruner = Pruner(clock, store.prune_at_ms)
-        self._upkeep_ms: float | None = None
-        self._turn_ms = 0.0
+        self._maintenance_ms: float | None = None
+        self._iteration_ms = 0.0
         self._taken = 0
 
     def start(self, opening: protocol.Opening) -> None:
-        """Rebuild memory from what the store has found; the first `step` then serves."""
+        """Rebuild the in-memory state from the store. Call this before the first `step`."""
         self._time = BrokerTime(self._clock, opening.now_ms)
         self.memory.restore(opening, self._time.now_ms())
-        self._upkeep_ms = self._clock.monotonic_ms() + IDLE_MS
+        self._maintenance_ms = self._clock.monotonic_ms() + IDLE_MS
         self._telemetry.serving(self._store.schema_version, len(opening.leases))
 
-    def wait_ms(self, longest_ms: float = LONGEST_WAIT_MS) -> float:
-        """How long nothing will be due; 0: something is. longest_ms: the most it says."""
+    def wait_ms(self, longest_ms: float = MAX_WAIT_MS) -> float:
+        """Return how long the loop can sleep, up to `longest_ms`. A result of 0 means that work is pending."""
         memory = self.memory
-        if memory.is_due or self._hub.pending() or memory.dispatcher.wanted(self._time.now_ms()):
+        if memory.is_due or self._hub.pending() or memory.dispatcher.has_work(self._time.now_ms()):
             return 0
         wait, mono = float(longest_ms), self._clock.monotonic_ms()
         wall_ms = memory.next_wall_ms()
         if wall_ms is not None:
             wait = min(wait, self._time.until_ms(int(wall_ms)))
-        for due_ms in (memory.next_monotonic_ms(), self._pruner.next_ms(), self._upkeep_ms, self._inbox.next_ms()):
+        for due_ms in (memory.next_monotonic_ms(), self._pruner.next_ms(), self._maintenance_ms, self._inbox.next_ms()):
             if due_ms is not None:
                 wait = min(wait, max(0.0, due_ms - mono))
         return wait
 
-    def leap_ms(self, longest_ms: float) -> float:
-        """As `wait_ms`, for a clock that nobody sets unseen: how far it may go at once.
+    def max_advance_ms(self, longest_ms: float) -> float:
+        """Return how far a manual clock can jump without skipping any work.
 
-        What retention removes counts too: it is found at the next look at the clock, which may be far off here.
+        Unlike `wait_ms`, this includes the next retention deadline, which is normally noticed by a periodic wake-up.
         """
-        prune_at_ms = self._pruner.known_ms
+        prune_at_ms = self._pruner.next_expiry_ms
         return self.wait_ms(longest_ms if prune_at_ms is None else min(longest_ms, self._time.until_ms(prune_at_ms)))
 
     def step(self, wait_ms: float | None = 0) -> None:
-        """One turn: wait for a frame at most so long (None: until something is due), then do all there is to do.
+        """Run one iteration of the loop.
 
-        Raises errors.StoreError when the outcome of a batch is unknown: nothing of it was answered, and the engine
-        must not be used any more.
+        Args:
+            wait_ms: Maximum time to wait for a frame. None waits until the next timer is due.
+
+        Raises:
+            StoreError: The outcome of the batch is unknown. Nothing was acknowledged, and the engine must be discarded.
         """
         self._wait(self.wait_ms() if wait_ms is None else wait_ms)
         lost, self._hub.lost = self._hub.lost, []
         for peer in lost:
             self.memory.drop_peer(peer)
-        turn = Turn(self._clock.monotonic_ms())
+        iteration = Iteration(self._clock.monotonic_ms())
         try:
-            self._transact(turn, self._chunks(turn))
+            self._transact(iteration, self._chunks(iteration))
         except errors.StorageFull:
-            # Rolled back: without its adds the batch may fit, and claims, settlements, pruning must go on.
+            # The batch was rolled back. Retry it without the adds, so that jobs can still finish and be pruned.
             self._telemetry.storage_full()
-            self.memory.undo(turn)
+            self.memory.undo(iteration)
             self.memory.scheduler.undo(self._time.now_ms())
-            turn.items = self._refuse_adds(turn, turn.items)
-            self._transact(turn, [turn.items])
-        self._answer(turn)
-        self._read()
-        self._keep_house(turn.wrote)
-        self._turn_ms = self._clock.monotonic_ms() - turn.started_ms
+            iteration.items = self._reject_adds(iteration, iteration.items)
+            self._transact(iteration, [iteration.items])
+        self._send_responses(iteration)
+        self._run_queries()
+        self._run_maintenance(iteration.wrote)
+        self._iteration_ms = self._clock.monotonic_ms() - iteration.started_ms
 
     def snapshot(self) -> Snapshot:
-        """The metrics of this process."""
+        """Return the engine's current metrics."""
         memory = self.memory
         now_ms = self._time.now_ms()
         ages = {queue: now_ms - since for queue, since in self._store.waiting_since_ms(now_ms).items()}
-        standings = memory.scheduler.standings()
+        state_counts = memory.scheduler.state_counts()
         return self._telemetry.snapshot(
-            self._store.counts(), ages, self._store.sizes(), memory.sessions, memory.leases, standings
+            self._store.counts(), ages, self._store.sizes(), memory.sessions, memory.leases, state_counts
         )
 
-    # ---------------------------------------------------------------------------------------- one batch
-
-    def _transact(self, turn: Turn, chunks: Iterable[list[Item]]) -> None:
-        now_ms = turn.now_ms = self._time.now_ms()
+    def _transact(self, iteration: Iteration, chunks: Iterable[list[Item]]) -> None:
+        now_ms = iteration.now_ms = self._time.now_ms()
         if back_ms := self._time.stepped_back():
             follow = [Item(None, 0, commands.FollowClock(back_ms))]
-            turn.items, chunks = follow + turn.items, chain([follow], chunks)
+            iteration.items, chunks = follow + iteration.items, chain([follow], chunks)
             self._telemetry.stepped_back()
-            self.memory.dispatcher.doubt()
+            self.memory.dispatcher.invalidate_hints()
             self.memory.scheduler.stepped_back(now_ms)
         batch: protocol.Batch | None = None
         try:
             for chunk in chunks:
-                for part, adds_flows in _parts(chunk):
-                    if adds_flows and batch is not None and self.memory.dispatcher.wanted(now_ms):
-                        # Parents may have been released. While they stand in line new leaves cannot start at once, and
-                        # would all be claimed from the line as well, at twice the cost.
-                        self._dispatch(batch, turn, now_ms)
+                for part, adds_flows in _split_at_flows(chunk):
+                    if adds_flows and batch is not None and self.memory.dispatcher.has_work(now_ms):
+                        # Earlier settlements may have made parent jobs ready. Dispatch those first, or the new leaf
+                        # jobs would have to queue behind them, which costs twice as much as starting directly.
+                        self._dispatch(batch, iteration, now_ms)
                     batch = batch or self._store.begin(now_ms)
-                    self._apply(batch, turn, part)
-            if self.memory.dispatcher.wanted(now_ms):
+                    self._apply(batch, iteration, part)
+            if self.memory.dispatcher.has_work(now_ms):
                 batch = batch or self._store.begin(now_ms)
-                self._dispatch(batch, turn, now_ms)
+                self._dispatch(batch, iteration, now_ms)
             if batch is not None:
-                self._commit(batch, turn)
+                self._commit(batch, iteration)
         except errors.StorageFull:
             if batch is not None:
                 batch.rollback()
             raise
         if batch is not None:
-            turn.wrote = True
-            self.memory.follow(turn, now_ms)
+            iteration.wrote = True
+            self.memory.apply_commit(iteration, now_ms)
 
-    def _chunks(self, turn: Turn) -> Iterator[list[Item]]:
-        """A slice of retention; what has arrived, in pieces, while the bounds of a batch allow; then what is due.
+    def _chunks(self, iteration: Iteration) -> Iterator[list[Item]]:
+        """Yield the batch's commands in order: pruning, then client commands, then timer commands.
 
-        Retention first: a job that ends in this batch is still read by those who wait for its result.
+        Pruning goes first so that it cannot delete a job that finishes in this batch before its result is read.
         """
-        if (prune := self._pruner.due(turn.now_ms, self._taken)) is not None:
+        if (prune := self._pruner.due(iteration.now_ms, self._taken)) is not None:
             pruning = [Item(None, 0, prune)]
-            turn.items += pruning
+            iteration.items += pruning
             began = self._clock.monotonic_ms()
             yield pruning
-            self._pruner.took(self._clock.monotonic_ms() - began)
+            self._pruner.record_duration(self._clock.monotonic_ms() - began)
         began = self._clock.monotonic_ms()
-        while turn.size < MAX_ITEMS and turn.bytes < MAX_BYTES and self._in_time(began):
-            taken = turn.size
-            chunk = self._inbox.take(turn)
-            if not chunk and turn.size == taken:
+        while iteration.size < MAX_ITEMS and iteration.bytes < MAX_BYTES and self._in_time(began):
+            taken = iteration.size
+            chunk = self._inbox.take(iteration)
+            if not chunk and iteration.size == taken:
                 break
             if chunk and not self._store.accepts_adds():
-                chunk = self._refuse_adds(turn, chunk)
-            turn.items += chunk
+                chunk = self._reject_adds(iteration, chunk)
+            iteration.items += chunk
             yield chunk
-        self._taken = turn.size
-        due = self._due(turn)
-        kept = self._inbox.pop_kept() if self._must_write(turn, due) else []
-        # Both at once: if the volume has no room for the first, the other is carried out again as well.
-        turn.items += kept + due
-        yield kept
+        self._taken = iteration.size
+        due = self._due(iteration)
+        deferred = self._inbox.pop_deferred() if self._must_write(iteration, due) else []
+        # Record both before applying either, so that both are retried if the volume turns out to be full.
+        iteration.items += deferred + due
+        yield deferred
         began = self._clock.monotonic_ms()
         yield due
-        self.memory.scheduler.took(self._clock.monotonic_ms() - began)
+        self.memory.scheduler.record_duration(self._clock.monotonic_ms() - began)
 
-    def _must_write(self, turn: Turn, due: list[Item]) -> bool:
-        """Whether there will be a commit, or must be one for what the inbox has kept."""
-        kept_until_ms = self._inbox.next_ms()
-        if kept_until_ms is None:
+    def _must_write(self, iteration: Iteration, due: list[Item]) -> bool:
+        """Return whether the deferred completions are overdue or can share a commit with other work."""
+        deadline_ms = self._inbox.next_ms()
+        if deadline_ms is None:
             return False
-        return bool(due or kept_until_ms <= self._clock.monotonic_ms() or self.memory.dispatcher.wanted(turn.now_ms))
+        return bool(
+            due or deadline_ms <= self._clock.monotonic_ms() or self.memory.dispatcher.has_work(iteration.now_ms)
+        )
 
-    def _due(self, turn: Turn) -> list[Item]:
-        """What the timers found, as the engine's own commands.
+    def _due(self, iteration: Iteration) -> list[Item]:
+        """Return the commands for the timers that are due.
 
-        Asked with the time of the batch: it would pass over what falls due later, and no timer would tell of it again.
+        This must use the batch's timestamp. The store would ignore a later timer, which would then never fire again.
         """
         items: list[Item] = []
-        reap = self.memory.reap(turn)
+        reap = self.memory.reap(iteration)
         if reap is not None:
             items.append(Item(None, 0, reap))
-        due = self.memory.scheduler.due(turn.now_ms, self._store.accepts_adds, busy=turn.size > 0)
+        due = self.memory.scheduler.due(iteration.now_ms, self._store.accepts_adds, busy=iteration.size > 0)
         items += [Item(None, 0, command) for command in due]
         return items
 
-    def _apply(self, batch: protocol.Batch, turn: Turn, chunk: list[Item]) -> None:
+    def _apply(self, batch: protocol.Batch, iteration: Iteration, chunk: list[Item]) -> None:
         memory = self.memory
         applied = batch.apply([item.command for item in chunk], memory.dispatcher.take_slot)
         for item, (outcome, effects) in zip(chunk, applied, strict=True):
             memory.hint(effects)
-            turn.effects += effects
+            iteration.effects += effects
             if item.peer is not None:
                 if isinstance(outcome, commands.Claimed):
-                    self._claimed(batch, turn, item, outcome)
+                    self._claimed(batch, iteration, item, outcome)
                 else:
-                    turn.answers.append((item.peer, item.call, outcome))
+                    iteration.responses.append((item.peer, item.call, outcome))
             elif isinstance(outcome, commands.Pruned):
                 self._pruner.pruned(outcome)
             elif isinstance(outcome, commands.Reanchored):
                 memory.scheduler.reanchored(outcome)
-        memory.dispatcher.give_back_untaken()
+        memory.dispatcher.release_unused()
 
-    def _dispatch(self, batch: protocol.Batch, turn: Turn, now_ms: int) -> None:
-        # With time of its own: adds without end must not keep workers idle.
+    def _dispatch(self, batch: protocol.Batch, iteration: Iteration, now_ms: int) -> None:
+        # Dispatch has its own time budget so that a continuous stream of adds cannot starve the workers.
         began = self._clock.monotonic_ms()
-        self.memory.dispatcher.dispatch(batch, now_ms, lambda: self._in_time(began), turn.effects)
+        self.memory.dispatcher.dispatch(batch, now_ms, lambda: self._in_time(began), iteration.effects)
 
-    def _commit(self, batch: protocol.Batch, turn: Turn) -> None:
+    def _commit(self, batch: protocol.Batch, iteration: Iteration) -> None:
         if self.memory.claims:
-            self._gather_claims(batch, turn)
+            self._gather_claims(batch, iteration)
         began = self._clock.monotonic_ms()
         batch.commit()
-        self._telemetry.committed((self._clock.monotonic_ms() - began) / 1000, len(turn.items))
+        self._telemetry.committed((self._clock.monotonic_ms() - began) / 1000, len(iteration.items))
 
     def _in_time(self, began_ms: float) -> bool:
         return self._clock.monotonic_ms() - began_ms < MAX_APPLY_MS
 
-    def _refuse_adds(self, turn: Turn, items: list[Item]) -> list[Item]:
-        """The items but for those that add, which are answered, and ticks, which wait."""
+    def _reject_adds(self, iteration: Iteration, items: list[Item]) -> list[Item]:
+        """Reject client commands that need disk space, skip scheduled runs, and return the remaining items."""
         kept = []
         for item in items:
             if not isinstance(item.command, _ADDING):
                 kept.append(item)
             elif item.peer is not None:
-                turn.answers.append((item.peer, item.call, _STORAGE_FULL))
+                iteration.responses.append((item.peer, item.call, _STORAGE_FULL))
         return kept
 
-    # ------------------------------------------------------------------------------- around the batch
-
     def _wait(self, wait_ms: float) -> None:
-        """Wait; if the process stood still meanwhile, workers could not renew: their leases get the time back."""
+        """Wait for frames. If the process was paused, extend the leases that workers were unable to renew."""
         began = self._clock.monotonic_ms()
         self._hub.poll(wait_ms)
-        late_ms = self._turn_ms + self._clock.monotonic_ms() - began - wait_ms
-        if late_ms > STANDSTILL_MS:
-            self._telemetry.stood_still(late_ms)
+        late_ms = self._iteration_ms + self._clock.monotonic_ms() - began - wait_ms
+        if late_ms > PAUSE_THRESHOLD_MS:
+            self._telemetry.paused(late_ms)
             self.memory.leases.postpone(late_ms)
 
-    def _answer(self, turn: Turn) -> None:
-        """Everything of the turn leaves now; each peer's in one send."""
+    def _send_responses(self, iteration: Iteration) -> None:
+        """Send the iteration's responses and notices, using one write per gateway."""
         for peer, call in self.memory.claims.pop_overdue(self._clock.monotonic_ms()):
-            turn.answers.append((peer, call, commands.Claimed([])))
-        for peer, call, reply in turn.answers:
+            iteration.responses.append((peer, call, commands.Claimed([])))
+        for peer, call, reply in iteration.responses:
             if call:
-                peer.send(link.encode_answer(call, reply))
-        for peer, notice in (*turn.said.before, *turn.said.after):
+                peer.send(link.encode_response(call, reply))
+        for peer, notice in (*iteration.notices.before, *iteration.notices.after):
             peer.send(link.encode(0, notice))
         self._hub.flush()
 
-    def _read(self) -> None:
-        """Answer queries from what is committed, as long as a batch may take; the rest after the next batch."""
+    def _run_queries(self) -> None:
+        """Run queries against committed state until the time budget is used up.
+
+        The rest wait for the next iteration.
+        """
         memory = self.memory
-        memory.ended_waits()
+        memory.expire_watches()
         if not memory.queries:
             return
         began, now_ms = self._clock.monotonic_ms(), self._time.now_ms()
@@ -303,59 +308,59 @@ class Engine:
             peer, call, query = memory.queries.popleft()
             if peer.closed:
                 continue
-            answer = self._reader.answer(query, now_ms)
-            if isinstance(query, commands.WaitJob) and self._reader.must_wait(query, answer):
+            response = self._reader.execute(query, now_ms)
+            if isinstance(query, commands.WaitJob) and self._reader.must_wait(query, response):
                 memory.watches.open(Watch(peer, call, query), began)
             else:
-                peer.send(link.encode_answer(call, answer))
+                peer.send(link.encode_response(call, response))
         self._hub.flush()
 
-    def _keep_house(self, wrote: bool) -> None:
+    def _run_maintenance(self, wrote: bool) -> None:
         mono = self._clock.monotonic_ms()
         if wrote:
             self._pruner.wrote()
-            self._upkeep_ms = mono + IDLE_MS
+            self._maintenance_ms = mono + IDLE_MS
             self._store.housekeep(idle=False)
-        elif self._upkeep_ms is not None and self._upkeep_ms <= mono and not self._hub.pending():
-            self._upkeep_ms = mono + IDLE_MS if self._store.housekeep(idle=True) else None
+        elif self._maintenance_ms is not None and self._maintenance_ms <= mono and not self._hub.pending():
+            self._maintenance_ms = mono + IDLE_MS if self._store.housekeep(idle=True) else None
 
-    # -------------------------------------------------------------------------------- ClaimJobs, waiting
-
-    def _claimed(self, batch: protocol.Batch, turn: Turn, item: Item, outcome: commands.Claimed) -> None:
+    def _claimed(self, batch: protocol.Batch, iteration: Iteration, item: Item, outcome: commands.Claimed) -> None:
         claim, peer = item.command, item.peer
         assert isinstance(claim, commands.Claim)
         assert peer is not None
         if outcome.deliveries or not claim.wait_ms or peer.closed:
-            kept = self._cut(batch, turn, outcome.deliveries)
-            turn.answers.append((peer, item.call, commands.Claimed(kept)))
+            kept = self._truncate(batch, iteration, outcome.deliveries)
+            iteration.responses.append((peer, item.call, commands.Claimed(kept)))
             return
         slot = self.memory.sessions.slot(claim.worker.worker_id, claim.claim_id)
         self.memory.claims.open(peer, item.call, claim, slot, self._clock.monotonic_ms())
 
-    def _gather_claims(self, batch: protocol.Batch, turn: Turn) -> None:
-        """The waiting ones that got something are answered with it after the commit."""
-        for effect in turn.effects:
+    def _gather_claims(self, batch: protocol.Batch, iteration: Iteration) -> None:
+        """Collect the jobs assigned to waiting ClaimJobs calls, to be sent after the commit."""
+        for effect in iteration.effects:
             if isinstance(effect, protocol.Started) and effect.slot.claim_id and effect.slot.handle:
-                waiting = self.memory.claims.of_handle(effect.slot.handle)
+                waiting = self.memory.claims.by_handle(effect.slot.handle)
                 if waiting is not None:
-                    turn.claims.setdefault(waiting, []).append(effect.delivery)
-        for waiting, started in turn.claims.items():
-            turn.claims[waiting] = self._cut(batch, turn, started)
+                    iteration.claims.setdefault(waiting, []).append(effect.delivery)
+        for waiting, started in iteration.claims.items():
+            iteration.claims[waiting] = self._truncate(batch, iteration, started)
 
-    def _cut(self, batch: protocol.Batch, turn: Turn, started: list[commands.Delivery]) -> list[commands.Delivery]:
-        """What fits into one answer; the rest goes back uncounted, in the same transaction."""
-        kept = next(pieces(started), [])
+    def _truncate(
+        self, batch: protocol.Batch, iteration: Iteration, started: list[commands.Delivery]
+    ) -> list[commands.Delivery]:
+        """Return the deliveries that fit in one response, and requeue the rest without counting an attempt."""
+        kept = next(split_deliveries(started), [])
         if len(kept) < len(started):
             left = [commands.LeaseRef(d.number, d.created_ms, d.token) for d in reversed(started[len(kept) :])]
             ((_, effects),) = batch.apply([commands.Reap(undelivered=left)], self.memory.dispatcher.take_slot)
             self.memory.hint(effects)
-            turn.effects += effects
+            iteration.effects += effects
         return kept
 
 
-def _parts(chunk: list[Item]) -> Iterator[tuple[list[Item], bool]]:
-    """The chunk as what comes before its first new flow, and the rest; whether flows are added in it. None is empty."""
-    first = next((place for place, item in enumerate(chunk) if isinstance(item.command, commands.AddFlows)), len(chunk))
+def _split_at_flows(chunk: list[Item]) -> Iterator[tuple[list[Item], bool]]:
+    """Split a chunk at its first AddFlows command. Yield each non-empty part and whether it adds flows."""
+    first = next((index for index, item in enumerate(chunk) if isinstance(item.command, commands.AddFlows)), len(chunk))
     for part, adds_flows in ((chunk[:first], False), (chunk[first:], True)):
         if part:
             yield part, adds_flows

@@ -1,4 +1,4 @@
-"""The engine's process: open the store, serve the socket, report to the supervisor, leave in good order."""
+"""Starts, runs and shuts down the engine process."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from anvilmq_broker.clock import Clock, SystemClock
 from anvilmq_broker.domain import errors
 from anvilmq_broker.domain.queues.limits import Limits
 from anvilmq_broker.domain.schedules import localtime
-from anvilmq_broker.engine.inbox import PATIENCE_MS
+from anvilmq_broker.engine.inbox import LINGER_MS
 from anvilmq_broker.engine.loop import Engine
 from anvilmq_broker.engine.random_source import SystemRandomSource
 from anvilmq_broker.engine.telemetry import Telemetry
@@ -28,11 +28,14 @@ EXIT_OK: Final = 0
 EXIT_FAILED: Final = 1
 DURABILITIES: Final = {"full": 1, "relaxed": 2}
 _GC_YOUNG: Final = 50_000
-"""Objects made between two collections of the youngest: a batch makes thousands, and none in a cycle."""
+"""Allocation threshold for garbage collection.
+
+It is high because a batch creates thousands of objects but no cycles.
+"""
 
 
 class Config(msgspec.Struct, frozen=True, kw_only=True):
-    """What the engine must know. store: libsql or memory. socket: path in a folder of this user alone."""
+    """The engine's configuration. `socket` must be in a directory that only the current user can access."""
 
     store: str
     data_dir: Path
@@ -46,19 +49,21 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def run_engine(config: Config, reporter: Reporter, warn: Callable[[str], None], clock: Clock | None = None) -> int:
-    """Serve until told to stop; the exit code. Raises errors.StartupError; OSError when the socket cannot be bound.
+    """Serve until the supervisor requests a stop, and return the exit code. `warn` receives the store's warnings.
 
-    warn: takes what the store wants its operator to know.
+    Raises:
+        StartupError: The store cannot be opened, or time zone data is missing.
+        OSError: The socket cannot be bound.
     """
     if not localtime.has_data():
-        # Every schedule with a zone would stop, each with a problem of its own.
-        raise errors.StartupError("zones_missing", "there is no data of time zones: install the package tzdata")
+        # Fail once here, rather than letting every schedule that uses a time zone fail separately.
+        raise errors.StartupError("zones_missing", "time zone data is missing; install the package tzdata")
     clock = clock or SystemClock()
     telemetry = Telemetry()
     store = open_store(config, warn)
     opening = store.start()
     hub = SocketHub(config.socket, link.encode(0, _hello(config, store, clock)), reporter)
-    engine = Engine(store, hub, clock, telemetry, DURABILITIES[config.durability], PATIENCE_MS)
+    engine = Engine(store, hub, clock, telemetry, DURABILITIES[config.durability], LINGER_MS)
     control = _Control(engine)
     reporter.serve(control)
     engine.start(opening)
@@ -68,7 +73,7 @@ def run_engine(config: Config, reporter: Reporter, warn: Callable[[str], None], 
         while not control.stopping:
             engine.step(None)
     except errors.StoreError as error:
-        # Nothing of the batch was answered. The next start finds out what of it was written.
+        # The batch was not acknowledged. Database recovery at the next start determines whether it committed.
         telemetry.failed(error)
         store.abandon()
         return EXIT_FAILED
@@ -84,7 +89,7 @@ def run_engine(config: Config, reporter: Reporter, warn: Callable[[str], None], 
 
 
 def open_store(config: Config, warn: Callable[[str], None]) -> protocol.Store:
-    """The store that the configuration names, not started."""
+    """Create the configured store without starting it."""
     limits = config.limits
     if config.store == "memory":
         from anvilmq_broker.store.memory.store import MemoryStore
@@ -109,18 +114,17 @@ def open_store(config: Config, warn: Callable[[str], None]) -> protocol.Store:
 
 
 class _Control:
-    """Carries out what the supervisor says."""
+    """Handles requests from the supervisor."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self.stopping = False
 
     def snapshot(self) -> Snapshot:
-        """The engine's metrics."""
         return self._engine.snapshot()
 
     def stop(self, grace_ms: int) -> None:
-        """Gateways have drained by now: stop after this turn."""
+        """Stop after the current iteration. The gateways have already drained."""
         self.stopping = True
 
 
@@ -136,7 +140,7 @@ def _hello(config: Config, store: protocol.Store, clock: Clock) -> link.Hello:
 
 
 def _tune_gc() -> None:
-    """Collections are rare, and never walk what stands since the start."""
+    """Collect garbage less often, and exclude the objects created during startup."""
     gc.collect()
     gc.freeze()
     gc.set_threshold(_GC_YOUNG, 20, 100)

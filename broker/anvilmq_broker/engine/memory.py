@@ -1,4 +1,4 @@
-"""Everything the engine holds in memory, and how it follows a commit. Hot file: terse on purpose."""
+"""The engine's in-memory state, which is updated from the effects of each committed batch."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.state import AttemptOutcome, InterruptCause
 from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.engine.dispatch import Dispatcher
-from anvilmq_broker.engine.iteration import Turn, pieces
+from anvilmq_broker.engine.iteration import Iteration, split_deliveries
 from anvilmq_broker.engine.leases import Lease, Leases
 from anvilmq_broker.engine.scheduler import Scheduler
 from anvilmq_broker.engine.sessions import Session, Sessions
@@ -23,7 +23,7 @@ from anvilmq_broker.ipc.server import Peer
 from anvilmq_broker.store import protocol
 
 MAX_REAPED: Final = 500
-"""Of each kind, in one batch: 25 ms. The next takes the rest, with whatever has come meanwhile."""
+"""Maximum number of expired timers of each kind to handle per batch. This takes about 25 ms."""
 
 JobKey = tuple[int, int]
 _Started: Final = protocol.Started
@@ -35,30 +35,30 @@ _ENDED_BY_BROKER: Final = {
 
 
 class _Outgoing:
-    """What a commit has for sessions; an attempt is interrupted once, whatever the number of reasons."""
+    """The deliveries and interrupts produced by one commit. Each attempt gets at most one interrupt."""
 
     __slots__ = ("deliveries", "interrupts", "targets")
 
     def __init__(self) -> None:
         self.deliveries: dict[Session, list[commands.Delivery]] = {}
         self.targets: dict[int, tuple[int, list[commands.Delivery]] | None] = {}
-        """By a slot's handle: the pool's id and the session's deliveries; None: there is no session to send to."""
+        """Maps a slot handle to its pool ID and its session's delivery list, or to None if it has no session."""
         self.interrupts: dict[str, tuple[Session, commands.Interrupt]] = {}
 
     def notices(self) -> Iterator[tuple[Peer, commands.Notice]]:
-        """Interrupts first: they may free the room that a delivery needs."""
-        of_session: dict[Session, list[commands.Interrupt]] = {}
+        """Yield the notices to send. Interrupts go first, because they may free capacity for the deliveries."""
+        by_session: dict[Session, list[commands.Interrupt]] = {}
         for session, interrupt in self.interrupts.values():
-            of_session.setdefault(session, []).append(interrupt)
-        for session, interrupts in of_session.items():
+            by_session.setdefault(session, []).append(interrupt)
+        for session, interrupts in by_session.items():
             yield session.peer, commands.Interrupts(session.number, interrupts)
         for session, started in self.deliveries.items():
-            for piece in pieces(started):
+            for piece in split_deliveries(started):
                 yield session.peer, commands.Deliveries(session.number, piece)
 
 
 class Memory:
-    """Leases, credit, sessions, waits and timers of one engine."""
+    """Holds the engine's leases, credit, sessions, waiting calls and timers."""
 
     def __init__(self, clock: Clock, telemetry: Telemetry) -> None:
         self._clock = clock
@@ -70,21 +70,21 @@ class Memory:
         self.watches = Watches()
         self.scheduler = Scheduler(clock)
         self.queries: deque[tuple[Peer, int, commands.Query]] = deque()
-        """Taken, not answered yet."""
+        """Queries that have been received but not yet run."""
         self._timeouts: Timers[str] = Timers()
-        """Of running attempts, as leases on the monotonic clock: how long one has run does not hang on the date."""
+        """Attempt timeouts by lease token. They use the monotonic clock, so changing the date does not affect them."""
         self._expiries: Timers[JobKey] = Timers()
         self._parked: Timers[JobKey] = Timers()
         self._undelivered: list[commands.LeaseRef] = []
 
     def restore(self, opening: protocol.Opening, now_ms: int) -> None:
-        """Begin from what the store has found. Every active job gets a fresh full lease [1.5]."""
+        """Load the state found in the store at startup. Every active job gets a full new lease (rule 1.5)."""
         mono = self._clock.monotonic_ms()
         self.scheduler.restore(opening.ticks, now_ms)
         for held in opening.leases:
             self.leases.restore(held, mono)
             if held.timeout_at_ms:
-                # Never more than its whole time: the clock may have been set back meanwhile.
+                # Cap the remaining time at the full timeout, in case the clock was set back during the restart.
                 left_ms = held.timeout_at_ms - max(now_ms, held.started_at_ms)
                 self._timeouts.set(held.token, mono + left_ms)
         for parked in opening.parked:
@@ -95,21 +95,19 @@ class Memory:
             self.dispatcher.restore(queue, ready_at_ms)
 
     def drop_peer(self, peer: Peer) -> None:
-        """A gateway is gone: its sessions and waits go, the leases stay."""
+        """Remove a disconnected gateway's sessions and waiting calls. Its workers keep their leases."""
         self._telemetry.gateway_lost(peer.id)
         self.sessions.drop_peer(peer)
         self.claims.drop_peer(peer)
         self.watches.drop_peer(peer)
 
-    # ------------------------------------------------------------------------------------------ what is due
-
     @property
     def is_due(self) -> bool:
-        """Whether something waits that no timer will tell."""
+        """Whether there is pending work that no timer will trigger."""
         return bool(self.queries or self._undelivered)
 
     def next_wall_ms(self) -> float | None:
-        """The next moment of the broker's time at which something falls due."""
+        """Return the earliest deadline that is measured in broker time."""
         moments = (
             self.dispatcher.next_ms(),
             self._expiries.next_ms(),
@@ -119,7 +117,7 @@ class Memory:
         return min((moment for moment in moments if moment is not None), default=None)
 
     def next_monotonic_ms(self) -> float | None:
-        """The next moment of the monotonic clock at which something falls due."""
+        """Return the earliest deadline on the monotonic clock."""
         moments = (
             self.leases.next_ms(),
             self._timeouts.next_ms(),
@@ -129,37 +127,35 @@ class Memory:
         )
         return min((moment for moment in moments if moment is not None), default=None)
 
-    def reap(self, turn: Turn) -> commands.Reap | None:
-        """What the timers found, as a command."""
+    def reap(self, iteration: Iteration) -> commands.Reap | None:
+        """Return a command that handles expired leases, timeouts and undelivered jobs, if there are any."""
         undelivered, self._undelivered = self._undelivered, []
-        # The oldest last: each goes to the front of its class, before those reaped earlier.
+        # Each stalled job is requeued at the front of its priority class, so the oldest must be processed last.
         mono = self._clock.monotonic_ms()
         expired = self.leases.pop_expired(mono, MAX_REAPED)
         expired.sort(key=lambda lease: -lease.number)
         for lease in expired:
-            self.sessions.fell_silent(lease)
+            self.sessions.mark_unresponsive(lease)
         overdue = [self.leases.find(token) for token in self._timeouts.pop_due(mono, MAX_REAPED)]
         reap = commands.Reap(
             stalled=[lease.ref for lease in expired],
             timed_out=[lease.ref for lease in overdue if lease is not None],
-            expired=[commands.JobRef(*key) for key in self._expiries.pop_due(turn.now_ms, MAX_REAPED)],
-            parked=[commands.JobRef(*key) for key in self._parked.pop_due(turn.now_ms, MAX_REAPED)],
+            expired=[commands.JobRef(*key) for key in self._expiries.pop_due(iteration.now_ms, MAX_REAPED)],
+            parked=[commands.JobRef(*key) for key in self._parked.pop_due(iteration.now_ms, MAX_REAPED)],
             undelivered=undelivered,
         )
         if reap == _NOTHING:
             return None
-        turn.reaped += [lease.token for lease in (*reap.stalled, *reap.timed_out, *reap.undelivered)]
+        iteration.reaped += [lease.token for lease in (*reap.stalled, *reap.timed_out, *reap.undelivered)]
         return reap
 
-    def ended_waits(self) -> None:
-        """WaitJobs whose time is over become queries for their job as it is."""
+    def expire_watches(self) -> None:
+        """Convert timed-out WaitJob calls into queries for the job's current state."""
         if self.watches:
-            self._ask_for(self.watches.pop_overdue(self._clock.monotonic_ms()))
-
-    # --------------------------------------------------------------------------------------- before the commit
+            self._queue_lookups(self.watches.pop_overdue(self._clock.monotonic_ms()))
 
     def hint(self, effects: list[protocol.Effect]) -> None:
-        """Take in what dispatch may know before the commit: jobs in line, slots that became jobs."""
+        """Notify the dispatcher of queued jobs and used slots. This is safe to do before the commit."""
         dispatcher = self.dispatcher
         for effect in effects:
             kind = type(effect)
@@ -169,28 +165,28 @@ class Memory:
             elif kind is _Queued:
                 dispatcher.queued(effect.queue, effect.ready_at_ms)  # type: ignore[union-attr]
 
-    def undo(self, turn: Turn) -> None:
-        """The batch was rolled back: credit returns, hints may be wrong, nothing was answered and nobody waits."""
+    def undo(self, iteration: Iteration) -> None:
+        """After a rollback, restore the batch's credit and discard its hints, responses and waiting claims."""
         dispatcher = self.dispatcher
-        for effect in turn.effects:
+        for effect in iteration.effects:
             if isinstance(effect, protocol.Started):
-                dispatcher.give_back(effect.slot.handle)
-        dispatcher.give_back_untaken()
-        dispatcher.doubt()
-        turn.effects.clear()
-        turn.claims.clear()
-        calls = {(item.peer.id, item.call) for item in turn.items if item.peer is not None}
+                dispatcher.release(effect.slot.handle)
+        dispatcher.release_unused()
+        dispatcher.invalidate_hints()
+        iteration.effects.clear()
+        iteration.claims.clear()
+        calls = {(item.peer.id, item.call) for item in iteration.items if item.peer is not None}
         for call in calls:
             self.claims.forget(call)
-        turn.answers = [answer for answer in turn.answers if (answer[0].id, answer[1]) not in calls]
+        iteration.responses = [
+            response for response in iteration.responses if (response[0].id, response[1]) not in calls
+        ]
 
-    # ---------------------------------------------------------------------------------------- after the commit
-
-    def follow(self, turn: Turn, now_ms: int) -> None:
-        """Let memory follow the commit: leases, timers, watches, metrics; what sessions must hear goes to the turn."""
+    def apply_commit(self, iteration: Iteration, now_ms: int) -> None:
+        """Apply a committed batch's effects to leases, timers, watches and metrics, and queue the session notices."""
         mono, out = self._clock.monotonic_ms(), _Outgoing()
         starts: list[protocol.Started] = []
-        for effect in turn.effects:
+        for effect in iteration.effects:
             kind = type(effect)
             if kind is _Started:
                 starts.append(effect)  # type: ignore[arg-type]
@@ -198,16 +194,16 @@ class Memory:
                 if starts:
                     self._start(starts, mono, now_ms, out)
                     starts = []
-                self._follow_one(effect, now_ms, out)
+                self._apply_effect(effect, now_ms, out)
         if starts:
             self._start(starts, mono, now_ms, out)
         self.scheduler.committed()
-        # An entry that met no row any more has left no Freed.
-        self.leases.end_all(turn.reaped)
-        turn.said.before += out.notices()
-        for waiting, started in turn.claims.items():
-            answer = commands.Claimed(started)
-            turn.answers += [(peer, call, answer) for (_, call), peer in waiting.callers.items()]
+        # The store emits no Freed effect if the job no longer exists, so end those leases explicitly.
+        self.leases.end_all(iteration.reaped)
+        iteration.notices.before += out.notices()
+        for waiting, started in iteration.claims.items():
+            response = commands.Claimed(started)
+            iteration.responses += [(peer, call, response) for (_, call), peer in waiting.callers.items()]
             self.claims.end(waiting)
 
     def _start(self, starts: list[protocol.Started], mono: float, now_ms: int, out: _Outgoing) -> None:
@@ -227,18 +223,18 @@ class Memory:
             if target is not None:
                 pool_id, deliveries = target
                 if delivery.pool != pool_id:
-                    # Ours alone until it is encoded; a changed copy would cost three times as much.
+                    # Nothing else uses the frozen struct yet, and copying it would cost three times as much.
                     force_setattr(delivery, "pool", pool_id)
                 deliveries.append(delivery)
-            elif handle and self.claims.of_handle(handle) is None and not is_repeatable(slot.claim_id):
-                # Whoever gave the slot left in this very turn: nobody is sent this, so it goes back uncounted. But what
-                # was claimed by name the same turn may have given to a repeat, or the next one will.
+            elif handle and self.claims.by_handle(handle) is None and not is_repeatable(slot.claim_id):
+                # The slot's owner disconnected during this iteration, so requeue the job without counting an attempt.
+                # Jobs claimed with a client's claim ID stay leased, because a retry may receive them.
                 self._undelivered.append(commands.LeaseRef(delivery.number, delivery.created_ms, delivery.token))
         self._telemetry.started(starts, now_ms)
 
     def _target(self, handle: int, out: _Outgoing) -> tuple[int, list[commands.Delivery]] | None:
-        """Where what was started for the slot of this handle is sent; None: to no session."""
-        session, pool = self.sessions.of_handle(handle), self.dispatcher.find(handle)
+        """Return the pool ID and delivery list for a slot handle, or None if it has no session."""
+        session, pool = self.sessions.by_handle(handle), self.dispatcher.find(handle)
         if session is None or pool is None:
             return None
         return pool.id, out.deliveries.setdefault(session, [])
@@ -253,13 +249,13 @@ class Memory:
         self._telemetry.completed(effect, now_ms)
 
     def _ended(self, number: int, created_ms: int) -> None:
-        """The job is terminal: its timers are void, its watchers are told."""
+        """Cancel a finished job's timers and wake the calls that are waiting for it."""
         self._expiries.drop((number, created_ms))
         self._parked.drop((number, created_ms))
         if self.watches:
-            self._ask_for(self.watches.pop_ended(number))
+            self._queue_lookups(self.watches.pop_ended(number))
 
-    def _follow_one(self, effect: protocol.Effect, now_ms: int, out: _Outgoing) -> None:
+    def _apply_effect(self, effect: protocol.Effect, now_ms: int, out: _Outgoing) -> None:
         telemetry = self._telemetry
         if isinstance(effect, protocol.Completed):
             self._complete(effect, now_ms)
@@ -269,23 +265,23 @@ class Memory:
             lease = self.leases.end(effect.token)
             self._timeouts.drop(effect.token)
             if lease is not None and effect.outcome in _ENDED_BY_BROKER:
-                telemetry.lease_ran_out(lease, effect.outcome)
+                telemetry.attempt_expired(lease, effect.outcome)
                 self._interrupt(lease, _ENDED_BY_BROKER[effect.outcome], "", out)
             telemetry.freed(effect, now_ms)
         elif isinstance(effect, protocol.Ended):
             self._ended(effect.number, effect.created_ms)
             telemetry.ended(effect)
         else:
-            self._follow_rare(effect, out)
+            self._apply_rare_effect(effect, out)
 
-    def _follow_rare(self, effect: protocol.Effect, out: _Outgoing) -> None:
+    def _apply_rare_effect(self, effect: protocol.Effect, out: _Outgoing) -> None:
         match effect:
             case protocol.Parked(number, created_ms, at_ms):
                 self._parked.set((number, created_ms), at_ms)
             case protocol.Expires(number, created_ms, at_ms):
                 self._expiries.set((number, created_ms), at_ms)
             case protocol.Ticks():
-                self.scheduler.follow(effect)
+                self.scheduler.update(effect)
             case protocol.Ticked():
                 self._telemetry.ticked(effect)
             case protocol.Removed(number, created_ms):
@@ -303,15 +299,15 @@ class Memory:
                     self.leases.end(effect.token)
 
     def _interrupt(self, lease: Lease, cause: int, reason: str, out: _Outgoing) -> None:
-        session = self.sessions.of_lease(lease)
+        session = self.sessions.by_lease(lease)
         if session is not None:
             interrupt = commands.Interrupt(lease.number, lease.created_ms, lease.token, cause, reason)
             out.interrupts.setdefault(lease.token, (session, interrupt))
 
-    def _ask_for(self, watches: list[Watch]) -> None:
-        # Before other queries: the next slice of retention may take their jobs.
-        asked = [(one.peer, one.call, commands.GetJob(one.query.ref, one.query.full)) for one in watches]
-        self.queries.extendleft(reversed(asked))
+    def _queue_lookups(self, watches: list[Watch]) -> None:
+        # Run these ahead of other queries, because the next pruning pass may delete their jobs.
+        lookups = [(watch.peer, watch.call, commands.GetJob(watch.query.ref, watch.query.full)) for watch in watches]
+        self.queries.extendleft(reversed(lookups))
 
 
 _NOTHING: Final = commands.Reap()

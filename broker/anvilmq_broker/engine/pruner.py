@@ -1,8 +1,7 @@
-"""When the next slice of retention is due, and how large it is [1.12]. An engine that has nothing to remove asks its
-store nothing.
+"""Schedules the deletion of rows whose retention period has passed (rule 1.12).
 
-The store tells the moment from which on there is something. Then slices follow each other with a pause. Each removes at
-least as many rows of a kind as the batch before took jobs and settlements, so that no load can end jobs faster than they go.
+The store reports when its next row expires, so an idle engine does not need to poll. Rows are then deleted in short
+passes. The size of a pass follows the size of the previous batch, so that pruning keeps up with the load.
 """
 
 from __future__ import annotations
@@ -13,76 +12,78 @@ from typing import Final
 from anvilmq_broker.clock import Clock
 from anvilmq_broker.domain import commands
 
-FIRST_LOOK_MS: Final = 10_000
-"""After a start."""
+FIRST_CHECK_MS: Final = 10_000
+"""Delay between startup and the first check for expired rows."""
 PAUSE_MS: Final = 10
-"""Between two slices."""
-LOOK_AGAIN_MS: Final = 250
-"""After something was written, which may bring a moment forward."""
-IN_VAIN_MS: Final = 60_000
-"""After a slice that found nothing after all."""
-LEAST_ROWS: Final = 200
-MOST_ROWS: Final = 1_000
-"""Of each kind in one slice, but no more than take SLICE_MS."""
-SLICE_MS: Final = 10.0
-"""Large payloads take a hundred times as long to remove as small ones."""
+"""Delay between consecutive passes."""
+RECHECK_MS: Final = 250
+"""Delay before checking again after a write, which may have created an earlier expiry."""
+EMPTY_PASS_DELAY_MS: Final = 60_000
+"""Delay after a pass that deleted nothing."""
+MIN_ROWS: Final = 200
+MAX_ROWS: Final = 1_000
+"""Maximum number of rows of each kind to delete in one pass."""
+PASS_BUDGET_MS: Final = 10.0
+"""Time budget for one pass. A row limit is not enough, because large payloads take 100 times longer to delete."""
 
 
 class Pruner:
-    """Says when, and how much; the loop carries out the command. prune_at_ms: `protocol.Store.prune_at_ms`."""
+    """Decides when to prune and how many rows to delete. The loop executes the resulting command."""
 
     def __init__(self, clock: Clock, prune_at_ms: Callable[[], int | None]) -> None:
         self._clock = clock
         self._prune_at_ms = prune_at_ms
         self._more = False
         self._removed = 0
-        self._fitting = MOST_ROWS
-        self._next_ms: float | None = clock.monotonic_ms() + FIRST_LOOK_MS
-        self._known_ms: int | None = None
+        self._row_limit = MAX_ROWS
+        self._next_ms: float | None = clock.monotonic_ms() + FIRST_CHECK_MS
+        self._next_expiry_ms: int | None = None
 
     def next_ms(self) -> float | None:
-        """The moment (monotonic) of the next slice or look; None: nothing has to be asked before the moment known."""
+        """Return the monotonic time of the next pass or check, or None if neither is needed before `next_expiry_ms`."""
         return self._next_ms
 
     @property
-    def known_ms(self) -> int | None:
-        """From when on (the broker's time) there is something to remove; None: unknown, or nothing."""
-        return self._known_ms
+    def next_expiry_ms(self) -> int | None:
+        """The broker time at which the next row expires, if known."""
+        return self._next_expiry_ms
 
     def due(self, now_ms: int, taken: int) -> commands.Prune | None:
-        """The slice to carry out now, if any; the next one is then put off until `pruned`. now_ms: the broker's time.
+        """Return a Prune command if a pass is due. Report its outcome with `pruned`.
 
-        taken: jobs and settlements in the batch before.
+        Args:
+            now_ms: The current broker time.
+            taken: The number of jobs and settlements in the previous batch.
         """
-        if self._known_ms is not None and self._known_ms <= now_ms:
-            self._known_ms = None
+        if self._next_expiry_ms is not None and self._next_expiry_ms <= now_ms:
+            self._next_expiry_ms = None
             self._wait(0)
         if self._next_ms is None or self._clock.monotonic_ms() < self._next_ms:
             return None
         if not self._more:
             at_ms = self._prune_at_ms()
             if at_ms is None or at_ms > now_ms:
-                self._next_ms, self._known_ms = None, at_ms
+                self._next_ms, self._next_expiry_ms = None, at_ms
                 return None
         self._more = False
-        self._wait(IN_VAIN_MS)
-        return commands.Prune(min(max(taken, LEAST_ROWS), self._fitting))
+        self._wait(EMPTY_PASS_DELAY_MS)
+        return commands.Prune(min(max(taken, MIN_ROWS), self._row_limit))
 
     def pruned(self, outcome: commands.Pruned) -> None:
-        """A slice is done."""
+        """Record the outcome of a pass and schedule the next one."""
         self._more, self._removed = outcome.more, outcome.rows
         if outcome.rows or outcome.more:
             self._wait(PAUSE_MS)
 
-    def took(self, ms: float) -> None:
-        """So long did that slice take."""
+    def record_duration(self, ms: float) -> None:
+        """Adjust the row limit based on how long the last pass took."""
         if self._removed and ms > 0:
-            self._fitting = min(MOST_ROWS, max(1, int(self._removed * SLICE_MS / ms)))
+            self._row_limit = min(MAX_ROWS, max(1, int(self._removed * PASS_BUDGET_MS / ms)))
 
     def wrote(self) -> None:
-        """A batch was committed."""
+        """Schedule a check for expired rows after a commit."""
         if self._next_ms is None:
-            self._wait(LOOK_AGAIN_MS)
+            self._wait(RECHECK_MS)
 
     def _wait(self, ms: int) -> None:
         self._next_ms = self._clock.monotonic_ms() + ms

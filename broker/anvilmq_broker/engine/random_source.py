@@ -1,4 +1,4 @@
-"""Unguessable tokens and jitter, drawn from the system in bulk."""
+"""Generates lease tokens and retry jitter."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from collections.abc import Callable
 from typing import Final
 
 _TOKEN_BYTES: Final = 18
-"""144 bits: 24 characters without padding."""
+"""144 bits encode to 24 base64 characters without padding."""
 _TOKEN_TEXT: Final = 24
 _TOKENS: Final = 256
 
 
 class SystemRandomSource:
-    """`protocol.RandomSource` for production. draw: so many bytes nobody can guess."""
+    """The random source used in production. `draw(n)` must return n unpredictable bytes."""
 
     def __init__(self, draw: Callable[[int], bytes] = os.urandom) -> None:
         self._draw = draw
@@ -23,13 +23,13 @@ class SystemRandomSource:
         self._spread = random.Random(draw(16)).random
 
     def token(self) -> str:
-        """A fresh lease token: 24 characters, 144 bits."""
+        """Return a new, unguessable lease token."""
         if not self._tokens:
-            # One draw for many: a system call a token would cost more than all else about it.
+            # Generate tokens in bulk to avoid one system call per token.
             text = urlsafe_b64encode(self._draw(_TOKEN_BYTES * _TOKENS)).decode()
             self._tokens = [text[at : at + _TOKEN_TEXT] for at in range(0, len(text), _TOKEN_TEXT)]
         return self._tokens.pop()
 
     def spread(self) -> float:
-        """A number in [0, 1), for jitter."""
+        """Return a random number in [0, 1) for jitter."""
         return self._spread()

@@ -1,4 +1,4 @@
-"""Answers queries: from the store's committed state, with what only the engine's memory knows filled in."""
+"""Runs queries against the store and adds in-memory details such as lease expiry times."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ MAX_PAGE_BYTES: Final = 4 << 20
 
 
 class Reader:
-    """The reading side of the engine; used between batches alone. durability: 1 full, 2 relaxed."""
+    """Executes queries. It is only used between batches, so it sees only committed state."""
 
     def __init__(self, store: protocol.Store, leases: Leases, sessions: Sessions, durability: int) -> None:
         self._store = store
@@ -25,55 +25,55 @@ class Reader:
         self._sessions = sessions
         self._durability = durability
 
-    def answer(self, query: commands.Query, now_ms: int) -> commands.Answer:
-        """The answer as of now; to a WaitJob what GetJob would say."""
+    def execute(self, query: commands.Query, now_ms: int) -> commands.Answer:
+        """Return the result of a query without blocking. WaitJob is treated as GetJob."""
         match query:
             case commands.ListWorkers():
                 return self._sessions.list_workers(query)
             case commands.GetInfo():
                 return commands.Info(now_ms, self._store.schema_version, self._durability)
             case commands.WaitJob():
-                return self._found(self._store.query(commands.GetJob(query.ref, query.full), now_ms))
+                return self._annotate_job(self._store.query(commands.GetJob(query.ref, query.full), now_ms))
             case commands.GetJob():
-                return self._found(self._store.query(query, now_ms))
+                return self._annotate_job(self._store.query(query, now_ms))
             case commands.ListJobs():
-                return self._page(self._store.query(query, now_ms))
+                return self._annotate_page(self._store.query(query, now_ms))
             case _:
                 return self._store.query(query, now_ms)
 
-    def must_wait(self, query: commands.WaitJob, answer: commands.Answer) -> bool:
-        """Whether the job has not ended yet and the caller is willing to wait."""
-        return isinstance(answer, commands.JobFound) and answer.job.state not in TERMINAL and query.wait_ms > 0
+    def must_wait(self, query: commands.WaitJob, response: commands.Answer) -> bool:
+        """Return whether the job is unfinished and the caller asked to wait for it."""
+        return isinstance(response, commands.JobFound) and response.job.state not in TERMINAL and query.wait_ms > 0
 
-    def _found(self, answer: commands.Answer) -> commands.Answer:
-        if not isinstance(answer, commands.JobFound):
-            return answer
-        job = answer.job
+    def _annotate_job(self, response: commands.Answer) -> commands.Answer:
+        if not isinstance(response, commands.JobFound):
+            return response
+        job = response.job
         if job.state == State.ACTIVE:
             return commands.JobFound(self._with_lease(job))
         wait = job.wait
         if wait is not None and wait.reason == WaitReason.NEXT and not self._sessions.is_served(job.queue):
             wait = msgspec.structs.replace(wait, reason=int(WaitReason.NO_WORKER))
             return commands.JobFound(msgspec.structs.replace(job, wait=wait))
-        return answer
+        return response
 
-    def _page(self, answer: commands.Answer) -> commands.Answer:
-        if not isinstance(answer, commands.JobPage):
-            return answer
-        jobs, after = _cut(answer.jobs, answer.next)
+    def _annotate_page(self, response: commands.Answer) -> commands.Answer:
+        if not isinstance(response, commands.JobPage):
+            return response
+        jobs, after = _truncate(response.jobs, response.next)
         if any(job.state == State.ACTIVE for job in jobs):
             jobs = [self._with_lease(job) if job.state == State.ACTIVE else job for job in jobs]
-        return msgspec.structs.replace(answer, jobs=jobs, next=after)
+        return msgspec.structs.replace(response, jobs=jobs, next=after)
 
     def _with_lease(self, job: commands.JobRecord) -> commands.JobRecord:
         return msgspec.structs.replace(job, lease_expires_at_ms=self._leases.expires_at_ms(job.number))
 
 
-def _cut(jobs: list[commands.JobRecord], next: int | None) -> tuple[list[commands.JobRecord], int | None]:
-    """At most 4 MiB of a page; a page may be short, its `next` then names the last one kept (api section 6)."""
+def _truncate(jobs: list[commands.JobRecord], next: int | None) -> tuple[list[commands.JobRecord], int | None]:
+    """Limit a page to MAX_PAGE_BYTES. Return the jobs that fit and the cursor for the next page."""
     size = 0
-    for place, job in enumerate(jobs):
+    for index, job in enumerate(jobs):
         size += view.size(job)
-        if size > MAX_PAGE_BYTES and place:
-            return jobs[:place], jobs[place - 1].number
+        if size > MAX_PAGE_BYTES and index:
+            return jobs[:index], jobs[index - 1].number
     return jobs, next

@@ -1,7 +1,6 @@
-"""When definitions are due: one timer each, so many of them fired in a batch as others can bear (semantics 6.2 to 6.5).
+"""Keeps one timer per job scheduler and fires the due ones in batches (rules 6.2 to 6.5).
 
-Everything about a tick is decided and written by the store in FireDue; here is only the time. A definition that waits
-costs an entry of a heap, and nothing else.
+This module only handles timing. The store decides which jobs to create when it executes FireDue.
 """
 
 from __future__ import annotations
@@ -15,35 +14,37 @@ from anvilmq_broker.domain.schedules import localtime
 from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.store import protocol
 
-FIRST_FIRED: Final = 100
-LEAST_FIRED: Final = 50
-MOST_FIRED: Final = 200
-"""Definitions in one batch: as many as take 10 ms, within these bounds."""
+INITIAL_FIRED: Final = 100
+MIN_FIRED: Final = 50
+MAX_FIRED: Final = 200
+"""Maximum number of schedulers to fire in one batch. The actual limit adapts to the time budget."""
 _FIRING_MS: Final = 10.0
-"""Ten thousand of one minute must not hold up whoever else wants something, nor take all of that minute."""
+"""Time budget per batch. It keeps other requests responsive when thousands of schedulers are due at once."""
 PAUSE_MS: Final = 30_000
-"""The loop looks at the clock every 10 s: when it says so much more, the broker was stopped, or the clock set forward."""
-LOOK_AGAIN_MS: Final = 1_000
-"""While the volume is full."""
+"""A gap between iterations longer than this counts as downtime. The loop normally wakes at least every 10 seconds."""
+RECHECK_MS: Final = 1_000
+"""How often to check for free space while the volume is full."""
 RETRY_MS: Final = 3_600_000
-"""Definitions that stopped because of their schedule are tried again at a start and so often: their zone may be back."""
+"""How often to retry schedulers whose schedule cannot be evaluated, for example because of a missing time zone."""
 
 
 class Scheduler:
-    """The timers of all definitions, and since when ticks have been fired on time.
+    """The timers of all job schedulers.
 
-    serving_since_ms: ticks that were due before it fell into downtime and are caught up as their definition says.
+    Attributes:
+        serving_since_ms: The end of the last downtime. Runs that were due earlier follow the scheduler's catch-up
+            policy.
     """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._timers: Timers[str] = Timers()
-        self._standings: dict[str, str] = {}
+        self._states: dict[str, str] = {}
         self._last_ms = 0
         self.serving_since_ms = 0
         self._firing: list[str] = []
-        self._most = FIRST_FIRED
-        self._gave_way = False
+        self._batch_limit = INITIAL_FIRED
+        self._yielded = False
         self._full_until: float | None = None
         self._reanchor_after: str | None = None
         self._stopped: dict[str, None] = {}
@@ -51,13 +52,13 @@ class Scheduler:
         self._retrying: list[str] = []
 
     def restore(self, ticks: list[protocol.Ticks], now_ms: int) -> None:
-        """Begin from what the store has found."""
+        """Set the timers from the store at startup."""
         self.serving_since_ms = self._last_ms = now_ms
         for effect in ticks:
-            self.follow(effect)
+            self.update(effect)
 
-    def follow(self, effect: protocol.Ticks) -> None:
-        """After the commit: when the definition is due next, if ever."""
+    def update(self, effect: protocol.Ticks) -> None:
+        """Update a scheduler's timer and state after a commit."""
         if effect.due_ms is None:
             self._timers.drop(effect.uid)
         else:
@@ -67,101 +68,104 @@ class Scheduler:
         else:
             self._stopped.pop(effect.uid, None)
         if effect.standing:
-            self._standings[effect.uid] = effect.standing
+            self._states[effect.uid] = effect.standing
         else:
-            self._standings.pop(effect.uid, None)
+            self._states.pop(effect.uid, None)
 
     def next_wall_ms(self) -> float | None:
-        """The next moment of the broker's time at which a definition is due; 0: there is something to do now."""
+        """Return the broker time at which the next scheduler is due, or 0 if work is already pending."""
         if self._reanchor_after is not None:
             return 0
         return None if self._full_until is not None else self._timers.next_ms()
 
     def next_monotonic_ms(self) -> float | None:
-        """When to look again whether there is room for jobs, or whether what stopped can go on."""
+        """Return when to check for free space or to retry stopped schedulers."""
         if self._retrying:
             return 0
         moments = [self._full_until, self._retry_ms if self._stopped else None]
         return min((moment for moment in moments if moment is not None), default=None)
 
     def stepped_back(self, now_ms: int) -> None:
-        """The clock was set back far: no tick is late by it, and every definition is counted anew [6.4]."""
+        """Start recomputing every scheduler's next run after a large backward clock step (rule 6.4)."""
         self.serving_since_ms = self._last_ms = now_ms
         self._reanchor_after = ""
 
-    def due(self, now_ms: int, has_room: Callable[[], bool], busy: bool = False) -> list[commands.Command]:
-        """What the timers found, as commands. has_room: whether the store takes new jobs, asked when it matters.
+    def due(self, now_ms: int, has_capacity: Callable[[], bool], busy: bool = False) -> list[commands.Command]:
+        """Return the scheduler commands to execute in this batch.
 
-        busy: the batch has other work; then ticks wait for the next one, which they get in any case.
+        Args:
+            now_ms: The current broker time.
+            has_capacity: Returns whether the store can accept new jobs.
+            busy: Whether the batch has other work. If so, due runs are postponed by at most one batch.
         """
         if now_ms - self._last_ms > PAUSE_MS:
             self.serving_since_ms = now_ms
         self._last_ms = now_ms
         if self._full_until is not None:
-            self._look_for_room(now_ms, has_room)
-        found: list[commands.Command] = []
+            self._check_free_space(now_ms, has_capacity)
+        pending: list[commands.Command] = []
         if self._reanchor_after is not None:
-            found.append(commands.ReanchorSchedulers(self._reanchor_after))
+            pending.append(commands.ReanchorSchedulers(self._reanchor_after))
         if retried := self._retry():
-            found.append(commands.FireDue(retried, self.serving_since_ms))
-        if self._may_fire(now_ms, has_room) and not self._gives_way(busy):
-            self._firing = self._timers.pop_due(now_ms, self._most)
-            found.append(commands.FireDue(self._firing, self.serving_since_ms))
-        return found
+            pending.append(commands.FireDue(retried, self.serving_since_ms))
+        if self._may_fire(now_ms, has_capacity) and not self._should_yield(busy):
+            self._firing = self._timers.pop_due(now_ms, self._batch_limit)
+            pending.append(commands.FireDue(self._firing, self.serving_since_ms))
+        return pending
 
-    def took(self, ms: float) -> None:
-        """So long were the commands of this turn applied."""
-        if len(self._firing) == self._most:
-            fitting = int(self._most * _FIRING_MS / ms) if ms > 0 else MOST_FIRED
-            # Half of the way: one turn says little on a busy machine.
-            self._most = min(MOST_FIRED, max(LEAST_FIRED, (self._most + fitting) // 2))
+    def record_duration(self, ms: float) -> None:
+        """Adjust the batch limit based on how long the last scheduler commands took."""
+        if len(self._firing) == self._batch_limit:
+            estimate = int(self._batch_limit * _FIRING_MS / ms) if ms > 0 else MAX_FIRED
+            # Average with the previous limit, because a single measurement is noisy.
+            self._batch_limit = min(MAX_FIRED, max(MIN_FIRED, (self._batch_limit + estimate) // 2))
 
     def reanchored(self, outcome: commands.Reanchored) -> None:
-        """A slice was counted anew."""
+        """Record the cursor for the next group of schedulers to recompute."""
         self._reanchor_after = outcome.next or None
 
     def committed(self) -> None:
-        """What was fired has said by effects when it is due next."""
+        """Forget the schedulers that just fired. The commit's effects have already reset their timers."""
         self._firing = []
 
     def undo(self, now_ms: int) -> None:
-        """The volume had no room for the batch: its ticks wait until there is some."""
+        """Restore the timers of a batch that was rolled back, and pause firing until the volume has free space."""
         for uid in self._firing:
             self._timers.set(uid, now_ms)
         self._firing = []
-        self._full_until = self._clock.monotonic_ms() + LOOK_AGAIN_MS
+        self._full_until = self._clock.monotonic_ms() + RECHECK_MS
 
-    def standings(self) -> dict[str, int]:
-        """How many definitions there are, by standing."""
-        counted: dict[str, int] = {}
-        for standing in self._standings.values():
-            counted[standing] = counted.get(standing, 0) + 1
-        return counted
+    def state_counts(self) -> dict[str, int]:
+        """Return the number of schedulers in each state."""
+        counts: dict[str, int] = {}
+        for state in self._states.values():
+            counts[state] = counts.get(state, 0) + 1
+        return counts
 
     def _retry(self) -> list[str]:
-        """The next of those that stand still and are to be tried again now."""
+        """Return the next group of stopped schedulers to retry."""
         if self._stopped and not self._retrying and self._clock.monotonic_ms() >= self._retry_ms:
             self._retry_ms = self._clock.monotonic_ms() + RETRY_MS
             self._retrying = list(self._stopped)
             localtime.refresh_zone_names()
-        tried, self._retrying = self._retrying[:MOST_FIRED], self._retrying[MOST_FIRED:]
-        return tried
+        uids, self._retrying = self._retrying[:MAX_FIRED], self._retrying[MAX_FIRED:]
+        return uids
 
-    def _look_for_room(self, now_ms: int, has_room: Callable[[], bool]) -> None:
+    def _check_free_space(self, now_ms: int, has_capacity: Callable[[], bool]) -> None:
         mono = self._clock.monotonic_ms()
         if self._full_until is not None and mono >= self._full_until:
-            self._full_until = None if has_room() else mono + LOOK_AGAIN_MS
-            # Ticks have waited for room as they would have for a broker.
+            self._full_until = None if has_capacity() else mono + RECHECK_MS
+            # Time spent waiting for free space counts as downtime.
             self.serving_since_ms = now_ms
 
-    def _gives_way(self, busy: bool) -> bool:
-        self._gave_way = busy and not self._gave_way
-        return self._gave_way
+    def _should_yield(self, busy: bool) -> bool:
+        self._yielded = busy and not self._yielded
+        return self._yielded
 
-    def _may_fire(self, now_ms: int, has_room: Callable[[], bool]) -> bool:
+    def _may_fire(self, now_ms: int, has_capacity: Callable[[], bool]) -> bool:
         at_ms = self._timers.next_ms()
         if at_ms is None or at_ms > now_ms or self._full_until is not None:
             return False
-        if not has_room():
-            self._full_until = self._clock.monotonic_ms() + LOOK_AGAIN_MS
+        if not has_capacity():
+            self._full_until = self._clock.monotonic_ms() + RECHECK_MS
         return self._full_until is None

@@ -1,7 +1,7 @@
-"""Workers: their sessions, pools and leases as the gateways' messages change them (api 3, 9.11). Memory only.
+"""Tracks connected workers and their pools in memory (rule 9.11).
 
-What must be written, such as a lease that was never received and goes back, is returned as a command; what must be
-said is put into `Said`: before the turn's deliveries or after them, and never before its commit.
+This module neither writes nor sends. Changes that must be stored are returned as commands, and messages for workers are
+added to `PendingNotices` to be sent after the commit.
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import InterruptCause
 from anvilmq_broker.engine.dispatch import Dispatcher, Pool
-from anvilmq_broker.engine.iteration import Said
+from anvilmq_broker.engine.iteration import PendingNotices
 from anvilmq_broker.engine.leases import Lease, Leases
 from anvilmq_broker.ipc.server import Peer
 from anvilmq_broker.store import protocol
 
 RECENT_CLAIM_MS: Final = 60_000
-"""How long a caller of ClaimJobs counts as a worker of its queues [9.9]."""
+"""How long a ClaimJobs caller is counted as a worker after its last call (rule 9.9)."""
 
 
 class Session:
-    """A worker's stream, as one gateway holds it."""
+    """A worker's streaming connection through one gateway."""
 
     __slots__ = (
-        "behind",
+        "backlogged",
         "closed",
         "connected_at_ms",
         "draining",
@@ -39,7 +39,7 @@ class Session:
         "number",
         "peer",
         "pools",
-        "silent",
+        "unresponsive",
         "worker",
     )
 
@@ -51,23 +51,23 @@ class Session:
         self.connected_at_ms = now_ms
         self.last_seen_at_ms = now_ms
         self.draining = False
-        self.behind = False
+        self.backlogged = False
         self.closed = False
-        self.silent = False
+        self.unresponsive = False
 
 
 class _Caller(msgspec.Struct):
-    """A worker that uses ClaimJobs. asked_ms: monotonic."""
+    """A worker that polls with ClaimJobs. `polled_ms` is on the monotonic clock."""
 
     worker: commands.WorkerIdentity
     queues: list[str]
     first_at_ms: int
     last_at_ms: int
-    asked_ms: float
+    polled_ms: float
 
 
 class Sessions:
-    """Every connected worker."""
+    """The registry of connected workers."""
 
     def __init__(self, dispatcher: Dispatcher, leases: Leases, clock: Clock) -> None:
         self._dispatcher = dispatcher
@@ -82,23 +82,25 @@ class Sessions:
     def __len__(self) -> int:
         return len(self._by_key)
 
-    # -------------------------------------------------------------------------------------- what gateways say
+    def open(self, peer: Peer, message: commands.OpenSession, notices: PendingNotices) -> commands.Reap | None:
+        """Open a session, replacing any earlier session of the same worker.
 
-    def open(self, peer: Peer, message: commands.OpenSession, said: Said) -> commands.Reap | None:
-        """A worker's stream begins. Its session leases that it does not list were never received: they go back."""
+        The worker lists the jobs that it is still running. Any other jobs sent to its earlier sessions never arrived,
+        so this returns a command to requeue them.
+        """
         worker_id = message.worker.worker_id
         earlier = self._by_worker.get(worker_id)
         if earlier is not None:
             self._end(earlier)
-            said.after.append((earlier.peer, commands.SessionEnded(earlier.number, "SESSION_REPLACED")))
+            notices.after.append((earlier.peer, commands.SessionEnded(earlier.number, "SESSION_REPLACED")))
         self.close(peer, message.session)
         session = Session(peer, message.session, message.worker, self._clock.wall_ms())
         for pool in message.pools:
             self._open_pool(session, pool)
         self._by_key[peer.id, message.session] = session
         self._by_worker[worker_id] = session
-        interrupts = [found for ref in message.resume if (found := self.renew(ref, worker_id)) is not None]
-        said.before.append((peer, commands.Opened(message.session, interrupts)))
+        interrupts = [interrupt for ref in message.resume if (interrupt := self.renew(ref, worker_id)) is not None]
+        notices.before.append((peer, commands.Opened(message.session, interrupts)))
         listed = {ref.token for ref in message.resume}
         held = list(self._leases.held_by(worker_id))
         if unscoped(worker_id) != worker_id:
@@ -109,72 +111,75 @@ class Sessions:
         return commands.Reap(undelivered=missing) if missing else None
 
     def add_credit(self, peer: Peer, message: commands.AddCredit) -> None:
-        """The worker can take more; credit of an unknown pool is dropped."""
+        """Add credit to a session's pools. Unknown pools are ignored."""
         session = self._by_key.get((peer.id, message.session))
         if session is not None:
-            self._heard(session)
+            self._mark_responsive(session)
             for pool_id, jobs in message.credits:
                 if (pool := session.pools.get(pool_id)) is not None:
                     self._dispatcher.add_credit(pool, jobs)
 
-    def drain(self, peer: Peer, message: commands.DrainSession, said: Said) -> None:
-        """Take credit back. `Drained` follows the deliveries already made."""
+    def drain(self, peer: Peer, message: commands.DrainSession, notices: PendingNotices) -> None:
+        """Revoke the pools' credit. The `Drained` notice is sent after any pending deliveries."""
         session = self._by_key.get((peer.id, message.session))
         if session is None:
             return
-        ids = [known for known in message.pools if known in session.pools] if message.pools else list(session.pools)
-        for known in ids:
-            self._dispatcher.take_back(session.pools[known])
+        ids = (
+            [pool_id for pool_id in message.pools if pool_id in session.pools] if message.pools else list(session.pools)
+        )
+        for pool_id in ids:
+            self._dispatcher.revoke_credit(session.pools[pool_id])
         session.draining = session.draining or not message.pools
-        said.after.append((peer, commands.Drained(session.number, ids)))
+        notices.after.append((peer, commands.Drained(session.number, ids)))
 
     def close(self, peer: Peer, number: int) -> None:
-        """The stream is gone: its credit goes, its leases stay for resumption."""
+        """Close a session and discard its credit. Its leases remain so that the worker can resume them."""
         session = self._by_key.get((peer.id, number))
         if session is not None:
             self._end(session)
 
     def seen(self, peer: Peer, number: int) -> None:
-        """The gateway has heard from the worker."""
+        """Record that the gateway received a message from the worker."""
         session = self._by_key.get((peer.id, number))
         if session is not None:
             session.last_seen_at_ms = self._clock.wall_ms()
-            self._heard(session)
+            self._mark_responsive(session)
 
-    def fell_silent(self, lease: Lease) -> None:
-        """The lease ran out unheard: its worker may be frozen. No job goes there until a word comes from it.
+    def mark_unresponsive(self, lease: Lease) -> None:
+        """Pause deliveries to the holder of an expired lease until it sends another message.
 
-        Otherwise a job that stalls would go to the same worker again and again, while its stream stands, and fail.
+        The worker may be frozen with its stream still open. Redelivering the job to it would stall repeatedly and
+        eventually fail the job.
         """
-        session = self.of_lease(lease)
+        session = self.by_lease(lease)
         if session is not None:
-            session.silent = True
-            self._hush_or_hear(session)
+            session.unresponsive = True
+            self._update_paused(session)
 
     def backlog(self, peer: Peer, number: int, *, full: bool) -> None:
-        """The worker does not read what it was sent, or has caught up: its credit stays, and counts when it has."""
+        """Pause deliveries while the worker's send buffer is full, and resume them when it catches up."""
         session = self._by_key.get((peer.id, number))
         if session is not None:
-            session.behind = full
-            self._hush_or_hear(session)
+            session.backlogged = full
+            self._update_paused(session)
 
     def drop_peer(self, peer: Peer) -> None:
-        """A gateway is gone, and all its sessions with it."""
+        """Close all sessions of a disconnected gateway."""
         for session in [session for session in self._by_key.values() if session.peer is peer]:
             self._end(session)
 
-    def ask_to_leave(self, message: commands.DrainWorker, said: Said) -> bool:
-        """Ask a worker to finish and leave; False when it has no session."""
+    def request_drain(self, message: commands.DrainWorker, notices: PendingNotices) -> bool:
+        """Ask a worker to finish its jobs and disconnect. Return False if it has no session."""
         session = self._by_worker.get(message.worker_id)
         if session is None:
             return False
-        said.after.append((session.peer, commands.GoAway(session.number, message.reason, True)))
+        notices.after.append((session.peer, commands.GoAway(session.number, message.reason, True)))
         return True
 
     def renew(self, ref: commands.LeaseRef, worker_id: str) -> commands.Interrupt | None:
-        """A full lease from now; what the holder must be told instead when the lease is lost or to be cancelled."""
+        """Renew a lease. Return an interrupt if the lease has been lost or the job is being cancelled."""
         if (session := self._by_worker.get(worker_id)) is not None:
-            self._heard(session)
+            self._mark_responsive(session)
         lease = self._leases.renew(ref, worker_id, self._clock.monotonic_ms())
         if lease is None:
             return commands.Interrupt(ref.number, ref.created_ms, ref.token, InterruptCause.LEASE_LOST)
@@ -183,55 +188,51 @@ class Sessions:
         return commands.Interrupt(ref.number, ref.created_ms, ref.token, InterruptCause.CANCEL_REQUESTED, lease.cancel)
 
     def claimed(self, claim: commands.Claim) -> None:
-        """Somebody asks by ClaimJobs."""
-        now, asked = self._clock.wall_ms(), self._clock.monotonic_ms()
+        """Record a ClaimJobs call so that its caller is listed as a worker."""
+        now, polled_ms = self._clock.wall_ms(), self._clock.monotonic_ms()
         self._forget_callers()
-        # Taken out and put in again: the dictionary is in the order of asking.
+        # Remove and reinsert the entry to keep the dictionary ordered by most recent call.
         caller = self._callers.pop(claim.worker.worker_id, None)
         first = caller.first_at_ms if caller is not None else now
-        self._callers[claim.worker.worker_id] = _Caller(claim.worker, claim.queues, first, now, asked)
-
-    # ---------------------------------------------------------------------------------------- what others ask
+        self._callers[claim.worker.worker_id] = _Caller(claim.worker, claim.queues, first, now, polled_ms)
 
     def slot(self, worker_id: str, claim_id: str = "") -> protocol.Slot:
-        """A slot with a handle of its own."""
+        """Create a slot with a unique handle."""
         return protocol.Slot(worker_id, claim_id, next(self._handles))
 
-    def of_handle(self, handle: int) -> Session | None:
-        """The session that gave this slot, if it still stands."""
+    def by_handle(self, handle: int) -> Session | None:
+        """Return the open session that owns a slot handle, if any."""
         return self._by_handle.get(handle)
 
-    def of_lease(self, lease: Lease) -> Session | None:
-        """Where the holder of the lease can be told something."""
+    def by_lease(self, lease: Lease) -> Session | None:
+        """Return the session of the lease's holder, if it has one."""
         return None if lease.claim_id else self._by_worker.get(lease.worker_id)
 
     def is_served(self, queue: str) -> bool:
-        """Whether a session has a pool for the queue, or a ClaimJobs asked for it in the last minute [9.9]."""
+        """Return whether a session or a recent ClaimJobs caller serves the queue (rule 9.9)."""
         return self._dispatcher.is_served(queue) or any(queue in caller.queues for caller in self._recent_callers())
 
     def by_queue(self) -> Iterator[tuple[str, Session]]:
-        """Every queue of every session, for the metrics."""
+        """Yield a (queue, session) pair for each queue of each pool."""
         for session in self._by_key.values():
             for pool in session.pools.values():
                 for queue in pool.queues:
                     yield queue, session
 
     def credit_by_queue(self) -> Iterator[tuple[str, int]]:
-        """Open credit of every pool, for each of its queues."""
+        """Yield a (queue, unused credit) pair for each queue of each pool."""
         for session in self._by_key.values():
             for pool in session.pools.values():
                 for queue in pool.queues:
                     yield queue, pool.credit
 
     def list_workers(self, query: commands.ListWorkers) -> commands.WorkerPage:
-        """Sessions and recent callers of ClaimJobs, by worker_id."""
+        """Return a page of sessions and recent ClaimJobs callers, ordered by worker ID."""
         records = {caller.worker.worker_id: self._record_of_caller(caller) for caller in self._recent_callers()}
         records |= {session.worker.worker_id: self._record(session) for session in self._by_key.values()}
         names = sorted(name for name, record in records.items() if name > query.after and _is_listed(record, query))
         page = names[: query.limit]
         return commands.WorkerPage([records[name] for name in page], page[-1] if len(names) > len(page) else "")
-
-    # ------------------------------------------------------------------------------------------------ inside
 
     def _open_pool(self, session: Session, pool: commands.Pool) -> None:
         opened = Pool(pool.id, session.peer, pool.queues, self.slot(session.worker.worker_id))
@@ -240,15 +241,15 @@ class Sessions:
         self._by_handle[opened.slot.handle] = session
         self._dispatcher.open(opened)
 
-    def _heard(self, session: Session) -> None:
-        if session.silent:
-            session.silent = False
-            self._hush_or_hear(session)
+    def _mark_responsive(self, session: Session) -> None:
+        if session.unresponsive:
+            session.unresponsive = False
+            self._update_paused(session)
 
-    def _hush_or_hear(self, session: Session) -> None:
-        act = self._dispatcher.hush if session.silent or session.behind else self._dispatcher.heard
+    def _update_paused(self, session: Session) -> None:
+        update = self._dispatcher.pause if session.unresponsive or session.backlogged else self._dispatcher.resume
         for pool in session.pools.values():
-            act(pool)
+            update(pool)
 
     def _end(self, session: Session) -> None:
         session.closed = True
@@ -267,7 +268,7 @@ class Sessions:
         since = self._clock.monotonic_ms() - RECENT_CLAIM_MS
         while self._callers:
             name, caller = next(iter(self._callers.items()))
-            if caller.asked_ms >= since:
+            if caller.polled_ms >= since:
                 return
             del self._callers[name]
 
@@ -276,7 +277,7 @@ class Sessions:
         return commands.WorkerRecord(
             session.worker,
             [commands.Pool(pool.id, pool.queues, pool.concurrency) for pool in pools],
-            self._leases.count_of(session.worker.worker_id),
+            self._leases.count_held_by(session.worker.worker_id),
             sum(pool.credit for pool in pools),
             session.connected_at_ms,
             session.last_seen_at_ms,
@@ -285,7 +286,7 @@ class Sessions:
         )
 
     def _record_of_caller(self, caller: _Caller) -> commands.WorkerRecord:
-        running = self._leases.count_of(caller.worker.worker_id)
+        running = self._leases.count_held_by(caller.worker.worker_id)
         pools = [commands.Pool(1, caller.queues)]
         return commands.WorkerRecord(
             caller.worker, pools, running, 0, caller.first_at_ms, caller.last_at_ms, False, False

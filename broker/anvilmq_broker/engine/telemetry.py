@@ -1,4 +1,4 @@
-"""Transition → metric and log line; nothing else in the engine logs. Counters are kept, never scanned for."""
+"""All of the engine's metrics and log events."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _STATES: Final = {int(state): state.name.lower() for state in State}
 
 
 class Telemetry:
-    """What the engine counts and says."""
+    """Updates metrics as events happen, so that a scrape never has to scan the jobs."""
 
     def __init__(self) -> None:
         self._log = structlog.get_logger("anvilmq.engine")
@@ -65,15 +65,13 @@ class Telemetry:
         self._batch = Histogram(
             "anvilmq_store_batch_commands", "Number of commands per database transaction.", bounds=metrics.COUNTS
         )
-        # Label tuples of a queue, made once: the hot calls then only look up.
+        # Cache the label tuples to avoid building them for every job.
         self._queue_labels: dict[str, Labels] = {}
         self._outcome_labels: dict[tuple[str, int], Labels] = {}
         self._finish_labels: dict[tuple[str, int, int], Labels] = {}
 
-    # ------------------------------------------------------------------------------------------------ counts
-
     def added(self, effect: protocol.Added) -> None:
-        """Jobs were added, or items met earlier ones."""
+        """Count new and deduplicated jobs."""
         queue = self._queues(effect.queue)
         if effect.count:
             self._added.add((queue, effect.source), effect.count)
@@ -81,7 +79,7 @@ class Telemetry:
             self._existing.add((queue, "receipt"), effect.existing)
 
     def flows_added(self, effect: protocol.FlowsAdded) -> None:
-        """Trees were added, or subtrees merged."""
+        """Count new flows and merges."""
         if effect.flows:
             self._flows.add((), effect.flows)
             self._flow_nodes.add((), effect.nodes)
@@ -90,7 +88,7 @@ class Telemetry:
             self._merge_nodes.add((), effect.merged_nodes)
 
     def ticked(self, effect: protocol.Ticked) -> None:
-        """Definitions were due."""
+        """Count scheduled runs and record how late they fired."""
         for outcome, count in (("fired", len(effect.late_ms)), ("skipped", effect.skipped), ("missed", effect.missed)):
             if count:
                 self._ticks.add((outcome,), count)
@@ -98,8 +96,8 @@ class Telemetry:
             self._tick_lag.observe(late / 1000 if late > 0 else 0.0)
 
     def started(self, starts: Iterable[protocol.Started], now_ms: int) -> None:
-        """Attempts have started."""
-        # Jobs of a batch share their times: their waits are counted by kind, and observed once a kind.
+        """Record how long the started jobs had been waiting."""
+        # Many jobs in a batch have the same timestamps. Group them and update the histogram once per group.
         waits: dict[tuple[str, int, bool], int] = {}
         for effect in starts:
             delivery, since_ms = effect.delivery, effect.run_at_ms
@@ -117,7 +115,7 @@ class Telemetry:
                 self._due_lag.observe(waited, labels, count)
 
     def completed(self, effect: protocol.Completed, now_ms: int) -> None:
-        """Attempts have ended, and with each its job, as completed."""
+        """Count successfully completed jobs and record their run times."""
         queue, count = effect.queue, len(effect.jobs)
         self._attempts.add(self._outcome_of(queue, _COMPLETED), count)
         self._finished.add(self._finish_of(queue, State.COMPLETED, FinishReason.COMPLETED), count)
@@ -129,67 +127,63 @@ class Telemetry:
             self._run.observe(max(0.0, (now_ms - started_at_ms) / 1000), labels, times)
 
     def freed(self, effect: protocol.Freed, now_ms: int) -> None:
-        """An attempt has ended; one that was never delivered counts nowhere."""
+        """Count a finished attempt, unless it was never delivered to a worker."""
         if not effect.outcome:
             return
         self._attempts.add(self._outcome_of(effect.queue, effect.outcome))
         self._run.observe(max(0.0, (now_ms - effect.started_at_ms) / 1000), self._labels_of(effect.queue))
 
     def ended(self, effect: protocol.Ended) -> None:
-        """A job is terminal."""
+        """Count a job that reached a terminal state."""
         if effect.reason == FinishReason.CHILD_FAILED:
             self._parent_failures.add()
         self._finished.add(self._finish_of(effect.queue, effect.state, effect.reason))
 
     def committed(self, seconds: float, commands: int) -> None:
-        """A batch is durable."""
+        """Record the duration and size of a commit."""
         self._commit.observe(seconds)
         self._batch.observe(commands)
 
-    # ------------------------------------------------------------------------------------------------- lines
-
     def serving(self, schema_version: int, active: int) -> None:
-        """The engine has started."""
+        """Log that the engine has started."""
         self._log.info("engine_serving", schema_version=schema_version, active_jobs=active)
 
     def stopped(self) -> None:
-        """The engine has stopped in good order."""
+        """Log a clean shutdown."""
         self._log.info("engine_stopped")
 
     def failed(self, error: Exception) -> None:
-        """The engine stops answering and exits."""
+        """Log the error that is stopping the engine."""
         self._log.error("engine_failed", err_type=type(error).__name__, err_message=str(error))
 
-    def lease_ran_out(self, lease: Lease, outcome: int) -> None:
-        """An attempt was ended by the broker: its lease ran out, or its time."""
+    def attempt_expired(self, lease: Lease, outcome: int) -> None:
+        """Log an attempt that timed out or whose lease expired."""
         event = "attempt_timed_out" if outcome == AttemptOutcome.TIMED_OUT else "attempt_stalled"
         self._log.warning(event, queue=lease.queue, job_number=lease.number, worker_id=unscoped(lease.worker_id))
 
     def worker_connected(self, session: Session) -> None:
-        """A session stands."""
+        """Log a new worker session."""
         self._log.info("worker_connected", worker_id=unscoped(session.worker.worker_id), name=session.worker.name)
 
     def gateway_lost(self, peer_id: int) -> None:
-        """A connection ended."""
+        """Log that a gateway disconnected."""
         self._log.info("gateway_disconnected", gateway=peer_id)
 
-    def gateway_breach(self, peer_id: int, error: Exception) -> None:
-        """A connection spoke what is not the link's language."""
+    def protocol_error(self, peer_id: int, error: Exception) -> None:
+        """Log that a gateway sent an invalid frame."""
         self._log.error("gateway_breach", gateway=peer_id, err_message=str(error))
 
     def storage_full(self) -> None:
-        """A batch found no room on the volume."""
+        """Log that a batch failed because the volume is full."""
         self._log.error("storage_full")
 
-    def stood_still(self, ms: float) -> None:
-        """The engine was not able to run, or a batch took long."""
+    def paused(self, ms: float) -> None:
+        """Log that the process was paused or that a batch was very slow."""
         self._log.warning("engine_stood_still", ms=round(ms))
 
     def stepped_back(self) -> None:
-        """The wall clock was set back by more than the broker stands still for."""
+        """Log a large backward step of the wall clock."""
         self._log.warning("clock_stepped_back")
-
-    # --------------------------------------------------------------------------------------------- snapshot
 
     def snapshot(
         self,
@@ -200,16 +194,24 @@ class Telemetry:
         held: Iterable[Lease],
         definitions: dict[str, int],
     ) -> metrics.Snapshot:
-        """Everything counted, and what stands now. ages: ms, by queue with a claimable job. sizes: None for a store
-        without a volume."""
+        """Return the accumulated metrics together with gauges for the current state.
+
+        Args:
+            counts: The number of jobs by queue and state.
+            ages: The age of each queue's oldest ready job in milliseconds.
+            sizes: Disk usage, or None if the store has no volume.
+            sessions: The connected workers.
+            held: The current leases.
+            definitions: The number of schedulers by state.
+        """
         jobs = Gauge("anvilmq_jobs", "Current number of jobs in each state.", "queue", "state")
         for (queue, state), number in counts.items():
             jobs.add((self._queues(queue), _STATES[state]), number)
         waiting = Gauge("anvilmq_flow_waiting_children", "Jobs that are waiting for their children to finish.")
         waiting.set(sum(number for (_, state), number in counts.items() if state == State.WAITING_CHILDREN))
         schedulers = Gauge("anvilmq_schedulers", "Current number of job schedulers in each state.", "state")
-        for standing, number in definitions.items():
-            schedulers.set(number, (standing,))
+        for scheduler_state, number in definitions.items():
+            schedulers.set(number, (scheduler_state,))
         families: list[Counter | Histogram] = [
             jobs,
             self._oldest(ages),
@@ -242,11 +244,11 @@ class Telemetry:
             "How long the oldest ready job has been waiting for a worker.",
             "queue",
         )
-        of_label: dict[str, int] = {}
+        by_label: dict[str, int] = {}
         for queue, age in ages.items():
             label = self._queues(queue)
-            of_label[label] = max(age, of_label.get(label, 0))
-        for label, age in of_label.items():
+            by_label[label] = max(age, by_label.get(label, 0))
+        for label, age in by_label.items():
             oldest.set(age / 1000, (label,))
         return oldest
 
@@ -275,8 +277,8 @@ class Telemetry:
     def _finish_of(self, queue: str, state: int, reason: int) -> Labels:
         labels = self._finish_labels.get((queue, state, reason))
         if labels is None:
-            told = (self._queues(queue), _STATES[state], _REASONS.get(reason, "unspecified"))
-            labels = self._finish_labels[queue, state, reason] = told
+            values = (self._queues(queue), _STATES[state], _REASONS.get(reason, "unspecified"))
+            labels = self._finish_labels[queue, state, reason] = values
         return labels
 
     def _labels_of(self, queue: str) -> Labels:

@@ -1,4 +1,4 @@
-"""Calls that are answered later: a ClaimJobs that found nothing yet, a WaitJob whose job has not ended."""
+"""Long-polling calls: ClaimJobs waits for a job to become ready, and WaitJob waits for one to finish."""
 
 from __future__ import annotations
 
@@ -12,21 +12,21 @@ from anvilmq_broker.ipc.server import Peer
 from anvilmq_broker.store import protocol
 
 CallKey = tuple[int, int]
-"""Peer's id and call."""
-UNNAMED: Final = "~"
-"""Begins the claim id that the engine gives to a claim without one."""
+"""Identifies a call by its peer ID and call number."""
+GENERATED_ID_PREFIX: Final = "~"
+"""Prefix of the claim IDs that the engine generates when the client does not supply one."""
 _ALL: Final = 1 << 30
 
 
 def is_repeatable(claim_id: str) -> bool:
-    """Whether its caller can ask again by this id, and is to get the same jobs. False for "", that of sessions."""
-    return claim_id != "" and not claim_id.startswith(UNNAMED)
+    """Return whether the client chose this claim ID, and can therefore retry with it to get the same jobs."""
+    return claim_id != "" and not claim_id.startswith(GENERATED_ID_PREFIX)
 
 
 class WaitingClaim:
-    """A ClaimJobs that waits for its first job: a session of one grant of credit.
+    """A ClaimJobs request that is waiting for a job. The dispatcher treats it as a temporary pool.
 
-    callers: every call with this claim id, so long as it is waited for; all get the same answer.
+    `callers` holds the pending calls that share its claim ID. They all receive the same response.
     """
 
     __slots__ = ("callers", "claim", "pool")
@@ -38,7 +38,7 @@ class WaitingClaim:
 
 
 class WaitingClaims:
-    """All of them, by call, by slot and by claim id."""
+    """All waiting claims, indexed by call, slot handle and claim ID."""
 
     def __init__(self, dispatcher: Dispatcher) -> None:
         self._dispatcher = dispatcher
@@ -51,7 +51,7 @@ class WaitingClaims:
         return len(self._by_call)
 
     def open(self, peer: Peer, call: int, claim: commands.Claim, slot: protocol.Slot, now_ms: float) -> None:
-        """Wait from now on; a second call with the claim id of a waiting one waits beside it, for what that one asked."""
+        """Start waiting for jobs. If a claim with the same ID is already waiting, the call joins that claim."""
         name, key = (claim.worker.worker_id, claim.claim_id), (peer.id, call)
         waiting = self._by_claim.get(name)
         if waiting is None:
@@ -64,7 +64,7 @@ class WaitingClaims:
         self._deadlines.set(key, now_ms + claim.wait_ms)
 
     def end(self, waiting: WaitingClaim) -> None:
-        """It is answered, or nobody waits any more; its credit goes."""
+        """Remove a claim and discard its credit."""
         for key in waiting.callers:
             self._by_call.pop(key, None)
             self._deadlines.drop(key)
@@ -72,12 +72,12 @@ class WaitingClaims:
         self._by_claim.pop((waiting.claim.worker.worker_id, waiting.claim.claim_id), None)
         self._dispatcher.close(waiting.pool)
 
-    def of_handle(self, handle: int) -> WaitingClaim | None:
-        """The one that gave this slot."""
+    def by_handle(self, handle: int) -> WaitingClaim | None:
+        """Return the claim that owns a slot handle, if any."""
         return self._by_handle.get(handle)
 
     def forget(self, key: CallKey) -> None:
-        """Nobody waits for this call any more; unknown ones are no error."""
+        """Remove a waiting call. Unknown calls are ignored."""
         waiting = self._by_call.pop(key, None)
         if waiting is None:
             return
@@ -86,20 +86,20 @@ class WaitingClaims:
         if not waiting.callers:
             self.end(waiting)
         else:
-            # Whether the one who has left could read is of no interest to the others.
+            # Apply backpressure based on a gateway that is still waiting.
             waiting.pool.peer = next(iter(waiting.callers.values()))
 
     def drop_peer(self, peer: Peer) -> None:
-        """A gateway is gone."""
+        """Remove all waiting calls of a disconnected gateway."""
         for key in [key for key in self._by_call if key[0] == peer.id]:
             self.forget(key)
 
     def next_ms(self) -> float | None:
-        """The next deadline, monotonic."""
+        """Return the earliest deadline on the monotonic clock."""
         return self._deadlines.next_ms()
 
     def pop_overdue(self, now_ms: float) -> list[tuple[Peer, int]]:
-        """The calls that have waited long enough, to be answered with nothing; others of their claim may wait on."""
+        """Remove and return the calls that have timed out. Other calls with the same claim ID keep waiting."""
         overdue = [(self._by_call[key].callers[key], key) for key in self._deadlines.pop_due(now_ms, _ALL)]
         for _, key in overdue:
             self.forget(key)
@@ -107,7 +107,7 @@ class WaitingClaims:
 
 
 class Watch:
-    """One WaitJob."""
+    """A pending WaitJob call."""
 
     __slots__ = ("call", "peer", "query")
 
@@ -118,7 +118,7 @@ class Watch:
 
 
 class Watches:
-    """Every WaitJob, by job and by call."""
+    """All pending WaitJob calls, indexed by job and by call."""
 
     def __init__(self) -> None:
         self._by_job: dict[int, dict[CallKey, Watch]] = {}
@@ -129,18 +129,18 @@ class Watches:
         return len(self._by_call)
 
     def open(self, watch: Watch, now_ms: float) -> None:
-        """Watch from now on."""
+        """Register a call and start its timeout."""
         key = watch.peer.id, watch.call
         self._by_call[key] = watch
         self._by_job.setdefault(watch.query.ref.number, {})[key] = watch
         self._deadlines.set(key, now_ms + watch.query.wait_ms)
 
     def is_watched(self, number: int) -> bool:
-        """Whether somebody waits for the end of this job."""
+        """Return whether any call is waiting for this job to finish."""
         return number in self._by_job
 
     def forget(self, key: CallKey) -> None:
-        """Nobody waits for this call any more; unknown ones are no error."""
+        """Remove a waiting call. Unknown calls are ignored."""
         watch = self._by_call.pop(key, None)
         if watch is not None:
             self._deadlines.drop(key)
@@ -150,21 +150,21 @@ class Watches:
                 del self._by_job[watch.query.ref.number]
 
     def drop_peer(self, peer: Peer) -> None:
-        """A gateway is gone."""
+        """Remove all waiting calls of a disconnected gateway."""
         self._forget_all([key for key in self._by_call if key[0] == peer.id])
 
     def next_ms(self) -> float | None:
-        """The next deadline, monotonic."""
+        """Return the earliest deadline on the monotonic clock."""
         return self._deadlines.next_ms()
 
     def pop_ended(self, number: int) -> list[Watch]:
-        """The watches of a job that has just ended."""
+        """Remove and return the calls that are waiting for a job."""
         watches = list(self._by_job.get(number, {}).values())
         self._forget_all([(watch.peer.id, watch.call) for watch in watches])
         return watches
 
     def pop_overdue(self, now_ms: float) -> list[Watch]:
-        """Those that have waited long enough."""
+        """Remove and return the calls that have timed out."""
         watches = [self._by_call[key] for key in self._deadlines.pop_due(now_ms, _ALL)]
         self._forget_all([(watch.peer.id, watch.call) for watch in watches])
         return watches

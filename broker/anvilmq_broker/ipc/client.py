@@ -1,7 +1,6 @@
-"""The gateway's end of the link: `Broker` over a Unix socket or in the same process.
+"""The client that a gateway uses to call the engine.
 
-Calls are multiplexed over one connection; what one turn of the event loop submits leaves in one send. Hot file: terse
-on purpose.
+Calls are multiplexed over one connection. All calls from one event loop iteration are sent in a single write.
 """
 
 from __future__ import annotations
@@ -17,13 +16,13 @@ from anvilmq_broker.ipc import link
 from anvilmq_broker.ipc.fair_share import FairShare
 
 OVERLOADED_RETRY_AFTER_MS: Final = 200
-MAX_UNANSWERED_ADD_BYTES: Final = link.MAX_UNANSWERED_BYTES * 3 // 4
-"""Adds are refused first: what runs must be able to end."""
+MAX_IN_FLIGHT_ADD_BYTES: Final = link.MAX_IN_FLIGHT_BYTES * 3 // 4
+"""Adds have a lower limit than other calls, so that running jobs can still finish under overload."""
 _ADDING: Final = frozenset({commands.AddJobs, commands.AddFlows})
-_NEVER_REFUSED: Final = frozenset({commands.Settle, commands.Renew, commands.Report, commands.Reap})
+_NEVER_REJECTED: Final = frozenset({commands.Settle, commands.Renew, commands.Report, commands.Reap})
 _OVERLOADED: Final = errors.Rejection(
     "OVERLOADED",
-    "too much is unanswered; try again after the given time",
+    "too many requests are in flight; retry after the suggested delay",
     retry_after_ms=OVERLOADED_RETRY_AFTER_MS,
 )
 _HELLO_TIMEOUT_S: Final = 10.0
@@ -32,18 +31,18 @@ OnNotice = Callable[[commands.Notice], None]
 
 
 class _Call:
-    """source: who has sent an add; None: it is none. named: a claim that its caller can repeat."""
+    """An in-flight call. `source` is set only for adds, and `repeatable` marks a claim with a client-supplied ID."""
 
-    __slots__ = ("future", "named", "number", "size", "source")
+    __slots__ = ("future", "number", "repeatable", "size", "source")
 
-    def __init__(self, number: int, future: asyncio.Future[link.Reply], *, named: bool) -> None:
-        self.number, self.future, self.named = number, future, named
+    def __init__(self, number: int, future: asyncio.Future[link.Reply], *, repeatable: bool) -> None:
+        self.number, self.future, self.repeatable = number, future, repeatable
         self.size = 0
         self.source: str | None = None
 
 
 class FramedBroker:
-    """A `link.Broker` over something that carries bytes; see there for the meaning of the calls."""
+    """Implements `link.Broker` on a byte stream. Subclasses provide the transport."""
 
     hello: link.Hello
 
@@ -54,29 +53,25 @@ class FramedBroker:
         self._receivers: dict[int, OnNotice] = {}
         self._next_call = 1
         self._out: list[bytes] = []
-        self._adds = FairShare(MAX_UNANSWERED_ADD_BYTES)
+        self._adds = FairShare(MAX_IN_FLIGHT_ADD_BYTES)
         self._others = 0
         self.lost: asyncio.Future[None] = loop.create_future()
-        """Done when the engine is gone; connecting again is the caller's part."""
-        self._greeted: asyncio.Future[link.Hello] = loop.create_future()
+        """Resolves when the connection is lost. The caller is responsible for reconnecting."""
+        self._handshake: asyncio.Future[link.Hello] = loop.create_future()
 
     async def submit(self, command: commands.Command | commands.DrainWorker, source: str = "") -> commands.Outcome:
-        """The outcome, after the commit."""
-        return cast("commands.Outcome", await self._answer_of(self._ask(command, source)))
+        return cast("commands.Outcome", await self._await_response(self._start_call(command, source)))
 
     def ask(self, command: commands.Command, source: str = "") -> asyncio.Future[commands.Outcome]:
-        """A future of the outcome."""
-        return cast("asyncio.Future[commands.Outcome]", self._ask(command, source).future)
+        return cast("asyncio.Future[commands.Outcome]", self._start_call(command, source).future)
 
     async def query(self, query: commands.Query) -> commands.Answer:
-        """Committed state only."""
-        return cast("commands.Answer", await self._answer_of(self._ask(query)))
+        return cast("commands.Answer", await self._await_response(self._start_call(query)))
 
     def attach(self, message: link.SessionMessage, on_notice: OnNotice | None = None) -> None:
-        """Send a session's message; OpenSession brings the receiver of its notices."""
         session = message.session
         if isinstance(message, commands.OpenSession):
-            assert on_notice is not None, "OpenSession needs a receiver of notices"
+            assert on_notice is not None, "OpenSession requires on_notice"
             self._receivers[session] = on_notice
             if self.lost.done():
                 self._loop.call_soon(self._end_sessions)
@@ -84,35 +79,37 @@ class FramedBroker:
             self._receivers.pop(session, None)
         self._write(link.encode(0, message))
 
-    async def greeting(self) -> None:
-        """Wait until the engine has said who it is. Raises EngineLost, BuildMismatch."""
+    async def handshake(self) -> None:
+        """Wait for the engine's Hello message. Raises EngineLost or BuildMismatch on failure."""
         try:
             async with asyncio.timeout(_HELLO_TIMEOUT_S):
-                await self._greeted
+                await self._handshake
         except TimeoutError:
             self._drop()
-            raise link.EngineLost("the engine does not answer") from None
+            raise link.EngineLost("timed out waiting for the engine") from None
         except BaseException:
             self._drop()
             raise
 
-    def _ask(self, message: link.Message, source: str = "") -> _Call:
-        """The call, sent, or answered here when it cannot be."""
+    def _start_call(self, message: link.Message, source: str = "") -> _Call:
+        """Send a message and return its call. If it cannot be sent, the call's future is already resolved."""
         number, self._next_call = self._next_call, self._next_call + 1
         future: asyncio.Future[link.Reply] = self._loop.create_future()
-        call = _Call(number, future, named=isinstance(message, commands.Claim) and bool(message.claim_id))
+        call = _Call(number, future, repeatable=isinstance(message, commands.Claim) and bool(message.claim_id))
         if self.lost.done():
-            future.set_exception(link.EngineLost("the engine is gone"))
+            future.set_exception(link.EngineLost("lost the connection to the engine"))
             return call
         try:
             frame = link.encode(number, message)
         except link.FrameTooLarge as error:
-            told = f"{error}; send less at once"
-            future.set_result(errors.Rejection("BATCH_TOO_LARGE", told, metadata={"unit": "bytes"}))
+            detail = f"{error}; send a smaller batch"
+            future.set_result(errors.Rejection("BATCH_TOO_LARGE", detail, metadata={"unit": "bytes"}))
             return call
         kind, size = type(message), len(frame)
         is_add = kind in _ADDING
-        if kind not in _NEVER_REFUSED and not (self._adds.admits(source, size) if is_add else self._has_room(size)):
+        if kind not in _NEVER_REJECTED and not (
+            self._adds.admits(source, size) if is_add else self._has_capacity(size)
+        ):
             future.set_result(_OVERLOADED)
             return call
         self._calls[number] = call
@@ -125,7 +122,7 @@ class FramedBroker:
         self._write(frame)
         return call
 
-    async def _answer_of(self, call: _Call) -> link.Reply:
+    async def _await_response(self, call: _Call) -> link.Reply:
         future = call.future
         try:
             return await future
@@ -133,15 +130,15 @@ class FramedBroker:
             if call.number in self._calls:
                 self._write(link.encode(0, link.Forget(call.number)))
             elif future.done() and not future.cancelled() and future.exception() is None:
-                # The answer came in the same turn of the loop, and the caller has not had it.
-                self._unread(call, future.result())
+                # The response arrived together with the cancellation, so the caller will never see it.
+                self._discard_response(call, future.result())
             raise
 
-    def _has_room(self, size: int) -> bool:
-        """Whether a request that is no add may be sent: always when none is unanswered."""
-        # What sources of adds have beyond their bound, by their shares of it, is not at the expense of the others.
-        adds = min(self._adds.total, MAX_UNANSWERED_ADD_BYTES)
-        return not self._others or self._others + adds + size <= link.MAX_UNANSWERED_BYTES
+    def _has_capacity(self, size: int) -> bool:
+        """Return whether a request other than an add fits within the in-flight limit. The first one always fits."""
+        # Fair sharing lets adds exceed their limit. Do not count the excess against other requests.
+        adds = min(self._adds.total, MAX_IN_FLIGHT_ADD_BYTES)
+        return not self._others or self._others + adds + size <= link.MAX_IN_FLIGHT_BYTES
 
     def _write(self, frame: bytes) -> None:
         if not self._out:
@@ -157,22 +154,22 @@ class FramedBroker:
         raise NotImplementedError
 
     def _drop(self) -> None:
-        """End the connection."""
+        """Close the transport."""
         raise NotImplementedError
 
     def _received(self, data: bytes) -> None:
         try:
             for payload in self._splitter.feed(data):
-                self._take(*link.decode_reply(payload))
-        except link.Breach as breach:
-            self._fail_greeting(link.BuildMismatch(f"the engine sent what is no frame of this build: {breach}"))
+                self._on_frame(*link.decode_reply(payload))
+        except link.ProtocolError as error:
+            self._fail_handshake(link.BuildMismatch(f"the engine sent an invalid frame: {error}"))
             self._drop()
 
-    def _take(self, number: int, reply: link.Reply) -> None:
+    def _on_frame(self, number: int, reply: link.Reply) -> None:
         if number:
-            self._answer(number, reply)
+            self._on_response(number, reply)
         elif isinstance(reply, link.Hello):
-            self._greet(reply)
+            self._on_hello(reply)
         else:
             notice = cast("commands.Notice", reply)
             session = notice.session
@@ -182,59 +179,60 @@ class FramedBroker:
             if receiver is not None:
                 receiver(notice)
             elif isinstance(notice, commands.Deliveries):
-                # The stream closed while they were under way.
-                self._give_back(session, notice.deliveries)
+                # The session closed while these jobs were in flight.
+                self._requeue(session, notice.deliveries)
 
-    def _answer(self, number: int, reply: link.Reply) -> None:
+    def _on_response(self, number: int, reply: link.Reply) -> None:
         call = self._calls.pop(number, None)
         if call is None:
             return
         if call.source is None:
             self._others -= call.size
         else:
-            self._adds.give_back(call.source, call.size)
+            self._adds.release(call.source, call.size)
         if not call.future.done():
             call.future.set_result(reply)
         else:
-            self._unread(call, reply)
+            self._discard_response(call, reply)
 
-    def _unread(self, call: _Call, reply: link.Reply) -> None:
-        """Whoever asked has left: nobody will work on what was claimed, unless it is asked for again by its name.
+    def _discard_response(self, call: _Call, reply: link.Reply) -> None:
+        """Requeue the jobs of a claim whose caller has cancelled.
 
-        Then the repeat gets the same jobs, maybe through another gateway, and to hand them back could cross with it.
+        Claims with a client-supplied ID are left alone. A retry receives the same jobs, possibly through another
+        gateway, and requeuing them would race with it.
         """
-        if isinstance(reply, commands.Claimed) and reply.deliveries and not call.named:
-            self._give_back(0, reply.deliveries)
+        if isinstance(reply, commands.Claimed) and reply.deliveries and not call.repeatable:
+            self._requeue(0, reply.deliveries)
 
-    def _give_back(self, session: int, deliveries: list[commands.Delivery]) -> None:
+    def _requeue(self, session: int, deliveries: list[commands.Delivery]) -> None:
         leases = [commands.LeaseRef(d.number, d.created_ms, d.token) for d in deliveries]
         self._write(link.encode(0, commands.Undeliver(session, leases)))
 
-    def _greet(self, hello: link.Hello) -> None:
+    def _on_hello(self, hello: link.Hello) -> None:
         if hello.schema_hash != link.schema_hash():
-            self._fail_greeting(link.BuildMismatch("the engine is of another build; restart the whole broker"))
+            self._fail_handshake(link.BuildMismatch("the engine is from a different build; restart the whole broker"))
             self._drop()
-        elif not self._greeted.done():
+        elif not self._handshake.done():
             self.hello = hello
-            self._greeted.set_result(hello)
+            self._handshake.set_result(hello)
 
-    def _fail_greeting(self, error: link.EngineLost) -> None:
-        if not self._greeted.done():
-            self._greeted.set_exception(error)
+    def _fail_handshake(self, error: link.EngineLost) -> None:
+        if not self._handshake.done():
+            self._handshake.set_exception(error)
 
-    def _lose(self) -> None:
-        """The connection is gone: nothing that is open will be answered."""
+    def _on_disconnect(self) -> None:
+        """Fail all in-flight calls and end all sessions."""
         if self.lost.done():
             return
         self.lost.set_result(None)
-        self._fail_greeting(link.EngineLost("the engine closed the connection"))
-        # The greeting's failure is told to whoever connects; nobody else need look.
-        if not self._greeted.cancelled():
-            self._greeted.exception()
+        self._fail_handshake(link.EngineLost("the engine closed the connection"))
+        # Mark the exception as retrieved, so that asyncio does not log it if no task awaits the handshake.
+        if not self._handshake.cancelled():
+            self._handshake.exception()
         calls, self._calls = self._calls, {}
         for call in calls.values():
             if not call.future.done():
-                call.future.set_exception(link.EngineLost("the engine is gone; the outcome is unknown"))
+                call.future.set_exception(link.EngineLost("lost the connection to the engine; the outcome is unknown"))
         self._end_sessions()
 
     def _end_sessions(self) -> None:
@@ -244,34 +242,31 @@ class FramedBroker:
 
 
 class SocketBroker(FramedBroker, asyncio.Protocol):
-    """The engine behind a Unix socket. Made by `connect`."""
+    """A connection to the engine's Unix socket. Create one with `connect`."""
 
     _transport: asyncio.Transport
 
     @classmethod
     async def connect(cls, path: str | Path) -> SocketBroker:
-        """Connect and wait for the greeting. Raises OSError, EngineLost, or BuildMismatch (another installation)."""
+        """Connect and complete the handshake. Raises OSError, EngineLost or BuildMismatch on failure."""
         loop = asyncio.get_running_loop()
         _, broker = await loop.create_unix_connection(lambda: cls(loop), os.fspath(path))
-        await broker.greeting()
+        await broker.handshake()
         return broker
 
     async def close(self) -> None:
-        """Close the connection and wait until it is closed; safe twice."""
+        """Close the connection and wait for it to shut down. This is idempotent."""
         self._drop()
         await self.lost
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """asyncio's: the socket is connected."""
         self._transport = cast("asyncio.Transport", transport)
 
     def data_received(self, data: bytes) -> None:
-        """asyncio's: bytes have arrived."""
         self._received(data)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """asyncio's: the socket is closed."""
-        self._lose()
+        self._on_disconnect()
 
     def _send(self, data: bytes) -> None:
         self._transport.write(data)

@@ -1,19 +1,19 @@
-"""How the bound on unanswered adds is shared: whoever sends little is never refused for what another sends.
+"""Shares the limit on in-flight adds between clients, so that one busy producer cannot block the others.
 
-The rule: below the bound everybody is admitted. Above it a source is admitted as long as it stays within an equal share
-of the bound, or has nothing unanswered; so one that floods waits for its own answers, and the others go on.
+Below the limit, every request is admitted. Above it, a request is admitted only if its source has nothing in flight or
+stays within an equal share of the limit.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-MOST_OVER: Final = 4
-"""All sources together may have so many times the bound unanswered; then each waits."""
+MAX_OVERSHOOT: Final = 4
+"""Hard cap on the total bytes in flight, as a multiple of the limit."""
 
 
 class FairShare:
-    """Unanswered bytes by source, such as a client's connection. limit: bytes for all together."""
+    """Counts in-flight bytes per source, such as a client connection, against a shared limit."""
 
     __slots__ = ("_limit", "_used", "total")
 
@@ -23,22 +23,22 @@ class FairShare:
         self.total = 0
 
     def admits(self, source: str, size: int) -> bool:
-        """Whether so many bytes more of this source may be sent. The first of all are, whatever their number."""
+        """Return whether the source may send `size` more bytes. Any size is allowed if nothing is in flight."""
         total = self.total
         if total + size <= self._limit or not total:
             return True
-        if total + size > self._limit * MOST_OVER:
+        if total + size > self._limit * MAX_OVERSHOOT:
             return False
         used = self._used.get(source, 0)
         return not used or used + size <= self._limit // len(self._used)
 
     def take(self, source: str, size: int) -> None:
-        """They are sent."""
+        """Count a request that has been sent."""
         self.total += size
         self._used[source] = self._used.get(source, 0) + size
 
-    def give_back(self, source: str, size: int) -> None:
-        """They are answered."""
+    def release(self, source: str, size: int) -> None:
+        """Stop counting a request whose response has arrived."""
         self.total -= size
         left = self._used[source] - size
         if left:

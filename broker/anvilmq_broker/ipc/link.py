@@ -1,8 +1,7 @@
-"""The Broker seam: what gateways see of the engine, over a socket or in the same process, and its frames.
+"""The protocol between the gateways and the engine.
 
-A frame is a 4-byte big-endian length and msgpack `[call, body]`, at most 20 MiB; the body's tag says what it is. A call
-numbers its answer; 0 = no answer is wanted, and stands on every notice. The engine's end is `link_server`, the gateway's
-`link_client`. Hot file: terse on purpose.
+A frame is a 4-byte big-endian length followed by the MessagePack array `[call, body]`. The body's tag identifies its
+type. A response carries the call number of its request. Call number 0 marks a one-way message, such as a notice.
 """
 
 from __future__ import annotations
@@ -19,15 +18,15 @@ from anvilmq_broker.domain import backoff, commands, errors
 
 
 class EngineLost(Exception):
-    """The engine went away with the call open; its outcome is unknown. Callers answer UNAVAILABLE/NOT_READY."""
+    """The connection to the engine was lost, so the call's outcome is unknown. Clients receive NOT_READY."""
 
 
 class BuildMismatch(EngineLost):
-    """The engine is of another build than this gateway: they would misread each other."""
+    """The engine and the gateway are from different builds with incompatible message formats."""
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag=190):
-    """What the engine says of itself at connect. schema_hash: of the commands module; another one is refused."""
+    """The engine's first message on a connection. The gateway disconnects if `schema_hash` differs from its own."""
 
     schema_hash: str
     instance_id: str
@@ -38,13 +37,13 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=190):
 
 
 class Forget(msgspec.Struct, frozen=True, array_like=True, tag=90):
-    """Nobody waits for the answer to this call any more; a command already taken is carried out all the same."""
+    """Reports that a call was cancelled. A command that the engine has already received is still executed."""
 
     call: int
 
 
 class Backlog(msgspec.Struct, frozen=True, array_like=True, tag=91):
-    """Whether so much waits in the gateway for this session's worker to read that it should be sent no further job."""
+    """Reports whether the gateway's send buffer for a session is full. A full session receives no more jobs."""
 
     session: int
     full: bool
@@ -54,39 +53,46 @@ SessionMessage = commands.SessionMessage | Backlog
 
 
 class Broker(Protocol):
-    """The engine as a gateway uses it, on the gateway's asyncio loop."""
+    """The interface through which a gateway calls the engine."""
 
     hello: Hello
 
     async def submit(self, command: commands.Command | commands.DrainWorker, source: str = "") -> commands.Outcome:
-        """The outcome, after the commit; `Rejection` is a value (OVERLOADED when too much is unanswered).
+        """Execute a command and return its outcome after the commit.
 
-        source: who sends, such as a client's connection; each has its share of the bound on unanswered adds.
+        Rejections, including OVERLOADED, are returned rather than raised. Cancelling the call does not undo the
+        command, but jobs claimed without a claim ID are requeued.
 
-        Cancelling the wait does not undo the command, but what a Claim started meanwhile goes back uncounted.
-        Raises EngineLost.
+        Args:
+            command: The command to execute.
+            source: Identifies the client connection, so that the in-flight limit can be shared fairly.
+
+        Raises:
+            EngineLost: The connection was lost before the response arrived.
         """
 
     def ask(self, command: commands.Command, source: str = "") -> asyncio.Future[commands.Outcome]:
-        """`submit` for streams: a future instead of a task, of the outcome, or of EngineLost.
+        """Like `submit`, but send the command immediately and return a future.
 
-        Commands, and messages of `attach`, reach the engine in the order of these calls.
+        Messages sent with `ask` and `attach` reach the engine in the order of the calls.
         """
 
     async def query(self, query: commands.Query) -> commands.Answer:
-        """Committed state only. Raises EngineLost."""
+        """Run a query against committed state. Raises EngineLost if the connection is lost."""
 
     def attach(self, message: SessionMessage, on_notice: Callable[[commands.Notice], None] | None = None) -> None:
-        """Send a session's message, in order with other messages. OpenSession brings the receiver of its notices,
-        called on the loop until the session is closed or ended; commands.Settle and Renew of a session go by submit.
-        When the engine is lost every receiver is given `SessionEnded(session, "NOT_READY")`."""
+        """Send a one-way session message.
+
+        OpenSession requires `on_notice`, which is called with each notice until the session ends. If the connection is
+        lost, it receives `SessionEnded` with the reason NOT_READY.
+        """
 
 
 Message = commands.Command | commands.Query | SessionMessage | commands.DrainWorker | Forget
 Reply = commands.Outcome | commands.Answer | commands.Notice | Hello
 
 MAX_FRAME_BYTES: Final = 20 * 1024 * 1024
-MAX_UNANSWERED_BYTES: Final = 8 * 1024 * 1024
+MAX_IN_FLIGHT_BYTES: Final = 8 * 1024 * 1024
 LENGTH: Final = struct.Struct(">I")
 
 _encoder: Final = msgspec.msgpack.Encoder()
@@ -95,48 +101,48 @@ _replies: Final = msgspec.msgpack.Decoder(tuple[int, Reply])
 
 
 class FrameTooLarge(ValueError):
-    """A frame above MAX_FRAME_BYTES; nothing was sent."""
+    """The message exceeds MAX_FRAME_BYTES and was not sent."""
 
 
-class Breach(Exception):
-    """The peer sent what is no frame of this build: the connection is of no further use."""
+class ProtocolError(Exception):
+    """The peer sent an invalid frame, so the connection must be closed."""
 
 
 def encode(call: int, body: Message | Reply) -> bytes:
-    """One frame, its length included. Raises FrameTooLarge."""
+    """Encode a message as a length-prefixed frame. Raises FrameTooLarge if it does not fit."""
     payload = _encoder.encode((call, body))
     if len(payload) > MAX_FRAME_BYTES:
-        raise FrameTooLarge(f"a frame of {len(payload)} bytes; at most {MAX_FRAME_BYTES} fit")
+        raise FrameTooLarge(f"a message of {len(payload)} bytes exceeds the limit of {MAX_FRAME_BYTES}")
     return LENGTH.pack(len(payload)) + payload
 
 
-def encode_answer(call: int, answer: Reply) -> bytes:
-    """One frame of an answer; of a refusal in its place when it is too large for a frame."""
+def encode_response(call: int, response: Reply) -> bytes:
+    """Encode a response, replacing it with a BATCH_TOO_LARGE rejection if it does not fit in a frame."""
     try:
-        return encode(call, answer)
+        return encode(call, response)
     except FrameTooLarge as error:
-        told = f"the answer would be {error}; ask for less at once"
-        return encode(call, errors.Rejection("BATCH_TOO_LARGE", told, metadata={"unit": "bytes"}))
+        detail = f"the response is too large ({error}); request fewer items"
+        return encode(call, errors.Rejection("BATCH_TOO_LARGE", detail, metadata={"unit": "bytes"}))
 
 
 def decode_message(payload: bytes) -> tuple[int, Message]:
-    """What a gateway sent. Raises Breach."""
+    """Decode a frame from a gateway. Raises ProtocolError if it is invalid."""
     try:
         return _messages.decode(payload)
     except msgspec.DecodeError as error:
-        raise Breach(str(error)) from error
+        raise ProtocolError(str(error)) from error
 
 
 def decode_reply(payload: bytes) -> tuple[int, Reply]:
-    """What the engine sent. Raises Breach."""
+    """Decode a frame from the engine. Raises ProtocolError if it is invalid."""
     try:
         return _replies.decode(payload)
     except msgspec.DecodeError as error:
-        raise Breach(str(error)) from error
+        raise ProtocolError(str(error)) from error
 
 
 class Splitter:
-    """Cuts a stream of bytes into the payloads of frames."""
+    """Splits a byte stream into frame payloads."""
 
     __slots__ = ("_buffer",)
 
@@ -144,7 +150,7 @@ class Splitter:
         self._buffer = bytearray()
 
     def feed(self, data: bytes | memoryview) -> list[bytes]:
-        """The payloads that are complete now. Raises Breach at a length that no frame has."""
+        """Buffer the data and return all complete payloads. Raises ProtocolError if a frame is too long."""
         buffer = self._buffer
         buffer += data
         payloads: list[bytes] = []
@@ -152,7 +158,7 @@ class Splitter:
         while end - start >= 4:
             (length,) = LENGTH.unpack_from(buffer, start)
             if length > MAX_FRAME_BYTES:
-                raise Breach(f"a frame of {length} bytes; at most {MAX_FRAME_BYTES} fit")
+                raise ProtocolError(f"a message of {length} bytes exceeds the limit of {MAX_FRAME_BYTES}")
             if end - start - 4 < length:
                 break
             payloads.append(bytes(memoryview(buffer)[start + 4 : start + 4 + length]))
@@ -163,7 +169,7 @@ class Splitter:
 
 
 def schema_hash() -> str:
-    """A digest of every struct that goes over the link; equal only for builds that understand each other."""
+    """Return a digest of the message definitions, which is used to detect incompatible builds."""
     digest = hashlib.sha256()
     for module in (backoff, errors, commands):
         for name, value in sorted(vars(module).items()):

@@ -1,4 +1,4 @@
-"""How a child process (the engine, a gateway) reports to its supervisor; carried out by app/children.py."""
+"""The interface through which the engine and the gateways report to the supervisor. See app/control.py."""
 
 from __future__ import annotations
 
@@ -8,43 +8,43 @@ from anvilmq_broker.metrics import Snapshot
 
 
 class Handler(Protocol):
-    """What a child does when the supervisor speaks."""
+    """Handles requests from the supervisor."""
 
     def snapshot(self) -> Snapshot:
-        """What was counted so far."""
+        """Return the process's current metrics."""
 
     def stop(self, grace_ms: int) -> None:
-        """Begin to stop; returns at once. grace_ms 0: the supervisor is gone, leave now."""
+        """Begin shutting down without blocking. A grace period of 0 means that the supervisor has exited."""
 
 
 class Reporter(Protocol):
-    """The child's end of the line to its supervisor. Nothing here blocks.
+    """A child process's non-blocking connection to the supervisor.
 
-    Put `fileno()` into the selector or event loop of the process, call `readable()` when it can be read, and `flush()`
-    when it can be written while `unsent` is true.
+    Register `fileno()` with a selector or event loop. Call `readable()` when it is readable. While `unsent` is true,
+    call `flush()` when it is writable.
     """
 
     @property
     def unsent(self) -> bool:
-        """Whether something waits for room in the socket."""
+        """Whether there is buffered output."""
 
     def fileno(self) -> int:
-        """For a selector."""
+        """Return the socket's file descriptor."""
 
     def serve(self, handler: Handler) -> None:
-        """From now on `readable` answers with the help of this handler."""
+        """Set the handler for the supervisor's requests."""
 
     def readable(self) -> None:
-        """Read and answer what the supervisor said."""
+        """Read and handle the supervisor's pending requests."""
 
     def flush(self) -> None:
-        """Send as much as there is room for."""
+        """Write as much buffered output as the socket accepts."""
 
     def ready(self, *, serving: bool = True, facts: dict[str, str] | None = None) -> None:
-        """Serving. A gateway says so again whenever that changes: it has lost its engine, or has found it again.
+        """Report that the process has started, optionally with details about its configuration.
 
-        facts: what the supervisor prints at start.
+        A gateway calls this again whenever it loses or regains its connection to the engine.
         """
 
     def stopping(self) -> None:
-        """On the way out in good order."""
+        """Report that the process is shutting down cleanly."""

@@ -1,7 +1,7 @@
-"""The engine's end of the link: peers, their complete frames taken round robin, their answers sent once a turn.
+"""The engine's side of the gateway connections.
 
-Two hubs, one code path: `SocketHub` waits in a selector over a Unix socket, `InprocHub` is fed by brokers of the same
-process. A hub never decodes. Hot file: terse on purpose.
+A hub buffers incoming frames, hands them to the engine round robin, and sends the responses once per loop iteration. It
+never decodes them. `SocketHub` uses a Unix socket, and `InprocHub` serves clients in the same process.
 """
 
 from __future__ import annotations
@@ -21,56 +21,56 @@ from anvilmq_broker.ipc import link
 from anvilmq_broker.ipc.reporting import Reporter
 
 READ_BYTES: Final = 1 << 20
-"""Read at once from one peer, so that none keeps the loop from the others."""
-HELD_BYTES: Final = link.MAX_UNANSWERED_BYTES
-"""Complete frames held of one peer; the rest gathers in its socket."""
+"""Maximum size of one read, so that a single peer cannot monopolize the loop."""
+MAX_BUFFERED_BYTES: Final = link.MAX_IN_FLIGHT_BYTES
+"""Maximum buffered input per peer. Further input stays in the socket."""
 CONGESTED_BYTES: Final = 8 << 20
-"""Unsent bytes of a peer above which its workers are given no further job."""
+"""A peer's workers receive no more jobs while its buffered output exceeds this size."""
 _UCRED: Final = struct.Struct("3i")
 
 
 class Peer:
-    """One gateway. `closed`: it is gone; frames that had arrived whole may still be taken."""
+    """The buffers for one gateway connection. Complete frames can still be read after it closes."""
 
-    __slots__ = ("_held", "_out", "_unsent", "closed", "frames", "id")
+    __slots__ = ("_buffered", "_out", "_unsent", "closed", "frames", "id")
 
     def __init__(self, id: int) -> None:
         self.id = id
         self.frames: deque[bytes] = deque()
         self.closed = False
-        self._held = 0
+        self._buffered = 0
         self._out: list[bytes] = []
         self._unsent = 0
 
     @property
     def congested(self) -> bool:
-        """Whether so much waits for the peer to read that it should be sent nothing new."""
+        """Whether the output buffer is over its limit."""
         return self._unsent > CONGESTED_BYTES
 
     @property
     def full(self) -> bool:
-        """Whether as many frames are held as may be."""
-        return self._held >= HELD_BYTES
+        """Whether the input buffer has reached its limit."""
+        return self._buffered >= MAX_BUFFERED_BYTES
 
     def hold(self, payload: bytes) -> None:
-        """A complete frame has arrived."""
+        """Buffer a received frame."""
         self.frames.append(payload)
-        self._held += len(payload)
+        self._buffered += len(payload)
 
     def pop(self) -> bytes:
-        """The oldest held frame."""
+        """Remove and return the oldest received frame."""
         payload = self.frames.popleft()
-        self._held -= len(payload)
+        self._buffered -= len(payload)
         return payload
 
     def send(self, frame: bytes) -> None:
-        """Queue a frame; the hub sends what has gathered when the turn ends."""
+        """Queue a frame to be sent when the hub is flushed."""
         if not self.closed:
             self._out.append(frame)
             self._unsent += len(frame)
 
     def gather(self) -> bytes:
-        """Everything queued, as one piece."""
+        """Remove the queued frames and return them as one byte string."""
         out = self._out
         data = out[0] if len(out) == 1 else b"".join(out)
         out.clear()
@@ -78,16 +78,16 @@ class Peer:
 
     @property
     def queued(self) -> bool:
-        """Whether a frame was queued since the last gather."""
+        """Whether any frames have been queued since the last call to `gather`."""
         return bool(self._out)
 
     def sent(self, count: int) -> None:
-        """So many of the unsent bytes have left."""
+        """Record that `count` bytes have been written to the connection."""
         self._unsent -= count
 
 
 class Hub:
-    """The peers of an engine. `lost` gathers those that are gone until the engine has taken note."""
+    """The engine's set of gateway connections. Disconnected peers are added to `lost` for the engine to clean up."""
 
     def __init__(self) -> None:
         self._peers: deque[Peer] = deque()
@@ -95,27 +95,24 @@ class Hub:
         self.lost: list[Peer] = []
 
     def poll(self, wait_ms: float | None) -> None:
-        """Wait for a frame at most wait_ms (None: without end; 0: not at all) and take in what has arrived."""
         raise NotImplementedError
 
     def flush(self) -> None:
-        """Send what the turn has queued."""
+        """Send all queued frames."""
         raise NotImplementedError
 
     def drop(self, peer: Peer) -> None:
-        """End the connection of a peer."""
         raise NotImplementedError
 
     def close(self) -> None:
-        """End all connections; safe twice."""
         raise NotImplementedError
 
     def pending(self) -> bool:
-        """Whether a complete frame waits."""
+        """Return whether any peer has a complete frame buffered."""
         return any(peer.frames for peer in self._peers)
 
     def take(self) -> tuple[Peer, bytes] | None:
-        """The next frame, peers taking turns; None when none waits."""
+        """Return the next frame and its sender in round-robin order, or None if there are no frames."""
         peers = self._peers
         for _ in range(len(peers)):
             peer = peers[0]
@@ -140,23 +137,28 @@ class Hub:
 
 
 class _SocketPeer(Peer):
-    """left: what the socket had no room for, in order."""
+    """A peer connected by a socket. `unwritten` holds the output that the socket has not accepted yet."""
 
-    __slots__ = ("events", "left", "sock", "splitter")
+    __slots__ = ("events", "sock", "splitter", "unwritten")
 
     def __init__(self, id: int, sock: socket.socket) -> None:
         super().__init__(id)
         self.sock = sock
         self.splitter = link.Splitter()
-        self.left: deque[memoryview] = deque()
+        self.unwritten: deque[memoryview] = deque()
         self.events = selectors.EVENT_READ
 
 
 class SocketHub(Hub):
-    """Listens on a Unix socket. A peer of another user is turned away; each other one is greeted with `hello`.
+    """Accepts connections on a Unix socket from processes of the same user.
 
-    path: in a folder that only this user can enter. reporter: the line to the supervisor, watched beside the peers.
-    Raises OSError when the path cannot be bound.
+    Args:
+        path: The socket's path, in a directory that only the current user can access.
+        hello: The frame to send to each new peer.
+        reporter: The connection to the supervisor, which is polled together with the peers.
+
+    Raises:
+        OSError: The socket cannot be bound.
     """
 
     def __init__(self, path: Path, hello: bytes, reporter: Reporter | None = None) -> None:
@@ -174,7 +176,7 @@ class SocketHub(Hub):
         self._buffer = memoryview(bytearray(READ_BYTES))
 
     def poll(self, wait_ms: float | None) -> None:
-        """Wait for a frame at most wait_ms (None: without end; 0: not at all) and take in what has arrived."""
+        """Wait up to `wait_ms` for input and buffer it. None waits indefinitely."""
         self._rearm()
         for key, events in self._selector.select(None if wait_ms is None else wait_ms / 1000):
             target = key.data
@@ -189,13 +191,12 @@ class SocketHub(Hub):
                 self._serve(target, events)
 
     def flush(self) -> None:
-        """Send what the turn has queued, each peer's in one call."""
+        """Send all queued frames, using one write per peer."""
         for peer in list(self._sockets.values()):
             if peer.queued:
                 self._send(peer)
 
     def drop(self, peer: Peer) -> None:
-        """End the connection of a peer."""
         assert isinstance(peer, _SocketPeer)
         if self._sockets.pop(peer.id, None) is not None:
             if peer.events:
@@ -204,7 +205,7 @@ class SocketHub(Hub):
         self._mark_lost(peer)
 
     def close(self) -> None:
-        """End all connections and remove the socket; safe twice."""
+        """Close all connections and remove the socket file. This is idempotent."""
         for peer in list(self._sockets.values()):
             self.drop(peer)
         with contextlib.suppress(KeyError, ValueError):
@@ -234,7 +235,7 @@ class SocketHub(Hub):
             payloads = peer.splitter.feed(self._buffer[:count])
         except BlockingIOError:
             return
-        except (OSError, link.Breach):
+        except (OSError, link.ProtocolError):
             count, payloads = 0, []
         for payload in payloads:
             peer.hold(payload)
@@ -242,29 +243,29 @@ class SocketHub(Hub):
             self.drop(peer)
 
     def _send(self, peer: _SocketPeer) -> None:
-        peer.left.append(memoryview(peer.gather()))
-        if len(peer.left) == 1:
+        peer.unwritten.append(memoryview(peer.gather()))
+        if len(peer.unwritten) == 1:
             self._write(peer)
 
     def _write(self, peer: _SocketPeer) -> None:
-        left = peer.left
+        unwritten = peer.unwritten
         try:
-            while left:
-                count = peer.sock.send(left[0])
+            while unwritten:
+                count = peer.sock.send(unwritten[0])
                 peer.sent(count)
-                if count < len(left[0]):
-                    left[0] = left[0][count:]
+                if count < len(unwritten[0]):
+                    unwritten[0] = unwritten[0][count:]
                     return
-                left.popleft()
+                unwritten.popleft()
         except BlockingIOError:
             return
         except OSError:
             self.drop(peer)
 
     def _rearm(self) -> None:
-        """Read from peers that may send more, write to those that have not read all; costs nothing when all is as it was."""
+        """Update the selector to read from peers with buffer space and to write to peers with pending output."""
         for peer in self._sockets.values():
-            wanted = (0 if peer.full else selectors.EVENT_READ) | (selectors.EVENT_WRITE if peer.left else 0)
+            wanted = (0 if peer.full else selectors.EVENT_READ) | (selectors.EVENT_WRITE if peer.unwritten else 0)
             if wanted != peer.events:
                 _change(self._selector, peer.sock, peer.events, wanted, peer)
                 peer.events = wanted
@@ -283,7 +284,7 @@ class SocketHub(Hub):
 
 
 class InprocPeer(Peer):
-    """A broker of the same process. receive: takes the bytes of the engine's frames, on the caller's loop."""
+    """A peer in the same process. `receive` is called with the engine's output."""
 
     __slots__ = ("receive", "splitter")
 
@@ -294,7 +295,7 @@ class InprocPeer(Peer):
 
 
 class InprocHub(Hub):
-    """Frames handed over in memory. wake: called when a frame has arrived and the engine should take a step."""
+    """Exchanges frames in memory. `wake` is called when input arrives, so that the engine can run."""
 
     def __init__(self, hello: bytes, wake: Callable[[], None]) -> None:
         super().__init__()
@@ -303,7 +304,7 @@ class InprocHub(Hub):
         self._inproc: dict[int, InprocPeer] = {}
 
     def connect(self, receive: Callable[[bytes], None]) -> InprocPeer:
-        """A new peer; it is greeted at once."""
+        """Add a peer and send it the Hello frame."""
         peer = InprocPeer(self._id(), receive)
         self._inproc[peer.id] = peer
         self._admit(peer)
@@ -311,16 +312,15 @@ class InprocHub(Hub):
         return peer
 
     def feed(self, peer: InprocPeer, data: bytes) -> None:
-        """Bytes from a broker."""
+        """Buffer input from a peer and wake the engine."""
         for payload in peer.splitter.feed(data):
             peer.hold(payload)
         self._wake()
 
     def poll(self, wait_ms: float | None) -> None:
-        """Frames arrive by `feed`: there is nothing to wait for."""
+        """Do nothing, because input arrives through `feed`."""
 
     def flush(self) -> None:
-        """Hand over what the turn has queued."""
         for peer in list(self._inproc.values()):
             if peer.queued:
                 data = peer.gather()
@@ -328,14 +328,14 @@ class InprocHub(Hub):
                 peer.receive(data)
 
     def drop(self, peer: Peer) -> None:
-        """End the connection of a peer."""
+        """Close a peer's connection."""
         assert isinstance(peer, InprocPeer)
         if self._inproc.pop(peer.id, None) is not None:
             peer.receive(b"")
         self._mark_lost(peer)
 
     def close(self) -> None:
-        """End all connections; safe twice."""
+        """Close all connections. This is idempotent."""
         for peer in list(self._inproc.values()):
             self.drop(peer)
 
@@ -351,7 +351,7 @@ def _listen(path: Path) -> socket.socket:
 
 
 def _same_user(sock: socket.socket) -> bool:
-    """Linux tells who is at the other end; elsewhere the folder's mode has to do."""
+    """Check the peer's user ID on Linux. Other systems rely on the permissions of the socket's directory."""
     if sys.platform != "linux":
         return True
     _, uid, _ = _UCRED.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))

@@ -9,7 +9,18 @@ import msgspec
 import pytest
 
 from anvilmq_broker.app import settings as app_settings
-from anvilmq_broker.app.control import Ask, Fatal, FromChild, Line, Ready, Start, Stop, Stopping, ToChild, Told
+from anvilmq_broker.app.control import (
+    ControlChannel,
+    Fatal,
+    FromChild,
+    Ping,
+    Pong,
+    Ready,
+    Start,
+    Stop,
+    Stopping,
+    ToChild,
+)
 from anvilmq_broker.metrics import Counter, Snapshot
 
 
@@ -53,13 +64,13 @@ class Child:
 
 
 @pytest.fixture
-def ends() -> Iterator[tuple[Supervisor, Line]]:
+def ends() -> Iterator[tuple[Supervisor, ControlChannel]]:
     """Both ends of a line."""
-    ours, theirs = socket.socketpair()
-    supervisor, line = Supervisor(ours), Line(theirs)
-    yield supervisor, line
+    parent_socket, child_socket = socket.socketpair()
+    supervisor, channel = Supervisor(parent_socket), ControlChannel(child_socket)
+    yield supervisor, channel
     supervisor.close()
-    line.close()
+    channel.close()
 
 
 def _start() -> Start:
@@ -67,81 +78,81 @@ def _start() -> Start:
     return Start("gateway", 1, settings, "/tmp/engine.sock", "127.0.0.1", 50051)
 
 
-def test_a_child_is_started_with_all_settings(ends: tuple[Supervisor, Line]) -> None:
-    supervisor, line = ends
-    supervisor.say(_start(), Ask(1))
-    assert line.receive_start() == _start()
+def test_a_child_is_started_with_all_settings(ends: tuple[Supervisor, ControlChannel]) -> None:
+    supervisor, channel = ends
+    supervisor.say(_start(), Ping(1))
+    assert channel.receive_start() == _start()
     assert _start().process == "gateway-1"
 
 
-def test_what_came_with_the_start_is_not_lost(ends: tuple[Supervisor, Line]) -> None:
-    supervisor, line = ends
-    supervisor.say(_start(), Ask(1), Stop(5_000))
-    line.receive_start()
+def test_what_came_with_the_start_is_not_lost(ends: tuple[Supervisor, ControlChannel]) -> None:
+    supervisor, channel = ends
+    supervisor.say(_start(), Ping(1), Stop(5_000))
+    channel.receive_start()
     child = Child([])
-    line.serve(child)
-    assert supervisor.hear() == Told(1)
+    channel.serve(child)
+    assert supervisor.hear() == Pong(1)
     assert child.stops == [5_000]
 
 
-def test_a_child_tells_how_it_is_and_what_it_counted(ends: tuple[Supervisor, Line]) -> None:
-    supervisor, line = ends
+def test_a_child_tells_how_it_is_and_what_it_counted(ends: tuple[Supervisor, ControlChannel]) -> None:
+    supervisor, channel = ends
     supervisor.say(_start())
-    line.receive_start()
+    channel.receive_start()
     counter = Counter("c_total", "Counts.", "queue")
     counter.add(("mail",), 3)
-    line.serve(Child([counter.family()]))
-    line.ready(facts={"store": "memory"})
-    line.ready(serving=False)
-    supervisor.say(Ask(1), Ask(2, metrics=True))
-    line.readable()
-    line.stopping()
+    channel.serve(Child([counter.family()]))
+    channel.ready(facts={"store": "memory"})
+    channel.ready(serving=False)
+    supervisor.say(Ping(1), Ping(2, metrics=True))
+    channel.readable()
+    channel.stopping()
     assert [supervisor.hear() for _ in range(5)] == [
         Ready(facts={"store": "memory"}),
         Ready(serving=False),
-        Told(1),
-        Told(2, [counter.family()]),
+        Pong(1),
+        Pong(2, [counter.family()]),
         Stopping(),
     ]
 
 
-def test_more_than_the_socket_takes_follows_as_room_comes(ends: tuple[Supervisor, Line]) -> None:
-    supervisor, line = ends
+def test_more_than_the_socket_takes_follows_as_room_comes(ends: tuple[Supervisor, ControlChannel]) -> None:
+    supervisor, channel = ends
     supervisor.say(_start())
-    line.receive_start()
-    line.ready(facts={"long": "x" * 5_000_000})
-    assert line.unsent
+    channel.receive_start()
+    channel.ready(facts={"long": "x" * 5_000_000})
+    assert channel.unsent
     supervisor._sock.setblocking(False)
     received = b""
-    while line.unsent or not received.endswith(b"\n"):
+    while channel.unsent or not received.endswith(b"\n"):
         received += supervisor._sock.recv(1 << 20)
-        line.flush()
+        channel.flush()
     assert len(received) > 5_000_000
 
 
-def test_last_words_arrive(ends: tuple[Supervisor, Line]) -> None:
-    supervisor, line = ends
+def test_last_words_arrive(ends: tuple[Supervisor, ControlChannel]) -> None:
+    supervisor, channel = ends
     supervisor.say(_start())
-    line.receive_start()
-    line.fatal("lock_held", "another broker holds the folder")
-    line.close()
+    channel.receive_start()
+    channel.fatal("lock_held", "another broker holds the folder")
+    channel.close()
     assert supervisor.hear() == Fatal("lock_held", "another broker holds the folder")
 
 
-def test_a_supervisor_that_is_gone_stops_the_child_at_once(ends: tuple[Supervisor, Line]) -> None:
-    supervisor, line = ends
+def test_a_supervisor_that_is_gone_stops_the_child_at_once(ends: tuple[Supervisor, ControlChannel]) -> None:
+    supervisor, channel = ends
     supervisor.say(_start())
-    line.receive_start()
+    channel.receive_start()
     child = Child([])
-    line.serve(child)
+    channel.serve(child)
     supervisor.close()
-    line.readable()
-    line.ready()
+    channel.readable()
+    channel.ready()
     assert child.stops == [0]
 
 
-def test_a_child_without_a_supervisor_does_not_start(ends: tuple[Supervisor, Line]) -> None:
-    supervisor, line = ends
+def test_a_child_without_a_supervisor_does_not_start(ends: tuple[Supervisor, ControlChannel]) -> None:
+    supervisor, channel = ends
     supervisor.close()
     with pytest.raises(EOFError):
-        line.receive_start()
+        channel.receive_start()

@@ -40,8 +40,8 @@ async def add(inproc: Inproc, **fields: Any) -> Any:
 
 
 async def state(inproc: Inproc, job_id: str) -> Any:
-    answer: Any = await inproc.unary(f"{JOBS}GetJob", job_service_pb2.GetJobRequest(job_id=job_id))
-    return answer.job.state
+    response: Any = await inproc.unary(f"{JOBS}GetJob", job_service_pb2.GetJobRequest(job_id=job_id))
+    return response.job.state
 
 
 class Frames:
@@ -173,5 +173,5 @@ async def test_a_stopped_broker_ends_its_streams() -> None:
         await anext(answers)
         await inproc.stop()
         with pytest.raises(Failure) as caught:
-            _ = [answer async for answer in answers]
+            _ = [response async for response in answers]
         assert caught.value.status.code == 14

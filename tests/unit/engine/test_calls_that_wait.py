@@ -198,8 +198,8 @@ async def test_an_answer_to_a_claim_is_cut_at_four_mebibytes_and_the_rest_stays_
         for number in range(5):
             await rig.add(bundles.new_job(data=bytes([number]) * 1_500_000))
         got = [_deliveries(await rig.broker.submit(_claim(5, claim_id=f"c{n}"))) for n in range(3)]
-        assert [[one.data[0] for one in answer] for answer in got] == [[0, 1], [2, 3], [4]]
-        assert all(one.starts == 1 for answer in got for one in answer)
+        assert [[one.data[0] for one in response] for response in got] == [[0, 1], [2, 3], [4]]
+        assert all(one.starts == 1 for response in got for one in response)
 
 
 async def test_the_same_cut_holds_for_a_claim_that_waited() -> None:

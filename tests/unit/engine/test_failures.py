@@ -209,8 +209,8 @@ async def test_below_the_floor_adds_are_refused_without_a_statement() -> None:
         outcome = refused(await rig.broker.submit(commands.AddJobs([bundles.new_job()])))
         assert outcome.reason == "STORAGE_FULL"
         assert store.began == 0
-        answer = await rig.broker.submit(commands.CancelJob(commands.JobRef(1, 1)))
-        assert refused(answer).reason == "JOB_NOT_FOUND"
+        response = await rig.broker.submit(commands.CancelJob(commands.JobRef(1, 1)))
+        assert refused(response).reason == "JOB_NOT_FOUND"
 
 
 async def test_an_idle_engine_executes_no_statement() -> None:
@@ -243,8 +243,8 @@ async def test_retention_acts_on_an_idle_queue() -> None:
         ref = await rig.add_one()
         await rig.settle(bundles.complete(worker.deliveries[0]))
         await rig.engine.advance(24 * 3_600_000 + 60_000)
-        answer = await rig.broker.query(commands.GetJob(ref))
-        assert refused(answer).reason == "JOB_NOT_FOUND"
+        response = await rig.broker.query(commands.GetJob(ref))
+        assert refused(response).reason == "JOB_NOT_FOUND"
 
 
 class VerboseStore(MemoryStore):

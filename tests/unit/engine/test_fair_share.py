@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from anvilmq_broker.ipc.fair_share import MOST_OVER, FairShare
+from anvilmq_broker.ipc.fair_share import MAX_OVERSHOOT, FairShare
 
 
 def _flood(share: FairShare, source: str, size: int) -> int:
@@ -29,14 +29,14 @@ def test_one_that_floods_is_refused_and_nobody_else_is() -> None:
     assert share.admits("b", 5)
     assert not share.admits("b", 6)
     assert not share.admits("flood", 1)
-    share.give_back("flood", 80)
+    share.release("flood", 80)
     assert share.admits("flood", 5)
 
 
 def test_what_is_answered_is_free_again_for_all() -> None:
     share = FairShare(100)
     assert _flood(share, "a", 10) == 100
-    share.give_back("a", 100)
+    share.release("a", 100)
     assert share.total == 0
     assert _flood(share, "b", 10) == 100
 
@@ -53,4 +53,4 @@ def test_very_many_together_are_bounded_all_the_same() -> None:
     for number in range(1_000):
         if share.admits(f"s{number}", 90):
             share.take(f"s{number}", 90)
-    assert share.total <= 100 * MOST_OVER
+    assert share.total <= 100 * MAX_OVERSHOOT

@@ -134,8 +134,8 @@ async def test_cancelling_an_active_job_tells_its_worker_at_once_and_at_every_re
     async with Rig() as rig:
         worker = await rig.working(credit=1)
         ref = await rig.add_one()
-        answer = await rig.broker.submit(commands.CancelJob(ref, "wrong tenant"))
-        assert answer == commands.CancelledJob(State.ACTIVE, True)
+        response = await rig.broker.submit(commands.CancelJob(ref, "wrong tenant"))
+        assert response == commands.CancelledJob(State.ACTIVE, True)
         await rig.engine.settle()
         expected = (InterruptCause.CANCEL_REQUESTED, "wrong tenant")
         assert [(one.cause, one.reason) for one in worker.interrupts] == [expected]

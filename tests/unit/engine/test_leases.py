@@ -67,7 +67,7 @@ def test_a_good_token_under_another_worker_moves_the_lease() -> None:
     leases = Leases(FakeClock())
     _held(leases, 1, worker_id="a")
     leases.renew(_ref(1), "b", 0)
-    assert leases.count_of("a") == 0
+    assert leases.count_held_by("a") == 0
     assert [lease.number for lease in leases.held_by("b")] == [1]
 
 
@@ -77,7 +77,7 @@ def test_an_ended_lease_is_forgotten_everywhere() -> None:
     assert leases.end("token-1") is not None
     assert leases.end("token-1") is None
     assert len(leases) == 0
-    assert leases.count_of("w") == 0
+    assert leases.count_held_by("w") == 0
     assert leases.pop_expired(60_000, 10) == []
     assert leases.next_ms() is None
 

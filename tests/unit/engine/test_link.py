@@ -117,8 +117,10 @@ async def test_connecting_to_nobody_fails_at_once(path: Path) -> None:
 
 async def test_many_calls_share_the_connection_and_each_gets_its_own_answer(engine: Echo, path: Path) -> None:
     broker = await SocketBroker.connect(path)
-    answers = await asyncio.gather(*(broker.submit(_add(*[b""] * n)) for n in range(1, 50)))
-    assert [answer.first_number for answer in answers if isinstance(answer, commands.AddedJobs)] == list(range(1, 50))
+    responses = await asyncio.gather(*(broker.submit(_add(*[b""] * n)) for n in range(1, 50)))
+    assert [response.first_number for response in responses if isinstance(response, commands.AddedJobs)] == list(
+        range(1, 50)
+    )
     await broker.close()
 
 
@@ -135,16 +137,16 @@ async def test_messages_of_one_connection_keep_their_order(engine: Echo, path: P
 
 async def test_a_frame_of_sixteen_mebibytes_passes(engine: Echo, path: Path) -> None:
     broker = await SocketBroker.connect(path)
-    answer = await broker.submit(_add(*[bytes(1 << 20)] * 16))
-    assert answer == commands.AddedJobs(16, 0)
+    response = await broker.submit(_add(*[bytes(1 << 20)] * 16))
+    assert response == commands.AddedJobs(16, 0)
     await broker.close()
 
 
 async def test_a_frame_that_no_link_carries_is_refused_and_nothing_is_sent(engine: Echo, path: Path) -> None:
     broker = await SocketBroker.connect(path)
-    answer = await broker.submit(_add(*[bytes(1 << 20)] * 21))
-    assert isinstance(answer, errors.Rejection)
-    assert answer.reason == "BATCH_TOO_LARGE"
+    response = await broker.submit(_add(*[bytes(1 << 20)] * 21))
+    assert isinstance(response, errors.Rejection)
+    assert response.reason == "BATCH_TOO_LARGE"
     assert await broker.submit(_add(b"")) == commands.AddedJobs(1, 0)
     await broker.close()
 
@@ -169,7 +171,7 @@ async def test_too_much_unanswered_refuses_adds_first_then_others_and_settlement
     open_calls += [asyncio.ensure_future(broker.submit(commands.Settle([settlement]))) for _ in range(4)]
     await asyncio.sleep(0)
     engine.silent.clear()
-    assert not any(isinstance(answer, errors.Rejection) for answer in await asyncio.gather(*open_calls))
+    assert not any(isinstance(response, errors.Rejection) for response in await asyncio.gather(*open_calls))
     assert isinstance(await broker.submit(_add(b"")), commands.AddedJobs)
     await broker.close()
 
@@ -245,8 +247,8 @@ def test_a_peer_that_does_not_read_is_congested_and_costs_the_others_nothing(pat
         hub.flush()
         assert peers[0].congested
         assert not peers[1].congested
-        greeting = len(link.encode(0, _HELLO))
-        assert len(quick.recv(greeting + 1, socket.MSG_WAITALL)) == greeting + 1
+        handshake = len(link.encode(0, _HELLO))
+        assert len(quick.recv(handshake + 1, socket.MSG_WAITALL)) == handshake + 1
         slow.setblocking(False)
         while peers[0].congested:
             slow.recv(1 << 20)
@@ -270,7 +272,7 @@ def test_peers_take_turns_and_one_that_sends_much_is_read_no_further_than_held(p
             hub.poll(0)
         first = hub._peers[0]
         assert first.full
-        assert first._held < server.HELD_BYTES + 2 * len(frame)
+        assert first._buffered < server.MAX_BUFFERED_BYTES + 2 * len(frame)
         calm.sendall(link.encode(2, _add(b"")))
         hub.poll(1_000)
         taken = [hub.take() for _ in range(3)]
@@ -290,7 +292,7 @@ def test_frames_come_whole_however_the_bytes_are_cut() -> None:
 
 @pytest.mark.parametrize("payload", [b"", b"\xc1", b"\x92\x01\x02", b"\x92\x01\x91\x7f"])
 def test_what_is_no_message_is_a_breach(payload: bytes) -> None:
-    with pytest.raises(link.Breach):
+    with pytest.raises(link.ProtocolError):
         link.decode_message(payload)
 
 
@@ -317,12 +319,12 @@ def test_every_message_and_reply_passes_the_link_unchanged() -> None:
 
 def test_an_answer_that_no_frame_could_hold_is_a_refusal() -> None:
     huge = commands.AddedJobs(1, 2, states=b"x" * (link.MAX_FRAME_BYTES + 1))
-    call, answer = link.decode_reply(link.encode_answer(7, huge)[4:])
-    assert isinstance(answer, errors.Rejection)
-    assert (call, answer.reason) == (7, "BATCH_TOO_LARGE")
+    call, response = link.decode_reply(link.encode_response(7, huge)[4:])
+    assert isinstance(response, errors.Rejection)
+    assert (call, response.reason) == (7, "BATCH_TOO_LARGE")
 
 
 def test_the_hash_of_the_structs_is_the_same_in_another_process() -> None:
-    code = "from anvilmq_broker.engine import link; print(link.schema_hash())"
+    code = "from anvilmq_broker.ipc import link; print(link.schema_hash())"
     out = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout
     assert out.strip() == link.schema_hash()

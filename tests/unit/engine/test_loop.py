@@ -9,7 +9,7 @@ import pytest
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.engine.loop import MAX_APPLY_MS, Engine
-from anvilmq_broker.engine.pruner import LOOK_AGAIN_MS
+from anvilmq_broker.engine.pruner import RECHECK_MS
 from anvilmq_broker.engine.telemetry import Telemetry
 from anvilmq_broker.ipc import link
 from anvilmq_broker.ipc.server import InprocHub, InprocPeer
@@ -51,16 +51,16 @@ class SleepyHub(InprocHub):
 class Bench:
     """An engine that is stepped by hand, and one peer."""
 
-    patience_ms = 0
+    linger_ms = 0
 
     def __init__(self, clock: FakeClock | None = None) -> None:
         self.clock = clock or FakeClock()
         self.hub = SleepyHub(self.clock)
         self.store = MemoryStore(rng=SeededRandom())
-        self.engine = Engine(self.store, self.hub, self.clock, Telemetry(), patience_ms=self.patience_ms)
+        self.engine = Engine(self.store, self.hub, self.clock, Telemetry(), linger_ms=self.linger_ms)
         self.engine.start(self.store.start())
         self._splitter = link.Splitter()
-        self.heard: list[tuple[int, link.Reply]] = []
+        self.resume: list[tuple[int, link.Reply]] = []
         self.peer: InprocPeer = self.hub.connect(self._hear)
 
     def say(self, message: link.Message, call: int = 0) -> None:
@@ -74,10 +74,10 @@ class Bench:
 
     def delivered(self) -> list[commands.Delivery]:
         """The jobs delivered so far."""
-        return [one for _, reply in self.heard if isinstance(reply, commands.Deliveries) for one in reply.deliveries]
+        return [one for _, reply in self.resume if isinstance(reply, commands.Deliveries) for one in reply.deliveries]
 
     def _hear(self, data: bytes) -> None:
-        self.heard += [link.decode_reply(payload) for payload in self._splitter.feed(data)]
+        self.resume += [link.decode_reply(payload) for payload in self._splitter.feed(data)]
 
 
 def test_all_that_has_arrived_is_one_batch() -> None:
@@ -85,8 +85,8 @@ def test_all_that_has_arrived_is_one_batch() -> None:
     for call in range(1, 6):
         bench.say(commands.AddJobs([bundles.new_job() for _ in range(10)]), call)
     bench.engine.step()
-    created = {reply.created_ms for _, reply in bench.heard if isinstance(reply, commands.AddedJobs)}
-    assert len(bench.heard) == 5
+    created = {reply.created_ms for _, reply in bench.resume if isinstance(reply, commands.AddedJobs)}
+    assert len(bench.resume) == 5
     assert len(created) == 1
     assert len(bench.store.export()["events"]) >= 50
 
@@ -96,10 +96,10 @@ def test_a_batch_ends_at_a_thousand_jobs_and_the_rest_comes_with_the_next() -> N
     for call in range(1, 8):
         bench.say(commands.AddJobs([bundles.new_job() for _ in range(300)]), call)
     bench.engine.step()
-    assert len(bench.heard) == 4
+    assert len(bench.resume) == 4
     assert bench.engine.wait_ms() == 0
     bench.engine.step()
-    assert len(bench.heard) == 7
+    assert len(bench.resume) == 7
 
 
 def test_a_batch_ends_when_its_time_is_over() -> None:
@@ -109,10 +109,10 @@ def test_a_batch_ends_when_its_time_is_over() -> None:
         bench.say(commands.AddJobs([bundles.new_job() for _ in range(256)]), call)
     clock.rush_ms = MAX_APPLY_MS
     bench.engine.step()
-    assert len(bench.heard) == 0
+    assert len(bench.resume) == 0
     clock.rush_ms = MAX_APPLY_MS - 1
     bench.engine.step()
-    assert len(bench.heard) == 1
+    assert len(bench.resume) == 1
 
 
 def test_adds_without_end_do_not_keep_workers_idle() -> None:
@@ -164,7 +164,7 @@ def test_a_peer_that_sends_what_is_no_message_is_dropped_and_the_others_are_serv
     bench.say(commands.AddJobs([bundles.new_job()]), 1)
     bench.engine.step()
     assert bad.closed
-    assert [call for call, _ in bench.heard] == [1]
+    assert [call for call, _ in bench.resume] == [1]
 
 
 def test_settlements_of_a_turn_free_slots_for_its_adds() -> None:
@@ -172,13 +172,13 @@ def test_settlements_of_a_turn_free_slots_for_its_adds() -> None:
     bench.worker(1)
     bench.say(commands.AddJobs([bundles.new_job(key="k", singleton=True)]), 1)
     bench.engine.step()
-    (started,) = [reply for _, reply in bench.heard if isinstance(reply, commands.Deliveries)]
+    (started,) = [reply for _, reply in bench.resume if isinstance(reply, commands.Deliveries)]
     bench.say(commands.AddJobs([bundles.new_job(key="k", singleton=True)]), 2)
     bench.say(commands.Settle([bundles.complete(started.deliveries[0])]), 3)
     bench.engine.step()
-    answer = dict(bench.heard)[2]
-    assert isinstance(answer, commands.AddedJobs)
-    assert answer.earlier == []
+    response = dict(bench.resume)[2]
+    assert isinstance(response, commands.AddedJobs)
+    assert response.earlier == []
 
 
 def test_leaves_that_arrive_as_a_parent_is_released_start_without_being_claimed(
@@ -213,7 +213,7 @@ def test_under_full_load_retention_keeps_pace_with_what_ends() -> None:
     own = bundles.policy(retain_completed_ms=0)
     most = 0
     for call in range(1, 60):
-        bench.heard.clear()
+        bench.resume.clear()
         bench.say(commands.AddCredit(1, [(1, 100)]))
         bench.say(commands.AddJobs([bundles.new_job(policy=own) for _ in range(100)]), call)
         bench.engine.step()
@@ -221,7 +221,7 @@ def test_under_full_load_retention_keeps_pace_with_what_ends() -> None:
         bench.clock.advance(20)
         most = max(most, bench.store.counts().get(("mail", State.COMPLETED), 0))
     # What ends between two looks, and while that goes.
-    assert most <= 100 * (LOOK_AGAIN_MS // 20 + 3)
+    assert most <= 100 * (RECHECK_MS // 20 + 3)
 
 
 @rule("1.8")

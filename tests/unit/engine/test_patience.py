@@ -7,20 +7,20 @@ import pytest
 from anvilmq_broker.domain import commands, errors
 from anvilmq_broker.domain.jobs import policies
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.engine.pruner import FIRST_LOOK_MS
+from anvilmq_broker.engine.pruner import FIRST_CHECK_MS
 from anvilmq_broker.store import protocol
 from tests.support import bundles
 from tests.support.rules import rule
 from tests.unit.engine.test_loop import Bench
 
-PATIENCE_MS = 5
+LINGER_MS = 5
 LEASE_MS = policies.DEFAULT.lease_ms
 
 
 class PatientBench(Bench):
     """An engine that waits, a worker, and one job that it runs."""
 
-    patience_ms = PATIENCE_MS
+    linger_ms = LINGER_MS
 
     def __init__(self) -> None:
         super().__init__()
@@ -36,20 +36,20 @@ class PatientBench(Bench):
     @property
     def running(self) -> commands.Delivery:
         """The first delivered job."""
-        (started, *_) = [reply for _, reply in self.heard if isinstance(reply, commands.Deliveries)]
+        (started, *_) = [reply for _, reply in self.resume if isinstance(reply, commands.Deliveries)]
         return started.deliveries[0]
 
     @property
     def is_answered(self) -> bool:
         """Whether the settlement is."""
-        return 2 in dict(self.heard)
+        return 2 in dict(self.resume)
 
 
 def test_a_completion_is_written_with_the_next_add() -> None:
     bench = PatientBench()
     bench.settle(bundles.complete(bench.running))
     assert not bench.is_answered
-    assert bench.engine.wait_ms() == PATIENCE_MS
+    assert bench.engine.wait_ms() == LINGER_MS
     bench.say(commands.AddJobs([bundles.new_job()]), 3)
     bench.engine.step()
     assert bench.is_answered
@@ -59,7 +59,7 @@ def test_a_completion_is_written_with_the_next_add() -> None:
 def test_a_completion_waits_for_its_time_and_no_longer() -> None:
     bench = PatientBench()
     bench.settle(bundles.complete(bench.running))
-    bench.clock.advance(PATIENCE_MS - 1)
+    bench.clock.advance(LINGER_MS - 1)
     bench.engine.step()
     assert not bench.is_answered
     bench.clock.advance(1)
@@ -99,7 +99,7 @@ def test_whoever_waits_for_the_result_has_it_at_once() -> None:
     bench.settle(bundles.complete(bench.running))
     assert bench.is_answered
     bench.engine.step()
-    assert isinstance(dict(bench.heard)[3], commands.JobFound)
+    assert isinstance(dict(bench.resume)[3], commands.JobFound)
 
 
 @pytest.mark.parametrize("child", [True, False])
@@ -111,7 +111,7 @@ def test_a_job_of_a_flow_is_written_at_once_since_its_parent_may_wait(child: boo
     bench.say(commands.AddFlows([nodes]), 3)
     bench.engine.step()
     assert len(bench.delivered()) == 2
-    (_, of_flow) = [reply for _, reply in bench.heard if isinstance(reply, commands.Deliveries)]
+    (_, of_flow) = [reply for _, reply in bench.resume if isinstance(reply, commands.Deliveries)]
     bench.settle(bundles.complete(of_flow.deliveries[0]))
     assert bench.is_answered
 
@@ -131,7 +131,7 @@ def test_a_completion_is_written_with_a_slice_of_retention() -> None:
     *_, short = bench.delivered()
     bench.say(commands.Settle([bundles.complete(short)]), 4)
     bench.engine.step()
-    bench.clock.advance(FIRST_LOOK_MS - 1)
+    bench.clock.advance(FIRST_CHECK_MS - 1)
     bench.settle(bundles.complete(bench.running))
     assert not bench.is_answered
     bench.clock.advance(1)
@@ -147,7 +147,7 @@ def test_a_lease_that_ran_out_is_not_forgotten_when_the_volume_has_no_room(monke
     bench.engine.step()
     bench.clock.advance(LEASE_MS - 1)
     bench.settle(bundles.complete(bench.running))
-    bench.clock.advance(PATIENCE_MS)
+    bench.clock.advance(LINGER_MS)
     begin, fulls = bench.store.begin, [errors.StorageFull("no room")]
 
     def full_once(now_ms: int) -> protocol.Batch:

@@ -7,12 +7,12 @@ import asyncio
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.engine.pruner import (
-    FIRST_LOOK_MS,
-    IN_VAIN_MS,
-    LEAST_ROWS,
-    LOOK_AGAIN_MS,
+    EMPTY_PASS_DELAY_MS,
+    FIRST_CHECK_MS,
+    MIN_ROWS,
+    PASS_BUDGET_MS,
     PAUSE_MS,
-    SLICE_MS,
+    RECHECK_MS,
     Pruner,
 )
 from tests.support import bundles
@@ -47,7 +47,7 @@ class Bench:
                 self.limits.append(prune.limit)
                 removed = prune.limit if rows is None else rows
                 self.pruner.pruned(commands.Pruned(removed, removed, more))
-                self.pruner.took(self.row_ms * removed)
+                self.pruner.record_duration(self.row_ms * removed)
         return len(self.limits)
 
 
@@ -70,7 +70,7 @@ def test_what_is_written_has_the_store_asked_again_soon_and_once() -> None:
     bench.run(20_000)
     for _ in range(6):
         bench.pruner.wrote()
-        bench.run(LOOK_AGAIN_MS // 2)
+        bench.run(RECHECK_MS // 2)
     assert bench.looks == 4
 
 
@@ -78,7 +78,7 @@ def test_what_is_written_has_the_store_asked_again_soon_and_once() -> None:
 def test_slices_follow_each_other_while_there_is_something() -> None:
     bench = Bench(0)
     bench.run(20_000, rows=0)
-    bench.run(IN_VAIN_MS, more=True)
+    bench.run(EMPTY_PASS_DELAY_MS, more=True)
     assert bench.run(60_000, more=True) == 60_000 // PAUSE_MS
 
 
@@ -87,7 +87,7 @@ def test_a_slice_has_room_for_all_that_its_batch_may_have_ended() -> None:
     bench = Bench(0)
     bench.run(20_000, more=True)
     bench.run(100, taken=10, more=True)
-    assert set(bench.limits) == {LEAST_ROWS}
+    assert set(bench.limits) == {MIN_ROWS}
     bench.run(100, taken=900, more=True)
     assert set(bench.limits) == {900}
 
@@ -98,15 +98,15 @@ def test_rows_that_take_long_to_remove_make_slices_short() -> None:
     bench.run(20_000, more=True)
     bench.row_ms = 1
     bench.run(100, more=True)
-    assert bench.limits[1:] == [SLICE_MS] * 9
+    assert bench.limits[1:] == [PASS_BUDGET_MS] * 9
     bench.row_ms = 0.01
     bench.run(100, more=True)
-    assert bench.limits[1:] == [LEAST_ROWS] * 9
+    assert bench.limits[1:] == [MIN_ROWS] * 9
 
 
 def test_a_slice_that_found_nothing_is_not_followed_by_another_at_once() -> None:
     bench = Bench(0)
-    assert bench.run(20_000 + 2 * IN_VAIN_MS, rows=0) == 3
+    assert bench.run(20_000 + 2 * EMPTY_PASS_DELAY_MS, rows=0) == 3
 
 
 @rule("1.12")
@@ -142,11 +142,11 @@ async def test_who_waits_for_a_result_gets_it_though_the_job_is_not_to_be_kept()
         job = await rig.add_one(policy=own)
         waiting = asyncio.ensure_future(rig.broker.query(commands.WaitJob(job, HOUR, full=True)))
         await rig.settle(bundles.complete(worker.deliveries[0]))
-        await rig.engine.advance(FIRST_LOOK_MS - 1)
+        await rig.engine.advance(FIRST_CHECK_MS - 1)
         rig.clock.advance(1)
         await rig.settle(bundles.complete(worker.deliveries[1], b"the result"))
         found = await waiting
         assert isinstance(found, commands.JobFound)
         assert found.job.result == b"the result"
-        await rig.engine.advance(LOOK_AGAIN_MS)
+        await rig.engine.advance(RECHECK_MS)
         assert rig.store.counts() == {}

@@ -5,11 +5,11 @@ from typing import Any
 
 from anvilmq_broker.domain import commands, errors
 from anvilmq_broker.engine.scheduler import (
-    FIRST_FIRED,
-    LEAST_FIRED,
-    LOOK_AGAIN_MS,
-    MOST_FIRED,
+    INITIAL_FIRED,
+    MAX_FIRED,
+    MIN_FIRED,
     PAUSE_MS,
+    RECHECK_MS,
     RETRY_MS,
     Scheduler,
 )
@@ -51,12 +51,12 @@ def test_nothing_is_fired_before_it_is_due_and_the_next_moment_is_known() -> Non
 
 @rule("6.2")
 def test_a_batch_takes_some_of_many_and_the_next_the_others() -> None:
-    it, _ = scheduler(*([5] * (FIRST_FIRED + 1)))
+    it, _ = scheduler(*([5] * (INITIAL_FIRED + 1)))
     first = fired(it.due(START_MS + 5, lambda: True))
     it.committed()
     assert it.next_wall_ms() == START_MS + 5
     second = fired(it.due(START_MS + 5, lambda: True))
-    assert (len(first), len(second), len({*first, *second})) == (FIRST_FIRED, 1, FIRST_FIRED + 1)
+    assert (len(first), len(second), len({*first, *second})) == (INITIAL_FIRED, 1, INITIAL_FIRED + 1)
 
 
 def test_a_batch_takes_as_many_as_others_can_bear() -> None:
@@ -64,9 +64,9 @@ def test_a_batch_takes_as_many_as_others_can_bear() -> None:
     sizes = []
     for ms in (10, 0, 0, 0, 0, 100, 100, 100, 100, 10, 10):
         sizes.append(len(fired(it.due(START_MS + 5, lambda: True))))
-        it.took(ms)
+        it.record_duration(ms)
         it.committed()
-    assert sizes == [100, 100, 150, 175, 187, 193, 106, 58, LEAST_FIRED, LEAST_FIRED, LEAST_FIRED]
+    assert sizes == [100, 100, 150, 175, 187, 193, 106, 58, MIN_FIRED, MIN_FIRED, MIN_FIRED]
 
 
 def test_ticks_give_way_to_other_work_but_not_twice_in_a_row() -> None:
@@ -80,11 +80,11 @@ def test_ticks_give_way_to_other_work_but_not_twice_in_a_row() -> None:
 
 
 def test_a_few_that_take_long_say_nothing_of_many() -> None:
-    it, _ = scheduler(5, *([6] * FIRST_FIRED))
+    it, _ = scheduler(5, *([6] * INITIAL_FIRED))
     assert len(fired(it.due(START_MS + 5, lambda: True))) == 1
-    it.took(80)
+    it.record_duration(80)
     it.committed()
-    assert len(fired(it.due(START_MS + 6, lambda: True))) == FIRST_FIRED
+    assert len(fired(it.due(START_MS + 6, lambda: True))) == INITIAL_FIRED
 
 
 @rule("6.4")
@@ -111,18 +111,18 @@ def test_while_the_volume_is_full_ticks_wait_without_spinning_and_are_caught_up_
     it, clock = scheduler(5)
     asked = []
 
-    def has_room(answer: bool) -> bool:
-        asked.append(answer)
-        return answer
+    def has_capacity(response: bool) -> bool:
+        asked.append(response)
+        return response
 
-    assert it.due(START_MS + 5, lambda: has_room(False)) == []
-    assert (it.next_wall_ms(), it.next_monotonic_ms()) == (None, LOOK_AGAIN_MS)
-    assert it.due(START_MS + 6, lambda: has_room(False)) == []
+    assert it.due(START_MS + 5, lambda: has_capacity(False)) == []
+    assert (it.next_wall_ms(), it.next_monotonic_ms()) == (None, RECHECK_MS)
+    assert it.due(START_MS + 6, lambda: has_capacity(False)) == []
     assert asked == [False]
-    clock.advance(LOOK_AGAIN_MS)
-    assert it.due(START_MS + 1_005, lambda: has_room(False)) == []
-    clock.advance(LOOK_AGAIN_MS)
-    assert it.due(START_MS + 2_005, lambda: has_room(True)) == [commands.FireDue(["u0"], START_MS + 2_005)]
+    clock.advance(RECHECK_MS)
+    assert it.due(START_MS + 1_005, lambda: has_capacity(False)) == []
+    clock.advance(RECHECK_MS)
+    assert it.due(START_MS + 2_005, lambda: has_capacity(True)) == [commands.FireDue(["u0"], START_MS + 2_005)]
     assert it.next_monotonic_ms() is None
 
 
@@ -131,8 +131,8 @@ def test_ticks_of_a_batch_that_found_no_room_are_not_lost() -> None:
     it, clock = scheduler(5, 6)
     assert fired(it.due(START_MS + 6, lambda: True)) == ["u0", "u1"]
     it.undo(START_MS + 6)
-    assert (it.next_wall_ms(), it.next_monotonic_ms()) == (None, LOOK_AGAIN_MS)
-    clock.advance(LOOK_AGAIN_MS)
+    assert (it.next_wall_ms(), it.next_monotonic_ms()) == (None, RECHECK_MS)
+    clock.advance(RECHECK_MS)
     assert fired(it.due(START_MS + 1_006, lambda: True)) == ["u0", "u1"]
 
 
@@ -153,31 +153,31 @@ def test_a_long_step_back_counts_every_definition_anew_slice_by_slice() -> None:
 def test_what_stopped_for_its_schedule_is_tried_again_at_the_start_and_once_an_hour() -> None:
     clock = FakeClock()
     it = Scheduler(clock)
-    stopped = [protocol.Ticks(f"u{n}", None, "problem") for n in range(MOST_FIRED + 1)]
+    stopped = [protocol.Ticks(f"u{n}", None, "problem") for n in range(MAX_FIRED + 1)]
     it.restore([*stopped, protocol.Ticks("ended", None, "ended")], START_MS)
     assert it.next_monotonic_ms() == 0
     tried = []
     while it.next_monotonic_ms() == 0:
         tried.append(fired(it.due(clock.wall_ms(), lambda: True)))
-    assert [len(each) for each in tried] == [MOST_FIRED, 1]
+    assert [len(each) for each in tried] == [MAX_FIRED, 1]
     assert it.next_monotonic_ms() == RETRY_MS
     clock.advance(RETRY_MS - 1)
     assert fired(it.due(clock.wall_ms(), lambda: True)) == []
-    it.follow(protocol.Ticks("u0", START_MS + 2 * RETRY_MS, "active"))
+    it.update(protocol.Ticks("u0", START_MS + 2 * RETRY_MS, "active"))
     clock.advance(1)
-    assert len(fired(it.due(clock.wall_ms(), lambda: True))) == MOST_FIRED
+    assert len(fired(it.due(clock.wall_ms(), lambda: True))) == MAX_FIRED
     for effect in stopped:
-        it.follow(protocol.Ticks(effect.uid, None, ""))
+        it.update(protocol.Ticks(effect.uid, None, ""))
     assert it.next_monotonic_ms() is None
 
 
 def test_definitions_are_counted_by_their_standing() -> None:
     it, _ = scheduler(5, None)
-    it.follow(protocol.Ticks("u1", None, "suspended"))
-    it.follow(protocol.Ticks("u2", 9, "active"))
-    assert it.standings() == {"active": 2, "suspended": 1}
-    it.follow(protocol.Ticks("u0", None))
-    assert it.standings() == {"active": 1, "suspended": 1}
+    it.update(protocol.Ticks("u1", None, "suspended"))
+    it.update(protocol.Ticks("u2", 9, "active"))
+    assert it.state_counts() == {"active": 2, "suspended": 1}
+    it.update(protocol.Ticks("u0", None))
+    assert it.state_counts() == {"active": 1, "suspended": 1}
 
 
 # ------------------------------------------------------------------------------------------ inside the loop
@@ -206,7 +206,7 @@ async def test_a_full_volume_holds_ticks_back_and_nothing_else() -> None:
             assert refused(await rig.broker.submit(command)).reason == "STORAGE_FULL"
         assert isinstance(await rig.broker.submit(commands.SuspendScheduler("none", True)), errors.Rejection)
         store.accepting = True
-        await rig.engine.advance(2 * LOOK_AGAIN_MS)
+        await rig.engine.advance(2 * RECHECK_MS)
         assert rig.metric("anvilmq_scheduler_ticks_total", "fired") == 3
         assert rig.metric("anvilmq_scheduler_ticks_total", "missed") == 3
         await rig.engine.advance(MINUTE)
@@ -222,7 +222,7 @@ async def test_a_tick_that_finds_the_volume_full_fires_when_there_is_room() -> N
         await rig.engine.advance(MINUTE + 500)
         assert store.counts() == {}
         store.fail = lambda what, detail: None
-        await rig.engine.advance(2 * LOOK_AGAIN_MS)
+        await rig.engine.advance(2 * RECHECK_MS)
         assert sum(store.counts().values()) == 1
         page = await rig.broker.query(commands.ListJobs(commands.JobFilter()))
         assert isinstance(page, commands.JobPage)
