@@ -72,7 +72,7 @@ class Inproc:
         """Start the engine and connect to it. Raises StartupError if the store cannot be opened."""
         await self._engine.start()
         self._broker = await self._engine.connect()
-        self._broker.lost.add_done_callback(lambda _: self._context.lost())
+        self._broker.lost.add_done_callback(lambda _: self._context.disconnected())
         self._context.connected(self._broker)
 
     async def stop(self) -> None:

@@ -1,1 +1,1 @@
-"""gRPC in front of the engine: authentication, validation, limits, streams; it decides nothing about jobs."""
+"""The gRPC front end. It authenticates and validates requests, and forwards them to the engine."""

@@ -1,4 +1,4 @@
-"""What every call is given: the engine of now, limits, time. No gRPC in it, so that a program can make one call."""
+"""State that RPC handlers receive: the engine connection, limits, the clock and the caller."""
 
 from __future__ import annotations
 
@@ -20,41 +20,40 @@ from anvilmq_broker.ipc.link import Broker, EngineLost
 
 T = TypeVar("T")
 
-ANSWER_MS: Final = 250
-"""What a long poll leaves of its call's deadline for the answer."""
+RESPONSE_MARGIN_MS: Final = 250
+"""A long poll ends this long before the call's deadline, to leave time for sending the response."""
 
 
 class Handle(Protocol):
-    """A call that is planned."""
+    """A scheduled callback."""
 
     def cancel(self) -> None:
-        """Do not make it."""
+        """Cancel the callback."""
 
 
 class Timers(Protocol):
-    """Calls later. The gateway's waits go through it, so that a test can hold them."""
+    """Schedules callbacks. Tests supply an implementation that follows a fake clock."""
 
     def call_later(self, delay_s: float, callback: Callable[[], None]) -> Handle:
-        """Plan a call on the loop in so many seconds."""
+        """Run the callback on the event loop after `delay_s` seconds."""
 
 
 class LoopTimers:
-    """The timers of the running loop."""
+    """Timers backed by the running event loop."""
 
     def call_later(self, delay_s: float, callback: Callable[[], None]) -> Handle:
-        """Plan a call on the running loop."""
         return asyncio.get_running_loop().call_later(delay_s, callback)
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """What GetServerInfo tells of this broker's build and settings."""
+    """The broker version and namespace that GetServerInfo reports."""
 
     version: str
     namespace: str = ""
 
     @classmethod
     def of_this_build(cls, namespace: str = "") -> Identity:
-        """The identity of what is installed here."""
+        """Return the identity of the installed package."""
         try:
             return cls(metadata.version("anvilmq"), namespace)
         except metadata.PackageNotFoundError:
@@ -62,7 +61,7 @@ class Identity(msgspec.Struct, frozen=True):
 
 
 class Context:
-    """Shared by the calls of one gateway; the engine is put in by `connected` and taken out by `lost`."""
+    """State shared by all calls to one gateway."""
 
     def __init__(
         self,
@@ -79,59 +78,68 @@ class Context:
         self.limits = limits
         self.ping_every_ms = ping_every_ms
         self.shapes: dict[bytes, commands.NewJob] = {}
-        """Shapes of jobs that were checked."""
+        """Cache of validated job specs, used by `parse_job_spec`."""
         self._broker: Broker | None = None
         self._pages: Pages | None = None
         self._sessions = 0
         self._polls: set[asyncio.Future[Any]] = set()
 
     def connected(self, broker: Broker) -> None:
-        """An engine is there."""
+        """Start sending requests to this engine connection."""
         self._broker = broker
         self._pages = Pages(broker.hello.page_token_key)
 
-    def lost(self) -> None:
-        """The engine is gone."""
+    def disconnected(self) -> None:
+        """Record that the engine connection was lost."""
         self._broker = None
 
     @property
     def ready(self) -> bool:
-        """Whether there is an engine."""
+        """Whether the engine is connected."""
         return self._broker is not None
 
     @property
     def broker(self) -> Broker:
-        """The engine of now. Raises Rejected NOT_READY."""
+        """The engine connection. Raises Rejected if the engine is not connected."""
         if self._broker is None:
             raise not_ready()
         return self._broker
 
     @property
     def pages(self) -> Pages:
-        """The page tokens of this broker."""
+        """The page token codec. Raises Rejected until the engine has connected for the first time."""
         if self._pages is None:
             raise not_ready()
         return self._pages
 
     def next_session(self) -> int:
-        """A number for a worker's session, unique in this gateway."""
+        """Return a worker session number that is unique within this gateway."""
         self._sessions += 1
         return self._sessions
 
-    async def submit(self, command: commands.Command | commands.DrainWorker, kind: type[T], source: str = "") -> T:
-        """The outcome of a command, which is a `kind`. source: of adds, see Broker.submit.
+    async def submit(
+        self, command: commands.Command | commands.DrainWorker, result_type: type[T], source: str = ""
+    ) -> T:
+        """Execute a command in the engine and return its result.
 
-        Raises Rejected for a refused command, and NOT_READY when the engine is lost: the outcome is then unknown.
+        Args:
+            command: The command to execute.
+            result_type: The type of a successful result.
+            source: The client connection. Capacity for pending adds is shared fairly between connections.
+
+        Raises:
+            Rejected: The engine rejected the command, or the connection was lost. After a lost connection, the command
+                may or may not have been executed.
         """
         try:
             outcome = await self.broker.submit(command, source)
         except EngineLost:
             raise not_ready() from None
-        return expected(outcome, kind)
+        return unwrap(outcome, result_type)
 
-    async def long_poll(self, answer: Coroutine[Any, Any, T]) -> T:
-        """What may take long; when the broker leaves meanwhile, it is given up. Raises Rejected DRAINING then."""
-        task = asyncio.ensure_future(answer)
+    async def long_poll(self, poll: Coroutine[Any, Any, T]) -> T:
+        """Await a long poll. If the broker shuts down first, cancel it and raise Rejected."""
+        task = asyncio.ensure_future(poll)
         self._polls.add(task)
         try:
             return await task
@@ -142,33 +150,37 @@ class Context:
         finally:
             self._polls.discard(task)
 
-    def leave(self) -> None:
-        """Give up the long polls: the broker is shutting down."""
+    def cancel_long_polls(self) -> None:
+        """Cancel all long polls because the broker is shutting down."""
         polls, self._polls = self._polls, set()
         for poll in polls:
             poll.cancel()
 
-    async def query(self, query: commands.Query, kind: type[T]) -> T:
-        """The answer to a query, which is a `kind`. Raises Rejected like `submit`."""
+    async def query(self, query: commands.Query, result_type: type[T]) -> T:
+        """Run a query in the engine and return its result. Raises Rejected in the same cases as `submit`."""
         try:
-            answer = await self.broker.query(query)
+            result = await self.broker.query(query)
         except EngineLost:
             raise not_ready() from None
-        return expected(answer, kind)
+        return unwrap(result, result_type)
 
 
-def expected(outcome: object, kind: type[T]) -> T:
-    """The outcome, which is a `kind`. Raises Rejected for a refusal."""
-    if isinstance(outcome, kind):
+def unwrap(outcome: object, result_type: type[T]) -> T:
+    """Return a successful engine result, or raise Rejected if the engine returned a rejection."""
+    if isinstance(outcome, result_type):
         return outcome
     assert isinstance(outcome, Rejection), outcome
     raise Rejected(outcome)
 
 
 class Call:
-    """One RPC under way. caller changes when the tokens file does. deadline_ms: monotonic, None = none.
+    """An RPC in progress.
 
-    source: the client's connection, "" in this process.
+    Attributes:
+        caller: The authenticated client. On a stream, it is replaced when the tokens file changes.
+        scopes: The scopes that can authorize this call.
+        deadline_ms: Deadline on the monotonic clock, or None if there is none.
+        source: The client connection, or an empty string for an in-process call.
     """
 
     __slots__ = ("caller", "deadline_ms", "scopes", "source")
@@ -181,8 +193,8 @@ class Call:
         self.deadline_ms = deadline_ms
         self.source = source
 
-    def wait_ms(self, wanted: int, now_ms: float) -> int:
-        """How long a long poll may wait: not past the deadline, with time left to send the answer."""
+    def wait_ms(self, requested_ms: int, now_ms: float) -> int:
+        """Shorten the requested wait so that the response can be sent before the call's deadline."""
         if self.deadline_ms is None:
-            return wanted
-        return max(0, min(wanted, int(self.deadline_ms - now_ms) - ANSWER_MS))
+            return requested_ms
+        return max(0, min(requested_ms, int(self.deadline_ms - now_ms) - RESPONSE_MARGIN_MS))

@@ -1,4 +1,4 @@
-"""The refusals of the gateway, worded once: reason, field path, a message that says what to do (api section 5)."""
+"""The errors that the gateway raises. Each has a stable reason, and a field path and remedy where they apply."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from anvilmq_broker.domain.errors import Rejection
 
 
 class Rejected(Exception):
-    """A request, or one item of it, that is refused. Carries the refusal as the value that the engine uses too."""
+    """A request or batch item was rejected. Wraps the same Rejection type that the engine returns."""
 
-    def __init__(self, refused: Rejection) -> None:
-        super().__init__(refused.message)
-        self.refused = refused
+    def __init__(self, rejection: Rejection) -> None:
+        super().__init__(rejection.message)
+        self.rejection = rejection
 
 
 def drop_tracebacks(error: BaseException | None) -> None:
@@ -29,28 +29,28 @@ def drop_tracebacks(error: BaseException | None) -> None:
         error = cause
 
 
-def under(refused: Rejection, prefix: str) -> Rejection:
-    """The refusal with its field path put below `prefix`, such as "job."."""
-    return replace(refused, field=prefix + refused.field) if refused.field else refused
+def with_prefix(rejection: Rejection, prefix: str) -> Rejection:
+    """Prefix the field path of a rejection, for example with "job."."""
+    return replace(rejection, field=prefix + rejection.field) if rejection.field else rejection
 
 
-def at(refused: Rejection, index: int) -> Rejection:
-    """The refusal as that of item `index` of a batch."""
-    return replace(refused, index=index)
+def with_index(rejection: Rejection, index: int) -> Rejection:
+    """Attribute a rejection to the batch item at `index`."""
+    return replace(rejection, index=index)
 
 
 def invalid(field: str, message: str) -> Rejected:
-    """INVALID_FIELD. message: what is wrong and what would be right, without the path."""
+    """Build the error for an invalid field. The field path is prepended to the message."""
     return Rejected(Rejection("INVALID_FIELD", f"{field}: {message}", field))
 
 
 def required(field: str) -> Rejected:
-    """INVALID_FIELD of a field that is empty and must not be."""
+    """Build the error for a missing or empty field."""
     return invalid(field, "is required")
 
 
 def payload_too_large(field: str, size: int, limit: int, remedy: str = "reduce its size") -> Rejected:
-    """PAYLOAD_TOO_LARGE; size and limit in bytes."""
+    """Build the error for a value that exceeds its limit in bytes."""
     message = f"{field}: {size} bytes exceeds the limit of {limit} bytes; {remedy}"
     return Rejected(Rejection("PAYLOAD_TOO_LARGE", message, field, {"size": str(size), "limit": str(limit)}))
 
@@ -58,7 +58,7 @@ def payload_too_large(field: str, size: int, limit: int, remedy: str = "reduce i
 def batch_too_large(
     field: str, size: int, limit: int, unit: str = "items", remedy: str = "send several smaller batches"
 ) -> Rejected:
-    """BATCH_TOO_LARGE; unit: items or bytes."""
+    """Build the error for an oversized batch. `unit` is "items" or "bytes"."""
     message = f"{field}: {size} {unit} exceeds the limit of {limit} {unit}; {remedy}"
     metadata = {"size": str(size), "limit": str(limit), "unit": unit}
     return Rejected(Rejection("BATCH_TOO_LARGE", message, field, metadata))
@@ -69,18 +69,18 @@ def too_many_entries(field: str, size: int, limit: int) -> Rejected:
     return batch_too_large(field, size, limit, remedy=f"remove at least {size - limit}")
 
 
-def not_built(field: str) -> Rejected:
-    """FEATURE_NOT_BUILT of a set field, or of a whole call when `field` names one."""
+def unsupported_field(field: str) -> Rejected:
+    """Build the error for a field whose feature is not implemented."""
     return Rejected(Rejection("FEATURE_NOT_BUILT", f"{field}: is not supported by this broker; omit the field", field))
 
 
-def call_not_built(method: str) -> Rejected:
-    """FEATURE_NOT_BUILT of a whole call."""
+def unimplemented(method: str) -> Rejected:
+    """Build the error for an RPC that is not implemented."""
     return Rejected(Rejection("FEATURE_NOT_BUILT", f"{method} is not implemented by this broker"))
 
 
 def malformed(method: str) -> Rejected:
-    """MALFORMED_MESSAGE: the bytes are not a message of the call."""
+    """Build the error for a request that is not valid protobuf."""
     return Rejected(
         Rejection(
             "MALFORMED_MESSAGE", f"cannot decode the {method} request; check that the client uses the anvilmq.v1 protos"
@@ -89,12 +89,12 @@ def malformed(method: str) -> Rejected:
 
 
 def session_protocol(message: str) -> Rejected:
-    """SESSION_PROTOCOL: a part of a worker's session came at the wrong time."""
+    """Build the error for a worker frame that was sent out of order."""
     return Rejected(Rejection("SESSION_PROTOCOL", message))
 
 
 def job_not_found(job_id: str) -> Rejected:
-    """JOB_NOT_FOUND, of an id that no job can have."""
+    """Build the error for a malformed job ID."""
     return Rejected(
         Rejection(
             "JOB_NOT_FOUND",
@@ -105,7 +105,7 @@ def job_not_found(job_id: str) -> Rejected:
 
 
 def lease_lost(job_id: str) -> Rejected:
-    """LEASE_LOST, of a job id or token that the broker cannot have given."""
+    """Build the error for a lease with a malformed job ID or token."""
     return Rejected(
         Rejection(
             "LEASE_LOST",
@@ -116,46 +116,46 @@ def lease_lost(job_id: str) -> Rejected:
 
 
 def schedule_invalid(field: str, message: str) -> Rejected:
-    """SCHEDULE_INVALID; as `invalid`."""
+    """Build the error for an invalid schedule field."""
     return Rejected(Rejection("SCHEDULE_INVALID", f"{field}: {message}", field))
 
 
 def parameter_invalid(field: str, message: str) -> Rejected:
-    """PARAMETER_INVALID of the parameters as a whole; as `invalid`."""
+    """Build the error for invalid template parameters."""
     return Rejected(Rejection("PARAMETER_INVALID", f"{field}: {message}", field))
 
 
-def scope_missing(who: str, scopes: Iterable[str], queue: str) -> Rejected:
-    """SCOPE_MISSING. scopes: any of these would do; queue "" = any queue."""
+def scope_missing(token_name: str, scopes: Iterable[str], queue: str) -> Rejected:
+    """Build the error for a token that has none of the scopes. `queue` is empty if no specific queue is involved."""
     names = " or ".join(scopes)
     where = f" for queue {queue!r}" if queue else ""
-    message = f"token {who!r} lacks the {names} scope{where}; add it to the token's entry in the tokens file"
+    message = f"token {token_name!r} lacks the {names} scope{where}; add it to the token's entry in the tokens file"
     return Rejected(Rejection("SCOPE_MISSING", message, metadata={"scope": names, "queue": queue}))
 
 
 def token_missing() -> Rejected:
-    """TOKEN_MISSING: no bearer token came with the call."""
+    """Build the error for a request without a bearer token."""
     return Rejected(
         Rejection("TOKEN_MISSING", "the request has no token; send the metadata 'authorization: Bearer <token>'")
     )
 
 
 def token_invalid() -> Rejected:
-    """TOKEN_INVALID: the broker does not know the token."""
+    """Build the error for an unknown or revoked token."""
     return Rejected(Rejection("TOKEN_INVALID", "the token is not valid; check it against the broker's tokens file"))
 
 
 def page_token_invalid() -> Rejected:
-    """PAGE_TOKEN_INVALID: not a token of this broker, or of another filter."""
+    """Build the error for a page token that was issued by another broker or for another request."""
     message = "page_token: is not valid for this request; restart the listing without a page token"
     return Rejected(Rejection("PAGE_TOKEN_INVALID", message, "page_token"))
 
 
 def not_ready() -> Rejected:
-    """NOT_READY: there is no engine now. The outcome of a write that was under way is unknown."""
+    """Build the error for a disconnected engine. A write that was in flight may or may not have been applied."""
     return Rejected(Rejection("NOT_READY", "the broker is not ready; retry shortly", retry_after_ms=200))
 
 
 def draining() -> Rejected:
-    """DRAINING: the broker is shutting down."""
+    """Build the error for a broker that is shutting down."""
     return Rejected(Rejection("DRAINING", "the broker is shutting down; reconnect and retry", retry_after_ms=1_000))

@@ -1,7 +1,4 @@
-"""Fields of calls that are built whose own feature is not: set ones are refused FEATURE_NOT_BUILT, nothing written.
-
-The table is the list; a test sends each of its fields. Whole calls that are not built need no entry.
-"""
+"""The optional features of the API that this broker implements, and the fields that it does not support."""
 
 from __future__ import annotations
 
@@ -10,21 +7,21 @@ from typing import Final
 
 from google.protobuf.message import Message
 
-from anvilmq_broker.gateway.errors import not_built
+from anvilmq_broker.gateway.errors import unsupported_field
 
-NOT_BUILT: Final[Mapping[str, tuple[str, ...]]] = {
+UNSUPPORTED_FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
     "anvilmq.v1.JobSpec": ("group_id", "order_key", "deduplication"),
     "anvilmq.v1.JobFilter": ("group_id",),
 }
-"""Message → its fields that wait for groups, deduplication."""
+"""Fields that belong to job groups and deduplication, by message name."""
 
-BUILT: Final[tuple[str, ...]] = ("schedulers", "flows", "flow_merge", "templates")
-"""Optional abilities that are whole, as GetServerInfo and the opening of a session tell them (api section 8)."""
+SUPPORTED: Final[tuple[str, ...]] = ("schedulers", "flows", "flow_merge", "templates")
+"""Features that are advertised by GetServerInfo and at the start of a worker session."""
 
 
-def refuse_unbuilt(message: Message, path: str = "") -> None:
-    """Refuse the message if a field of the table is set in it. path: prefix of the fields, such as "filter."."""
-    unbuilt = NOT_BUILT[message.DESCRIPTOR.full_name]
+def reject_unsupported(message: Message, path: str = "") -> None:
+    """Raise Rejected if the message sets an unsupported field. `path` is the field prefix, such as "filter."."""
+    unsupported = UNSUPPORTED_FIELDS[message.DESCRIPTOR.full_name]
     for field, _ in message.ListFields():
-        if field.name in unbuilt:
-            raise not_built(path + field.name)
+        if field.name in unsupported:
+            raise unsupported_field(path + field.name)

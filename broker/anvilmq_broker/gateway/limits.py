@@ -1,4 +1,4 @@
-"""Bounds of what clients may send (api section 6); GetServerInfo tells them."""
+"""Limits on client requests. GetServerInfo reports the main ones."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ MAX_INTEGER: Final = (1 << 53) - 1
 
 
 class Limits(msgspec.Struct, frozen=True):
-    """The limits that an operator sets. max_payload_bytes: 1 KiB..15 MiB, of one job's data."""
+    """The configurable limits. `max_payload_bytes` applies to each job and ranges from 1 KiB to 15 MiB."""
 
     max_payload_bytes: int = MIB
     max_flow_depth: int = 10
@@ -69,6 +69,6 @@ class Limits(msgspec.Struct, frozen=True):
     max_flow_bulk: int = 100
 
     @property
-    def least_frame_bytes(self) -> int:
-        """The smallest bound of a worker's frames: one job of the largest size must fit."""
+    def min_frame_bytes(self) -> int:
+        """The lowest frame size limit that still fits a job with the largest allowed payload."""
         return self.max_payload_bytes + MIB

@@ -1,4 +1,4 @@
-"""The gateway process: connects to the engine, serves, tells the supervisor; connects again when the engine is lost."""
+"""The gateway process. It serves gRPC, stays connected to the engine, and reports to the supervisor."""
 
 from __future__ import annotations
 
@@ -26,15 +26,19 @@ from anvilmq_broker.metrics import Snapshot
 
 log: Final = structlog.get_logger()
 
-LOOK_EVERY_S: Final = 1.0
-"""How often the tokens file and the loop's lag are looked at."""
+MONITOR_INTERVAL_S: Final = 1.0
+"""Interval between checks of the tokens file and measurements of event loop lag."""
 RECONNECT_S: Final = 0.1
 GC_YOUNG: Final = 50_000
-"""New objects that may gather before the youngest are looked through."""
+"""Net number of allocations that triggers a garbage collection of the youngest generation."""
 
 
 class Config(msgspec.Struct, frozen=True):
-    """What a gateway is started with. tokens_file: None = no authentication. grace_ms: for a SIGTERM of its own."""
+    """Startup configuration of a gateway.
+
+    Authentication is disabled if `tokens_file` is None. `grace_ms` is the shutdown grace period when the gateway itself
+    receives SIGTERM.
+    """
 
     index: int
     engine_socket: Path
@@ -46,9 +50,16 @@ class Config(msgspec.Struct, frozen=True):
 
 
 def run(config: Config, reporter: Reporter) -> int:
-    """Serve until told to stop; the exit code. Raises TokensInvalid, TlsInvalid, BindFailed when it cannot start."""
+    """Serve until stopped, and return the exit code.
+
+    Raises:
+        TokensInvalid: The tokens file cannot be loaded.
+        TlsInvalid: The TLS files cannot be loaded.
+        BindFailed: The gRPC address is unavailable.
+    """
     process = Process(config, reporter, SystemClock())
-    # Frames make and drop many small objects and no cycles: look for those rarely, and never through what stands now.
+    # Requests allocate many short-lived objects but few cycles, so collect rarely and skip the objects created at
+    # startup.
     gc.collect()
     gc.freeze()
     gc.set_threshold(GC_YOUNG, 20, 100)
@@ -56,7 +67,7 @@ def run(config: Config, reporter: Reporter) -> int:
 
 
 class Process:
-    """One gateway from start to end. It is a reporting.Handler: the supervisor asks it for metrics and to stop."""
+    """Runs one gateway, and handles the supervisor's requests to report metrics and to stop."""
 
     def __init__(self, config: Config, reporter: Reporter, clock: Clock) -> None:
         self._config = config
@@ -71,45 +82,45 @@ class Process:
         self._writing = False
 
     def snapshot(self) -> Snapshot:
-        """What was counted so far."""
+        """Return the current metrics."""
         return self._telemetry.snapshot()
 
     def stop(self, grace_ms: int) -> None:
-        """Begin to stop. 0: the supervisor is gone, leave now."""
+        """Begin shutting down. The grace period is 0 if the supervisor has exited."""
         if self._stop_ms is not None and not self._stop_ms.done():
             self._stop_ms.set_result(grace_ms)
 
     async def run(self) -> int:
-        """Serve until `stop`."""
+        """Serve until `stop` is called, and return the exit code."""
         loop = asyncio.get_running_loop()
         self._stop_ms = loop.create_future()
         self._reporter.serve(self)
         loop.add_reader(self._reporter.fileno(), self._from_supervisor)
         loop.add_signal_handler(signal.SIGTERM, self.stop, self._config.grace_ms)
-        # Ctrl-C reaches every process of a terminal; the supervisor decides in which order they leave.
+        # Ctrl-C signals the whole process group. Ignore it, because the supervisor controls the shutdown order.
         loop.add_signal_handler(signal.SIGINT, lambda: None)
         await self._server.start()
-        duties = [asyncio.create_task(self._keep_connected()), asyncio.create_task(self._look())]
+        tasks = [asyncio.create_task(self._keep_connected()), asyncio.create_task(self._monitor())]
         try:
-            waits: list[asyncio.Future[Any]] = [self._stop_ms, *duties]
+            waits: list[asyncio.Future[Any]] = [self._stop_ms, *tasks]
             await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-            for duty in duties:
-                if duty.done():
-                    duty.result()
-            await self._leave(self._stop_ms.result())
+            for task in tasks:
+                if task.done():
+                    task.result()
+            await self._shut_down(self._stop_ms.result())
         finally:
             loop.remove_reader(self._reporter.fileno())
-            for duty in duties:
-                duty.cancel()
-            await asyncio.gather(*duties, return_exceptions=True)
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
         return 0
 
-    async def _leave(self, grace_ms: int) -> None:
+    async def _shut_down(self, grace_ms: int) -> None:
         self._reporter.stopping()
         await self._server.stop(grace_ms / 1_000)
 
     async def _keep_connected(self) -> None:
-        """Connects, and does so again whenever the engine is lost. Raises BuildMismatch: this process is of another one."""
+        """Reconnect whenever the engine connection is lost. An engine from a different build is a fatal error."""
         while True:
             try:
                 broker = await SocketBroker.connect(self._config.engine_socket)
@@ -128,23 +139,23 @@ class Process:
     async def _serve_with(self, broker: SocketBroker) -> None:
         self._context.connected(broker)
         await self._server.serving(True)
-        self._tell(serving=True)
+        self._report_readiness(serving=True)
         log.info("engine_connected", instance_id=broker.hello.instance_id)
         await asyncio.shield(broker.lost)
         self._context.lost()
         await self._server.serving(False)
-        self._tell(serving=False)
+        self._report_readiness(serving=False)
 
-    async def _look(self) -> None:
-        """Looks at the tokens file, and how late the loop lets it do so."""
+    async def _monitor(self) -> None:
+        """Periodically measure event loop lag and reload the tokens file."""
         while True:
-            due_ms = self._clock.monotonic_ms() + LOOK_EVERY_S * 1_000
-            await asyncio.sleep(LOOK_EVERY_S)
+            due_ms = self._clock.monotonic_ms() + MONITOR_INTERVAL_S * 1_000
+            await asyncio.sleep(MONITOR_INTERVAL_S)
             self._telemetry.lagged(max(0.0, self._clock.monotonic_ms() - due_ms) / 1_000)
             if isinstance(self._authenticator, TokensFile):
-                self._authenticator.reload_if_changed(self._gateway.rights_changed)
+                self._authenticator.reload_if_changed(self._gateway.reauthorize)
 
-    def _tell(self, *, serving: bool) -> None:
+    def _report_readiness(self, *, serving: bool) -> None:
         self._reporter.ready(serving=serving)
         self._watch_unsent()
 
@@ -153,7 +164,7 @@ class Process:
         self._watch_unsent()
 
     def _watch_unsent(self) -> None:
-        """Have the loop flush what the socket to the supervisor had no room for."""
+        """Watch the supervisor socket for writability while there is buffered output."""
         loop, descriptor = asyncio.get_running_loop(), self._reporter.fileno()
         if self._reporter.unsent and not self._writing:
             self._writing = True

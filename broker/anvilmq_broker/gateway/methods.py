@@ -1,4 +1,4 @@
-"""Every RPC of the contract, from the descriptors of the generated code; nothing here is written by hand."""
+"""The table of RPCs, derived from the protobuf descriptors."""
 
 from __future__ import annotations
 
@@ -36,7 +36,12 @@ _FILES: Final[tuple[FileDescriptor, ...]] = (
 
 
 class Method(msgspec.Struct, frozen=True):
-    """One RPC. path: as on the wire, "/anvilmq.v1.JobService/AddJob". label: "JobService/AddJob", for metrics."""
+    """Describes one RPC.
+
+    Attributes:
+        path: The gRPC path, such as "/anvilmq.v1.JobService/AddJob".
+        label: The short name used in metrics and errors, such as "JobService/AddJob".
+    """
 
     path: str
     label: str
@@ -47,7 +52,7 @@ class Method(msgspec.Struct, frozen=True):
 
     @property
     def streams(self) -> bool:
-        """Whether it streams in any direction."""
+        """Whether the client or the server sends a stream."""
         return self.client_streaming or self.server_streaming
 
 

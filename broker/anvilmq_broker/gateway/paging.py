@@ -1,4 +1,4 @@
-"""Page tokens: opaque, signed, bound to their list and filter; they hold a key position, no offset (api section 8)."""
+"""Signed page tokens. Each holds a keyset position and is valid only for the RPC and filter that produced it."""
 
 from __future__ import annotations
 
@@ -18,22 +18,23 @@ _MAX_TOKEN: Final = 2_048
 
 
 class Pages:
-    """Makes and reads the tokens of one engine. key: from its greeting, the same for every gateway."""
+    """Encodes and verifies page tokens. The engine gives every gateway the same signing key."""
 
     def __init__(self, key: bytes) -> None:
         self._key = key
 
     def token(self, request: Message, after: Any) -> str:
-        """The token of the page after position `after`; "" for None, the end."""
+        """Return the token for the page that follows position `after`, or an empty string if `after` is None."""
         if after is None:
             return ""
         position = msgspec.msgpack.encode(after)
         return base64.urlsafe_b64encode(self._mac(request, position) + position).decode()
 
     def position(self, request: Message, kind: type[Any]) -> Any:
-        """The position that the request's page_token holds, as `kind`; None for the first page.
+        """Decode the request's page token into a position of type `kind`. Return None for the first page.
 
-        Raises Rejected PAGE_TOKEN_INVALID for a token of another broker, list or filter.
+        Raises:
+            Rejected: The token is malformed, or was issued for another broker, RPC or filter.
         """
         token: str = request.page_token  # type: ignore[attr-defined]
         if not token:
@@ -54,7 +55,7 @@ class Pages:
         scope.CopyFrom(request)
         scope.ClearField("page_token")
         scope.ClearField("page_size")
-        wanted = msgspec.msgpack.encode((request.DESCRIPTOR.full_name, scope.SerializeToString(deterministic=True)))
-        # msgpack ends by itself, so filter and position cannot run into each other.
-        text = wanted + position
+        listing = msgspec.msgpack.encode((request.DESCRIPTOR.full_name, scope.SerializeToString(deterministic=True)))
+        # msgpack is self-delimiting, so the concatenation is unambiguous.
+        text = listing + position
         return hmac.digest(self._key, text, hashlib.sha256)[:_MAC_BYTES]

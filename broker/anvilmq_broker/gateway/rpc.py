@@ -1,6 +1,6 @@
-"""The one place where calls come in, by gRPC or from within the process: parse, authenticate, run, count, shape errors.
+"""Dispatches RPCs: authenticates the caller, parses the request, runs the handler and translates errors.
 
-(path, bytes, metadata, deadline) → bytes, or a Failure with a google.rpc.Status. No gRPC in here.
+This module works on bytes and does not import grpc, so the gRPC server and the in-process broker share it.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from google.protobuf.message import DecodeError, Message
 
 from anvilmq_broker.gateway import status, validate
 from anvilmq_broker.gateway.auth import access
-from anvilmq_broker.gateway.auth.tokens import Authenticator
+from anvilmq_broker.gateway.auth.tokens import Authenticator, Caller
 from anvilmq_broker.gateway.context import Call, Context
-from anvilmq_broker.gateway.errors import Rejected, call_not_built, draining, malformed, token_invalid
+from anvilmq_broker.gateway.errors import Rejected, draining, malformed, token_invalid, unimplemented
 from anvilmq_broker.gateway.methods import METHODS, Method
 from anvilmq_broker.gateway.services import flows, jobs, receipts, schedulers, system, templates, workers
 from anvilmq_broker.gateway.streams.adds import AddStream
@@ -27,9 +27,9 @@ from anvilmq_broker.gateway.telemetry import Telemetry
 
 log: Final = structlog.get_logger()
 
-Service = Callable[[Context, Call, Any], Awaitable[Message]]
+Handler = Callable[[Context, Call, Any], Awaitable[Message]]
 
-SERVICES: Final[Mapping[str, Service]] = {
+HANDLERS: Final[Mapping[str, Handler]] = {
     "/anvilmq.v1.JobService/AddJob": jobs.add_job,
     "/anvilmq.v1.JobService/AddJobBulk": jobs.add_job_bulk,
     "/anvilmq.v1.JobService/GetJob": jobs.get_job,
@@ -75,12 +75,12 @@ SERVICES: Final[Mapping[str, Service]] = {
     "/anvilmq.v1.SystemService/ListDefinitions": system.list_definitions,
     "/anvilmq.v1.SystemService/ReleaseDefinition": system.release_definition,
 }
-"""The unary calls that are built; any other of the contract answers FEATURE_NOT_BUILT."""
+"""Handlers of the unary RPCs. An RPC without a handler fails with FEATURE_NOT_BUILT."""
 
 ADD_STREAM: Final = "/anvilmq.v1.JobService/AddJobStream"
 WORK: Final = "/anvilmq.v1.WorkerService/Work"
 STREAMS: Final = frozenset({ADD_STREAM, WORK})
-"""The streams that are built."""
+"""The streaming RPCs that are implemented."""
 
 _CHECKED_BY_ITEM: Final = frozenset(
     {
@@ -97,117 +97,129 @@ _CANCELLED: Final = 1
 
 
 class _Stream:
-    """An open stream, to be told when tokens change or the broker leaves."""
+    """An open stream, tracked so that it can be notified of token changes and shutdown."""
 
-    __slots__ = ("call", "ended", "served")
+    __slots__ = ("call", "ended", "handler")
 
-    def __init__(self, call: Call, served: Session | AddStream) -> None:
+    def __init__(self, call: Call, handler: Session | AddStream) -> None:
         self.call = call
-        self.served = served
+        self.handler = handler
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
 
 class Gateway:
-    """Serves the calls of one process."""
+    """Handles all RPCs of one gateway process."""
 
     def __init__(self, context: Context, authenticator: Authenticator, telemetry: Telemetry) -> None:
         self.context = context
         self.telemetry = telemetry
         self._authenticator = authenticator
         self._streams: set[_Stream] = set()
-        self._no_stream = asyncio.Event()
+        self._streams_closed = asyncio.Event()
         self._draining = False
 
     async def unary(
         self, path: str, data: bytes, metadata: Mapping[str, str], timeout_s: float | None, source: str = ""
     ) -> bytes:
-        """Carry out a unary call. Raises status.Failure.
+        """Execute a unary call and return the encoded response.
 
-        path: of METHODS. metadata: keys in lower case. timeout_s: what is left of the caller's deadline, None = no end.
-        source: the client's connection.
+        Args:
+            path: The gRPC path, which must be a key of METHODS.
+            data: The encoded request.
+            metadata: Request metadata with lowercase keys.
+            timeout_s: Time until the client's deadline, or None if there is none.
+            source: Identifies the client connection.
+
+        Raises:
+            Failure: The call failed.
         """
         method = METHODS[path]
         clock = self.context.clock
         started_ms = clock.monotonic_ms()
         deadline_ms = None if timeout_s is None else started_ms + timeout_s * 1_000
-        with self._counted(method, started_ms):
+        with self._instrumented(method, started_ms):
             caller = self._admit(metadata)
             request = _parse(method, data)
             rule = access.RULES[path]
             access.check(rule, caller, request)
-            service = SERVICES.get(path)
-            if service is None:
-                raise call_not_built(method.label)
+            handler = HANDLERS.get(path)
+            if handler is None:
+                raise unimplemented(method.label)
             if path not in _CHECKED_BY_ITEM:
                 validate.message(request)
             call = Call(caller, access.scopes_of(rule, request), deadline_ms, source)
-            return (await service(self.context, call, request)).SerializeToString()
+            return (await handler(self.context, call, request)).SerializeToString()
 
     async def stream(self, path: str, wire: Wire, metadata: Mapping[str, str], source: str = "") -> None:
-        """Carry out a streaming call until it ends well. Raises status.Failure; Broken when the client is gone."""
+        """Serve a streaming call until it finishes.
+
+        Raises:
+            Failure: The call failed.
+            Broken: The client disconnected.
+        """
         method = METHODS[path]
-        with self._counted(method, None):
+        with self._instrumented(method, None):
             caller = self._admit(metadata)
             rule = access.RULES[path]
             if path not in STREAMS:
-                await self._refuse_unbuilt(method, wire, caller, rule)
+                await self._reject_unimplemented(method, wire, caller, rule)
             access.check(rule, caller, None)
             call = Call(caller, rule.scopes, source=source)
             await self._run(path, call, wire)
 
-    def rights_changed(self) -> None:
-        """New tokens are in force: streams whose token is gone end, the others go on with the rights of now."""
+    def reauthorize(self) -> None:
+        """Apply reloaded tokens to open streams, and end the streams whose token was revoked."""
         for stream in list(self._streams):
             caller = self._authenticator.current(stream.call.caller)
             if caller is None:
                 self._end(stream, token_invalid())
                 continue
             stream.call.caller = caller
-            if isinstance(stream.served, Session):
-                stream.served.rights_changed()
+            if isinstance(stream.handler, Session):
+                stream.handler.reauthorize()
 
     async def drain(self, within_ms: int) -> None:
-        """Take no new call; answer what was read; ask workers to connect elsewhere, and end all streams in this time."""
+        """Reject new calls, ask workers to reconnect, and give open streams `within_ms` to finish."""
         self._draining = True
-        self.context.leave()
+        self.context.cancel_long_polls()
         for stream in self._streams:
-            if isinstance(stream.served, Session):
-                stream.served.leave(within_ms)
+            if isinstance(stream.handler, Session):
+                stream.handler.shut_down(within_ms)
             else:
-                stream.served.leave()
+                stream.handler.shut_down()
         if self._streams:
-            await self._none_open(within_ms)
+            await self._wait_for_streams(within_ms)
         for stream in list(self._streams):
             self._end(stream, draining())
 
-    async def _none_open(self, within_ms: int) -> None:
-        late = self.context.timers.call_later(within_ms / 1_000, self._no_stream.set)
+    async def _wait_for_streams(self, within_ms: int) -> None:
+        timeout = self.context.timers.call_later(within_ms / 1_000, self._streams_closed.set)
         try:
-            self._no_stream.clear()
-            await self._no_stream.wait()
+            self._streams_closed.clear()
+            await self._streams_closed.wait()
         finally:
-            late.cancel()
+            timeout.cancel()
 
-    def _admit(self, metadata: Mapping[str, str]) -> Any:
+    def _admit(self, metadata: Mapping[str, str]) -> Caller:
         if self._draining:
             raise draining()
         return self._authenticator.authenticate(metadata)
 
-    async def _refuse_unbuilt(self, method: Method, wire: Wire, caller: Any, rule: access.Rule) -> None:
-        # The request is looked at first, so that scopes are told before features, as for every other call.
+    async def _reject_unimplemented(self, method: Method, wire: Wire, caller: Caller, rule: access.Rule) -> None:
+        # As with unary calls, an authorization error takes precedence.
         request = _parse(method, (await wire.read() or b""))
         access.check(rule, caller, request)
-        raise call_not_built(method.label)
+        raise unimplemented(method.label)
 
     async def _run(self, path: str, call: Call, wire: Wire) -> None:
-        served: Session | AddStream
+        handler: Session | AddStream
         if path == WORK:
-            served = Session(self.context, call, wire, self.telemetry)
+            handler = Session(self.context, call, wire, self.telemetry)
         else:
-            served = AddStream(self.context, call, wire)
-        stream = _Stream(call, served)
+            handler = AddStream(self.context, call, wire)
+        stream = _Stream(call, handler)
         self._streams.add(stream)
-        task = asyncio.ensure_future(served.run())
+        task = asyncio.ensure_future(handler.run())
         try:
             await asyncio.wait({task, stream.ended}, return_when=asyncio.FIRST_COMPLETED)
             if stream.ended.done():
@@ -216,7 +228,7 @@ class Gateway:
         finally:
             self._streams.discard(stream)
             if not self._streams:
-                self._no_stream.set()
+                self._streams_closed.set()
             if not task.done():
                 task.cancel()
                 await asyncio.gather(task, return_exceptions=True)
@@ -227,21 +239,21 @@ class Gateway:
             stream.ended.set_exception(error)
 
     @contextmanager
-    def _counted(self, method: Method, started_ms: float | None) -> Iterator[None]:
-        """Counts the call, and turns what it raised into a Failure."""
+    def _instrumented(self, method: Method, started_ms: float | None) -> Iterator[None]:
+        """Record metrics for a call and translate its exceptions into Failure."""
         code = 0
         if started_ms is None:
             self.telemetry.stream_opened(method.label)
         try:
             yield
         except Rejected as error:
-            failure = status.failure(error.refused)
+            failure = status.failure(error.rejection)
             code = failure.code
-            self._refused(method, failure)
+            self._record_rejection(method, failure)
             raise failure from None
         except status.Failure as error:
             code = error.code
-            self._refused(method, error)
+            self._record_rejection(method, error)
             raise
         except (asyncio.CancelledError, Broken):
             code = _CANCELLED
@@ -256,7 +268,7 @@ class Gateway:
             seconds = None if started_ms is None else (self.context.clock.monotonic_ms() - started_ms) / 1_000
             self.telemetry.ended(method.label, code, seconds)
 
-    def _refused(self, method: Method, failure: status.Failure) -> None:
+    def _record_rejection(self, method: Method, failure: status.Failure) -> None:
         if method.label in _FLOWS_ADDED_BY:
             self.telemetry.flow_rejected(status.reason_of(failure))
 

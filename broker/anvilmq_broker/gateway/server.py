@@ -1,4 +1,4 @@
-"""The gRPC server of one gateway: handlers made from the descriptors, bytes in and out; health; TLS; limits; drain."""
+"""The gRPC server, including health checks, keepalive settings and graceful shutdown."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ from anvilmq_broker.gateway.streams.wire import Broken
 
 DETAILS_KEY: Final = "grpc-status-details-bin"
 STREAMS_END_MS: Final = 1_000
-"""How long streams may go on once the broker is shutting down; leases outlive them."""
+"""How long streams may stay open during shutdown. Leases remain valid after a stream closes."""
 MAX_PENDING: Final = 50_000
-"""Calls that have come and are not begun."""
+"""Maximum number of calls that are waiting for their handler to start."""
 _CODES: Final = {code.value[0]: code for code in grpc.StatusCode}
 _SERVING: Final = health_pb2.HealthCheckResponse.SERVING
 _NOT_SERVING: Final = health_pb2.HealthCheckResponse.NOT_SERVING
@@ -34,10 +34,11 @@ OPTIONS: Final[tuple[tuple[str, Any], ...]] = (
     ("grpc.so_reuseport", 1),
     ("grpc.max_receive_message_length", limits.MAX_MESSAGE_BYTES),
     ("grpc.max_send_message_length", limits.MAX_MESSAGE_BYTES),
-    # Beyond these gRPC cancels calls without a word; the gateway refuses what is too much itself, with the reason.
+    # gRPC cancels calls above these limits without a reason. Keep them high, so that the gateway reports overload
+    # itself.
     ("grpc.server.max_pending_requests", MAX_PENDING),
     ("grpc.server.max_pending_requests_hard_limit", MAX_PENDING),
-    # Clients ping every 10 s, also without calls: a dead node is never noticed otherwise.
+    # Clients ping every 10 seconds, even when idle, to detect a dead node.
     ("grpc.http2.min_ping_interval_without_data_ms", 5_000),
     ("grpc.http2.min_recv_ping_interval_without_data_ms", 5_000),
     ("grpc.http2.max_ping_strikes", 0),
@@ -50,7 +51,7 @@ OPTIONS: Final[tuple[tuple[str, Any], ...]] = (
 
 
 class Binding(msgspec.Struct, frozen=True):
-    """Where to listen. port 0 = any. files: None = without TLS."""
+    """The address to listen on. Port 0 picks a free port. TLS is disabled if `files` is None."""
 
     host: str = "127.0.0.1"
     port: int = 0
@@ -58,17 +59,17 @@ class Binding(msgspec.Struct, frozen=True):
 
     @property
     def address(self) -> str:
-        """As gRPC wants it; an IPv6 host is put in brackets."""
+        """The address as host:port, with an IPv6 host in brackets."""
         bare = ":" in self.host and not self.host.startswith("[")
         return f"[{self.host}]:{self.port}" if bare else f"{self.host}:{self.port}"
 
 
 class BindFailed(Exception):
-    """The address cannot be listened on."""
+    """The server cannot listen on its address."""
 
 
 class Server:
-    """Serves a gateway over gRPC. `start` binds; `serving` says whether calls can be answered now."""
+    """Serves a gateway over gRPC."""
 
     def __init__(self, gateway: Gateway, binding: Binding) -> None:
         self._gateway = gateway
@@ -77,7 +78,12 @@ class Server:
         self._server: grpc.aio.Server | None = None
 
     async def start(self) -> int:
-        """Listen, and answer the port. Raises BindFailed, tls.TlsInvalid."""
+        """Start listening and return the port.
+
+        Raises:
+            BindFailed: The address is unavailable.
+            TlsInvalid: The TLS files cannot be loaded.
+        """
         server = grpc.aio.server(options=OPTIONS, maximum_concurrent_rpcs=None)
         server.add_generic_rpc_handlers((_Handlers(self._gateway), _health_handlers(self._health)))
         port = self._bind(server)
@@ -88,17 +94,17 @@ class Server:
         return port
 
     async def serving(self, ready: bool) -> None:
-        """Tell by grpc.health.v1 whether the services are ready; "" stays alive."""
+        """Set the health status of each service. The overall status, which reports liveness, stays SERVING."""
         for service in SERVICES:
             await self._health.set(service, _SERVING if ready else _NOT_SERVING)
 
     async def stop(self, grace_s: float) -> None:
-        """Drain: no new calls, streams end soon, unary calls may end within grace_s. Works unstarted and twice."""
+        """Shut down, giving unary calls `grace_s` seconds to finish. Does nothing if the server is not running."""
         server, self._server = self._server, None
         if server is None:
             return
         await self.serving(False)
-        # Once stopped, the server takes no new connection; the grace is for what is open.
+        # The server stops accepting connections immediately. The grace period applies to calls in progress.
         stopped = asyncio.ensure_future(server.stop(grace_s))
         await self._gateway.drain(int(min(STREAMS_END_MS, grace_s * 1_000)))
         await stopped
@@ -114,29 +120,29 @@ class Server:
 
 
 class _Handlers(grpc.GenericRpcHandler):
-    """A handler for each RPC of the contract."""
+    """Routes each RPC to the gateway."""
 
     def __init__(self, gateway: Gateway) -> None:
         self._by_path = {path: _handler(gateway, method) for path, method in METHODS.items()}
 
     def service(self, handler_call_details: grpc.HandlerCallDetails) -> Any:
-        """gRPC's: the handler of a call, None for one that is not of the contract."""
+        """Return the handler for a call, or None for an unknown method."""
         return self._by_path.get(handler_call_details.method)
 
 
 class _GrpcWire:
-    """The broker's end of a stream over gRPC."""
+    """Implements Wire for a gRPC stream."""
 
     __slots__ = ("_context",)
 
     def __init__(self, context: Context) -> None:
         self._context = context
 
-    async def greet(self) -> None:
-        """Send the head of the answer by itself.
+    async def send_headers(self) -> None:
+        """Send the initial metadata before any message.
 
-        Left to the first message, it would travel twice, and gRPC refuse the status, when a call ends with that
-        message still on its way.
+        If it were sent with the first message and the call ended while that message was in flight, gRPC would send it
+        twice and fail to deliver the status.
         """
         try:
             await self._context.send_initial_metadata(())
@@ -144,7 +150,6 @@ class _GrpcWire:
             raise Broken from error
 
     async def read(self) -> bytes | None:
-        """The client's next message."""
         try:
             message = await self._context.read()
         except Exception as error:
@@ -152,7 +157,6 @@ class _GrpcWire:
         return message if isinstance(message, bytes) else None
 
     async def write(self, message: bytes) -> None:
-        """Hand a message to gRPC."""
         try:
             await self._context.write(message)
         except Exception as error:
@@ -160,12 +164,12 @@ class _GrpcWire:
 
 
 def _handler(gateway: Gateway, method: Method) -> Any:
-    # Without serializers gRPC hands over bytes: parsing is the gateway's, whose answer to bad bytes is a code.
+    # Without serializers, gRPC passes raw bytes. This lets the gateway report a malformed request with a proper status.
     if not method.streams:
         return grpc.unary_unary_rpc_method_handler(_unary(gateway, method.path))
     if method.client_streaming:
         return grpc.stream_stream_rpc_method_handler(_stream(gateway, method.path))
-    return grpc.unary_stream_rpc_method_handler(_answers(gateway, method.path))
+    return grpc.unary_stream_rpc_method_handler(_server_stream(gateway, method.path))
 
 
 def _unary(gateway: Gateway, path: str) -> Callable[[bytes, Context], Awaitable[bytes]]:
@@ -186,7 +190,7 @@ def _stream(gateway: Gateway, path: str) -> Callable[[AsyncIterator[bytes], Cont
     return call
 
 
-def _answers(gateway: Gateway, path: str) -> Callable[[bytes, Context], Awaitable[None]]:
+def _server_stream(gateway: Gateway, path: str) -> Callable[[bytes, Context], Awaitable[None]]:
     async def call(data: bytes, context: Context) -> None:
         wire = _OneRequest(context, data)
         del data
@@ -200,7 +204,7 @@ def _answers(gateway: Gateway, path: str) -> Callable[[bytes, Context], Awaitabl
 
 
 class _OneRequest(_GrpcWire):
-    """A stream of answers to a single request."""
+    """Implements Wire for a server-streaming call, which has a single request."""
 
     __slots__ = ("_request",)
 
@@ -209,14 +213,13 @@ class _OneRequest(_GrpcWire):
         self._request: bytes | None = request
 
     async def read(self) -> bytes | None:
-        """The request, once."""
         request, self._request = self._request, None
         return request
 
 
 async def _serve(gateway: Gateway, path: str, wire: _GrpcWire, context: Context) -> None:
     try:
-        await wire.greet()
+        await wire.send_headers()
         await gateway.stream(path, wire, _metadata(context), context.peer())
     except Failure as failure:
         await _abort(context, failure)
@@ -226,25 +229,25 @@ async def _serve(gateway: Gateway, path: str, wire: _GrpcWire, context: Context)
 
 
 def _health_handlers(servicer: Any) -> grpc.GenericRpcHandler:
-    """grpc.health.v1, whose own handlers answer UNKNOWN to bytes that are no request, and print a traceback."""
+    """Wrap the standard health service, which would return UNKNOWN and log a traceback for a malformed request."""
 
-    def parsed(answer: Callable[..., Awaitable[Any]], label: str) -> Callable[[bytes, Any], Awaitable[Any]]:
+    def parsed(handler: Callable[..., Awaitable[Any]], label: str) -> Callable[[bytes, Any], Awaitable[Any]]:
         async def call(data: bytes, context: Any) -> Any:
             try:
                 request = health_pb2.HealthCheckRequest.FromString(data)
             except DecodeError:
                 del data
-                await _abort(context, status.failure(malformed(label).refused))
-            return await answer(request, context)
+                await _abort(context, status.failure(malformed(label).rejection))
+            return await handler(request, context)
 
         return call
 
-    written: Any = health_pb2.HealthCheckResponse.SerializeToString
+    serialize: Any = health_pb2.HealthCheckResponse.SerializeToString
     check: Any = grpc.unary_unary_rpc_method_handler(
-        parsed(servicer.Check, "Health/Check"), response_serializer=written
+        parsed(servicer.Check, "Health/Check"), response_serializer=serialize
     )
     watch: Any = grpc.unary_stream_rpc_method_handler(
-        parsed(servicer.Watch, "Health/Watch"), response_serializer=written
+        parsed(servicer.Watch, "Health/Watch"), response_serializer=serialize
     )
     return grpc.method_handlers_generic_handler(health.SERVICE_NAME, {"Check": check, "Watch": watch})
 

@@ -1,4 +1,4 @@
-"""A refusal as gRPC tells it: code, google.rpc.Status with its details, or the ItemError of a batch. One table: CODES."""
+"""Translates rejections into google.rpc.Status for calls, and into ItemError for batch items."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ DEFAULT_RETRY_MS: Final = 1_000
 MAX_MESSAGE_BYTES: Final = 1_024
 MAX_DETAIL_BYTES: Final = 512
 _WITH_FIELD: Final = frozenset({INVALID_ARGUMENT, UNIMPLEMENTED})
-_MAY_REPEAT: Final = frozenset({RESOURCE_EXHAUSTED, UNAVAILABLE})
+_RETRYABLE: Final = frozenset({RESOURCE_EXHAUSTED, UNAVAILABLE})
 
 NAMES: Final[Mapping[int, str]] = {
     0: "ok",
@@ -44,11 +44,11 @@ NAMES: Final[Mapping[int, str]] = {
     14: "unavailable",
     16: "unauthenticated",
 }
-"""Codes as metrics and log lines spell them."""
+"""Names of the gRPC status codes, as used in metric labels."""
 
 
 class Failure(Exception):
-    """A call that failed. status: the google.rpc.Status that its caller is given."""
+    """A failed call, with the google.rpc.Status to send to the client."""
 
     def __init__(self, status: status_pb2.Status) -> None:
         super().__init__(status.message)
@@ -56,76 +56,76 @@ class Failure(Exception):
 
     @property
     def code(self) -> int:
-        """The gRPC code."""
+        """The gRPC status code."""
         return int(self.status.code)
 
 
-def of(refused: Rejection, *, index: int | None = None) -> status_pb2.Status:
-    """The status of a refused call. index: place of the item that refused its batch, told in the metadata."""
-    refused = _bounded(refused)
-    code = CODES[refused.reason]
-    status = status_pb2.Status(code=code, message=refused.message)
-    metadata = dict(refused.metadata)
-    if refused.field and code in _WITH_FIELD:
-        metadata["field"] = refused.field
+def to_status(rejection: Rejection, *, index: int | None = None) -> status_pb2.Status:
+    """Build the status for a rejected call. `index` identifies the batch item that caused the rejection."""
+    rejection = _bounded(rejection)
+    code = CODES[rejection.reason]
+    status = status_pb2.Status(code=code, message=rejection.message)
+    metadata = dict(rejection.metadata)
+    if rejection.field and code in _WITH_FIELD:
+        metadata["field"] = rejection.field
     if index is not None:
         metadata["index"] = str(index)
-    status.details.add().Pack(error_details_pb2.ErrorInfo(reason=refused.reason, domain=DOMAIN, metadata=metadata))
-    if refused.field and code == INVALID_ARGUMENT:
+    status.details.add().Pack(error_details_pb2.ErrorInfo(reason=rejection.reason, domain=DOMAIN, metadata=metadata))
+    if rejection.field and code == INVALID_ARGUMENT:
         violation = error_details_pb2.BadRequest.FieldViolation(
-            field=refused.field, description=refused.message, reason=refused.reason
+            field=rejection.field, description=rejection.message, reason=rejection.reason
         )
         status.details.add().Pack(error_details_pb2.BadRequest(field_violations=[violation]))
-    if delay := retry_after_ms(refused):
+    if delay := retry_after_ms(rejection):
         info = error_details_pb2.RetryInfo()
         info.retry_delay.FromMilliseconds(delay)
         status.details.add().Pack(info)
     return status
 
 
-def failure(refused: Rejection, *, index: int | None = None) -> Failure:
-    """The same, to be raised."""
-    return Failure(of(refused, index=index))
+def failure(rejection: Rejection, *, index: int | None = None) -> Failure:
+    """Wrap the status for a rejected call in an exception."""
+    return Failure(to_status(rejection, index=index))
 
 
 def reason_of(failure: Failure) -> str:
-    """The stable reason of a failure, "" when it has none."""
+    """Return the stable reason of a failure, or an empty string if it has none."""
     info = error_details_pb2.ErrorInfo()
     return info.reason if any(detail.Unpack(info) for detail in failure.status.details) else ""
 
 
 def internal() -> Failure:
-    """What a fault of the broker itself is answered with; the log has the rest."""
+    """Build the failure for an unexpected exception. Its details are logged but not sent to the client."""
     return Failure(status_pb2.Status(code=INTERNAL, message="internal error; see the broker log for details"))
 
 
-def item_error(refused: Rejection, index: int) -> types_pb2.ItemError:
-    """The refusal of item `index` of a batch; its field path stays relative to the item."""
-    refused = _bounded(refused)
+def item_error(rejection: Rejection, index: int) -> types_pb2.ItemError:
+    """Build the error for one batch item. Its field path is relative to the item."""
+    rejection = _bounded(rejection)
     return types_pb2.ItemError(
         index=index,
-        code=CODES[refused.reason],
-        reason=refused.reason,
-        message=refused.message,
-        field=refused.field,
-        metadata=refused.metadata,
-        retry_after_ms=retry_after_ms(refused),
+        code=CODES[rejection.reason],
+        reason=rejection.reason,
+        message=rejection.message,
+        field=rejection.field,
+        metadata=rejection.metadata,
+        retry_after_ms=retry_after_ms(rejection),
     )
 
 
-def retry_after_ms(refused: Rejection) -> int:
-    """When a repeat may help, in ms; 0 when it cannot."""
-    if CODES[refused.reason] not in _MAY_REPEAT:
+def retry_after_ms(rejection: Rejection) -> int:
+    """Return how long the client should wait before retrying, or 0 if the error is not retryable."""
+    if CODES[rejection.reason] not in _RETRYABLE:
         return 0
-    return refused.retry_after_ms or DEFAULT_RETRY_MS
+    return rejection.retry_after_ms or DEFAULT_RETRY_MS
 
 
-def _bounded(refused: Rejection) -> Rejection:
+def _bounded(rejection: Rejection) -> Rejection:
     return replace(
-        refused,
-        message=_shorten(refused.message, MAX_MESSAGE_BYTES),
-        field=_shorten(refused.field, MAX_DETAIL_BYTES),
-        metadata={key: _shorten(value, MAX_DETAIL_BYTES) for key, value in refused.metadata.items()},
+        rejection,
+        message=_shorten(rejection.message, MAX_MESSAGE_BYTES),
+        field=_shorten(rejection.field, MAX_DETAIL_BYTES),
+        metadata={key: _shorten(value, MAX_DETAIL_BYTES) for key, value in rejection.metadata.items()},
     )
 
 

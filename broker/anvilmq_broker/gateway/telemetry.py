@@ -1,4 +1,4 @@
-"""What the gateway counts, and what it logs of calls: the RPC metrics of one process."""
+"""The gateway's Prometheus metrics."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from anvilmq_broker.metrics import Counter, Gauge, Histogram, Snapshot
 
 
 class Telemetry:
-    """Counts the calls of one gateway. process: its number, the value of the label `process`."""
+    """Records the metrics of one gateway. `process` is the value of their `process` label."""
 
     def __init__(self, process: str) -> None:
         self._process: Final = process
@@ -29,32 +29,32 @@ class Telemetry:
         )
 
     def ended(self, method: str, code: int, seconds: float | None) -> None:
-        """A call has ended. seconds: None for a stream."""
+        """Record a finished call. `seconds` is None for a stream."""
         self._requests.add((method, NAMES.get(code, str(code)), self._process))
         if seconds is not None:
             self._seconds.observe(seconds, (method, self._process))
 
     def stream_opened(self, method: str) -> None:
-        """A stream has begun."""
+        """Record that a stream was opened."""
         self._streams.add((method, self._process))
 
     def stream_closed(self, method: str) -> None:
-        """A stream has ended."""
+        """Record that a stream was closed."""
         self._streams.add((method, self._process), -1.0)
 
     def report_dropped(self) -> None:
-        """A progress or log part of a stream was not valid."""
+        """Record that an invalid progress or log report was dropped."""
         self._dropped.add((self._process,))
 
     def flow_rejected(self, reason: str) -> None:
-        """A call that adds flows was refused."""
+        """Record that a request to add flows was rejected."""
         self._flows_rejected.add((reason.lower(),))
 
     def lagged(self, seconds: float) -> None:
-        """A timer of the loop came so late."""
+        """Record a measurement of event loop lag."""
         self._lag.observe(seconds, (self._process,))
 
     def snapshot(self) -> Snapshot:
-        """What was counted so far."""
+        """Return the current metrics."""
         counted = (self._requests, self._seconds, self._streams, self._dropped, self._flows_rejected, self._lag)
         return [metric.family() for metric in counted]

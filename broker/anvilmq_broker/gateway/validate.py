@@ -1,6 +1,6 @@
-"""Checks of single values, each with the path of its field (api sections 6 and 9). Called for every job: terse on purpose.
+"""Validators for individual fields.
 
-Each takes a value and the field's path, and returns the value, or raises Rejected.
+A validator takes a value and the path of its field. It returns the value, or raises Rejected with that path.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from anvilmq_broker.gateway.errors import (
 
 _QUEUE: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}")
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
-_WIDE: Final = frozenset(
+_INT64_TYPES: Final = frozenset(
     {
         FieldDescriptor.TYPE_INT64,
         FieldDescriptor.TYPE_UINT64,
@@ -41,7 +41,7 @@ _WIDE: Final = frozenset(
 
 @lru_cache(maxsize=4_096)
 def queue(text: str, field: str = "queue") -> str:
-    """A queue's name: 1–128 of `A-Z a-z 0-9 _ . : -`, not starting with `. : -`."""
+    """Validate a queue name."""
     if not text:
         raise required(field)
     if _QUEUE.fullmatch(text) is None:
@@ -53,21 +53,21 @@ def queue(text: str, field: str = "queue") -> str:
 
 @lru_cache(maxsize=4_096)
 def name(text: str, field: str = "name") -> str:
-    """A job's name or a worker_id: 1–128 bytes of UTF-8 without control characters."""
+    """Validate a job name, node key or worker ID."""
     if not text:
         raise required(field)
     return plain_text(text, field, limits.MAX_NAME_BYTES)
 
 
 def key(text: str, field: str = "idempotency_key") -> str:
-    """An idempotency key: 1–255 bytes of UTF-8 without control characters."""
+    """Validate an idempotency key."""
     if not text:
         raise required(field)
     return plain_text(text, field, limits.MAX_KEY_BYTES)
 
 
 def plain_text(value: str, field: str, limit: int) -> str:
-    """A text of at most `limit` bytes without control characters; may be empty."""
+    """Require at most `limit` bytes and no control characters. The string may be empty."""
     if value.isascii() and value.isprintable() and len(value) <= limit:
         return value
     if (size := byte_length(value)) > limit:
@@ -78,7 +78,7 @@ def plain_text(value: str, field: str, limit: int) -> str:
 
 
 def text(value: str, field: str, limit: int) -> str:
-    """Free text of at most `limit` bytes, without U+0000."""
+    """Require at most `limit` bytes and no NUL character."""
     without_nul(value, field)
     if len(value) * 4 > limit and (size := byte_length(value)) > limit:
         raise invalid(field, f"must be at most {limit} bytes, got {size}")
@@ -86,14 +86,14 @@ def text(value: str, field: str, limit: int) -> str:
 
 
 def without_nul(value: str, field: str) -> str:
-    """A text without U+0000."""
+    """Reject a string that contains a NUL character."""
     if "\0" in value:
         raise invalid(field, "must not contain the NUL character (U+0000)")
     return value
 
 
 def json_text(value: str, field: str, limit: int) -> str:
-    """One JSON text of at most `limit` bytes."""
+    """Require valid JSON of at most `limit` bytes."""
     without_nul(value, field)
     if len(value) * 4 > limit and (size := byte_length(value)) > limit:
         raise payload_too_large(field, size, limit)
@@ -107,87 +107,87 @@ def json_text(value: str, field: str, limit: int) -> str:
 
 
 def byte_length(value: str) -> int:
-    """Bytes of the text in UTF-8."""
+    """Return the length of a string in UTF-8."""
     return len(value) if value.isascii() else len(value.encode())
 
 
-def cut(value: str, limit: int) -> str:
-    """The beginning of the text, at most `limit` bytes, whole characters."""
+def truncate(value: str, limit: int) -> str:
+    """Keep the first `limit` bytes of a string, without splitting a character."""
     if len(value) * 4 <= limit:
         return value
     return value.encode()[:limit].decode(errors="ignore")
 
 
-def cut_front(value: str, limit: int) -> str:
-    """The end of the text, at most `limit` bytes, whole characters."""
+def truncate_start(value: str, limit: int) -> str:
+    """Keep the last `limit` bytes of a string, without splitting a character."""
     if len(value) * 4 <= limit:
         return value
     return value.encode()[-limit:].decode(errors="ignore")
 
 
 def number(value: int, field: str, low: int, high: int) -> int:
-    """An integer in low..high."""
+    """Require an integer between `low` and `high`, inclusive."""
     if not low <= value <= high:
         raise invalid(field, f"must be between {low} and {high}, got {value}")
     return value
 
 
 def duration(value: int, field: str, high: int = limits.MAX_DURATION_MS) -> int:
-    """A duration in ms, at most 100 years unless `high` says less."""
+    """Validate a duration in milliseconds. The default maximum is 100 years."""
     return number(value, field, 0, high)
 
 
 def instant(value: int, field: str) -> int:
-    """Unix ms, up to the end of the year 9999."""
+    """Validate a Unix timestamp in milliseconds, up to the end of the year 9999."""
     return number(value, field, 0, limits.MAX_INSTANT_MS)
 
 
 def headers(entries: Mapping[str, str], field: str = "headers") -> dict[str, str]:
-    """At most 32 headers of 8 KiB in all; keys in lower case."""
-    found = dict(entries)
-    _count(found, field)
+    """Validate the number, names and total size of headers."""
+    validated = dict(entries)
+    _count(validated, field)
     size = 0
-    for key_, value in found.items():
+    for key_, value in validated.items():
         _entry_text(key_, value, field)
         if not key_ or key_ != key_.lower():
             raise invalid(f"{field}.{key_}", "header names must be non-empty and lowercase")
         size += byte_length(key_) + byte_length(value)
     if size > limits.MAX_HEADER_BYTES:
         raise payload_too_large(field, size, limits.MAX_HEADER_BYTES)
-    return found
+    return validated
 
 
 def labels(entries: Mapping[str, str], field: str = "labels") -> dict[str, str]:
-    """At most 32 labels; keys of 1–63 bytes, values of at most 128."""
-    found = dict(entries)
-    _count(found, field)
-    for key_, value in found.items():
+    """Validate the number of labels and the size of each key and value."""
+    validated = dict(entries)
+    _count(validated, field)
+    for key_, value in validated.items():
         _entry_text(key_, value, field)
         if not 1 <= byte_length(key_) <= limits.MAX_LABEL_KEY_BYTES:
             raise invalid(f"{field}.{key_[:80]}", f"label keys must be 1 to {limits.MAX_LABEL_KEY_BYTES} bytes")
         if byte_length(value) > limits.MAX_LABEL_VALUE_BYTES:
             raise invalid(f"{field}.{key_}", f"label values must be at most {limits.MAX_LABEL_VALUE_BYTES} bytes")
-    return found
+    return validated
 
 
 def job_id(text_: str, field: str = "job_id") -> tuple[int, int]:
-    """(created_ms, number) of a job's id. Raises Rejected JOB_NOT_FOUND for a text that no job can have as id."""
+    """Decode a job ID into (created_ms, number). A malformed ID is rejected as JOB_NOT_FOUND."""
     if not text_:
         raise required(field)
-    if (found := ids.decode(text_)) is None:
+    if (decoded := ids.decode(text_)) is None:
         raise job_not_found(text_[:64].replace("\0", ""))
-    return found
+    return decoded
 
 
 def page_size(value: int) -> int:
-    """Entries of one page: 0 = 100, more than 1 000 is cut."""
+    """Return the effective page size. Zero selects the default, and larger sizes are capped at the maximum."""
     if value < 0:
         raise invalid("page_size", "must not be negative")
     return min(value or limits.DEFAULT_PAGE_SIZE, limits.MAX_PAGE_SIZE)
 
 
 def batch(size: int, field: str, limit: int, error: Callable[[str, int, int], Rejected] = batch_too_large) -> None:
-    """A batch of 1..limit entries."""
+    """Require between 1 and `limit` entries. `error` builds the exception for a list that is too long."""
     if not size:
         raise invalid(field, "must have at least one entry")
     if size > limit:
@@ -195,15 +195,15 @@ def batch(size: int, field: str, limit: int, error: Callable[[str, int, int], Re
 
 
 def message(request: Message, path: str = "") -> None:
-    """U+0000 in texts and integers from 2^53, in every field; for the requests that are not frequent."""
+    """Reject NUL characters and integers of 2^53 or more anywhere in a request. This is too slow for hot paths."""
     for field, value in request.ListFields():
-        here = f"{path}{field.name}"
+        field_path = f"{path}{field.name}"
         if field.is_repeated:
-            _repeated(field, value, here)
+            _repeated(field, value, field_path)
         elif field.type == FieldDescriptor.TYPE_MESSAGE:
-            message(value, f"{here}.")
+            message(value, f"{field_path}.")
         else:
-            _scalar(field, value, here)
+            _scalar(field, value, field_path)
 
 
 def _repeated(field: FieldDescriptor, values: Any, path: str) -> None:
@@ -221,7 +221,7 @@ def _repeated(field: FieldDescriptor, values: Any, path: str) -> None:
 def _scalar(field: FieldDescriptor, value: Any, path: str) -> None:
     if field.type == FieldDescriptor.TYPE_STRING:
         without_nul(value, path)
-    elif field.type in _WIDE and abs(value) > limits.MAX_INTEGER:
+    elif field.type in _INT64_TYPES and abs(value) > limits.MAX_INTEGER:
         raise invalid(path, "must be less than 2^53")
 
 

@@ -11,10 +11,10 @@ from google.protobuf.message import Message
 
 from anvilmq_broker.domain import commands, rejections
 from anvilmq_broker.gateway.auth import access
-from anvilmq_broker.gateway.auth.access import RULES, Rule, Where
+from anvilmq_broker.gateway.auth.access import RULES, QueueCheck, Rule
 from anvilmq_broker.gateway.auth.tokens import SCOPES, Caller, Tokens
 from anvilmq_broker.gateway.methods import METHODS
-from anvilmq_broker.gateway.rpc import SERVICES, STREAMS
+from anvilmq_broker.gateway.rpc import HANDLERS, STREAMS
 from anvilmq_proto.v1 import (
     flow_service_pb2,
     flow_template_service_pb2,
@@ -127,7 +127,7 @@ def test_every_call_has_a_rule_and_no_rule_is_left_over() -> None:
 
 
 def test_every_built_call_is_tried_below() -> None:
-    assert {f"/anvilmq.v1.{name}" for name in (*IN_QUEUE_Q, *BY_LEASE, *ANYWHERE)} == set(SERVICES) - {
+    assert {f"/anvilmq.v1.{name}" for name in (*IN_QUEUE_Q, *BY_LEASE, *ANYWHERE)} == set(HANDLERS) - {
         "/anvilmq.v1.SystemService/GetServerInfo"
     }
 
@@ -147,11 +147,11 @@ async def test_a_gateway_that_listens_before_its_engine_is_there_asks_to_be_trie
 def test_a_rule_names_scopes_and_fields_that_exist(path: str) -> None:
     rule = RULES[path]
     assert set(rule.scopes) <= set(SCOPES)
-    assert rule.scopes or rule.where is Where.TOKEN
+    assert rule.scopes or rule.queue_check is QueueCheck.TOKEN
     request = METHODS[path].request()
-    if rule.where in (Where.QUEUE, Where.LIST) and rule.field:
+    if rule.queue_check in (QueueCheck.QUEUE, QueueCheck.LIST) and rule.field:
         assert access._value(request, rule.field) in ("", [])
-    if rule.instead is not None:
+    if rule.override is not None:
         assert access.scopes_of(rule, request) == rule.scopes
 
 
@@ -168,8 +168,8 @@ def test_a_rule_names_scopes_and_fields_that_exist(path: str) -> None:
 def test_an_owner_or_a_lease_asks_for_other_scopes(path: str, fields: dict[str, Any]) -> None:
     rule = rule_of(path)
     request = METHODS[f"/anvilmq.v1.{path}"].request(**fields)
-    assert rule.instead is not None
-    assert access.scopes_of(rule, request) == rule.instead[1] != rule.scopes
+    assert rule.override is not None
+    assert access.scopes_of(rule, request) == rule.override[1] != rule.scopes
 
 
 @rule("7")
@@ -187,7 +187,7 @@ async def test_without_a_token_every_call_is_refused(path: str) -> None:
 
 
 @rule("7")
-@pytest.mark.parametrize("path", [path for path, rule in RULES.items() if rule.where is not Where.TOKEN])
+@pytest.mark.parametrize("path", [path for path, rule in RULES.items() if rule.queue_check is not QueueCheck.TOKEN])
 async def test_a_token_with_every_other_scope_is_refused(path: str) -> None:
     rule = RULES[path]
     bundle = bundle_of(**{scope: ["*"] for scope in SCOPES if scope not in rule.scopes})
@@ -416,11 +416,11 @@ async def test_a_stream_ends_when_its_token_does(path: str) -> None:
     bundle = Bundle(authenticator=tokens)
     async with Streaming(bundle, path.removeprefix("/anvilmq.v1.")) as stream:
         await turns()
-        bundle.gateway.rights_changed()
+        bundle.gateway.reauthorize()
         await turns()
         assert not stream.task.done()
         tokens.caller = None
-        bundle.gateway.rights_changed()
+        bundle.gateway.reauthorize()
         assert (await stream.refusal()).reason == "TOKEN_INVALID"
 
 
@@ -433,7 +433,7 @@ async def test_open_streams_go_on_with_the_rights_of_now() -> None:
         adds.wire.send(job_service_pb2.AddJobStreamRequest(jobs=[spec()]))
         assert len((await adds.wire.answer()).job_ids) == 1
         tokens.caller = Caller("shop", b"", {"produce": ["r"], "work": ["q"]})
-        bundle.gateway.rights_changed()
+        bundle.gateway.reauthorize()
         adds.wire.send(job_service_pb2.AddJobStreamRequest(jobs=[spec()]))
         assert (await adds.wire.answer()).refused.reason == "SCOPE_MISSING"
         assert (await work.refusal()).metadata == {"scope": "work", "queue": "r"}

@@ -7,7 +7,7 @@ from typing import Any
 
 from anvilmq_broker.domain import commands, ids
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.gateway.streams.adds import AHEAD
+from anvilmq_broker.gateway.streams.adds import MAX_IN_FLIGHT
 from anvilmq_proto.v1 import job_service_pb2
 from tests.support.clock import START_MS
 from tests.support.rules import rule
@@ -53,14 +53,14 @@ async def test_at_most_64_batches_are_read_ahead_of_their_answers() -> None:
     bundle = Bundle()
     answers = held(bundle)
     async with Streaming(bundle, METHOD) as stream:
-        for _ in range(AHEAD + 9):
+        for _ in range(MAX_IN_FLIGHT + 9):
             stream.wire.send(batch())
         await turns(200)
-        assert len(answers) == AHEAD
+        assert len(answers) == MAX_IN_FLIGHT
         answers[0].set_result(commands.AddedJobs(1, START_MS))
         await stream.wire.answer()
         await turns()
-        assert len(answers) == AHEAD + 1
+        assert len(answers) == MAX_IN_FLIGHT + 1
 
 
 async def test_a_refused_batch_is_answered_and_the_stream_goes_on() -> None:

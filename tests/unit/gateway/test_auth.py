@@ -47,8 +47,8 @@ def test_a_token_is_found_in_the_clear_and_by_its_hash() -> None:
 def test_without_a_good_token_nobody_is_let_in(metadata: dict[str, str], reason: str) -> None:
     with pytest.raises(Rejected) as caught:
         Tokens(parse_tokens(FILE)).authenticate(metadata)
-    assert caught.value.refused.reason == reason
-    assert "s3cret" not in caught.value.refused.message
+    assert caught.value.rejection.reason == reason
+    assert "s3cret" not in caught.value.rejection.message
 
 
 def test_a_scope_reaches_the_queues_of_its_patterns_and_no_others() -> None:
@@ -78,8 +78,8 @@ def test_lists_are_narrowed_to_the_patterns_of_all_scopes_that_would_do() -> Non
 def test_a_missing_scope_is_named_with_its_queue() -> None:
     with pytest.raises(Rejected) as caught:
         Caller("shop", b"", {"read": ["a"]}).require(("produce", "read"), "b")
-    assert caught.value.refused.metadata == {"scope": "produce or read", "queue": "b"}
-    assert "shop" in caught.value.refused.message
+    assert caught.value.rejection.metadata == {"scope": "produce or read", "queue": "b"}
+    assert "shop" in caught.value.rejection.message
 
 
 def test_without_authentication_everyone_may_do_everything() -> None:

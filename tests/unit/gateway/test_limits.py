@@ -99,7 +99,7 @@ def test_a_job_at_its_limit_is_taken_and_one_beyond_names_the_field(
     parse_job_spec(good, Limits())
     with pytest.raises(Rejected) as caught:
         parse_job_spec(bad, Limits())
-    assert caught.value.refused.field == field
+    assert caught.value.rejection.field == field
 
 
 def test_a_payload_counts_bytes_and_says_size_and_limit() -> None:
@@ -107,8 +107,8 @@ def test_a_payload_counts_bytes_and_says_size_and_limit() -> None:
     parse_job_spec(spec(data="€x".encode()), bounds)
     with pytest.raises(Rejected) as caught:
         parse_job_spec(spec(data="€€".encode()), bounds)
-    assert caught.value.refused.reason == "PAYLOAD_TOO_LARGE"
-    assert caught.value.refused.metadata == {"size": "6", "limit": "4"}
+    assert caught.value.rejection.reason == "PAYLOAD_TOO_LARGE"
+    assert caught.value.rejection.metadata == {"size": "6", "limit": "4"}
 
 
 def settlement(**fields: Any) -> worker_service_pb2.Settlement:
@@ -140,15 +140,15 @@ SETTLEMENTS: list[tuple[str, worker_service_pb2.Settlement, worker_service_pb2.S
 def test_a_settlement_at_its_limit_is_taken_and_one_beyond_names_the_field(
     field: str, good: worker_service_pb2.Settlement, bad: worker_service_pb2.Settlement
 ) -> None:
-    SettlementParser().map(good)
+    SettlementParser().parse(good)
     with pytest.raises(Rejected) as caught:
-        SettlementParser().map(bad)
-    assert caught.value.refused.field == field
+        SettlementParser().parse(bad)
+    assert caught.value.rejection.field == field
 
 
 @rule("1.8")
 def test_texts_of_an_error_are_cut_at_whole_characters_and_a_stack_keeps_its_end() -> None:
-    mapped = SettlementParser().map(error(type="ä" * 200, message="€" * 4_096, stack="a" + "€" * 20_000)).error
+    mapped = SettlementParser().parse(error(type="ä" * 200, message="€" * 4_096, stack="a" + "€" * 20_000)).error
     assert mapped is not None
     assert mapped.type == "ä" * 127
     assert mapped.message == "€" * (4 * KIB // 3)

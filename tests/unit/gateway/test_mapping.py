@@ -192,7 +192,9 @@ def test_the_digest_is_the_same_in_every_release() -> None:
 )
 def test_a_settlement_carries_what_its_outcome_asks_for(sent: dict[str, Any], mapped: dict[str, Any]) -> None:
     message = worker_service_pb2.Settlement(job_id=JOB_ID, lease_token=TOKEN, **sent)
-    assert SettlementParser().map(message) == commands.Settlement(number=7, created_ms=START_MS, token=TOKEN, **mapped)
+    assert SettlementParser().parse(message) == commands.Settlement(
+        number=7, created_ms=START_MS, token=TOKEN, **mapped
+    )
 
 
 @rule("1.4")
@@ -202,7 +204,7 @@ def test_a_settlement_carries_what_its_outcome_asks_for(sent: dict[str, Any], ma
 def test_a_lease_that_the_broker_cannot_have_given_is_lost(job_id: str, token: str) -> None:
     with pytest.raises(Rejected) as caught:
         parse_lease(types_pb2.Lease(job_id=job_id, lease_token=token))
-    assert caught.value.refused.reason == "LEASE_LOST"
+    assert caught.value.rejection.reason == "LEASE_LOST"
 
 
 def test_a_delivery_has_every_field_of_the_attempt() -> None:

@@ -53,7 +53,7 @@ def test_a_token_of_another_filter_list_broker_or_hand_is_refused() -> None:
     for reader, request in others:
         with pytest.raises(Rejected) as caught:
             reader.position(request, int)
-        assert caught.value.refused.reason == "PAGE_TOKEN_INVALID"
+        assert caught.value.rejection.reason == "PAGE_TOKEN_INVALID"
 
 
 async def test_lists_go_on_where_the_page_ended() -> None:

@@ -14,7 +14,7 @@ from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import CODES, Rejection
 from anvilmq_broker.gateway import features, status
 from anvilmq_broker.gateway.methods import METHODS
-from anvilmq_broker.gateway.rpc import SERVICES, STREAMS
+from anvilmq_broker.gateway.rpc import HANDLERS, STREAMS
 from anvilmq_broker.gateway.status import Failure
 from anvilmq_proto.v1 import job_service_pb2, system_service_pb2, types_pb2, worker_service_pb2
 from tests.support.rules import rule
@@ -22,7 +22,7 @@ from tests.unit.gateway.bundle import JOB_ID, LOST, Bundle, Refusal, Streaming, 
 from tests.unit.gateway.definitions_made import upsert
 
 UNARY = [path for path, method in METHODS.items() if not method.streams]
-NOT_BUILT = [path for path in METHODS if path not in SERVICES and path not in STREAMS]
+NOT_BUILT = [path for path in METHODS if path not in HANDLERS and path not in STREAMS]
 
 
 def name(path: str) -> str:
@@ -78,7 +78,7 @@ UNBUILT_FIELDS: dict[tuple[str, str], dict[str, Any]] = {
 
 
 def test_every_field_that_is_not_built_is_tried_below() -> None:
-    listed = {(message, field) for message, fields in features.NOT_BUILT.items() for field in fields}
+    listed = {(message, field) for message, fields in features.UNSUPPORTED_FIELDS.items() for field in fields}
     assert listed == set(UNBUILT_FIELDS)
 
 
@@ -147,7 +147,7 @@ def put(message: Any, path: tuple[FieldDescriptor, ...], value: object) -> None:
 def cases(kinds: frozenset[int]) -> list[tuple[str, tuple[FieldDescriptor, ...]]]:
     return [
         (name(path), leaf)
-        for path in SERVICES
+        for path in HANDLERS
         for leaf in leaves(METHODS[path].request.DESCRIPTOR)
         if leaf[-1].type in kinds
     ]
@@ -207,7 +207,7 @@ async def test_a_lost_engine_is_unavailable_and_told_to_be_tried_again() -> None
     bundle.broker.answers[commands.AddJobs] = LOST
     refused = await bundle.refusal("JobService/AddJob", job_service_pb2.AddJobRequest(job=spec()))
     assert (refused.code, refused.reason, refused.retry_ms > 0) == (14, "NOT_READY", True)
-    bundle.context.lost()
+    bundle.context.disconnected()
     refused = await bundle.refusal("JobService/GetJob", job_service_pb2.GetJobRequest(job_id=JOB_ID))
     assert refused.reason == "NOT_READY"
 

@@ -10,7 +10,7 @@ import pytest
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.gateway.limits import MIB, Limits
-from anvilmq_broker.gateway.streams.session import AHEAD, MAX_BACKLOG_BYTES
+from anvilmq_broker.gateway.streams.session import MAX_BACKLOG_BYTES, MAX_IN_FLIGHT
 from anvilmq_broker.ipc.link import Backlog
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1 import worker_service_pb2 as pb
@@ -294,14 +294,14 @@ async def test_only_so_many_settlements_are_read_ahead_of_their_answers() -> Non
 
     bundle.broker.answers[commands.Settle] = hold
     async with Work(bundle) as work:
-        for seq in range(AHEAD + 5):
+        for seq in range(MAX_IN_FLIGHT + 5):
             work.wire.send(settle(seq))
         await turns(300)
-        assert len(futures) == AHEAD
+        assert len(futures) == MAX_IN_FLIGHT
         futures[7].set_result(commands.Settled(b"\5"))
         assert (await work.wire.answer()).settled[0].seq == 7, "in any order"
         await turns()
-        assert len(futures) == AHEAD + 1
+        assert len(futures) == MAX_IN_FLIGHT + 1
 
 
 # ---------------------------------------------------------------------------------------------- deliveries
@@ -410,7 +410,7 @@ async def test_a_lost_engine_ends_the_session_as_unavailable() -> None:
 
 async def test_without_an_engine_no_session_opens() -> None:
     bundle = Bundle()
-    bundle.context.lost()
+    bundle.context.disconnected()
     async with Streaming(bundle, "WorkerService/Work") as stream:
         stream.wire.send(opening())
         assert (await stream.refusal()).reason == "NOT_READY"

@@ -1,6 +1,6 @@
-"""Which scopes each RPC asks for, and where the queue stands that they must reach: one table (api section 8).
+"""The authorization rule for each RPC: the scopes it requires, and the queues they must cover.
 
-An RPC without an entry does not exist: a test compares the table with the descriptors.
+Every RPC needs an entry. A test compares the table with the protobuf descriptors.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from google.protobuf.message import Message
 from anvilmq_broker.gateway.auth.tokens import Caller
 
 
-class Where(Enum):
-    """Where the queue of a call is found."""
+class QueueCheck(Enum):
+    """How the queues of a request are authorized."""
 
     TOKEN = "Any valid token is accepted."
     ANYWHERE = "The scope may be for any queue, because the call involves no queue or presents a lease token."
@@ -27,12 +27,19 @@ class Where(Enum):
 
 
 class Rule(msgspec.Struct, frozen=True):
-    """One RPC's rule. scopes: any of them. field: path of the queue. instead: other scopes when that field is set."""
+    """The authorization rule for one RPC.
+
+    Attributes:
+        scopes: The caller needs at least one of these scopes.
+        queue_check: How the queues of the request are authorized.
+        field: Path of the request field that names the queue.
+        override: A field path, and the scopes that are required instead when that field is set.
+    """
 
     scopes: tuple[str, ...]
-    where: Where
+    queue_check: QueueCheck
     field: str = "queue"
-    instead: tuple[str, tuple[str, ...]] | None = None
+    override: tuple[str, tuple[str, ...]] | None = None
 
 
 ADD: Final = ("produce",)
@@ -48,131 +55,135 @@ _OWN_TEMPLATE: Final = ("template.owner", OPERATE)
 
 _TABLE: Final[Mapping[str, Mapping[str, Rule]]] = {
     "JobService": {
-        "AddJob": Rule(ADD, Where.ITEMS),
-        "AddJobBulk": Rule(ADD, Where.ITEMS),
-        "AddJobStream": Rule(ADD, Where.ITEMS),
-        "GetJob": Rule(FIND, Where.STORED),
-        "WaitJob": Rule(FIND, Where.STORED),
-        "ListJobs": Rule(READ, Where.LIST, "filter.queue"),
-        "ListJobLogs": Rule(READ, Where.STORED),
-        "CancelJob": Rule(ADD, Where.STORED),
-        "UpdateJob": Rule(ADMIN, Where.STORED, instead=("lease_token", WORK)),
-        "RetryJob": Rule(ADMIN, Where.STORED),
-        "PromoteJob": Rule(ADMIN, Where.STORED),
-        "DeleteJob": Rule(ADMIN, Where.STORED),
-        "RetryJobs": Rule(ADMIN, Where.QUEUE, "filter.queue"),
-        "PromoteJobs": Rule(ADMIN, Where.QUEUE, "filter.queue"),
-        "CancelJobs": Rule(ADMIN, Where.QUEUE, "filter.queue"),
-        "DeleteJobs": Rule(ADMIN, Where.QUEUE, "filter.queue"),
+        "AddJob": Rule(ADD, QueueCheck.ITEMS),
+        "AddJobBulk": Rule(ADD, QueueCheck.ITEMS),
+        "AddJobStream": Rule(ADD, QueueCheck.ITEMS),
+        "GetJob": Rule(FIND, QueueCheck.STORED),
+        "WaitJob": Rule(FIND, QueueCheck.STORED),
+        "ListJobs": Rule(READ, QueueCheck.LIST, "filter.queue"),
+        "ListJobLogs": Rule(READ, QueueCheck.STORED),
+        "CancelJob": Rule(ADD, QueueCheck.STORED),
+        "UpdateJob": Rule(ADMIN, QueueCheck.STORED, override=("lease_token", WORK)),
+        "RetryJob": Rule(ADMIN, QueueCheck.STORED),
+        "PromoteJob": Rule(ADMIN, QueueCheck.STORED),
+        "DeleteJob": Rule(ADMIN, QueueCheck.STORED),
+        "RetryJobs": Rule(ADMIN, QueueCheck.QUEUE, "filter.queue"),
+        "PromoteJobs": Rule(ADMIN, QueueCheck.QUEUE, "filter.queue"),
+        "CancelJobs": Rule(ADMIN, QueueCheck.QUEUE, "filter.queue"),
+        "DeleteJobs": Rule(ADMIN, QueueCheck.QUEUE, "filter.queue"),
     },
     "WorkerService": {
-        "Work": Rule(WORK, Where.ITEMS),
-        "ClaimJobs": Rule(WORK, Where.ITEMS),
-        "SettleJobs": Rule(WORK, Where.ANYWHERE),
-        "RenewLeases": Rule(WORK, Where.ANYWHERE),
-        "ReportProgress": Rule(WORK, Where.ANYWHERE),
-        "AppendJobLogs": Rule(WORK, Where.ANYWHERE),
-        "ListWorkers": Rule(("read", "work"), Where.LIST),
-        "DrainWorker": Rule(("work", "admin"), Where.STORED),
+        "Work": Rule(WORK, QueueCheck.ITEMS),
+        "ClaimJobs": Rule(WORK, QueueCheck.ITEMS),
+        "SettleJobs": Rule(WORK, QueueCheck.ANYWHERE),
+        "RenewLeases": Rule(WORK, QueueCheck.ANYWHERE),
+        "ReportProgress": Rule(WORK, QueueCheck.ANYWHERE),
+        "AppendJobLogs": Rule(WORK, QueueCheck.ANYWHERE),
+        "ListWorkers": Rule(("read", "work"), QueueCheck.LIST),
+        "DrainWorker": Rule(("work", "admin"), QueueCheck.STORED),
     },
     "ReceiptService": {
-        "GetReceipt": Rule(FIND, Where.QUEUE),
-        "ListReceipts": Rule(READ, Where.QUEUE),
-        "ReleaseReceipt": Rule(ADD, Where.QUEUE),
-        "DeleteReceipt": Rule(ADMIN, Where.QUEUE),
+        "GetReceipt": Rule(FIND, QueueCheck.QUEUE),
+        "ListReceipts": Rule(READ, QueueCheck.QUEUE),
+        "ReleaseReceipt": Rule(ADD, QueueCheck.QUEUE),
+        "DeleteReceipt": Rule(ADMIN, QueueCheck.QUEUE),
     },
     "SystemService": {
-        "GetServerInfo": Rule((), Where.TOKEN),
-        "GetStorageInfo": Rule(("read", "admin"), Where.ANYWHERE),
-        "CreateBackup": Rule(ADMIN, Where.ANYWHERE),
-        "CompactStorage": Rule(ADMIN, Where.ANYWHERE),
-        "SetMaintenance": Rule(ADMIN, Where.ANYWHERE),
-        "ListDefinitions": Rule(OPERATE, Where.ANYWHERE),
-        "ReleaseDefinition": Rule(OPERATE, Where.ANYWHERE),
+        "GetServerInfo": Rule((), QueueCheck.TOKEN),
+        "GetStorageInfo": Rule(("read", "admin"), QueueCheck.ANYWHERE),
+        "CreateBackup": Rule(ADMIN, QueueCheck.ANYWHERE),
+        "CompactStorage": Rule(ADMIN, QueueCheck.ANYWHERE),
+        "SetMaintenance": Rule(ADMIN, QueueCheck.ANYWHERE),
+        "ListDefinitions": Rule(OPERATE, QueueCheck.ANYWHERE),
+        "ReleaseDefinition": Rule(OPERATE, QueueCheck.ANYWHERE),
     },
     "QueueService": {
-        "ListQueues": Rule(READ, Where.LIST, ""),
-        "GetQueue": Rule(READ, Where.QUEUE),
-        "UpdateQueue": Rule(ADMIN, Where.QUEUE),
-        "PauseQueue": Rule(ADMIN, Where.QUEUE),
-        "ResumeQueue": Rule(ADMIN, Where.QUEUE),
-        "RateLimitFor": Rule(("work", "admin"), Where.QUEUE),
-        "DrainQueue": Rule(ADMIN, Where.QUEUE),
-        "CleanQueue": Rule(ADMIN, Where.QUEUE),
-        "ObliterateQueue": Rule(ADMIN, Where.QUEUE),
-        "GetQueueMetrics": Rule(READ, Where.QUEUE),
-        "GetDeduplication": Rule(READ, Where.QUEUE),
-        "ReleaseDeduplication": Rule(ADMIN, Where.QUEUE),
-        "ListGroups": Rule(READ, Where.QUEUE),
-        "GetGroup": Rule(READ, Where.QUEUE),
-        "UpdateGroup": Rule(ADMIN, Where.QUEUE),
-        "PauseGroup": Rule(ADMIN, Where.QUEUE),
-        "ResumeGroup": Rule(ADMIN, Where.QUEUE),
+        "ListQueues": Rule(READ, QueueCheck.LIST, ""),
+        "GetQueue": Rule(READ, QueueCheck.QUEUE),
+        "UpdateQueue": Rule(ADMIN, QueueCheck.QUEUE),
+        "PauseQueue": Rule(ADMIN, QueueCheck.QUEUE),
+        "ResumeQueue": Rule(ADMIN, QueueCheck.QUEUE),
+        "RateLimitFor": Rule(("work", "admin"), QueueCheck.QUEUE),
+        "DrainQueue": Rule(ADMIN, QueueCheck.QUEUE),
+        "CleanQueue": Rule(ADMIN, QueueCheck.QUEUE),
+        "ObliterateQueue": Rule(ADMIN, QueueCheck.QUEUE),
+        "GetQueueMetrics": Rule(READ, QueueCheck.QUEUE),
+        "GetDeduplication": Rule(READ, QueueCheck.QUEUE),
+        "ReleaseDeduplication": Rule(ADMIN, QueueCheck.QUEUE),
+        "ListGroups": Rule(READ, QueueCheck.QUEUE),
+        "GetGroup": Rule(READ, QueueCheck.QUEUE),
+        "UpdateGroup": Rule(ADMIN, QueueCheck.QUEUE),
+        "PauseGroup": Rule(ADMIN, QueueCheck.QUEUE),
+        "ResumeGroup": Rule(ADMIN, QueueCheck.QUEUE),
     },
     "FlowService": {
-        "AddFlow": Rule(ADD, Where.ITEMS),
-        "AddFlowBulk": Rule(ADD, Where.ITEMS),
-        "AddFlowMerge": Rule(ADD, Where.ITEMS, instead=("lease", ("produce", "work"))),
-        "GetFlow": Rule(READ, Where.STORED),
-        "BatchGetFlows": Rule(READ, Where.STORED),
-        "GetChildrenValues": Rule(("work", "read"), Where.STORED),
-        "ListFlows": Rule(READ, Where.LIST),
-        "RetryFlow": Rule(ADMIN, Where.STORED),
-        "CancelFlow": Rule(ADMIN, Where.STORED),
+        "AddFlow": Rule(ADD, QueueCheck.ITEMS),
+        "AddFlowBulk": Rule(ADD, QueueCheck.ITEMS),
+        "AddFlowMerge": Rule(ADD, QueueCheck.ITEMS, override=("lease", ("produce", "work"))),
+        "GetFlow": Rule(READ, QueueCheck.STORED),
+        "BatchGetFlows": Rule(READ, QueueCheck.STORED),
+        "GetChildrenValues": Rule(("work", "read"), QueueCheck.STORED),
+        "ListFlows": Rule(READ, QueueCheck.LIST),
+        "RetryFlow": Rule(ADMIN, QueueCheck.STORED),
+        "CancelFlow": Rule(ADMIN, QueueCheck.STORED),
     },
     "FlowTemplateService": {
-        "UpsertFlowTemplate": Rule(ADD, Where.ITEMS, instead=_OWN_TEMPLATE),
-        "GetFlowTemplate": Rule(READ, Where.STORED),
-        "ListFlowTemplates": Rule(READ, Where.LIST, ""),
-        "DeleteFlowTemplate": Rule(ADMIN, Where.STORED, instead=_OWNED),
-        "RunFlowTemplate": Rule(ADD, Where.STORED),
+        "UpsertFlowTemplate": Rule(ADD, QueueCheck.ITEMS, override=_OWN_TEMPLATE),
+        "GetFlowTemplate": Rule(READ, QueueCheck.STORED),
+        "ListFlowTemplates": Rule(READ, QueueCheck.LIST, ""),
+        "DeleteFlowTemplate": Rule(ADMIN, QueueCheck.STORED, override=_OWNED),
+        "RunFlowTemplate": Rule(ADD, QueueCheck.STORED),
     },
     "SchedulerService": {
-        "UpsertScheduler": Rule(ADD, Where.ITEMS, instead=_OWN_SCHEDULER),
-        "GetScheduler": Rule(READ, Where.STORED),
-        "ListSchedulers": Rule(READ, Where.LIST),
-        "DeleteScheduler": Rule(ADMIN, Where.STORED, instead=_OWNED),
-        "SetSchedulerSuspended": Rule(ADMIN, Where.STORED),
-        "TriggerScheduler": Rule(ADD, Where.STORED),
-        "PreviewSchedule": Rule(READ, Where.ANYWHERE),
+        "UpsertScheduler": Rule(ADD, QueueCheck.ITEMS, override=_OWN_SCHEDULER),
+        "GetScheduler": Rule(READ, QueueCheck.STORED),
+        "ListSchedulers": Rule(READ, QueueCheck.LIST),
+        "DeleteScheduler": Rule(ADMIN, QueueCheck.STORED, override=_OWNED),
+        "SetSchedulerSuspended": Rule(ADMIN, QueueCheck.STORED),
+        "TriggerScheduler": Rule(ADD, QueueCheck.STORED),
+        "PreviewSchedule": Rule(READ, QueueCheck.ANYWHERE),
     },
     "EventService": {
-        "WatchEvents": Rule(READ, Where.LIST, "queues"),
+        "WatchEvents": Rule(READ, QueueCheck.LIST, "queues"),
     },
 }
 
 RULES: Final[Mapping[str, Rule]] = {
     f"/anvilmq.v1.{service}/{method}": rule for service, methods in _TABLE.items() for method, rule in methods.items()
 }
-"""The rules by path of the RPC."""
+"""Authorization rules by RPC path."""
 
 
 def check(rule: Rule, caller: Caller, request: Message | None) -> None:
-    """What can be decided before the call runs. request: None for a stream. Raises Rejected SCOPE_MISSING."""
-    if rule.where is Where.TOKEN:
+    """Run the authorization checks that need no stored data. Pass None as the request of a streaming call.
+
+    Raises:
+        Rejected: The caller lacks a required scope.
+    """
+    if rule.queue_check is QueueCheck.TOKEN:
         return
     scopes = scopes_of(rule, request)
     caller.require_any(scopes)
-    if request is None or rule.where not in (Where.QUEUE, Where.LIST) or not rule.field:
+    if request is None or rule.queue_check not in (QueueCheck.QUEUE, QueueCheck.LIST) or not rule.field:
         return
-    named: Any = _value(request, rule.field)
-    for queue in [named] if isinstance(named, str) else named:
+    queues: Any = _value(request, rule.field)
+    for queue in [queues] if isinstance(queues, str) else queues:
         if queue:
             caller.require(scopes, queue)
 
 
 def scopes_of(rule: Rule, request: Message | None) -> tuple[str, ...]:
-    """The scopes that this request asks for."""
-    if request is not None and rule.instead is not None and _value(request, rule.instead[0], presence=True):
-        return rule.instead[1]
+    """Return the scopes that can authorize this request."""
+    if request is not None and rule.override is not None and _value(request, rule.override[0], presence=True):
+        return rule.override[1]
     return rule.scopes
 
 
 def _value(request: Message, path: str, *, presence: bool = False) -> Any:
-    found: Any = request
+    value: Any = request
     for name in path.split("."):
-        field = found.DESCRIPTOR.fields_by_name[name]
-        if presence and field.message_type is not None and not found.HasField(name):
+        field = value.DESCRIPTOR.fields_by_name[name]
+        if presence and field.message_type is not None and not value.HasField(name):
             return None
-        found = getattr(found, name)
-    return found
+        value = getattr(value, name)
+    return value

@@ -1,4 +1,4 @@
-"""TLS from files that are read again when they change, so that a renewed certificate needs no restart."""
+"""TLS credentials that reload when their files change, so renewing a certificate needs no restart."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ log: Final = structlog.get_logger()
 
 
 class TlsFiles(msgspec.Struct, frozen=True):
-    """PEM files. client_ca: when given, clients must show a certificate that it signed."""
+    """Paths of the PEM files. If `client_ca` is set, clients must present a certificate signed by that CA."""
 
     cert: Path
     key: Path
@@ -22,46 +22,50 @@ class TlsFiles(msgspec.Struct, frozen=True):
 
     @property
     def paths(self) -> tuple[Path, ...]:
-        """All files."""
+        """The paths of all configured files."""
         return (self.cert, self.key) if self.client_ca is None else (self.cert, self.key, self.client_ca)
 
 
 class TlsInvalid(Exception):
-    """The files cannot be read, or do not fit together; the message names the variable."""
+    """The TLS files are unreadable or invalid, or the key does not match the certificate."""
 
 
 def credentials(files: TlsFiles) -> grpc.ServerCredentials:
-    """Credentials that look at the files for each new connection. Raises TlsInvalid."""
+    """Create server credentials that check the files for changes on each new connection.
+
+    Raises:
+        TlsInvalid: The files cannot be loaded.
+    """
     try:
-        first = _Reloading(files)
+        reloader = _CertificateReloader(files)
     except OSError as error:
         raise TlsInvalid(
             f"{error}; check ANVILMQ_TLS_CERT_FILE, ANVILMQ_TLS_KEY_FILE and ANVILMQ_TLS_CLIENT_CA_FILE"
         ) from error
     return grpc.dynamic_ssl_server_credentials(
-        first.configuration,
-        # The stubs do not know that None means: go on with the old one.
-        first.changed,  # type: ignore[arg-type]
+        reloader.configuration,
+        # The type stubs do not allow None, which tells gRPC to keep the current certificate.
+        reloader.reload_if_changed,  # type: ignore[arg-type]
         require_client_authentication=files.client_ca is not None,
     )
 
 
-class _Reloading:
-    """The configuration of now. `changed` is called by gRPC's threads at each handshake."""
+class _CertificateReloader:
+    """Tracks the certificate files. gRPC calls `reload_if_changed` from its own threads on each handshake."""
 
     def __init__(self, files: TlsFiles) -> None:
         self._files = files
         self._seen = self._state()
         self.configuration = self._read()
 
-    def changed(self) -> grpc.ServerCertificateConfiguration | None:
-        """The new configuration if a file has changed, else None: go on with the old one."""
+    def reload_if_changed(self) -> grpc.ServerCertificateConfiguration | None:
+        """Return a new configuration if a file has changed, or None to keep the current one."""
         try:
             if (state := self._state()) == self._seen:
                 return None
             configuration = self._read()
         except OSError as error:
-            # In the middle of a renewal: the next handshake looks again.
+            # A renewal may be in progress. The next handshake tries again.
             log.warning("tls_files_unreadable", error=str(error))
             return None
         self._seen = state
@@ -69,8 +73,8 @@ class _Reloading:
         return configuration
 
     def _state(self) -> list[tuple[int, int, int]]:
-        found = [path.stat() for path in self._files.paths]
-        return [(each.st_mtime_ns, each.st_size, each.st_ino) for each in found]
+        stats = [path.stat() for path in self._files.paths]
+        return [(stat.st_mtime_ns, stat.st_size, stat.st_ino) for stat in stats]
 
     def _read(self) -> grpc.ServerCertificateConfiguration:
         files = self._files
@@ -81,9 +85,9 @@ class _Reloading:
 
 
 def _check(files: TlsFiles) -> None:
-    """Raise SSLError, an OSError, for what is no certificate with its key: gRPC takes it, and fails every handshake."""
+    """Raise SSLError for an invalid certificate or key. gRPC would accept it and then fail every handshake."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    # Without a password a key that wants one would ask for it on the terminal.
+    # The empty password stops OpenSSL from prompting on the terminal for an encrypted key.
     context.load_cert_chain(files.cert, files.key, password="")
     if files.client_ca is not None:
         context.load_verify_locations(files.client_ca)

@@ -1,4 +1,4 @@
-"""Who calls, and what they may do: tokens with scopes, each for queue patterns (api section 8)."""
+"""Bearer token authentication, and the tokens file that grants each token its scopes."""
 
 from __future__ import annotations
 
@@ -27,11 +27,17 @@ _ROTATED_SUFFIX: Final = "-previous"
 
 
 class TokensInvalid(Exception):
-    """The tokens file cannot be used; the message names the entry and the remedy."""
+    """The tokens file is unreadable or invalid."""
 
 
 class Caller:
-    """One token's rights. grants: scope → its queue patterns, in which `*` stands for any text."""
+    """An authenticated client and its permissions.
+
+    Attributes:
+        name: Name of the entry in the tokens file. Entries with the same name share an identity.
+        digest: SHA-256 of the token. It is empty when authentication is disabled.
+        grants: Queue patterns by scope. In a pattern, `*` matches any sequence of characters.
+    """
 
     def __init__(self, name: str, digest: bytes, grants: Mapping[str, Sequence[str]]) -> None:
         self.name = name
@@ -39,74 +45,71 @@ class Caller:
         self._identity_tag = identity_tag(name.removesuffix(_ROTATED_SUFFIX)) if digest else ""
         self.grants = {scope: tuple(patterns) for scope, patterns in grants.items() if patterns}
         self._regexes = {scope: _compile(patterns) for scope, patterns in self.grants.items()}
-        self._known: dict[tuple[tuple[str, ...], str], bool] = {}
+        self._decisions: dict[tuple[tuple[str, ...], str], bool] = {}
 
     def scoped(self, client_id: str) -> str:
         """Scope a producer ID or worker ID to this caller's identity. An empty ID stays empty."""
         return client_id and client_id + self._identity_tag
 
     def allows(self, scopes: tuple[str, ...], queue: str) -> bool:
-        """Whether one of the scopes reaches the queue."""
-        known = self._known.get((scopes, queue))
-        if known is not None:
-            return known
-        found = any(scope in self._regexes and self._regexes[scope].fullmatch(queue) for scope in scopes)
-        if len(self._known) >= _MOST_REMEMBERED:
-            self._known.clear()
+        """Return whether any of the scopes is granted for the queue."""
+        cached = self._decisions.get((scopes, queue))
+        if cached is not None:
+            return cached
+        allowed = any(scope in self._regexes and self._regexes[scope].fullmatch(queue) for scope in scopes)
+        if len(self._decisions) >= _MOST_REMEMBERED:
+            self._decisions.clear()
         # The name has not been validated yet, so it can be as large as the request.
         if len(queue) <= MAX_NAME_BYTES:
-            self._known[scopes, queue] = found
-        return found
+            self._decisions[scopes, queue] = allowed
+        return allowed
 
     def patterns(self, scopes: tuple[str, ...]) -> list[str] | None:
-        """The queue patterns that the scopes reach together; None = every queue, [] = none."""
-        found = sorted({pattern for scope in scopes for pattern in self.grants.get(scope, ())})
-        return None if any(not pattern.strip("*") for pattern in found) else found
+        """Return the queue patterns for which any of the scopes is granted, or None if they cover every queue."""
+        patterns = sorted({pattern for scope in scopes for pattern in self.grants.get(scope, ())})
+        return None if any(not pattern.strip("*") for pattern in patterns) else patterns
 
     def require(self, scopes: tuple[str, ...], queue: str) -> None:
-        """Raise Rejected SCOPE_MISSING unless one of the scopes reaches the queue."""
+        """Raise Rejected unless one of the scopes is granted for the queue."""
         if not self.allows(scopes, queue):
             raise scope_missing(self.name, scopes, queue)
 
     def require_any(self, scopes: tuple[str, ...]) -> None:
-        """Raise Rejected SCOPE_MISSING unless one of the scopes is there, for whatever queue."""
+        """Raise Rejected unless one of the scopes is granted for at least one queue."""
         if not any(scope in self.grants for scope in scopes):
             raise scope_missing(self.name, scopes, "")
 
 
 class Authenticator(Protocol):
-    """Finds the caller of an RPC."""
+    """Identifies the caller of an RPC."""
 
     def authenticate(self, metadata: Mapping[str, str]) -> Caller:
-        """The caller. Raises Rejected TOKEN_MISSING or TOKEN_INVALID."""
+        """Return the caller for the request metadata, or raise Rejected if the token is missing or invalid."""
 
     def current(self, caller: Caller) -> Caller | None:
-        """The caller with the rights of now; None when the token is no longer known."""
+        """Return the caller with its current permissions, or None if its token has been revoked."""
 
 
 class Open:
-    """No authentication: everyone may do everything."""
+    """An authenticator that grants every scope to every client."""
 
     def __init__(self) -> None:
-        self._everyone = Caller("anyone", b"", dict.fromkeys(SCOPES, ("*",)))
+        self._anonymous = Caller("anyone", b"", dict.fromkeys(SCOPES, ("*",)))
 
     def authenticate(self, metadata: Mapping[str, str]) -> Caller:
-        """Everyone."""
-        return self._everyone
+        return self._anonymous
 
     def current(self, caller: Caller) -> Caller | None:
-        """Everyone stays."""
         return caller
 
 
 class Tokens:
-    """The tokens of a set of callers, found by their SHA-256, so that no comparison depends on a secret's bytes."""
+    """Authenticates against a fixed set of tokens. They are looked up by SHA-256 to prevent timing attacks."""
 
     def __init__(self, callers: Mapping[bytes, Caller]) -> None:
         self._callers = callers
 
     def authenticate(self, metadata: Mapping[str, str]) -> Caller:
-        """The caller whose token stands in `authorization: Bearer <token>`."""
         kind, _, token = metadata.get("authorization", "").partition(" ")
         if kind.lower() != "bearer" or not token:
             raise token_missing()
@@ -115,29 +118,26 @@ class Tokens:
         return caller
 
     def current(self, caller: Caller) -> Caller | None:
-        """The caller of the same token."""
         return self._callers.get(caller.digest)
 
 
 class TokensFile:
-    """The tokens of a file, read again when it changes. A file that has become unusable leaves the old tokens in force."""
+    """Authenticates against a reloadable file. If the file becomes invalid, the previous tokens stay in effect."""
 
     def __init__(self, path: Path) -> None:
-        """Raises TokensInvalid."""
+        """Load the file, or raise TokensInvalid."""
         self._path = path
         self._seen = self._state()
         self._tokens = Tokens(read_tokens(path))
 
     def authenticate(self, metadata: Mapping[str, str]) -> Caller:
-        """The caller by the tokens of now."""
         return self._tokens.authenticate(metadata)
 
     def current(self, caller: Caller) -> Caller | None:
-        """The caller of the same token."""
         return self._tokens.current(caller)
 
-    def reload_if_changed(self, changed: Callable[[], None]) -> None:
-        """Look at the file, and call `changed` after new tokens are in force. Called by a timer."""
+    def reload_if_changed(self, on_reload: Callable[[], None]) -> None:
+        """Reload the file if it has changed, and call `on_reload` once the new tokens are in effect."""
         if (state := self._state()) == self._seen:
             return
         self._seen = state
@@ -147,15 +147,15 @@ class TokensFile:
             log.warning("tokens_file_unusable", path=str(self._path), error=str(error))
             return
         log.info("tokens_file_reloaded", path=str(self._path))
-        changed()
+        on_reload()
 
     def _state(self) -> tuple[int, int, int] | None:
-        # A mounted Secret changes by a new link: the inode tells it even within one tick of the file system's clock.
+        # Kubernetes updates a mounted Secret by swapping a symlink. The inode changes even if the timestamp does not.
         try:
-            found = self._path.stat()
+            stat = self._path.stat()
         except OSError:
             return None
-        return found.st_mtime_ns, found.st_size, found.st_ino
+        return stat.st_mtime_ns, stat.st_size, stat.st_ino
 
 
 class _Grant(msgspec.Struct, forbid_unknown_fields=True):
@@ -171,7 +171,7 @@ class _Entry(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def read_tokens(path: Path) -> dict[bytes, Caller]:
-    """The callers of a tokens file by the SHA-256 of their token. Raises TokensInvalid."""
+    """Read a tokens file and return its callers by token digest, or raise TokensInvalid."""
     try:
         return parse_tokens(path.read_text(encoding="utf-8"))
     except (OSError, UnicodeDecodeError) as error:
@@ -181,12 +181,12 @@ def read_tokens(path: Path) -> dict[bytes, Caller]:
 
 
 def parse_tokens(text: str) -> dict[bytes, Caller]:
-    """The callers of a text: a YAML list of {name, token or token_sha256, scopes: [{scope, queues}]}."""
+    """Parse the YAML of a tokens file and return its callers by token digest, or raise TokensInvalid."""
     try:
         raw = _load(text)
         entries = msgspec.convert(raw, list[_Entry])
     except yaml.YAMLError as error:
-        # The parser's message quotes the line, which may hold a secret.
+        # The parser's message quotes the offending line, which may contain a token.
         mark = getattr(error, "problem_mark", None)
         where = f" at line {mark.line + 1}" if mark else ""
         raise TokensInvalid(f"invalid YAML{where}") from None
@@ -204,11 +204,10 @@ def parse_tokens(text: str) -> dict[bytes, Caller]:
 
 
 def _load(text: str) -> Any:
-    """The value of a YAML text. Raises YAMLError, TokensInvalid."""
     try:
         return yaml.safe_load(text)
     except (ValueError, LookupError, AttributeError, TypeError, ArithmeticError, RecursionError):
-        # The parser lets through what making a value raises: a date that does not exist, an empty !!int, deep nesting.
+        # PyYAML does not wrap errors from constructing values, such as an invalid date, an empty !!int or deep nesting.
         raise TokensInvalid("invalid YAML value, such as a nonexistent date; put string values in quotes") from None
 
 
@@ -230,6 +229,6 @@ def _caller(entry: _Entry) -> Caller:
 
 
 def _compile(patterns: Sequence[str]) -> re.Pattern[str]:
-    # Runs of * mean one, so that no pattern can make the search long.
+    # Collapse consecutive wildcards to limit backtracking.
     parts = (".*".join(re.escape(part) for part in re.split(r"\*+", pattern)) for pattern in patterns)
     return re.compile("|".join(f"(?:{part})" for part in parts))

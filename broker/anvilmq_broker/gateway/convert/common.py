@@ -11,7 +11,7 @@ JSON: Final = "application/json"
 
 
 def enum_or_default(enum: Any, value: int) -> int:
-    """The value of an enum; an unknown one reads as the default, 0 [api 8]."""
+    """Return the value if the enum defines it, or 0 otherwise. Newer clients may send unknown values."""
     return value if value in _values(enum) else 0
 
 
@@ -21,10 +21,10 @@ def _values(enum: Any) -> frozenset[int]:
 
 
 def proto_enum(number: Any) -> Any:
-    """Numbers of the domain are those of the wire, but the generated types ask for classes that do not exist."""
+    """Cast a domain enum to its protobuf type for the type checker. Both use the same numbers."""
     return number
 
 
 def format_job_id(ref: commands.JobRef | None) -> str:
-    """The public id; "" for None."""
+    """Return the public ID of a job, or an empty string for None."""
     return "" if ref is None else ids.encode(ref.created_ms, ref.number)

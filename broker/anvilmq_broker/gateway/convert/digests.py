@@ -24,39 +24,39 @@ MAX_SHAPE_BYTES: Final = 1_024
 
 
 def request_digest(spec: Message) -> bytes:
-    """SHA-256 by which "same request" is decided [2.1]: of the JobSpec as sent [api 9.6]."""
+    """Return the SHA-256 digest of a request as the client sent it."""
     return content_digest(canonical_content(spec))
 
 
-def content_digest(sent: Content) -> bytes:
-    """The digest of a request with this content.
-
-    Own encoding, not protobuf's, whose bytes another version of the library may order in another way.
-    """
-    return hashlib.sha256(msgspec.msgpack.encode(sent)).digest()
+def content_digest(content: Content) -> bytes:
+    """Hash canonical content. It is encoded with msgpack because protobuf's encoding can vary between versions."""
+    return hashlib.sha256(msgspec.msgpack.encode(content)).digest()
 
 
 Content = list[Any]
-"""Numbers and values of a message's set fields, by number; without what does not count for "same request" [api 9.6]."""
+"""The set fields of a message as alternating field numbers and values, in field number order."""
 
 
 def canonical_content(message: Message) -> Content:
-    """What "same request" compares of a message."""
-    found: Content = []
+    """Return the fields that determine whether two requests are the same."""
+    content: Content = []
     for field, value in message.ListFields():
         number, convert = _normalizer(field)
         if convert is not None and (value := convert(value)) is None:
             continue
-        found += (number, value)
-    return found
+        content += (number, value)
+    return content
 
 
 def job_content(spec: types_pb2.JobSpec, data: bytes) -> Content:
-    """The same of a job that was read, whose data the spec may have lost. For looking at, not for changing."""
+    """Return the canonical content of a validated job spec, with `data` as its payload.
+
+    This clears `spec.data`. The result may be cached, so do not modify it.
+    """
     spec.ClearField("data")
     shape = spec.SerializeToString()
     shared = _shape_content(shape) if len(shape) <= MAX_SHAPE_BYTES else canonical_content(spec)
-    # Behind queue and name, without which there is no job.
+    # The payload follows the queue and name, which every valid job has.
     return [*shared[:4], _DATA, data, *shared[4:]] if data else shared
 
 
@@ -67,21 +67,21 @@ def _shape_content(shape: bytes) -> Content:
 
 @cache
 def _normalizer(field: FieldDescriptor) -> tuple[int, Callable[[Any], Any] | None]:
-    """A field's number, and how its value is read; None: as it is. To ask the descriptor costs more than the value."""
+    """Return a field's number and the function that normalizes its value, if any. Descriptor access is slow."""
     is_message = field.type == FieldDescriptor.TYPE_MESSAGE
     if field.name in _NORMALIZERS:
         return field.number, _NORMALIZERS[field.name]
     if not field.is_repeated:
-        # A set message without fields counts, so it must not look like no headers.
+        # An empty submessage differs from an unset one. The tuple is part of the stored encoding.
         return field.number, (lambda value: (canonical_content(value),)) if is_message else None
     if field.message_type is not None and field.message_type.GetOptions().map_entry:
         return field.number, lambda value: sorted(value.items())
-    return field.number, (lambda value: [canonical_content(each) for each in value]) if is_message else list
+    return field.number, (lambda value: [canonical_content(item) for item in value]) if is_message else list
 
 
 _NORMALIZERS: Final[dict[str, Callable[[Any], Any]]] = {
     "idempotency_mode": lambda _: None,
     "content_type": lambda value: None if value == JSON else value,
-    # Headers of a trace alone count as none.
+    # Tracing headers change on every retry, so they are ignored.
     "headers": lambda value: sorted((key, text) for key, text in value.items() if key not in TRACE_HEADERS) or None,
 }

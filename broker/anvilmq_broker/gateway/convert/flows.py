@@ -8,14 +8,14 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.state import ChildFailure
+from anvilmq_broker.domain.state import ChildFailure, State
 from anvilmq_broker.gateway import validate
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import enum_or_default
 from anvilmq_broker.gateway.convert.digests import Content, canonical_content, content_digest, job_content
 from anvilmq_broker.gateway.convert.job_specs import parse_job_spec
 from anvilmq_broker.gateway.convert.jobs import job_message
-from anvilmq_broker.gateway.errors import Rejected, invalid, required, under
+from anvilmq_broker.gateway.errors import Rejected, invalid, required, with_prefix
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
@@ -27,46 +27,43 @@ _ON_FAILURE: Final = types_pb2.FlowNode.ON_FAILURE_FIELD_NUMBER
 _MERGED: Final = pb.AddFlowMergeRequest.CHILDREN_FIELD_NUMBER
 
 Path = tuple["Path | str", int]
-"""Where a node stands: its parent's path, and its place there. Spelled out for refusals alone."""
+"""A node's location, as its parent's path and its index among its siblings. It is formatted only for errors."""
 
 
 class FlowParser:
-    """Reads the trees of one request, whose jobs have no data any more then.
-
-    Runs for every node: terse on purpose.
-    """
+    """Validates, authorizes and flattens the nodes of one flow. Parsing clears the payloads in the request."""
 
     def __init__(self, context: Context, call: Call) -> None:
         self._context = context
         self._call = call
-        self._reached: set[str] = set()
+        self._authorized_queues: set[str] = set()
         self._nodes: list[commands.NewNode] = []
 
     def read_root(self, root: types_pb2.FlowNode, path: str) -> list[commands.NewNode]:
-        """The nodes of a tree that is to be added."""
-        return self._signed(self._read_root(root, path))
+        """Parse a flow that is being added."""
+        return self._with_digest(self._read_root(root, path))
 
     def read_template(self, root: types_pb2.FlowNode, path: str) -> list[commands.NewNode]:
-        """The nodes of a tree that is to be kept. Without its digest: a run has one of its own."""
+        """Parse the tree of a template. Its nodes get no digest, because each run computes its own."""
         self._read_root(root, path)
         return self._nodes
 
     def read_merge(self, request: pb.AddFlowMergeRequest) -> list[commands.NewNode]:
-        """The nodes of subtrees that will have one parent; each must have a key, which finds it at a repeat."""
-        for place, child in enumerate(request.children):
+        """Parse the subtrees of a merge. Each needs a key so that a retried request can be recognized."""
+        for index, child in enumerate(request.children):
             if not child.key:
-                raise required(f"children[{place}].key")
+                raise required(f"children[{index}].key")
         children = self._read_siblings(request.children, "", -1)
         request.ClearField("children")
-        return self._signed([*canonical_content(request), _MERGED, children])
+        return self._with_digest([*canonical_content(request), _MERGED, children])
 
-    def _signed(self, request: Content) -> list[commands.NewNode]:
-        """The nodes. By the digest of the request, which goes with each key, "same request" is decided."""
-        if keyed := [place for place, node in enumerate(self._nodes) if node.job.key]:
+    def _with_digest(self, request: Content) -> list[commands.NewNode]:
+        """Return the nodes, with the request digest set on each one that has an idempotency key."""
+        if keyed := [index for index, node in enumerate(self._nodes) if node.job.key]:
             digest = content_digest(request)
-            for place in keyed:
-                node = self._nodes[place]
-                self._nodes[place] = replace(node, job=replace(node.job, digest=digest))
+            for index in keyed:
+                node = self._nodes[index]
+                self._nodes[index] = replace(node, job=replace(node.job, digest=digest))
         return self._nodes
 
     def _read_root(self, root: types_pb2.FlowNode, path: str) -> Content:
@@ -80,83 +77,72 @@ class FlowParser:
         spec = node.job
         try:
             job = parse_job_spec(spec, self._context.limits, self._context.shapes, in_flow=True)
-            if job.queue not in self._reached:
+            if job.queue not in self._authorized_queues:
                 self._call.caller.require(self._call.scopes, job.queue)
-                self._reached.add(job.queue)
+                self._authorized_queues.add(job.queue)
         except Rejected as error:
-            raise Rejected(under(error.refused, f"{_format_path(path)}.job.")) from None
+            raise Rejected(with_prefix(error.rejection, f"{_format_path(path)}.job.")) from None
         policy = node.on_failure
         on_failure = policy and enum_or_default(types_pb2.ChildFailurePolicy, policy)
         self._nodes.append(commands.NewNode(job, parent, key, on_failure or _IGNORE))
-        # What canonical_content finds in the node: here most of it is known, and the data has been taken out.
+        # This must equal canonical_content(node), which cannot be used because the payload has been cleared.
         content: Content = [_JOB, (job_content(spec, job.data),)]
         if node.children:
             content += (_CHILDREN, self._read_siblings(node.children, path, len(self._nodes) - 1))
-        if given := node.key:
-            content += (_KEY, given)
+        if explicit_key := node.key:
+            content += (_KEY, explicit_key)
         if policy:
             content += (_ON_FAILURE, policy)
         return content
 
     def _read_siblings(self, children: Sequence[types_pb2.FlowNode], path: Path | str, parent: int) -> list[Content]:
-        taken: set[str] = set()
+        seen_keys: set[str] = set()
         contents: list[Content] = []
-        for place, child in enumerate(children):
-            key = child.key or str(place)
+        for index, child in enumerate(children):
+            key = child.key or str(index)
             try:
                 validate.name(key)
             except Rejected:
-                # Once more, for the path in the refusal.
-                validate.name(key, f"{_format_path((path, place))}.key")
-            if key in taken:
+                # Validate again to put the full path in the error. Formatting it for every node would be slow.
+                validate.name(key, f"{_format_path((path, index))}.key")
+            if key in seen_keys:
                 raise invalid(
-                    f"{_format_path((path, place))}.key", f"duplicate key {key!r}; sibling keys must be unique"
+                    f"{_format_path((path, index))}.key", f"duplicate key {key!r}; sibling keys must be unique"
                 )
-            taken.add(key)
-            contents.append(self._read(child, (path, place), parent, key))
+            seen_keys.add(key)
+            contents.append(self._read(child, (path, index), parent, key))
         return contents
 
 
 def _format_path(path: Path | str) -> str:
     if isinstance(path, str):
         return path
-    above, place = path
-    return f"{_format_path(above)}.children[{place}]".removeprefix(".")
+    parent, index = path
+    return f"{_format_path(parent)}.children[{index}]".removeprefix(".")
 
 
 def added_nodes(nodes: Sequence[commands.NewNode], job_ids: Sequence[str]) -> list[dict[str, Any]]:
-    """The trees of these nodes as fields of AddedNode, with the ids of their jobs."""
-    # Fields, for the answer is made of them in one call: to add message by message costs twice as much.
-    made: list[dict[str, Any]] = []
-    tops: list[dict[str, Any]] = []
+    """Rebuild the trees as dictionaries of AddedNode fields, with the new job IDs."""
+    # Constructing the response from dictionaries in one call is twice as fast as adding each message.
+    entries: list[dict[str, Any]] = []
+    roots: list[dict[str, Any]] = []
     for node, job_id in zip(nodes, job_ids, strict=True):
-        it = {"key": node.key, "job_id": job_id}
-        made.append(it)
-        siblings = tops if node.parent < 0 else made[node.parent].setdefault("children", [])
-        siblings.append(it)
-    return tops
+        entry = {"key": node.key, "job_id": job_id}
+        entries.append(entry)
+        siblings = roots if node.parent < 0 else entries[node.parent].setdefault("children", [])
+        siblings.append(entry)
+    return roots
 
 
-def flow_tree_message(found: commands.FlowTree, now_ms: int) -> pb.FlowTree:
-    """A flow as readers see it."""
+def flow_tree_message(tree: commands.FlowTree, now_ms: int) -> pb.FlowTree:
+    """Convert a stored flow and its descendants."""
     return pb.FlowTree(
-        job=job_message(found.job, now_ms, full=False),
-        children=[flow_tree_message(child, now_ms) for child in found.children],
-        truncated=found.truncated,
+        job=job_message(tree.job, now_ms, full=False),
+        children=[flow_tree_message(child, now_ms) for child in tree.children],
+        truncated=tree.truncated,
     )
 
 
-def counts_message(found: dict[int, int]) -> types_pb2.JobCounts:
-    """Nodes by state."""
-    return types_pb2.JobCounts(**{_STATES[state]: count for state, count in found.items()})
-
-
-_STATES: Final[dict[int, Any]] = {
-    1: "waiting",
-    2: "delayed",
-    3: "active",
-    4: "waiting_children",
-    5: "completed",
-    6: "failed",
-    7: "cancelled",
-}
+def counts_message(counts: dict[int, int]) -> types_pb2.JobCounts:
+    """Convert a mapping from job state to number of nodes."""
+    return types_pb2.JobCounts(**{State(state).name.lower(): count for state, count in counts.items()})

@@ -21,41 +21,48 @@ _RAISE_PAYLOAD_LIMIT: Final = "store it elsewhere and send a reference, or raise
 
 
 ShapeCache = dict[bytes, commands.NewJob]
-"""Jobs that were checked, by their encoding without data: one for all that differ in their data alone."""
+"""Validated jobs by shape. A shape is an encoded JobSpec without its payload."""
 
 
 def parse_job_spec(
     spec: types_pb2.JobSpec, bounds: limits.Limits, shapes: ShapeCache | None = None, *, in_flow: bool = False
 ) -> commands.NewJob:
-    """A JobSpec, checked alone. shapes: remembers what was checked; the spec then has lost its data.
+    """Validate a JobSpec and convert it to a NewJob.
 
-    in_flow: leave the digest out, which is that of the whole flow.
+    Args:
+        spec: The job to parse. Its payload may be cleared if `shapes` is given.
+        bounds: The configured limits.
+        shapes: A cache that lets jobs that differ only in their payload be validated once.
+        in_flow: Skip the digest, because a flow uses the digest of the whole request.
+
+    Raises:
+        Rejected: A field is invalid. Its path is relative to the spec.
     """
     data = spec.data
     if len(data) > bounds.max_payload_bytes:
         raise payload_too_large("data", len(data), bounds.max_payload_bytes, _RAISE_PAYLOAD_LIMIT)
     if shapes is None:
         return _parse_fields(spec, data, in_flow)
-    # To read each field costs more than to encode them all.
+    # Serializing the message is cheaper than reading its fields one by one.
     spec.ClearField("data")
     shape = spec.SerializeToString()
-    if (kept := shapes.get(shape)) is not None:
-        # copy.copy would cost as much again.
-        new: commands.NewJob = kept.__copy__()  # type: ignore[attr-defined]
+    if (cached := shapes.get(shape)) is not None:
+        # Calling __copy__ directly is twice as fast as copy.copy.
+        new: commands.NewJob = cached.__copy__()  # type: ignore[attr-defined]
         force_setattr(new, "data", data)
         return new
     spec.data = data
-    made = _parse_fields(spec, data, in_flow)
-    if not made.key and made.headers is None and len(shape) <= MAX_SHAPE_BYTES:
+    job = _parse_fields(spec, data, in_flow)
+    if not job.key and job.headers is None and len(shape) <= MAX_SHAPE_BYTES:
         if len(shapes) >= MAX_SHAPES:
             shapes.clear()
-        shapes[shape] = msgspec.structs.replace(made, data=b"")
-    return made
+        shapes[shape] = msgspec.structs.replace(job, data=b"")
+    return job
 
 
 def _parse_fields(spec: types_pb2.JobSpec, data: bytes, in_flow: bool) -> commands.NewJob:
     if spec.group_id or spec.HasField("order_key") or spec.HasField("deduplication"):
-        features.refuse_unbuilt(spec)
+        features.reject_unsupported(spec)
     content_type, priority, key = spec.content_type, spec.priority, spec.idempotency_key
     delay_ms, run_at_ms = spec.delay_ms, spec.run_at_ms
     expires_at_ms, expires_after_ms = spec.expires_at_ms, spec.expires_after_ms
@@ -105,7 +112,7 @@ def _validate_times(spec: types_pb2.JobSpec) -> None:
 
 
 def job_spec_message(new: commands.NewJob) -> types_pb2.JobSpec:
-    """The job of a stored definition, as it was sent with defaults of its own filled in."""
+    """Convert the job of a stored scheduler or template node."""
     message = types_pb2.JobSpec(
         queue=new.queue,
         name=new.name,

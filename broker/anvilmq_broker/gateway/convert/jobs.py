@@ -14,13 +14,12 @@ from anvilmq_broker.gateway.convert.policies import policy_message
 from anvilmq_broker.gateway.errors import invalid
 from anvilmq_proto.v1 import job_service_pb2, types_pb2
 
-_DELAYED: Final = State.DELAYED
-_WAITING: Final = State.WAITING
+_STATES: Final = frozenset(State)
 
 
 def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | None) -> commands.JobFilter:
-    """A filter of ListJobs. allowed: queue patterns of the token, None = all."""
-    features.refuse_unbuilt(message, "filter.")
+    """Parse a ListJobs filter. `allowed` holds the caller's queue patterns, or None for all queues."""
+    features.reject_unsupported(message, "filter.")
     if message.queue:
         validate.queue(message.queue, "filter.queue")
     if message.name:
@@ -47,23 +46,23 @@ def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | No
 
 
 def _parse_flow_id(text: str, field: str) -> commands.JobRef:
-    place = ids.decode(text)
-    if place is None:
+    decoded = ids.decode(text)
+    if decoded is None:
         raise invalid(field, "is not a valid flow ID")
-    return commands.JobRef(place[1], place[0])
-
-
-_STATES: Final = frozenset(map(int, State))
+    return commands.JobRef(decoded[1], decoded[0])
 
 
 def job_message(record: commands.JobRecord, now_ms: int, *, full: bool) -> types_pb2.Job:
-    """A job as readers see it: stored `delayed` is told as waiting once it is due [api 9.22]. full: JOB_VIEW_FULL."""
-    due = record.state == _DELAYED and record.due_at_ms <= now_ms
+    """Convert a stored job. A delayed job that is due is reported as waiting.
+
+    With `full`, the message includes the payload, result, policy and attempts.
+    """
+    due = record.state == State.DELAYED and record.due_at_ms <= now_ms
     message = types_pb2.Job(
         job_id=ids.encode(record.created_ms, record.number),
         queue=record.queue,
         name=record.name,
-        state=proto_enum(_WAITING if due else record.state),
+        state=proto_enum(State.WAITING if due else record.state),
         labels=record.labels or {},
         priority=record.priority,
         group_id=record.group_id,
@@ -107,8 +106,11 @@ def _set_flow_fields(message: types_pb2.Job, node: commands.Node) -> None:
 
 
 def child_error_message(child: commands.Child) -> types_pb2.JobError:
-    """Why a child did not complete: the error of its last attempt, else what ended it."""
-    error = child.error or commands.ErrorInfo(message=child.finish_message)
+    """Return the error of a child's last attempt, or its finish message if it has no error."""
+    return _error_message(child.error or commands.ErrorInfo(message=child.finish_message))
+
+
+def _error_message(error: commands.ErrorInfo) -> types_pb2.JobError:
     return types_pb2.JobError(
         type=error.type, message=error.message, stack=error.stack, details_json=error.details_json
     )
@@ -124,7 +126,7 @@ def _set_full_view_fields(message: types_pb2.Job, record: commands.JobRecord) ->
         message.result_content_type = record.result_content_type or JSON
     if record.policy is not None:
         message.policy.CopyFrom(policy_message(record.policy))
-    message.attempts.extend(_attempt_message(each) for each in record.attempts)
+    message.attempts.extend(_attempt_message(attempt) for attempt in record.attempts)
 
 
 def _attempt_message(record: commands.AttemptRecord) -> types_pb2.Attempt:
@@ -136,8 +138,7 @@ def _attempt_message(record: commands.AttemptRecord) -> types_pb2.Attempt:
         outcome=proto_enum(record.outcome),
     )
     if (error := record.error) is not None:
-        message.error.type, message.error.message = error.type, error.message
-        message.error.stack, message.error.details_json = error.stack, error.details_json
+        message.error.CopyFrom(_error_message(error))
     return message
 
 

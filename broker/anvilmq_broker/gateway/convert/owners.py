@@ -19,12 +19,12 @@ _MAX_OWNER_TEXT: Final = 253
 
 
 def parse_owner(message: types_pb2.Owner, field: str) -> commands.Owner:
-    """The custom resource that a request comes from."""
+    """Parse a reference to the custom resource that owns a definition."""
     for part in ("kind", "namespace", "name", "uid"):
         if not getattr(message, part):
             raise required(f"{field}.{part}")
     for part in ("kind", "namespace", "name"):
-        # They stand in a command that a refusal tells its reader to type.
+        # Error messages include these values in a kubectl command, so they must be safe to paste into a shell.
         if _RESOURCE_NAME.fullmatch(getattr(message, part)) is None:
             raise invalid(f"{field}.{part}", "must be a Kubernetes name of 1 to 253 letters, digits, dots or hyphens")
     validate.number(message.generation, f"{field}.generation", 0, limits.MAX_INTEGER)
@@ -41,12 +41,12 @@ def parse_owner(message: types_pb2.Owner, field: str) -> commands.Owner:
 
 
 def parse_owner_filter(text: str, field: str) -> str:
-    """What a list of definitions is narrowed to; "" = everything."""
+    """Validate a ListDefinitions filter value. An empty string matches every owner."""
     return validate.plain_text(text, field, _MAX_OWNER_TEXT)
 
 
 def definition_message(record: commands.DefinitionRecord) -> system_service_pb2.Definition:
-    """A definition as its owner's controller compares it."""
+    """Convert the summary that the operator compares with the owning resource."""
     return system_service_pb2.Definition(
         type=proto_enum(record.type),
         name=record.name,
@@ -60,15 +60,15 @@ def definition_message(record: commands.DefinitionRecord) -> system_service_pb2.
     )
 
 
-def owner_message(it: commands.Owner) -> types_pb2.Owner:
-    """The resource that owns a definition."""
+def owner_message(owner: commands.Owner) -> types_pb2.Owner:
+    """Convert the owner of a definition."""
     return types_pb2.Owner(
-        kind=it.kind,
-        namespace=it.namespace,
-        name=it.name,
-        uid=it.uid,
-        generation=it.generation,
-        spec_hash=it.spec_hash,
-        manager=it.manager,
-        retain=it.retain,
+        kind=owner.kind,
+        namespace=owner.namespace,
+        name=owner.name,
+        uid=owner.uid,
+        generation=owner.generation,
+        spec_hash=owner.spec_hash,
+        manager=owner.manager,
+        retain=owner.retain,
     )

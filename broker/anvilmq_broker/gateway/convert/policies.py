@@ -23,17 +23,19 @@ def parse_policy(policy: types_pb2.JobPolicy) -> commands.PolicyPatch:
 
 @lru_cache(maxsize=1_024)
 def _parse_encoded(encoded: bytes) -> commands.PolicyPatch:
-    # Jobs of one kind carry the same options: they are checked once.
+    # Many jobs share a policy, so each distinct policy is validated only once.
     policy = types_pb2.JobPolicy.FromString(encoded)
-    found = {
+    options = {
         name: validate.number(getattr(policy, name), f"policy.{name}", low, high)
         for name, (low, high) in _POLICY_RANGES.items()
         if policy.HasField(name)
     }
-    at_least = found.get("max_attempts", _DEFAULT_MAX_ATTEMPTS)
-    if found.get("max_starts", at_least) < at_least:
-        raise invalid("policy.max_starts", f"must be at least max_attempts ({at_least})")
-    return commands.PolicyPatch(backoff=_parse_backoff(policy.backoff) if policy.HasField("backoff") else None, **found)
+    max_attempts = options.get("max_attempts", _DEFAULT_MAX_ATTEMPTS)
+    if options.get("max_starts", max_attempts) < max_attempts:
+        raise invalid("policy.max_starts", f"must be at least max_attempts ({max_attempts})")
+    return commands.PolicyPatch(
+        backoff=_parse_backoff(policy.backoff) if policy.HasField("backoff") else None, **options
+    )
 
 
 _POLICY_RANGES: Final = {
@@ -50,17 +52,17 @@ _POLICY_RANGES: Final = {
 
 def _parse_backoff(message: types_pb2.Backoff) -> backoff.Backoff:
     default = backoff.DEFAULT
-    delay, longest, jitter = default.delay_ms, default.max_delay_ms, default.jitter_permille
+    delay, max_delay, jitter = default.delay_ms, default.max_delay_ms, default.jitter_permille
     if message.HasField("delay_ms"):
         delay = validate.duration(message.delay_ms, "policy.backoff.delay_ms", limits.MAX_BACKOFF_MS)
     if message.HasField("max_delay_ms"):
-        longest = validate.duration(message.max_delay_ms, "policy.backoff.max_delay_ms", limits.MAX_BACKOFF_MS)
+        max_delay = validate.duration(message.max_delay_ms, "policy.backoff.max_delay_ms", limits.MAX_BACKOFF_MS)
     if message.HasField("jitter"):
         if not 0 <= message.jitter <= 1:
             raise invalid("policy.backoff.jitter", f"must be between 0 and 1, got {message.jitter}")
         jitter = round(message.jitter * 1_000)
     kind = backoff.Kind.FIXED if message.kind == _FIXED else backoff.Kind.EXPONENTIAL
-    return backoff.Backoff(kind, delay, longest, jitter)
+    return backoff.Backoff(kind, delay, max_delay, jitter)
 
 
 def policy_message(policy: commands.Policy | commands.PolicyPatch) -> types_pb2.JobPolicy:
@@ -78,7 +80,10 @@ def policy_message(policy: commands.Policy | commands.PolicyPatch) -> types_pb2.
     )
 
 
-def _backoff_message(it: backoff.Backoff) -> types_pb2.Backoff:
+def _backoff_message(policy: backoff.Backoff) -> types_pb2.Backoff:
     return types_pb2.Backoff(
-        kind=proto_enum(it.kind), delay_ms=it.delay_ms, max_delay_ms=it.max_delay_ms, jitter=it.jitter_permille / 1_000
+        kind=proto_enum(policy.kind),
+        delay_ms=policy.delay_ms,
+        max_delay_ms=policy.max_delay_ms,
+        jitter=policy.jitter_permille / 1_000,
     )

@@ -9,7 +9,7 @@ from anvilmq_proto.v1 import receipt_service_pb2
 
 
 def receipt_message(record: commands.ReceiptRecord) -> receipt_service_pb2.Receipt:
-    """A receipt."""
+    """Convert a stored receipt."""
     return receipt_service_pb2.Receipt(
         queue=record.queue,
         name=record.name,

@@ -9,13 +9,13 @@ from anvilmq_proto.v1 import types_pb2, worker_service_pb2
 
 
 def parse_progress(message: worker_service_pb2.ReportProgressRequest) -> commands.Report:
-    """Progress of a running attempt."""
+    """Parse a progress update for a running attempt."""
     text = validate.json_text(message.progress_json, "progress_json", limits.MAX_PROGRESS_BYTES)
     return commands.Report(parse_lease(message), text)
 
 
 def parse_log_lines(message: worker_service_pb2.AppendJobLogsRequest) -> commands.Report:
-    """Log lines of a running attempt; long ones are cut."""
+    """Parse log lines for a running attempt. Long lines are truncated."""
     validate.batch(len(message.lines), "lines", limits.MAX_LOG_LINES)
     return commands.Report(
         parse_lease(message), None, [_parse_log_line(line, i) for i, line in enumerate(message.lines)]
@@ -27,10 +27,10 @@ def _parse_log_line(message: types_pb2.JobLogLine, index: int) -> commands.LogLi
     return commands.LogLine(
         validate.instant(message.at_ms, f"lines[{index}].at_ms"),
         validate.plain_text(message.level, f"lines[{index}].level", limits.MAX_LOG_LEVEL_BYTES),
-        validate.cut(line, limits.MAX_LOG_LINE_BYTES),
+        validate.truncate(line, limits.MAX_LOG_LINE_BYTES),
     )
 
 
 def log_line_message(line: commands.LogLine) -> types_pb2.JobLogLine:
-    """A line of a job's log."""
+    """Convert a stored log line."""
     return types_pb2.JobLogLine(at_ms=line.at_ms, level=line.level, line=line.line, attempt=line.attempt)

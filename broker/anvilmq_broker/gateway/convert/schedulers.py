@@ -19,7 +19,7 @@ from anvilmq_broker.gateway.errors import (
     invalid,
     parameter_invalid,
     schedule_invalid,
-    under,
+    with_prefix,
 )
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 
@@ -28,12 +28,12 @@ MAX_CATCH_UP_RUNS: Final = 1_000
 
 
 def parse_scheduler_name(text: str, field: str = "name") -> str:
-    """A definition's name: the letters of a queue's."""
+    """Validate a scheduler name, which follows the same rules as a queue name."""
     return validate.queue(text, field)
 
 
 def parse_scheduler_spec(message: pb.SchedulerSpec, field: str, bounds: limits.Limits) -> commands.SchedulerSpec:
-    """A definition's content, checked alone, with defaults filled in. field: its path, such as "scheduler.spec"."""
+    """Parse a scheduler spec and fill in its defaults. `field` is the path of the spec in the request."""
     timing = parse_schedule(message, f"{field}.schedule")
     runs = message.max_catch_up_runs if message.HasField("max_catch_up_runs") else DEFAULT_CATCH_UP_RUNS
     return msgspec.structs.replace(
@@ -50,49 +50,57 @@ def parse_scheduler_spec(message: pb.SchedulerSpec, field: str, bounds: limits.L
 
 
 def parse_schedule(message: pb.SchedulerSpec | pb.PreviewScheduleRequest, field: str) -> commands.SchedulerSpec:
-    """The timing of a message with a `schedule`, in a spec without a target. Raises Rejected SCHEDULE_INVALID."""
+    """Parse the `schedule` field of a message into a spec that has no job or flow.
+
+    Raises:
+        Rejected: The schedule is invalid (SCHEDULE_INVALID) or its time zone is unknown (TIME_ZONE_UNKNOWN).
+    """
     if not message.HasField("schedule"):
         raise schedule_invalid(field, "is required; set its cron or every_ms field")
-    it = message.schedule
-    timing = it.WhichOneof("timing")
+    requested = message.schedule
+    timing = requested.WhichOneof("timing")
     try:
         if timing == "cron":
-            found = _parse_cron(it, field)
+            spec = _parse_cron(requested, field)
         elif timing == "every_ms":
-            found = _parse_interval(it, field)
+            spec = _parse_interval(requested, field)
         else:
             raise schedule_invalid(field, "must set either cron or every_ms")
     except schedule.Invalid as error:
         path = f"{field}.{error.field}"
         raise Rejected(Rejection(error.reason, f"{path}: {error}", path)) from None
-    return _with_bounds(found, it, field)
+    return _with_bounds(spec, requested, field)
 
 
-def _parse_cron(it: pb.Schedule, field: str) -> commands.SchedulerSpec:
-    if it.offset_ms:
+def _parse_cron(requested: pb.Schedule, field: str) -> commands.SchedulerSpec:
+    if requested.offset_ms:
         raise schedule_invalid(f"{field}.offset_ms", "applies only to every_ms; omit it when using cron")
-    parsed = schedule.parse_cron(it.cron, it.time_zone)
-    return commands.SchedulerSpec(cron=it.cron.strip(), time_zone=parsed.zone_name)
+    parsed = schedule.parse_cron(requested.cron, requested.time_zone)
+    return commands.SchedulerSpec(cron=requested.cron.strip(), time_zone=parsed.zone_name)
 
 
-def _parse_interval(it: pb.Schedule, field: str) -> commands.SchedulerSpec:
-    if it.time_zone:
+def _parse_interval(requested: pb.Schedule, field: str) -> commands.SchedulerSpec:
+    if requested.time_zone:
         raise schedule_invalid(f"{field}.time_zone", "applies only to cron, because intervals use UTC; omit time_zone")
-    if it.every_ms > limits.MAX_DURATION_MS:
-        raise schedule_invalid(f"{field}.every_ms", f"must be at most 100 years, got {it.every_ms} ms")
-    parsed = schedule.parse_every(it.every_ms, it.offset_ms)
+    if requested.every_ms > limits.MAX_DURATION_MS:
+        raise schedule_invalid(f"{field}.every_ms", f"must be at most 100 years, got {requested.every_ms} ms")
+    parsed = schedule.parse_every(requested.every_ms, requested.offset_ms)
     return commands.SchedulerSpec(every_ms=parsed.every_ms, offset_ms=parsed.offset_ms)
 
 
-def _with_bounds(found: commands.SchedulerSpec, it: pb.Schedule, field: str) -> commands.SchedulerSpec:
-    for name, highest in _SCHEDULE_RANGES.items():
-        value = getattr(it, name)
-        if not 0 <= value <= highest:
-            raise schedule_invalid(f"{field}.{name}", f"must be between 0 and {highest}, got {value}")
-    if it.end_at_ms and it.end_at_ms < it.start_at_ms:
+def _with_bounds(spec: commands.SchedulerSpec, requested: pb.Schedule, field: str) -> commands.SchedulerSpec:
+    for name, maximum in _SCHEDULE_RANGES.items():
+        value = getattr(requested, name)
+        if not 0 <= value <= maximum:
+            raise schedule_invalid(f"{field}.{name}", f"must be between 0 and {maximum}, got {value}")
+    if requested.end_at_ms and requested.end_at_ms < requested.start_at_ms:
         raise schedule_invalid(f"{field}.end_at_ms", "must not be earlier than start_at_ms")
     return msgspec.structs.replace(
-        found, start_at_ms=it.start_at_ms, end_at_ms=it.end_at_ms, limit=it.limit, jitter_ms=it.jitter_ms
+        spec,
+        start_at_ms=requested.start_at_ms,
+        end_at_ms=requested.end_at_ms,
+        limit=requested.limit,
+        jitter_ms=requested.jitter_ms,
     )
 
 
@@ -116,12 +124,12 @@ def _parse_job_target(message: pb.SchedulerSpec, field: str, bounds: limits.Limi
     if message.WhichOneof("target") != "job":
         raise invalid(f"{field}.job", "is required unless flow is set")
     for name, _ in message.job.ListFields():
-        if (why := _NOT_IN_TEMPLATES.get(name.name)) is not None:
-            raise invalid(f"{field}.job.{name.name}", why)
+        if (problem := _NOT_IN_TEMPLATES.get(name.name)) is not None:
+            raise invalid(f"{field}.job.{name.name}", problem)
     try:
         return parse_job_spec(message.job, bounds)
     except Rejected as error:
-        raise Rejected(under(error.refused, f"{field}.job.")) from None
+        raise Rejected(with_prefix(error.rejection, f"{field}.job.")) from None
 
 
 def _parse_flow_target(target: pb.FlowTarget, field: str) -> commands.FlowTarget:
@@ -137,7 +145,7 @@ def _parse_flow_target(target: pb.FlowTarget, field: str) -> commands.FlowTarget
 
 
 def scheduler_message(record: commands.SchedulerRecord) -> pb.Scheduler:
-    """A definition as readers see it."""
+    """Convert a stored scheduler."""
     message = pb.Scheduler(
         name=record.name,
         spec=_spec_message(record.spec),

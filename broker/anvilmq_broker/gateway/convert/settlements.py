@@ -14,42 +14,42 @@ _COMPLETE: Final = int(worker_service_pb2.SETTLE_OUTCOME_COMPLETE)
 
 
 def parse_lease(item: Any) -> commands.LeaseRef:
-    """The lease that a message with job_id and lease_token names. Raises Rejected LEASE_LOST for what cannot be one."""
+    """Parse the `job_id` and `lease_token` fields of a message. A malformed lease is rejected as LEASE_LOST."""
     job_id, token = item.job_id, item.lease_token
     if not job_id:
         raise required("job_id")
     if not token:
         raise required("lease_token")
-    place = ids.decode(job_id)
-    if place is None or len(token) > limits.MAX_LEASE_TOKEN_BYTES or not token.isascii():
+    decoded = ids.decode(job_id)
+    if decoded is None or len(token) > limits.MAX_LEASE_TOKEN_BYTES or not token.isascii():
         raise lease_lost(job_id[: ids.LENGTH])
-    return commands.LeaseRef(place[1], place[0], token)
+    return commands.LeaseRef(decoded[1], decoded[0], token)
 
 
 class SettlementParser:
-    """Maps the settlements of a request. Fields of other outcomes are left aside."""
+    """Parses the settlements of one request."""
 
     __slots__ = ("_created_ms", "_first", "_stem")
 
     def __init__(self) -> None:
-        # Jobs that were made together are settled together: the beginning of the last id is mostly that of the next.
+        # Consecutive job IDs usually share a prefix, so the last decoded prefix is cached.
         self._stem = ""
         self._created_ms = self._first = 0
 
-    def map(self, item: worker_service_pb2.Settlement) -> commands.Settlement:
-        """The end of one attempt."""
+    def parse(self, item: worker_service_pb2.Settlement) -> commands.Settlement:
+        """Parse one settlement. Fields that do not apply to its outcome are ignored."""
         job_id, token, outcome = item.job_id, item.lease_token, item.outcome
-        stem, place = job_id[: ids.STEM], ids.PLACES.get(job_id[ids.STEM :])
-        if stem != self._stem and (found := ids.decode_stem(stem)) is not None:
-            self._stem, (self._created_ms, self._first) = stem, found
+        stem, offset = job_id[: ids.STEM], ids.PLACES.get(job_id[ids.STEM :])
+        if stem != self._stem and (decoded := ids.decode_stem(stem)) is not None:
+            self._stem, (self._created_ms, self._first) = stem, decoded
         if (
-            place is None or stem != self._stem or not token or len(token) > limits.MAX_LEASE_TOKEN_BYTES
+            offset is None or stem != self._stem or not token or len(token) > limits.MAX_LEASE_TOKEN_BYTES
             or not token.isascii()
         ):  # fmt: skip
-            # For its refusals.
+            # Let parse_lease raise the appropriate error.
             parse_lease(item)
             raise AssertionError("parse_lease accepted an invalid lease")
-        number = self._first | place
+        number = self._first | offset
         if outcome != _COMPLETE:
             return _parse_other_outcome(item, outcome, commands.LeaseRef(number, self._created_ms, token))
         result, content_type = item.result, item.result_content_type
@@ -79,7 +79,7 @@ def _parse_other_outcome(
 
 
 def _check_result(result: bytes, content_type: str) -> str:
-    """The content type as the domain has it."""
+    """Validate a result and return its content type, which is stored as an empty string for JSON."""
     if len(result) > limits.MAX_RESULT_BYTES:
         raise payload_too_large(
             "result",
@@ -96,8 +96,8 @@ def _parse_error(message: types_pb2.JobError) -> commands.ErrorInfo:
     if message.details_json:
         validate.json_text(message.details_json, "error.details_json", limits.MAX_ERROR_DETAILS_BYTES)
     return commands.ErrorInfo(
-        validate.cut(validate.without_nul(message.type, "error.type"), limits.MAX_ERROR_TYPE_BYTES),
-        validate.cut(validate.without_nul(message.message, "error.message"), limits.MAX_ERROR_MESSAGE_BYTES),
-        validate.cut_front(validate.without_nul(message.stack, "error.stack"), limits.MAX_ERROR_STACK_BYTES),
+        validate.truncate(validate.without_nul(message.type, "error.type"), limits.MAX_ERROR_TYPE_BYTES),
+        validate.truncate(validate.without_nul(message.message, "error.message"), limits.MAX_ERROR_MESSAGE_BYTES),
+        validate.truncate_start(validate.without_nul(message.stack, "error.stack"), limits.MAX_ERROR_STACK_BYTES),
         message.details_json,
     )

@@ -35,95 +35,98 @@ _ABSOLUTE: Final = {
 
 
 def parse_template(context: Context, call: Call, template: pb.FlowTemplate) -> commands.TemplateSpec:
-    """What a template says, checked alone; every node's queue is one that the caller reaches."""
+    """Parse a template and authorize the queue of each node. An invalid node is reported as TEMPLATE_INVALID."""
     if not template.HasField("root"):
         raise required("template.root")
     if len(template.parameters) > MAX_PARAMETERS:
         raise too_many_entries("template.parameters", len(template.parameters), MAX_PARAMETERS)
     description = validate.text(template.description, "template.description", limits.MAX_DESCRIPTION_BYTES)
-    declared = [_parse_parameter(it, f"template.parameters[{place}]") for place, it in enumerate(template.parameters)]
-    if (refused := parameters.check(declared, "template.parameters")) is not None:
-        raise Rejected(refused)
+    declared = [
+        _parse_parameter(parameter, f"template.parameters[{index}]")
+        for index, parameter in enumerate(template.parameters)
+    ]
+    if (rejection := parameters.check(declared, "template.parameters")) is not None:
+        raise Rejected(rejection)
     try:
         _reject_absolute_times(template.root, "template.root")
         nodes = FlowParser(context, call).read_template(template.root, "template.root")
     except Rejected as error:
-        if error.refused.reason != "INVALID_FIELD":
+        if error.rejection.reason != "INVALID_FIELD":
             raise
-        raise Rejected(replace(error.refused, reason="TEMPLATE_INVALID")) from None
+        raise Rejected(replace(error.rejection, reason="TEMPLATE_INVALID")) from None
     return commands.TemplateSpec(nodes, declared, description)
 
 
-def _parse_parameter(it: pb.FlowParameter, field: str) -> parameters.Parameter:
-    if len(it.enum_json) > MAX_VALUES:
-        raise too_many_entries(f"{field}.enum_json", len(it.enum_json), MAX_VALUES)
+def _parse_parameter(parameter: pb.FlowParameter, field: str) -> parameters.Parameter:
+    if len(parameter.enum_json) > MAX_VALUES:
+        raise too_many_entries(f"{field}.enum_json", len(parameter.enum_json), MAX_VALUES)
     return parameters.Parameter(
-        it.name,
-        int(it.type),
-        it.default_json if it.HasField("default_json") else None,
-        validate.text(it.description, f"{field}.description", limits.MAX_DESCRIPTION_BYTES),
-        tuple(it.enum_json),
+        parameter.name,
+        int(parameter.type),
+        parameter.default_json if parameter.HasField("default_json") else None,
+        validate.text(parameter.description, f"{field}.description", limits.MAX_DESCRIPTION_BYTES),
+        tuple(parameter.enum_json),
     )
 
 
 def _reject_absolute_times(node: types_pb2.FlowNode, path: str) -> None:
-    for field, why in _ABSOLUTE.items():
+    for field, problem in _ABSOLUTE.items():
         if getattr(node.job, field):
-            raise invalid(f"{path}.job.{field}", why)
-    for place, child in enumerate(node.children):
-        _reject_absolute_times(child, f"{path}.children[{place}]")
+            raise invalid(f"{path}.job.{field}", problem)
+    for index, child in enumerate(node.children):
+        _reject_absolute_times(child, f"{path}.children[{index}]")
 
 
 def parse_parameters(text: str, field: str) -> str:
-    """Parameters of a run: one JSON object, or nothing."""
+    """Validate the parameters of a run, which must be a JSON object or empty."""
     if not text:
         return ""
     try:
         validate.json_text(text, field, limits.MAX_PARAMETERS_BYTES)
         msgspec.json.decode(text, type=dict[str, Any])
     except (Rejected, msgspec.DecodeError, RecursionError) as error:
-        if isinstance(error, Rejected) and error.refused.reason != "INVALID_FIELD":
+        if isinstance(error, Rejected) and error.rejection.reason != "INVALID_FIELD":
             raise
         raise parameter_invalid(field, "must be a JSON object, such as {}") from None
     return text
 
 
 def template_message(record: commands.TemplateRecord) -> pb.FlowTemplate:
-    """A template as readers see it; without its tree when the record has none."""
-    told = pb.FlowTemplate(
+    """Convert a stored template. Records from a listing have no nodes, so their root is left unset."""
+    message = pb.FlowTemplate(
         name=record.name,
         description=record.spec.description,
-        parameters=[_parameter_message(it) for it in record.spec.parameters],
+        parameters=[_parameter_message(parameter) for parameter in record.spec.parameters],
         content_hash=record.content_hash,
         node_count=record.node_count,
         created_at_ms=record.created_at_ms,
         updated_at_ms=record.updated_at_ms,
     )
     if record.spec.nodes:
-        told.root.CopyFrom(template_tree_message(record.spec.nodes))
+        message.root.CopyFrom(template_tree_message(record.spec.nodes))
     if record.owner is not None:
-        told.owner.CopyFrom(owner_message(record.owner))
-    return told
+        message.owner.CopyFrom(owner_message(record.owner))
+    return message
 
 
 def template_tree_message(nodes: Sequence[commands.NewNode]) -> types_pb2.FlowNode:
-    """The nodes as a tree."""
-    made: list[types_pb2.FlowNode] = []
+    """Rebuild a tree from a pre-order list of nodes."""
+    messages: list[types_pb2.FlowNode] = []
     root = types_pb2.FlowNode()
     for node in nodes:
-        place = root if node.parent < 0 else made[node.parent].children.add()
-        place.job.CopyFrom(job_spec_message(node.job))
+        message = root if node.parent < 0 else messages[node.parent].children.add()
+        message.job.CopyFrom(job_spec_message(node.job))
         if node.parent >= 0:
-            place.key, place.on_failure = node.key, proto_enum(node.on_failure)
-        made.append(place)
+            message.key, message.on_failure = node.key, proto_enum(node.on_failure)
+        messages.append(message)
     return root
 
 
-def _parameter_message(it: parameters.Parameter) -> pb.FlowParameter:
+def _parameter_message(parameter: parameters.Parameter) -> pb.FlowParameter:
     return pb.FlowParameter(
-        name=it.name,
-        type=proto_enum(it.type),
-        default_json=it.default_json,
-        description=it.description,
-        enum_json=it.enum_json,
+        name=parameter.name,
+        type=proto_enum(parameter.type),
+        default_json=parameter.default_json,
+        description=parameter.description,
+        enum_json=parameter.enum_json,
     )

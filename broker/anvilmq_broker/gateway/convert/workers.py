@@ -13,16 +13,16 @@ from anvilmq_proto.v1 import worker_service_pb2
 def parse_worker(
     worker: worker_service_pb2.WorkerIdentity, caller: Caller, field: str = "worker"
 ) -> commands.WorkerIdentity:
-    """Who works."""
+    """Parse a worker's description of itself, and scope its ID to the caller."""
     worker_id = validate.name(worker.worker_id, f"{field}.worker_id")
-    told = (worker.name, worker.pod, worker.node, worker.sdk, worker.sdk_version)
-    for name, value in zip(("name", "pod", "node", "sdk", "sdk_version"), told, strict=True):
+    details = (worker.name, worker.pod, worker.node, worker.sdk, worker.sdk_version)
+    for name, value in zip(("name", "pod", "node", "sdk", "sdk_version"), details, strict=True):
         validate.text(value, f"{field}.{name}", limits.MAX_KEY_BYTES)
-    return commands.WorkerIdentity(caller.scoped(worker_id), *told)
+    return commands.WorkerIdentity(caller.scoped(worker_id), *details)
 
 
 def parse_pool(message: worker_service_pb2.Pool, field: str) -> commands.Pool:
-    """Slots that serve 1–64 queues."""
+    """Parse a pool, which is a group of worker slots that serve the same queues."""
     validate.number(message.id, f"{field}.id", 1, 0xFFFF_FFFF)
     validate.batch(len(message.queues), f"{field}.queues", limits.MAX_POOL_QUEUES, too_many_entries)
     validate.number(message.concurrency, f"{field}.concurrency", 0, 0x7FFF_FFFF)
@@ -31,20 +31,20 @@ def parse_pool(message: worker_service_pb2.Pool, field: str) -> commands.Pool:
 
 
 def worker_message(record: commands.WorkerRecord) -> worker_service_pb2.Worker:
-    """A worker as ListWorkers shows it."""
-    who = record.identity
+    """Convert a worker for ListWorkers."""
+    identity = record.identity
     return worker_service_pb2.Worker(
         identity=worker_service_pb2.WorkerIdentity(
-            worker_id=unscoped(who.worker_id),
-            name=who.name,
-            pod=who.pod,
-            node=who.node,
-            sdk=who.sdk,
-            sdk_version=who.sdk_version,
+            worker_id=unscoped(identity.worker_id),
+            name=identity.name,
+            pod=identity.pod,
+            node=identity.node,
+            sdk=identity.sdk,
+            sdk_version=identity.sdk_version,
         ),
         pools=[
-            worker_service_pb2.Pool(id=each.id, queues=each.queues, concurrency=each.concurrency)
-            for each in record.pools
+            worker_service_pb2.Pool(id=pool.id, queues=pool.queues, concurrency=pool.concurrency)
+            for pool in record.pools
         ],
         running=record.running,
         open_credit=record.open_credit,

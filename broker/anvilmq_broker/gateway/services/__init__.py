@@ -1,1 +1,1 @@
-"""One module a gRPC service: parse, validate, send the command, shape the answer; no gRPC context in here."""
+"""Handlers of the unary RPCs, with one module per gRPC service."""

@@ -1,7 +1,8 @@
-"""FlowService: trees of jobs (semantics 5). A call about a flow needs scopes that reach the job it names.
+"""FlowService handlers.
 
-What it shows leaves out nodes of queues that they do not reach; what it does is refused for one such node. The values
-of children are their parent's to read: they are part of what it works on.
+The caller must be authorized for the job that a request names. Reads omit nodes in unauthorized queues, and a write
+that would affect such a node is rejected. The results of a job's children are its input, so they are readable in any
+queue.
 """
 
 from __future__ import annotations
@@ -24,24 +25,24 @@ from anvilmq_broker.gateway.services import jobs
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
-MAX_FLOWS_ASKED: Final = 500
-MAX_DEPTH_SHOWN: Final = 100
+MAX_BATCH_GET_FLOWS: Final = 500
+MAX_DEPTH: Final = 100
 DEFAULT_DEPTH: Final = 10
 DEFAULT_CHILDREN: Final = 100
 MAX_CHILDREN: Final = 1_000
 
 
 async def add_flow(context: Context, call: Call, request: pb.AddFlowRequest) -> pb.AddFlowResponse:
-    """Add one tree."""
+    """Add one flow."""
     if not request.HasField("root"):
         raise required("root")
     nodes = FlowParser(context, call).read_root(request.root, "root")
-    done = await context.submit(commands.AddFlows([nodes]), commands.AddedFlows, call.source)
-    return pb.AddFlowResponse(**_added(request.root, nodes, done.first_numbers[0], done.created_ms))
+    result = await context.submit(commands.AddFlows([nodes]), commands.AddedFlows, call.source)
+    return pb.AddFlowResponse(**_added(request.root, nodes, result.first_numbers[0], result.created_ms))
 
 
 async def add_flow_bulk(context: Context, call: Call, request: pb.AddFlowBulkRequest) -> pb.AddFlowBulkResponse:
-    """Add many trees, all or none."""
+    """Add several flows atomically."""
     validate.batch(len(request.roots), "roots", context.limits.max_flow_bulk)
     if (size := request.ByteSize()) > limits.MAX_BULK_BYTES:
         raise batch_too_large("roots", size, limits.MAX_BULK_BYTES, "bytes")
@@ -50,32 +51,32 @@ async def add_flow_bulk(context: Context, call: Call, request: pb.AddFlowBulkReq
         try:
             flows.append(FlowParser(context, call).read_root(root, f"roots[{index}]"))
         except Rejected as error:
-            raise status.failure(error.refused, index=index) from None
+            raise status.failure(error.rejection, index=index) from None
     try:
-        done = await context.submit(commands.AddFlows(flows), commands.AddedFlows, call.source)
+        result = await context.submit(commands.AddFlows(flows), commands.AddedFlows, call.source)
     except Rejected as error:
-        raise _of_tree(error.refused) from None
-    added = zip(request.roots, flows, done.first_numbers, strict=True)
-    return pb.AddFlowBulkResponse(flows=[_added(*each, done.created_ms) for each in added])
+        raise _bulk_error(error.rejection) from None
+    added = zip(request.roots, flows, result.first_numbers, strict=True)
+    return pb.AddFlowBulkResponse(flows=[_added(*flow, result.created_ms) for flow in added])
 
 
 def _added(root: types_pb2.FlowNode, nodes: list[commands.NewNode], first: int, created_ms: int) -> dict[str, Any]:
-    """What an answer tells of a tree, as fields: the ids of its nodes, which have numbers from `first` on."""
+    """Return the response fields for a flow whose nodes are numbered consecutively from `first`."""
     job_ids = ids.encode_run(created_ms, first, len(nodes))
     (top,) = added_nodes(nodes, job_ids)
     return {"flow_id": job_ids[0], "root": top | {"key": root.key}}
 
 
-def _of_tree(refused: Rejection) -> Exception:
-    """The engine's refusal of a bulk: that of one tree, which it names, or of the whole."""
-    if refused.reason in jobs.OF_THE_WHOLE:
-        return Rejected(refused)
-    field = refused.field.replace("root", f"roots[{refused.index}]", 1) if refused.field else ""
-    return status.failure(replace(refused, field=field), index=refused.index)
+def _bulk_error(rejection: Rejection) -> Exception:
+    """Attribute an engine rejection to the flow that caused it, unless it applies to the whole request."""
+    if rejection.reason in jobs.BATCH_LEVEL_REASONS:
+        return Rejected(rejection)
+    field = rejection.field.replace("root", f"roots[{rejection.index}]", 1) if rejection.field else ""
+    return status.failure(replace(rejection, field=field), index=rejection.index)
 
 
 async def add_flow_merge(context: Context, call: Call, request: pb.AddFlowMergeRequest) -> pb.AddFlowMergeResponse:
-    """Attach subtrees under a job that is there."""
+    """Attach subtrees to an existing job."""
     key = lease = None
     match request.WhichOneof("target"):
         case "key":
@@ -91,59 +92,59 @@ async def add_flow_merge(context: Context, call: Call, request: pb.AddFlowMergeR
             raise invalid("key", "is required unless lease is set; one of them must identify the parent job")
     validate.batch(len(request.children), "children", context.limits.max_flow_nodes)
     nodes = FlowParser(context, call).read_merge(request)
-    done = await context.submit(commands.MergeFlow(nodes, key, lease), commands.MergedFlow)
+    result = await context.submit(commands.MergeFlow(nodes, key, lease), commands.MergedFlow)
     return pb.AddFlowMergeResponse(
-        flow_id=format_job_id(done.flow),
-        target_job_id=format_job_id(done.target),
-        target_state=proto_enum(done.target_state),
-        existing=done.existing,
-        children=added_nodes(nodes, [format_job_id(ref) for ref in done.nodes]),
+        flow_id=format_job_id(result.flow),
+        target_job_id=format_job_id(result.target),
+        target_state=proto_enum(result.target_state),
+        existing=result.existing,
+        children=added_nodes(nodes, [format_job_id(ref) for ref in result.nodes]),
     )
 
 
 async def get_flow(context: Context, call: Call, request: pb.GetFlowRequest) -> pb.GetFlowResponse:
-    """A node with what is below it, as far as the caller's scopes reach."""
-    depth = validate.number(request.depth, "depth", 0, MAX_DEPTH_SHOWN) or DEFAULT_DEPTH
+    """Return a node and the descendants that the caller is authorized to read."""
+    depth = validate.number(request.depth, "depth", 0, MAX_DEPTH) or DEFAULT_DEPTH
     children = validate.number(request.max_children, "max_children", 0, MAX_CHILDREN) or DEFAULT_CHILDREN
     ref = await jobs.find_ref(context, call, request.job_id)
     query = commands.GetFlow(ref, request.from_root, depth, children, call.caller.patterns(call.scopes))
-    found = await context.query(query, commands.FlowFound)
-    call.caller.require(call.scopes, found.root.job.queue)
+    result = await context.query(query, commands.FlowFound)
+    call.caller.require(call.scopes, result.root.job.queue)
     return pb.GetFlowResponse(
-        root=flow_tree_message(found.root, context.clock.wall_ms()), counts=counts_message(found.counts)
+        root=flow_tree_message(result.root, context.clock.wall_ms()), counts=counts_message(result.counts)
     )
 
 
 async def batch_get_flows(context: Context, call: Call, request: pb.BatchGetFlowsRequest) -> pb.BatchGetFlowsResponse:
-    """State and counts of many flows; ids that name none are left out."""
-    validate.batch(len(request.flow_ids), "flow_ids", MAX_FLOWS_ASKED)
-    places = [place for flow_id in request.flow_ids if (place := ids.decode(flow_id)) is not None]
-    query = commands.GetFlows([commands.JobRef(number, created_ms) for created_ms, number in places])
-    found = await context.query(query, commands.FlowsFound)
-    for it in found.flows:
-        call.caller.require(call.scopes, it.root.queue)
+    """Return the state and node counts of several flows. Unknown IDs are omitted."""
+    validate.batch(len(request.flow_ids), "flow_ids", MAX_BATCH_GET_FLOWS)
+    decoded_ids = [decoded for flow_id in request.flow_ids if (decoded := ids.decode(flow_id)) is not None]
+    query = commands.GetFlows([commands.JobRef(number, created_ms) for created_ms, number in decoded_ids])
+    result = await context.query(query, commands.FlowsFound)
+    for summary in result.flows:
+        call.caller.require(call.scopes, summary.root.queue)
     now_ms = context.clock.wall_ms()
-    return pb.BatchGetFlowsResponse(flows=[_summary(it, now_ms) for it in found.flows])
+    return pb.BatchGetFlowsResponse(flows=[_summary(summary, now_ms) for summary in result.flows])
 
 
-def _summary(it: commands.FlowSummary, now_ms: int) -> pb.FlowSummary:
-    root = job_message(it.root, now_ms, full=False)
+def _summary(summary: commands.FlowSummary, now_ms: int) -> pb.FlowSummary:
+    root = job_message(summary.root, now_ms, full=False)
     return pb.FlowSummary(
         flow_id=root.job_id,
         state=root.state,
         finish_reason=root.finish_reason,
         finish_message=root.finish_message,
         created_at_ms=root.created_at_ms,
-        started_at_ms=it.started_at_ms,
+        started_at_ms=summary.started_at_ms,
         finished_at_ms=root.finished_at_ms,
-        counts=counts_message(it.counts),
+        counts=counts_message(summary.counts),
     )
 
 
 async def get_children_values(
     context: Context, call: Call, request: pb.GetChildrenValuesRequest
 ) -> pb.GetChildrenValuesResponse:
-    """What the direct children of a job have come to, in any state."""
+    """Return a page of a job's direct children, with their states and results."""
     size = validate.page_size(request.page_size)
     after = context.pages.position(request, int) or 0
     ref = await jobs.find_ref(context, call, request.job_id)
@@ -171,7 +172,7 @@ def _child(child: commands.Child) -> pb.ChildValue:
 
 
 async def list_flows(context: Context, call: Call, request: pb.ListFlowsRequest) -> pb.ListFlowsResponse:
-    """One page of roots, newest first."""
+    """Return a page of root jobs, newest first."""
     for index, state in enumerate(request.root_states):
         if int(state) not in set(State):
             raise invalid(f"root_states[{index}]", "must be a valid job state")
@@ -192,30 +193,32 @@ async def list_flows(context: Context, call: Call, request: pb.ListFlowsRequest)
 
 
 async def retry_flow(context: Context, call: Call, request: pb.RetryFlowRequest) -> pb.RetryFlowResponse:
-    """Retry what has failed or was cancelled of a flow."""
+    """Retry the failed and cancelled nodes of a flow."""
     flow = await _find_flow(context, call, request.flow_id)
     command = commands.RetryFlow(flow, request.reset_attempts, call.caller.patterns(call.scopes))
-    done = await jobs.submit_within_reach(context, call, command, commands.RetriedFlow)
-    return pb.RetryFlowResponse(retried_count=done.count)
+    result = await jobs.submit_authorized(context, call, command, commands.RetriedFlow)
+    return pb.RetryFlowResponse(retried_count=result.count)
 
 
 async def cancel_flow(context: Context, call: Call, request: pb.CancelFlowRequest) -> pb.CancelFlowResponse:
-    """Cancel all of a flow that has not ended."""
+    """Cancel the unfinished nodes of a flow."""
     reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
     flow = await _find_flow(context, call, request.flow_id)
     command = commands.CancelFlow(flow, reason, call.caller.patterns(call.scopes))
-    done = await jobs.submit_within_reach(context, call, command, commands.CancelledFlow)
-    return pb.CancelFlowResponse(cancelled_count=done.cancelled, signalled_count=done.signalled)
+    result = await jobs.submit_authorized(context, call, command, commands.CancelledFlow)
+    return pb.CancelFlowResponse(cancelled_count=result.cancelled, signalled_count=result.signalled)
 
 
 async def _find_flow(context: Context, call: Call, flow_id: str) -> commands.JobRef:
-    """The root, which the caller's scopes must reach."""
+    """Resolve a flow ID and authorize the queue of its root."""
     if not flow_id:
         raise required("flow_id")
     try:
         return await jobs.find_ref(context, call, flow_id)
     except Rejected as error:
-        if error.refused.reason != "JOB_NOT_FOUND":
+        if error.rejection.reason != "JOB_NOT_FOUND":
             raise
-        refused = Rejection("FLOW_NOT_FOUND", f"flow {flow_id[:64]!r} not found", "flow_id", {"flow_id": flow_id[:64]})
-        raise Rejected(refused) from None
+        rejection = Rejection(
+            "FLOW_NOT_FOUND", f"flow {flow_id[:64]!r} not found", "flow_id", {"flow_id": flow_id[:64]}
+        )
+        raise Rejected(rejection) from None

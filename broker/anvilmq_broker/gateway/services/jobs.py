@@ -1,4 +1,4 @@
-"""JobService: adds, reads, waits, cancels."""
+"""JobService handlers."""
 
 from __future__ import annotations
 
@@ -16,36 +16,43 @@ from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum
 from anvilmq_broker.gateway.convert.job_specs import parse_job_spec
 from anvilmq_broker.gateway.convert.jobs import job_message, parse_job_filter
 from anvilmq_broker.gateway.convert.reports import log_line_message
-from anvilmq_broker.gateway.errors import Rejected, at, batch_too_large, invalid, scope_missing, under
+from anvilmq_broker.gateway.errors import Rejected, batch_too_large, invalid, scope_missing, with_index, with_prefix
 from anvilmq_proto.v1 import job_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
 T = TypeVar("T")
 
-OF_THE_WHOLE: Final = frozenset(
+BATCH_LEVEL_REASONS: Final = frozenset(
     {"SEQUENCE_STALE", "OVERLOADED", "STORAGE_FULL", "NOT_READY", "DRAINING", "MAINTENANCE", "BATCH_TOO_LARGE"}
 )
-"""Reasons for which the engine refuses a batch as a whole; any other is that of one item, named by its index."""
+"""Reasons that apply to a whole batch. Any other rejection refers to one item by its index."""
 
 BULK_FIELD: Final = "jobs"
 
 
-class BatchRefused(Exception):
-    """A batch was refused and wrote nothing. index: the item it was refused for, None for the batch itself."""
+class BatchRejected(Exception):
+    """A batch was rejected and nothing was written. `index` is the offending item, or None for the whole batch."""
 
-    def __init__(self, refused: Rejection, index: int | None) -> None:
-        super().__init__(refused.message)
-        self.refused = refused
+    def __init__(self, rejection: Rejection, index: int | None) -> None:
+        super().__init__(rejection.message)
+        self.rejection = rejection
         self.index = index
 
 
 class Batch(msgspec.Struct):
-    """Adds on their way. command: None when no item is left. places: command's item → request's, None = the same."""
+    """A validated batch of jobs.
+
+    Attributes:
+        command: The command that adds the valid jobs, or None if there are none.
+        count: Number of jobs in the request.
+        request_indexes: The request index of each job in the command, or None if all jobs were valid.
+        rejections: Errors for the invalid jobs.
+    """
 
     command: commands.AddJobs | None
     count: int
-    places: list[int] | None
-    refused: list[Rejection]
+    request_indexes: list[int] | None
+    rejections: list[Rejection]
 
 
 async def add_job(context: Context, call: Call, request: pb.AddJobRequest) -> pb.AddJobResponse:
@@ -57,35 +64,35 @@ async def add_job(context: Context, call: Call, request: pb.AddJobRequest) -> pb
         call.caller.require(call.scopes, new.queue)
         added = await context.submit(commands.AddJobs([new]), commands.AddedJobs, call.source)
     except Rejected as error:
-        raise Rejected(under(error.refused, "job.")) from None
+        raise Rejected(with_prefix(error.rejection, "job.")) from None
     if added.earlier:
-        met = added.earlier[0]
+        duplicate = added.earlier[0]
         return pb.AddJobResponse(
-            job_id=format_job_id(met.ref),
-            state=proto_enum(met.state),
+            job_id=format_job_id(duplicate.ref),
+            state=proto_enum(duplicate.state),
             existing=True,
-            matched_by=proto_enum(met.matched_by),
+            matched_by=proto_enum(duplicate.matched_by),
         )
     state = added.states[0] if added.states else State.WAITING
     return pb.AddJobResponse(job_id=ids.encode(added.created_ms, added.first_number), state=proto_enum(state))
 
 
 async def add_job_bulk(context: Context, call: Call, request: pb.AddJobBulkRequest) -> pb.AddJobBulkResponse:
-    """Add up to 1 000 jobs in one transaction."""
+    """Add up to 1,000 jobs in one transaction."""
     try:
         batch = prepare(context, call, request, request.ByteSize())
         response = pb.AddJobBulkResponse()
         fill(response, batch, await _send(context, call, batch))
-    except BatchRefused as error:
+    except BatchRejected as error:
         if error.index is None:
-            raise Rejected(error.refused) from None
-        refused = under(error.refused, f"{BULK_FIELD}[{error.index}].")
-        raise status.failure(refused, index=error.index) from None
+            raise Rejected(error.rejection) from None
+        rejection = with_prefix(error.rejection, f"{BULK_FIELD}[{error.index}].")
+        raise status.failure(rejection, index=error.index) from None
     return response
 
 
 def prepare(context: Context, call: Call, request: Any, size: int) -> Batch:
-    """Check a batch (AddJobBulkRequest or AddJobStreamRequest) of `size` bytes. Raises BatchRefused."""
+    """Validate an AddJobBulkRequest or AddJobStreamRequest of `size` bytes, or raise BatchRejected."""
     specs, producer_id, seq = request.jobs, request.producer_id, request.seq
     atomic = request.atomic != pb.ATOMICITY_PER_ITEM
     try:
@@ -95,10 +102,10 @@ def prepare(context: Context, call: Call, request: Any, size: int) -> Batch:
         if producer_id or seq:
             _check_producer(producer_id, seq)
     except Rejected as error:
-        raise BatchRefused(error.refused, None) from None
+        raise BatchRejected(error.rejection, None) from None
     jobs: list[commands.NewJob] = []
-    places: list[int] | None = None
-    refused: list[Rejection] = []
+    request_indexes: list[int] | None = None
+    rejections: list[Rejection] = []
     new_job, bounds, shapes, allowed = parse_job_spec, context.limits, context.shapes, None
     for index, spec in enumerate(specs):
         try:
@@ -109,56 +116,59 @@ def prepare(context: Context, call: Call, request: Any, size: int) -> Batch:
             jobs.append(new)
         except Rejected as error:
             if atomic:
-                raise BatchRefused(at(error.refused, index), index) from None
-            refused.append(at(error.refused, index))
-            if places is None:
-                places = list(range(index))
+                raise BatchRejected(with_index(error.rejection, index), index) from None
+            rejections.append(with_index(error.rejection, index))
+            if request_indexes is None:
+                request_indexes = list(range(index))
         else:
-            if places is not None:
-                places.append(index)
+            if request_indexes is not None:
+                request_indexes.append(index)
     command = commands.AddJobs(jobs, atomic, call.caller.scoped(producer_id), seq) if jobs else None
-    return Batch(command, len(specs), places, refused)
+    return Batch(command, len(specs), request_indexes, rejections)
 
 
-def refusal(batch: Batch, refused: Rejection) -> BatchRefused:
-    """How the engine's refusal of a batch is told. Raises Rejected when there was no engine."""
-    if refused.reason == "NOT_READY":
-        raise Rejected(refused)
-    if refused.reason in OF_THE_WHOLE:
-        return BatchRefused(refused, None)
-    index = _place(batch, refused.index)
-    return BatchRefused(at(refused, index), index)
+def batch_rejection(batch: Batch, rejection: Rejection) -> BatchRejected:
+    """Translate an engine rejection to request indexes. NOT_READY is raised instead, because it fails the call."""
+    if rejection.reason == "NOT_READY":
+        raise Rejected(rejection)
+    if rejection.reason in BATCH_LEVEL_REASONS:
+        return BatchRejected(rejection, None)
+    index = _request_index(batch, rejection.index)
+    return BatchRejected(with_index(rejection, index), index)
 
 
 def fill(response: Any, batch: Batch, added: commands.AddedJobs) -> None:
-    """Put the answer's columns into an AddJobBulkResponse or AddJobStreamResponse."""
-    if not (added.earlier or added.refused or batch.refused):
+    """Write job IDs, duplicates and item errors to an AddJobBulkResponse or AddJobStreamResponse."""
+    if not (added.earlier or added.refused or batch.rejections):
         response.job_ids.extend(ids.encode_run(added.created_ms, added.first_number, batch.count))
         return
-    refused = [*batch.refused, *(at(each, _place(batch, each.index)) for each in added.refused)]
-    refused.sort(key=lambda each: each.index)
-    earlier = {_place(batch, met.index): met for met in added.earlier}
-    response.job_ids.extend(_ids(batch.count, added, earlier, {each.index for each in refused}))
+    rejections = [
+        *batch.rejections,
+        *(with_index(rejection, _request_index(batch, rejection.index)) for rejection in added.refused),
+    ]
+    rejections.sort(key=lambda rejection: rejection.index)
+    earlier = {_request_index(batch, duplicate.index): duplicate for duplicate in added.earlier}
+    response.job_ids.extend(_ids(batch.count, added, earlier, {rejection.index for rejection in rejections}))
     for index in sorted(earlier):
-        met = earlier[index]
-        response.earlier.add(index=index, existing=True, matched_by=met.matched_by, state=met.state)
-    response.errors.extend(status.item_error(each, each.index) for each in refused)
+        duplicate = earlier[index]
+        response.earlier.add(index=index, existing=True, matched_by=duplicate.matched_by, state=duplicate.state)
+    response.errors.extend(status.item_error(rejection, rejection.index) for rejection in rejections)
 
 
 async def get_job(context: Context, call: Call, request: pb.GetJobRequest) -> pb.GetJobResponse:
-    """One job, with the reason why it waits."""
+    """Return a job, including the reason it is waiting."""
     full = request.view != types_pb2.JOB_VIEW_BASIC
     record = await _find(context, call, request.job_id, full=full, wait=True)
     return pb.GetJobResponse(job=job_message(record, context.clock.wall_ms(), full=full))
 
 
 async def wait_job(context: Context, call: Call, request: pb.WaitJobRequest) -> pb.WaitJobResponse:
-    """The job once it is terminal, or after wait_ms as it is then."""
-    wanted = validate.number(request.wait_ms, "wait_ms", 0, limits.MAX_WAIT_MS)
+    """Return a job when it finishes or when `wait_ms` has elapsed, whichever comes first."""
+    requested_ms = validate.number(request.wait_ms, "wait_ms", 0, limits.MAX_WAIT_MS)
     full = request.view != types_pb2.JOB_VIEW_BASIC
     record = await _find(context, call, request.job_id, full=full)
-    if record.state < State.COMPLETED and wanted:
-        wait_ms = call.wait_ms(wanted, context.clock.monotonic_ms())
+    if record.state < State.COMPLETED and requested_ms:
+        wait_ms = call.wait_ms(requested_ms, context.clock.monotonic_ms())
         ref = commands.JobRef(record.number, record.created_ms)
         wait = commands.WaitJob(ref, wait_ms, full)
         record = (await context.long_poll(context.query(wait, commands.JobFound))).job
@@ -167,7 +177,7 @@ async def wait_job(context: Context, call: Call, request: pb.WaitJobRequest) -> 
 
 
 async def list_jobs(context: Context, call: Call, request: pb.ListJobsRequest) -> pb.ListJobsResponse:
-    """One page of jobs."""
+    """Return a page of the jobs that match a filter."""
     allowed = None if request.filter.queue else call.caller.patterns(call.scopes)
     full = request.view == types_pb2.JOB_VIEW_FULL
     query = commands.ListJobs(
@@ -188,7 +198,7 @@ async def list_jobs(context: Context, call: Call, request: pb.ListJobsRequest) -
 
 
 async def list_job_logs(context: Context, call: Call, request: pb.ListJobLogsRequest) -> pb.ListJobLogsResponse:
-    """One page of a job's log, oldest first."""
+    """Return a page of a job's log, oldest line first."""
     size = validate.page_size(request.page_size)
     after = context.pages.position(request, int) or 0
     ref = await find_ref(context, call, request.job_id)
@@ -199,50 +209,52 @@ async def list_job_logs(context: Context, call: Call, request: pb.ListJobLogsReq
 
 
 async def cancel_job(context: Context, call: Call, request: pb.CancelJobRequest) -> pb.CancelJobResponse:
-    """Cancel a job in whatever state it is."""
+    """Cancel a job. A finished job is left unchanged."""
     reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
     ref = await find_ref(context, call, request.job_id)
     command = commands.CancelJob(ref, reason, request.cascade, call.caller.patterns(call.scopes))
-    done = await submit_within_reach(context, call, command, commands.CancelledJob)
-    return pb.CancelJobResponse(state=proto_enum(done.state), signalled=done.signalled, ended_before=done.ended_before)
+    result = await submit_authorized(context, call, command, commands.CancelledJob)
+    return pb.CancelJobResponse(
+        state=proto_enum(result.state), signalled=result.signalled, ended_before=result.ended_before
+    )
 
 
 async def retry_job(context: Context, call: Call, request: pb.RetryJobRequest) -> pb.RetryJobResponse:
-    """Run a job that has ended once more."""
+    """Run a finished job again."""
     ref = await find_ref(context, call, request.job_id)
-    done = await context.submit(commands.RetryJob(ref, request.reset_attempts), commands.RetriedJob)
-    return pb.RetryJobResponse(state=proto_enum(done.state))
+    result = await context.submit(commands.RetryJob(ref, request.reset_attempts), commands.RetriedJob)
+    return pb.RetryJobResponse(state=proto_enum(result.state))
 
 
 async def delete_job(context: Context, call: Call, request: pb.DeleteJobRequest) -> pb.DeleteJobResponse:
-    """Remove a job and what is below it."""
+    """Delete a job and its descendants."""
     try:
         ref = await find_ref(context, call, request.job_id)
     except Rejected as error:
-        if request.allow_missing and error.refused.reason == "JOB_NOT_FOUND":
+        if request.allow_missing and error.rejection.reason == "JOB_NOT_FOUND":
             return pb.DeleteJobResponse()
         raise
     command = commands.DeleteJob(ref, request.force, request.allow_missing, call.caller.patterns(call.scopes))
-    done = await submit_within_reach(context, call, command, commands.DeletedJobs)
-    return pb.DeleteJobResponse(deleted_count=done.count)
+    result = await submit_authorized(context, call, command, commands.DeletedJobs)
+    return pb.DeleteJobResponse(deleted_count=result.count)
 
 
 async def find_ref(context: Context, call: Call, job_id: str) -> commands.JobRef:
-    """The job of an id, which the caller's scopes must reach. It is looked up only if they do not reach every queue."""
+    """Resolve a job ID and authorize its queue. The lookup is skipped if the caller is authorized for all queues."""
     created_ms, number = validate.job_id(job_id)
     if call.caller.patterns(call.scopes) is not None:
         await _find(context, call, job_id, full=False)
     return commands.JobRef(number, created_ms)
 
 
-async def submit_within_reach(context: Context, call: Call, command: commands.Command, kind: type[T]) -> T:
-    """The outcome of a command about nodes that the engine finds: it refuses one that the patterns do not match."""
+async def submit_authorized(context: Context, call: Call, command: commands.Command, kind: type[T]) -> T:
+    """Submit a command whose queues the engine authorizes, and add the token's name to an authorization error."""
     try:
         return await context.submit(command, kind)
     except Rejected as error:
-        if error.refused.reason != "SCOPE_MISSING":
+        if error.rejection.reason != "SCOPE_MISSING":
             raise
-        raise scope_missing(call.caller.name, call.scopes, error.refused.metadata["queue"]) from None
+        raise scope_missing(call.caller.name, call.scopes, error.rejection.metadata["queue"]) from None
 
 
 async def _find(context: Context, call: Call, job_id: str, *, full: bool, wait: bool = False) -> commands.JobRecord:
@@ -259,7 +271,7 @@ async def _send(context: Context, call: Call, batch: Batch) -> commands.AddedJob
     try:
         return await context.submit(batch.command, commands.AddedJobs, call.source)
     except Rejected as error:
-        raise refusal(batch, error.refused) from None
+        raise batch_rejection(batch, error.rejection) from None
 
 
 def _check_producer(producer_id: str, seq: int) -> None:
@@ -271,16 +283,16 @@ def _check_producer(producer_id: str, seq: int) -> None:
         raise invalid("seq", "must be at least 1 when producer_id is set")
 
 
-def _place(batch: Batch, index: int) -> int:
-    return index if batch.places is None else batch.places[index]
+def _request_index(batch: Batch, index: int) -> int:
+    return index if batch.request_indexes is None else batch.request_indexes[index]
 
 
 def _ids(
-    count: int, added: commands.AddedJobs, earlier: dict[int, commands.Earlier], refused: set[int]
+    count: int, added: commands.AddedJobs, earlier: dict[int, commands.Earlier], rejected: set[int]
 ) -> Sequence[str]:
-    fresh = count - len(earlier) - len(refused)
+    fresh = count - len(earlier) - len(rejected)
     new = iter(ids.encode_run(added.created_ms, added.first_number, fresh))
     return [
-        "" if index in refused else format_job_id(earlier[index].ref) if index in earlier else next(new, "")
+        "" if index in rejected else format_job_id(earlier[index].ref) if index in earlier else next(new, "")
         for index in range(count)
     ]

@@ -1,4 +1,4 @@
-"""ReceiptService: look up, list, release and delete the receipts of idempotency keys."""
+"""ReceiptService handlers. A receipt records which job holds an idempotency key."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from anvilmq_proto.v1 import receipt_service_pb2 as pb
 
 
 async def get_receipt(context: Context, _call: Call, request: pb.GetReceiptRequest) -> pb.GetReceiptResponse:
-    """One receipt by its key."""
-    found = await context.query(commands.GetReceipt(*_key(request)), commands.ReceiptFound)
-    return pb.GetReceiptResponse(receipt=receipt_message(found.receipt))
+    """Return the receipt for an idempotency key."""
+    result = await context.query(commands.GetReceipt(*_key(request)), commands.ReceiptFound)
+    return pb.GetReceiptResponse(receipt=receipt_message(result.receipt))
 
 
 async def list_receipts(context: Context, _call: Call, request: pb.ListReceiptsRequest) -> pb.ListReceiptsResponse:
-    """One page of receipts, by name and key."""
+    """Return a page of receipts, ordered by job name and key."""
     query = commands.ListReceipts(
         validate.queue(request.queue),
         validate.name(request.name) if request.name else "",
@@ -37,7 +37,7 @@ async def list_receipts(context: Context, _call: Call, request: pb.ListReceiptsR
 async def release_receipt(
     context: Context, _call: Call, request: pb.ReleaseReceiptRequest
 ) -> pb.ReleaseReceiptResponse:
-    """Free a key if the expected job has it."""
+    """Release an idempotency key if the expected job holds it."""
     created_ms, number = validate.job_id(request.expected_job_id, "expected_job_id")
     command = commands.ReleaseReceipt(*_key(request), commands.JobRef(number, created_ms))
     freed = await context.submit(command, commands.FreedReceipt)
@@ -45,7 +45,7 @@ async def release_receipt(
 
 
 async def delete_receipt(context: Context, _call: Call, request: pb.DeleteReceiptRequest) -> pb.DeleteReceiptResponse:
-    """Free a key whoever has it."""
+    """Release an idempotency key regardless of which job holds it."""
     freed = await context.submit(commands.DeleteReceipt(*_key(request)), commands.FreedReceipt)
     return pb.DeleteReceiptResponse(deleted=freed.freed, job_id=format_job_id(freed.holder))
 

@@ -1,5 +1,4 @@
-"""SchedulerService: recurring definitions (semantics 6). A call reaches a definition by the queue of its job, or the
-queues of its template."""
+"""SchedulerService handlers. The caller must be authorized for every queue that a scheduler adds jobs to."""
 
 from __future__ import annotations
 
@@ -30,30 +29,30 @@ _NOT_FOUND: Final = "SCHEDULER_NOT_FOUND"
 async def upsert_scheduler(
     context: Context, call: Call, request: pb.UpsertSchedulerRequest
 ) -> pb.UpsertSchedulerResponse:
-    """Make or change a definition, idempotent by content."""
+    """Create or update a scheduler. Sending the same spec again changes nothing."""
     if not request.HasField("scheduler"):
         raise required("scheduler")
-    wanted = request.scheduler
-    name = parse_scheduler_name(wanted.name, "scheduler.name")
-    if not wanted.HasField("spec"):
+    scheduler = request.scheduler
+    name = parse_scheduler_name(scheduler.name, "scheduler.name")
+    if not scheduler.HasField("spec"):
         raise required("scheduler.spec")
-    spec = parse_scheduler_spec(wanted.spec, "scheduler.spec", context.limits)
-    owner = parse_owner(wanted.owner, "scheduler.owner") if wanted.HasField("owner") else None
-    await _require(context, call, spec)
-    await _reach_stored(context, call, name)
+    spec = parse_scheduler_spec(scheduler.spec, "scheduler.spec", context.limits)
+    owner = parse_owner(scheduler.owner, "scheduler.owner") if scheduler.HasField("owner") else None
+    await _authorize_target(context, call, spec)
+    await _authorize_stored(context, call, name)
     command = commands.UpsertScheduler(name, spec, owner, request.dry_run, request.adopt)
-    done = await context.submit(command, commands.UpsertedScheduler)
-    return pb.UpsertSchedulerResponse(scheduler=scheduler_message(done.scheduler), outcome=proto_enum(done.outcome))
+    result = await context.submit(command, commands.UpsertedScheduler)
+    return pb.UpsertSchedulerResponse(scheduler=scheduler_message(result.scheduler), outcome=proto_enum(result.outcome))
 
 
 async def get_scheduler(context: Context, call: Call, request: pb.GetSchedulerRequest) -> pb.GetSchedulerResponse:
-    """One definition by its name."""
+    """Return a scheduler by name."""
     record = await _find(context, call, parse_scheduler_name(request.name))
     return pb.GetSchedulerResponse(scheduler=scheduler_message(record))
 
 
 async def list_schedulers(context: Context, call: Call, request: pb.ListSchedulersRequest) -> pb.ListSchedulersResponse:
-    """One page of definitions, by name."""
+    """Return a page of schedulers, ordered by name."""
     query = commands.ListSchedulers(
         validate.plain_text(request.name_prefix, "name_prefix", limits.MAX_NAME_BYTES),
         validate.queue(request.queue) if request.queue else "",
@@ -72,77 +71,75 @@ async def list_schedulers(context: Context, call: Call, request: pb.ListSchedule
 async def delete_scheduler(
     context: Context, call: Call, request: pb.DeleteSchedulerRequest
 ) -> pb.DeleteSchedulerResponse:
-    """Delete a definition; its jobs go on."""
+    """Delete a scheduler. Jobs that it has already created are not affected."""
     name = parse_scheduler_name(request.name)
     owner = parse_owner(request.owner, "owner") if request.HasField("owner") else None
-    await _reach_stored(context, call, name)
+    await _authorize_stored(context, call, name)
     command = commands.DeleteScheduler(name, owner, request.allow_missing)
-    done = await context.submit(command, commands.DeletedScheduler)
-    return pb.DeleteSchedulerResponse(deleted=done.deleted)
+    result = await context.submit(command, commands.DeletedScheduler)
+    return pb.DeleteSchedulerResponse(deleted=result.deleted)
 
 
 async def set_scheduler_suspended(
     context: Context, call: Call, request: pb.SetSchedulerSuspendedRequest
 ) -> pb.SetSchedulerSuspendedResponse:
-    """Suspend or resume a definition; what would have been due meanwhile is not caught up."""
+    """Suspend or resume a scheduler. Runs that fall due while it is suspended are skipped."""
     name = parse_scheduler_name(request.name)
-    await _reach_stored(context, call, name)
-    done = await context.submit(commands.SuspendScheduler(name, request.suspended), commands.SchedulerFound)
-    return pb.SetSchedulerSuspendedResponse(scheduler=scheduler_message(done.scheduler))
+    await _authorize_stored(context, call, name)
+    result = await context.submit(commands.SuspendScheduler(name, request.suspended), commands.SchedulerFound)
+    return pb.SetSchedulerSuspendedResponse(scheduler=scheduler_message(result.scheduler))
 
 
 async def trigger_scheduler(
     context: Context, call: Call, request: pb.TriggerSchedulerRequest
 ) -> pb.TriggerSchedulerResponse:
-    """One run now."""
+    """Start one run immediately."""
     name = parse_scheduler_name(request.name)
     run_key = validate.plain_text(request.run_key, "run_key", limits.MAX_RUN_KEY_BYTES)
-    await _reach_stored(context, call, name)
-    done = await context.submit(commands.TriggerScheduler(name, run_key), commands.TriggeredScheduler)
-    run = format_job_id(done.run)
-    if done.is_flow:
-        return pb.TriggerSchedulerResponse(flow_id=run, existing=done.existing)
-    return pb.TriggerSchedulerResponse(job_id=run, existing=done.existing)
+    await _authorize_stored(context, call, name)
+    result = await context.submit(commands.TriggerScheduler(name, run_key), commands.TriggeredScheduler)
+    run = format_job_id(result.run)
+    if result.is_flow:
+        return pb.TriggerSchedulerResponse(flow_id=run, existing=result.existing)
+    return pb.TriggerSchedulerResponse(job_id=run, existing=result.existing)
 
 
 async def preview_schedule(
     context: Context, _call: Call, request: pb.PreviewScheduleRequest
 ) -> pb.PreviewScheduleResponse:
-    """The next ticks, the expression in words, what the clocks' changes do to it; nothing is stored."""
+    """Return a schedule's next fire times, its description and any warnings. Nothing is stored."""
     spec = parse_schedule(request, "schedule")
     count = validate.number(request.count, "count", 0, MAX_PREVIEW) or DEFAULT_PREVIEW
     after_ms = validate.instant(request.after_at_ms, "after_at_ms") or context.clock.wall_ms()
-    # Ticks that are decades apart take a second to find: other calls go on meanwhile.
-    found = await asyncio.to_thread(describe.preview, spec, after_ms, count)
+    # Finding fire times that are decades apart can take a second, which must not block the event loop.
+    preview = await asyncio.to_thread(describe.preview, spec, after_ms, count)
     return pb.PreviewScheduleResponse(
-        ticks=[pb.SchedulePreviewTick(at_ms=tick.at_ms, local=tick.local) for tick in found.ticks],
-        description=found.description,
-        warnings=found.warnings,
+        ticks=[pb.SchedulePreviewTick(at_ms=tick.at_ms, local=tick.local) for tick in preview.ticks],
+        description=preview.description,
+        warnings=preview.warnings,
     )
 
 
 async def _find(context: Context, call: Call, name: str) -> commands.SchedulerRecord:
-    """The definition, which the caller's scopes must reach."""
     record = (await context.query(commands.GetScheduler(name), commands.SchedulerFound)).scheduler
-    await _require(context, call, record.spec)
+    await _authorize_target(context, call, record.spec)
     return record
 
 
-async def _reach_stored(context: Context, call: Call, name: str) -> None:
-    """The caller's scopes must reach the definition that is there under this name, if one is: nobody takes over
-    that of another queue. It is looked up only if the scopes do not reach every queue."""
+async def _authorize_stored(context: Context, call: Call, name: str) -> None:
+    """Authorize the stored scheduler, if any, so that a caller cannot take over a scheduler of another queue."""
     if call.caller.patterns(call.scopes) is None:
         return
     try:
         await _find(context, call, name)
     except Rejected as error:
-        if error.refused.reason != _NOT_FOUND:
+        if error.rejection.reason != _NOT_FOUND:
             raise
 
 
-async def _require(context: Context, call: Call, spec: commands.SchedulerSpec) -> None:
+async def _authorize_target(context: Context, call: Call, spec: commands.SchedulerSpec) -> None:
     if spec.job is not None:
         call.caller.require(call.scopes, spec.job.queue)
     if spec.flow is not None:
-        # One whose template is gone makes nothing, for nobody's queue.
-        await templates.reach(context, call, spec.flow.template, missing_is_fine=True)
+        # If the template is missing, the scheduler adds no jobs, so there is no queue to authorize.
+        await templates.authorize(context, call, spec.flow.template, missing_ok=True)

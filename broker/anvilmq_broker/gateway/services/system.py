@@ -1,4 +1,4 @@
-"""SystemService: what the broker says of itself."""
+"""SystemService handlers."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from anvilmq_proto.v1 import system_service_pb2 as pb
 
 
 async def get_server_info(context: Context, _call: Call, _request: pb.GetServerInfoRequest) -> pb.GetServerInfoResponse:
-    """Version, limits, the state of the store."""
+    """Return the broker's version, features, limits and storage settings."""
     info = await context.query(commands.GetInfo(), commands.Info)
     hello = context.broker.hello
     return pb.GetServerInfoResponse(
         version=context.identity.version,
-        features=features.BUILT,
+        features=features.SUPPORTED,
         namespace=context.identity.namespace,
         instance_id=hello.instance_id,
         started_at_ms=hello.started_at_ms,
@@ -32,7 +32,7 @@ async def get_server_info(context: Context, _call: Call, _request: pb.GetServerI
 async def list_definitions(
     context: Context, _call: Call, request: pb.ListDefinitionsRequest
 ) -> pb.ListDefinitionsResponse:
-    """One page of the definitions that have an owner, for its controller to compare."""
+    """Return a page of the schedulers and templates that are owned by Kubernetes resources."""
     query = commands.ListDefinitions(
         parse_owner_filter(request.owner_namespace, "owner_namespace"),
         parse_owner_filter(request.owner_kind, "owner_kind"),
@@ -50,19 +50,19 @@ async def list_definitions(
 async def release_definition(
     context: Context, _call: Call, request: pb.ReleaseDefinitionRequest
 ) -> pb.ReleaseDefinitionResponse:
-    """Take the owner off a definition, which goes on."""
+    """Remove the owner from a scheduler or template, which stays in effect."""
     if request.type not in (pb.DEFINITION_TYPE_SCHEDULER, pb.DEFINITION_TYPE_FLOW_TEMPLATE):
         raise required("type")
     name = parse_scheduler_name(request.name)
     if not request.HasField("owner"):
         raise required("owner")
     command = commands.ReleaseDefinition(name, parse_owner(request.owner, "owner"), int(request.type))
-    done = await context.submit(command, commands.ReleasedDefinition)
-    return pb.ReleaseDefinitionResponse(released=done.released)
+    result = await context.submit(command, commands.ReleasedDefinition)
+    return pb.ReleaseDefinitionResponse(released=result.released)
 
 
 def limits_message(bounds: limits.Limits) -> pb.Limits:
-    """The limits as clients read them."""
+    """Combine the fixed and configured limits for GetServerInfo."""
     return pb.Limits(
         max_message_bytes=limits.MAX_MESSAGE_BYTES,
         max_payload_bytes=bounds.max_payload_bytes,

@@ -1,4 +1,4 @@
-"""FlowTemplateService: stored trees (semantics 5.9). A call reaches a template by the queues of all its nodes."""
+"""FlowTemplateService handlers. The caller must be authorized for the queue of every node in a template."""
 
 from __future__ import annotations
 
@@ -24,23 +24,23 @@ _NOT_FOUND: Final = "TEMPLATE_NOT_FOUND"
 async def upsert_flow_template(
     context: Context, call: Call, request: pb.UpsertFlowTemplateRequest
 ) -> pb.UpsertFlowTemplateResponse:
-    """Make or change a template, idempotent by content."""
+    """Create or update a template. Sending the same content again changes nothing."""
     if not request.HasField("template"):
         raise required("template")
-    wanted = request.template
-    name = validate.queue(wanted.name, "template.name")
-    spec = parse_template(context, call, wanted)
-    owner = parse_owner(wanted.owner, "template.owner") if wanted.HasField("owner") else None
-    await reach(context, call, name, missing_is_fine=True)
+    template = request.template
+    name = validate.queue(template.name, "template.name")
+    spec = parse_template(context, call, template)
+    owner = parse_owner(template.owner, "template.owner") if template.HasField("owner") else None
+    await authorize(context, call, name, missing_ok=True)
     command = commands.UpsertTemplate(name, spec, owner, request.dry_run, request.adopt)
-    done = await context.submit(command, commands.UpsertedTemplate)
-    return pb.UpsertFlowTemplateResponse(template=template_message(done.template), outcome=proto_enum(done.outcome))
+    result = await context.submit(command, commands.UpsertedTemplate)
+    return pb.UpsertFlowTemplateResponse(template=template_message(result.template), outcome=proto_enum(result.outcome))
 
 
 async def get_flow_template(
     context: Context, call: Call, request: pb.GetFlowTemplateRequest
 ) -> pb.GetFlowTemplateResponse:
-    """One template by its name."""
+    """Return a template by name."""
     record = await _find(context, call, validate.queue(request.name, "name"))
     return pb.GetFlowTemplateResponse(template=template_message(record))
 
@@ -48,7 +48,7 @@ async def get_flow_template(
 async def list_flow_templates(
     context: Context, call: Call, request: pb.ListFlowTemplatesRequest
 ) -> pb.ListFlowTemplatesResponse:
-    """One page of templates by name, without their trees."""
+    """Return a page of templates, ordered by name and without their nodes."""
     query = commands.ListTemplates(
         validate.plain_text(request.name_prefix, "name_prefix", limits.MAX_NAME_BYTES),
         validate.page_size(request.page_size),
@@ -65,13 +65,13 @@ async def list_flow_templates(
 async def delete_flow_template(
     context: Context, call: Call, request: pb.DeleteFlowTemplateRequest
 ) -> pb.DeleteFlowTemplateResponse:
-    """Delete a template; its flows go on."""
+    """Delete a template. Flows that were created from it are not affected."""
     name = validate.queue(request.name, "name")
     owner = parse_owner(request.owner, "owner") if request.HasField("owner") else None
-    await reach(context, call, name, missing_is_fine=True)
+    await authorize(context, call, name, missing_ok=True)
     command = commands.DeleteTemplate(name, owner, request.allow_missing, request.force)
-    done = await context.submit(command, commands.DeletedTemplate)
-    return pb.DeleteFlowTemplateResponse(deleted=done.deleted)
+    result = await context.submit(command, commands.DeletedTemplate)
+    return pb.DeleteFlowTemplateResponse(deleted=result.deleted)
 
 
 async def run_flow_template(
@@ -87,25 +87,24 @@ async def run_flow_template(
         request.dry_run,
         validate.plain_text(request.expected_spec_hash, "expected_spec_hash", limits.MAX_NAME_BYTES),
     )
-    await reach(context, call, name, missing_is_fine=bool(request.run_key))
-    done = await context.submit(command, commands.RanTemplate)
+    await authorize(context, call, name, missing_ok=bool(request.run_key))
+    result = await context.submit(command, commands.RanTemplate)
     response = pb.RunFlowTemplateResponse(
-        flow_id=format_job_id(done.flow), existing=done.existing, content_hash=done.content_hash
+        flow_id=format_job_id(result.flow), existing=result.existing, content_hash=result.content_hash
     )
-    if done.nodes:
-        response.rendered.CopyFrom(template_tree_message(done.nodes))
+    if result.nodes:
+        response.rendered.CopyFrom(template_tree_message(result.nodes))
     return response
 
 
-async def reach(context: Context, call: Call, name: str, *, missing_is_fine: bool = False) -> None:
-    """The caller's scopes must reach every queue of the template that is there under this name. It is looked up only if
-    they do not reach every queue."""
+async def authorize(context: Context, call: Call, name: str, *, missing_ok: bool = False) -> None:
+    """Authorize every queue of a stored template. The lookup is skipped if the caller is authorized for all queues."""
     if call.caller.patterns(call.scopes) is None:
         return
     try:
         await _find(context, call, name)
     except Rejected as error:
-        if error.refused.reason != _NOT_FOUND or not missing_is_fine:
+        if error.rejection.reason != _NOT_FOUND or not missing_ok:
             raise
 
 

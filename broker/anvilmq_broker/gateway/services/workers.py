@@ -1,4 +1,4 @@
-"""WorkerService without its stream: claims, settlements, renewals, progress, logs by single calls."""
+"""Handlers of the unary WorkerService RPCs. The Work stream reuses their batch parsing."""
 
 from __future__ import annotations
 
@@ -17,64 +17,75 @@ from anvilmq_broker.gateway.convert.deliveries import append_deliveries, append_
 from anvilmq_broker.gateway.convert.reports import parse_log_lines, parse_progress
 from anvilmq_broker.gateway.convert.settlements import SettlementParser, parse_lease
 from anvilmq_broker.gateway.convert.workers import parse_worker, worker_message
-from anvilmq_broker.gateway.errors import Rejected, at, scope_missing, too_many_entries, under
+from anvilmq_broker.gateway.errors import Rejected, scope_missing, too_many_entries, with_index, with_prefix
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1 import worker_service_pb2 as pb
 
 
 class SettleBatch(msgspec.Struct):
-    """Settlements on their way. command: None when no item is left. places: command's item → request's, None = same."""
+    """A validated batch of settlements.
+
+    Attributes:
+        seq: The client's sequence number, which the response echoes.
+        count: Number of settlements in the request.
+        command: The command for the valid settlements, or None if there are none.
+        request_indexes: The request index of each item in the command, or None if all items were valid.
+        rejections: Errors for the invalid settlements.
+    """
 
     seq: int
     count: int
     command: commands.Settle | None
-    places: list[int] | None
-    refused: list[Rejection]
+    request_indexes: list[int] | None
+    rejections: list[Rejection]
 
-    def answer(self, outcome: commands.Settled) -> pb.SettleJobsResponse:
-        """The response, once the engine has said what became of the command."""
-        if self.places is None:
+    def response(self, outcome: commands.Settled) -> pb.SettleJobsResponse:
+        """Merge the engine's result with the validation errors, in request order."""
+        if self.request_indexes is None:
             response = pb.SettleJobsResponse(seq=self.seq, states=proto_enum(outcome.states))
-            response.errors.extend(status.item_error(each, each.index) for each in outcome.refused)
+            response.errors.extend(status.item_error(rejection, rejection.index) for rejection in outcome.refused)
             return response
         states = [0] * self.count
-        for place, state in zip(self.places, outcome.states, strict=True):
-            states[place] = state
-        errors = [*self.refused, *(at(each, self.places[each.index]) for each in outcome.refused)]
-        errors.sort(key=lambda each: each.index)
+        for index, state in zip(self.request_indexes, outcome.states, strict=True):
+            states[index] = state
+        errors = [
+            *self.rejections,
+            *(with_index(rejection, self.request_indexes[rejection.index]) for rejection in outcome.refused),
+        ]
+        errors.sort(key=lambda rejection: rejection.index)
         response = pb.SettleJobsResponse(seq=self.seq, states=proto_enum(states))
-        response.errors.extend(status.item_error(each, each.index) for each in errors)
+        response.errors.extend(status.item_error(rejection, rejection.index) for rejection in errors)
         return response
 
 
 class RenewBatch(msgspec.Struct):
-    """Renewals on their way. dead: leases that cannot be ones of this broker."""
+    """A validated batch of lease renewals. Malformed leases are not sent to the engine."""
 
     seq: int
     command: commands.Renew
-    dead: list[types_pb2.Lease]
+    malformed: list[types_pb2.Lease]
 
-    def answer(self, outcome: commands.Renewed) -> pb.RenewLeasesResponse:
-        """The response, once the engine has said which leases are lost."""
+    def response(self, outcome: commands.Renewed) -> pb.RenewLeasesResponse:
+        """Build the response, which reports malformed leases as lost."""
         response = pb.RenewLeasesResponse(seq=self.seq)
         append_interrupts(response.interrupts, outcome.interrupts)
-        put_lost(response.interrupts, self.dead)
+        append_lost_interrupts(response.interrupts, self.malformed)
         return response
 
 
 async def claim_jobs(context: Context, call: Call, request: pb.ClaimJobsRequest) -> pb.ClaimJobsResponse:
-    """Start up to max_jobs jobs for a caller without a session."""
+    """Lease up to `max_jobs` jobs to a worker that has no session."""
     worker = parse_worker(request.worker, call.caller)
     validate.batch(len(request.queues), "queues", limits.MAX_POOL_QUEUES, too_many_entries)
     queues = [validate.queue(queue, f"queues[{index}]") for index, queue in enumerate(request.queues)]
     for queue in queues:
         call.caller.require(call.scopes, queue)
     max_jobs = validate.number(request.max_jobs, "max_jobs", 1, limits.MAX_CLAIM_JOBS)
-    wanted = validate.number(request.wait_ms, "wait_ms", 0, limits.MAX_WAIT_MS)
+    requested_ms = validate.number(request.wait_ms, "wait_ms", 0, limits.MAX_WAIT_MS)
     claim_id = validate.plain_text(request.claim_id, "claim_id", limits.MAX_PRODUCER_ID_BYTES)
-    wait_ms = call.wait_ms(wanted, context.clock.monotonic_ms())
+    wait_ms = call.wait_ms(requested_ms, context.clock.monotonic_ms())
     claim = commands.Claim(worker, queues, max_jobs, wait_ms, claim_id)
-    # A claim that is given up is taken back by the link: its jobs return uncounted.
+    # If a claim without an ID is cancelled, the IPC client returns its jobs without using up an attempt.
     claimed = await context.long_poll(context.submit(claim, commands.Claimed))
     # A replayed claim may have been made with another token of this identity, or before the token lost a queue.
     for queue in {delivery.queue for delivery in claimed.deliveries}:
@@ -87,35 +98,35 @@ async def claim_jobs(context: Context, call: Call, request: pb.ClaimJobsRequest)
 
 
 async def settle_jobs(context: Context, _call: Call, request: pb.SettleJobsRequest) -> pb.SettleJobsResponse:
-    """End up to 1 000 attempts, each for itself."""
+    """Record the outcomes of up to 1,000 attempts. Each settlement succeeds or fails independently."""
     batch = settle_batch(request)
     if batch.command is None:
-        return batch.answer(commands.Settled(b""))
-    return batch.answer(await context.submit(batch.command, commands.Settled))
+        return batch.response(commands.Settled(b""))
+    return batch.response(await context.submit(batch.command, commands.Settled))
 
 
 async def renew_leases(context: Context, _call: Call, request: pb.RenewLeasesRequest) -> pb.RenewLeasesResponse:
-    """Extend up to 1 000 leases."""
+    """Extend up to 1,000 leases."""
     batch = renew_batch(request)
-    return batch.answer(await context.submit(batch.command, commands.Renewed))
+    return batch.response(await context.submit(batch.command, commands.Renewed))
 
 
 async def report_progress(
     context: Context, _call: Call, request: pb.ReportProgressRequest
 ) -> pb.ReportProgressResponse:
-    """Keep the progress of a running attempt."""
+    """Store the progress of a running attempt."""
     await context.submit(parse_progress(request), commands.Done)
     return pb.ReportProgressResponse()
 
 
 async def append_job_logs(context: Context, _call: Call, request: pb.AppendJobLogsRequest) -> pb.AppendJobLogsResponse:
-    """Keep log lines of a running attempt."""
+    """Store log lines for a running attempt."""
     await context.submit(parse_log_lines(request), commands.Done)
     return pb.AppendJobLogsResponse()
 
 
 async def list_workers(context: Context, call: Call, request: pb.ListWorkersRequest) -> pb.ListWorkersResponse:
-    """One page of the workers that serve the caller's queues."""
+    """Return a page of the workers that serve the caller's queues."""
     if request.queue:
         validate.queue(request.queue)
     allowed = None if request.queue else call.caller.patterns(call.scopes)
@@ -129,7 +140,7 @@ async def list_workers(context: Context, call: Call, request: pb.ListWorkersRequ
 
 
 async def drain_worker(context: Context, call: Call, request: pb.DrainWorkerRequest) -> pb.DrainWorkerResponse:
-    """Ask a worker to finish and leave. The caller's scopes must reach every queue that it serves."""
+    """Ask a worker to finish its jobs and exit. The caller must be authorized for every queue that it serves."""
     worker_id = validate.name(request.worker_id, "worker_id")
     reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
     # The engine reports WORKER_NOT_FOUND if there is no such session.
@@ -138,53 +149,56 @@ async def drain_worker(context: Context, call: Call, request: pb.DrainWorkerRequ
     return pb.DrainWorkerResponse()
 
 
-def settle_batch(request: pb.SettleJobsRequest, path: str = "", *, patient: bool = False) -> SettleBatch:
-    """The settlements, checked each for itself. patient: see commands.Settle. Raises Rejected for the request as a whole."""
+def settle_batch(request: pb.SettleJobsRequest, path: str = "", *, may_linger: bool = False) -> SettleBatch:
+    """Validate each settlement independently. Raises Rejected only if the request as a whole is invalid.
+
+    With `may_linger`, the engine may delay the commit briefly to combine it with other writes.
+    """
     validate.batch(len(request.settlements), f"{path}settlements", limits.MAX_SETTLE_BATCH)
     seq = validate.number(request.seq, f"{path}seq", 0, limits.MAX_INTEGER)
-    good: list[commands.Settlement] = []
-    places: list[int] | None = None
-    refused: list[Rejection] = []
-    map_one = SettlementParser().map
+    valid: list[commands.Settlement] = []
+    request_indexes: list[int] | None = None
+    rejections: list[Rejection] = []
+    parse = SettlementParser().parse
     for index, item in enumerate(request.settlements):
         try:
-            good.append(map_one(item))
+            valid.append(parse(item))
         except Rejected as error:
-            refused.append(at(error.refused, index))
-            if places is None:
-                places = list(range(index))
+            rejections.append(with_index(error.rejection, index))
+            if request_indexes is None:
+                request_indexes = list(range(index))
         else:
-            if places is not None:
-                places.append(index)
-    command = commands.Settle(good, patient) if good else None
-    return SettleBatch(seq, len(request.settlements), command, places, refused)
+            if request_indexes is not None:
+                request_indexes.append(index)
+    command = commands.Settle(valid, may_linger) if valid else None
+    return SettleBatch(seq, len(request.settlements), command, request_indexes, rejections)
 
 
 def renew_batch(request: pb.RenewLeasesRequest, worker_id: str = "", path: str = "") -> RenewBatch:
-    """The renewals. Raises Rejected for the request as a whole."""
+    """Validate a renewal request, or raise Rejected."""
     validate.batch(len(request.leases), f"{path}leases", limits.MAX_SETTLE_BATCH)
     seq = validate.number(request.seq, f"{path}seq", 0, limits.MAX_INTEGER)
-    good, dead = leases(request.leases, f"{path}leases")
-    return RenewBatch(seq, commands.Renew(good, worker_id), dead)
+    valid, malformed = parse_leases(request.leases, f"{path}leases")
+    return RenewBatch(seq, commands.Renew(valid, worker_id), malformed)
 
 
-def leases(items: Iterable[types_pb2.Lease], path: str) -> tuple[list[commands.LeaseRef], list[types_pb2.Lease]]:
-    """Good leases, and those that cannot be ones of this broker. Raises Rejected for an empty id or token."""
-    good: list[commands.LeaseRef] = []
-    dead: list[types_pb2.Lease] = []
+def parse_leases(items: Iterable[types_pb2.Lease], path: str) -> tuple[list[commands.LeaseRef], list[types_pb2.Lease]]:
+    """Split leases into well-formed and malformed ones. Raises Rejected for an empty job ID or token."""
+    valid: list[commands.LeaseRef] = []
+    malformed: list[types_pb2.Lease] = []
     for index, item in enumerate(items):
         try:
-            good.append(parse_lease(item))
+            valid.append(parse_lease(item))
         except Rejected as error:
-            if error.refused.reason != "LEASE_LOST":
-                raise Rejected(under(error.refused, f"{path}[{index}].")) from None
-            dead.append(item)
-    return good, dead
+            if error.rejection.reason != "LEASE_LOST":
+                raise Rejected(with_prefix(error.rejection, f"{path}[{index}].")) from None
+            malformed.append(item)
+    return valid, malformed
 
 
-def put_lost(target: Iterable[pb.Interrupt], dead: Iterable[types_pb2.Lease]) -> None:
-    """Append LEASE_LOST interrupts for leases that cannot be ones of this broker."""
-    for lease in dead:
+def append_lost_interrupts(target: Iterable[pb.Interrupt], malformed: Iterable[types_pb2.Lease]) -> None:
+    """Append a LEASE_LOST interrupt for each malformed lease."""
+    for lease in malformed:
         target.add(  # type: ignore[attr-defined]
             job_id=lease.job_id, lease_token=lease.lease_token, cause=InterruptCause.LEASE_LOST
         )
@@ -192,7 +206,7 @@ def put_lost(target: Iterable[pb.Interrupt], dead: Iterable[types_pb2.Lease]) ->
 
 def _undeliver(context: Context, deliveries: list[commands.Delivery]) -> None:
     if deliveries and context.ready:
-        context.broker.attach(commands.Undeliver(0, [lease_of(one) for one in deliveries]))
+        context.broker.attach(commands.Undeliver(0, [lease_of(delivery) for delivery in deliveries]))
 
 
 async def _sessions_to_drain(context: Context, call: Call, worker_id: str) -> list[str]:

@@ -1,4 +1,4 @@
-"""One AddJobStream: batches are handed on as they come, answers leave in order. Runs for every frame of jobs."""
+"""The AddJobStream RPC. Batches are forwarded as they arrive, and responses are sent in request order."""
 
 from __future__ import annotations
 
@@ -12,51 +12,51 @@ from google.protobuf.message import DecodeError
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.gateway import status
-from anvilmq_broker.gateway.context import Call, Context, expected
+from anvilmq_broker.gateway.context import Call, Context, unwrap
 from anvilmq_broker.gateway.errors import Rejected, draining, drop_tracebacks, malformed, not_ready
 from anvilmq_broker.gateway.services import jobs
 from anvilmq_broker.gateway.streams.wire import Wire
 from anvilmq_broker.ipc.link import EngineLost
 from anvilmq_proto.v1 import job_service_pb2 as pb
 
-AHEAD: Final = 64
-"""Requests that are read without having been answered."""
+MAX_IN_FLIGHT: Final = 64
+"""Maximum number of requests that are awaiting a response."""
 
 
-class _Asked(msgspec.Struct):
-    """A request on its way. refused: it is answered without the engine; outcome: else."""
+class _Pending(msgspec.Struct):
+    """A request that is awaiting its response. `rejected` fails only this batch, whereas `error` ends the stream."""
 
     batch: jobs.Batch | None = None
     outcome: asyncio.Future[commands.Outcome] | None = None
-    refused: jobs.BatchRefused | None = None
+    rejected: jobs.BatchRejected | None = None
     error: Rejected | None = None
 
 
 class AddStream:
-    """Serves one stream until the client has sent its last request and has every answer.
+    """Serves one stream until the client has stopped sending and has received every response.
 
-    The engine keeps the order of what it is handed, so a batch does not wait for the answer to the one before.
+    The engine executes commands in order, so a batch does not have to wait for the previous result.
     """
 
     def __init__(self, context: Context, call: Call, wire: Wire) -> None:
         self._context = context
         self._call = call
         self._wire = wire
-        self._open: asyncio.Queue[_Asked | None] = asyncio.Queue()
-        self._room = asyncio.Semaphore(AHEAD)
+        self._pending: asyncio.Queue[_Pending | None] = asyncio.Queue()
+        self._capacity = asyncio.Semaphore(MAX_IN_FLIGHT)
         self._reading: asyncio.Task[None] | None = None
-        self._leaving = False
+        self._closing = False
 
     async def run(self) -> None:
-        """Raises Rejected when the stream as a whole fails: no engine, bytes that are no request."""
+        """Serve the stream. Raises Rejected on a malformed request, a lost engine connection or shutdown."""
         writing = asyncio.create_task(self._write())
         reading = self._reading = asyncio.create_task(self._read())
         try:
-            # A failed writer ends the call at once; a reader that is done leaves answers to be written.
+            # A write error ends the call immediately. When the reader finishes, pending responses are still written.
             await asyncio.wait({reading, writing}, return_when=asyncio.FIRST_EXCEPTION)
             if writing.done():
                 writing.result()
-            if self._leaving:
+            if self._closing:
                 await writing
                 raise draining()
             reading.result()
@@ -65,68 +65,70 @@ class AddStream:
             self._reading = None
             await self._abandon(reading, writing)
 
-    def leave(self) -> None:
-        """Read no more, and end when what was read is answered: the broker is shutting down."""
-        self._leaving = True
+    def shut_down(self) -> None:
+        """Stop reading, and end the stream once the pending responses have been sent."""
+        self._closing = True
         if self._reading is not None:
             self._reading.cancel()
 
     async def _read(self) -> None:
         try:
             while (message := await self._wire.read()) is not None:
-                await self._room.acquire()
-                self._open.put_nowait(self._ask(message))
+                await self._capacity.acquire()
+                self._pending.put_nowait(self._submit(message))
         finally:
-            self._open.put_nowait(None)
+            self._pending.put_nowait(None)
 
     async def _write(self) -> None:
-        while (asked := await self._open.get()) is not None:
-            response = await self._answer(asked)
+        while (pending := await self._pending.get()) is not None:
+            response = await self._response(pending)
             await self._wire.write(response.SerializeToString())
-            self._room.release()
+            self._capacity.release()
 
-    def _ask(self, message: bytes) -> _Asked:
-        """Hand a request to the engine. What it cannot be asked is told when its turn comes."""
+    def _submit(self, message: bytes) -> _Pending:
+        """Forward a request to the engine. Errors are deferred so that responses stay in order."""
         try:
             batch = jobs.prepare(self._context, self._call, pb.AddJobStreamRequest.FromString(message), len(message))
             outcome = None if batch.command is None else self._context.broker.ask(batch.command, self._call.source)
-            return _Asked(batch, outcome)
-        except jobs.BatchRefused as refused:
-            drop_tracebacks(refused)
-            return _Asked(refused=refused)
+            return _Pending(batch, outcome)
+        except jobs.BatchRejected as rejected:
+            drop_tracebacks(rejected)
+            return _Pending(rejected=rejected)
         except DecodeError:
-            return _Asked(error=malformed("JobService/AddJobStream"))
+            return _Pending(error=malformed("JobService/AddJobStream"))
         except Rejected as error:
             drop_tracebacks(error)
-            return _Asked(error=error)
+            return _Pending(error=error)
 
-    async def _answer(self, asked: _Asked) -> pb.AddJobStreamResponse:
-        response, batch, refused = pb.AddJobStreamResponse(), asked.batch, asked.refused
-        if asked.error is not None:
-            raise asked.error
+    async def _response(self, pending: _Pending) -> pb.AddJobStreamResponse:
+        response, batch, rejected = pb.AddJobStreamResponse(), pending.batch, pending.rejected
+        if pending.error is not None:
+            raise pending.error
         if batch is not None:
             try:
-                outcome = commands.AddedJobs(0, 0) if asked.outcome is None else await asked.outcome
+                outcome = commands.AddedJobs(0, 0) if pending.outcome is None else await pending.outcome
             except EngineLost:
                 raise not_ready() from None
             if isinstance(outcome, Rejection):
-                refused = jobs.refusal(batch, outcome)
+                rejected = jobs.batch_rejection(batch, outcome)
             else:
-                jobs.fill(response, batch, expected(outcome, commands.AddedJobs))
-        if refused is not None:
-            response.refused.CopyFrom(status.item_error(refused.refused, refused.index or 0))
+                jobs.fill(response, batch, unwrap(outcome, commands.AddedJobs))
+        if rejected is not None:
+            response.refused.CopyFrom(status.item_error(rejected.rejection, rejected.index or 0))
         return response
 
     async def _abandon(self, *tasks: asyncio.Task[None]) -> None:
-        """Nobody waits for the answers any more; what was handed on may still be carried out."""
+        """Stop waiting for results. The engine may still execute the batches that it has received."""
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        left = [asked.outcome for asked in self._taken() if asked is not None and asked.outcome is not None]
-        for outcome in left:
+        outcomes = [
+            pending.outcome for pending in self._pop_pending() if pending is not None and pending.outcome is not None
+        ]
+        for outcome in outcomes:
             outcome.cancel()
-        await asyncio.gather(*left, return_exceptions=True)
+        await asyncio.gather(*outcomes, return_exceptions=True)
 
-    def _taken(self) -> Iterator[_Asked | None]:
-        while not self._open.empty():
-            yield self._open.get_nowait()
+    def _pop_pending(self) -> Iterator[_Pending | None]:
+        while not self._pending.empty():
+            yield self._pending.get_nowait()

@@ -22,16 +22,16 @@ _MAX_INTERRUPTS: Final = 1_000
 
 
 class Outbox:
-    """The answers of one session that are not written yet; what is ready together leaves together."""
+    """The unsent messages of one session. Messages that are ready at the same time share a frame."""
 
     def __init__(self, max_bytes: int) -> None:
         self.max_bytes = max_bytes
-        self._may_speak = False
+        self._is_open = False
         self._opened: pb.WorkResponse.Opened | None = None
         self._settled: deque[pb.SettleJobsResponse] = deque()
         self._deliveries: deque[commands.Delivery] = deque()
         self.backlog_bytes = 0
-        """Payloads of the deliveries in here, and a little for each."""
+        """Approximate size of the buffered deliveries."""
         self._renewed: deque[pb.RenewLeasesResponse] = deque()
         self._interrupts: deque[commands.Interrupt] = deque()
         self._drained: list[int] | None = None
@@ -39,8 +39,8 @@ class Outbox:
         self._pong: int | None = None
 
     def __bool__(self) -> bool:
-        # Nothing is said before `opened`.
-        return self._may_speak and bool(
+        # Nothing may be sent before the `opened` message.
+        return self._is_open and bool(
             self._settled
             or self._deliveries
             or self._renewed
@@ -52,88 +52,88 @@ class Outbox:
         )
 
     def opened(self, message: pb.WorkResponse.Opened) -> None:
-        """The first answer."""
-        self._may_speak = True
+        """Queue the first message of the session."""
+        self._is_open = True
         self._opened = message
 
     def settled(self, message: pb.SettleJobsResponse) -> None:
-        """The answer to a settle part."""
+        """Queue the response to a settle request."""
         self._settled.append(message)
 
-    def deliveries(self, found: Iterable[commands.Delivery]) -> None:
-        """Started attempts."""
-        for one in found:
-            self._deliveries.append(one)
-            self.backlog_bytes += _backlog_size(one)
+    def deliveries(self, deliveries: Iterable[commands.Delivery]) -> None:
+        """Queue jobs for the worker."""
+        for delivery in deliveries:
+            self._deliveries.append(delivery)
+            self.backlog_bytes += _backlog_size(delivery)
 
     def renewed(self, message: pb.RenewLeasesResponse) -> None:
-        """The answer to a renew part."""
+        """Queue the response to a renew request."""
         self._renewed.append(message)
 
-    def interrupts(self, found: Iterable[commands.Interrupt]) -> None:
-        """Attempts that must stop."""
-        self._interrupts.extend(found)
+    def interrupts(self, interrupts: Iterable[commands.Interrupt]) -> None:
+        """Queue requests to stop running attempts."""
+        self._interrupts.extend(interrupts)
 
     def drained(self, pools: Iterable[int]) -> None:
-        """No delivery against the credit of these pools follows those that are in here."""
+        """Queue a confirmation that these pools will receive no jobs after those already buffered."""
         self._drained = sorted({*(self._drained or ()), *pools})
 
     def go_away(self, message: pb.WorkResponse.GoAway) -> None:
-        """The worker shall leave this stream. One that says drain is kept over one that does not."""
+        """Queue a request to disconnect. A pending request to drain is never replaced."""
         if self._go_away is None or not self._go_away.drain:
             self._go_away = message
 
     def pong(self, at_ms: int) -> None:
-        """The answer to the newest ping."""
+        """Queue the response to a ping, replacing any unsent one."""
         self._pong = at_ms
 
     def undelivered(self) -> list[commands.LeaseRef]:
-        """The deliveries in here, taken out: they will not be written."""
-        left = [lease_of(one) for one in self._deliveries]
+        """Remove the buffered deliveries and return their leases."""
+        leases = [lease_of(delivery) for delivery in self._deliveries]
         self._deliveries.clear()
         self.backlog_bytes = 0
-        return left
+        return leases
 
     def next_frame(self) -> tuple[bytes, list[commands.Delivery]]:
-        """The next frame, encoded, and the deliveries in it. Call only while there is something."""
+        """Return the next encoded frame and the deliveries in it. The outbox must not be empty."""
         frame = pb.WorkResponse()
         if self._opened is not None:
             frame.opened.CopyFrom(self._opened)
             self._opened = None
             return frame.SerializeToString(), []
-        room = self._take_settled(frame, self.max_bytes)
-        sent = self._take_deliveries(room, frame)
+        remaining = self._take_settled(frame, self.max_bytes)
+        sent = self._take_deliveries(remaining, frame)
         if self._renewed:
             frame.renewed.CopyFrom(self._renewed.popleft())
         if not self._deliveries and not self._settled:
-            # What follows speaks of deliveries that are in here, or have left.
+            # Interrupts and control messages must not overtake the deliveries that they refer to.
             if self._interrupts:
                 count = min(len(self._interrupts), _MAX_INTERRUPTS)
                 append_interrupts(frame.interrupts, [self._interrupts.popleft() for _ in range(count)])
-            self._take_rest(frame)
+            self._take_control_messages(frame)
         return frame.SerializeToString(), sent
 
-    def _take_settled(self, frame: pb.WorkResponse, room: int) -> int:
-        while self._settled and room > 0:
-            one = self._settled.popleft()
-            room -= 32 + len(one.states) + _ERROR_BYTES * len(one.errors)
-            frame.settled.append(one)
-        return room
+    def _take_settled(self, frame: pb.WorkResponse, remaining: int) -> int:
+        while self._settled and remaining > 0:
+            response = self._settled.popleft()
+            remaining -= 32 + len(response.states) + _ERROR_BYTES * len(response.errors)
+            frame.settled.append(response)
+        return remaining
 
-    def _take_deliveries(self, room: int, frame: pb.WorkResponse) -> list[commands.Delivery]:
+    def _take_deliveries(self, remaining: int, frame: pb.WorkResponse) -> list[commands.Delivery]:
         waiting = self._deliveries
         sent: list[commands.Delivery] = []
         while waiting and len(sent) < limits.MAX_FRAME_DELIVERIES:
-            room -= max_encoded_size(waiting[0])
+            remaining -= max_encoded_size(waiting[0])
             # A delivery that does not fit waits for the next frame, unless this frame is still empty.
-            if room < 0 and (sent or frame.settled):
+            if remaining < 0 and (sent or frame.settled):
                 break
             sent.append(waiting.popleft())
             self.backlog_bytes -= _backlog_size(sent[-1])
         append_deliveries(frame.deliveries, sent)
         return sent
 
-    def _take_rest(self, frame: pb.WorkResponse) -> None:
+    def _take_control_messages(self, frame: pb.WorkResponse) -> None:
         if self._drained is not None:
             frame.drained.pools.extend(self._drained)
             frame.drained.SetInParent()
@@ -147,5 +147,5 @@ class Outbox:
             self._pong = None
 
 
-def _backlog_size(one: commands.Delivery) -> int:
-    return len(one.data) + DELIVERY_OVERHEAD_BYTES
+def _backlog_size(delivery: commands.Delivery) -> int:
+    return len(delivery.data) + DELIVERY_OVERHEAD_BYTES

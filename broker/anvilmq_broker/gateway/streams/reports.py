@@ -1,4 +1,8 @@
-"""Progress and logs on a worker's stream: not answered, and above ten frames a second for a job only the newest kept."""
+"""Rate limiting of the progress and log reports on a worker stream.
+
+Each attempt may send ten reports per second. Further reports are merged, keeping the latest progress and log lines, and
+are forwarded when the next one-second window starts.
+"""
 
 from __future__ import annotations
 
@@ -13,69 +17,69 @@ from anvilmq_broker.domain.state import InterruptCause
 from anvilmq_broker.gateway.context import Context, Handle
 from anvilmq_broker.gateway.limits import MAX_LOG_LINES
 
-A_SECOND: Final = 10
+MAX_PER_WINDOW: Final = 10
 _WINDOW_S: Final = 1.0
 
 
 class _Attempt:
-    """One attempt's reports in the running second."""
+    """The reports of one attempt in the current window."""
 
-    __slots__ = ("count", "held")
+    __slots__ = ("buffered", "count")
 
     def __init__(self) -> None:
         self.count = 0
-        self.held: commands.Report | None = None
+        self.buffered: commands.Report | None = None
 
 
 class Reports:
-    """The reports of one session. lost: told of each lease that the engine does not know."""
+    """Forwards the reports of one session, and calls `on_lease_lost` when a report's lease is no longer valid."""
 
-    def __init__(self, context: Context, lost: Callable[[commands.Interrupt], None]) -> None:
+    def __init__(self, context: Context, on_lease_lost: Callable[[commands.Interrupt], None]) -> None:
         self._context = context
-        self._lost = lost
+        self._on_lease_lost = on_lease_lost
         self._attempts: dict[str, _Attempt] = {}
         self._timer: Handle | None = None
         self._sending: set[asyncio.Future[commands.Outcome]] = set()
 
     def put(self, report: commands.Report) -> None:
-        """Send a report, or hold it until the second is over."""
+        """Forward a report, or buffer it until the next window if the attempt is over its limit."""
         attempt = self._attempts.setdefault(report.lease.token, _Attempt())
         attempt.count += 1
-        if attempt.count <= A_SECOND:
+        if attempt.count <= MAX_PER_WINDOW:
             self._send(report)
         else:
-            attempt.held = _newest(attempt.held, report)
+            attempt.buffered = _merge(attempt.buffered, report)
         if self._timer is None:
-            self._timer = self._context.timers.call_later(_WINDOW_S, self._next_second)
+            self._timer = self._context.timers.call_later(_WINDOW_S, self._next_window)
 
     def settling(self, items: Iterable[commands.Settlement]) -> None:
-        """These attempts end now: what is held of them goes first, since it would be refused afterwards."""
+        """Flush the buffered reports of these attempts. The engine would reject them after the settlement."""
         if self._attempts:
             for item in items:
-                if (attempt := self._attempts.pop(item.token, None)) is not None and attempt.held is not None:
-                    self._send(attempt.held)
+                if (attempt := self._attempts.pop(item.token, None)) is not None and attempt.buffered is not None:
+                    self._send(attempt.buffered)
 
     async def close(self) -> None:
-        """Send what is held, and wait until all is answered."""
+        """Flush all buffered reports and wait for the engine to process them."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         for attempt in self._attempts.values():
-            if attempt.held is not None:
-                self._send(attempt.held)
+            if attempt.buffered is not None:
+                self._send(attempt.buffered)
         self._attempts.clear()
         await asyncio.gather(*self._sending, return_exceptions=True)
 
-    def _next_second(self) -> None:
+    def _next_window(self) -> None:
         self._timer = None
-        waiting = [attempt.held for attempt in self._attempts.values() if attempt.held is not None]
+        waiting = [attempt.buffered for attempt in self._attempts.values() if attempt.buffered is not None]
         self._attempts.clear()
         for report in waiting:
             self.put(report)
 
     def _send(self, report: commands.Report) -> None:
         if not self._context.ready:
-            # The session ends for that, and says so.
+            # The session is about to end with NOT_READY.
             return
         sent = self._context.broker.ask(report)
         self._sending.add(sent)
@@ -87,11 +91,13 @@ class Reports:
             return
         outcome = sent.result()
         if isinstance(outcome, Rejection) and outcome.reason == "LEASE_LOST":
-            self._lost(commands.Interrupt(lease.number, lease.created_ms, lease.token, InterruptCause.LEASE_LOST))
+            self._on_lease_lost(
+                commands.Interrupt(lease.number, lease.created_ms, lease.token, InterruptCause.LEASE_LOST)
+            )
 
 
-def _newest(held: commands.Report | None, report: commands.Report) -> commands.Report:
-    if held is None:
+def _merge(buffered: commands.Report | None, report: commands.Report) -> commands.Report:
+    if buffered is None:
         return report
-    progress = report.progress_json if report.progress_json is not None else held.progress_json
-    return commands.Report(report.lease, progress, [*held.lines, *report.lines][-MAX_LOG_LINES:])
+    progress = report.progress_json if report.progress_json is not None else buffered.progress_json
+    return commands.Report(report.lease, progress, [*buffered.lines, *report.lines][-MAX_LOG_LINES:])

@@ -1,8 +1,8 @@
-"""One Work stream: settlements, credit, renewals, reports in; deliveries and answers out (api section 3).
+"""The Work RPC, a bidirectional stream between a worker and the broker.
 
-A reader takes frames and hands their parts on in field order without waiting for answers; a writer sends what is ready,
-everything of one moment in one frame. The session ends with the stream, by the engine, or after three silent intervals.
-Runs for every frame of a worker: terse on purpose.
+A reader task forwards the parts of each frame to the engine in field order, without waiting for results. A writer task
+sends deliveries and responses. The session ends when the stream closes, when the engine ends it, or when the worker
+sends nothing for three ping intervals.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.gateway import features, limits, validate
-from anvilmq_broker.gateway.context import Call, Context, Handle, expected
+from anvilmq_broker.gateway.context import Call, Context, Handle, unwrap
 from anvilmq_broker.gateway.convert.deliveries import append_interrupts, lease_of
 from anvilmq_broker.gateway.convert.reports import parse_log_lines, parse_progress
 from anvilmq_broker.gateway.convert.workers import parse_pool, parse_worker
@@ -42,13 +42,13 @@ from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1 import worker_service_pb2 as pb
 
 METHOD: Final = "WorkerService/Work"
-SILENT_INTERVALS: Final = 3
-AHEAD: Final = 64
-"""Settle and renew parts that may be without an answer; then the next frame waits."""
+MAX_IDLE_INTERVALS: Final = 3
+MAX_IN_FLIGHT: Final = 64
+"""Reading pauses while this many settle and renew requests are awaiting a result."""
 MAX_BACKLOG_BYTES: Final = 16 << 20
-"""Deliveries held for a worker that does not read; above it no more are made, until half of it has left."""
+"""Dispatch to a worker pauses above this many bytes of unsent deliveries, and resumes at half that amount."""
 MAX_RESUME: Final = limits.MAX_POOLS * limits.MAX_CREDIT
-"""Leases that an opening may name: as many as a worker can be sent."""
+"""Maximum number of leases that a worker can resume. It equals the total credit that a session can have."""
 
 
 class Session:
@@ -63,96 +63,102 @@ class Session:
         self._worker = commands.WorkerIdentity("")
         self._pools: dict[int, commands.Pool] = {}
         self._outbox = Outbox(limits.MAX_FRAME_BYTES)
-        self._something = asyncio.Event()
-        self._asking: set[asyncio.Future[commands.Outcome]] = set()
+        self._wake_writer = asyncio.Event()
+        self._in_flight: set[asyncio.Future[commands.Outcome]] = set()
         self._ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._reports = Reports(context, self._lost)
+        self._reports = Reports(context, self._on_lease_lost)
         self._broker: Broker | None = None
-        self._dead: list[types_pb2.Lease] = []
-        self._heard_ms = self._seen_ms = context.clock.monotonic_ms()
-        self._silence: Handle | None = None
-        self._leaving = False
+        self._malformed_leases: list[types_pb2.Lease] = []
+        self._last_frame_ms = self._last_reported_ms = context.clock.monotonic_ms()
+        self._idle_timer: Handle | None = None
+        self._closing = False
         self._behind = False
 
     @property
     def worker_id(self) -> str:
-        """Whose session it is; "" before the first frame."""
+        """The ID that the worker sent, or an empty string before the first frame."""
         return unscoped(self._worker.worker_id)
 
     async def run(self) -> None:
-        """Serve until the worker closes the stream. Raises Rejected when the broker ends it, Broken when it breaks."""
-        self._watch_silence()
+        """Serve until the worker closes the stream.
+
+        Raises:
+            Rejected: The broker ended the session.
+            Broken: The worker disconnected.
+        """
+        self._check_idle()
         reading = asyncio.create_task(self._read())
         writing = asyncio.create_task(self._write())
         try:
             await self._first_of(reading, writing)
-            # The worker sends no more. What it asked is answered; what it was to be sent goes back.
-            self._leaving = True
-            self._give_back()
-            self._something.set()
+            # The worker has stopped sending. Respond to its pending requests, and requeue the jobs it has not been
+            # sent.
+            self._closing = True
+            self._requeue_unsent()
+            self._wake_writer.set()
             await self._first_of(writing)
         finally:
             closing = asyncio.create_task(self._close(reading, writing))
-            # gRPC cancels the call of a client that is gone, also when the session closes for that already; the engine
-            # would go on believing in a worker of which it is not told that it left.
+            # gRPC cancels the call when the client disconnects, even during cleanup. Cleanup must finish, or the engine
+            # would keep dispatching jobs to this session.
             while not closing.done():
                 with suppress(asyncio.CancelledError):
                     await asyncio.shield(closing)
 
-    def leave(self, within_ms: int) -> None:
-        """Ask the worker to connect again: this broker is shutting down."""
+    def shut_down(self, within_ms: int) -> None:
+        """Ask the worker to reconnect because the broker is shutting down."""
         self._outbox.go_away(pb.WorkResponse.GoAway(within_ms=within_ms, reason="the broker is shutting down"))
-        self._something.set()
+        self._wake_writer.set()
 
-    def rights_changed(self) -> None:
-        """The tokens file has changed: end the session if it serves a queue that its token does not reach any more."""
+    def reauthorize(self) -> None:
+        """End the session if its token is no longer authorized for all of its queues."""
         try:
             self._check_queues()
         except Rejected as error:
             self.end(error)
 
     def end(self, error: Exception) -> None:
-        """End the stream with this error, unless it ends already."""
+        """End the stream with an error. Only the first error is reported."""
         if not self._ended.done():
             self._ended.set_exception(error)
 
     async def _first_of(self, *tasks: asyncio.Task[None]) -> None:
-        """Wait for one of the tasks; raise what it raised, or what ended the session."""
+        """Wait until a task finishes or the session is ended, and propagate any error."""
         await asyncio.wait({*tasks, self._ended}, return_when=asyncio.FIRST_COMPLETED)
         for future in (self._ended, *tasks):
             if future.done():
                 future.result()
 
     async def _close(self, *tasks: asyncio.Task[None]) -> None:
-        if self._silence is not None:
-            self._silence.cancel()
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         await self._reports.close()
         # These messages keep the whole opening frame alive, and only the cycle collector frees a session.
-        self._dead = []
-        asking = list(self._asking)
-        for asked in asking:
-            asked.cancel()
-        await asyncio.gather(*asking, return_exceptions=True)
-        self._give_back()
+        self._malformed_leases = []
+        in_flight = list(self._in_flight)
+        for future in in_flight:
+            future.cancel()
+        await asyncio.gather(*in_flight, return_exceptions=True)
+        self._requeue_unsent()
         if self._broker is not None:
             self._attach(commands.CloseSession(self._number))
         if self._ended.done():
-            # Looked at, so that it is not reported as forgotten.
+            # Retrieve the exception so that asyncio does not log it as unhandled.
             self._ended.exception()
 
-    # ------------------------------------------------------------------------------------------------ reading
+    # Reading
 
     async def _read(self) -> None:
         if (message := await self._wire.read()) is None:
             return
-        self._heard()
+        self._record_activity()
         self._open(_parse(message))
         while (message := await self._wire.read()) is not None:
-            self._heard()
-            await self._take(_parse(message))
+            self._record_activity()
+            await self._handle_frame(_parse(message))
 
     def _open(self, frame: pb.WorkRequest) -> None:
         if not frame.HasField("open") or len(frame.ListFields()) != 1:
@@ -164,18 +170,17 @@ class Session:
         self._pools = _pools(opening)
         self._check_queues()
         validate.number(opening.max_frame_bytes, "open.max_frame_bytes", 0, limits.MAX_INTEGER)
-        wanted = min(opening.max_frame_bytes or limits.MAX_FRAME_BYTES, limits.MAX_MESSAGE_BYTES)
-        self._outbox.max_bytes = max(wanted, self._context.limits.least_frame_bytes)
+        requested_bytes = min(opening.max_frame_bytes or limits.MAX_FRAME_BYTES, limits.MAX_MESSAGE_BYTES)
+        self._outbox.max_bytes = max(requested_bytes, self._context.limits.min_frame_bytes)
         if len(opening.resume) > MAX_RESUME:
             raise too_many_entries("open.resume", len(opening.resume), MAX_RESUME)
-        good, self._dead = workers.leases(opening.resume, "open.resume")
+        leases, self._malformed_leases = workers.parse_leases(opening.resume, "open.resume")
         self._broker = self._context.broker
         self._broker.attach(
-            commands.OpenSession(self._number, self._worker, list(self._pools.values()), good), self._noticed
+            commands.OpenSession(self._number, self._worker, list(self._pools.values()), leases), self._on_notice
         )
 
-    async def _take(self, frame: pb.WorkRequest) -> None:
-        """The parts of a frame, in field order."""
+    async def _handle_frame(self, frame: pb.WorkRequest) -> None:
         if frame.HasField("settle"):
             await self._settle(frame.settle)
         if frame.credits:
@@ -188,62 +193,64 @@ class Session:
             self._drain(frame.drain)
         if frame.HasField("ping"):
             self._outbox.pong(validate.number(frame.ping.at_ms, "ping.at_ms", 0, limits.MAX_INTEGER))
-            self._something.set()
+            self._wake_writer.set()
         if frame.HasField("open"):
             raise session_protocol("`open` is allowed only in the first frame of a session")
 
     async def _settle(self, request: pb.SettleJobsRequest) -> None:
-        batch = workers.settle_batch(request, "settle.", patient=True)
+        batch = workers.settle_batch(request, "settle.", may_linger=True)
         if batch.command is None:
-            self._outbox.settled(batch.answer(commands.Settled(b"")))
-            self._something.set()
+            self._outbox.settled(batch.response(commands.Settled(b"")))
+            self._wake_writer.set()
             return
         self._reports.settling(batch.command.items)
-        await self._ask(batch.command, partial(self._settled, batch))
+        await self._submit(batch.command, partial(self._settled, batch))
 
     def _settled(self, batch: workers.SettleBatch, outcome: commands.Outcome) -> None:
-        self._outbox.settled(batch.answer(expected(outcome, commands.Settled)))
+        self._outbox.settled(batch.response(unwrap(outcome, commands.Settled)))
 
     async def _renew(self, request: pb.RenewLeasesRequest) -> None:
         batch = workers.renew_batch(request, self._worker.worker_id, "renew.")
-        await self._ask(batch.command, partial(self._renewed, batch))
+        await self._submit(batch.command, partial(self._renewed, batch))
 
     def _renewed(self, batch: workers.RenewBatch, outcome: commands.Outcome) -> None:
-        self._outbox.renewed(batch.answer(expected(outcome, commands.Renewed)))
+        self._outbox.renewed(batch.response(unwrap(outcome, commands.Renewed)))
 
-    async def _ask(self, command: commands.Command, answered: Callable[[commands.Outcome], None]) -> None:
-        """Put a question to the engine without waiting for its answer, unless very many are open."""
-        if len(self._asking) >= AHEAD:
-            await self._has_room()
-        asked = self._context.broker.ask(command)
-        self._asking.add(asked)
-        asked.add_done_callback(partial(self._answered, answered))
+    async def _submit(self, command: commands.Command, on_result: Callable[[commands.Outcome], None]) -> None:
+        """Send a command without waiting for its result. Blocks only while too many commands are in flight."""
+        if len(self._in_flight) >= MAX_IN_FLIGHT:
+            await self._wait_for_capacity()
+        future = self._context.broker.ask(command)
+        self._in_flight.add(future)
+        future.add_done_callback(partial(self._on_result, on_result))
 
-    async def _has_room(self) -> None:
-        while len(self._asking) >= AHEAD:
-            await asyncio.wait(self._asking, return_when=asyncio.FIRST_COMPLETED)
-            # The answer is seen to by a callback of its own.
+    async def _wait_for_capacity(self) -> None:
+        while len(self._in_flight) >= MAX_IN_FLIGHT:
+            await asyncio.wait(self._in_flight, return_when=asyncio.FIRST_COMPLETED)
+            # Yield so that the done callback can remove the finished command.
             await asyncio.sleep(0)
 
-    def _answered(self, answered: Callable[[commands.Outcome], None], asked: asyncio.Future[commands.Outcome]) -> None:
-        self._asking.discard(asked)
-        self._something.set()
-        if asked.cancelled():
+    def _on_result(
+        self, on_result: Callable[[commands.Outcome], None], future: asyncio.Future[commands.Outcome]
+    ) -> None:
+        self._in_flight.discard(future)
+        self._wake_writer.set()
+        if future.cancelled():
             return
         try:
-            answered(asked.result())
+            on_result(future.result())
         except EngineLost:
             self.end(not_ready())
         except Exception as error:  # noqa: BLE001  # run() re-raises it, and the gateway logs it.
             self.end(error)
 
     def _credit(self, credits: Iterable[pb.Credit]) -> None:
-        given: list[tuple[int, int]] = []
+        grants: list[tuple[int, int]] = []
         for index, credit in enumerate(credits):
             if credit.pool not in self._pools:
                 raise invalid(f"credits[{index}].pool", f"the session has no pool {credit.pool}")
-            given.append((credit.pool, validate.number(credit.jobs, f"credits[{index}].jobs", 0, limits.MAX_CREDIT)))
-        self._attach(commands.AddCredit(self._number, given))
+            grants.append((credit.pool, validate.number(credit.jobs, f"credits[{index}].jobs", 0, limits.MAX_CREDIT)))
+        self._attach(commands.AddCredit(self._number, grants))
 
     def _report(self, frame: pb.WorkRequest) -> None:
         for message in frame.progress:
@@ -251,9 +258,9 @@ class Session:
         for lines in frame.logs:
             self._put_report(parse_log_lines, lines)
 
-    def _put_report(self, map_report: Callable[[Any], commands.Report], message: Any) -> None:
+    def _put_report(self, parse: Callable[[Any], commands.Report], message: Any) -> None:
         try:
-            self._reports.put(map_report(message))
+            self._reports.put(parse(message))
         except Rejected:
             self._telemetry.report_dropped()
 
@@ -268,38 +275,38 @@ class Session:
             for queue in pool.queues:
                 self._call.caller.require(self._call.scopes, queue)
 
-    # ------------------------------------------------------------------------------------------------ writing
+    # Writing
 
     async def _write(self) -> None:
         while True:
-            await self._something.wait()
-            # One more turn of the loop, so that answers and deliveries which arrived together share a frame: a frame
-            # costs far more than a turn.
+            await self._wake_writer.wait()
+            # Yield once so that responses and deliveries that arrive together share a frame. A frame costs far more
+            # than a loop iteration.
             await asyncio.sleep(0)
-            self._something.clear()
+            self._wake_writer.clear()
             while self._outbox:
                 frame, sent = self._outbox.next_frame()
                 try:
                     await self._wire.write(frame)
                 except BaseException:
-                    # Also when cancelled: nobody knows whether it left, and the dead tokens keep it harmless if it did.
-                    self._give_back(sent)
+                    # This includes cancellation. If the frame was sent after all, its lease tokens are now invalid, so
+                    # the worker cannot settle those jobs.
+                    self._requeue_unsent(sent)
                     raise
                 if self._behind:
                     self._watch_backlog(MAX_BACKLOG_BYTES // 2)
-            if self._leaving and not self._asking:
+            if self._closing and not self._in_flight:
                 return
 
-    def _noticed(self, notice: commands.Notice) -> None:
-        """What the engine says of its own accord."""
+    def _on_notice(self, notice: commands.Notice) -> None:
         outbox = self._outbox
         match notice:
             case commands.Deliveries():
                 outbox.deliveries(notice.deliveries)
                 if outbox.backlog_bytes > MAX_BACKLOG_BYTES:
                     self._watch_backlog(MAX_BACKLOG_BYTES)
-                if self._leaving:
-                    self._give_back()
+                if self._closing:
+                    self._requeue_unsent()
             case commands.Interrupts():
                 outbox.interrupts(notice.interrupts)
             case commands.Drained():
@@ -311,32 +318,32 @@ class Session:
             case commands.SessionEnded():
                 self._broker = None
                 self.end(_ended_by_engine(notice.reason, self.worker_id))
-        self._something.set()
+        self._wake_writer.set()
 
     def _opened(self, notice: commands.Opened) -> pb.WorkResponse.Opened:
         message = pb.WorkResponse.Opened(
             ping_every_ms=self._context.ping_every_ms,
-            max_frame_bytes=max(limits.MAX_FRAME_BYTES, self._context.limits.least_frame_bytes),
+            max_frame_bytes=max(limits.MAX_FRAME_BYTES, self._context.limits.min_frame_bytes),
             broker_version=self._context.identity.version,
-            features=features.BUILT,
+            features=features.SUPPORTED,
         )
         append_interrupts(message.interrupts, notice.interrupts)
-        workers.put_lost(message.interrupts, self._dead)
+        workers.append_lost_interrupts(message.interrupts, self._malformed_leases)
         return message
 
-    def _lost(self, interrupt: commands.Interrupt) -> None:
+    def _on_lease_lost(self, interrupt: commands.Interrupt) -> None:
         self._outbox.interrupts([interrupt])
-        self._something.set()
+        self._wake_writer.set()
 
-    def _give_back(self, sent: Iterable[commands.Delivery] = ()) -> None:
-        """What could not be written goes back uncounted."""
+    def _requeue_unsent(self, sent: Iterable[commands.Delivery] = ()) -> None:
+        """Return unsent jobs to their queues without using up an attempt."""
         leases = [*map(lease_of, sent), *self._outbox.undelivered()]
         if leases and self._broker is not None:
             self._attach(commands.Undeliver(self._number, leases))
 
-    def _watch_backlog(self, most: int) -> None:
-        """Tell the engine when the worker falls behind, and when it has caught up."""
-        behind = self._outbox.backlog_bytes > most
+    def _watch_backlog(self, threshold: int) -> None:
+        """Notify the engine when the worker falls behind or catches up."""
+        behind = self._outbox.backlog_bytes > threshold
         if behind != self._behind:
             self._behind = behind
             self._attach(Backlog(self._number, behind))
@@ -345,21 +352,21 @@ class Session:
         if self._broker is not None:
             self._broker.attach(message)
 
-    # ------------------------------------------------------------------------------------------------ silence
+    # Idle timeout
 
-    def _heard(self) -> None:
-        now = self._heard_ms = self._context.clock.monotonic_ms()
-        if now - self._seen_ms >= self._context.ping_every_ms and self._broker is not None:
-            self._seen_ms = now
+    def _record_activity(self) -> None:
+        now = self._last_frame_ms = self._context.clock.monotonic_ms()
+        if now - self._last_reported_ms >= self._context.ping_every_ms and self._broker is not None:
+            self._last_reported_ms = now
             self._attach(commands.SessionSeen(self._number))
 
-    def _watch_silence(self) -> None:
-        longest = self._context.ping_every_ms * SILENT_INTERVALS
-        left = self._heard_ms + longest - self._context.clock.monotonic_ms()
-        if left <= 0:
-            self.end(_silent(self.worker_id, longest))
+    def _check_idle(self) -> None:
+        timeout_ms = self._context.ping_every_ms * MAX_IDLE_INTERVALS
+        remaining_ms = self._last_frame_ms + timeout_ms - self._context.clock.monotonic_ms()
+        if remaining_ms <= 0:
+            self.end(_idle_timeout(self.worker_id, timeout_ms))
         else:
-            self._silence = self._context.timers.call_later(left / 1_000, self._watch_silence)
+            self._idle_timer = self._context.timers.call_later(remaining_ms / 1_000, self._check_idle)
 
 
 def _parse(message: bytes) -> pb.WorkRequest:
@@ -378,10 +385,10 @@ def _pools(opening: pb.WorkRequest.Open) -> dict[int, commands.Pool]:
         pool = parse_pool(message, path)
         if pool.id in pools:
             raise invalid(f"{path}.id", f"duplicate pool ID {pool.id}")
-        for place, queue in enumerate(pool.queues):
+        for position, queue in enumerate(pool.queues):
             if queue in served:
                 raise invalid(
-                    f"{path}.queues[{place}]", f"queue {queue!r} is listed twice; assign each queue to one pool"
+                    f"{path}.queues[{position}]", f"queue {queue!r} is listed twice; assign each queue to one pool"
                 )
             served.add(queue)
         pools[pool.id] = pool
@@ -395,6 +402,6 @@ def _ended_by_engine(reason: str, worker_id: str) -> Rejected:
     return not_ready()
 
 
-def _silent(worker_id: str, longest_ms: int) -> Rejected:
-    message = f"worker {worker_id!r} sent nothing for {longest_ms // 1_000} seconds; reconnect with `resume`"
+def _idle_timeout(worker_id: str, timeout_ms: int) -> Rejected:
+    message = f"worker {worker_id!r} sent nothing for {timeout_ms // 1_000} seconds; reconnect with `resume`"
     return Rejected(Rejection("SESSION_TIMEOUT", message, metadata={"worker_id": worker_id}))

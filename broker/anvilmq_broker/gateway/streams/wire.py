@@ -1,4 +1,4 @@
-"""The two directions of one streaming call, whatever carries it: gRPC or a channel in this process."""
+"""The transport interface of a streaming call, implemented for gRPC and for the in-process broker."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ from typing import Protocol
 
 
 class Broken(Exception):
-    """The client is gone: nothing can be written to it any more."""
+    """The client has disconnected."""
 
 
 class Wire(Protocol):
-    """The broker's end of a streaming call. One reader and one writer at a time."""
+    """The server side of a streaming call. It supports one reader and one writer at a time."""
 
     async def read(self) -> bytes | None:
-        """The client's next message; None when it sends no more."""
+        """Return the next message, or None when the client has finished sending."""
 
     async def write(self, message: bytes) -> None:
-        """Hand over a message, waiting while the client is slow. Raises Broken."""
+        """Send a message, waiting if the client is slow. Raises Broken if the client has disconnected."""
