@@ -1,11 +1,10 @@
-"""Write what is made from crds/, the one source of the four kinds: `python scripts/crds.py [--check]`.
+"""Generate the files that are derived from crds/.
 
-- The chart's templates. The chart makes and upgrades the kinds as templates behind a value, because Helm never upgrades
-  what stands in its own folder `crds/`; they stay at an uninstall, since deleting a kind deletes every object of it.
-- JSON schemas in deploy/schemas, in the layout that kubeconform and editors look up: <group>/<kind>_<version>.json.
-- brokerDefaults in the chart's values.schema.json: each field is as strict as in a Broker's spec.
+The Helm chart gets the CRDs as templates, because Helm never upgrades files in a chart's own crds/ directory. They are
+kept on uninstall, because deleting a CRD deletes all of its resources.
 
---check writes nothing and exits 1 when something is not what crds/ makes.
+The script also writes JSON schemas to deploy/schemas for kubeconform and editors, and copies the Broker schema to
+brokerDefaults in the chart's values.schema.json.
 """
 
 from __future__ import annotations
@@ -33,13 +32,13 @@ BROKER_DEFAULTS: Final[Mapping[str, tuple[str, ...]]] = {
     "resources": (),
     "podTemplate": (),
 }
-"""Fields of a Broker's spec that the chart has defaults for, and which of their own fields; () = all of them."""
+"""Broker spec fields allowed in brokerDefaults, with their allowed subfields. An empty tuple allows all subfields."""
 _METADATA: Final = "metadata:\n"
 _KEEP: Final = "metadata:\n  annotations:\n    helm.sh/resource-policy: keep\n"
 
 
 def generate() -> dict[Path, str]:
-    """Text of each file by where it belongs."""
+    """Return the contents of each generated file, keyed by path."""
     kinds = {path.name: path.read_text(encoding="utf-8") for path in sorted(SOURCE.glob("*.yaml"))}
     files = {TEMPLATES / name: _template(name, text) for name, text in kinds.items()}
     for text in kinds.values():
@@ -49,7 +48,7 @@ def generate() -> dict[Path, str]:
 
 
 def stale_files() -> list[str]:
-    """What differs from crds/, one line a file."""
+    """Return one message for each generated file that is missing, outdated or obsolete."""
     wanted = generate()
     existing = {*TEMPLATES.glob("*"), *SCHEMAS.rglob("*.json"), VALUES}
     return [
@@ -60,7 +59,7 @@ def stale_files() -> list[str]:
 
 
 def to_json_schema(node: Mapping[str, Any]) -> dict[str, Any]:
-    """A field's schema as JSON Schema, which knows neither Kubernetes' own words nor that unknown fields are refused."""
+    """Convert a CRD schema to JSON Schema, removing Kubernetes extensions and rejecting unknown fields."""
     schema = {key: value for key, value in node.items() if not key.startswith("x-kubernetes-") and key != "nullable"}
     if "x-kubernetes-int-or-string" in node:
         schema.pop("type", None)
@@ -85,7 +84,7 @@ def _schemas(kind: Mapping[str, Any]) -> dict[Path, str]:
 
 
 def _object_schema(group: str, kind: str, version: Mapping[str, Any]) -> dict[str, Any]:
-    """Schema of a whole object: what every object has, besides what the kind says."""
+    """Build the schema for a whole resource, including apiVersion, kind and metadata."""
     schema = to_json_schema(version["schema"]["openAPIV3Schema"])
     own = {
         "apiVersion": {"type": "string", "enum": [f"{group}/{version['name']}"]},
@@ -124,7 +123,7 @@ def _text(value: object) -> str:
 
 
 def main() -> int:
-    """Write or check. The exit code."""
+    """Write or check the generated files, and return the exit status."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--check", action="store_true", help="exit with status 1 if any file is out of date")
     if parser.parse_args().check:

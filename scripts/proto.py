@@ -1,9 +1,7 @@
-"""Generates the Python code of the contract, or checks that what is committed is what would be generated.
+"""Generate the Python modules and type stubs for the gRPC API.
 
-    python scripts/proto.py            write proto/anvilmq_proto/v1/*_pb2.py and *.pyi
-    python scripts/proto.py --check    exit 1 and name the files that differ
-
-The generator is pinned in requirements.lock and writes the same bytes each time, so files are compared as they are.
+With --check, list the outdated files and exit with status 1 if there are any. The generator is pinned in
+requirements.lock and is deterministic, so files are compared byte for byte.
 """
 
 import argparse
@@ -20,7 +18,7 @@ PACKAGE = Path("anvilmq_proto", "v1")
 
 
 def generate(target: Path) -> None:
-    """Runs protoc over every .proto file, output below target."""
+    """Run protoc on every .proto file and write the output under `target`."""
     protos = sorted(str(path) for path in (SOURCE / PACKAGE).glob("*.proto"))
     builtin = resources.files("grpc_tools") / "_proto"
     status = protoc.main(
@@ -31,13 +29,13 @@ def generate(target: Path) -> None:
 
 
 def generated(root: Path) -> dict[str, bytes]:
-    """The generated files below root, by their name."""
+    """Return the contents of the generated files under `root`, keyed by file name."""
     directory = root / PACKAGE
     return {path.name: path.read_bytes() for path in directory.glob("*_pb2*.py*") if path.is_file()}
 
 
 def write() -> None:
-    """Brings the tree in line: new code in, code of .proto files that are gone out."""
+    """Update the generated files and delete those whose .proto file no longer exists."""
     with tempfile.TemporaryDirectory() as scratch:
         generate(Path(scratch))
         expected = generated(Path(scratch))
@@ -49,7 +47,7 @@ def write() -> None:
 
 
 def differing() -> list[str]:
-    """Names of generated files that are missing, left over or not what the generator writes."""
+    """Return the names of generated files that are missing, outdated or obsolete."""
     with tempfile.TemporaryDirectory() as scratch:
         generate(Path(scratch))
         expected = generated(Path(scratch))
@@ -59,7 +57,7 @@ def differing() -> list[str]:
 
 
 def main() -> int:
-    """Entry point; the exit status."""
+    """Write or check the generated files, and return the exit status."""
     parser = argparse.ArgumentParser(description="Generate the Python code for the gRPC API.")
     parser.add_argument("--check", action="store_true", help="exit with status 1 if any file is out of date")
     if not parser.parse_args().check:

@@ -1,8 +1,4 @@
-"""Writes docs/reference/resources.md from crds/, or checks that what is committed is what would be written.
-
-python scripts/resource_reference.py            write it
-python scripts/resource_reference.py --check    exit 1 when it differs
-"""
+"""Generate docs/reference/resources.md from the CRDs."""
 
 from __future__ import annotations
 
@@ -17,7 +13,7 @@ import yaml
 ROOT: Final = Path(__file__).resolve().parent.parent
 PAGE: Final = ROOT / "docs" / "reference" / "resources.md"
 KINDS: Final = ("brokers", "jobschedulers", "flowtemplates", "flowruns")
-"""Files of crds/, in the order in which a reader meets them."""
+"""File names in crds/, in the order in which they appear on the page."""
 HEAD: Final = """\
 # Custom resources
 
@@ -32,7 +28,7 @@ Required fields are **bold**. In a field path, `[]` denotes a list item and `{}`
 
 
 class Field(NamedTuple):
-    """One row of the table. path: below the object."""
+    """A row in the field table. `path` is the dotted path from the root of the resource."""
 
     path: str
     schema: dict[str, Any]
@@ -40,7 +36,7 @@ class Field(NamedTuple):
 
 
 def page() -> str:
-    """The whole page."""
+    """Render the page as Markdown."""
     return "\n".join([HEAD, *(_section(yaml.safe_load(_source(kind))) for kind in KINDS)])
 
 
@@ -66,7 +62,7 @@ def _section(definition: dict[str, Any]) -> str:
 
 
 def _fields(schema: dict[str, Any], path: str = "") -> Iterator[Field]:
-    """Fields in the order of the source; what holds others before them."""
+    """Yield the fields in source order, with parents before their children."""
     required = schema.get("required", ())
     for name, field in schema.get("properties", {}).items():
         here = f"{path}.{name}" if path else name
@@ -79,7 +75,7 @@ def _fields(schema: dict[str, Any], path: str = "") -> Iterator[Field]:
 
 
 def _rules(schema: dict[str, Any]) -> Iterator[tuple[str, str]]:
-    """Where a rule stands, and what it says when it is broken."""
+    """Yield the field path and error message of each validation rule."""
     for path, holder in [("", schema), *((each.path, each.schema) for each in _fields(schema))]:
         for rule in holder.get("x-kubernetes-validations", ()):
             yield path, rule["message"]
@@ -122,7 +118,7 @@ def _bounds(schema: dict[str, Any]) -> str:
 
 
 def main() -> None:
-    """Write the page, or with --check compare it."""
+    """Write the page, or check that it is up to date."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--check", action="store_true", help="exit with status 1 if the page is out of date")
     text = page()

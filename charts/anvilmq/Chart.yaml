@@ -3,7 +3,7 @@ name: anvilmq
 description: The operator for AnvilMQ, a durable job broker for Kubernetes.
 type: application
 version: 0.1.0
-# Tag of the images, unless the values name another.
+# Default tag for the operator and broker images.
 appVersion: 0.1.0
 kubeVersion: ">=1.33.0-0"
 keywords: [jobs, queue, scheduler, cron, operator]

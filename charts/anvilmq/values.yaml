@@ -1,43 +1,43 @@
-# Values of the chart anvilmq. There is no number of replicas: one operator serves the cluster, and jobs, ticks and
-# workers go on without it.
+# Default values for the AnvilMQ chart. The operator always runs as a single replica. Brokers, schedules and workers
+# keep running while it is down.
 
-# Image of the operator.
+# Operator image.
 image:
-  # Where it is pulled from, registry included.
+  # Image repository, including the registry.
   repository: anvilmq/operator
-  # Empty = the chart's appVersion.
+  # Image tag. Defaults to the chart's appVersion.
   tag: ""
-  # sha256:… ; wins over tag.
+  # Image digest, in the form sha256:HEX. Takes precedence over the tag.
   digest: ""
-  # Always, IfNotPresent or Never.
+  # Pull policy: Always, IfNotPresent or Never.
   pullPolicy: IfNotPresent
 
-# Secrets of the release's namespace with which the operator's image is pulled: [{name: …}].
+# Secrets in the release namespace that are used to pull the operator image, such as [{name: registry}].
 imagePullSecrets: []
 
-# Image of Brokers that name none: they follow it at an upgrade of this release.
+# Default image for Brokers that do not set spec.image. Changing it upgrades those Brokers.
 brokerImage:
-  # Where it is pulled from, registry included.
+  # Image repository, including the registry.
   repository: anvilmq/broker
-  # Empty = the chart's appVersion.
+  # Image tag. Defaults to the chart's appVersion.
   tag: ""
-  # sha256:… ; wins over tag.
+  # Image digest, in the form sha256:HEX. Takes precedence over the tag.
   digest: ""
 
-# Namespaces to look after. Empty = all, with a ClusterRole; else a Role in each of these, which must exist, and no right
-# outside of them.
+# Namespaces to watch. If empty, the operator watches all namespaces and uses a ClusterRole. Otherwise, it gets only a
+# Role in each listed namespace. The namespaces must already exist.
 watchNamespaces: []
 
-# What Brokers do not say themselves: image, imagePullPolicy, imagePullSecrets, storage, resources, podTemplate, each as
-# in a Broker's spec. A change restarts the operator, which then brings every Broker up to it.
+# Defaults for fields that a Broker leaves unset. Accepts image, imagePullPolicy, imagePullSecrets, storage, resources
+# and podTemplate, in the format of a Broker's spec. A change restarts the operator, which then updates every Broker.
 brokerDefaults:
   storage:
-    # Volumes grow when this grows, where their class allows it.
+    # Volume size. Increasing it expands existing volumes if their storage class supports expansion.
     size: 10Gi
-    # Counts when a volume is made.
+    # Access mode for new volumes.
     accessMode: ReadWriteOnce
 
-# What the operator's container asks for and may use.
+# Resource requests and limits for the operator container.
 resources:
   requests:
     cpu: 50m
@@ -56,33 +56,33 @@ timers: {}
   # Delay before creating a default Broker in a namespace that needs one.
   # implicitBrokerSeconds: 5
 
-# Log of the operator.
+# Logging settings for the operator.
 log:
-  # debug, info, warning or error.
+  # Minimum log level: debug, info, warning or error.
   level: info
-  # json or console.
+  # Log format: json or console.
   format: json
 
-# What may be said about the operator's pod.
+# Settings for the operator pod.
 podTemplate:
-  # Further labels; those the chart sets cannot be replaced.
+  # Additional labels. They cannot override the labels that the chart sets.
   labels: {}
-  # Further annotations.
+  # Additional annotations.
   annotations: {}
   # Labels that the node must have.
   nodeSelector: {}
   # Taints that the pod tolerates.
   tolerations: []
-  # Rules for the choice of a node.
+  # Node and pod affinity rules.
   affinity: {}
   # PriorityClass of the pod.
   priorityClassName: ""
 
-# The four kinds.
+# CustomResourceDefinitions.
 crds:
-  # Makes and upgrades them with the release. They stay at its end: deleting them deletes every Broker and definition.
-  # false = apply the folder crds/ of the sources by other means, before the release.
+  # Install and upgrade the CRDs with the release. They are kept on uninstall, because deleting them would delete all
+  # AnvilMQ resources. If false, apply the repository's crds/ directory before installing the chart.
   install: true
 
-# Further objects of the release, each a map or a text; templates in them are rendered.
+# Additional manifests to install with the release. Each item is a map or a string, and is rendered as a Helm template.
 extraObjects: []

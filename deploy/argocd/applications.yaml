@@ -1,4 +1,4 @@
-# Two Applications on purpose: the operator outlives the objects that it looks after.
+# The operator has its own Application because it must outlive the resources that it manages.
 apiVersion: argoproj.io/v1alpha1
 kind: Application
 metadata:

@@ -1,4 +1,4 @@
-# Only needed to depart from the defaults of the operator's chart.
+# You only need a Broker manifest to override the defaults from the Helm chart.
 apiVersion: anvilmq.io/v1alpha1
 kind: Broker
 metadata:
@@ -6,18 +6,18 @@ metadata:
   annotations:
     argocd.argoproj.io/sync-options: Prune=confirm,Delete=confirm
 spec:
-  image: registry.example.com/anvilmq/broker:1.4.0   # absent: the version that the operator ships
+  image: registry.example.com/anvilmq/broker:1.4.0   # Omit to use the chart's broker image.
   storage:
-    size: 50Gi                              # may grow, never shrink
+    size: 50Gi                              # Can be increased later, but not decreased.
     storageClassName: fast-ssd
-    accessMode: ReadWriteOncePod            # CSI volumes only; default ReadWriteOnce
+    accessMode: ReadWriteOncePod            # Requires a CSI volume. The default is ReadWriteOnce.
     deletionPolicy: Retain
   durability: Full
   resources:
     requests: {cpu: "2", memory: 1Gi}
     limits: {memory: 2Gi}
   tls:
-    enabled: true                           # Secret anvilmq-tls, see the Certificate below
+    enabled: true                           # Uses the anvilmq-tls Secret from the Certificate below.
   auth:
     mode: Token
   env:
@@ -32,12 +32,12 @@ spec:
     terminationGracePeriodSeconds: 90
   networkPolicy:
     enabled: true
-    from:                                   # besides pods of this namespace and the operator
+    from:                                   # Pods in this namespace and the operator are always allowed.
     - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: keda}}
     metricsFrom:
     - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
 ---
-# Made by cert-manager. Without it: a Secret of type kubernetes.io/tls with tls.crt, tls.key and ca.crt.
+# Requires cert-manager. Alternatively, create a kubernetes.io/tls Secret with tls.crt, tls.key and ca.crt.
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:

@@ -1,5 +1,8 @@
-"""The operator: custom resources in, Kubernetes objects and definitions in the broker out. It translates, never ticks.
+"""The AnvilMQ operator deploys brokers and synchronizes custom resources with them.
 
-`handlers` and `resync` say that something may have changed; `reconcile` reads what is (`observe`), lets `plan` decide,
-and acts through `kube` and `rpc`. Whoever kills it at any moment loses nothing: all it knows is read again at start.
+Watches and periodic resyncs queue resources for the `controllers`. A controller reads the live state through `clients`,
+asks `plan` what to change, and applies the result. All state is rebuilt at startup, so the process can be killed
+safely.
+
+In this package, a *definition* is a JobScheduler or FlowTemplate, which the broker stores a copy of.
 """

@@ -1,4 +1,4 @@
-"""`python -m anvilmq_operator` is the console script."""
+"""Entry point for `python -m anvilmq_operator`."""
 
 from anvilmq_operator.main import main
 

@@ -1,4 +1,4 @@
-"""Where the time comes from: handed in everywhere, so that a test can hold it."""
+"""An injectable clock, so that tests can control time."""
 
 from __future__ import annotations
 
@@ -8,29 +8,26 @@ from typing import Protocol
 
 
 class Clock(Protocol):
-    """The two clocks of a machine."""
+    """Source of wall-clock and monotonic time."""
 
     def wall_ms(self) -> int:
-        """Unix time in ms; may be set back or forth at any moment."""
+        """Return the Unix time in milliseconds. It can jump in either direction."""
 
     def monotonic_ms(self) -> float:
-        """Ms since some fixed moment, never falling; for waits and for measuring."""
+        """Return monotonic time in milliseconds, for measuring durations."""
 
     async def sleep(self, seconds: float) -> None:
-        """Return after that time."""
+        """Sleep for the given number of seconds."""
 
 
 class SystemClock:
-    """The clocks of this machine."""
+    """Clock backed by the operating system."""
 
     def wall_ms(self) -> int:
-        """Unix time in ms."""
         return time.time_ns() // 1_000_000
 
     def monotonic_ms(self) -> float:
-        """Ms since some fixed moment, never falling."""
         return time.monotonic_ns() / 1_000_000
 
     async def sleep(self, seconds: float) -> None:
-        """Return after that time."""
         await asyncio.sleep(seconds)

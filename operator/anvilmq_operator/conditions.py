@@ -1,4 +1,4 @@
-"""Conditions as they are written: each with its generation, and a transition time that moves only with the status."""
+"""Helpers for reading and building status conditions."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ import msgspec
 from anvilmq_operator.reasons import Condition, Reason, Status
 
 MAX_MESSAGE: Final = 1_024
-"""Letters of a message; longer ones are cut."""
+"""Condition messages are truncated to this many characters."""
 
 
-class Wanted(msgspec.Struct, frozen=True):
-    """One condition to be. message: one sentence for people, with the remedy where there is one."""
+class DesiredCondition(msgspec.Struct, frozen=True):
+    """A condition to write, before its generation and transition time are added."""
 
     type: Condition
     status: Status
@@ -24,76 +24,79 @@ class Wanted(msgspec.Struct, frozen=True):
 
 
 def merge(
-    previous: Sequence[Mapping[str, Any]], wanted: Sequence[Wanted], generation: int, now_ms: int
+    previous: Sequence[Mapping[str, Any]], desired: Sequence[DesiredCondition], generation: int, now_ms: int
 ) -> list[dict[str, Any]]:
-    """The list to write. `previous` conditions of other types are kept as they are."""
-    before = {each.get("type"): each for each in previous}
-    kept = {each.type for each in wanted}
-    written = [_written(each, before.get(each.type), generation, now_ms) for each in wanted]
-    return written + [dict(each) for each in previous if each.get("type") not in kept]
+    """Merge the desired conditions into the previous ones, keeping conditions of other types.
+
+    A condition's lastTransitionTime is updated only when its status changes.
+    """
+    before = {item.get("type"): item for item in previous}
+    kept = {item.type for item in desired}
+    written = [_written(item, before.get(item.type), generation, now_ms) for item in desired]
+    return written + [dict(item) for item in previous if item.get("type") not in kept]
 
 
 def find(status: Mapping[str, Any], type: Condition) -> Mapping[str, Any]:
-    """The condition of that type in a status; {} when there is none."""
-    for each in status.get("conditions") or ():
-        if each.get("type") == type:
-            found: Mapping[str, Any] = each
-            return found
+    """Return the condition with the given type, or an empty mapping."""
+    for item in status.get("conditions") or ():
+        if item.get("type") == type:
+            condition: Mapping[str, Any] = item
+            return condition
     return {}
 
 
 def is_true(status: Mapping[str, Any], type: Condition) -> bool:
-    """Whether the status says so."""
+    """Return whether the condition's status is True."""
     return find(status, type).get("status") == Status.TRUE
 
 
 def reason_of(status: Mapping[str, Any], type: Condition) -> str:
-    """Its reason; "" when there is none."""
+    """Return the condition's reason, or an empty string if the condition is missing."""
     return str(find(status, type).get("reason", ""))
 
 
-def reconciling(*, yes: bool, reason: Reason, message: str = "") -> Wanted:
-    """Whether the operator is still at work on it."""
-    return Wanted(Condition.RECONCILING, Status.TRUE if yes else Status.FALSE, reason, message)
+def reconciling(*, active: bool, reason: Reason, message: str = "") -> DesiredCondition:
+    """Build the Reconciling condition."""
+    return DesiredCondition(Condition.RECONCILING, Status.TRUE if active else Status.FALSE, reason, message)
 
 
-def not_stalled() -> Wanted:
-    """Nothing is wrong that only an edit would help."""
-    return Wanted(Condition.STALLED, Status.FALSE, Reason.OK)
+def not_stalled() -> DesiredCondition:
+    """Build a Stalled=False condition."""
+    return DesiredCondition(Condition.STALLED, Status.FALSE, Reason.OK)
 
 
-def suspended(reason: Reason) -> Wanted:
-    """reason: ACTIVE when it is not."""
+def suspended(reason: Reason) -> DesiredCondition:
+    """Build the Suspended condition, which is True for any reason other than ACTIVE."""
     status = Status.FALSE if reason is Reason.ACTIVE else Status.TRUE
-    return Wanted(Condition.SUSPENDED, status, reason)
+    return DesiredCondition(Condition.SUSPENDED, status, reason)
 
 
-def settled(main: Wanted) -> tuple[Wanted, ...]:
-    """The main condition of an object on which there is nothing left to do."""
-    return (main, reconciling(yes=False, reason=Reason.DONE), not_stalled())
+def settled(main: DesiredCondition) -> tuple[DesiredCondition, ...]:
+    """Build the conditions for a fully reconciled resource. `main` is its Ready or Succeeded condition."""
+    return (main, reconciling(active=False, reason=Reason.DONE), not_stalled())
 
 
-def waiting(main: Wanted, reason: Reason = Reason.RETRYING) -> tuple[Wanted, ...]:
-    """The main condition of an object that the operator comes back to on its own."""
-    return (main, reconciling(yes=True, reason=reason, message=main.message), not_stalled())
+def waiting(main: DesiredCondition, reason: Reason = Reason.RETRYING) -> tuple[DesiredCondition, ...]:
+    """Build the conditions for a resource that the operator will retry."""
+    return (main, reconciling(active=True, reason=reason, message=main.message), not_stalled())
 
 
-def stalled(type: Condition, reason: Reason, message: str) -> tuple[Wanted, ...]:
-    """What only an edit helps: never together with Reconciling."""
+def stalled(type: Condition, reason: Reason, message: str) -> tuple[DesiredCondition, ...]:
+    """Build the conditions for a resource that cannot progress until the user edits it."""
     return (
-        Wanted(type, Status.FALSE, reason, message),
-        reconciling(yes=False, reason=Reason.DONE),
-        Wanted(Condition.STALLED, Status.TRUE, reason, message),
+        DesiredCondition(type, Status.FALSE, reason, message),
+        reconciling(active=False, reason=Reason.DONE),
+        DesiredCondition(Condition.STALLED, Status.TRUE, reason, message),
     )
 
 
 def rfc3339(at_ms: int) -> str:
-    """An instant as Kubernetes writes it, whole seconds, UTC."""
+    """Format Unix milliseconds as a Kubernetes timestamp."""
     return datetime.fromtimestamp(at_ms // 1_000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def parse_ms(text: str | None) -> int | None:
-    """Unix ms of what Kubernetes wrote; None for what is no time."""
+    """Convert a Kubernetes timestamp to Unix milliseconds. Return None if it is missing or invalid."""
     if not text:
         return None
     try:
@@ -103,13 +106,15 @@ def parse_ms(text: str | None) -> int | None:
     return round((moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp() * 1_000)
 
 
-def _written(wanted: Wanted, before: Mapping[str, Any] | None, generation: int, now_ms: int) -> dict[str, Any]:
-    same = before is not None and before.get("status") == wanted.status and before.get("lastTransitionTime")
-    message = wanted.message
+def _written(
+    desired: DesiredCondition, before: Mapping[str, Any] | None, generation: int, now_ms: int
+) -> dict[str, Any]:
+    same = before is not None and before.get("status") == desired.status and before.get("lastTransitionTime")
+    message = desired.message
     return {
-        "type": str(wanted.type),
-        "status": str(wanted.status),
-        "reason": str(wanted.reason),
+        "type": str(desired.type),
+        "status": str(desired.status),
+        "reason": str(desired.reason),
         "message": message if len(message) <= MAX_MESSAGE else message[: MAX_MESSAGE - 1] + "…",
         "observedGeneration": generation,
         "lastTransitionTime": same or rfc3339(now_ms),

@@ -1,11 +1,4 @@
-"""What can go wrong outside, as the rest of the operator sees it.
-
-    OperatorError
-    ├─ KubeError         the API server refused, or could not be reached
-    └─ SettingsInvalid   the operator cannot start with these settings
-
-Failures of a broker are those of `anvilmq.errors`.
-"""
+"""Operator exceptions. Failed broker calls raise the exceptions in `anvilmq.errors` instead."""
 
 from __future__ import annotations
 
@@ -13,14 +6,17 @@ from collections.abc import Sequence
 
 
 class OperatorError(Exception):
-    """Something outside went wrong."""
+    """Base class for operator errors."""
 
 
 class KubeError(OperatorError):
-    """The API server refused a request, or none answered.
+    """A Kubernetes API request failed.
 
-    code: the HTTP status; 0 = no answer came, and a write may have gone through. reason: of the Status, such as
-    "AlreadyExists". message: what the API server said. causes: reasons of the Status's details.
+    Attributes:
+        code: HTTP status, or 0 if there was no response. In that case, a write may still have succeeded.
+        reason: Reason from the Status object, such as "AlreadyExists".
+        message: Error message from the API server.
+        causes: Reasons from the Status object's details.
     """
 
     def __init__(self, code: int, reason: str, message: str, causes: Sequence[str] = ()) -> None:
@@ -31,33 +27,33 @@ class KubeError(OperatorError):
         self.causes = causes
 
     @property
-    def is_absent(self) -> bool:
-        """There is no such object, or no more."""
+    def is_not_found(self) -> bool:
+        """Whether the object does not exist."""
         return self.code in (404, 410)
 
     @property
     def is_conflict(self) -> bool:
-        """Somebody else was faster: it exists already, is another object, or was changed."""
+        """Whether the object already exists, or was modified or replaced concurrently."""
         return self.code == 409
 
     @property
     def is_invalid(self) -> bool:
-        """The object itself is at fault; sending it again is of no use."""
+        """Whether the request is invalid, so that retrying it cannot succeed."""
         return self.code in (400, 422)
 
     @property
     def is_forbidden(self) -> bool:
-        """Our account, a quota or an admission rule does not allow it."""
+        """Whether RBAC, a quota or an admission controller denied the request."""
         return self.code == 403
 
     @property
-    def is_ending(self) -> bool:
-        """The namespace is being removed and takes nothing new: not a missing right, though the code is the same."""
+    def is_namespace_terminating(self) -> bool:
+        """Whether the request was denied because the namespace is terminating."""
         return "NamespaceTerminating" in self.causes
 
 
 class SettingsInvalid(OperatorError):
-    """One line for each fault, naming the setting and what it may be."""
+    """One or more settings are invalid."""
 
     def __init__(self, faults: Sequence[str]) -> None:
         super().__init__("; ".join(faults))

@@ -1,6 +1,6 @@
-"""`anvilmq-operator`. Loads next to nothing before a signal finds someone: the rest takes a second to load.
+"""Entry point for `anvilmq-operator`.
 
-In a container this is process 1, to which the kernel gives no signal that nobody handles: it would not end at all.
+Signal handlers are installed before the slow imports. In a container this is PID 1, which ignores unhandled signals.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import sys
 def main() -> None:
     """Entry point of the console script."""
     for number in (signal.SIGTERM, signal.SIGINT):
-        # Nothing was begun yet: there is nothing to end. The program takes over when there is.
+        # There is nothing to clean up yet. Program replaces these handlers when it starts.
         signal.signal(number, lambda *_: sys.exit(0))
     try:
         from anvilmq_operator.app import program

@@ -1,4 +1,4 @@
-"""Custom resources as frozen values. Only what the operator reads; unknown fields are let through. No I/O."""
+"""Immutable models of the custom resources. Fields that the operator does not use are ignored."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ PLURALS: Final = {
     FLOW_TEMPLATE: "flowtemplates",
     FLOW_RUN: "flowruns",
 }
-"""Each of our kinds and its name in the paths of the API."""
+"""Plural name of each kind, as used in API paths."""
 KINDS: Final = tuple(PLURALS)
 DEFINITIONS: Final = (JOB_SCHEDULER, FLOW_TEMPLATE)
 """Kinds that the broker keeps a copy of."""
@@ -34,13 +34,13 @@ ADOPT: Final = f"{GROUP}/adopt"
 ROTATE: Final = f"{GROUP}/rotate-token"
 ROTATED: Final = f"{GROUP}/rotated"
 IMPLICIT: Final = f"{GROUP}/implicit"
-"""Label of a Broker that the operator made because there was none."""
+"""Label that marks a Broker that the operator created automatically."""
 
 T = TypeVar("T")
 
 
 class Key(msgspec.Struct, frozen=True, order=True):
-    """A custom resource by name."""
+    """Identifies a custom resource."""
 
     kind: str
     namespace: str
@@ -48,7 +48,7 @@ class Key(msgspec.Struct, frozen=True, order=True):
 
 
 class Resource(msgspec.Struct, frozen=True):
-    """A custom resource as it was read. spec and status are the plain values, never to be changed in place."""
+    """Snapshot of a custom resource. Do not mutate `spec` or `status`."""
 
     key: Key
     uid: str
@@ -63,29 +63,29 @@ class Resource(msgspec.Struct, frozen=True):
     finalizers: tuple[str, ...] = ()
 
     @property
-    def wish(self) -> tuple[object, ...]:
-        """What its owner has a say in. All else in it is ours, or of no concern to us."""
-        ours = sorted(item for item in self.annotations.items() if item[0].startswith(f"{GROUP}/"))
-        return self.uid, self.generation, *ours
+    def fingerprint(self) -> tuple[object, ...]:
+        """A value that changes when the user recreates the resource, or edits its spec or AnvilMQ annotations."""
+        annotations = sorted(item for item in self.annotations.items() if item[0].startswith(f"{GROUP}/"))
+        return self.uid, self.generation, *annotations
 
     @property
     def is_paused(self) -> bool:
-        """Whether its owner asked to leave it alone."""
+        """Whether reconciliation is paused by an annotation."""
         return self.annotations.get(PAUSE) == "paused"
 
     @property
     def adopts(self) -> bool:
-        """Whether it may take over a definition that nobody owns."""
+        """Whether the resource can take over an unowned definition with the same name."""
         return self.annotations.get(ADOPT) == "true"
 
     @property
     def retains(self) -> bool:
-        """Whether what it made outlives it."""
+        """Whether the definition or flow stays in the broker when the resource is deleted."""
         return self.spec.get("deletionPolicy") == "Retain"
 
 
 def resource(kind: str, body: Mapping[str, Any]) -> Resource:
-    """The value of an object of the API server."""
+    """Convert an API object to a Resource."""
     meta = body["metadata"]
     return Resource(
         key=Key(kind, meta.get("namespace", ""), meta["name"]),
@@ -103,28 +103,25 @@ def resource(kind: str, body: Mapping[str, Any]) -> Resource:
 
 
 class Malformed(ValueError):
-    """A spec that the schema should have refused. The message names the field."""
+    """The spec is invalid in a way that the CRD schema should have caught. The message names the field."""
 
 
 def parse(spec: Mapping[str, Any], type: type[T]) -> T:
-    """The spec as that type. Raises Malformed."""
+    """Convert a spec to the given type. Raises Malformed if it is invalid."""
     try:
         return msgspec.convert(spec, type)
     except msgspec.ValidationError as error:
         raise Malformed(f"spec: {error}") from None
 
 
-# ----------------------------------------------------------------------------------------------- Broker
-
-
 class SecretName(msgspec.Struct, frozen=True):
-    """A Secret of the namespace."""
+    """Reference to a Secret in the same namespace."""
 
     name: str
 
 
 class Storage(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
-    """The volume. None = not said."""
+    """Volume settings. Unset fields are None."""
 
     size: str | None = None
     storage_class_name: str | None = None
@@ -133,26 +130,26 @@ class Storage(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
 
 
 class Tls(msgspec.Struct, frozen=True):
-    """Whether the port speaks TLS, with the Secret `anvilmq-tls`."""
+    """TLS settings. The certificate comes from the `anvilmq-tls` Secret."""
 
     enabled: bool = False
 
 
 class Auth(msgspec.Struct, frozen=True):
-    """mode: Token or None."""
+    """Client authentication settings."""
 
     mode: Literal["Token", "None"] = "Token"
 
 
 class EnvVar(msgspec.Struct, frozen=True):
-    """A further setting of the broker."""
+    """An additional environment variable for the broker."""
 
     name: str
     value: str = ""
 
 
 class PodTemplate(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
-    """What may be said about the pod. None = not said."""
+    """Pod settings. Unset fields are None."""
 
     labels: dict[str, str] | None = None
     annotations: dict[str, str] | None = None
@@ -164,7 +161,7 @@ class PodTemplate(msgspec.Struct, frozen=True, rename="camel", omit_defaults=Tru
 
 
 class NetworkPolicy(msgspec.Struct, frozen=True, rename="camel"):
-    """Who may connect besides the pods of the namespace."""
+    """Peers that can connect in addition to the pods in the namespace."""
 
     enabled: bool = False
     from_: list[dict[str, Any]] = msgspec.field(default_factory=list, name="from")
@@ -172,13 +169,13 @@ class NetworkPolicy(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class ServiceOptions(msgspec.Struct, frozen=True):
-    """Of the Service `anvilmq`."""
+    """Settings for the `anvilmq` Service."""
 
     annotations: dict[str, str] = msgspec.field(default_factory=dict)
 
 
 class BrokerSpec(msgspec.Struct, frozen=True, rename="camel"):
-    """A Broker's spec, as written. None = not said: the chart's defaults decide."""
+    """A Broker's spec as the user wrote it. Fields that are None fall back to BrokerDefaults."""
 
     image: str | None = None
     image_pull_policy: str | None = None
@@ -196,7 +193,7 @@ class BrokerSpec(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class BrokerDefaults(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
-    """`brokerDefaults` of the chart: what a Broker's spec does not say."""
+    """The Helm chart's `brokerDefaults`, used for fields that a Broker leaves unset."""
 
     image: str | None = None
     image_pull_policy: str | None = None
@@ -212,7 +209,7 @@ DEFAULT_GRACE_S: Final = 60
 
 
 class EffectiveBroker(msgspec.Struct, frozen=True):
-    """A Broker's spec with every gap filled."""
+    """A Broker's spec with all defaults applied."""
 
     spec: BrokerSpec
     image: str
@@ -228,9 +225,10 @@ class EffectiveBroker(msgspec.Struct, frozen=True):
 
 
 def effective(spec: BrokerSpec, defaults: BrokerDefaults, image: str, operator_namespace: str) -> EffectiveBroker:
-    """The spec over the defaults, field by field: maps and lists are taken whole. image: that of the release.
+    """Fill the spec's unset fields from the defaults. Maps and lists are replaced rather than merged.
 
-    operator_namespace: where the operator's pod is, which has to reach the broker.
+    `image` is the fallback broker image. The NetworkPolicy uses `operator_namespace` to allow the operator's
+    connections.
     """
     pod = msgspec.structs.replace(
         defaults.pod_template,
@@ -254,9 +252,6 @@ def effective(spec: BrokerSpec, defaults: BrokerDefaults, image: str, operator_n
         grace_s=pod.termination_grace_period_seconds or DEFAULT_GRACE_S,
         operator_namespace=operator_namespace,
     )
-
-
-# --------------------------------------------------------------------------------- schedulers and flows
 
 
 class RunSpec(msgspec.Struct, frozen=True, rename="camel"):

@@ -1,4 +1,4 @@
-"""Every condition, and every reason that it may carry. The reference page and the tests are made from this table."""
+"""Condition types and their allowed reasons."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class Condition(StrEnum):
 
 
 class Status(StrEnum):
-    """Of a condition."""
+    """Status of a condition."""
 
     TRUE = "True"
     FALSE = "False"
@@ -26,14 +26,14 @@ class Status(StrEnum):
 
 
 class Reason(StrEnum):
-    """Of a condition, in CamelCase as Kubernetes wants it."""
+    """Machine-readable reason for a condition's status."""
 
-    # Ready, of a Broker
+    # Broker: Ready
     AVAILABLE = "Available"
     PROVISIONING = "Provisioning"
     POD_NOT_READY = "PodNotReady"
     SUSPENDED = "Suspended"
-    # Ready, of a definition
+    # JobScheduler and FlowTemplate: Ready
     APPLIED = "Applied"
     COMPLETED = "Completed"
     BROKER_MISSING = "BrokerMissing"
@@ -42,7 +42,7 @@ class Reason(StrEnum):
     BROKER_DENIED = "BrokerDenied"
     TEMPLATE_NOT_READY = "TemplateNotReady"
     TEMPLATE_IN_USE = "TemplateInUse"
-    # Succeeded, of a FlowRun
+    # FlowRun: Succeeded
     SUCCEEDED = "Succeeded"
     FAILED = "Failed"
     CANCELLED = "Cancelled"
@@ -59,7 +59,7 @@ class Reason(StrEnum):
     DONE = "Done"
     PAUSED = "Paused"
     DEADLINE_EXCEEDED = "DeadlineExceeded"
-    # Stalled: only an edit helps
+    # Stalled
     INVALID_SCHEDULE = "InvalidSchedule"
     UNKNOWN_TIME_ZONE = "UnknownTimeZone"
     INVALID_SPEC = "InvalidSpec"
@@ -94,7 +94,7 @@ STALLED: Final = frozenset(
         Reason.BROKER_TOO_OLD,
     }
 )
-"""Reasons of Stalled=True: a retry is of no use until somebody edits something."""
+"""Reasons for Stalled=True. Retrying does not help until the user fixes the problem."""
 
 WAITING: Final = frozenset(
     {
@@ -105,7 +105,7 @@ WAITING: Final = frozenset(
         Reason.TEMPLATE_NOT_READY,
     }
 )
-"""Reasons of a definition or a run that goes on as soon as something else is there."""
+"""Reasons that resolve automatically when a dependency becomes available."""
 
 _COMMON: Final[Mapping[tuple[Condition, Status], frozenset[Reason]]] = {
     (Condition.RECONCILING, Status.TRUE): frozenset(
@@ -149,4 +149,4 @@ TABLE: Final[Mapping[str, Mapping[tuple[Condition, Status], frozenset[Reason]]]]
         (Condition.STALLED, Status.FALSE): frozenset({Reason.OK}),
     },
 }
-"""Kind → (condition, status) → the reasons it may have."""
+"""Allowed reasons for each kind, condition type and status."""

@@ -1,4 +1,4 @@
-"""Metrics and log lines of the operator. No metric has a name or a namespace in its labels."""
+"""Operator metrics and logging. Metric labels never contain resource names or namespaces."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from anvilmq_operator.settings import Settings
 
 
 class Telemetry:
-    """The metrics of one operator, in a registry of their own."""
+    """The operator's Prometheus metrics, in a dedicated registry."""
 
     def __init__(self) -> None:
         self.registry = CollectorRegistry()
@@ -37,7 +37,7 @@ class Telemetry:
         build.labels(metadata.version("anvilmq")).set(1)
 
     def text(self) -> bytes:
-        """What /metrics answers."""
+        """Render the metrics in the Prometheus text format."""
         return generate_latest(self.registry)
 
     def _counter(self, name: str, help: str, *labels: str) -> Counter:
@@ -48,7 +48,7 @@ class Telemetry:
 
 
 def configure_logs(settings: Settings) -> None:
-    """Set up logging for this process, once at its start: lines on stderr, those of libraries from warnings up."""
+    """Configure logging to stderr. Libraries log only warnings and errors."""
     level = getattr(logging, settings.log_level.upper())
     as_json = settings.log_format == "json"
     renderer = structlog.processors.JSONRenderer() if as_json else structlog.dev.ConsoleRenderer(colors=False)
@@ -60,7 +60,7 @@ def configure_logs(settings: Settings) -> None:
     structlog.configure(
         processors=[structlog.contextvars.merge_contextvars, *common, renderer],
         wrapper_class=structlog.make_filtering_bound_logger(level),
-        # One write a line: print makes two where Python is unbuffered, as in images, and lines of threads would mix.
+        # Write each line in one call. Unbuffered print() uses two, so lines from different threads could interleave.
         logger_factory=structlog.WriteLoggerFactory(sys.stderr),
         cache_logger_on_first_use=True,
     )
@@ -72,5 +72,5 @@ def configure_logs(settings: Settings) -> None:
         )
     )
     logging.basicConfig(level=max(level, logging.WARNING), handlers=[handler], force=True)
-    # Every event of every object would be a line; what matters is logged by the reconciler.
+    # kopf would otherwise log every watch event. The reconciler logs the important changes.
     logging.getLogger("kopf.objects").setLevel(logging.WARNING)

@@ -30,7 +30,7 @@ spec:
     spec:
       serviceAccountName: anvilmq-operator
       automountServiceAccountToken: true
-      # The Service anvilmq-operator would put ANVILMQ_OPERATOR_PORT=tcp://... and the like into the pod.
+      # Service links would inject variables such as ANVILMQ_OPERATOR_PORT, which look like operator settings.
       enableServiceLinks: false
       terminationGracePeriodSeconds: 30
       securityContext:

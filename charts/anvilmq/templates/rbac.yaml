@@ -12,7 +12,7 @@
 - apiGroups: [anvilmq.io]
   resources: [brokers/status, jobschedulers/status, flowtemplates/status, flowruns/status]
   verbs: [get, patch]
-# An owner reference that blocks deletion wants this where OwnerReferencesPermissionEnforcement is on.
+# The OwnerReferencesPermissionEnforcement admission plugin requires this to set blockOwnerDeletion.
 - apiGroups: [anvilmq.io]
   resources: [brokers/finalizers]
   verbs: [update]
@@ -25,7 +25,7 @@
 - apiGroups: [networking.k8s.io]
   resources: [networkpolicies]
   verbs: [get, create, patch, delete]
-# By name alone: neither list nor watch. A server-side apply that creates is checked with the name.
+# Secrets are accessed only by name. resourceNames also works for create, because the operator uses server-side apply.
 - apiGroups: [""]
   resources: [secrets]
   resourceNames: [anvilmq-binding, anvilmq-admin]
@@ -37,7 +37,7 @@
 - apiGroups: [""]
   resources: [persistentvolumeclaims]
   verbs: [get, patch]
-# Never used: OwnerReferencesPermissionEnforcement wants it for the owner reference on the claim.
+# The operator never deletes the claim, but OwnerReferencesPermissionEnforcement requires this to set its owner.
 - apiGroups: [""]
   resources: [persistentvolumeclaims]
   resourceNames: [data-anvilmq-0]

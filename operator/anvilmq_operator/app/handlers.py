@@ -1,7 +1,7 @@
-"""What kopf calls: nothing is decided here, every body only says that something may have changed.
+"""kopf handlers that forward watch events to the reconciler.
 
-Events alone: for handlers of creation and change kopf would write a note into each object, and where an event is older
-than that note it would call them again, with what the object was like then.
+We use raw event handlers. For create and update handlers, kopf would write bookkeeping data to every object, and an
+event older than that data would invoke the handler again with stale state.
 """
 
 from __future__ import annotations
@@ -12,14 +12,15 @@ import kopf
 
 from anvilmq_operator import model
 from anvilmq_operator.controllers.reconciler import Reconciler
-from anvilmq_operator.plan.run import holds_on
+from anvilmq_operator.plan.run import needs_cancellation
 
 
 def register(registry: kopf.OperatorRegistry, reconciler: Reconciler, *, with_finalizer: bool) -> None:
-    """Have kopf call the reconciler.
+    """Register the watch and deletion handlers.
 
-    with_finalizer: open runs hold on until their flow is cancelled. Not in a namespaced installation, where a deleted
-    namespace loses our RoleBinding first: the run would then hang for ever.
+    If `with_finalizer` is true, deleting an unfinished FlowRun blocks until its flow is cancelled. Namespaced
+    installations must disable this. Deleting a namespace removes their RoleBinding first, so the finalizer could never
+    be removed.
     """
     for kind, plural in model.PLURALS.items():
         _watch(registry, reconciler, kind, (model.GROUP, model.VERSION, plural))
@@ -28,17 +29,22 @@ def register(registry: kopf.OperatorRegistry, reconciler: Reconciler, *, with_fi
     if with_finalizer:
 
         @kopf.on.delete(
-            model.GROUP, model.VERSION, model.PLURALS[model.FLOW_RUN], id="let-go", registry=registry, when=_holds_on
+            model.GROUP,
+            model.VERSION,
+            model.PLURALS[model.FLOW_RUN],
+            id="let-go",
+            registry=registry,
+            when=_needs_cancellation,
         )
-        async def let_go(body: kopf.Body, **_: Any) -> None:
-            await reconciler.let_go(body)
+        async def finalize(body: kopf.Body, **_: Any) -> None:
+            await reconciler.finalize(body)
 
 
-def _watch(registry: kopf.OperatorRegistry, reconciler: Reconciler, kind: str, place: tuple[str, str, str]) -> None:
-    @kopf.on.event(*place, id="observe", registry=registry)
+def _watch(registry: kopf.OperatorRegistry, reconciler: Reconciler, kind: str, selector: tuple[str, str, str]) -> None:
+    @kopf.on.event(*selector, id="observe", registry=registry)
     async def observe(body: kopf.Body, type: str | None, **_: Any) -> None:
-        reconciler.observed(kind, type, body)
+        reconciler.handle_event(kind, type, body)
 
 
-def _holds_on(body: kopf.Body, **_: Any) -> bool:
-    return holds_on(model.resource(model.FLOW_RUN, body))
+def _needs_cancellation(body: kopf.Body, **_: Any) -> bool:
+    return needs_cancellation(model.resource(model.FLOW_RUN, body))

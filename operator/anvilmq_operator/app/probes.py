@@ -1,4 +1,4 @@
-"""The operator's own HTTP: /healthz, /readyz, /metrics."""
+"""The /healthz, /readyz and /metrics endpoints."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ LAG_FOR_MS: Final = 30_000
 
 
 class Probes:
-    """Serves until stopped. why_unready, why_unhealthy: "" = all is well."""
+    """HTTP server for probes and metrics.
+
+    The `why_unready` and `why_unhealthy` callbacks return a failure message, or an empty string if the check passes.
+    """
 
     def __init__(
         self,
@@ -36,7 +39,7 @@ class Probes:
         self._runner: web.AppRunner | None = None
 
     async def start(self) -> int:
-        """Listen. The port, which matters when any was asked for."""
+        """Start listening and return the bound port."""
         app = web.Application()
         app.router.add_get("/healthz", self._healthz)
         app.router.add_get("/readyz", self._readyz)
@@ -47,23 +50,23 @@ class Probes:
         return int(self._runner.addresses[0][1])
 
     async def stop(self) -> None:
-        """Listen no more. Works unstarted and twice."""
+        """Stop the server if it is running."""
         runner, self._runner = self._runner, None
         if runner is not None:
             await runner.cleanup()
 
     async def _healthz(self, _: web.Request) -> web.Response:
-        return _answer(self.lag.why_unhealthy() or self._why_unhealthy())
+        return _probe_response(self.lag.why_unhealthy() or self._why_unhealthy())
 
     async def _readyz(self, _: web.Request) -> web.Response:
-        return _answer(self._why_unready())
+        return _probe_response(self._why_unready())
 
     async def _metrics(self, _: web.Request) -> web.Response:
         return web.Response(body=self._telemetry.text(), headers={"Content-Type": "text/plain; version=0.0.4"})
 
 
 class Lag:
-    """How late the event loop is: a loop that is late all the time answers nobody in time."""
+    """Monitors event loop lag, so that sustained lag fails the liveness probe."""
 
     def __init__(self, telemetry: Telemetry, clock: Clock) -> None:
         self._telemetry = telemetry
@@ -71,14 +74,14 @@ class Lag:
         self._late_since_ms: float | None = None
 
     async def run(self) -> None:
-        """Measure for ever."""
+        """Measure the lag periodically until cancelled."""
         while True:
             before = self._clock.monotonic_ms()
             await asyncio.sleep(LAG_EVERY_S)
             self.measured(self._clock.monotonic_ms() - before - LAG_EVERY_S * 1_000)
 
     def measured(self, lag_ms: float) -> None:
-        """Take one measurement."""
+        """Record one lag measurement."""
         self._telemetry.event_loop_lag_seconds.set(max(0.0, lag_ms) / 1_000)
         if lag_ms <= LAG_MS:
             self._late_since_ms = None
@@ -86,18 +89,18 @@ class Lag:
             self._late_since_ms = self._clock.monotonic_ms() - lag_ms
 
     def why_unhealthy(self) -> str:
-        """ "" unless the loop has been late for too long."""
+        """Return a failure message if the lag has lasted too long, or an empty string."""
         since = self._late_since_ms
         late = since is not None and self._clock.monotonic_ms() - since >= LAG_FOR_MS
         return "the event loop has been lagging for 30 seconds" if late else ""
 
 
-def _answer(why: str) -> web.Response:
+def _probe_response(why: str) -> web.Response:
     return web.Response(text=f"{why or 'ok'}\n", status=503 if why else 200)
 
 
 def _listener(host: str, port: int) -> socket.socket:
     if ":" in host or (not host and socket.has_dualstack_ipv6()):
-        # [::] serves IPv4 too; asyncio by itself would not, and kubelets ask the pod's IPv4 address.
+        # asyncio binds [::] as IPv6-only, but the kubelet probes the pod's IPv4 address.
         return socket.create_server((host, port), family=socket.AF_INET6, dualstack_ipv6=True)
     return socket.create_server((host, port))

@@ -1,4 +1,4 @@
-"""The program: builds everything, waits for its kinds, watches, and leaves."""
+"""Startup, supervision and shutdown of the operator process."""
 
 from __future__ import annotations
 
@@ -27,17 +27,17 @@ from anvilmq_operator.telemetry import Telemetry, configure_logs
 EXIT_FAILED: Final = 1
 EXIT_SETTINGS: Final = 78
 POLL_S: Final = 2.0
-DEAD_WATCHES: Final = 2
-"""So many and the process is to be started anew."""
+MAX_DEAD_WATCHES: Final = 2
+"""The process exits after this many audits have found a dead watch."""
 
 
-FRAMES: Final = 50_000
-"""The API server takes JSON 10 000 levels deep, a list of objects is read in one, and a copy takes two frames a level."""
+RECURSION_LIMIT: Final = 50_000
+"""The API server accepts JSON nested 10,000 levels deep, and copying it uses two stack frames per level."""
 
 
 def run() -> int:
-    """Run the operator; its exit code."""
-    read_deep_objects()
+    """Run the operator and return its exit code."""
+    raise_recursion_limit()
     try:
         settings = operator_settings.read()
     except SettingsInvalid as invalid:
@@ -48,13 +48,13 @@ def run() -> int:
     return asyncio.run(Program(settings).run())
 
 
-def read_deep_objects() -> None:
-    """Read whatever the API server takes: else one deep object ends the watch of all namespaces, again at each start."""
-    sys.setrecursionlimit(FRAMES)
+def raise_recursion_limit() -> None:
+    """Raise the recursion limit, so that one deeply nested object cannot crash the watch for all namespaces."""
+    sys.setrecursionlimit(RECURSION_LIMIT)
 
 
 class Program:
-    """One operator, from start to end."""
+    """Owns the operator's components and background tasks."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
@@ -74,8 +74,8 @@ class Program:
         )
 
     async def run(self) -> int:
-        """Until SIGTERM, or until it cannot go on; the exit code."""
-        # Imported here: what only reads the settings needs no kopf.
+        """Run until SIGTERM or a fatal error, and return the exit code."""
+        # Deferred so that --help and settings errors do not have to load kopf.
         from anvilmq_operator.app import runtime
 
         self._watch_signals()
@@ -86,36 +86,36 @@ class Program:
             if await self._unless_stopped(self._wait_for_kinds()):
                 background += [
                     self._background("resync", self._reconciler.resync.run()),
-                    self._background("flow poller", self._reconciler.follower.run()),
+                    self._background("flow poller", self._reconciler.poller.run()),
                     self._background("audit", self._audit()),
-                    self._background("watchdog", self._watch_over()),
+                    self._background("watchdog", self._watchdog()),
                 ]
                 await runtime.run(self._settings, self._reconciler, self._stop, self._watching)
         finally:
-            await self._leave(background)
+            await self._shutdown(background)
         self._log.info("operator_stopped", failed=self._failed)
         return EXIT_FAILED if self._failed else 0
 
     def _background(self, name: str, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Work that goes on to the end of the program, which it ends if it fails: half an operator looks like a whole one."""
+        """Start a task that stops the process if it crashes. Otherwise, the operator would still appear healthy."""
 
-        def ended(task: asyncio.Task[None]) -> None:
+        def on_done(task: asyncio.Task[None]) -> None:
             if not task.cancelled() and (error := task.exception()) is not None:
                 self._log.error("background_crashed", work=name, exc_info=error)
                 self._fail(f"{name} has crashed")
 
         task = asyncio.create_task(work)
-        task.add_done_callback(ended)
+        task.add_done_callback(on_done)
         return task
 
     def _watch_signals(self) -> None:
-        """Until kopf does so itself, which is after the kinds are served: that may take as long as it likes."""
+        """Handle signals while waiting for the CRDs, before kopf installs its own handlers."""
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._stop.set)
 
     async def _unless_stopped(self, awaited: Coroutine[Any, Any, None]) -> bool:
-        """Whether it came to its end before the program was to stop. Raises what it raises."""
+        """Await the coroutine and return True, or cancel it and return False if shutdown is requested."""
         task, stopped = asyncio.create_task(awaited), asyncio.create_task(self._stop.wait())
         try:
             await asyncio.wait([task, stopped], return_when=asyncio.FIRST_COMPLETED)
@@ -123,44 +123,43 @@ class Program:
                 task.result()
             return not self._stop.is_set()
         finally:
-            for each in (task, stopped):
-                each.cancel()
+            for item in (task, stopped):
+                item.cancel()
             await asyncio.gather(task, stopped, return_exceptions=True)
 
     async def _endpoint(self, namespace: str) -> Endpoint | None:
         return await observe.endpoint(self._kube, namespace, self._settings.broker_address)
 
     async def _wait_for_kinds(self) -> None:
-        """Until the API server serves every kind, and the Brokers are known."""
-        told: set[str] | None = None
+        """Wait until all CRDs are installed, then load the existing Brokers."""
+        reported: set[str] | None = None
         while True:
             try:
                 missing = await self._missing_kinds()
                 if not missing:
-                    await self._reconciler.listed()
+                    await self._reconciler.load_brokers()
                     return
             except KubeError as error:
                 missing = {str(error)}
-            if missing != told:
+            if missing != reported:
                 self._log.warning("kinds_not_served", missing=sorted(missing))
-                told = missing
+                reported = missing
             await asyncio.sleep(POLL_S)
 
     async def _audit(self) -> None:
         await self._watching.wait()
         await self._reconciler.resync.run_audits()
 
-    async def _watch_over(self) -> None:
-        """End the process for what only a new one can put right."""
+    async def _watchdog(self) -> None:
+        """Stop the process on failures that require a restart."""
         while not self._stop.is_set():
-            if self._reconciler.resync.dead_watches >= DEAD_WATCHES:
+            if self._reconciler.resync.dead_watches >= MAX_DEAD_WATCHES:
                 self._fail("two audits found that a watch had missed changes")
             elif self._reconciler.resync.is_kind_gone and await self._kinds_gone():
                 self._fail("an AnvilMQ CRD was removed from the cluster")
             await asyncio.sleep(POLL_S)
 
     async def _missing_kinds(self) -> set[str]:
-        """Kinds that the API server does not serve. Raises KubeError."""
         return set(model.KINDS) - await self._kube.served_kinds()
 
     async def _kinds_gone(self) -> bool:
@@ -182,7 +181,7 @@ class Program:
     def _why_unhealthy(self) -> str:
         return self._failed
 
-    async def _leave(self, background: list[asyncio.Task[None]]) -> None:
+    async def _shutdown(self, background: list[asyncio.Task[None]]) -> None:
         for task in background:
             task.cancel()
         with contextlib.suppress(asyncio.CancelledError):

@@ -1,4 +1,4 @@
-"""kopf as we run it: its settings, and the way it logs in."""
+"""Configuration and authentication for kopf."""
 
 from __future__ import annotations
 
@@ -19,27 +19,27 @@ from anvilmq_operator.render.names import MANAGED_BY, MANAGER
 from anvilmq_operator.settings import Access, Settings
 
 CONNECTIONS: Final = 40
-"""More than kinds × namespaces: each watch holds one."""
+"""Each watch uses one connection, so this must exceed the number of kinds times the number of namespaces."""
 SAME_TOKEN_S: Final = 5.0
 
 
 class NoDiffBase(kopf.DiffBaseStorage):
-    """Has kopf compare nothing, and leave no note in an object to compare with: that is a write for each edit."""
+    """Disables kopf's last-handled state, which would cost an extra write for every edit."""
 
     def build(self, *, body: kopf.Body, extra_fields: Iterable[Any] | None = None) -> Any:
-        """See kopf."""
+        """Return an empty state so that kopf detects no changes."""
         return {}
 
     def fetch(self, *, body: kopf.Body) -> Any:
-        """See kopf. None would be an object that it has not seen yet."""
+        """Return an empty state. Returning None would mark the object as new."""
         return {}
 
     def store(self, *, body: kopf.Body, patch: Any, essence: Any) -> None:
-        """See kopf."""
+        """Discard the state."""
 
 
 class Backoffs:
-    """Seconds between the tries of one request; with jitter, and anew each time it is gone through."""
+    """Retry delays in seconds for one request. Each iteration draws new jitter."""
 
     def __iter__(self) -> Any:
         return (delay * random.uniform(0.8, 1.2) for delay in (1, 2, 3, 5, 8))
@@ -53,7 +53,7 @@ async def run(settings: Settings, reconciler: Reconciler, stop: asyncio.Event, r
     await kopf.operator(
         registry=registry,
         settings=kopf_settings(settings),
-        # By default it is made of the user's name, which the image's user does not have.
+        # The default identity includes the user name, and the image's UID has none.
         identity=kopf_identity(settings),
         standalone=True,
         clusterwide=settings.is_clusterwide,
@@ -64,41 +64,41 @@ async def run(settings: Settings, reconciler: Reconciler, stop: asyncio.Event, r
 
 
 def kopf_identity(settings: Settings) -> Any:
-    """Who we are among operators; nothing but a name, since we look for no others."""
+    """Return this instance's name. It is informational, because peering is disabled."""
     return settings.pod_name or MANAGER
 
 
 def kopf_settings(settings: Settings) -> kopf.OperatorSettings:
-    """The table of settings; each line is there because of something that was seen to go wrong without it."""
-    made = kopf.OperatorSettings()
-    # Annotations would wake Argo CD at each write, and overflow.
-    made.persistence.progress_storage = kopf.StatusProgressStorage(field="status.kopf.progress")
-    made.persistence.diffbase_storage = NoDiffBase()
-    made.persistence.finalizer = model.FINALIZER
-    # A worker keeps the last event of its object for as long as it idles: at a start that is each object there is.
-    made.queueing.idle_timeout = 0.5
-    # Silent watches are noticed.
-    made.watching.server_timeout = 300
-    made.watching.client_timeout = 310
-    made.watching.connect_timeout = 10
-    made.watching.inactivity_timeout = settings.watch_timeout_seconds
-    made.watching.chunk_size = 500
-    made.watching.label_selectors["apps", "statefulsets"] = f"{MANAGED_BY}={MANAGER}"
-    made.networking.request_timeout = 30
-    made.networking.error_backoffs = Backoffs()
-    made.posting.level = 30
-    made.posting.reporting_component = MANAGER
-    made.posting.reporting_instance = settings.pod_name or MANAGER
-    made.posting.event_name_prefix = f"{MANAGER}-"
-    # No watch on namespaces and resource definitions: a namespaced installation may not have it.
-    made.scanning.disabled = True
-    made.peering.standalone = True
-    made.process.ultimate_exiting_timeout = 25
-    return made
+    """Build the kopf settings."""
+    config = kopf.OperatorSettings()
+    # Storing progress in annotations would trigger Argo CD on every write and could exceed the size limit.
+    config.persistence.progress_storage = kopf.StatusProgressStorage(field="status.kopf.progress")
+    config.persistence.diffbase_storage = NoDiffBase()
+    config.persistence.finalizer = model.FINALIZER
+    # An idle worker keeps its object's last event in memory, and at startup there is one worker per object.
+    config.queueing.idle_timeout = 0.5
+    # These timeouts detect watch connections that have silently died.
+    config.watching.server_timeout = 300
+    config.watching.client_timeout = 310
+    config.watching.connect_timeout = 10
+    config.watching.inactivity_timeout = settings.watch_timeout_seconds
+    config.watching.chunk_size = 500
+    config.watching.label_selectors["apps", "statefulsets"] = f"{MANAGED_BY}={MANAGER}"
+    config.networking.request_timeout = 30
+    config.networking.error_backoffs = Backoffs()
+    config.posting.level = 30
+    config.posting.reporting_component = MANAGER
+    config.posting.reporting_instance = settings.pod_name or MANAGER
+    config.posting.event_name_prefix = f"{MANAGER}-"
+    # A namespaced installation is not allowed to watch namespaces or CRDs.
+    config.scanning.disabled = True
+    config.peering.standalone = True
+    config.process.ultimate_exiting_timeout = 25
+    return config
 
 
 class _Login:
-    """Reads the token when kopf asks, at first and at each 401."""
+    """Reads the service account token at startup and after each 401 response."""
 
     def __init__(self, access: Access) -> None:
         self._access = access
@@ -110,7 +110,7 @@ class _Login:
     async def _login(self, **_: Any) -> kopf.AiohttpSession:
         token = self._access.token_file.read_text(encoding="utf-8").strip()
         before, at = self._last
-        # The same token again would be refused again, and kopf would end the process: wait for a new file.
+        # kopf exits if the same token is rejected again, so wait for the kubelet to renew it.
         if token == before and time.monotonic() - at < SAME_TOKEN_S:
             raise kopf.TemporaryError("the service account token was rejected and has not been renewed yet", delay=2)
         self._last = (token, time.monotonic())

@@ -1,6 +1,6 @@
-"""Events about objects: hints for people, posted once for each change of state, and never so many that they are a load.
+"""Rate-limited posting of Kubernetes Events.
 
-What an event says stands in a status and in the log too, so one that cannot be posted, or is one too many, is dropped.
+Events repeat information from the status and the log, so they are dropped if they fail or exceed the rate limit.
 """
 
 from __future__ import annotations
@@ -17,24 +17,23 @@ from anvilmq_operator.render.names import MANAGER
 
 BURST: Final = 100
 PER_S: Final = 5.0
-"""So many events at once, and so many a second in the long run. Five thousand definitions that are applied together
-would otherwise wait for as many events."""
+"""Token bucket limits. Without them, applying thousands of resources would wait for thousands of Event writes."""
 
 
 class Events:
-    """Posts events in the name of one operator. pod: where it runs."""
+    """Posts Events with `pod` as the reporting instance."""
 
     def __init__(self, kube: Kube, clock: Clock, pod: str) -> None:
         self._kube = kube
         self._clock = clock
         self._pod = pod
         self._log = structlog.get_logger("anvilmq.operator")
-        self._left = float(BURST)
+        self._tokens = float(BURST)
         self._filled_ms = clock.monotonic_ms()
 
     async def post(self, resource: model.Resource, reason: str, message: str, *, warning: bool = False) -> None:
-        """Post one about an object."""
-        if not self._take():
+        """Post an Event about the resource, unless the rate limit is exceeded."""
+        if not self._take_token():
             return
         key, now = resource.key, conditions.rfc3339(self._clock.wall_ms())
         manifest = {
@@ -61,15 +60,15 @@ class Events:
         try:
             await self._kube.create("Event", manifest)
         except KubeError as error:
-            if error.is_ending:
+            if error.is_namespace_terminating:
                 return
             self._log.info("event_not_posted", kind=key.kind, namespace=key.namespace, name=key.name, code=error.code)
 
-    def _take(self) -> bool:
+    def _take_token(self) -> bool:
         now = self._clock.monotonic_ms()
-        self._left = min(float(BURST), self._left + (now - self._filled_ms) / 1_000 * PER_S)
+        self._tokens = min(float(BURST), self._tokens + (now - self._filled_ms) / 1_000 * PER_S)
         self._filled_ms = now
-        if self._left < 1:
+        if self._tokens < 1:
             return False
-        self._left -= 1
+        self._tokens -= 1
         return True

@@ -1,8 +1,7 @@
-"""The only user of the Kubernetes client: typed failures, timeouts, two lanes, threads of its own.
+"""Async wrapper around the blocking Kubernetes client. Objects are plain JSON values.
 
-Objects go in and come out as plain JSON values. The client blocks, so each call runs in one of 13 threads, and holds a
-place in its lane: 10 for definitions and runs, 3 for Brokers and for the loop, which must not wait behind thousands of
-definitions.
+Requests run in a thread pool that is divided into two lanes. The bulk lane serves definitions and FlowRuns. The broker
+lane is reserved for Brokers and resyncs, so that they never queue behind thousands of definitions.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from anvilmq_operator.settings import Access
 from anvilmq_operator.telemetry import Telemetry
 
 TIMEOUT_S: Final = (5, 20)
-"""To connect, and to read."""
+"""Connect and read timeouts."""
 BULK_LANE: Final = 10
 BROKER_LANE: Final = 3
 PAGE: Final = 500
@@ -47,12 +46,12 @@ _TABLE: Final[Mapping[str, tuple[str, str, str]]] = {
     "Namespace": ("", "v1", "namespaces"),
     "Event": ("", "v1", "events"),
 }
-"""Kind → group, version, plural: all that the operator ever touches, so nothing has to be discovered."""
+"""Group, version and plural name of each kind that the operator uses."""
 
 
 @contextlib.contextmanager
 def broker_lane() -> Iterator[None]:
-    """Calls in the block do not wait behind those of definitions."""
+    """Send the requests in this block through the reserved broker lane."""
     token = _LANE.set("broker")
     try:
         yield
@@ -61,44 +60,49 @@ def broker_lane() -> Iterator[None]:
 
 
 class Kube:
-    """Requests to one API server. Every method raises KubeError."""
+    """Kubernetes API client. Failed requests raise KubeError."""
 
     def __init__(self, access: Access, telemetry: Telemetry) -> None:
         self._telemetry = telemetry
         self._api = ApiClient(_configuration(access))
-        # Nothing is looked up: the table says where everything is.
+        # API discovery is unnecessary because the resource paths are fixed.
         self._client: Any = _untyped(DynamicClient)(self._api, discoverer=lambda *_: None)
         self._resources = {kind: _resource(kind, self._client) for kind in _TABLE}
         self._executor = ThreadPoolExecutor(BULK_LANE + BROKER_LANE, thread_name_prefix="kube")
         self._lanes = {"bulk": asyncio.Semaphore(BULK_LANE), "broker": asyncio.Semaphore(BROKER_LANE)}
 
     async def find(self, kind: str, namespace: str, name: str) -> dict[str, Any] | None:
-        """The object as it is now; None when there is none."""
+        """Return the object, or None if it does not exist."""
         try:
             return await self._call("get", self._resources[kind], name=name, namespace=namespace)
         except KubeError as error:
-            if error.is_absent:
+            if error.is_not_found:
                 return None
             raise
 
     async def list(
         self, kind: str, namespace: str | None, *, metadata_only: bool = False
     ) -> AsyncIterator[dict[str, Any]]:
-        """Every object of the kind, a page at a time. namespace: None = of the cluster."""
-        resource, more = self._resources[kind], ""
+        """Yield all objects of a kind, following pagination. A namespace of None lists the whole cluster."""
+        resource, continuation = self._resources[kind], ""
         headers = {"Accept": _METADATA_ONLY} if metadata_only else {}
         while True:
             page = await self._call(
-                "get", resource, namespace=namespace, limit=PAGE, _continue=more or None, header_params=dict(headers)
+                "get",
+                resource,
+                namespace=namespace,
+                limit=PAGE,
+                _continue=continuation or None,
+                header_params=dict(headers),
             )
             for item in page.get("items") or ():
                 yield item
-            more = (page.get("metadata") or {}).get("continue", "")
-            if not more:
+            continuation = (page.get("metadata") or {}).get("continue", "")
+            if not continuation:
                 return
 
     async def create(self, kind: str, manifest: Mapping[str, Any]) -> dict[str, Any]:
-        """POST: fails with a conflict when there is one of that name."""
+        """Create the object. Fails with a conflict if it already exists."""
         namespace = manifest["metadata"]["namespace"]
         return await self._call(
             "create",
@@ -110,7 +114,7 @@ class Kube:
         )
 
     async def apply(self, manifest: Mapping[str, Any]) -> dict[str, Any]:
-        """Server-side apply: what we render is ours, whoever had it; a field that we leave out goes if it was ours."""
+        """Apply the manifest server-side, taking ownership of any conflicting fields."""
         meta = manifest["metadata"]
         return await self._call(
             "server_side_apply",
@@ -124,7 +128,7 @@ class Kube:
         )
 
     async def apply_status(self, resource: model.Resource, status: Mapping[str, Any]) -> dict[str, Any]:
-        """Write the whole status of that very object: a namesake answers with a conflict."""
+        """Replace the resource's status. Fails with a conflict if the resource was recreated with a new UID."""
         key = resource.key
         body = {
             "apiVersion": model.API_VERSION,
@@ -143,7 +147,7 @@ class Kube:
         )
 
     async def patch(self, kind: str, namespace: str, name: str, patch: Mapping[str, Any]) -> dict[str, Any]:
-        """Merge patch. With a resourceVersion in it, it fails with a conflict when the object has changed."""
+        """Apply a merge patch. Fails with a conflict if the patch contains an outdated resourceVersion."""
         return await self._call(
             "patch",
             self._resources[kind],
@@ -155,33 +159,30 @@ class Kube:
         )
 
     async def delete(self, kind: str, namespace: str, name: str, uid: str, *, orphan: bool = False) -> None:
-        """Delete that very object; one that is gone, or another of that name, is no error.
-
-        orphan: what it owns stays, without an owner.
-        """
+        """Delete the object if it still exists with this UID. If `orphan` is true, keep its dependents."""
         body: dict[str, Any] = {"preconditions": {"uid": uid}, "apiVersion": "v1", "kind": "DeleteOptions"}
         if orphan:
             body["propagationPolicy"] = "Orphan"
         try:
             await self._call("delete", self._resources[kind], name=name, namespace=namespace, body=body)
         except KubeError as error:
-            if not (error.is_absent or error.is_conflict):
+            if not (error.is_not_found or error.is_conflict):
                 raise
 
     async def served_kinds(self) -> set[str]:
-        """Which of our kinds the API server knows."""
+        """Return the AnvilMQ kinds whose CRDs are installed."""
         try:
-            found = await self._run(
+            response = await self._run(
                 "get", lambda: self._client.request("get", f"/apis/{model.API_VERSION}", **_OPTIONS)
             )
         except KubeError as error:
-            if error.is_absent:
+            if error.is_not_found:
                 return set()
             raise
-        return {each["kind"] for each in found.get("resources") or ()}
+        return {item["kind"] for item in response.get("resources") or ()}
 
     async def close(self) -> None:
-        """Give the threads and connections back."""
+        """Release the threads and connections."""
         self._executor.shutdown(wait=False, cancel_futures=True)
         self._api.rest_client.pool_manager.clear()
 
@@ -191,12 +192,12 @@ class Kube:
 
     async def _run(self, verb: str, call: Callable[[], Any]) -> dict[str, Any]:
         def blocking() -> dict[str, Any]:
-            # Reading all of it gives the connection back to the pool; else every call costs a new one.
+            # Reading the whole body returns the connection to the pool for reuse.
             return _decoded(call().data)
 
         async with self._lanes[_LANE.get()]:
             try:
-                found = await asyncio.get_running_loop().run_in_executor(self._executor, blocking)
+                response = await asyncio.get_running_loop().run_in_executor(self._executor, blocking)
             except ApiException as error:
                 self._telemetry.api_requests.labels(verb, str(error.status or 0)).inc()
                 raise _failure(error) from None
@@ -204,7 +205,7 @@ class Kube:
                 self._telemetry.api_requests.labels(verb, "0").inc()
                 raise KubeError(0, type(error).__name__, str(error)) from None
         self._telemetry.api_requests.labels(verb, "200").inc()
-        return found
+        return response
 
 
 _OPTIONS: Final[dict[str, Any]] = {"_request_timeout": TIMEOUT_S, "serialize": False}
@@ -214,12 +215,12 @@ def _configuration(access: Access) -> Configuration:
     configuration = Configuration(host=access.server)
     if access.server.startswith("https:"):
         configuration.ssl_ca_cert = str(access.ca_file)
-    # A write that is repeated unseen may land twice, and three more tries of 20 s each would block a lane.
+    # Automatic retries could duplicate a write, and would occupy a lane for several timeouts.
     configuration.retries = 0
     configuration.connection_pool_maxsize = BULK_LANE + BROKER_LANE
 
     def read_token(into: Configuration) -> None:
-        # It is renewed in its file every hour or so; reading it is cheaper than being refused.
+        # The kubelet renews the token about hourly. Reading it for every request is cheaper than handling a 401.
         with contextlib.suppress(OSError):
             into.api_key["BearerToken"] = access.token_file.read_text(encoding="utf-8").strip()
 
@@ -243,7 +244,7 @@ def _resource(kind: str, client: Any) -> Any:
 
 
 def _status_of(resource: Any, name: str) -> Any:
-    """The subresource of that object, as a resource whose only name is `status`."""
+    """Address an object's status subresource as if it were an object named `status`."""
     return _untyped(Resource)(
         prefix=resource.prefix,
         group=resource.group,
@@ -256,25 +257,25 @@ def _status_of(resource: Any, name: str) -> Any:
 
 
 def _untyped(function: Any) -> Any:
-    """What has no types, as something that may be called."""
+    """Let mypy accept a call to an unannotated function."""
     return function
 
 
 def _decoded(data: bytes) -> dict[str, Any]:
-    found = json.loads(data) if data else {}
-    return found if isinstance(found, dict) else {}
+    response = json.loads(data) if data else {}
+    return response if isinstance(response, dict) else {}
 
 
 def _failure(error: ApiException) -> KubeError:
     try:
-        said = json.loads(error.body or "{}")
+        status = json.loads(error.body or "{}")
     except ValueError:
-        said = {}
-    said = said if isinstance(said, dict) else {}
-    causes = (said.get("details") or {}).get("causes") or ()
+        status = {}
+    status = status if isinstance(status, dict) else {}
+    causes = (status.get("details") or {}).get("causes") or ()
     return KubeError(
         error.status or 0,
-        said.get("reason") or error.reason or "",
-        said.get("message") or str(error.body or ""),
-        [str(each.get("reason", "")) for each in causes],
+        status.get("reason") or error.reason or "",
+        status.get("message") or str(error.body or ""),
+        [str(item.get("reason", "")) for item in causes],
     )

@@ -1,4 +1,4 @@
-"""Live reads: what is there now."""
+"""Uncached reads from the API server. All functions can raise KubeError."""
 
 from __future__ import annotations
 
@@ -14,25 +14,25 @@ from anvilmq_operator.render import tokens as t
 
 
 async def resource(kube: Kube, key: model.Key) -> model.Resource | None:
-    """A custom resource as it is now; None when there is none. Raises KubeError."""
+    """Read a custom resource, or return None if it does not exist."""
     body = await kube.find(key.kind, key.namespace, key.name)
     return None if body is None else model.resource(key.kind, body)
 
 
-async def namespace_lives(kube: Kube, namespace: str) -> bool:
-    """Whether the namespace is there and is not being removed. Raises KubeError."""
-    found = await kube.find("Namespace", "", namespace)
-    return found is not None and "deletionTimestamp" not in found["metadata"]
+async def namespace_is_active(kube: Kube, namespace: str) -> bool:
+    """Return whether the namespace exists and is not terminating."""
+    live_state = await kube.find("Namespace", "", namespace)
+    return live_state is not None and "deletionTimestamp" not in live_state["metadata"]
 
 
 async def broker(kube: Kube, resource: model.Resource) -> Observed:
-    """A Broker with everything that is there of it. Raises KubeError."""
+    """Read the Kubernetes objects that belong to a Broker."""
     namespace = resource.key.namespace
-    *found, claim = await asyncio.gather(
+    *live_state, claim = await asyncio.gather(
         *(kube.find(kind, namespace, name) for kind, name in REFS),
         kube.find("PersistentVolumeClaim", namespace, n.CLAIM),
     )
-    objects = {ref: live for ref, live in zip(REFS, found, strict=True) if live is not None}
+    objects = {ref: live for ref, live in zip(REFS, live_state, strict=True) if live is not None}
     for (kind, _), live in objects.items():
         live.setdefault("kind", kind)
     stateful_set = objects.get(("StatefulSet", n.NAME))
@@ -45,8 +45,8 @@ async def broker(kube: Kube, resource: model.Resource) -> Observed:
 
 
 async def endpoint(kube: Kube, namespace: str, address: str) -> Endpoint | None:
-    """Where the namespace's broker is and the token for it; None when its Secret is not there. Raises KubeError."""
-    # Every definition of the namespace waits for this: it must not wait behind them.
+    """Read the broker's connection details, or return None if its admin Secret does not exist."""
+    # All definitions in the namespace depend on this read, so it must not queue behind them.
     with broker_lane():
         admin = await kube.find("Secret", namespace, n.ADMIN)
         if admin is None:

@@ -1,7 +1,4 @@
-"""The only caller of brokers: one channel each, opened at the first call, through `anvilmq.admin`.
-
-Failures are those of `anvilmq.errors`. Nothing is repeated here.
-"""
+"""gRPC connections to the brokers. Failed calls raise exceptions from `anvilmq.errors` and are not retried."""
 
 from __future__ import annotations
 
@@ -26,7 +23,7 @@ T = TypeVar("T")
 
 
 class Endpoint(msgspec.Struct, frozen=True):
-    """Where a broker is, and who we are there. ca: PEM of the only authority to trust; "" = those of the system."""
+    """Connection details for a broker. `ca` is the PEM certificate to trust, or empty to use the system roots."""
 
     address: str
     token: str
@@ -38,18 +35,18 @@ class Endpoint(msgspec.Struct, frozen=True):
 
 
 class Connect(Protocol):
-    """Opens the way to a broker, without a call."""
+    """Factory for broker transports."""
 
     def __call__(self, endpoint: Endpoint) -> Transport:
-        """The transport; closed by the caller."""
+        """Return a new transport, which the caller must close."""
 
 
 Load = Callable[[str], Awaitable[Endpoint | None]]
-"""Namespace → its broker's endpoint, None when its Secret is not there (yet)."""
+"""Looks up the broker endpoint for a namespace. Returns None if its Secret does not exist."""
 
 
 class Brokers:
-    """The brokers of all namespaces. `load` is asked for an endpoint when none is known or the known one is refused."""
+    """Keeps one lazily opened channel per namespace. Reloads the endpoint when its token is rejected."""
 
     def __init__(self, connect: Connect, load: Load, telemetry: Telemetry) -> None:
         self._connect = connect
@@ -59,22 +56,22 @@ class Brokers:
         self._opening: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     async def call(self, namespace: str, method: str, use: Callable[[Admin], Awaitable[T]]) -> T:
-        """The answer of one call. method: its name, for the metrics."""
+        """Call `use` with the namespace's client and return the result. `method` is the metric label."""
         try:
-            answer = await use(await self._admin(namespace))
+            response = await use(await self._admin(namespace))
         except errors.Unauthenticated:
             self._count(method, "unauthenticated")
-            # The token was changed behind us: the next call reads it anew.
+            # The token may have changed. Drop the channel so that the next call reads it again.
             await self.forget(namespace)
             raise
         except errors.AnvilError as error:
             self._count(method, type(error).__name__.lower())
             raise
         self._count(method, "ok")
-        return answer
+        return response
 
     async def accepts(self, namespace: str, token: str) -> bool:
-        """Whether the namespace's broker takes that token by now."""
+        """Return whether the namespace's broker currently accepts the token."""
         known = await self._load(namespace)
         if known is None:
             return False
@@ -87,20 +84,20 @@ class Brokers:
             await transport.close()
         return True
 
-    async def look_again(self, namespace: str) -> None:
-        """For a broker that does not answer: TLS or its authority may have changed behind the open channel.
+    async def refresh_endpoint(self, namespace: str) -> None:
+        """Drop the channel if the endpoint has changed.
 
-        Such a channel would try for ever, and no error tells it from one whose broker is away.
+        A channel with outdated TLS settings retries forever, and its errors look the same as a broker outage.
         """
         known = self._open.get(namespace)
         if known is not None and await self._load(namespace) != known[0]:
             await self.forget(namespace)
 
     async def forget(self, namespace: str) -> None:
-        """Close the channel: the Broker is gone, or its endpoint or token has changed."""
-        found = self._open.pop(namespace, None)
-        if found is not None:
-            await found[1].close()
+        """Close the namespace's channel, if there is one."""
+        connection = self._open.pop(namespace, None)
+        if connection is not None:
+            await connection[1].close()
 
     async def close(self) -> None:
         """Close every channel."""
@@ -109,26 +106,26 @@ class Brokers:
 
     async def _admin(self, namespace: str) -> Admin:
         async with self._opening[namespace]:
-            found = self._open.get(namespace)
-            if found is None:
+            connection = self._open.get(namespace)
+            if connection is None:
                 endpoint = await self._load(namespace)
                 if endpoint is None:
                     raise errors.Unavailable("Secret anvilmq-admin does not exist yet", outcome="not_sent")
-                found = self._open[namespace] = (endpoint, self._connect(endpoint))
-        return Admin(found[1], timeout_s=DEADLINE_S)
+                connection = self._open[namespace] = (endpoint, self._connect(endpoint))
+        return Admin(connection[1], timeout_s=DEADLINE_S)
 
     def _count(self, method: str, code: str) -> None:
         self._telemetry.broker_rpc.labels(method, code).inc()
 
 
 class GrpcConnect:
-    """Connect over gRPC. Certificates of brokers are kept in a folder that goes with this."""
+    """Opens gRPC channels, and keeps their CA certificates in a temporary directory."""
 
     def __init__(self) -> None:
-        self._folder = tempfile.TemporaryDirectory(prefix="anvilmq-operator-")
+        self._directory = tempfile.TemporaryDirectory(prefix="anvilmq-operator-")
 
     def __call__(self, endpoint: Endpoint) -> Transport:
-        """See Connect."""
+        """Return a new channel to the endpoint."""
         from anvilmq._transport.channel import Channel
 
         return Channel(
@@ -141,11 +138,11 @@ class GrpcConnect:
         )
 
     def close(self) -> None:
-        """Remove the folder."""
-        self._folder.cleanup()
+        """Delete the temporary certificate directory."""
+        self._directory.cleanup()
 
     def _ca_file(self, ca: str) -> Path:
-        path = Path(self._folder.name) / f"{hashlib.sha256(ca.encode()).hexdigest()}.crt"
+        path = Path(self._directory.name) / f"{hashlib.sha256(ca.encode()).hexdigest()}.crt"
         if not path.exists():
             path.write_text(ca, encoding="utf-8")
         return path

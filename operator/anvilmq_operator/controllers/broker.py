@@ -1,4 +1,4 @@
-"""Broker: read what is there of it, let the plan decide, act, and say how it stands."""
+"""Controller for Broker resources."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from anvilmq_operator.errors import KubeError
 from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.plan import broker as plan
 from anvilmq_operator.plan import broker_status, definition, drift, pods, view
-from anvilmq_operator.plan.broker_status import Facts
+from anvilmq_operator.plan.broker_status import Outcome
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.plan.view import BrokerState
 from anvilmq_operator.reasons import Condition, Reason
@@ -24,64 +24,64 @@ from anvilmq_operator.render import names as n
 from anvilmq_operator.render import tokens as t
 from anvilmq_proto.v1 import system_service_pb2
 
-PASSES: Final = 3
-"""Observe and act at most so often in one reconciliation; what is left then comes with the next event."""
-REMOVED_S: Final = 2.0
-"""Until the garbage collector may be done."""
-_NO_GROWTH: Final = (
+MAX_PASSES: Final = 3
+"""Maximum number of observe-and-apply passes per reconciliation. Remaining work is left for the next one."""
+DELETION_RECHECK_S: Final = 2.0
+"""Initial delay before checking whether the garbage collector has removed old objects."""
+_EXPANSION_UNSUPPORTED: Final = (
     "the storage class does not allow volume expansion; enable it, then edit the Broker or wait up to an hour"
 )
 
 
 async def reconcile(ctx: Context, key: model.Key) -> None:
-    """Make a Broker real. Raises KubeError, AnvilError."""
+    """Create or update the Broker's objects and write its status. Raises KubeError or AnvilError."""
     with kube.broker_lane():
-        found = await observe.resource(ctx.kube, key)
-        if found is None:
-            await disappeared(ctx, key.namespace)
+        resource = await observe.resource(ctx.kube, key)
+        if resource is None:
+            await handle_deleted(ctx, key.namespace)
             return
-        ctx.see(found)
-        if found.deleting or not await observe.namespace_lives(ctx.kube, key.namespace):
+        ctx.remember(resource)
+        if resource.deleting or not await observe.namespace_is_active(ctx.kube, key.namespace):
             return
-        if found.is_paused:
-            await _write(ctx, found, view.paused_status(found, ctx.clock.wall_ms()))
+        if resource.is_paused:
+            await _write(ctx, resource, view.paused_status(resource, ctx.clock.wall_ms()))
             return
         try:
-            spec = model.parse(found.spec, model.BrokerSpec)
+            spec = model.parse(resource.spec, model.BrokerSpec)
         except model.Malformed as error:
             verdict = Verdict(Reason.INVALID_SPEC, str(error))
-            await _write(ctx, found, broker_status.stalled(found, verdict, ctx.clock.wall_ms()))
+            await _write(ctx, resource, broker_status.stalled(resource, verdict, ctx.clock.wall_ms()))
             return
         settings = ctx.settings
         broker = model.effective(
             spec, settings.broker_defaults, settings.broker_image, settings.manager.partition("/")[0]
         )
-        await _Pass(ctx, found, broker).run()
+        await _Reconciliation(ctx, resource, broker).run()
 
 
-async def disappeared(ctx: Context, namespace: str) -> None:
-    """There is no Broker any more: what is left of definitions brings one back, while the namespace lives."""
+async def handle_deleted(ctx: Context, namespace: str) -> None:
+    """Clear a deleted Broker's cached state, and schedule a replacement if other resources still need one."""
     ctx.registry.forget_broker(namespace)
-    ctx.growth_refused.pop(namespace, None)
-    ctx.looks.forget(namespace)
+    ctx.expansion_rejected.pop(namespace, None)
+    ctx.broker_backoff.forget(namespace)
     await ctx.brokers.forget(namespace)
     if ctx.registry.wants_broker(namespace):
         ctx.needs_broker(namespace)
 
 
 async def ensure(ctx: Context, namespace: str) -> None:
-    """After the grace: a Broker for a namespace that has none and needs one. Raises KubeError."""
+    """Create a default Broker if the namespace still needs one. Raises KubeError."""
     if not ctx.registry.wants_broker(namespace):
         return
     with kube.broker_lane():
-        if not await observe.namespace_lives(ctx.kube, namespace):
+        if not await observe.namespace_is_active(ctx.kube, namespace):
             return
-        found = await observe.resource(ctx.kube, broker_key(namespace))
-        if found is not None:
-            ctx.see(found)
+        resource = await observe.resource(ctx.kube, broker_key(namespace))
+        if resource is not None:
+            ctx.remember(resource)
             return
         try:
-            # No spec and no server-side apply: the user's own apply must find nothing that is ours.
+            # Create it without a spec, so that a user's later server-side apply has no field conflicts.
             await ctx.kube.create(model.BROKER, _implicit(namespace))
         except KubeError as error:
             if not error.is_conflict:
@@ -102,8 +102,8 @@ async def _write(ctx: Context, resource: model.Resource, status: dict[str, Any])
         await ctx.write_status(resource, status)
 
 
-class _Pass:
-    """One reconciliation of one Broker: what it has found out so far."""
+class _Reconciliation:
+    """State for a single reconciliation of a Broker."""
 
     def __init__(self, ctx: Context, resource: model.Resource, broker: EffectiveBroker) -> None:
         self._ctx = ctx
@@ -112,52 +112,52 @@ class _Pass:
         self._namespace = resource.key.namespace
         self._stalled: Verdict | None = None
         self._rotating = False
-        # Drawn once, so that every pass of this reconciliation means the same tokens.
-        self._fresh = t.Fresh(secrets.token_urlsafe(32), secrets.token_urlsafe(32))
+        # Generate the tokens once, so that all passes use the same ones.
+        self._fresh = t.NewTokens(secrets.token_urlsafe(32), secrets.token_urlsafe(32))
 
     async def run(self) -> None:
         observed, acted = None, False
-        for _ in range(PASSES):
+        for _ in range(MAX_PASSES):
             observed = await observe.broker(self._ctx.kube, self._resource)
-            if (taken := plan.blocked(observed)) is not None:
-                await self._blocked(taken)
+            if (blocker := plan.blocked(observed)) is not None:
+                await self._blocked(blocker)
                 return
             acted = await self._act(observed)
             if not acted:
                 break
         assert observed is not None
-        self._judge(observed)
-        version = await self._ask(observed) if observed.serves else ""
-        facts = Facts(version, acted, self._stalled, self._rotating)
+        self._detect_stall(observed)
+        version = await self._fetch_version(observed) if observed.serves else ""
+        outcome = Outcome(version, acted, self._stalled, self._rotating)
         now = self._ctx.clock.wall_ms()
-        await self._finish(observed, broker_status.status(observed, self._broker, facts, now), facts)
+        await self._finish(observed, broker_status.status(observed, self._broker, outcome, now), outcome)
 
     async def _act(self, observed: plan.Observed) -> bool:
-        """Do what the plan says. Whether anything was done."""
+        """Execute the planned actions and return whether another pass is needed."""
         tokens = await self._tokens(observed)
-        before = self._ctx.growth_refused.get(self._namespace)
+        before = self._ctx.expansion_rejected.get(self._namespace)
         now = self._ctx.clock.monotonic_ms()
-        refused = before is not None and before.holds(self._resource, now)
-        actions = plan.decide(observed, self._broker, tokens, growth_refused=refused)
-        if refused:
-            self._stalled = Verdict(Reason.EXPANSION_REFUSED, _NO_GROWTH)
+        rejected = before is not None and before.is_active(self._resource, now)
+        actions = plan.decide(observed, self._broker, tokens, expansion_rejected=rejected)
+        if rejected:
+            self._stalled = Verdict(Reason.EXPANSION_REFUSED, _EXPANSION_UNSUPPORTED)
         for action in actions:
-            self._ctx.log.info("broker_action", namespace=self._namespace, action=_word(action))
+            self._ctx.log.info("broker_action", namespace=self._namespace, action=_describe(action))
             try:
-                await self._do(action)
+                await self._execute(action)
             except KubeError as error:
                 verdict = _verdict(action, error)
                 if verdict is None:
                     raise
                 self._stalled = verdict
                 if verdict.reason is Reason.EXPANSION_REFUSED:
-                    again = plan.GrowthRefused.again(self._resource, before, now)
-                    self._ctx.growth_refused[self._namespace] = again
+                    again = plan.ExpansionBackoff.again(self._resource, before, now)
+                    self._ctx.expansion_rejected[self._namespace] = again
                     return True
                 return False
         return bool(actions)
 
-    async def _do(self, action: plan.Action) -> None:
+    async def _execute(self, action: plan.Action) -> None:
         api = self._ctx.kube
         match action:
             case plan.Apply(manifest):
@@ -173,7 +173,7 @@ class _Pass:
                 self._resource = msgspec.structs.replace(self._resource, labels=labels)
 
     async def _tokens(self, observed: plan.Observed) -> t.Tokens:
-        """The tokens to be; a rotation is finished once the broker takes the new ones."""
+        """Compute the desired tokens, completing a rotation once the broker accepts the new ones."""
         admin = observed.objects.get(("Secret", n.ADMIN))
         binding = observed.objects.get(("Secret", n.BINDING))
         rotation = self._resource.annotations.get(model.ROTATE, "")
@@ -181,17 +181,17 @@ class _Pass:
         if (
             tokens.is_rotating
             and observed.serves
-            # The mounted file follows the Secret only after a minute or so: who gave the new token out at once would
-            # lock everybody out until then.
+            # A mounted Secret takes about a minute to update. Publishing the new token before then would lock out
+            # clients.
             and await self._ctx.brokers.accepts(self._namespace, tokens.next_binding)
         ):
-            tokens = tokens.given_out()
+            tokens = tokens.published()
             await self._ctx.brokers.forget(self._namespace)
         self._rotating = tokens.is_rotating
         return tokens
 
-    def _judge(self, observed: plan.Observed) -> None:
-        """What only an edit would help, besides what was refused."""
+    def _detect_stall(self, observed: plan.Observed) -> None:
+        """Detect storage mismatches and startup failures that require the user to edit the Broker."""
         if self._stalled is not None:
             return
         if difference := plan.mismatch(observed, self._broker):
@@ -199,12 +199,12 @@ class _Pass:
                 Reason.STORAGE_CLASS_MISMATCH, f"{difference}; an existing volume cannot be changed, so update the spec"
             )
             return
-        reason, said = pods.last_words(observed.pod)
+        reason, message = pods.termination_reason(observed.pod)
         if reason is not None and not pods.is_stuck(observed.pod, observed.stateful_set):
-            self._stalled = Verdict(reason, said)
+            self._stalled = Verdict(reason, message)
 
-    async def _ask(self, observed: plan.Observed) -> str:
-        """The broker's version; "" when it does not answer, which the next look may change."""
+    async def _fetch_version(self, observed: plan.Observed) -> str:
+        """Record the broker's features and return its version, or an empty string if it does not respond."""
         request = system_service_pb2.GetServerInfoRequest()
         try:
             info = await self._ctx.brokers.call(
@@ -212,52 +212,52 @@ class _Pass:
             )
         except errors.AnvilError as error:
             self._ctx.log.info("broker_silent", namespace=self._namespace, error=str(error))
-            await self._ctx.brokers.look_again(self._namespace)
+            await self._ctx.brokers.refresh_endpoint(self._namespace)
             return ""
         self._ctx.registry.features[self._namespace] = frozenset(info.features)
         return str(info.version)
 
-    async def _blocked(self, taken: plan.Blocked) -> None:
+    async def _blocked(self, blocker: plan.Blocked) -> None:
         now = self._ctx.clock.wall_ms()
-        if taken.conflict:
-            verdict = Verdict(Reason.NAME_CONFLICT, taken.message)
+        if blocker.conflict:
+            verdict = Verdict(Reason.NAME_CONFLICT, blocker.message)
             await _write(self._ctx, self._resource, broker_status.stalled(self._resource, verdict, now))
             return
-        self._look_again(REMOVED_S)
-        # A StatefulSet that is being made anew for a bigger volume leaves its pod at work.
+        self._requeue_with_backoff(DELETION_RECHECK_S)
+        # The pod keeps serving while its StatefulSet is recreated for a volume expansion.
         if view.broker_view(self._resource, None).state is not BrokerState.READY:
-            await _write(self._ctx, self._resource, broker_status.provisioning(self._resource, taken.message, now))
+            await _write(self._ctx, self._resource, broker_status.provisioning(self._resource, blocker.message, now))
 
-    async def _finish(self, observed: plan.Observed, status: dict[str, Any], facts: Facts) -> None:
+    async def _finish(self, observed: plan.Observed, status: dict[str, Any], outcome: Outcome) -> None:
         await _write(self._ctx, self._resource, status)
         before = self._resource.status
         if _capacity(status) and _capacity(before) and _grown(before, status):
             await self._ctx.events.post(self._resource, "Resized", f"the volume was expanded to {_capacity(status)}")
-        if facts.acted or (observed.serves and not facts.version):
-            # Not at one pace for ever: an admission rule that changes what we apply would have us write all day.
-            self._look_again(self._ctx.settings.poll_seconds)
+        if outcome.acted or (observed.serves and not outcome.version):
+            # Back off, because a mutating admission webhook could otherwise cause a constant stream of writes.
+            self._requeue_with_backoff(self._ctx.settings.poll_seconds)
             return
-        self._ctx.looks.forget(self._namespace)
-        if facts.rotating:
+        self._ctx.broker_backoff.forget(self._namespace)
+        if outcome.rotating:
             self._ctx.queue.add(self._resource.key, self._ctx.settings.poll_seconds)
         elif conditions.reason_of(status, Condition.READY) == Reason.PROVISIONING:
             self._ctx.queue.add(self._resource.key, broker_status.PROVISIONING_MS / 1_000)
 
-    def _look_again(self, first_s: float) -> None:
-        self._ctx.queue.add(self._resource.key, self._ctx.looks.next_s(self._namespace, first_s))
+    def _requeue_with_backoff(self, first_s: float) -> None:
+        self._ctx.queue.add(self._resource.key, self._ctx.broker_backoff.next_s(self._namespace, first_s))
 
 
 def _verdict(action: plan.Action, error: KubeError) -> Verdict | None:
-    """What a refusal means for the Broker; None = it is not its fault, so the whole is tried again."""
+    """Return a verdict if the Broker's spec caused the API error, or None if the action should be retried."""
     if isinstance(action, plan.PatchClaim) and action.grows and error.is_forbidden:
-        reason = plan.growth_reason(error.message)
+        reason = plan.expansion_failure_reason(error.message)
         return Verdict(reason, error.message) if reason is not None else None
     if isinstance(action, plan.Apply | plan.PatchClaim) and error.is_invalid:
         return Verdict(Reason.INVALID_SPEC, error.message)
     return None
 
 
-def _word(action: plan.Action) -> str:
+def _describe(action: plan.Action) -> str:
     match action:
         case plan.Apply(manifest):
             return f"apply {manifest['kind']} {manifest['metadata']['name']}"

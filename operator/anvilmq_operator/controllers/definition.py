@@ -1,4 +1,4 @@
-"""JobScheduler and FlowTemplate: compare with the broker, send what differs, say how it stands; and take away."""
+"""Controller for JobScheduler and FlowTemplate resources."""
 
 from __future__ import annotations
 
@@ -23,39 +23,39 @@ from anvilmq_proto.v1 import (
     types_pb2,
 )
 
-REMOVAL_TRIES: Final = 4
-"""Calls for a definition whose resource is gone; after that the sweep takes it."""
+MAX_REMOVAL_ATTEMPTS: Final = 4
+"""After this many failed attempts to remove a definition, it is left for the periodic resync."""
 
 
 async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | None) -> None:
-    """Make the broker hold a definition. resource: as the event brought it, None = read it. Raises KubeError."""
+    """Sync a definition to the broker and update its status. If `resource` is None, read it from the API server."""
     listed = key in ctx.registry.stored
     stored = ctx.registry.stored.pop(key, None)
-    found = resource or await observe.resource(ctx.kube, key)
-    if found is None:
+    current = resource or await observe.resource(ctx.kube, key)
+    if current is None:
         ctx.registry.forget(key)
         return
-    ctx.see(found)
+    ctx.remember(current)
     entry = ctx.registry.entries[key]
     broker = await ctx.broker(key.namespace)
     template = None
-    if (flow := found.spec.get("flow")) is not None:
+    if (flow := current.spec.get("flow")) is not None:
         template = await ctx.template(key.namespace, flow["templateRef"]["name"])
     drifted = listed and has_drifted(entry, stored)
     if drifted:
         ctx.telemetry.drift.labels(key.kind, "upsert").inc()
-    refused = ctx.registry.refused.get(key)
+    rejected = ctx.registry.rejected.get(key)
     now = ctx.clock.wall_ms()
-    step = plan.decide(found, broker, template, stored, refused, now, drifted=drifted)
+    step = plan.decide(current, broker, template, stored, rejected, now, drifted=drifted)
     if step.needs_broker:
         ctx.needs_broker(key.namespace)
-    status = await _send(ctx, found, broker) if step.send else step.status
-    if status is not None and not plan.same(status, found.status, times=listed or step.send):
-        await ctx.write_status(found, status)
+    status = await _send(ctx, current, broker) if step.send else step.status
+    if status is not None and not plan.same(status, current.status, times=listed or step.send):
+        await ctx.write_status(current, status)
 
 
 async def remove(ctx: Context, key: model.Key) -> None:
-    """Take the definition of a resource that is gone out of the broker, or its owner off it. Raises KubeError."""
+    """Clean up the broker's copy of a deleted resource, scheduling a retry on failure."""
     removal = ctx.registry.removals.get(key)
     if removal is None:
         return
@@ -63,7 +63,7 @@ async def remove(ctx: Context, key: model.Key) -> None:
     broker = await ctx.broker(resource.key.namespace)
     if broker.state is BrokerState.READY:
         try:
-            await take_away(
+            await delete_or_release(
                 ctx, resource.key.namespace, resource.key, definitions.owner(resource, ctx.settings.manager)
             )
         except errors.AnvilError as error:
@@ -72,7 +72,7 @@ async def remove(ctx: Context, key: model.Key) -> None:
             ctx.registry.removals.pop(key, None)
             return
     tries = removal.tries + 1
-    if tries < REMOVAL_TRIES and broker.state is not BrokerState.MISSING:
+    if tries < MAX_REMOVAL_ATTEMPTS and broker.state is not BrokerState.MISSING:
         ctx.registry.removals[key] = Removal(resource, tries)
         ctx.queue.add(key, 2.0**tries)
         return
@@ -83,8 +83,8 @@ async def remove(ctx: Context, key: model.Key) -> None:
         )
 
 
-async def take_away(ctx: Context, namespace: str, key: model.Key, owner: types_pb2.Owner) -> None:
-    """Delete the definition of that owner, or release it if it is to be retained. Absent = done. Raises AnvilError."""
+async def delete_or_release(ctx: Context, namespace: str, key: model.Key, owner: types_pb2.Owner) -> None:
+    """Delete the definition if it exists, or clear its owner if the policy is Retain. Raises AnvilError."""
     if owner.retain:
         release = system_service_pb2.ReleaseDefinitionRequest(
             type=definitions.TYPES[key.kind], name=key.name, owner=owner
@@ -99,55 +99,55 @@ async def take_away(ctx: Context, namespace: str, key: model.Key, owner: types_p
 
 
 async def _send(ctx: Context, resource: model.Resource, broker: BrokerView) -> dict[str, Any] | None:
-    """The status that the broker's answer gives; None = leave it."""
+    """Send the definition and return the new status, or None to leave the status unchanged."""
     now = ctx.clock.wall_ms()
     try:
         stored = await _upsert(ctx, resource)
     except model.Malformed as error:
         return plan.failed(resource, Verdict(Reason.INVALID_SPEC, str(error)), now)
     except errors.AnvilError as error:
-        return _refused(ctx, resource, broker, _verdict(resource, error))
-    ctx.answered(resource.key.namespace)
+        return _rejected(ctx, resource, broker, _verdict(resource, error))
+    ctx.reset_resync_backoff(resource.key.namespace)
     if stored is None:
         return None
-    ctx.registry.refused.pop(resource.key, None)
+    ctx.registry.rejected.pop(resource.key, None)
     return plan.applied(resource, stored, ctx.clock.wall_ms())
 
 
 def _verdict(resource: model.Resource, error: errors.AnvilError) -> Verdict:
-    """What an error means; of a template, with the name of the node that it is about: the broker counts children."""
-    verdict = verdicts.of_error(error)
+    """Translate a broker error. The broker identifies template nodes by index, so add the node's name."""
+    verdict = verdicts.from_error(error)
     if resource.key.kind != model.FLOW_TEMPLATE or not isinstance(error, errors.CallError):
         return verdict
     node = definitions.node_at_fault(model.parse(resource.spec, TemplateSpec).nodes, error.fields)
     return Verdict(verdict.reason, f"node {node}: {verdict.message}") if node else verdict
 
 
-def _refused(ctx: Context, resource: model.Resource, broker: BrokerView, verdict: Verdict) -> dict[str, Any] | None:
+def _rejected(ctx: Context, resource: model.Resource, broker: BrokerView, verdict: Verdict) -> dict[str, Any] | None:
     now = ctx.clock.wall_ms()
     if verdict.is_final:
-        ctx.registry.refused[resource.key] = plan.refusal(resource, broker)
+        ctx.registry.rejected[resource.key] = plan.rejection(resource, broker)
         return plan.failed(resource, verdict, now)
     if verdict.reason is Reason.BROKER_NOT_READY:
-        # One look at the namespace's broker for all that wait, not one for each of them.
-        ctx.retry_round(resource.key.namespace)
-    # What the broker holds already is not called unready for an outage.
-    return None if plan.holds(resource) else plan.failed(resource, verdict, now)
+        # A single resync retries all waiting definitions in the namespace.
+        ctx.retry_resync(resource.key.namespace)
+    # A definition that is already applied stays Ready during a broker outage.
+    return None if plan.is_applied(resource) else plan.failed(resource, verdict, now)
 
 
 async def _upsert(ctx: Context, resource: model.Resource) -> Stored | None:
-    """What the broker holds now; None when it knows a later generation. Raises AnvilError, model.Malformed."""
+    """Upsert the definition and return the stored state, or None if the broker has a newer generation."""
     manager, namespace = ctx.settings.manager, resource.key.namespace
     if resource.key.kind == model.JOB_SCHEDULER:
         request = definitions.scheduler_request(resource, manager)
-        answer = await ctx.brokers.call(namespace, "UpsertScheduler", lambda admin: admin.upsert_scheduler(request))
-        stored = plan.stored_of(answer.scheduler)
-        outcome = answer.outcome
+        response = await ctx.brokers.call(namespace, "UpsertScheduler", lambda admin: admin.upsert_scheduler(request))
+        stored = plan.stored_of(response.scheduler)
+        outcome = response.outcome
     else:
         template = definitions.template_request(resource, manager)
-        done = await ctx.brokers.call(
+        result = await ctx.brokers.call(
             namespace, "UpsertFlowTemplate", lambda admin: admin.upsert_flow_template(template)
         )
-        stored = Stored(done.template.owner.uid, done.template.owner.generation, done.template.owner.spec_hash)
-        outcome = done.outcome
+        stored = Stored(result.template.owner.uid, result.template.owner.generation, result.template.owner.spec_hash)
+        outcome = result.outcome
     return None if outcome == types_pb2.UPSERT_OUTCOME_STALE_GENERATION else stored

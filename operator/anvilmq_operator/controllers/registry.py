@@ -1,6 +1,6 @@
-"""What the operator remembers: a few words about each object, fed by watches, replaced and never changed in place.
+"""In-memory cache of resource summaries, updated by watches.
 
-It is a hint that saves requests, never the truth: whoever concludes that something is absent asks the API server.
+The cache can be stale. Check with the API server before concluding that a resource does not exist.
 """
 
 from __future__ import annotations
@@ -11,20 +11,26 @@ import msgspec
 
 from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.plan import definition, run, verdicts, view
-from anvilmq_operator.plan.definition import Refusal, Stored
+from anvilmq_operator.plan.definition import Rejection, Stored
 from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
 from anvilmq_operator.reasons import STALLED, Condition
 from anvilmq_proto.v1 import flow_service_pb2
 
 
 class Entry(msgspec.Struct, frozen=True):
-    """One object. held: the broker holds this generation. reason: of its main condition. times: of its last status."""
+    """Immutable summary of a definition or FlowRun.
+
+    Attributes:
+        synced: Whether the broker has stored the current generation.
+        reason: Reason of the Ready or Succeeded condition.
+        times: Values of the status fields that change with each scheduled run.
+    """
 
     key: model.Key
     uid: str
     generation: int
     hash: str
-    held: bool
+    synced: bool
     reason: str
     deleting: bool
     paused: bool
@@ -35,98 +41,100 @@ class Entry(msgspec.Struct, frozen=True):
     progress: str = ""
     submitted_ms: int = 0
     is_open: bool = False
-    """Of a run: whether its status is not final yet."""
+    """True for a FlowRun that has not finished."""
 
     @property
     def is_stalled(self) -> bool:
-        """Whether only an edit helps."""
+        """Whether the resource cannot progress until the user edits it."""
         return self.reason in STALLED
 
 
-class Followed(msgspec.Struct, frozen=True):
-    """What a look at a run's flow has found. summary: None = the broker does not know it."""
+class PollResult(msgspec.Struct, frozen=True):
+    """Result of polling a flow. `summary` is None if the flow does not exist in the broker."""
 
     id: str
     summary: flow_service_pb2.FlowSummary | None
 
 
 class Removal(msgspec.Struct, frozen=True):
-    """A definition, or a run where there is no finalizer, whose resource is gone."""
+    """A deleted resource whose definition or flow still needs to be cleaned up in the broker."""
 
     resource: model.Resource
     tries: int = 0
 
 
 class Registry:
-    """Everything in memory, by key and by namespace."""
+    """Cached state, indexed by resource key or by namespace."""
 
     def __init__(self) -> None:
         self.entries: dict[model.Key, Entry] = {}
         self.brokers: dict[str, BrokerView] = {}
         self.features: dict[str, frozenset[str]] = {}
         self.templates: dict[tuple[str, str], TemplateView] = {}
-        self.refused: dict[model.Key, Refusal] = {}
+        self.rejected: dict[model.Key, Rejection] = {}
         self.stored: dict[model.Key, Stored | None] = {}
-        """What the last listing said of an object that needs work; None = the broker does not have it."""
-        self.flows: dict[model.Key, Followed] = {}
+        """Broker state that a resync passes to the controller. None means that the definition is missing."""
+        self.flows: dict[model.Key, PollResult] = {}
         self.removals: dict[model.Key, Removal] = {}
-        self.brought: dict[model.Key, model.Resource] = {}
-        """New definitions and runs as their watch has brought them, until they are worked on: each saves a request."""
-        self._wishes: dict[model.Key, tuple[object, ...]] = {}
+        self.from_watch: dict[model.Key, model.Resource] = {}
+        """New resources from watch events, kept until they are reconciled to save a GET request."""
+        self._fingerprints: dict[model.Key, tuple[object, ...]] = {}
 
-    def see(self, resource: model.Resource) -> bool:
-        """Remember an object. Whether others may wait for what has changed: a Broker or a template."""
+    def remember(self, resource: model.Resource) -> bool:
+        """Cache a resource. Return True if it is a Broker or FlowTemplate whose state changed."""
         if resource.key.kind == model.BROKER:
-            return self._see_broker(resource)
+            return self._remember_broker(resource)
         self.entries[resource.key] = entry_of(resource)
-        return resource.key.kind == model.FLOW_TEMPLATE and self._see_template(resource)
+        return resource.key.kind == model.FLOW_TEMPLATE and self._remember_template(resource)
 
-    def is_news(self, resource: model.Resource) -> bool:
-        """Whether its owner has changed what a watch brings. Most events tell of our own writes."""
+    def record_event(self, resource: model.Resource) -> bool:
+        """Record a watch event and return whether it contains a user's change rather than our own status write."""
         key = resource.key
-        if key in self.brought or (key.kind != model.BROKER and key not in self.entries):
-            # Nothing of ours was written to it yet. Of any other, an event may be older than what we wrote.
-            self.brought[key] = resource
-        before, self._wishes[key] = self._wishes.get(key), resource.wish
-        return before != resource.wish
+        if key in self.from_watch or (key.kind != model.BROKER and key not in self.entries):
+            # Reuse the event's body only for new resources. For others, it may predate our last status write.
+            self.from_watch[key] = resource
+        before, self._fingerprints[key] = self._fingerprints.get(key), resource.fingerprint
+        return before != resource.fingerprint
 
     def forget(self, key: model.Key, uid: str = "") -> None:
-        """An object is gone. uid: only if it is that one."""
+        """Remove a resource from the cache. If `uid` is given, do so only if it matches."""
         entry = self.entries.get(key)
         if entry is not None and uid and entry.uid != uid:
             return
         self.entries.pop(key, None)
-        self._wishes.pop(key, None)
-        self.brought.pop(key, None)
-        self.refused.pop(key, None)
+        self._fingerprints.pop(key, None)
+        self.from_watch.pop(key, None)
+        self.rejected.pop(key, None)
         self.stored.pop(key, None)
         self.flows.pop(key, None)
         if key.kind == model.FLOW_TEMPLATE:
             self.templates.pop((key.namespace, key.name), None)
 
     def forget_broker(self, namespace: str) -> None:
-        """The Broker of a namespace is gone."""
+        """Mark the namespace's Broker as missing."""
         self.brokers[namespace] = BrokerView(BrokerState.MISSING)
         self.features.pop(namespace, None)
 
-    def is_refused(self, entry: Entry) -> bool:
-        """Whether the broker of the namespace has refused this generation for good, and the object says so."""
-        refused, broker = self.refused.get(entry.key), self.brokers.get(entry.key.namespace)
+    def is_rejected(self, entry: Entry) -> bool:
+        """Return whether the current broker version permanently rejected this generation and the status shows it."""
+        rejected, broker = self.rejected.get(entry.key), self.brokers.get(entry.key.namespace)
         return (
             entry.is_stalled
-            and refused is not None
+            and rejected is not None
             and broker is not None
-            and (refused.uid, refused.generation, refused.broker_version)
+            and (rejected.uid, rejected.generation, rejected.broker_version)
             == (entry.uid, entry.generation, broker.version)
         )
 
     def namespaces(self) -> set[str]:
-        """Every namespace in which there is something of ours."""
-        there = {namespace for namespace, found in self.brokers.items() if found.state is not BrokerState.MISSING}
-        return there | {key.namespace for key in self.entries}
+        """Return the namespaces that contain AnvilMQ resources."""
+        with_broker = {
+            namespace for namespace, broker in self.brokers.items() if broker.state is not BrokerState.MISSING
+        }
+        return with_broker | {key.namespace for key in self.entries}
 
     def of(self, namespace: str, *kinds: str) -> Iterator[Entry]:
-        """The objects of a namespace. kinds: only these."""
+        """Iterate over a namespace's entries, optionally filtered by kind."""
         return (
             entry
             for key, entry in list(self.entries.items())
@@ -134,14 +142,14 @@ class Registry:
         )
 
     def wants_broker(self, namespace: str) -> bool:
-        """Whether there is something in the namespace that a Broker is needed for, and that is to stay."""
+        """Return whether the namespace has a definition or FlowRun that is not being deleted."""
         return any(not entry.deleting for entry in self.of(namespace))
 
-    def users_of(self, namespace: str, template: str) -> list[model.Key]:
-        """Who may wait for a template."""
+    def dependents_of(self, namespace: str, template: str) -> list[model.Key]:
+        """Return the keys of the resources that refer to the template."""
         return [entry.key for entry in self.of(namespace) if entry.template == template and not entry.deleting]
 
-    def _see_broker(self, broker: model.Resource) -> bool:
+    def _remember_broker(self, broker: model.Resource) -> bool:
         namespace = broker.key.namespace
         before = self.brokers.get(namespace)
         if before is not None and before.uid != broker.uid:
@@ -150,15 +158,15 @@ class Registry:
         self.brokers[namespace] = after
         return before != after
 
-    def _see_template(self, template: model.Resource) -> bool:
-        place = (template.key.namespace, template.key.name)
-        before, after = self.templates.get(place), view.template_view(template)
-        self.templates[place] = after
+    def _remember_template(self, template: model.Resource) -> bool:
+        key = (template.key.namespace, template.key.name)
+        before, after = self.templates.get(key), view.template_view(template)
+        self.templates[key] = after
         return before != after
 
 
 def entry_of(resource: model.Resource) -> Entry:
-    """The few words about an object."""
+    """Build the cache entry for a resource."""
     main = Condition.SUCCEEDED if resource.key.kind == model.FLOW_RUN else Condition.READY
     target = resource.spec if resource.key.kind == model.FLOW_RUN else resource.spec.get("flow") or {}
     is_definition = resource.key.kind in model.DEFINITIONS
@@ -167,34 +175,34 @@ def entry_of(resource: model.Resource) -> Entry:
         uid=resource.uid,
         generation=resource.generation,
         hash=definitions.spec_hash(resource.key.name, resource.spec) if is_definition else "",
-        held=is_definition and definition.holds(resource),
+        synced=is_definition and definition.is_applied(resource),
         reason=conditions.reason_of(resource.status, main),
         deleting=resource.deleting,
         paused=resource.is_paused,
         retains=resource.retains,
         template=(target.get("templateRef") or {}).get("name", ""),
-        times=tuple(str(resource.status.get(name, "")) for name in definition.TIMES),
+        times=tuple(str(resource.status.get(name, "")) for name in definition.SCHEDULE_FIELDS),
         flow_id=run.flow_id(resource),
         progress=str(resource.status.get("progress", "")),
         submitted_ms=conditions.parse_ms(resource.status.get("submitTime")) or 0,
-        is_open=resource.key.kind == model.FLOW_RUN and not run.is_ended(resource),
+        is_open=resource.key.kind == model.FLOW_RUN and not run.is_finished(resource),
     )
 
 
 def has_drifted(entry: Entry, stored: Stored | None) -> bool:
-    """Whether the broker holds something else than the status says."""
-    return entry.held and (stored is None or (stored.uid, stored.spec_hash) != (entry.uid, entry.hash))
+    """Return whether an applied definition is missing from the broker or differs from the resource."""
+    return entry.synced and (stored is None or (stored.uid, stored.spec_hash) != (entry.uid, entry.hash))
 
 
-def needs_work(entry: Entry, stored: Stored | None, *, refused: bool) -> bool:
-    """Whether a listing of the broker gives reason to look at the object again.
+def needs_work(entry: Entry, stored: Stored | None, *, rejected: bool) -> bool:
+    """Return whether a resync should reconcile this resource, given the broker's copy.
 
-    refused: this broker has refused this generation for good.
+    `rejected` is true if the broker has permanently rejected this generation.
     """
     if entry.deleting or entry.paused:
         return False
-    if not entry.held:
-        return not (refused or (entry.is_stalled and stored is not None and _explains(entry, stored)))
+    if not entry.synced:
+        return not (rejected or (entry.is_stalled and stored is not None and _has_same_problem(entry, stored)))
     if has_drifted(entry, stored) or stored is None:
         return True
     return bool(stored.problem_reason) or (
@@ -202,8 +210,8 @@ def needs_work(entry: Entry, stored: Stored | None, *, refused: bool) -> bool:
     )
 
 
-def _explains(entry: Entry, stored: Stored) -> bool:
-    """Whether the broker holds it and still has the problem that the object tells of."""
-    problem = verdicts.of_problem(stored.problem_reason, stored.problem_message)
+def _has_same_problem(entry: Entry, stored: Stored) -> bool:
+    """Return whether the broker's copy still has the problem that the status reports."""
+    problem = verdicts.from_problem(stored.problem_reason, stored.problem_message)
     same = (stored.uid, stored.spec_hash) == (entry.uid, entry.hash)
     return same and problem is not None and problem.reason == entry.reason

@@ -1,4 +1,4 @@
-"""FlowRun: start its flow once, follow it to its end, and cancel it when the resource is deleted."""
+"""Controller for FlowRun resources."""
 
 from __future__ import annotations
 
@@ -18,90 +18,90 @@ from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.plan.view import BrokerState
 from anvilmq_operator.reasons import Reason
 
-LET_GO_MS: Final = 600_000
-"""How long a deletion waits for a broker that does not answer."""
+FINALIZE_TIMEOUT_MS: Final = 600_000
+"""Maximum time that deletion waits for an unresponsive broker."""
 FIRST_WAIT_S: Final = 5.0
-LAST_WAIT_S: Final = 60.0
+MAX_WAIT_S: Final = 60.0
 
 
 async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | None) -> None:
-    """Take a run one step further. resource: as the event brought it, None = read it. Raises KubeError."""
-    followed = ctx.registry.flows.pop(key, None)
-    # What was looked up may be about an object that an event no longer shows as it is.
-    found = resource if resource is not None and followed is None else await observe.resource(ctx.kube, key)
-    if found is None:
+    """Submit, update or expire a FlowRun. If `resource` is None, read it from the API server."""
+    polled = ctx.registry.flows.pop(key, None)
+    # Apply a poll result to the live resource, because the event's copy may be stale.
+    current = resource if resource is not None and polled is None else await observe.resource(ctx.kube, key)
+    if current is None:
         ctx.registry.forget(key)
         return
-    ctx.see(found)
-    if found.deleting:
+    ctx.remember(current)
+    if current.deleting:
         return
-    if followed is not None and followed.id == plan.flow_id(found) and not plan.is_ended(found):
-        await _write(ctx, found, plan.followed(found, followed.summary, ctx.clock.wall_ms()))
+    if polled is not None and polled.id == plan.flow_id(current) and not plan.is_finished(current):
+        await _write(ctx, current, plan.polled(current, polled.summary, ctx.clock.wall_ms()))
         return
     broker = await ctx.broker(key.namespace)
-    template = await ctx.template(key.namespace, found.spec["templateRef"]["name"])
-    step = plan.decide(found, broker, template, ctx.clock.wall_ms())
+    template = await ctx.template(key.namespace, current.spec["templateRef"]["name"])
+    step = plan.decide(current, broker, template, ctx.clock.wall_ms())
     if step.needs_broker:
         ctx.needs_broker(key.namespace)
     if step.status is not None:
-        written = await _write(ctx, found, step.status)
-        found = msgspec.structs.replace(found, status=step.status)
+        written = await _write(ctx, current, step.status)
+        current = msgspec.structs.replace(current, status=step.status)
         if not written:
             return
     if step.submit:
-        await _submit(ctx, found)
+        await _submit(ctx, current)
     elif step.expires_ms is not None:
-        await _expire(ctx, found, step.expires_ms)
+        await _expire(ctx, current, step.expires_ms)
 
 
-async def let_go(ctx: Context, resource: model.Resource) -> None:
-    """Cancel the flow of a run that is being deleted. Returns when the object may go: at once, or within 600 s."""
-    deadline = (conditions.parse_ms(resource.deleted) or ctx.clock.wall_ms()) + LET_GO_MS
-    wait_s, told = FIRST_WAIT_S, False
+async def finalize(ctx: Context, resource: model.Resource) -> None:
+    """Cancel a deleted FlowRun's flow, retrying until FINALIZE_TIMEOUT_MS after the deletion."""
+    deadline = (conditions.parse_ms(resource.deleted) or ctx.clock.wall_ms()) + FINALIZE_TIMEOUT_MS
+    wait_s, reported = FIRST_WAIT_S, False
     while True:
         try:
-            # The event may be older than the start of the flow.
+            # The flow may have been submitted after this event was sent.
             live = await observe.resource(ctx.kube, resource.key)
             if live is None or live.uid != resource.uid:
                 return
             resource = live
-            if await _is_free(ctx, resource) or await _cancelled(ctx, resource):
+            if await _can_skip_cancellation(ctx, resource) or await _try_cancel(ctx, resource):
                 return
-            why = "cannot cancel the flow because the broker is not responding"
+            cause = "cannot cancel the flow because the broker is not responding"
         except KubeError as error:
-            why = str(error)
+            cause = str(error)
         if ctx.clock.wall_ms() >= deadline:
             message = "the flow was not cancelled because the broker did not respond for 10 minutes"
             await ctx.events.post(resource, "BrokerUnavailable", message, warning=True)
             return
-        if not told:
-            told = True
-            await _tell(ctx, resource, why)
+        if not reported:
+            reported = True
+            await _report_deleting(ctx, resource, cause)
         await ctx.clock.sleep(wait_s * random.uniform(0.8, 1.2))
-        wait_s = min(wait_s * 2, LAST_WAIT_S)
+        wait_s = min(wait_s * 2, MAX_WAIT_S)
 
 
 async def cancel_once(ctx: Context, resource: model.Resource) -> None:
-    """Best effort, where no finalizer may be held: the object is gone already. Raises KubeError."""
-    if not await _is_free(ctx, resource):
-        await _cancelled(ctx, resource)
+    """Try once to cancel the flow of a FlowRun that was deleted without a finalizer."""
+    if not await _can_skip_cancellation(ctx, resource):
+        await _try_cancel(ctx, resource)
 
 
-async def _is_free(ctx: Context, resource: model.Resource) -> bool:
-    """Whether there is nothing to cancel, or nobody who could. Raises KubeError."""
-    if not plan.holds_on(resource):
+async def _can_skip_cancellation(ctx: Context, resource: model.Resource) -> bool:
+    """Return whether there is no flow to cancel, or no running broker to cancel it."""
+    if not plan.needs_cancellation(resource):
         return True
     if not plan.flow_id(resource) and "submitTime" not in resource.status:
         return True
     namespace = resource.key.namespace
-    if not await observe.namespace_lives(ctx.kube, namespace):
+    if not await observe.namespace_is_active(ctx.kube, namespace):
         return True
     broker = await ctx.broker(namespace)
     return broker.state in (BrokerState.MISSING, BrokerState.SUSPENDED)
 
 
-async def _cancelled(ctx: Context, resource: model.Resource) -> bool:
-    """Whether the flow is cancelled, or there is none."""
+async def _try_cancel(ctx: Context, resource: model.Resource) -> bool:
+    """Try to cancel the flow. Return True if it was cancelled or does not exist."""
     try:
         flow_id = plan.flow_id(resource) or await _run(ctx, resource)
         request = definitions.cancel_request(flow_id, resource.key)
@@ -109,18 +109,18 @@ async def _cancelled(ctx: Context, resource: model.Resource) -> bool:
     except errors.NotFound:
         return True
     except (errors.AnvilError, model.Malformed) as error:
-        # What was refused for good was never started.
-        return isinstance(error, model.Malformed) or _is_refusal(error)
+        # A permanently rejected run never created a flow.
+        return isinstance(error, model.Malformed) or _is_rejection(error)
     return True
 
 
-def _is_refusal(error: errors.AnvilError) -> bool:
-    waits = (Reason.BROKER_NOT_READY, Reason.BROKER_DENIED)
-    return verdicts.of_error(error).reason not in waits
+def _is_rejection(error: errors.AnvilError) -> bool:
+    transient = (Reason.BROKER_NOT_READY, Reason.BROKER_DENIED)
+    return verdicts.from_error(error).reason not in transient
 
 
-async def _tell(ctx: Context, resource: model.Resource, why: str) -> None:
-    status = plan.deleting(resource, why, ctx.clock.wall_ms())
+async def _report_deleting(ctx: Context, resource: model.Resource, cause: str) -> None:
+    status = plan.deleting(resource, cause, ctx.clock.wall_ms())
     try:
         await _write(ctx, resource, status)
     except KubeError as error:
@@ -128,29 +128,29 @@ async def _tell(ctx: Context, resource: model.Resource, why: str) -> None:
 
 
 async def _submit(ctx: Context, resource: model.Resource) -> None:
-    """Start the flow, or learn the id of the one that was started. Raises KubeError."""
+    """Submit the flow and record the outcome in the status."""
     try:
         flow_id = await _run(ctx, resource)
     except model.Malformed as error:
-        status = plan.refused(resource, Verdict(Reason.INVALID_SPEC, str(error)), ctx.clock.wall_ms())
+        status = plan.rejected(resource, Verdict(Reason.INVALID_SPEC, str(error)), ctx.clock.wall_ms())
     except errors.AnvilError as error:
-        verdict = verdicts.of_error(error)
+        verdict = verdicts.from_error(error)
         if verdict.reason in (Reason.BROKER_NOT_READY, Reason.TEMPLATE_NOT_READY):
-            ctx.retry_round(resource.key.namespace)
-        status = plan.refused(resource, verdict, ctx.clock.wall_ms())
+            ctx.retry_resync(resource.key.namespace)
+        status = plan.rejected(resource, verdict, ctx.clock.wall_ms())
     else:
-        ctx.answered(resource.key.namespace)
+        ctx.reset_resync_backoff(resource.key.namespace)
         status = plan.submitted(resource, flow_id, ctx.clock.wall_ms())
     await _write(ctx, resource, status)
 
 
 async def _run(ctx: Context, resource: model.Resource) -> str:
-    """The id of the run's flow: the uid is the key, so a repeat finds the first one. Raises AnvilError, Malformed."""
+    """Start the flow and return its ID. The UID is the idempotency key, so a retry returns the same flow."""
     request = definitions.run_request(resource, str(resource.status.get("templateHash", "")))
-    answer = await ctx.brokers.call(
+    response = await ctx.brokers.call(
         resource.key.namespace, "RunFlowTemplate", lambda admin: admin.run_flow_template(request)
     )
-    return str(answer.flow_id)
+    return str(response.flow_id)
 
 
 async def _expire(ctx: Context, resource: model.Resource, expires_ms: int) -> None:
@@ -165,7 +165,7 @@ async def _write(ctx: Context, resource: model.Resource, status: dict[str, Any])
     if definition.same(status, resource.status, times=True):
         return True
     written = await ctx.write_status(resource, status)
-    if written and plan.is_ended(msgspec.structs.replace(resource, status=status)):
-        # No handler is called for a status: this is where its time to live begins.
+    if written and plan.is_finished(msgspec.structs.replace(resource, status=status)):
+        # Status writes do not trigger reconciliation, so requeue the run to start its TTL timer.
         ctx.queue.add(resource.key)
     return written

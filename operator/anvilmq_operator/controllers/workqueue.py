@@ -1,4 +1,4 @@
-"""Keys that wait to be reconciled: each at most once, none twice at a time, never an exception that gets out."""
+"""A deduplicating work queue with delays and retries. A key is never processed concurrently with itself."""
 
 from __future__ import annotations
 
@@ -13,51 +13,51 @@ import structlog
 
 from anvilmq_operator.model import Key
 
-AT_A_TIME: Final = 64
-"""Keys of a namespace that are worked on at once, and those of all that go ahead. More would only wait in the lanes."""
+MAX_CONCURRENCY: Final = 64
+"""Concurrency limit for each namespace, and for all priority keys together. More would only queue in the API client."""
 FIRST_RETRY_S: Final = 1.0
-LAST_RETRY_S: Final = 60.0
-LAST_PAUSE_S: Final = 60.0
+MAX_RETRY_S: Final = 60.0
+MAX_BACKOFF_S: Final = 60.0
 
 Run = Callable[[Key], Awaitable[bool]]
-"""Works on a key; False = it failed and is to be tried again, later each time."""
+"""Processes a key. Returns False to retry it with backoff."""
 
 
-class Pauses:
-    """How long to wait before the next look at what may come to rest by itself: twice as long each time in a row."""
+class Backoff:
+    """Tracks a separate exponential backoff for each name."""
 
     def __init__(self) -> None:
         self._last_s: dict[str, float] = {}
 
     def next_s(self, name: str, first_s: float) -> float:
-        """The next pause for a name; first_s: the one after a rest."""
+        """Return the next delay in seconds, starting at `first_s` and doubling on each call."""
         last_s = self._last_s.get(name)
-        pause_s = self._last_s[name] = first_s if last_s is None else min(last_s * 2, LAST_PAUSE_S)
+        pause_s = self._last_s[name] = first_s if last_s is None else min(last_s * 2, MAX_BACKOFF_S)
         return pause_s
 
     def forget(self, name: str) -> None:
-        """It has come to rest."""
+        """Reset the backoff for a name."""
         self._last_s.pop(name, None)
 
 
 class Workqueue:
-    """Starts work on keys when they fall due. One loop; `stop` belongs to its owner.
+    """Processes keys as they become due. The owner must call `stop`.
 
-    ahead: kinds of keys that do not wait behind all others, since those wait for them.
+    Keys in `priority_kinds` have their own concurrency limit, because other work depends on them.
     """
 
-    def __init__(self, run: Run, ahead: Collection[str] = ()) -> None:
+    def __init__(self, run: Run, priority_kinds: Collection[str] = ()) -> None:
         self._run = run
-        self._ahead = ahead
-        self._rooms: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
+        self._priority_kinds = priority_kinds
+        self._semaphores: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
         self._waiting: dict[Key, asyncio.TimerHandle] = {}
         self._running: dict[Key, asyncio.Task[None]] = {}
-        self._again: set[Key] = set()
+        self._dirty: set[Key] = set()
         self._failures: dict[Key, int] = {}
         self._stopped = False
 
     def add(self, key: Key, after_s: float = 0.0) -> None:
-        """Work on the key after that time. One that waits already keeps the earlier of the two times."""
+        """Queue a key after a delay. If it is already queued, the earlier time applies."""
         if self._stopped:
             return
         loop = asyncio.get_running_loop()
@@ -67,25 +67,25 @@ class Workqueue:
             if waiting.when() <= due:
                 return
             waiting.cancel()
-        # Not in the caller's context: that may have the lane of Brokers in it, and kopf's holds on to a whole object.
+        # Use an empty context. The caller's may select the broker lane, and kopf's keeps a whole object in memory.
         self._waiting[key] = loop.call_at(due, self._due, key, context=contextvars.Context())
 
-    def waits(self, key: Key) -> bool:
-        """Whether the key is to be worked on at some time."""
+    def is_queued(self, key: Key) -> bool:
+        """Return whether the key is waiting in the queue."""
         return key in self._waiting
 
     def retry(self, key: Key) -> None:
-        """Work on the key again, later with each failure in a row."""
+        """Requeue the key with exponential backoff."""
         failures = self._failures[key] = self._failures.get(key, 0) + 1
-        # With jitter: what failed together should not come back together.
-        self.add(key, min(LAST_RETRY_S, FIRST_RETRY_S * 2**failures) * random.uniform(0.8, 1.2))
+        # Jitter prevents keys that failed together from retrying together.
+        self.add(key, min(MAX_RETRY_S, FIRST_RETRY_S * 2**failures) * random.uniform(0.8, 1.2))
 
     def succeeded(self, key: Key) -> None:
-        """Forget the failures of a key."""
+        """Reset the key's failure count."""
         self._failures.pop(key, None)
 
     async def stop(self) -> None:
-        """Drop what waits, cancel what runs, and wait for its end. Works twice."""
+        """Discard queued keys, cancel running work and wait for it to finish. Safe to call more than once."""
         self._stopped = True
         for handle in self._waiting.values():
             handle.cancel()
@@ -98,8 +98,8 @@ class Workqueue:
     def _due(self, key: Key) -> None:
         self._waiting.pop(key, None)
         if key in self._running:
-            # It may have read what has changed since: once more after it.
-            self._again.add(key)
+            # The running task may have read stale state, so process the key again afterwards.
+            self._dirty.add(key)
             return
         task = asyncio.get_running_loop().create_task(self._work(key))
         self._running[key] = task
@@ -107,30 +107,30 @@ class Workqueue:
 
     def _done(self, key: Key) -> None:
         self._running.pop(key, None)
-        if key in self._again:
-            self._again.discard(key)
+        if key in self._dirty:
+            self._dirty.discard(key)
             self.add(key)
 
     async def _work(self, key: Key) -> None:
-        async with self._room(key):
-            # Whatever it was added for until now is seen by the work that begins.
-            self._again.discard(key)
+        async with self._semaphore(key):
+            # This run will observe every change that was queued while it waited.
+            self._dirty.discard(key)
             try:
-                good = await self._run(key)
-            except Exception:  # noqa: BLE001 - the one place where a bug in a reconciliation must not end the operator
+                succeeded = await self._run(key)
+            except Exception:  # noqa: BLE001 - a bug in one reconciliation must not stop the operator
                 structlog.get_logger("anvilmq.operator").exception(
                     "reconcile_crashed", kind=key.kind, namespace=key.namespace, name=key.name
                 )
-                good = False
-        if good:
+                succeeded = False
+        if succeeded:
             self.succeeded(key)
         else:
             self.retry(key)
 
-    def _room(self, key: Key) -> asyncio.Semaphore:
-        """One for each namespace: where a broker hangs, each key takes seconds, and no other namespace may wait for it."""
-        place = "" if key.kind in self._ahead else key.namespace
-        room = self._rooms.get(place)
-        if room is None:
-            room = self._rooms[place] = asyncio.Semaphore(AT_A_TIME)
-        return room
+    def _semaphore(self, key: Key) -> asyncio.Semaphore:
+        """Return the key's semaphore. Each namespace has its own, so that a hung broker cannot block the others."""
+        group = "" if key.kind in self._priority_kinds else key.namespace
+        semaphore = self._semaphores.get(group)
+        if semaphore is None:
+            semaphore = self._semaphores[group] = asyncio.Semaphore(MAX_CONCURRENCY)
+        return semaphore

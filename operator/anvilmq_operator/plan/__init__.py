@@ -1,1 +1,1 @@
-"""What to do, and what to say: (observed, now) in, actions and a status out. Pure: no clock, no chance, no I/O."""
+"""Pure functions that compute actions and statuses from the observed state and the current time."""

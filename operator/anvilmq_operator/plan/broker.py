@@ -1,4 +1,4 @@
-"""Broker: which of its objects to write, in which order, and what its status says."""
+"""Plans the changes to a Broker's Kubernetes objects."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ REFS: Final[tuple[Ref, ...]] = (
     ("StatefulSet", n.NAME),
 )
 """Every object that a Broker may have."""
-FIRST_GROWTH_PAUSE_MS: Final = 300_000
-LAST_GROWTH_PAUSE_MS: Final = 3_600_000
-"""Between two attempts to grow a volume that the cluster refuses to; doubled each time."""
+MIN_EXPANSION_BACKOFF_MS: Final = 300_000
+MAX_EXPANSION_BACKOFF_MS: Final = 3_600_000
+"""Bounds of the exponential backoff for a rejected volume expansion."""
 
 
 class Observed(msgspec.Struct, frozen=True):
-    """A Broker and what is there of it. objects: by kind and name. tls: the user's Secret."""
+    """A Broker and its live Kubernetes objects. `tls` is the user's TLS Secret."""
 
     broker: model.Resource
     objects: Mapping[Ref, Manifest]
@@ -51,7 +51,7 @@ class Observed(msgspec.Struct, frozen=True):
 
     @property
     def serves(self) -> bool:
-        """Whether the broker takes connections."""
+        """Whether the broker is accepting connections."""
         return pods.serves(self.stateful_set, self.pod)
 
 
@@ -62,7 +62,7 @@ class Apply(msgspec.Struct, frozen=True):
 
 
 class Delete(msgspec.Struct, frozen=True):
-    """Delete that very object. orphan: what it owns stays."""
+    """Delete the object with this UID. If `orphan` is true, keep its dependents."""
 
     kind: str
     name: str
@@ -71,14 +71,14 @@ class Delete(msgspec.Struct, frozen=True):
 
 
 class PatchClaim(msgspec.Struct, frozen=True):
-    """Merge patch of the volume's claim. grows: it asks for more room."""
+    """Apply a merge patch to the volume claim. `grows` is true if the patch expands the volume."""
 
     patch: Manifest
     grows: bool = False
 
 
 class Unlabel(msgspec.Struct, frozen=True):
-    """Take off the label that says we made the Broker: now somebody has written a spec."""
+    """Remove the implicit label after a user has given the Broker a spec."""
 
     label: str = model.IMPLICIT
 
@@ -87,16 +87,19 @@ Action = Apply | Delete | PatchClaim | Unlabel
 
 
 class Blocked(msgspec.Struct, frozen=True):
-    """Nothing may be touched. conflict: by whose object; None = by one that is on its way out."""
+    """An existing object blocks reconciliation.
+
+    `conflict` is true if the operator does not manage that object, and false if it is about to be deleted.
+    """
 
     message: str
     conflict: bool
 
 
-class GrowthRefused(msgspec.Struct, frozen=True):
-    """The cluster did not let a volume grow. retry_at_ms: of the monotonic clock, when it is asked again.
+class ExpansionBackoff(msgspec.Struct, frozen=True):
+    """Backoff state for a rejected volume expansion. `retry_at_ms` uses the monotonic clock.
 
-    Nobody tells when a class has learned to grow, and asking costs a write each time: so it is asked ever more seldom.
+    The operator does not watch storage classes, so it has to retry to discover that expansion has been enabled.
     """
 
     uid: str
@@ -104,48 +107,48 @@ class GrowthRefused(msgspec.Struct, frozen=True):
     tries: int
     retry_at_ms: float
 
-    def holds(self, broker: model.Resource, now_ms: float) -> bool:
-        """Whether the same would be refused again: nobody has edited the Broker, and it was not long ago."""
-        return self.is_of(broker) and now_ms < self.retry_at_ms
+    def is_active(self, broker: model.Resource, now_ms: float) -> bool:
+        """Return whether the Broker is unchanged and the next retry is not yet due."""
+        return self.applies_to(broker) and now_ms < self.retry_at_ms
 
-    def is_of(self, broker: model.Resource) -> bool:
-        """Whether it is about that very Broker as it is now."""
+    def applies_to(self, broker: model.Resource) -> bool:
+        """Return whether the rejection applies to this Broker's UID and generation."""
         return (self.uid, self.generation) == (broker.uid, broker.generation)
 
     @classmethod
-    def again(cls, broker: model.Resource, before: GrowthRefused | None, now_ms: float) -> GrowthRefused:
-        """One more refusal."""
-        tries = before.tries + 1 if before is not None and before.is_of(broker) else 1
-        pause_ms = min(LAST_GROWTH_PAUSE_MS, FIRST_GROWTH_PAUSE_MS * 2 ** (tries - 1))
+    def again(cls, broker: model.Resource, before: ExpansionBackoff | None, now_ms: float) -> ExpansionBackoff:
+        """Record another rejection and compute the next retry time."""
+        tries = before.tries + 1 if before is not None and before.applies_to(broker) else 1
+        pause_ms = min(MAX_EXPANSION_BACKOFF_MS, MIN_EXPANSION_BACKOFF_MS * 2 ** (tries - 1))
         return cls(broker.uid, broker.generation, tries, now_ms + pause_ms)
 
 
 def blocked(observed: Observed) -> Blocked | None:
-    """Whether a name that the Broker needs is taken."""
-    for (kind, name), found in observed.objects.items():
-        if (found["metadata"].get("labels") or {}).get(n.MANAGED_BY) != n.MANAGER:
+    """Check whether an existing object occupies a name that the Broker needs."""
+    for (kind, name), live in observed.objects.items():
+        if (live["metadata"].get("labels") or {}).get(n.MANAGED_BY) != n.MANAGER:
             return Blocked(f"{kind} {name} is not managed by the operator; rename or remove it", conflict=True)
-    for (kind, name), found in observed.objects.items():
-        if "deletionTimestamp" in found["metadata"] or _is_former(found, observed.broker.uid):
+    for (kind, name), live in observed.objects.items():
+        if "deletionTimestamp" in live["metadata"] or _belongs_to_previous_broker(live, observed.broker.uid):
             return Blocked(f"waiting for the previous {kind} {name} to be deleted", conflict=False)
     return None
 
 
 def decide(
-    observed: Observed, broker: EffectiveBroker, tokens: t.Tokens, *, growth_refused: bool = False
+    observed: Observed, broker: EffectiveBroker, tokens: t.Tokens, *, expansion_rejected: bool = False
 ) -> list[Action]:
-    """What to do, in this order, for a Broker whose names are free.
+    """Return the ordered actions for a Broker that is not blocked.
 
-    growth_refused: the cluster does not let the volume grow, so that all else is done without.
+    If `expansion_rejected` is true, keep the current volume size and apply the remaining changes.
     """
     names = n.Names(observed.broker.key.namespace, observed.broker.uid)
-    volume = volume_of(observed, broker, growth_refused=growth_refused)
+    volume = volume_of(observed, broker, expansion_rejected=expansion_rejected)
     ca = t.decoded(observed.tls, "ca.crt") or None
-    wanted = rendering.objects(names, broker, tokens, volume, ca)
-    *others, stateful_set = wanted
+    desired = rendering.objects(names, broker, tokens, volume, ca)
+    *others, stateful_set = desired
     actions: list[Action] = [Unlabel()] if _is_explicit(observed.broker) else []
-    actions += [Apply(each) for each in others if _changed(each, observed)]
-    actions += _superfluous(wanted, observed)
+    actions += [Apply(item) for item in others if _changed(item, observed)]
+    actions += _delete_unused(desired, observed)
     actions += _claim(observed, names, broker, volume)
     actions += _stateful_set(stateful_set, observed)
     if pods.is_stuck(observed.pod, observed.stateful_set) and observed.pod is not None:
@@ -153,13 +156,13 @@ def decide(
     return actions
 
 
-def volume_of(observed: Observed, broker: EffectiveBroker, *, growth_refused: bool = False) -> Volume:
-    """The claim template. The claim is the truth: it can only grow, and keeps its class and access mode."""
+def volume_of(observed: Observed, broker: EffectiveBroker, *, expansion_rejected: bool = False) -> Volume:
+    """Compute the claim template. An existing claim keeps its class and access mode, and never shrinks."""
     live = _live_template(observed)
     size = broker.size
     if observed.claim is not None:
-        has = requested(observed.claim)
-        size = has if growth_refused or drift.quantity(has) >= drift.quantity(size) else size
+        current_size = requested(observed.claim)
+        size = current_size if expansion_rejected or drift.quantity(current_size) >= drift.quantity(size) else size
     if live is not None:
         kept = live["spec"]
     elif observed.claim is not None:
@@ -170,47 +173,49 @@ def volume_of(observed: Observed, broker: EffectiveBroker, *, growth_refused: bo
 
 
 def mismatch(observed: Observed, broker: EffectiveBroker) -> str:
-    """How the volume differs from what the spec itself says and cannot be changed to; "" when it does not."""
+    """Describe a conflict between the spec and the claim's immutable fields, or return an empty string."""
     if observed.claim is None:
         return ""
-    said, claim = broker.spec.storage, observed.claim["spec"]
+    storage, claim = broker.spec.storage, observed.claim["spec"]
     has_class, has_modes = claim.get("storageClassName", ""), claim.get("accessModes") or []
-    if said.storage_class_name is not None and said.storage_class_name != has_class:
-        return f"spec.storage.storageClassName is {said.storage_class_name}, but the volume has {has_class or 'none'}"
-    if said.access_mode is not None and said.access_mode not in has_modes:
-        return f"spec.storage.accessMode is {said.access_mode}, but the volume has {', '.join(has_modes)}"
+    if storage.storage_class_name is not None and storage.storage_class_name != has_class:
+        return (
+            f"spec.storage.storageClassName is {storage.storage_class_name}, but the volume has {has_class or 'none'}"
+        )
+    if storage.access_mode is not None and storage.access_mode not in has_modes:
+        return f"spec.storage.accessMode is {storage.access_mode}, but the volume has {', '.join(has_modes)}"
     return ""
 
 
 def is_resizing(observed: Observed) -> bool:
-    """Whether the volume is still smaller than its claim asks for."""
+    """Return whether the volume is still smaller than its claim requests."""
     if observed.claim is None:
         return False
-    has = capacity(observed.claim)
-    return has is not None and drift.quantity(has) < drift.quantity(requested(observed.claim))
+    current_size = capacity(observed.claim)
+    return current_size is not None and drift.quantity(current_size) < drift.quantity(requested(observed.claim))
 
 
 def requested(claim: Manifest) -> str:
-    """The size that a claim, or the template of one, asks for."""
+    """Return the size requested by a claim or claim template."""
     size: str = claim["spec"]["resources"]["requests"]["storage"]
     return size
 
 
 def capacity(claim: Manifest) -> str | None:
-    """The size of a claim's volume; None as long as nobody has told it."""
+    """Return the volume's actual size, or None if it has not been reported yet."""
     size: str | None = ((claim.get("status") or {}).get("capacity") or {}).get("storage")
     return size
 
 
-def growth_reason(message: str) -> Reason | None:
-    """What a 403 to a bigger claim means: the class cannot grow, or (None) our own account may not."""
+def expansion_failure_reason(message: str) -> Reason | None:
+    """Classify a 403 response to a volume expansion. Return None if the storage class is not the cause."""
     lowered = message.lower()
     return Reason.EXPANSION_REFUSED if "resize" in lowered or "dynamic" in lowered else None
 
 
-def _is_former(found: Manifest, uid: str) -> bool:
-    owners = found["metadata"].get("ownerReferences") or ()
-    return any(each.get("kind") == model.BROKER and each.get("uid") != uid for each in owners)
+def _belongs_to_previous_broker(live: Manifest, uid: str) -> bool:
+    owners = live["metadata"].get("ownerReferences") or ()
+    return any(item.get("kind") == model.BROKER and item.get("uid") != uid for item in owners)
 
 
 def _is_explicit(broker: model.Resource) -> bool:
@@ -222,11 +227,11 @@ def _changed(manifest: Manifest, observed: Observed) -> bool:
     return live is None or drift.differs(manifest, live)
 
 
-def _superfluous(wanted: list[Manifest], observed: Observed) -> list[Action]:
-    names = {(each["kind"], each["metadata"]["name"]) for each in wanted}
+def _delete_unused(desired: list[Manifest], observed: Observed) -> list[Action]:
+    names = {(item["kind"], item["metadata"]["name"]) for item in desired}
     return [
-        Delete(kind, name, found["metadata"]["uid"])
-        for (kind, name), found in observed.objects.items()
+        Delete(kind, name, live["metadata"]["uid"])
+        for (kind, name), live in observed.objects.items()
         if (kind, name) not in names
     ]
 
@@ -237,35 +242,35 @@ def _claim(observed: Observed, names: n.Names, broker: EffectiveBroker, volume: 
         return []
     version = {"resourceVersion": claim["metadata"]["resourceVersion"]}
     if drift.quantity(volume.size) > drift.quantity(requested(claim)):
-        # One patch a pass: the next one sees the claim as this one left it.
+        # Patch only once per pass, because each patch changes the claim's resourceVersion.
         grown = {"resources": {"requests": {"storage": volume.size}}}
         return [PatchClaim({"metadata": version, "spec": grown}, grows=True)]
     owners = claim["metadata"].get("ownerReferences") or []
-    kept = [each for each in owners if each.get("kind") != model.BROKER]
+    kept = [item for item in owners if item.get("kind") != model.BROKER]
     if broker.spec.storage.deletion_policy == "Delete":
         kept = [*kept, _volume_owner(names)]
     return [] if _uids(kept) == _uids(owners) else [PatchClaim({"metadata": {**version, "ownerReferences": kept}})]
 
 
 def _volume_owner(names: n.Names) -> Manifest:
-    # Not the controller, and nobody waits for it: the claim belongs to its StatefulSet while both live.
+    # The reference is only for garbage collection. The StatefulSet remains responsible for the claim.
     return {key: value for key, value in names.owner().items() if key not in ("controller", "blockOwnerDeletion")}
 
 
 def _uids(owners: list[Manifest]) -> set[str]:
-    return {each.get("uid", "") for each in owners}
+    return {item.get("uid", "") for item in owners}
 
 
 def _stateful_set(manifest: Manifest, observed: Observed) -> list[Action]:
     live, template = observed.stateful_set, _live_template(observed)
     if live is None or template is None:
         return [Apply(manifest)]
-    wanted = manifest["spec"]["volumeClaimTemplates"][0]
-    if drift.quantity(requested(template)) != drift.quantity(requested(wanted)):
-        # Claim templates are immutable. The pod stays, and the StatefulSet that is made anew adopts it.
+    desired = manifest["spec"]["volumeClaimTemplates"][0]
+    if drift.quantity(requested(template)) != drift.quantity(requested(desired)):
+        # Claim templates are immutable, so recreate the StatefulSet. The new one adopts the running pod.
         return [Delete("StatefulSet", n.NAME, live["metadata"]["uid"], orphan=True)]
-    # As it is spelled there: another spelling of the same size would be a change, which is refused.
-    wanted["spec"]["resources"]["requests"]["storage"] = requested(template)
+    # Keep the existing notation. The API server would reject an equivalent quantity as a change.
+    desired["spec"]["resources"]["requests"]["storage"] = requested(template)
     return [Apply(manifest)] if drift.differs(manifest, live) else []
 
 

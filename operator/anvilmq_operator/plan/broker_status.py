@@ -1,4 +1,4 @@
-"""What a Broker's status says."""
+"""Computes a Broker's status."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any, Final
 import msgspec
 
 from anvilmq_operator import conditions, model
-from anvilmq_operator.conditions import Wanted
+from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.plan import broker as plan
 from anvilmq_operator.plan import drift, pods, view
@@ -16,16 +16,19 @@ from anvilmq_operator.reasons import Condition, Reason, Status
 from anvilmq_operator.render import names as n
 
 DEADLINE_MS: Final = 600_000
-"""How long a Broker may be unready before its status stops saying that it will be."""
+"""A Broker that is not ready for this long reports DeadlineExceeded."""
 PROVISIONING_MS: Final = 30_000
-"""How long a new StatefulSet may be without a pod before that is worth a word."""
+"""A new Broker reports Provisioning for this long before it reports PodNotReady."""
 
 
-class Facts(msgspec.Struct, frozen=True):
-    """What a pass has found out besides what it observed.
+class Outcome(msgspec.Struct, frozen=True):
+    """Results of a reconciliation that affect the status.
 
-    version: of the broker, "" = it did not answer. acted: something was written, so what was observed is old.
-    stalled: why only an edit helps. rotating: a new token waits to be taken by the broker.
+    Attributes:
+        version: Broker version, or an empty string if the broker did not respond.
+        acted: Whether objects were changed after they were last observed.
+        stalled: Problem that the user must fix, if any.
+        rotating: Whether the broker has yet to load a new token.
     """
 
     version: str = ""
@@ -34,101 +37,115 @@ class Facts(msgspec.Struct, frozen=True):
     rotating: bool = False
 
 
-def status(observed: plan.Observed, broker: EffectiveBroker, facts: Facts, now_ms: int) -> dict[str, Any]:
-    """The status of a Broker whose objects are ours."""
-    ready = _ready(observed, broker, facts, now_ms)
-    wanted = [ready, *_progress(observed, broker, facts, ready, now_ms)]
-    wanted.append(view.suspended(observed.broker))
-    found = view.with_conditions(observed.broker, tuple(wanted), now_ms)
-    return found | _facts(observed, broker, facts)
+def status(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, now_ms: int) -> dict[str, Any]:
+    """Build the status of a reconciled Broker."""
+    ready = _ready(observed, broker, outcome, now_ms)
+    desired = [ready, *_progress(observed, broker, outcome, ready, now_ms)]
+    desired.append(view.suspended(observed.broker))
+    result = view.with_conditions(observed.broker, tuple(desired), now_ms)
+    return result | _status_fields(observed, broker, outcome)
 
 
 def stalled(broker: model.Resource, verdict: Verdict, now_ms: int) -> dict[str, Any]:
-    """The status of a Broker on which nothing can be done."""
-    wanted = conditions.stalled(Condition.READY, verdict.reason, verdict.message)
-    return view.with_conditions(broker, (*wanted, view.suspended(broker)), now_ms)
+    """Build the status of a Broker that cannot be reconciled until the user fixes a problem."""
+    desired = conditions.stalled(Condition.READY, verdict.reason, verdict.message)
+    return view.with_conditions(broker, (*desired, view.suspended(broker)), now_ms)
 
 
 def provisioning(broker: model.Resource, message: str, now_ms: int) -> dict[str, Any]:
-    """The status of a Broker that waits for something to go or to come."""
-    ready = Wanted(Condition.READY, Status.FALSE, Reason.PROVISIONING, message)
+    """Build the status of a Broker that is waiting for objects to be created or deleted."""
+    ready = DesiredCondition(Condition.READY, Status.FALSE, Reason.PROVISIONING, message)
     waiting = conditions.waiting(ready, Reason.PROGRESSING)
     return view.with_conditions(broker, (*waiting, view.suspended(broker)), now_ms)
 
 
-def _ready(observed: plan.Observed, broker: EffectiveBroker, facts: Facts, now_ms: int) -> Wanted:
+def _ready(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, now_ms: int) -> DesiredCondition:
     if broker.spec.suspend:
-        return Wanted(Condition.READY, Status.FALSE, Reason.SUSPENDED, "spec.suspend is true; the volume is kept")
-    known = facts.version or observed.broker.status.get("version")
-    if observed.serves and known:
-        return Wanted(Condition.READY, Status.TRUE, Reason.AVAILABLE, _smaller(observed, broker))
-    if facts.stalled is not None:
-        return Wanted(Condition.READY, Status.FALSE, facts.stalled.reason, facts.stalled.message)
-    if _is_new(observed, facts, now_ms):
-        return Wanted(
-            Condition.READY, Status.FALSE, Reason.PROVISIONING, _why(observed, broker) or "the pod is starting"
+        return DesiredCondition(
+            Condition.READY, Status.FALSE, Reason.SUSPENDED, "spec.suspend is true; the volume is kept"
         )
-    return Wanted(Condition.READY, Status.FALSE, Reason.POD_NOT_READY, _why(observed, broker) or "the pod is not ready")
+    known = outcome.version or observed.broker.status.get("version")
+    if observed.serves and known:
+        return DesiredCondition(Condition.READY, Status.TRUE, Reason.AVAILABLE, _shrink_warning(observed, broker))
+    if outcome.stalled is not None:
+        return DesiredCondition(Condition.READY, Status.FALSE, outcome.stalled.reason, outcome.stalled.message)
+    if _is_new(observed, outcome, now_ms):
+        return DesiredCondition(
+            Condition.READY,
+            Status.FALSE,
+            Reason.PROVISIONING,
+            _unready_message(observed, broker) or "the pod is starting",
+        )
+    return DesiredCondition(
+        Condition.READY,
+        Status.FALSE,
+        Reason.POD_NOT_READY,
+        _unready_message(observed, broker) or "the pod is not ready",
+    )
 
 
-def _is_new(observed: plan.Observed, facts: Facts, now_ms: int) -> bool:
-    if observed.stateful_set is None or facts.acted:
+def _is_new(observed: plan.Observed, outcome: Outcome, now_ms: int) -> bool:
+    if observed.stateful_set is None or outcome.acted:
         return True
     created = conditions.parse_ms(observed.stateful_set["metadata"].get("creationTimestamp"))
     return created is not None and now_ms - created < PROVISIONING_MS
 
 
-def _why(observed: plan.Observed, broker: EffectiveBroker) -> str:
-    """What is known about a pod that is not ready."""
+def _unready_message(observed: plan.Observed, broker: EffectiveBroker) -> str:
+    """Explain why the pod is not ready, or return an empty string if the cause is unknown."""
     if broker.spec.tls.enabled and observed.tls is None:
         return f"Secret {n.TLS} is missing; create it with tls.crt, tls.key and ca.crt"
-    _, said = pods.last_words(observed.pod)
-    if said:
-        return said
+    _, message = pods.termination_reason(observed.pod)
+    if message:
+        return message
     if observed.serves:
         return "the broker has not responded to the operator yet"
     if observed.pod is not None:
-        return pods.waits_for(observed.pod)
+        return pods.waiting_reason(observed.pod)
     if observed.stateful_set is None:
         return ""
     phase = ((observed.claim or {}).get("status") or {}).get("phase", "absent")
     return f"the pod does not exist and volume claim {n.CLAIM} is {phase}; see kubectl describe statefulset {n.NAME}"
 
 
-def _smaller(observed: plan.Observed, broker: EffectiveBroker) -> str:
+def _shrink_warning(observed: plan.Observed, broker: EffectiveBroker) -> str:
     if observed.claim is None or broker.spec.storage.size is None:
         return ""
-    has = plan.requested(observed.claim)
-    if drift.quantity(broker.spec.storage.size) < drift.quantity(has):
-        return f"spec.storage.size is {broker.spec.storage.size}, but the volume has {has}; volumes do not shrink"
+    current_size = plan.requested(observed.claim)
+    if drift.quantity(broker.spec.storage.size) < drift.quantity(current_size):
+        return (
+            f"spec.storage.size is {broker.spec.storage.size}, but the volume has {current_size}; volumes do not shrink"
+        )
     return ""
 
 
 def _progress(
-    observed: plan.Observed, broker: EffectiveBroker, facts: Facts, ready: Wanted, now_ms: int
-) -> tuple[Wanted, Wanted]:
-    """Reconciling and Stalled, never both True."""
-    if facts.stalled is not None:
-        message = Wanted(Condition.STALLED, Status.TRUE, facts.stalled.reason, facts.stalled.message)
-        return conditions.reconciling(yes=False, reason=Reason.DONE), message
-    return _reconciling(observed, broker, facts, ready, now_ms), conditions.not_stalled()
+    observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, ready: DesiredCondition, now_ms: int
+) -> tuple[DesiredCondition, DesiredCondition]:
+    """Build the Reconciling and Stalled conditions, which are never both True."""
+    if outcome.stalled is not None:
+        message = DesiredCondition(Condition.STALLED, Status.TRUE, outcome.stalled.reason, outcome.stalled.message)
+        return conditions.reconciling(active=False, reason=Reason.DONE), message
+    return _reconciling(observed, broker, outcome, ready, now_ms), conditions.not_stalled()
 
 
-def _reconciling(observed: plan.Observed, broker: EffectiveBroker, facts: Facts, ready: Wanted, now_ms: int) -> Wanted:
+def _reconciling(
+    observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, ready: DesiredCondition, now_ms: int
+) -> DesiredCondition:
     if ready.status is Status.FALSE and not broker.spec.suspend:
         since = _unready_since(observed.broker, now_ms)
         if now_ms - since > DEADLINE_MS:
-            return conditions.reconciling(yes=False, reason=Reason.DEADLINE_EXCEEDED, message=ready.message)
-        return conditions.reconciling(yes=True, reason=Reason.PROGRESSING, message=ready.message)
+            return conditions.reconciling(active=False, reason=Reason.DEADLINE_EXCEEDED, message=ready.message)
+        return conditions.reconciling(active=True, reason=Reason.PROGRESSING, message=ready.message)
     if plan.is_resizing(observed):
-        return conditions.reconciling(yes=True, reason=Reason.RESIZING, message="the volume is being expanded")
-    if facts.acted or not pods.is_settled(observed.stateful_set):
-        return conditions.reconciling(yes=True, reason=Reason.PROGRESSING, message="a rollout is in progress")
-    if facts.rotating:
+        return conditions.reconciling(active=True, reason=Reason.RESIZING, message="the volume is being expanded")
+    if outcome.acted or not pods.is_settled(observed.stateful_set):
+        return conditions.reconciling(active=True, reason=Reason.PROGRESSING, message="a rollout is in progress")
+    if outcome.rotating:
         return conditions.reconciling(
-            yes=True, reason=Reason.PROGRESSING, message="the broker has not read the new token yet"
+            active=True, reason=Reason.PROGRESSING, message="the broker has not read the new token yet"
         )
-    return conditions.reconciling(yes=False, reason=Reason.DONE)
+    return conditions.reconciling(active=False, reason=Reason.DONE)
 
 
 def _unready_since(broker: model.Resource, now_ms: int) -> int:
@@ -138,16 +155,16 @@ def _unready_since(broker: model.Resource, now_ms: int) -> int:
     return conditions.parse_ms(ready.get("lastTransitionTime")) or now_ms
 
 
-def _facts(observed: plan.Observed, broker: EffectiveBroker, facts: Facts) -> dict[str, Any]:
+def _status_fields(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome) -> dict[str, Any]:
     claim = observed.claim or {}
     requested = ((claim.get("spec") or {}).get("resources") or {}).get("requests", {}).get("storage", broker.size)
     capacity = plan.capacity(claim)
     storage = {"requested": requested} | ({"capacity": capacity} if capacity else {})
     host = n.Names(observed.broker.key.namespace, observed.broker.uid).host
-    found: dict[str, Any] = {
+    result: dict[str, Any] = {
         "endpoint": f"{host}:{n.GRPC_PORT}",
         "binding": {"name": n.BINDING},
         "image": broker.image,
         "storage": storage,
     }
-    return found | ({"version": facts.version} if facts.version else {})
+    return result | ({"version": outcome.version} if outcome.version else {})

@@ -1,4 +1,4 @@
-"""Whether an object differs from what it should be, so that nothing is written when nothing is to do. Pure."""
+"""Compares desired manifests with live objects to avoid unnecessary writes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any, Final
 from anvilmq_operator.render.names import MANAGER
 
 _KEYS: Final = ("uid", "mountPath", "containerPort", "name", "port")
-"""Fields by which Kubernetes tells the entries of its lists apart, the most telling first."""
+"""Fields that identify items in Kubernetes lists, in order of preference."""
 _QUANTITY: Final = re.compile(r"([0-9]*\.?[0-9]+)(m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei)?")
 _FACTORS: Final[Mapping[str | None, Decimal]] = {
     None: Decimal(1),
@@ -21,77 +21,79 @@ _FACTORS: Final[Mapping[str | None, Decimal]] = {
 }
 
 
-def differs(wanted: Mapping[str, Any], live: Mapping[str, Any]) -> bool:
-    """Whether a field that we render is other in the live object, or one that we once set is no longer rendered."""
-    return _lacks(wanted, live) or _left_over(wanted, live)
+def differs(desired: Mapping[str, Any], live: Mapping[str, Any]) -> bool:
+    """Return whether a desired field differs, or the live object has a field that we own but no longer set."""
+    return _mismatches(desired, live) or _has_obsolete_fields(desired, live)
 
 
 def quantity(text: str) -> Decimal:
-    """The number of a Kubernetes quantity such as 10Gi or 500m. Raises ValueError."""
+    """Parse a Kubernetes quantity such as 10Gi or 500m. Raises ValueError if it is invalid."""
     match = _QUANTITY.fullmatch(text)
     if match is None:
         raise ValueError(f"{text!r} is not a valid quantity; use a value such as 10Gi")
     return Decimal(match[1]) * _FACTORS[match[2]]
 
 
-def _lacks(wanted: Any, live: Any, is_quantity: bool = False) -> bool:
-    if isinstance(wanted, Mapping):
+def _mismatches(desired: Any, live: Any, is_quantity: bool = False) -> bool:
+    if isinstance(desired, Mapping):
         return not isinstance(live, Mapping) or any(
-            _lacks(value, live.get(key), is_quantity or key in ("requests", "limits", "sizeLimit"))
-            for key, value in wanted.items()
-            # What is empty is dropped by the API server, and means the same.
+            _mismatches(value, live.get(key), is_quantity or key in ("requests", "limits", "sizeLimit"))
+            for key, value in desired.items()
+            # The API server omits empty maps and lists, so treat them as absent.
             if value not in ({}, []) or live.get(key)
         )
-    if isinstance(wanted, list):
-        return not isinstance(live, list) or _list_lacks(wanted, live)
+    if isinstance(desired, list):
+        return not isinstance(live, list) or _list_mismatches(desired, live)
     if is_quantity and live is not None:
-        return not _same_quantity(str(wanted), str(live))
-    return bool(wanted != live)
+        return not _same_quantity(str(desired), str(live))
+    return bool(desired != live)
 
 
-def _list_lacks(wanted: list[Any], live: list[Any]) -> bool:
-    key = _list_key(wanted)
+def _list_mismatches(desired: list[Any], live: list[Any]) -> bool:
+    key = _list_key(desired)
     if key is None:
-        return len(wanted) != len(live) or any(_lacks(mine, theirs) for mine, theirs in zip(wanted, live, strict=True))
-    there = {each.get(key): each for each in live if isinstance(each, Mapping)}
-    return any(each[key] not in there or _lacks(each, there[each[key]]) for each in wanted)
+        return len(desired) != len(live) or any(
+            _mismatches(expected, actual) for expected, actual in zip(desired, live, strict=True)
+        )
+    live_by_key = {item.get(key): item for item in live if isinstance(item, Mapping)}
+    return any(item[key] not in live_by_key or _mismatches(item, live_by_key[item[key]]) for item in desired)
 
 
 def _list_key(items: list[Any]) -> str | None:
     for key in _KEYS:
-        if items and all(isinstance(each, Mapping) and key in each for each in items):
+        if items and all(isinstance(item, Mapping) and key in item for item in items):
             return key
     return None
 
 
-def _same_quantity(mine: str, theirs: str) -> bool:
-    if mine == theirs:
+def _same_quantity(expected: str, actual: str) -> bool:
+    if expected == actual:
         return True
     try:
-        return quantity(mine) == quantity(theirs)
+        return quantity(expected) == quantity(actual)
     except ValueError:
         return False
 
 
-def _left_over(wanted: Mapping[str, Any], live: Mapping[str, Any]) -> bool:
+def _has_obsolete_fields(desired: Mapping[str, Any], live: Mapping[str, Any]) -> bool:
     for entry in live.get("metadata", {}).get("managedFields") or ():
         if entry.get("manager") == MANAGER and entry.get("operation") == "Apply" and not entry.get("subresource"):
-            return _owns_more(entry.get("fieldsV1") or {}, wanted)
+            return _owns_more(entry.get("fieldsV1") or {}, desired)
     return False
 
 
-def _owns_more(fields: Mapping[str, Any], wanted: Any) -> bool:
-    """Whether the set of fields names one that `wanted` does not have."""
+def _owns_more(fields: Mapping[str, Any], desired: Any) -> bool:
+    """Return whether a managedFields set contains a field that is not in `desired`."""
     for name, below in fields.items():
         kind, _, rest = name.partition(":")
         if kind == "f":
-            if not isinstance(wanted, Mapping) or rest not in wanted or _owns_more(below, wanted[rest]):
+            if not isinstance(desired, Mapping) or rest not in desired or _owns_more(below, desired[rest]):
                 return True
         elif kind == "k":
             keys = json.loads(rest)
-            found = [each for each in wanted if keys.items() <= each.items()] if isinstance(wanted, list) else []
-            if not found or _owns_more(below, found[0]):
+            matches = [item for item in desired if keys.items() <= item.items()] if isinstance(desired, list) else []
+            if not matches or _owns_more(below, matches[0]):
                 return True
-        elif kind == "v" and (not isinstance(wanted, list) or json.loads(rest) not in wanted):
+        elif kind == "v" and (not isinstance(desired, list) or json.loads(rest) not in desired):
             return True
     return False

@@ -1,4 +1,4 @@
-"""FlowRun: whether to start its flow, what its end means, when the object may go."""
+"""Decides when to submit or expire a FlowRun, and computes its status."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any, Final
 import msgspec
 
 from anvilmq_operator import conditions, model
-from anvilmq_operator.conditions import Wanted
+from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.plan import view
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.plan.view import BrokerView, TemplateView
@@ -15,14 +15,21 @@ from anvilmq_operator.reasons import WAITING, Condition, Reason, Status
 from anvilmq_proto.v1 import flow_service_pb2, types_pb2
 
 RECEIPT_MS: Final = 24 * 3_600_000
-"""How long the broker remembers a run key after its flow ended: a later repeat could be a second run."""
+"""How long the broker remembers a finished flow's idempotency key. A later retry could start a duplicate flow."""
 PROGRESS_EVERY_MS: Final = 10_000
 _NOT_SUBMITTED: Final = frozenset({Reason.TEMPLATE_NOT_READY})
-"""Refusals after which the flow was certainly not made."""
+"""Rejections that guarantee that no flow was created."""
 
 
 class Step(msgspec.Struct, frozen=True):
-    """What to do. status: to be written first. submit: start the flow, or learn its id. expires_ms: delete it then."""
+    """The next action for a FlowRun.
+
+    Attributes:
+        status: Status to write before any other action.
+        submit: Start the flow, or recover its ID if it has already started.
+        needs_broker: Schedule creation of a default Broker.
+        expires_ms: Unix time at which to delete the FlowRun.
+    """
 
     status: dict[str, Any] | None = None
     submit: bool = False
@@ -31,8 +38,8 @@ class Step(msgspec.Struct, frozen=True):
 
 
 def decide(resource: model.Resource, broker: BrokerView, template: TemplateView, now_ms: int) -> Step:
-    """The next step for a run that is not being deleted."""
-    if is_ended(resource):
+    """Choose the next action for a FlowRun that is not being deleted."""
+    if is_finished(resource):
         return Step(expires_ms=_expires_ms(resource))
     if resource.is_paused:
         return Step(status=view.paused_status(resource, now_ms))
@@ -41,10 +48,10 @@ def decide(resource: model.Resource, broker: BrokerView, template: TemplateView,
     submitted = conditions.parse_ms(resource.status.get("submitTime"))
     if submitted is not None and now_ms - submitted > RECEIPT_MS:
         message = "submission was not confirmed within 24 hours; check whether the flow ran, then create a new FlowRun"
-        return Step(status=ended(resource, Reason.SUBMISSION_UNKNOWN, message, now_ms))
+        return Step(status=finished(resource, Reason.SUBMISSION_UNKNOWN, message, now_ms))
     obstacle = view.broker_obstacle(broker)
     if obstacle is None and submitted is None:
-        # A flow that may have been started is asked for whatever became of its template.
+        # Check the template only before the first submission. After that, the flow may already exist.
         obstacle = view.template_obstacle(template)
     if obstacle is not None:
         missing = obstacle[0] is Reason.BROKER_MISSING
@@ -54,101 +61,103 @@ def decide(resource: model.Resource, broker: BrokerView, template: TemplateView,
     return Step(status=submitting(resource, template.hash, now_ms), submit=True)
 
 
-def is_ended(resource: model.Resource) -> bool:
-    """Whether its status is final."""
+def is_finished(resource: model.Resource) -> bool:
+    """Return whether the FlowRun has a terminal status."""
     return conditions.find(resource.status, Condition.SUCCEEDED).get("status") in (Status.TRUE, Status.FALSE)
 
 
 def flow_id(resource: model.Resource) -> str:
-    """Of its flow; "" when it is not known."""
+    """Return the flow's ID, or an empty string if it is not known yet."""
     return str(resource.status.get("flowId", ""))
 
 
-def holds_on(resource: model.Resource) -> bool:
-    """Whether its deletion has to wait for its flow to be cancelled."""
-    return not resource.retains and not is_ended(resource)
+def needs_cancellation(resource: model.Resource) -> bool:
+    """Return whether deleting the FlowRun must cancel its flow."""
+    return not resource.retains and not is_finished(resource)
 
 
 def submitting(resource: model.Resource, template_hash: str, now_ms: int) -> dict[str, Any]:
-    """Written before the call: whoever takes over from here knows that there may be a flow."""
+    """Build the status to write before submission. After a crash, it shows that a flow may exist."""
     status = _open(resource, Reason.PENDING, "the flow is being started", now_ms)
     return status | {"submitTime": conditions.rfc3339(now_ms), "templateHash": template_hash}
 
 
 def submitted(resource: model.Resource, id: str, now_ms: int) -> dict[str, Any]:
-    """Written at once when the flow is known."""
+    """Build the status that records the new flow's ID."""
     return _open(resource, Reason.RUNNING, "", now_ms) | {"flowId": id}
 
 
-def refused(resource: model.Resource, verdict: Verdict, now_ms: int) -> dict[str, Any]:
-    """The status after a call that did not start the flow, or whose outcome is unknown."""
+def rejected(resource: model.Resource, verdict: Verdict, now_ms: int) -> dict[str, Any]:
+    """Build the status for a submission that failed or has an unknown outcome."""
     if verdict.reason not in WAITING:
-        # The spec cannot be edited: whatever is wrong with it is wrong for ever.
-        return _without_submission(ended(resource, Reason.INVALID_PARAMETERS, verdict.message, now_ms))
+        # The spec is immutable, so this failure is permanent.
+        return _without_submission(finished(resource, Reason.INVALID_PARAMETERS, verdict.message, now_ms))
     status = waiting(resource, verdict, now_ms)
     return _without_submission(status) if verdict.reason in _NOT_SUBMITTED else status
 
 
 def waiting(resource: model.Resource, verdict: Verdict, now_ms: int) -> dict[str, Any]:
-    """The status of a run that is started as soon as something else is there."""
-    main = Wanted(Condition.SUCCEEDED, Status.UNKNOWN, verdict.reason, verdict.message)
+    """Build the status of a FlowRun that is waiting for its broker or template."""
+    main = DesiredCondition(Condition.SUCCEEDED, Status.UNKNOWN, verdict.reason, verdict.message)
     return view.with_conditions(resource, conditions.waiting(main), now_ms)
 
 
 def deleting(resource: model.Resource, message: str, now_ms: int) -> dict[str, Any]:
-    """The status of a run that is to go and whose flow cannot be cancelled yet."""
-    note = conditions.reconciling(yes=True, reason=Reason.DELETING, message=message)
+    """Build the status of a deleted FlowRun whose flow cannot be cancelled yet."""
+    note = conditions.reconciling(active=True, reason=Reason.DELETING, message=message)
     return view.with_conditions(resource, (note,), now_ms)
 
 
-def followed(resource: model.Resource, found: flow_service_pb2.FlowSummary | None, now_ms: int) -> dict[str, Any]:
-    """The status that a look at the flow gives. found: None = the broker does not know it."""
-    if found is None:
-        return ended(resource, Reason.FLOW_NOT_FOUND, "the flow no longer exists in the broker", now_ms)
-    facts = _facts(found)
-    if (reason := _END.get(found.state)) is None:
-        return _open(resource, Reason.RUNNING, "", now_ms) | facts
-    message = found.finish_message or types_pb2.FinishReason.Name(found.finish_reason).removeprefix("FINISH_REASON_")
-    finished = found.finished_at_ms or now_ms
-    return ended(resource, reason, "" if reason is Reason.SUCCEEDED else message, now_ms, finished) | facts
+def polled(resource: model.Resource, summary: flow_service_pb2.FlowSummary | None, now_ms: int) -> dict[str, Any]:
+    """Build the status from a poll result. `summary` is None if the flow does not exist in the broker."""
+    if summary is None:
+        return finished(resource, Reason.FLOW_NOT_FOUND, "the flow no longer exists in the broker", now_ms)
+    fields = _status_fields(summary)
+    if (reason := _TERMINAL_REASONS.get(summary.state)) is None:
+        return _open(resource, Reason.RUNNING, "", now_ms) | fields
+    message = summary.finish_message or types_pb2.FinishReason.Name(summary.finish_reason).removeprefix(
+        "FINISH_REASON_"
+    )
+    finished_at = summary.finished_at_ms or now_ms
+    return finished(resource, reason, "" if reason is Reason.SUCCEEDED else message, now_ms, finished_at) | fields
 
 
-def ended(
+def finished(
     resource: model.Resource, reason: Reason, message: str, now_ms: int, finished_ms: int | None = None
 ) -> dict[str, Any]:
-    """A final status."""
+    """Build a terminal status."""
     status = Status.TRUE if reason is Reason.SUCCEEDED else Status.FALSE
-    main = Wanted(Condition.SUCCEEDED, status, reason, message)
-    found = view.with_conditions(resource, conditions.settled(main), now_ms)
-    return found | {"completionTime": conditions.rfc3339(finished_ms or now_ms)}
+    main = DesiredCondition(Condition.SUCCEEDED, status, reason, message)
+    result = view.with_conditions(resource, conditions.settled(main), now_ms)
+    return result | {"completionTime": conditions.rfc3339(finished_ms or now_ms)}
 
 
 def progress(counts: types_pb2.JobCounts) -> str:
-    """Nodes that have ended, of all."""
+    """Format the finished and total job counts, such as "3/7"."""
     done = counts.completed + counts.failed + counts.cancelled
     return f"{done}/{done + counts.waiting + counts.delayed + counts.active + counts.waiting_children}"
 
 
-_END: Final = {
+_TERMINAL_REASONS: Final = {
     types_pb2.JOB_STATE_COMPLETED: Reason.SUCCEEDED,
     types_pb2.JOB_STATE_FAILED: Reason.FAILED,
     types_pb2.JOB_STATE_CANCELLED: Reason.CANCELLED,
 }
 
 
-def is_over(state: int) -> bool:
-    """Whether a flow in that state of its root has ended."""
-    return state in _END
+def is_terminal(state: int) -> bool:
+    """Return whether the root job's state means that the flow has finished."""
+    return state in _TERMINAL_REASONS
 
 
 def _open(resource: model.Resource, reason: Reason, message: str, now_ms: int) -> dict[str, Any]:
-    main = Wanted(Condition.SUCCEEDED, Status.UNKNOWN, reason, message)
+    main = DesiredCondition(Condition.SUCCEEDED, Status.UNKNOWN, reason, message)
     return view.with_conditions(resource, conditions.waiting(main, Reason.PROGRESSING), now_ms)
 
 
-def _facts(found: flow_service_pb2.FlowSummary) -> dict[str, Any]:
-    facts = {"progress": progress(found.counts)}
-    return facts | ({"startTime": conditions.rfc3339(found.started_at_ms)} if found.started_at_ms else {})
+def _status_fields(summary: flow_service_pb2.FlowSummary) -> dict[str, Any]:
+    fields = {"progress": progress(summary.counts)}
+    return fields | ({"startTime": conditions.rfc3339(summary.started_at_ms)} if summary.started_at_ms else {})
 
 
 def _without_submission(status: dict[str, Any]) -> dict[str, Any]:
@@ -157,5 +166,5 @@ def _without_submission(status: dict[str, Any]) -> dict[str, Any]:
 
 def _expires_ms(resource: model.Resource) -> int | None:
     ttl = resource.spec.get("ttlSecondsAfterFinished")
-    finished = conditions.parse_ms(resource.status.get("completionTime"))
-    return None if ttl is None or finished is None else finished + ttl * 1_000
+    finished_at = conditions.parse_ms(resource.status.get("completionTime"))
+    return None if ttl is None or finished_at is None else finished_at + ttl * 1_000

@@ -1,4 +1,4 @@
-"""What the answer of a broker means for a resource: one table."""
+"""Maps broker errors to condition reasons."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from anvilmq_operator.reasons import STALLED, Reason
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """Why a resource is not what it should be. message: what the broker said."""
+    """The condition reason and message for a failure."""
 
     reason: Reason
     message: str
 
     @property
     def is_final(self) -> bool:
-        """Whether only an edit helps."""
+        """Whether the failure persists until the user edits the resource."""
         return self.reason in STALLED
 
 
@@ -45,23 +45,23 @@ _BY_CLASS: Final[tuple[tuple[type[errors.AnvilError], Reason], ...]] = (
 )
 
 
-def of_error(error: errors.AnvilError) -> Verdict:
-    """The verdict of a refused call; what is no refusal is a broker that cannot be reached now."""
+def from_error(error: errors.AnvilError) -> Verdict:
+    """Translate a failed call. Unrecognized errors are treated as a temporary broker outage."""
     reason = _BY_REASON.get(error.reason) if isinstance(error, errors.CallError) else None
     if reason is None:
-        reason = next((found for kind, found in _BY_CLASS if isinstance(error, kind)), Reason.BROKER_NOT_READY)
+        reason = next((mapped for kind, mapped in _BY_CLASS if isinstance(error, kind)), Reason.BROKER_NOT_READY)
     return Verdict(reason, _message(error))
 
 
-def of_problem(reason: str, message: str) -> Verdict | None:
-    """The verdict of a definition that the broker holds and cannot tick; None when it has no problem."""
+def from_problem(reason: str, message: str) -> Verdict | None:
+    """Translate the problem that the broker reports for a stored definition. Return None if there is none."""
     if not reason:
         return None
     return Verdict(_BY_REASON.get(reason, Reason.INVALID_SPEC), message or reason)
 
 
 def _message(error: errors.AnvilError) -> str:
-    """What was said, with the paths of the fields in front unless they stand there already."""
+    """Return the error message, prefixed with any field paths that it does not already mention."""
     fields = error.fields if isinstance(error, errors.CallError) else {}
     missing = [path for path in fields if path not in error.message]
     return f"{', '.join(missing)}: {error.message}" if missing else error.message

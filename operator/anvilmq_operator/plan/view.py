@@ -1,4 +1,4 @@
-"""What a definition or a run must know of the Broker and of the template it needs."""
+"""Summaries of the Broker and FlowTemplate that a resource depends on, and shared status helpers."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from typing import Any
 import msgspec
 
 from anvilmq_operator import conditions, model
-from anvilmq_operator.conditions import Wanted
+from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.reasons import Condition, Reason, Status
 
 
 class BrokerState(StrEnum):
-    """Whether a namespace's broker can be asked for anything."""
+    """Availability of a namespace's broker."""
 
     MISSING = "missing"
     SUSPENDED = "suspended"
@@ -22,7 +22,7 @@ class BrokerState(StrEnum):
 
 
 class BrokerView(msgspec.Struct, frozen=True):
-    """A Broker as others see it. features: what it told us last, None before it told us anything."""
+    """Summary of a Broker. `features` is None until the broker has reported them."""
 
     state: BrokerState
     uid: str = ""
@@ -30,12 +30,12 @@ class BrokerView(msgspec.Struct, frozen=True):
     features: frozenset[str] | None = None
 
     def lacks(self, feature: str) -> bool:
-        """Whether it said that it cannot do that."""
+        """Return whether the broker is known not to support the feature."""
         return self.features is not None and feature not in self.features
 
 
 class TemplateView(msgspec.Struct, frozen=True):
-    """A FlowTemplate as its users see it. hash: of the generation that the broker holds; "" when not ready."""
+    """Summary of a FlowTemplate. `hash` identifies the applied spec, and is empty if the template is not ready."""
 
     name: str
     exists: bool = False
@@ -43,7 +43,7 @@ class TemplateView(msgspec.Struct, frozen=True):
 
 
 def broker_view(broker: model.Resource, features: frozenset[str] | None) -> BrokerView:
-    """The view that a Broker's own status gives."""
+    """Summarize a Broker from its spec and status."""
     version = str(broker.status.get("version", ""))
     if broker.deleting:
         state = BrokerState.MISSING
@@ -57,15 +57,15 @@ def broker_view(broker: model.Resource, features: frozenset[str] | None) -> Brok
 
 
 def template_view(template: model.Resource) -> TemplateView:
-    """The view that a FlowTemplate's own status gives."""
+    """Summarize a FlowTemplate from its status."""
     ready = conditions.find(template.status, Condition.READY)
-    held = ready.get("status") == Status.TRUE and ready.get("observedGeneration") == template.generation
-    applied = str(template.status.get("appliedHash", "")) if held and not template.deleting else ""
+    synced = ready.get("status") == Status.TRUE and ready.get("observedGeneration") == template.generation
+    applied = str(template.status.get("appliedHash", "")) if synced and not template.deleting else ""
     return TemplateView(template.key.name, exists=not template.deleting, hash=applied)
 
 
 def broker_obstacle(view: BrokerView) -> tuple[Reason, str] | None:
-    """Why the broker cannot be asked now; None when it can."""
+    """Return the reason and message if the broker is unavailable, or None."""
     match view.state:
         case BrokerState.MISSING:
             return (
@@ -80,7 +80,7 @@ def broker_obstacle(view: BrokerView) -> tuple[Reason, str] | None:
 
 
 def template_obstacle(view: TemplateView) -> tuple[Reason, str] | None:
-    """Why the template cannot be run now; None when it can."""
+    """Return the reason and message if the template cannot be run, or None."""
     if view.hash:
         return None
     if not view.exists:
@@ -88,15 +88,15 @@ def template_obstacle(view: TemplateView) -> tuple[Reason, str] | None:
     return Reason.TEMPLATE_NOT_READY, f"FlowTemplate {view.name} is not ready; see kubectl describe flowtemplate"
 
 
-def suspended(resource: model.Resource) -> Wanted:
-    """The condition Suspended as the spec alone decides it."""
+def suspended(resource: model.Resource) -> DesiredCondition:
+    """Build the Suspended condition from spec.suspend."""
     return conditions.suspended(Reason.SPEC_SUSPENDED if resource.spec.get("suspend") else Reason.ACTIVE)
 
 
 def paused_status(resource: model.Resource, now_ms: int) -> dict[str, Any]:
-    """The status as it stands, with a word that nothing is done about it."""
+    """Return the current status, marked as paused."""
     note = conditions.reconciling(
-        yes=False,
+        active=False,
         reason=Reason.PAUSED,
         message=f"reconciliation is paused; remove the {model.PAUSE} annotation to resume",
     )
@@ -104,12 +104,12 @@ def paused_status(resource: model.Resource, now_ms: int) -> dict[str, Any]:
 
 
 def with_conditions(
-    resource: model.Resource, wanted: tuple[Wanted, ...], now_ms: int, *, seen: bool = True
+    resource: model.Resource, desired: tuple[DesiredCondition, ...], now_ms: int, *, seen: bool = True
 ) -> dict[str, Any]:
-    """The resource's status with these conditions in it. seen: this generation has been looked at."""
+    """Return a copy of the status with the conditions merged in. If `seen` is true, update observedGeneration."""
     status = {name: value for name, value in resource.status.items() if name != "kopf"}
     previous = status.get("conditions") or []
-    status["conditions"] = conditions.merge(previous, wanted, resource.generation, now_ms)
+    status["conditions"] = conditions.merge(previous, desired, resource.generation, now_ms)
     if seen:
         status["observedGeneration"] = resource.generation
     return status

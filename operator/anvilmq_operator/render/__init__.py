@@ -1,4 +1,4 @@
-"""The objects of a Broker: spec in, manifest out. Pure; the order of `objects` is the order of applying."""
+"""Pure functions that render a Broker's Kubernetes manifests."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ Manifest = dict[str, Any]
 def objects(
     names: Names, broker: EffectiveBroker, tokens: t.Tokens, volume: statefulset.Volume, ca: str | None
 ) -> list[Manifest]:
-    """Every object that a Broker should have, each complete. ca: root of TLS for clients, PEM, or None."""
-    found = [
+    """Render all manifests in the order in which they are applied. `ca` is the PEM certificate for clients."""
+    manifests = [
         network.account(names),
         t.admin(names, tokens),
         t.binding(names, broker, tokens, ca),
@@ -24,5 +24,5 @@ def objects(
         network.headless(names),
     ]
     if broker.spec.network_policy.enabled:
-        found.append(network.policy(names, broker))
-    return [*found, statefulset.stateful_set(names, broker, volume)]
+        manifests.append(network.policy(names, broker))
+    return [*manifests, statefulset.stateful_set(names, broker, volume)]

@@ -1,4 +1,4 @@
-"""Names, labels and ports of a Broker's objects, and what every one of them carries."""
+"""Names, labels, ports and common metadata for a Broker's objects."""
 
 from __future__ import annotations
 
@@ -25,23 +25,23 @@ SELECTOR: Final = {
     "app.kubernetes.io/component": "broker",
     "anvilmq.io/broker": model.BROKER_NAME,
 }
-"""Labels by which Services and the StatefulSet find the pod; immutable, so never to be changed."""
+"""Labels that select the broker pod. Never change them, because a StatefulSet's selector is immutable."""
 LABELS: Final = {**SELECTOR, "app.kubernetes.io/part-of": "anvilmq", MANAGED_BY: MANAGER}
 
 
 class Names(msgspec.Struct, frozen=True):
-    """What ties the objects to their Broker."""
+    """Builds names and metadata from a Broker's namespace and UID."""
 
     namespace: str
     uid: str
 
     @property
     def host(self) -> str:
-        """Where clients inside the cluster connect."""
+        """The broker's in-cluster host name."""
         return f"{NAME}.{self.namespace}.svc"
 
     def metadata(self, name: str, **more: Any) -> dict[str, Any]:
-        """Of an object that goes when the Broker goes. Nothing is copied from the Broker: its labels are not ours."""
+        """Build the metadata for an object that the Broker owns. The Broker's own labels are not copied."""
         return {
             "name": name,
             "namespace": self.namespace,
@@ -51,7 +51,7 @@ class Names(msgspec.Struct, frozen=True):
         }
 
     def owner(self) -> dict[str, Any]:
-        """The reference to the Broker."""
+        """Build an owner reference to the Broker."""
         return {
             "apiVersion": model.API_VERSION,
             "kind": model.BROKER,

@@ -1,4 +1,4 @@
-"""The account, the two Services and the NetworkPolicy of a Broker."""
+"""Renders a Broker's ServiceAccount, Services and NetworkPolicy."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from anvilmq_operator.render import names as n
 
 
 def account(names: n.Names) -> dict[str, Any]:
-    """The account of the broker's pod, which may do nothing."""
+    """Render the pod's ServiceAccount, which has no permissions."""
     return {
         "apiVersion": "v1",
         "kind": "ServiceAccount",
@@ -19,7 +19,7 @@ def account(names: n.Names) -> dict[str, Any]:
 
 
 def service(names: n.Names, broker: EffectiveBroker) -> dict[str, Any]:
-    """What clients connect to. A ClusterIP: by the headless name a restart took more than twice as long."""
+    """Render the client Service. Clients reconnect faster through a ClusterIP than through a headless Service."""
     port: dict[str, Any] = {"name": "grpc", "port": n.GRPC_PORT, "protocol": "TCP", "targetPort": "grpc"}
     if not broker.spec.tls.enabled:
         port["appProtocol"] = "kubernetes.io/h2c"
@@ -32,7 +32,7 @@ def service(names: n.Names, broker: EffectiveBroker) -> dict[str, Any]:
 
 
 def headless(names: n.Names) -> dict[str, Any]:
-    """The governing Service of the StatefulSet; metrics and probes are reached through it too."""
+    """Render the StatefulSet's headless Service, which also exposes metrics and health checks."""
     return {
         "apiVersion": "v1",
         "kind": "Service",
@@ -50,21 +50,21 @@ def headless(names: n.Names) -> dict[str, Any]:
 
 
 def policy(names: n.Names, broker: EffectiveBroker) -> dict[str, Any]:
-    """Who may connect: pods of the namespace and the operator, and whom the spec names besides."""
-    wanted = broker.spec.network_policy
+    """Render a NetworkPolicy that allows the namespace's pods, the operator and the peers in the spec."""
+    desired = broker.spec.network_policy
     operator = {
-        # One peer with both: the label alone could be borrowed by a pod of any namespace.
+        # Both selectors must be in one peer, because a pod in any namespace could use the operator's label.
         "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": broker.operator_namespace}},
         "podSelector": {"matchLabels": {"app.kubernetes.io/name": n.MANAGER}},
     }
     rules: list[dict[str, Any]] = [
         {
-            "from": [{"podSelector": {}}, operator, *wanted.from_],
+            "from": [{"podSelector": {}}, operator, *desired.from_],
             "ports": [{"port": "grpc", "protocol": "TCP"}],
         }
     ]
-    if wanted.metrics_from:
-        rules.append({"from": list(wanted.metrics_from), "ports": [{"port": "http", "protocol": "TCP"}]})
+    if desired.metrics_from:
+        rules.append({"from": list(desired.metrics_from), "ports": [{"port": "http", "protocol": "TCP"}]})
     return {
         "apiVersion": "networking.k8s.io/v1",
         "kind": "NetworkPolicy",

@@ -1,4 +1,4 @@
-"""The StatefulSet of a Broker: one pod, one volume."""
+"""Renders a Broker's StatefulSet."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from anvilmq_operator.render import names as n
 
 USER: Final = 65532
 DRAIN_MARGIN_S: Final = 15
-"""Of the pod's grace, what is not the broker's: the pause before SIGTERM, and the closing after the drain."""
+"""Part of the termination grace period that is reserved for the preStop hook and for cleanup after draining."""
 _ADMIN_PATH: Final = "/etc/anvilmq/admin"
 _TLS_PATH: Final = "/etc/anvilmq/tls"
 
 
 class Volume(msgspec.Struct, frozen=True):
-    """The claim template. What a volume has once can only grow, so this follows the claim, not the spec."""
+    """Settings for the claim template. These can differ from the spec if a claim already exists."""
 
     size: str
     access_mode: str
@@ -25,7 +25,7 @@ class Volume(msgspec.Struct, frozen=True):
 
 
 def stateful_set(names: n.Names, broker: EffectiveBroker, volume: Volume) -> dict[str, Any]:
-    """The whole object. Parallel: a pod that never turns ready must not hold up the one that would."""
+    """Render the StatefulSet. Parallel pod management stops an unready pod from blocking its replacement."""
     return {
         "apiVersion": "apps/v1",
         "kind": "StatefulSet",
@@ -36,7 +36,7 @@ def stateful_set(names: n.Names, broker: EffectiveBroker, volume: Volume) -> dic
             "podManagementPolicy": "Parallel",
             "updateStrategy": {"type": "RollingUpdate"},
             "revisionHistoryLimit": 3,
-            # Never Delete: it would make every deletion of the StatefulSet one of the data.
+            # Always retain the claim, so that deleting the StatefulSet cannot delete the data.
             "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Retain"},
             "selector": {"matchLabels": dict(n.SELECTOR)},
             "template": {"metadata": _pod_metadata(broker), "spec": _pod(broker, names)},
@@ -73,12 +73,12 @@ def _pod(broker: EffectiveBroker, names: n.Names) -> dict[str, Any]:
         "tolerations": broker.pod.tolerations,
         "affinity": broker.pod.affinity,
         "priorityClassName": broker.pod.priority_class_name,
-        "imagePullSecrets": [{"name": each.name} for each in broker.image_pull_secrets],
+        "imagePullSecrets": [{"name": item.name} for item in broker.image_pull_secrets],
     }
     return {
         "serviceAccountName": n.NAME,
         "automountServiceAccountToken": False,
-        # The Service anvilmq would put ANVILMQ_PORT=tcp://... and the like into the pod.
+        # Service links would inject variables such as ANVILMQ_PORT, which look like broker settings.
         "enableServiceLinks": False,
         "terminationGracePeriodSeconds": broker.grace_s,
         "securityContext": {
@@ -107,7 +107,7 @@ def _container(broker: EffectiveBroker, names: n.Names) -> dict[str, Any]:
         "startupProbe": _probe("/startupz", period=1, failures=3600),
         "readinessProbe": _probe("/readyz", period=5, failures=2),
         "livenessProbe": _probe("/livez", period=10, failures=12),
-        # Long enough for the endpoint to leave every proxy before the port closes.
+        # Give proxies time to remove the endpoint before the port closes.
         "lifecycle": {"preStop": {"sleep": {"seconds": 5}}},
         "securityContext": {
             "allowPrivilegeEscalation": False,
@@ -154,14 +154,14 @@ def _env(broker: EffectiveBroker, names: n.Names) -> list[dict[str, str]]:
             "ANVILMQ_TLS_CERT_FILE": f"{_TLS_PATH}/tls.crt",
             "ANVILMQ_TLS_KEY_FILE": f"{_TLS_PATH}/tls.key",
         }
-    values |= {each.name: each.value for each in broker.spec.env}
+    values |= {item.name: item.value for item in broker.spec.env}
     return [{"name": name, "value": value} for name, value in values.items()]
 
 
 def _mounts(broker: EffectiveBroker) -> list[dict[str, Any]]:
     mounts: list[dict[str, Any]] = [
         {"name": "data", "mountPath": "/data"},
-        {"name": "tmp", "mountPath": "/tmp"},  # noqa: S108 - in the pod
+        {"name": "tmp", "mountPath": "/tmp"},  # noqa: S108 - a path inside the pod
         {"name": "run", "mountPath": "/run/anvilmq"},
     ]
     if broker.spec.auth.mode != "None":

@@ -1,7 +1,7 @@
-"""The two Secrets of a Broker, and the tokens in them.
+"""Renders a Broker's Secrets and rotates their tokens.
 
-`tokens.yaml` in `anvilmq-admin` is the file that the broker reads, and the truth: a new token stands there first, and
-is given to clients once the broker takes it. Entries that are not ours are kept, so further tokens may be added by hand.
+The broker reads `tokens.yaml` from the `anvilmq-admin` Secret. A new token is added to that file first, and is
+published to clients only after the broker accepts it. Entries that users add to the file are preserved.
 """
 
 from __future__ import annotations
@@ -27,18 +27,23 @@ _SCOPES: Final[Mapping[str, tuple[str, ...]]] = {
 }
 
 
-class Fresh(msgspec.Struct, frozen=True):
-    """Two new tokens, drawn by the caller; used or not."""
+class NewTokens(msgspec.Struct, frozen=True):
+    """Newly generated tokens, to be used if a token is missing or is being rotated."""
 
     admin: str
     binding: str
 
 
 class Tokens(msgspec.Struct, frozen=True):
-    """What the two Secrets are to hold.
+    """Desired contents of the two Secrets.
 
-    file: of the broker. admin, binding: given to those who connect. rotated: the rotation that the file stands for.
-    next_admin, next_binding: in the file and not given out yet; "" when there is none.
+    Attributes:
+        file: Contents of tokens.yaml.
+        admin: Published token for the operator and administrators.
+        binding: Published token for applications.
+        rotated: Value of the most recently applied rotation annotation.
+        next_admin: Admin token that is in the file but not yet published, if any.
+        next_binding: Application token that is in the file but not yet published, if any.
     """
 
     file: str
@@ -50,11 +55,11 @@ class Tokens(msgspec.Struct, frozen=True):
 
     @property
     def is_rotating(self) -> bool:
-        """Whether the broker must take the new tokens before they are given out."""
+        """Whether new tokens are waiting to be published."""
         return bool(self.next_binding)
 
-    def given_out(self) -> Tokens:
-        """Once the broker takes the new ones."""
+    def published(self) -> Tokens:
+        """Return a copy in which the new tokens are published."""
         return msgspec.structs.replace(
             self, admin=self.next_admin, binding=self.next_binding, next_admin="", next_binding=""
         )
@@ -64,32 +69,32 @@ class Tokens(msgspec.Struct, frozen=True):
 
 
 def decide(
-    admin_secret: Mapping[str, Any] | None, binding_secret: Mapping[str, Any] | None, rotation: str, fresh: Fresh
+    admin_secret: Mapping[str, Any] | None, binding_secret: Mapping[str, Any] | None, rotation: str, fresh: NewTokens
 ) -> Tokens:
-    """The tokens of a Broker. What there is, is kept; what is missing, is made.
+    """Keep the existing tokens and fill in any missing ones.
 
-    rotation: value of the Broker's annotation; another one than the last makes new tokens beside the old ones, which
-    stay good until the next rotation.
+    `rotation` is the value of the Broker's rotate-token annotation. A new value adds new tokens. The previous tokens
+    remain valid until the next rotation.
     """
-    kept, ours = _read(decoded(admin_secret, FILE))
-    given_admin, given_binding = decoded(admin_secret, "token"), decoded(binding_secret, "token")
-    admin = ours.get(_ADMIN) or given_admin or fresh.admin
-    binding = ours.get(_BINDING) or given_binding or fresh.binding
-    previous = {name: ours[name] for name in (_ADMIN + _PREVIOUS, _BINDING + _PREVIOUS) if name in ours}
+    user_entries, managed = _read(decoded(admin_secret, FILE))
+    published_admin, published_binding = decoded(admin_secret, "token"), decoded(binding_secret, "token")
+    admin = managed.get(_ADMIN) or published_admin or fresh.admin
+    binding = managed.get(_BINDING) or published_binding or fresh.binding
+    previous = {name: managed[name] for name in (_ADMIN + _PREVIOUS, _BINDING + _PREVIOUS) if name in managed}
     last = ((admin_secret or {}).get("metadata") or {}).get("annotations", {}).get(model.ROTATED, "")
     if admin_secret is not None and rotation and rotation != last:
         previous = {_ADMIN + _PREVIOUS: admin, _BINDING + _PREVIOUS: binding}
         admin, binding = fresh.admin, fresh.binding
     rotated = rotation or last
-    file = _write(kept, {_ADMIN: admin, _BINDING: binding, **previous})
-    # A Secret that is missing has nobody who could be cut off: it gets the newest at once.
-    if given_binding and (binding != given_binding or admin != given_admin):
-        return Tokens(file, given_admin or admin, given_binding, rotated, admin, binding)
+    file = _write(user_entries, {_ADMIN: admin, _BINDING: binding, **previous})
+    # If the binding Secret is missing, no client can be locked out, so publish the new token immediately.
+    if published_binding and (binding != published_binding or admin != published_admin):
+        return Tokens(file, published_admin or admin, published_binding, rotated, admin, binding)
     return Tokens(file, admin, binding, rotated)
 
 
 def admin(names: n.Names, tokens: Tokens) -> dict[str, Any]:
-    """For the operator and for administrators, with the file that the broker mounts."""
+    """Render the Secret that contains the admin token and the broker's token file."""
     rotated = {model.ROTATED: tokens.rotated} if tokens.rotated else {}
     return {
         "apiVersion": "v1",
@@ -101,7 +106,7 @@ def admin(names: n.Names, tokens: Tokens) -> dict[str, Any]:
 
 
 def binding(names: n.Names, broker: EffectiveBroker, tokens: Tokens, ca: str | None) -> dict[str, Any]:
-    """For programs of the namespace, in the form that service bindings have."""
+    """Render the Secret for applications, in the Service Binding format."""
     scheme = "anvilmqs" if broker.spec.tls.enabled else "anvilmq"
     values = {
         "type": "anvilmq",
@@ -123,7 +128,7 @@ def binding(names: n.Names, broker: EffectiveBroker, tokens: Tokens, ca: str | N
 
 
 def decoded(secret: Mapping[str, Any] | None, key: str) -> str:
-    """A value of a Secret; "" when there is none, or none that is text."""
+    """Decode a Secret value. Return an empty string if it is missing or is not valid UTF-8."""
     raw = ((secret or {}).get("data") or {}).get(key, "")
     try:
         return base64.b64decode(raw).decode()
@@ -136,24 +141,26 @@ def _encoded(values: Mapping[str, str]) -> dict[str, str]:
 
 
 def _read(text: str) -> tuple[list[dict[str, Any]], dict[str, str]]:
-    """Entries that are not ours, and the tokens of ours. A file that cannot be read holds nothing."""
+    """Split the token file into user entries and operator-managed tokens. Treat an invalid file as empty."""
     try:
         entries = yaml.safe_load(text) or []
     except yaml.YAMLError:
         entries = []
-    entries = [each for each in entries if isinstance(each, dict)] if isinstance(entries, list) else []
-    mine = {name + suffix for name in _SCOPES for suffix in ("", _PREVIOUS)}
-    kept = [each for each in entries if each.get("name") not in mine]
-    return kept, {each["name"]: str(each.get("token", "")) for each in entries if each.get("name") in mine}
+    entries = [item for item in entries if isinstance(item, dict)] if isinstance(entries, list) else []
+    managed_names = {name + suffix for name in _SCOPES for suffix in ("", _PREVIOUS)}
+    user_entries = [item for item in entries if item.get("name") not in managed_names]
+    return user_entries, {
+        item["name"]: str(item.get("token", "")) for item in entries if item.get("name") in managed_names
+    }
 
 
-def _write(kept: list[dict[str, Any]], ours: Mapping[str, str]) -> str:
+def _write(user_entries: list[dict[str, Any]], managed: Mapping[str, str]) -> str:
     entries = [
         {
             "name": name,
             "token": token,
             "scopes": [{"scope": scope, "queues": ["*"]} for scope in _SCOPES[name.removesuffix(_PREVIOUS)]],
         }
-        for name, token in ours.items()
+        for name, token in managed.items()
     ]
-    return yaml.safe_dump(entries + kept, sort_keys=False)
+    return yaml.safe_dump(entries + user_entries, sort_keys=False)

@@ -9,18 +9,18 @@ import pytest
 import yaml
 from lupa import lua51
 
-FOLDER: Final = Path(__file__).resolve().parents[3] / "deploy" / "argocd" / "resource_customizations" / "anvilmq.io"
-KINDS: Final = sorted(path.name for path in FOLDER.iterdir())
+DIRECTORY: Final = Path(__file__).resolve().parents[3] / "deploy" / "argocd" / "resource_customizations" / "anvilmq.io"
+KINDS: Final = sorted(path.name for path in DIRECTORY.iterdir())
 
 
 def cases() -> list[Any]:
     """(kind, expected health, file with the object) of every health_test.yaml."""
-    found = []
+    result = []
     for kind in KINDS:
-        for case in yaml.safe_load((FOLDER / kind / "health_test.yaml").read_text())["tests"]:
-            path = FOLDER / kind / case["inputPath"]
-            found.append(pytest.param(kind, case["healthStatus"], path, id=f"{kind}-{path.stem}"))
-    return found
+        for case in yaml.safe_load((DIRECTORY / kind / "health_test.yaml").read_text())["tests"]:
+            path = DIRECTORY / kind / case["inputPath"]
+            result.append(pytest.param(kind, case["healthStatus"], path, id=f"{kind}-{path.stem}"))
+    return result
 
 
 def health(kind: str, resource: dict[str, Any]) -> dict[str, str]:
@@ -29,7 +29,7 @@ def health(kind: str, resource: dict[str, Any]) -> dict[str, str]:
     lua.globals()["obj"] = lua.table_from(resource, recursive=True)
     for name in ("os", "io", "require", "package", "debug"):
         lua.globals()[name] = None
-    return dict(lua.execute((FOLDER / kind / "health.lua").read_text()))
+    return dict(lua.execute((DIRECTORY / kind / "health.lua").read_text()))
 
 
 @pytest.mark.parametrize(("kind", "expected", "path"), cases())
@@ -45,8 +45,8 @@ def test_a_recorded_status_has_the_health_that_is_written_beside_it(
 def test_what_the_operator_has_not_seen_yet_is_progressing(kind: str) -> None:
     unseen: dict[str, Any] = {"metadata": {"generation": 2}}
     for status in (None, {}, {"observedGeneration": 1, "conditions": []}):
-        told = health(kind, {**unseen, **({} if status is None else {"status": status})})
-        assert told["status"] == "Progressing"
+        status_report = health(kind, {**unseen, **({} if status is None else {"status": status})})
+        assert status_report["status"] == "Progressing"
 
 
 CONDITIONS: Final = {
@@ -69,5 +69,5 @@ def test_each_condition_alone_makes_its_health(kind: str, type_: str, status: st
 
 
 def test_the_kinds_with_a_ready_condition_share_one_script() -> None:
-    texts = {(FOLDER / kind / "health.lua").read_text() for kind in KINDS if kind != "FlowRun"}
+    texts = {(DIRECTORY / kind / "health.lua").read_text() for kind in KINDS if kind != "FlowRun"}
     assert len(texts) == 1

@@ -17,8 +17,8 @@ KINDS = {path.stem: yaml.safe_load(path.read_text()) for path in sorted((ROOT / 
 def schema(kind: str) -> dict[str, Any]:
     """The schema of the one version."""
     (version,) = KINDS[kind]["spec"]["versions"]
-    found: dict[str, Any] = version["schema"]["openAPIV3Schema"]
-    return found
+    result: dict[str, Any] = version["schema"]["openAPIV3Schema"]
+    return result
 
 
 def fields(node: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[str, Any]]]:

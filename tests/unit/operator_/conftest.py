@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.operator_.bundle import Bundle, running
+from tests.unit.operator_.harness import Harness, running
 
 
 @pytest.fixture
-async def bundle(tmp_path: Path) -> AsyncIterator[Bundle]:
+async def harness(tmp_path: Path) -> AsyncIterator[Harness]:
     """An operator of the whole cluster."""
-    async with running(tmp_path) as made:
-        yield made
+    async with running(tmp_path) as harness:
+        yield harness

@@ -83,6 +83,7 @@ class FakeApi:
         self.objects: dict[tuple[str, str, str], Object] = {}
         self.calls: list[Call] = []
         self.bodies: list[Any] = []
+        self.authorizations: list[str | None] = []
         self.statuses: list[tuple[str, Object]] = []
         """Every status that was written, with its kind."""
         self.served = set(PLURALS)
@@ -121,7 +122,7 @@ class FakeApi:
         return self.objects.pop((kind, namespace, name))
 
     def fail(
-        self, code: int, message: str = "as the test asked", *, cause: str = "", times: int = 1, **match: str
+        self, code: int, message: str = "injected failure", *, cause: str = "", times: int = 1, **match: str
     ) -> None:
         """The next requests that match (method, kind, name, subresource) are answered with that status."""
 
@@ -136,8 +137,8 @@ class FakeApi:
 
     def events(self) -> list[str]:
         """Reasons of the events that were posted."""
-        found = [item for (kind, _, _), item in self.objects.items() if kind == "Event"]
-        return [each["reason"] for each in found]
+        result = [item for (kind, _, _), item in self.objects.items() if kind == "Event"]
+        return [item["reason"] for item in result]
 
     def forget(self) -> None:
         """Forget the requests so far."""
@@ -155,12 +156,13 @@ class FakeApi:
 
     # ---------------------------------------------------------------------------------- what it serves
 
-    def answer(self, request: kmock.Request) -> Response:
+    def respond(self, request: kmock.Request) -> Response:
         """One request."""
         call, namespace = _parse(str(request.url.path), request.method.value)
         body = json.loads(request.body) if request.body else None
         self.calls.append(call)
         self.bodies.append(body)
+        self.authorizations.append(request.headers.get("Authorization"))
         for fault in self._faults:
             if fault.match(call):
                 self._faults.remove(fault)
@@ -168,7 +170,7 @@ class FakeApi:
                     self._faults.append(fault._replace(times=fault.times - 1))
                 return _status(fault.code, fault.message, fault.cause)
         if not call.kind:
-            return _found(self._discover(str(request.url.path)))
+            return _ok(self._discover(str(request.url.path)))
         return self._serve(call, namespace, body, request.params)
 
     def _changed(self, body: Object) -> None:
@@ -196,28 +198,28 @@ class FakeApi:
         if live is None:
             return _status(404, f"{call.kind} {call.name} not found")
         if call.method == "GET":
-            return _found(live)
+            return _ok(live)
         if call.method == "PATCH":
             return self._patch(place, live, body)
         return self._delete(place, live, body or {})
 
     def _list(self, kind: str, namespace: str, params: Mapping[str, str]) -> Response:
-        found = [item for (k, ns, _), item in sorted(self.objects.items()) if k == kind and namespace in ("", ns)]
+        result = [item for (k, ns, _), item in sorted(self.objects.items()) if k == kind and namespace in ("", ns)]
         start, limit = int(params.get("continue", "0")), int(params.get("limit", "500"))
-        more = str(start + limit) if start + limit < len(found) else ""
+        more = str(start + limit) if start + limit < len(result) else ""
         meta = {"continue": more, "resourceVersion": str(next(self._numbers))}
-        return _found({"items": found[start : start + limit], "metadata": meta})
+        return _ok({"items": result[start : start + limit], "metadata": meta})
 
     async def _watch(self, kind: str, since: int) -> AsyncIterator[Object]:
         """Each object of the kind whenever it has changed, until the server ends."""
         while not self._is_closing:
-            found = [
+            result = [
                 copy.deepcopy(item) for (k, _, _), item in self.objects.items() if k == kind and _version(item) > since
             ]
-            for item in sorted(found, key=_version):
+            for item in sorted(result, key=_version):
                 since = _version(item)
                 yield {"type": "MODIFIED", "object": item}
-            if not found:
+            if not result:
                 await self.wait_changed()
 
     def _create(self, kind: str, namespace: str, body: Object) -> Response:
@@ -225,7 +227,7 @@ class FakeApi:
         meta.setdefault("name", f"{meta.get('generateName', '')}{next(self._numbers)}")
         if (kind, namespace, meta["name"]) in self.objects:
             return _status(409, f"{kind} {meta['name']} already exists")
-        return _found(self.put(kind, body, namespace))
+        return _ok(self.put(kind, body, namespace))
 
     def _apply(self, place: tuple[str, str, str], body: Object, subresource: str) -> Response:
         live = self.objects.get(place)
@@ -233,9 +235,9 @@ class FakeApi:
         if live is None:
             if subresource or wanted_uid:
                 return _status(404, f"{place[0]} {place[2]} not found")
-            return _found(self.put(place[0], copy.deepcopy(body), place[1]))
+            return _ok(self.put(place[0], copy.deepcopy(body), place[1]))
         if wanted_uid and wanted_uid != live["metadata"]["uid"]:
-            return _status(409, "the uid in the precondition is another")
+            return _status(409, "the UID precondition failed")
         if subresource == "status":
             self.statuses.append((place[0], body["status"]))
             kopf = (live.get("status") or {}).get("kopf")
@@ -243,7 +245,7 @@ class FakeApi:
         else:
             self._replace(live, body)
         self._changed(live)
-        return _found(live)
+        return _ok(live)
 
     def _replace(self, live: Object, body: Object) -> None:
         if live.get("spec") != body.get("spec"):
@@ -260,14 +262,14 @@ class FakeApi:
             return _status(409, "the object has been modified")
         _merge(live, body)
         self._changed(live)
-        return _found(live)
+        return _ok(live)
 
     def _delete(self, place: tuple[str, str, str], live: Object, body: Object) -> Response:
         uid = (body.get("preconditions") or {}).get("uid")
         if uid is not None and uid != live["metadata"]["uid"]:
-            return _status(409, "the uid in the precondition is another")
+            return _status(409, "the UID precondition failed")
         del self.objects[place]
-        return _found({"kind": "Status", "status": "Success"})
+        return _ok({"kind": "Status", "status": "Success"})
 
 
 @asynccontextmanager
@@ -275,7 +277,7 @@ async def serving() -> AsyncIterator[FakeApi]:
     """An API server on a free port of the loopback."""
     api = FakeApi()
     handler = kmock.RawHandler()
-    handler << api.answer
+    handler << api.respond
     async with handler, kmock.Server(handler) as server:
         api.url = str(server.url).rstrip("/")
         try:
@@ -315,7 +317,7 @@ def _merge(into: Object, patch: Object) -> None:
             into[name] = copy.deepcopy(value)
 
 
-def _found(body: Any) -> Response:
+def _ok(body: Any) -> Response:
     return Response(status=200, payload=copy.deepcopy(body))
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from anvilmq import errors
 from anvilmq_operator import conditions
-from anvilmq_operator.conditions import Wanted
+from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.plan import verdicts
 from anvilmq_operator.reasons import STALLED, TABLE, Condition, Reason, Status
 
@@ -18,10 +18,12 @@ NOW = 1_800_000_000_000
 
 
 def test_the_time_of_a_condition_moves_only_with_its_status() -> None:
-    first = conditions.merge([], [Wanted(Condition.READY, Status.FALSE, Reason.BROKER_MISSING)], 1, NOW)
-    second = conditions.merge(first, [Wanted(Condition.READY, Status.FALSE, Reason.BROKER_NOT_READY)], 2, NOW + 5_000)
-    third = conditions.merge(second, [Wanted(Condition.READY, Status.TRUE, Reason.APPLIED)], 2, NOW + 9_000)
-    assert [each[0]["lastTransitionTime"] for each in (first, second, third)] == [
+    first = conditions.merge([], [DesiredCondition(Condition.READY, Status.FALSE, Reason.BROKER_MISSING)], 1, NOW)
+    second = conditions.merge(
+        first, [DesiredCondition(Condition.READY, Status.FALSE, Reason.BROKER_NOT_READY)], 2, NOW + 5_000
+    )
+    third = conditions.merge(second, [DesiredCondition(Condition.READY, Status.TRUE, Reason.APPLIED)], 2, NOW + 9_000)
+    assert [item[0]["lastTransitionTime"] for item in (first, second, third)] == [
         "2027-01-15T08:00:00Z",
         "2027-01-15T08:00:00Z",
         "2027-01-15T08:00:09Z",
@@ -48,17 +50,19 @@ def test_the_machines_zone_does_not_matter() -> None:
 
 
 def test_a_long_message_is_cut() -> None:
-    (made,) = conditions.merge([], [Wanted(Condition.READY, Status.FALSE, Reason.INVALID_SPEC, "x" * 5_000)], 1, NOW)
-    assert len(made["message"]) == conditions.MAX_MESSAGE
+    (actual,) = conditions.merge(
+        [], [DesiredCondition(Condition.READY, Status.FALSE, Reason.INVALID_SPEC, "x" * 5_000)], 1, NOW
+    )
+    assert len(actual["message"]) == conditions.MAX_MESSAGE
 
 
 def test_stalled_and_reconciling_are_never_both_true() -> None:
-    for wanted in (
+    for desired in (
         conditions.stalled(Condition.READY, Reason.INVALID_SPEC, "m"),
-        conditions.waiting(Wanted(Condition.READY, Status.FALSE, Reason.BROKER_MISSING)),
-        conditions.settled(Wanted(Condition.READY, Status.TRUE, Reason.APPLIED)),
+        conditions.waiting(DesiredCondition(Condition.READY, Status.FALSE, Reason.BROKER_MISSING)),
+        conditions.settled(DesiredCondition(Condition.READY, Status.TRUE, Reason.APPLIED)),
     ):
-        yes = {each.type for each in wanted if each.status is Status.TRUE}
+        yes = {item.type for item in desired if item.status is Status.TRUE}
         assert not {Condition.STALLED, Condition.RECONCILING} <= yes
 
 
@@ -102,18 +106,18 @@ def test_stalled_reasons_may_stand_under_ready_too(kind: str) -> None:
     ],
 )
 def test_each_answer_has_its_reason(error: errors.AnvilError, reason: Reason) -> None:
-    verdict = verdicts.of_error(error)
+    verdict = verdicts.from_error(error)
     assert verdict.reason is reason
     assert verdict.is_final == (reason in STALLED)
 
 
 def test_the_path_of_the_field_stands_in_the_message() -> None:
     error = errors.InvalidArgument("must be 1 to 1000", fields={"scheduler.spec.max_catch_up_runs": "x"})
-    assert verdicts.of_error(error).message == "scheduler.spec.max_catch_up_runs: must be 1 to 1000"
+    assert verdicts.from_error(error).message == "scheduler.spec.max_catch_up_runs: must be 1 to 1000"
 
 
 def test_a_problem_of_a_stored_definition_is_a_verdict_too() -> None:
-    assert verdicts.of_problem("", "") is None
-    found = verdicts.of_problem("TIME_ZONE_UNKNOWN", "")
-    assert found is not None
-    assert found.reason is Reason.UNKNOWN_TIME_ZONE
+    assert verdicts.from_problem("", "") is None
+    result = verdicts.from_problem("TIME_ZONE_UNKNOWN", "")
+    assert result is not None
+    assert result.reason is Reason.UNKNOWN_TIME_ZONE

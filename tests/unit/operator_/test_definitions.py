@@ -6,11 +6,11 @@ import pytest
 
 from anvilmq_operator import definitions, model
 from anvilmq_proto.v1 import flow_template_service_pb2, scheduler_service_pb2, types_pb2
-from tests.unit.operator_.bundle import MANAGER, a_scheduler
+from tests.unit.operator_.harness import MANAGER, make_scheduler
 
 
 def a_resource(kind: str = "JobScheduler", **spec: Any) -> model.Resource:
-    base = a_scheduler(**spec) if kind == "JobScheduler" else {"metadata": {"name": "x"}, "spec": spec}
+    base = make_scheduler(**spec) if kind == "JobScheduler" else {"metadata": {"name": "x"}, "spec": spec}
     base["metadata"] |= {"namespace": "shop", "uid": "u-1", "generation": 4}
     return model.resource(kind, base)
 

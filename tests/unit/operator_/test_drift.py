@@ -19,7 +19,7 @@ WANTED: dict[str, Any] = {
 
 def live(**changes: Any) -> dict[str, Any]:
     """As it comes back: with defaults, other people's fields, and quantities in their own way."""
-    found: dict[str, Any] = {
+    result: dict[str, Any] = {
         "metadata": {"labels": {"a": "1", "theirs": "2"}, "uid": "u"},
         "spec": {
             "replicas": 1,
@@ -32,8 +32,8 @@ def live(**changes: Any) -> dict[str, Any]:
         },
         "status": {"x": 1},
     }
-    found["spec"] |= changes
-    return found
+    result["spec"] |= changes
+    return result
 
 
 def test_defaults_and_other_peoples_fields_are_no_difference() -> None:
@@ -56,10 +56,10 @@ def test_a_field_of_ours_that_is_other_is_a_difference(changes: dict[str, Any]) 
 
 
 def owned(fields: dict[str, Any], manager: str = "anvilmq-operator", subresource: str = "") -> dict[str, Any]:
-    found = live()
+    result = live()
     entry = {"manager": manager, "operation": "Apply", "fieldsV1": fields, "subresource": subresource}
-    found["metadata"]["managedFields"] = [entry]
-    return found
+    result["metadata"]["managedFields"] = [entry]
+    return result
 
 
 def test_a_field_that_we_once_set_and_render_no_more_is_a_difference() -> None:

@@ -21,12 +21,12 @@ from anvilmq_proto.v1 import (
     system_service_pb2,
     types_pb2,
 )
-from tests.unit.operator_.bundle import Bundle, a_scheduler, running
+from tests.unit.operator_.harness import Harness, make_scheduler, running
 
 Run = flow_template_service_pb2.RunFlowTemplateResponse
 
 
-def a_template(name: str = "import", **spec: Any) -> dict[str, Any]:
+def make_template(name: str = "import", **spec: Any) -> dict[str, Any]:
     nodes = [
         {"name": "publish", "job": {"queue": "catalogue", "name": "publish", "data": {"n": "$(params.n)"}}},
         {"name": "load", "parent": "publish", "onFailure": "FailParent", "job": {"queue": "load", "name": "load"}},
@@ -36,11 +36,13 @@ def a_template(name: str = "import", **spec: Any) -> dict[str, Any]:
     return {"metadata": {"name": name}, "spec": {"params": params, "nodes": nodes} | spec}
 
 
-def a_run(**spec: Any) -> dict[str, Any]:
+def make_run(**spec: Any) -> dict[str, Any]:
     return {"metadata": {"name": "run-1"}, "spec": {"templateRef": {"name": "import"}, "params": {"n": 3}} | spec}
 
 
-def a_flow(state: types_pb2.JobState, *, done: int = 1, of: int = 3, message: str = "") -> flow_service_pb2.FlowSummary:
+def make_flow(
+    state: types_pb2.JobState, *, done: int = 1, of: int = 3, message: str = ""
+) -> flow_service_pb2.FlowSummary:
     return flow_service_pb2.FlowSummary(
         flow_id="flow-1",
         state=state,
@@ -51,19 +53,19 @@ def a_flow(state: types_pb2.JobState, *, done: int = 1, of: int = 3, message: st
     )
 
 
-def a_look(*flows: flow_service_pb2.FlowSummary) -> flow_service_pb2.BatchGetFlowsResponse:
+def poll_response(*flows: flow_service_pb2.FlowSummary) -> flow_service_pb2.BatchGetFlowsResponse:
     return flow_service_pb2.BatchGetFlowsResponse(flows=flows)
 
 
 @pytest.fixture
-async def flows(bundle: Bundle) -> Bundle:
+async def flows(harness: Harness) -> Harness:
     """A broker that has templates and flows, and a template that it holds."""
-    await with_flows(bundle)
-    return bundle
+    await with_flows(harness)
+    return harness
 
 
-async def with_flows(bundle: Bundle) -> None:
-    bundle.wire.answers |= {
+async def with_flows(harness: Harness) -> None:
+    harness.link.responses |= {
         "GetServerInfo": system_service_pb2.GetServerInfoResponse(
             version="1.0", features=["schedulers", "flows", "templates"]
         ),
@@ -72,71 +74,71 @@ async def with_flows(bundle: Bundle) -> None:
         ),
         "RunFlowTemplate": Run(flow_id="flow-1"),
         "CancelFlow": flow_service_pb2.CancelFlowResponse(cancelled_count=1),
-        "BatchGetFlows": a_look(a_flow(types_pb2.JOB_STATE_WAITING_CHILDREN)),
+        "BatchGetFlows": poll_response(make_flow(types_pb2.JOB_STATE_WAITING_CHILDREN)),
     }
-    await bundle.broker_ready()
-    bundle.api.put("FlowTemplate", a_template())
-    await bundle.converge("FlowTemplate", "import")
-    bundle.wire.calls.clear()
-    bundle.wire.requests.clear()
-    bundle.api.forget()
+    await harness.broker_ready()
+    harness.api.put("FlowTemplate", make_template())
+    await harness.converge("FlowTemplate", "import")
+    harness.link.calls.clear()
+    harness.link.requests.clear()
+    harness.api.forget()
 
 
-async def started(bundle: Bundle, **spec: Any) -> None:
-    bundle.api.put("FlowRun", a_run(**spec))
-    await bundle.converge("FlowRun", "run-1")
-    assert bundle.status("FlowRun", "run-1")["flowId"] == "flow-1"
-    bundle.wire.calls.clear()
-    bundle.api.forget()
+async def started(harness: Harness, **spec: Any) -> None:
+    harness.api.put("FlowRun", make_run(**spec))
+    await harness.converge("FlowRun", "run-1")
+    assert harness.status("FlowRun", "run-1")["flowId"] == "flow-1"
+    harness.link.calls.clear()
+    harness.api.forget()
 
 
-async def look(bundle: Bundle, *found: flow_service_pb2.FlowSummary) -> None:
-    bundle.wire.answers["BatchGetFlows"] = a_look(*found)
-    bundle.clock.advance(31_000)
-    await bundle.reconciler.follower.turn()
-    await bundle.settle()
+async def poll(harness: Harness, *result: flow_service_pb2.FlowSummary) -> None:
+    harness.link.responses["BatchGetFlows"] = poll_response(*result)
+    harness.clock.advance(31_000)
+    await harness.reconciler.poller.poll()
+    await harness.settle()
 
 
 # ------------------------------------------------------------------------------------------- templates
 
 
-async def test_a_template_is_sent_as_a_tree_and_its_shape_is_told(bundle: Bundle) -> None:
-    await with_flows(bundle)
-    assert bundle.conditions("FlowTemplate", "import") == {
+async def test_a_template_is_sent_as_a_tree_and_its_shape_is_told(harness: Harness) -> None:
+    await with_flows(harness)
+    assert harness.conditions("FlowTemplate", "import") == {
         "Ready": "True/Applied",
         "Reconciling": "False/Done",
         "Stalled": "False/OK",
         "Suspended": "False/Active",
     }
-    status = bundle.status("FlowTemplate", "import")
+    status = harness.status("FlowTemplate", "import")
     assert (status["nodeCount"], status["depth"], status["queues"]) == (3, 3, ["catalogue", "load"])
 
 
-async def test_a_broker_without_templates_is_too_old(bundle: Bundle) -> None:
-    bundle.wire.answers["GetServerInfo"] = system_service_pb2.GetServerInfoResponse(
+async def test_a_broker_without_templates_is_too_old(harness: Harness) -> None:
+    harness.link.responses["GetServerInfo"] = system_service_pb2.GetServerInfoResponse(
         version="0.1", features=["schedulers"]
     )
-    await bundle.broker_ready()
-    bundle.api.put("FlowTemplate", a_template())
-    await bundle.converge("FlowTemplate", "import")
-    assert bundle.reason("FlowTemplate", "import", "Stalled") == "BrokerTooOld"
-    assert "UpsertFlowTemplate" not in bundle.wire.calls
-    bundle.api.put("FlowRun", a_run())
-    await bundle.converge("FlowRun", "run-1")
-    assert bundle.reason("FlowRun", "run-1", "Succeeded") == "TemplateNotReady"
+    await harness.broker_ready()
+    harness.api.put("FlowTemplate", make_template())
+    await harness.converge("FlowTemplate", "import")
+    assert harness.reason("FlowTemplate", "import", "Stalled") == "BrokerTooOld"
+    assert "UpsertFlowTemplate" not in harness.link.calls
+    harness.api.put("FlowRun", make_run())
+    await harness.converge("FlowRun", "run-1")
+    assert harness.reason("FlowRun", "run-1", "Succeeded") == "TemplateNotReady"
 
 
-async def test_a_newer_broker_gets_what_the_old_one_could_not_take(bundle: Bundle) -> None:
-    bundle.wire.answers["GetServerInfo"] = system_service_pb2.GetServerInfoResponse(
+async def test_a_newer_broker_gets_what_the_old_one_could_not_take(harness: Harness) -> None:
+    harness.link.responses["GetServerInfo"] = system_service_pb2.GetServerInfoResponse(
         version="0.1", features=["schedulers"]
     )
-    await bundle.broker_ready()
-    bundle.api.put("FlowTemplate", a_template())
-    await bundle.converge("FlowTemplate", "import")
-    await with_flows(bundle)
-    await bundle.reconciler.resync.round("shop")
-    await bundle.settle()
-    assert bundle.reason("FlowTemplate", "import") == "Applied"
+    await harness.broker_ready()
+    harness.api.put("FlowTemplate", make_template())
+    await harness.converge("FlowTemplate", "import")
+    await with_flows(harness)
+    await harness.reconciler.resync.sync_namespace("shop")
+    await harness.settle()
+    assert harness.reason("FlowTemplate", "import") == "Applied"
 
 
 @pytest.mark.parametrize(
@@ -148,64 +150,66 @@ async def test_a_newer_broker_gets_what_the_old_one_could_not_take(bundle: Bundl
         (errors.from_code(3, "too large", reason="PAYLOAD_TOO_LARGE"), "PayloadTooLarge"),
     ],
 )
-async def test_a_refused_template_is_stalled(flows: Bundle, error: errors.CallError, reason: str) -> None:
-    flows.wire.failures["UpsertFlowTemplate"] = [error]
-    flows.api.put("FlowTemplate", a_template("other"))
+async def test_a_refused_template_is_stalled(flows: Harness, error: errors.CallError, reason: str) -> None:
+    flows.link.failures["UpsertFlowTemplate"] = [error]
+    flows.api.put("FlowTemplate", make_template("other"))
     await flows.converge("FlowTemplate", "other")
     assert flows.reason("FlowTemplate", "other", "Stalled") == reason
     assert error.message in str(flows.status("FlowTemplate", "other"))
 
 
 @pytest.mark.parametrize("node", range(4))
-async def test_a_refusal_names_the_node_that_it_is_about_and_what_to_do(bundle: Bundle, node: int) -> None:
-    await bundle.broker_ready()
-    template = a_template()
+async def test_a_refusal_names_the_node_that_it_is_about_and_what_to_do(harness: Harness, node: int) -> None:
+    await harness.broker_ready()
+    template = make_template()
     nodes = template["spec"]["nodes"]
     nodes.insert(1, {"name": "thumbnails", "parent": "publish", "job": {"queue": "images", "name": "thumbnails"}})
     nodes[node]["job"]["data"] = {"bulk": "b" * 1_100_000}
-    bundle.api.put("FlowTemplate", template)
-    await bundle.converge("FlowTemplate", "import")
-    assert bundle.reason("FlowTemplate", "import", "Stalled") == "PayloadTooLarge"
-    (told,) = [one for one in bundle.status("FlowTemplate", "import")["conditions"] if one["type"] == "Stalled"]
-    assert told["message"].startswith(f"node {nodes[node]['name']}: ")
-    assert "raise ANVILMQ_MAX_PAYLOAD_BYTES" in told["message"]
+    harness.api.put("FlowTemplate", template)
+    await harness.converge("FlowTemplate", "import")
+    assert harness.reason("FlowTemplate", "import", "Stalled") == "PayloadTooLarge"
+    (status_report,) = [
+        one for one in harness.status("FlowTemplate", "import")["conditions"] if one["type"] == "Stalled"
+    ]
+    assert status_report["message"].startswith(f"node {nodes[node]['name']}: ")
+    assert "raise ANVILMQ_MAX_PAYLOAD_BYTES" in status_report["message"]
 
 
-async def test_a_scheduler_waits_for_its_template_and_follows_it(flows: Bundle) -> None:
-    body = a_scheduler()
+async def test_a_scheduler_waits_for_its_template_and_follows_it(flows: Harness) -> None:
+    body = make_scheduler()
     del body["spec"]["jobTemplate"]
     body["spec"]["flow"] = {"templateRef": {"name": "later"}, "params": {"day": "$(run.date)"}}
     flows.api.put("JobScheduler", body)
     await flows.converge("JobScheduler", "nightly")
     assert flows.reason("JobScheduler", "nightly") == "TemplateNotReady"
-    flows.wire.answers["UpsertScheduler"] = _upserted
-    flows.api.put("FlowTemplate", a_template("later"))
+    flows.link.responses["UpsertScheduler"] = _upserted
+    flows.api.put("FlowTemplate", make_template("later"))
     await flows.converge("FlowTemplate", "later")
     assert flows.reason("JobScheduler", "nightly") == "Applied"
-    (sent,) = [each for each in flows.wire.requests if isinstance(each, scheduler_service_pb2.UpsertSchedulerRequest)]
+    (sent,) = [item for item in flows.link.requests if isinstance(item, scheduler_service_pb2.UpsertSchedulerRequest)]
     assert sent.scheduler.spec.flow.parameters_json == '{"day":"$(run.date)"}'
 
 
-async def test_a_deleted_template_leaves_the_broker(flows: Bundle) -> None:
-    flows.wire.answers["DeleteFlowTemplate"] = flow_template_service_pb2.DeleteFlowTemplateResponse(deleted=True)
-    await flows.gone("FlowTemplate", "import")
+async def test_a_deleted_template_leaves_the_broker(flows: Harness) -> None:
+    flows.link.responses["DeleteFlowTemplate"] = flow_template_service_pb2.DeleteFlowTemplateResponse(deleted=True)
+    await flows.delete("FlowTemplate", "import")
     await flows.settle()
-    assert flows.wire.calls == ["DeleteFlowTemplate"]
+    assert flows.link.calls == ["DeleteFlowTemplate"]
 
 
 # ------------------------------------------------------------------------------------------------ runs
 
 
-async def test_a_run_is_written_down_before_it_is_started(flows: Bundle) -> None:
-    flows.api.put("FlowRun", a_run())
-    await flows.bring("FlowRun", "run-1")
+async def test_a_run_is_written_down_before_it_is_started(flows: Harness) -> None:
+    flows.api.put("FlowRun", make_run())
+    await flows.deliver("FlowRun", "run-1")
     assert flows.api.writes() == ["PATCH FlowRun/run-1/status", "PATCH FlowRun/run-1/status"]
     first, second = (body["status"] for body in flows.api.bodies if body and "status" in body)
     assert "submitTime" in first
     assert "flowId" not in first
     assert second["flowId"] == "flow-1"
     (request,) = [
-        each for each in flows.wire.requests if isinstance(each, flow_template_service_pb2.RunFlowTemplateRequest)
+        item for item in flows.link.requests if isinstance(item, flow_template_service_pb2.RunFlowTemplateRequest)
     ]
     assert request.run_key == flows.api.get("FlowRun", "run-1")["metadata"]["uid"]
     assert request.parameters_json == '{"n":3}'
@@ -221,77 +225,77 @@ async def test_a_run_is_written_down_before_it_is_started(flows: Bundle) -> None
 def deep_objects() -> Iterator[None]:
     """As the program sets it."""
     before = sys.getrecursionlimit()
-    program.read_deep_objects()
+    program.raise_recursion_limit()
     yield
     sys.setrecursionlimit(before)
 
 
 @pytest.mark.usefixtures("deep_objects")
-async def test_a_run_as_deep_as_the_api_server_takes_is_for_the_broker_to_judge(flows: Bundle) -> None:
+async def test_a_run_as_deep_as_the_api_server_takes_is_for_the_broker_to_judge(flows: Harness) -> None:
     # 10 000 levels with those around it.
     deep = json.loads("[" * 9_990 + "]" * 9_990)
-    flows.api.put("FlowRun", a_run(params={"n": deep}))
-    refusal = errors.from_code(3, "n: is nested too deep", reason="PARAMETER_INVALID")
-    flows.wire.failures["RunFlowTemplate"] = [refusal]
+    flows.api.put("FlowRun", make_run(params={"n": deep}))
+    rejection = errors.from_code(3, "n: is nested too deep", reason="PARAMETER_INVALID")
+    flows.link.failures["RunFlowTemplate"] = [rejection]
     await flows.converge("FlowRun", "run-1")
-    assert flows.wire.calls.count("RunFlowTemplate") == 1
+    assert flows.link.calls.count("RunFlowTemplate") == 1
     assert flows.reason("FlowRun", "run-1", "Succeeded") == "InvalidParameters"
 
 
-async def test_a_run_whose_submission_cannot_be_written_is_not_started(flows: Bundle) -> None:
-    flows.api.put("FlowRun", a_run())
+async def test_a_run_whose_submission_cannot_be_written_is_not_started(flows: Harness) -> None:
+    flows.api.put("FlowRun", make_run())
     flows.api.fail(500, method="PATCH", kind="FlowRun", subresource="status")
-    await flows.bring("FlowRun", "run-1")
-    assert "RunFlowTemplate" not in flows.wire.calls
+    await flows.deliver("FlowRun", "run-1")
+    assert "RunFlowTemplate" not in flows.link.calls
 
 
-async def test_a_restart_between_the_call_and_its_answer_asks_with_the_same_key(flows: Bundle) -> None:
-    flows.api.put("FlowRun", a_run())
-    flows.wire.failures["RunFlowTemplate"] = [errors.Unavailable("lost")]
-    await flows.bring("FlowRun", "run-1")
+async def test_a_restart_between_the_call_and_its_answer_asks_with_the_same_key(flows: Harness) -> None:
+    flows.api.put("FlowRun", make_run())
+    flows.link.failures["RunFlowTemplate"] = [errors.Unavailable("lost")]
+    await flows.deliver("FlowRun", "run-1")
     assert flows.conditions("FlowRun", "run-1")["Succeeded"] == "Unknown/BrokerNotReady"
     assert "submitTime" in flows.status("FlowRun", "run-1")
-    flows.api.put("FlowTemplate", a_template(params=[]))  # an edit does not matter any more
-    await flows.reconciler.resync.round("shop")
+    flows.api.put("FlowTemplate", make_template(params=[]))  # an edit does not matter any more
+    await flows.reconciler.resync.sync_namespace("shop")
     await flows.settle()
     assert flows.status("FlowRun", "run-1")["flowId"] == "flow-1"
     keys = {
-        each.run_key
-        for each in flows.wire.requests
-        if isinstance(each, flow_template_service_pb2.RunFlowTemplateRequest)
+        item.run_key
+        for item in flows.link.requests
+        if isinstance(item, flow_template_service_pb2.RunFlowTemplateRequest)
     }
     assert len(keys) == 1
 
 
-async def test_a_submission_that_is_older_than_its_receipt_is_never_repeated(flows: Bundle) -> None:
-    flows.api.put("FlowRun", a_run())
-    flows.wire.failures["RunFlowTemplate"] = [errors.Unavailable("lost")]
-    await flows.bring("FlowRun", "run-1")
-    flows.wire.calls.clear()
+async def test_a_submission_that_is_older_than_its_receipt_is_never_repeated(flows: Harness) -> None:
+    flows.api.put("FlowRun", make_run())
+    flows.link.failures["RunFlowTemplate"] = [errors.Unavailable("lost")]
+    await flows.deliver("FlowRun", "run-1")
+    flows.link.calls.clear()
     flows.clock.advance(plan.RECEIPT_MS + 1_000)
     await flows.converge("FlowRun", "run-1")
     assert flows.conditions("FlowRun", "run-1")["Succeeded"] == "False/SubmissionUnknown"
-    assert "RunFlowTemplate" not in flows.wire.calls
+    assert "RunFlowTemplate" not in flows.link.calls
 
 
-async def test_wrong_parameters_end_the_run(flows: Bundle) -> None:
-    flows.wire.failures["RunFlowTemplate"] = [errors.from_code(3, "n: not a number", reason="PARAMETER_INVALID")]
-    flows.api.put("FlowRun", a_run())
+async def test_wrong_parameters_end_the_run(flows: Harness) -> None:
+    flows.link.failures["RunFlowTemplate"] = [errors.from_code(3, "n: not a number", reason="PARAMETER_INVALID")]
+    flows.api.put("FlowRun", make_run())
     await flows.converge("FlowRun", "run-1")
     assert flows.conditions("FlowRun", "run-1") == {
         "Succeeded": "False/InvalidParameters",
         "Reconciling": "False/Done",
         "Stalled": "False/OK",
     }
-    flows.wire.calls.clear()
+    flows.link.calls.clear()
     await flows.converge("FlowRun", "run-1")
-    assert flows.wire.calls == []
+    assert flows.link.calls == []
 
 
-async def test_a_template_that_changed_under_way_is_waited_for(flows: Bundle) -> None:
-    flows.wire.failures["RunFlowTemplate"] = [errors.from_code(10, "another revision", reason="REVISION_MISMATCH")]
-    flows.api.put("FlowRun", a_run())
-    await flows.bring("FlowRun", "run-1")
+async def test_a_template_that_changed_under_way_is_waited_for(flows: Harness) -> None:
+    flows.link.failures["RunFlowTemplate"] = [errors.from_code(10, "another revision", reason="REVISION_MISMATCH")]
+    flows.api.put("FlowRun", make_run())
+    await flows.deliver("FlowRun", "run-1")
     assert flows.conditions("FlowRun", "run-1")["Succeeded"] == "Unknown/TemplateNotReady"
     assert "submitTime" not in flows.status("FlowRun", "run-1")
     await flows.settle(within_s=6)
@@ -299,19 +303,19 @@ async def test_a_template_that_changed_under_way_is_waited_for(flows: Bundle) ->
     assert flows.status("FlowRun", "run-1")["flowId"] == "flow-1"
 
 
-async def test_progress_is_told_on_change_and_not_more_than_every_ten_seconds(flows: Bundle) -> None:
+async def test_progress_is_told_on_change_and_not_more_than_every_ten_seconds(flows: Harness) -> None:
     await started(flows)
-    await look(flows, a_flow(types_pb2.JOB_STATE_WAITING_CHILDREN, done=1))
+    await poll(flows, make_flow(types_pb2.JOB_STATE_WAITING_CHILDREN, done=1))
     assert flows.status("FlowRun", "run-1")["progress"] == "1/3"
     flows.api.forget()
-    await look(flows, a_flow(types_pb2.JOB_STATE_WAITING_CHILDREN, done=1))
+    await poll(flows, make_flow(types_pb2.JOB_STATE_WAITING_CHILDREN, done=1))
     assert flows.api.writes() == []
-    flows.wire.answers["BatchGetFlows"] = a_look(a_flow(types_pb2.JOB_STATE_WAITING_CHILDREN, done=2))
-    await flows.reconciler.follower.turn()
+    flows.link.responses["BatchGetFlows"] = poll_response(make_flow(types_pb2.JOB_STATE_WAITING_CHILDREN, done=2))
+    await flows.reconciler.poller.poll()
     await flows.settle()
     flows.clock.advance(5_000)
-    flows.wire.answers["BatchGetFlows"] = a_look(a_flow(types_pb2.JOB_STATE_WAITING_CHILDREN, done=3, of=4))
-    await flows.reconciler.follower.turn()
+    flows.link.responses["BatchGetFlows"] = poll_response(make_flow(types_pb2.JOB_STATE_WAITING_CHILDREN, done=3, of=4))
+    await flows.reconciler.poller.poll()
     await flows.settle()
     assert len(flows.api.writes()) <= 1
 
@@ -325,73 +329,73 @@ async def test_progress_is_told_on_change_and_not_more_than_every_ten_seconds(fl
     ],
 )
 async def test_the_end_of_the_flow_is_the_end_of_the_run(
-    flows: Bundle, state: types_pb2.JobState, outcome: str
+    flows: Harness, state: types_pb2.JobState, outcome: str
 ) -> None:
     await started(flows)
-    await look(flows, a_flow(state, done=3, message="why"))
+    await poll(flows, make_flow(state, done=3, message="why"))
     status = flows.status("FlowRun", "run-1")
     assert flows.conditions("FlowRun", "run-1")["Succeeded"] == outcome
     assert (status["progress"], status["completionTime"]) == ("3/3", "2027-01-15T08:00:09Z")
-    flows.wire.calls.clear()
-    await look(flows, a_flow(types_pb2.JOB_STATE_WAITING))
-    assert flows.wire.calls == [], "a final status stays, whatever becomes of the flow"
+    flows.link.calls.clear()
+    await poll(flows, make_flow(types_pb2.JOB_STATE_WAITING))
+    assert flows.link.calls == [], "a final status stays, whatever becomes of the flow"
     assert flows.conditions("FlowRun", "run-1")["Succeeded"] == outcome
 
 
-async def test_a_flow_that_is_lost_is_told_and_never_made_again(flows: Bundle) -> None:
+async def test_a_flow_that_is_lost_is_told_and_never_made_again(flows: Harness) -> None:
     await started(flows)
-    await look(flows)
+    await poll(flows)
     assert flows.conditions("FlowRun", "run-1")["Succeeded"] == "False/FlowNotFound"
     await flows.converge("FlowRun", "run-1")
-    assert "RunFlowTemplate" not in flows.wire.calls
+    assert "RunFlowTemplate" not in flows.link.calls
 
 
-async def test_an_outage_is_no_lost_flow(flows: Bundle) -> None:
+async def test_an_outage_is_no_lost_flow(flows: Harness) -> None:
     await started(flows)
-    flows.wire.is_cut = True
+    flows.link.is_down = True
     flows.clock.advance(31_000)
-    await flows.reconciler.follower.turn()
+    await flows.reconciler.poller.poll()
     await flows.settle()
     assert flows.conditions("FlowRun", "run-1")["Succeeded"] == "Unknown/Running"
 
 
-async def test_an_api_server_that_is_away_when_the_broker_is_looked_up_is_no_end_of_following(flows: Bundle) -> None:
+async def test_an_api_server_that_is_away_when_the_broker_is_looked_up_is_no_end_of_following(flows: Harness) -> None:
     await started(flows)
     await flows.ctx.brokers.forget("shop")
     flows.api.fail(503, kind="Secret", method="GET")
-    await look(flows, a_flow(types_pb2.JOB_STATE_COMPLETED, done=3))
+    await poll(flows, make_flow(types_pb2.JOB_STATE_COMPLETED, done=3))
     assert flows.reason("FlowRun", "run-1", "Succeeded") == "Running"
-    await look(flows, a_flow(types_pb2.JOB_STATE_COMPLETED, done=3))
+    await poll(flows, make_flow(types_pb2.JOB_STATE_COMPLETED, done=3))
     assert flows.reason("FlowRun", "run-1", "Succeeded") == "Succeeded"
 
 
-async def test_open_flows_are_looked_at_together(flows: Bundle) -> None:
+async def test_open_flows_are_looked_at_together(flows: Harness) -> None:
     for number in range(3):
-        body = a_run()
+        body = make_run()
         body["metadata"]["name"] = f"run-{number}"
         flows.api.put("FlowRun", body)
         await flows.converge("FlowRun", f"run-{number}")
-    flows.wire.calls.clear()
-    await flows.reconciler.follower.turn()
-    assert flows.wire.calls == ["BatchGetFlows"]
+    flows.link.calls.clear()
+    await flows.reconciler.poller.poll()
+    assert flows.link.calls == ["BatchGetFlows"]
 
 
-async def test_a_finished_run_goes_when_its_time_is_over(flows: Bundle) -> None:
+async def test_a_finished_run_goes_when_its_time_is_over(flows: Harness) -> None:
     await started(flows, ttlSecondsAfterFinished=60)
-    await look(flows, a_flow(types_pb2.JOB_STATE_COMPLETED, done=3))
+    await poll(flows, make_flow(types_pb2.JOB_STATE_COMPLETED, done=3))
     assert ("FlowRun", "shop", "run-1") in flows.api.objects
     flows.clock.advance(60_000)
     await flows.settle(within_s=100)
     assert ("FlowRun", "shop", "run-1") not in flows.api.objects
 
 
-async def test_a_time_to_live_of_zero_is_at_once_and_none_is_for_ever(flows: Bundle) -> None:
+async def test_a_time_to_live_of_zero_is_at_once_and_none_is_for_ever(flows: Harness) -> None:
     await started(flows, ttlSecondsAfterFinished=0)
-    await look(flows, a_flow(types_pb2.JOB_STATE_COMPLETED, done=3))
+    await poll(flows, make_flow(types_pb2.JOB_STATE_COMPLETED, done=3))
     await flows.settle(within_s=1)
     assert ("FlowRun", "shop", "run-1") not in flows.api.objects
     await started(flows)
-    await look(flows, a_flow(types_pb2.JOB_STATE_COMPLETED, done=3))
+    await poll(flows, make_flow(types_pb2.JOB_STATE_COMPLETED, done=3))
     flows.clock.advance(315_360_000_000)
     await flows.settle(within_s=1_000)
     assert ("FlowRun", "shop", "run-1") in flows.api.objects
@@ -400,33 +404,33 @@ async def test_a_time_to_live_of_zero_is_at_once_and_none_is_for_ever(flows: Bun
 # -------------------------------------------------------------------------------------------- deletion
 
 
-def deleted(bundle: Bundle) -> dict[str, Any]:
-    body = bundle.api.get("FlowRun", "run-1")
+def deleted(harness: Harness) -> dict[str, Any]:
+    body = harness.api.get("FlowRun", "run-1")
     body["metadata"]["deletionTimestamp"] = "2027-01-15T08:00:00Z"
     return body
 
 
-async def test_a_deleted_run_has_its_flow_cancelled(flows: Bundle) -> None:
+async def test_a_deleted_run_has_its_flow_cancelled(flows: Harness) -> None:
     await started(flows)
-    await flows.reconciler.let_go(deleted(flows))
-    assert flows.wire.calls == ["CancelFlow"]
+    await flows.reconciler.finalize(deleted(flows))
+    assert flows.link.calls == ["CancelFlow"]
 
 
-async def test_a_run_that_may_have_been_started_is_asked_for_its_flow_first(flows: Bundle) -> None:
-    flows.api.put("FlowRun", a_run())
-    flows.wire.failures["RunFlowTemplate"] = [errors.Unavailable("lost")]
-    await flows.bring("FlowRun", "run-1")
-    flows.wire.calls.clear()
-    await flows.reconciler.let_go(deleted(flows))
-    assert flows.wire.calls == ["RunFlowTemplate", "CancelFlow"]
+async def test_a_run_that_may_have_been_started_is_asked_for_its_flow_first(flows: Harness) -> None:
+    flows.api.put("FlowRun", make_run())
+    flows.link.failures["RunFlowTemplate"] = [errors.Unavailable("lost")]
+    await flows.deliver("FlowRun", "run-1")
+    flows.link.calls.clear()
+    await flows.reconciler.finalize(deleted(flows))
+    assert flows.link.calls == ["RunFlowTemplate", "CancelFlow"]
 
 
 @pytest.mark.parametrize("way", ["never started", "retained", "no broker", "suspended", "namespace ends"])
-async def test_a_run_with_nothing_to_wait_for_goes_at_once(flows: Bundle, way: str) -> None:
+async def test_a_run_with_nothing_to_wait_for_goes_at_once(flows: Harness, way: str) -> None:
     if way != "never started":
         await started(flows, **({"deletionPolicy": "Retain"} if way == "retained" else {}))
     else:
-        flows.api.put("FlowRun", a_run())
+        flows.api.put("FlowRun", make_run())
     if way == "no broker":
         flows.api.drop("Broker", "default")
         flows.ctx.registry.forget_broker("shop")
@@ -435,18 +439,18 @@ async def test_a_run_with_nothing_to_wait_for_goes_at_once(flows: Bundle, way: s
         await flows.converge("Broker", "default")
     if way == "namespace ends":
         flows.api.get("Namespace", "shop")["metadata"]["deletionTimestamp"] = "2027-01-15T08:00:00Z"
-    flows.wire.calls.clear()
+    flows.link.calls.clear()
     before = flows.clock.wall_ms()
-    await flows.reconciler.let_go(deleted(flows))
-    assert flows.wire.calls == []
+    await flows.reconciler.finalize(deleted(flows))
+    assert flows.link.calls == []
     assert flows.clock.wall_ms() == before
 
 
-async def test_a_broker_that_does_not_answer_holds_a_run_for_ten_minutes_with_one_write(flows: Bundle) -> None:
+async def test_a_broker_that_does_not_answer_holds_a_run_for_ten_minutes_with_one_write(flows: Harness) -> None:
     await started(flows)
-    flows.wire.is_cut = True
+    flows.link.is_down = True
     began = flows.clock.wall_ms()
-    await flows.reconciler.let_go(deleted(flows))
+    await flows.reconciler.finalize(deleted(flows))
     waited_s = (flows.clock.wall_ms() - began) / 1_000
     assert 590 <= waited_s <= 680
     assert flows.api.writes() == ["PATCH FlowRun/run-1/status"]
@@ -455,10 +459,10 @@ async def test_a_broker_that_does_not_answer_holds_a_run_for_ten_minutes_with_on
 
 
 async def test_a_run_that_waits_to_go_leaves_room_for_other_work(
-    flows: Bundle, monkeypatch: pytest.MonkeyPatch
+    flows: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await started(flows)
-    flows.wire.is_cut = True
+    flows.link.is_down = True
     waits = asyncio.Event()
 
     async def sleep(seconds: float) -> None:
@@ -466,54 +470,54 @@ async def test_a_run_that_waits_to_go_leaves_room_for_other_work(
         await asyncio.Event().wait()
 
     monkeypatch.setattr(flows.clock, "sleep", sleep)
-    going = asyncio.create_task(flows.reconciler.let_go(deleted(flows)))
+    going = asyncio.create_task(flows.reconciler.finalize(deleted(flows)))
     await waits.wait()
-    await asyncio.wait_for(flows.bring("FlowRun", "run-1"), 5)
+    await asyncio.wait_for(flows.deliver("FlowRun", "run-1"), 5)
     going.cancel()
 
 
-async def test_a_flow_that_is_started_while_its_run_is_deleted_is_cancelled(flows: Bundle) -> None:
-    flows.api.put("FlowRun", a_run())
+async def test_a_flow_that_is_started_while_its_run_is_deleted_is_cancelled(flows: Harness) -> None:
+    flows.api.put("FlowRun", make_run())
     event = copy.deepcopy(deleted(flows))
     del flows.api.get("FlowRun", "run-1")["metadata"]["deletionTimestamp"]
-    await flows.bring("FlowRun", "run-1")
+    await flows.deliver("FlowRun", "run-1")
     deleted(flows)
-    flows.wire.calls.clear()
-    await flows.reconciler.let_go(event)
-    assert flows.wire.calls == ["CancelFlow"]
+    flows.link.calls.clear()
+    await flows.reconciler.finalize(event)
+    assert flows.link.calls == ["CancelFlow"]
 
 
-async def test_a_run_that_is_gone_before_it_had_its_finalizer_has_its_flow_cancelled(flows: Bundle) -> None:
+async def test_a_run_that_is_gone_before_it_had_its_finalizer_has_its_flow_cancelled(flows: Harness) -> None:
     await started(flows)
-    await flows.gone("FlowRun", "run-1")
+    await flows.delete("FlowRun", "run-1")
     await flows.settle()
-    assert flows.wire.calls == ["CancelFlow"]
+    assert flows.link.calls == ["CancelFlow"]
 
 
-async def test_a_bug_while_letting_go_lets_go(flows: Bundle) -> None:
+async def test_a_bug_while_letting_go_lets_go(flows: Harness) -> None:
     await started(flows)
-    flows.wire.answers["CancelFlow"] = lambda request: 1 / 0
-    await flows.reconciler.let_go(deleted(flows))
+    flows.link.responses["CancelFlow"] = lambda request: 1 / 0
+    await flows.reconciler.finalize(deleted(flows))
     assert flows.ctx.telemetry.reconcile_errors.labels("FlowRun")._value.get() == 1
 
 
 async def test_a_run_holds_on_only_while_it_is_open_and_cancels() -> None:
-    def holds(**parts: Any) -> bool:
-        return plan.holds_on(model.resource("FlowRun", a_run() | parts))
+    def cancels(**parts: Any) -> bool:
+        return plan.needs_cancellation(model.resource("FlowRun", make_run() | parts))
 
     over = {"conditions": [{"type": "Succeeded", "status": "True"}]}
-    assert holds()
-    assert not holds(status=over)
-    assert not holds(spec={"deletionPolicy": "Retain"})
+    assert cancels()
+    assert not cancels(status=over)
+    assert not cancels(spec={"deletionPolicy": "Retain"})
 
 
 async def test_in_a_namespaced_installation_the_cancel_is_best_effort(tmp_path: Path) -> None:
-    async with running(tmp_path, namespaces=("shop",)) as bundle:
-        await with_flows(bundle)
-        await started(bundle)
-        await bundle.gone("FlowRun", "run-1")
-        await bundle.settle()
-        assert "CancelFlow" in bundle.wire.calls
+    async with running(tmp_path, namespaces=("shop",)) as harness:
+        await with_flows(harness)
+        await started(harness)
+        await harness.delete("FlowRun", "run-1")
+        await harness.settle()
+        assert "CancelFlow" in harness.link.calls
 
 
 def _upserted(request: Any) -> Any:

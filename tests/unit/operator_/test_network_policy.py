@@ -11,11 +11,11 @@ MONITORING = {"podSelector": {"matchLabels": {"app": "prometheus"}}}
 
 
 def policies(spec: dict[str, Any]) -> list[dict[str, Any]]:
-    return [each for each in rendered(spec) if each["kind"] == "NetworkPolicy"]
+    return [item for item in rendered(spec) if item["kind"] == "NetworkPolicy"]
 
 
-def ingress(**wanted: Any) -> list[dict[str, Any]]:
-    (policy,) = policies({"networkPolicy": {"enabled": True, **wanted}})
+def ingress(**desired: Any) -> list[dict[str, Any]]:
+    (policy,) = policies({"networkPolicy": {"enabled": True, **desired}})
     rules: list[dict[str, Any]] = policy["spec"]["ingress"]
     return rules
 
@@ -59,6 +59,6 @@ def test_metrics_are_for_those_who_are_named_alone() -> None:
 
 def test_its_ports_are_those_of_the_pod() -> None:
     (container,) = rendered(FULL)[-1]["spec"]["template"]["spec"]["containers"]
-    there = {each["name"] for each in container["ports"]}
+    port_names = {item["name"] for item in container["ports"]}
     (policy,) = policies(FULL)
-    assert {port["port"] for rule in policy["spec"]["ingress"] for port in rule["ports"]} == there
+    assert {port["port"] for rule in policy["spec"]["ingress"] for port in rule["ports"]} == port_names

@@ -17,7 +17,7 @@ from anvilmq_operator.app.program import Program
 from anvilmq_operator.errors import SettingsInvalid
 from anvilmq_operator.settings import Access
 from anvilmq_operator.telemetry import Telemetry
-from tests.unit.operator_.bundle import OperatorClock
+from tests.unit.operator_.harness import OperatorClock
 
 INPOD = {"KUBERNETES_SERVICE_HOST": "10.0.0.1", "KUBERNETES_SERVICE_PORT": "443"}
 NEEDED = ["--manager", "ns/release", "--broker-image", "broker:1"]
@@ -40,8 +40,8 @@ def test_namespaces_are_given_one_by_one_or_as_a_list() -> None:
 
 
 def test_the_way_to_the_api_server_is_that_of_the_pod() -> None:
-    folder = Path("/var/run/secrets/kubernetes.io/serviceaccount")
-    assert read().access == Access("https://10.0.0.1:443", folder / "token", folder / "ca.crt")
+    directory = Path("/var/run/secrets/kubernetes.io/serviceaccount")
+    assert read().access == Access("https://10.0.0.1:443", directory / "token", directory / "ca.crt")
     assert read(KUBERNETES_SERVICE_HOST="fd00::1").access.server == "https://[fd00::1]:443"
 
 
@@ -64,8 +64,8 @@ def test_a_wrong_setting_is_named_with_what_it_may_be(flags: list[str], environ:
 def test_defaults_of_brokers_come_from_a_file_and_unknown_ones_are_refused(tmp_path: Path) -> None:
     file = tmp_path / "defaults.yaml"
     file.write_text("storage: {size: 20Gi}\npodTemplate: {nodeSelector: {disk: ssd}}\n")
-    found = read("--broker-defaults", str(file)).broker_defaults
-    assert (found.storage.size, found.pod_template.node_selector) == ("20Gi", {"disk": "ssd"})
+    result = read("--broker-defaults", str(file)).broker_defaults
+    assert (result.storage.size, result.pod_template.node_selector) == ("20Gi", {"disk": "ssd"})
     for text in ("storag: {}", "storage: {size: big}", "image: 7", "[1]"):
         file.write_text(text)
         with pytest.raises(SettingsInvalid, match="broker defaults"):
@@ -73,28 +73,28 @@ def test_defaults_of_brokers_come_from_a_file_and_unknown_ones_are_refused(tmp_p
 
 
 def test_no_setting_has_a_name_that_kubernetes_injects() -> None:
-    assert [each.variable for each in settings.TABLE if INJECTED.match(each.variable)] == []
+    assert [item.variable for item in settings.TABLE if INJECTED.match(item.variable)] == []
 
 
 def test_help_names_every_variable() -> None:
     text = re.sub(r"\s+", "", settings.parser().format_help())
-    assert all(each.variable in text for each in settings.TABLE)
+    assert all(item.variable in text for item in settings.TABLE)
 
 
 # -------------------------------------------------------------------------------------------- kopf
 
 
 def test_kopf_is_told_what_was_seen_to_be_needed() -> None:
-    made = runtime.kopf_settings(read())
-    assert made.queueing.worker_limit is None
-    assert made.queueing.idle_timeout < 1
-    assert made.scanning.disabled
-    assert made.peering.standalone
-    assert made.persistence.finalizer == "anvilmq.io/finalizer"
-    assert (made.watching.server_timeout, made.watching.client_timeout) == (300, 310)
-    assert (made.watching.inactivity_timeout, made.watching.chunk_size) == (70, 500)
-    assert made.process.ultimate_exiting_timeout == 25
-    assert len(list(made.networking.error_backoffs)) == len(list(made.networking.error_backoffs)) > 3  # type: ignore[arg-type]
+    actual = runtime.kopf_settings(read())
+    assert actual.queueing.worker_limit is None
+    assert actual.queueing.idle_timeout < 1
+    assert actual.scanning.disabled
+    assert actual.peering.standalone
+    assert actual.persistence.finalizer == "anvilmq.io/finalizer"
+    assert (actual.watching.server_timeout, actual.watching.client_timeout) == (300, 310)
+    assert (actual.watching.inactivity_timeout, actual.watching.chunk_size) == (70, 500)
+    assert actual.process.ultimate_exiting_timeout == 25
+    assert len(list(actual.networking.error_backoffs)) == len(list(actual.networking.error_backoffs)) > 3  # type: ignore[arg-type]
 
 
 async def test_the_same_token_twice_is_waited_over_and_a_new_one_taken(tmp_path: Path) -> None:
@@ -115,8 +115,8 @@ async def test_the_same_token_twice_is_waited_over_and_a_new_one_taken(tmp_path:
 
 def status_of(port: int, path: str) -> int:
     try:
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=5) as answer:
-            return int(answer.status)
+        with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=5) as response:
+            return int(response.status)
     except urllib.error.HTTPError as error:
         return error.code
 
@@ -169,12 +169,12 @@ def test_no_metric_has_a_name_or_a_namespace_in_its_labels() -> None:
 
 def test_the_reference_lists_every_setting_and_metric() -> None:
     page = (Path(__file__).parents[3] / "docs" / "reference" / "operator.md").read_text()
-    for each in settings.TABLE:
-        default = f"`{each.default}`" if each.default else "none"
-        flag = f"{each.flag} {each.shown}".replace("|", "\\|")
-        assert f"| `{flag}` | `{each.variable}` | {default} | {each.help} |" in page
-    found = {metric.name + ("_total" if metric.type == "counter" else "") for metric in Telemetry().registry.collect()}
-    assert set(re.findall(r"^\| `(anvilmq_\w+)`", page, re.MULTILINE)) == found
+    for item in settings.TABLE:
+        default = f"`{item.default}`" if item.default else "none"
+        flag = f"{item.flag} {item.shown}".replace("|", "\\|")
+        assert f"| `{flag}` | `{item.variable}` | {default} | {item.help} |" in page
+    result = {metric.name + ("_total" if metric.type == "counter" else "") for metric in Telemetry().registry.collect()}
+    assert set(re.findall(r"^\| `(anvilmq_\w+)`", page, re.MULTILINE)) == result
 
 
 async def test_work_in_the_background_that_crashes_ends_the_program(tmp_path: Path) -> None:
@@ -192,4 +192,4 @@ async def test_work_in_the_background_that_crashes_ends_the_program(tmp_path: Pa
     await asyncio.gather(program._background("this", crashes()), return_exceptions=True)
     assert program._stop.is_set()
     assert program._why_unhealthy() == "this has crashed"
-    await program._leave([])
+    await program._shutdown([])

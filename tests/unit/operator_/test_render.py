@@ -14,7 +14,7 @@ from anvilmq_operator.render.names import Names
 from anvilmq_operator.render.statefulset import Volume
 
 GOLDEN = Path(__file__).parent / "golden"
-TOKENS = t.decide(None, None, "", t.Fresh("admin-token", "binding-token"))
+TOKENS = t.decide(None, None, "", t.NewTokens("admin-token", "binding-token"))
 FULL = {
     "image": "registry.test/broker:0.3.1",
     "imagePullSecrets": [{"name": "registry"}],
@@ -49,20 +49,20 @@ def rendered(spec: dict[str, Any], defaults: dict[str, Any] | None = None, ca: s
 
 @pytest.mark.parametrize(("name", "spec", "ca"), [("empty", {}, None), ("full", FULL, "PEM")])
 def test_the_objects_are_those_of_the_file(name: str, spec: dict[str, Any], ca: str | None) -> None:
-    made = yaml.safe_dump_all(rendered(spec, ca=ca), sort_keys=False)
-    assert made == (GOLDEN / f"{name}.yaml").read_text()
+    actual = yaml.safe_dump_all(rendered(spec, ca=ca), sort_keys=False)
+    assert actual == (GOLDEN / f"{name}.yaml").read_text()
 
 
 def test_the_broker_takes_every_setting_that_the_pod_gives_it() -> None:
     for spec in ({}, FULL, {"auth": {"mode": "None"}}):
         (container,) = rendered(spec)[-1]["spec"]["template"]["spec"]["containers"]
-        environ = {each["name"]: each["value"] for each in container["env"]}
+        environ = {item["name"]: item["value"] for item in container["env"]}
         files = {name for name in environ if name.endswith("_FILE")}
         # They are not on this machine; that a file is missing is the only fault there may be.
         if files:
-            with pytest.raises(broker_settings.SettingsInvalid) as refused:
+            with pytest.raises(broker_settings.SettingsInvalid) as rejected:
                 broker_settings.read([], environ)
-            assert len(refused.value.problems) == len(files), refused.value.problems
+            assert len(rejected.value.problems) == len(files), rejected.value.problems
         else:
             broker_settings.read([], environ)
 
@@ -106,6 +106,6 @@ def test_tokens_do_not_show_when_they_are_printed() -> None:
 def test_a_tokens_file_that_cannot_be_read_is_made_anew_around_the_tokens_in_use() -> None:
     broken = {"metadata": {}, "data": t._encoded({"token": "old-admin", "tokens.yaml": "{]"})}
     binding = {"metadata": {}, "data": t._encoded({"token": "old-binding"})}
-    made = t.decide(broken, binding, "", t.Fresh("a", "b"))
-    assert (made.admin, made.binding, made.is_rotating) == ("old-admin", "old-binding", False)
-    assert {each["name"] for each in yaml.safe_load(made.file)} == {"admin", "binding"}
+    actual = t.decide(broken, binding, "", t.NewTokens("a", "b"))
+    assert (actual.admin, actual.binding, actual.is_rotating) == ("old-admin", "old-binding", False)
+    assert {item["name"] for item in yaml.safe_load(actual.file)} == {"admin", "binding"}

@@ -1,5 +1,5 @@
--- Health of a Broker, JobScheduler or FlowTemplate, from the conditions that the operator writes.
--- Suspended counts as healthy: a status of that name would hold up the wave of a sync for ever.
+-- Argo CD health check for a Broker, JobScheduler or FlowTemplate.
+-- A suspended resource is reported as Healthy, because the Suspended state would block the sync wave indefinitely.
 local status = obj.status
 if status == nil or status.conditions == nil or status.observedGeneration ~= obj.metadata.generation then
   return { status = "Progressing", message = "the operator has not observed this generation yet" }

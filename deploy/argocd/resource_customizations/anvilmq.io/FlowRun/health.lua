@@ -1,4 +1,4 @@
--- Health of a FlowRun: healthy once it has succeeded, degraded once it has ended otherwise.
+-- Argo CD health check for a FlowRun. A finished run is Healthy if it succeeded and Degraded otherwise.
 local status = obj.status
 if status == nil or status.conditions == nil or status.observedGeneration ~= obj.metadata.generation then
   return { status = "Progressing", message = "the operator has not observed this generation yet" }

@@ -43,7 +43,7 @@ class OperatorClock(FakeClock):
         await asyncio.sleep(0)
 
 
-class Wire:
+class BrokerLink:
     """The way to the one broker, which a test can cut.
 
     token: the only one that it takes; "" = any. tls: how it wants to be connected to, with which authority; None = any.
@@ -54,39 +54,39 @@ class Wire:
         self.calls: list[str] = []
         self.requests: list[Any] = []
         self.failures: dict[str, list[errors.AnvilError]] = {}
-        self.answers: dict[str, Any] = {}
-        self.is_cut = False
+        self.responses: dict[str, Any] = {}
+        self.is_down = False
         self.token = ""
         self.tls: tuple[bool, str] | None = None
 
     def __call__(self, endpoint: Endpoint) -> Transport:
         """See rpc.Connect."""
-        return _Line(self, endpoint)
+        return _Connection(self, endpoint)
 
     async def unary(self, endpoint: Endpoint, method: Method[Any, Any], request: Any, timeout_s: float) -> Any:
         """One call on one line."""
         name = method.path.rpartition("/")[2]
         self.calls.append(name)
         self.requests.append(request)
-        if self.is_cut or self.tls not in (None, (endpoint.tls, endpoint.ca)):
+        if self.is_down or self.tls not in (None, (endpoint.tls, endpoint.ca)):
             raise errors.Unavailable("cut by the test")
         if self.token and endpoint.token != self.token:
             raise errors.Unauthenticated("the token is not valid", reason="TOKEN_INVALID")
         if self.failures.get(name):
             raise self.failures[name].pop(0)
-        if name in self.answers:
-            found = self.answers[name]
-            return found(request) if callable(found) else found
+        if name in self.responses:
+            result = self.responses[name]
+            return result(request) if callable(result) else result
         return await self._loopback.unary(method, request, timeout_s=timeout_s)
 
 
-class _Line:
-    def __init__(self, wire: Wire, endpoint: Endpoint) -> None:
-        self._wire = wire
+class _Connection:
+    def __init__(self, link: BrokerLink, endpoint: Endpoint) -> None:
+        self._link = link
         self._endpoint = endpoint
 
     async def unary(self, method: Method[Any, Any], request: Any, *, timeout_s: float) -> Any:
-        return await self._wire.unary(self._endpoint, method, request, timeout_s)
+        return await self._link.unary(self._endpoint, method, request, timeout_s)
 
     def stream(self, method: Any, requests: Any) -> Any:
         raise NotImplementedError
@@ -98,25 +98,27 @@ class _Line:
         return None
 
 
-class Bundle:
+class Harness:
     """One operator. Watches are played by `bring` and `gone`; due work is done by `settle`."""
 
-    def __init__(self, api: FakeApi, wire: Wire, ctx: Context, reconciler: Reconciler, clock: OperatorClock) -> None:
+    def __init__(
+        self, api: FakeApi, link: BrokerLink, ctx: Context, reconciler: Reconciler, clock: OperatorClock
+    ) -> None:
         self.api = api
-        self.wire = wire
+        self.link = link
         self.ctx = ctx
         self.reconciler = reconciler
         self.clock = clock
 
-    async def bring(self, kind: str, name: str) -> None:
+    async def deliver(self, kind: str, name: str) -> None:
         """An event about an object as it is now, and the work on it."""
         body = self.api.get(kind, name, NAMESPACE)
-        self.reconciler.observed(kind, "MODIFIED", body)
+        self.reconciler.handle_event(kind, "MODIFIED", body)
         if kind in model.KINDS:
-            found = model.resource(kind, body)
-            self.ctx.registry.brought[found.key] = found
-            await self.work(found.key)
-            self._heard(kind, name)
+            result = model.resource(kind, body)
+            self.ctx.registry.from_watch[result.key] = result
+            await self.work(result.key)
+            self._emit_event(kind, name)
 
     async def work(self, key: model.Key) -> None:
         """Work on a key now, whatever else waits."""
@@ -127,9 +129,9 @@ class Bundle:
         await queue._running[key]
         await asyncio.sleep(0)
 
-    async def gone(self, kind: str, name: str) -> None:
+    async def delete(self, kind: str, name: str) -> None:
         """An object is deleted, and its watch tells so."""
-        self.reconciler.observed(kind, "DELETED", self.api.drop(kind, name, NAMESPACE))
+        self.reconciler.handle_event(kind, "DELETED", self.api.drop(kind, name, NAMESPACE))
 
     async def settle(self, within_s: float = 0.0) -> None:
         """Do the queued work that falls due within that time, and what follows at once; its writes are heard."""
@@ -144,7 +146,7 @@ class Bundle:
                 await asyncio.gather(*list(queue._running.values()))
                 await asyncio.sleep(0)
             for kind, _, name in list(self.api.objects):
-                self._heard(kind, name)
+                self._emit_event(kind, name)
             if not due:
                 return
             within_s = 0.0
@@ -152,7 +154,7 @@ class Bundle:
 
     async def converge(self, kind: str, name: str) -> None:
         """Bring an object, and do what follows from it."""
-        await self.bring(kind, name)
+        await self.deliver(kind, name)
         await self.settle()
 
     def waiting(self) -> set[model.Key]:
@@ -161,8 +163,8 @@ class Bundle:
 
     def status(self, kind: str, name: str) -> dict[str, Any]:
         """An object's status."""
-        found: dict[str, Any] = self.api.get(kind, name).get("status") or {}
-        return found
+        result: dict[str, Any] = self.api.get(kind, name).get("status") or {}
+        return result
 
     def reason(self, kind: str, name: str, type: str = "Ready") -> str:
         """The reason of one of its conditions; "" without."""
@@ -178,7 +180,7 @@ class Bundle:
             self.api.put("Broker", {"metadata": {"name": "default"}, "spec": {}})
         await self.converge("Broker", "default")
         self.pod_ready()
-        await self.bring("StatefulSet", "anvilmq")
+        await self.deliver("StatefulSet", "anvilmq")
         await self.settle()
         assert self.reason("Broker", "default") == "Available"
 
@@ -196,41 +198,41 @@ class Bundle:
 
     async def definitions(self) -> list[system_service_pb2.Definition]:
         """What the broker holds for owners."""
-        admin = Admin(self.wire._loopback)
-        answer = await admin.list_definitions(system_service_pb2.ListDefinitionsRequest())
-        return list(answer.definitions)
+        admin = Admin(self.link._loopback)
+        response = await admin.list_definitions(system_service_pb2.ListDefinitionsRequest())
+        return list(response.definitions)
 
     async def scheduler(self, name: str) -> scheduler_service_pb2.Scheduler:
         """A scheduler of the broker. Raises SchedulerNotFound."""
         request = scheduler_service_pb2.GetSchedulerRequest(name=name)
-        return (await Admin(self.wire._loopback).get_scheduler(request)).scheduler
+        return (await Admin(self.link._loopback).get_scheduler(request)).scheduler
 
-    def _heard(self, kind: str, name: str) -> None:
+    def _emit_event(self, kind: str, name: str) -> None:
         body = self.api.objects.get((kind, NAMESPACE, name))
         if body is not None and kind in model.KINDS:
-            self.reconciler.observed(kind, "MODIFIED", body)
+            self.reconciler.handle_event(kind, "MODIFIED", body)
 
 
 @asynccontextmanager
-async def running(folder: Path, *, namespaces: tuple[str, ...] = (), **defaults: Any) -> AsyncIterator[Bundle]:
+async def running(directory: Path, *, namespaces: tuple[str, ...] = (), **defaults: Any) -> AsyncIterator[Harness]:
     """An operator with everything around it."""
-    (folder / "token").write_text("operator-token")
+    (directory / "token").write_text("operator-token")
     clock, telemetry = OperatorClock(), Telemetry()
     broker = Inproc(InprocEngine(MemoryStore(rng=SystemRandomSource()), SystemClock()), namespace=NAMESPACE)
     await broker.start()
-    wire = Wire(Loopback(broker))
+    link = BrokerLink(Loopback(broker))
     async with serving() as api:
         api.put("Namespace", {"metadata": {"name": NAMESPACE}})
-        settings = _settings(api.url, folder, namespaces, defaults)
+        settings = _settings(api.url, directory, namespaces, defaults)
         kube = Kube(settings.access, telemetry)
 
         async def load(namespace: str) -> Endpoint | None:
             return await observe.endpoint(kube, namespace, "broker.test:50051")
 
-        ctx = Context(settings, kube, Brokers(wire, load, telemetry), clock, telemetry)
+        ctx = Context(settings, kube, Brokers(link, load, telemetry), clock, telemetry)
         reconciler = Reconciler(ctx)
         try:
-            yield Bundle(api, wire, ctx, reconciler, clock)
+            yield Harness(api, link, ctx, reconciler, clock)
             check_statuses(api)
         finally:
             await ctx.queue.stop()
@@ -241,19 +243,19 @@ async def running(folder: Path, *, namespaces: tuple[str, ...] = (), **defaults:
 def check_statuses(api: FakeApi) -> None:
     """Whatever a test was about: a status only says what the table has, all of it, and no contradiction."""
     for kind, status in api.statuses:
-        found = {c["type"]: c for c in status["conditions"]}
-        for each in found.values():
-            place = (Condition(each["type"]), Status(each["status"]))
-            assert each["reason"] in TABLE[kind].get(place, ()), f"{kind}: {each}"
-            assert each["observedGeneration"]
+        result = {c["type"]: c for c in status["conditions"]}
+        for item in result.values():
+            place = (Condition(item["type"]), Status(item["status"]))
+            assert item["reason"] in TABLE[kind].get(place, ()), f"{kind}: {item}"
+            assert item["observedGeneration"]
         types = {str(place[0]) for place in TABLE[kind]}
-        if found["Reconciling"]["reason"] not in ("Paused", "Deleting"):
-            assert set(found) == types, f"{kind}: {sorted(found)}"
-        both = {name for name in ("Stalled", "Reconciling") if found.get(name, {}).get("status") == "True"}
-        assert len(both) < 2, f"{kind}: {found}"
+        if result["Reconciling"]["reason"] not in ("Paused", "Deleting"):
+            assert set(result) == types, f"{kind}: {sorted(result)}"
+        both = {name for name in ("Stalled", "Reconciling") if result.get(name, {}).get("status") == "True"}
+        assert len(both) < 2, f"{kind}: {result}"
 
 
-def _settings(url: str, folder: Path, namespaces: tuple[str, ...], defaults: dict[str, Any]) -> Settings:
+def _settings(url: str, directory: Path, namespaces: tuple[str, ...], defaults: dict[str, Any]) -> Settings:
     import msgspec
 
     return Settings(
@@ -263,13 +265,13 @@ def _settings(url: str, folder: Path, namespaces: tuple[str, ...], defaults: dic
         broker_defaults=msgspec.convert(defaults, model.BrokerDefaults),
         broker_address="broker.test:50051",
         http_address=("127.0.0.1", 0),
-        access=Access(url, folder / "token", folder / "ca.crt"),
+        access=Access(url, directory / "token", directory / "ca.crt"),
         log_level="info",
         log_format="json",
     )
 
 
-def a_scheduler(name: str = "nightly", **spec: Any) -> Object:
+def make_scheduler(name: str = "nightly", **spec: Any) -> Object:
     """A JobScheduler with a cron expression."""
     base = {
         "schedule": "30 2 * * *",

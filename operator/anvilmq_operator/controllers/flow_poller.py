@@ -1,0 +1,97 @@
+"""Batched polling of the flows that belong to unfinished FlowRuns."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import Final
+
+from anvilmq import errors
+from anvilmq_operator import model
+from anvilmq_operator.controllers.context import Context
+from anvilmq_operator.controllers.registry import Entry, PollResult
+from anvilmq_operator.errors import KubeError
+from anvilmq_operator.plan import run
+from anvilmq_operator.plan.view import BrokerState
+from anvilmq_proto.v1 import flow_service_pb2
+
+RECENT_FLOW_MS: Final = 60_000
+"""Flows younger than this are checked on every poll. Older flows are checked less often."""
+SLOW_POLL_INTERVAL_MS: Final = 30_000
+BATCH: Final = 500
+
+
+class FlowPoller:
+    """Polls running flows and queues their FlowRuns when they progress or finish."""
+
+    def __init__(self, ctx: Context) -> None:
+        self._ctx = ctx
+        self._checked_ms: dict[model.Key, float] = {}
+        self._reported_ms: dict[model.Key, float] = {}
+
+    async def run(self) -> None:
+        """Poll periodically until cancelled."""
+        while True:
+            await asyncio.sleep(self._ctx.settings.poll_seconds)
+            await self.poll()
+
+    async def poll(self) -> None:
+        """Check every flow that is due."""
+        due: dict[str, list[Entry]] = defaultdict(list)
+        runs = [entry for entry in self._ctx.registry.entries.values() if _is_open(entry)]
+        self._forget(runs)
+        now = self._ctx.clock.monotonic_ms()
+        for entry in runs:
+            if self._is_due(entry, now):
+                due[entry.key.namespace].append(entry)
+        for namespace, entries in due.items():
+            broker = self._ctx.registry.brokers.get(namespace)
+            if broker is not None and broker.state is BrokerState.READY:
+                await self._poll_namespace(namespace, entries, now)
+
+    async def _poll_namespace(self, namespace: str, entries: list[Entry], now: float) -> None:
+        for start in range(0, len(entries), BATCH):
+            batch = entries[start : start + BATCH]
+            try:
+                summaries = await self._fetch_flows(namespace, [entry.flow_id for entry in batch])
+            except (errors.AnvilError, KubeError) as error:
+                # KubeError is possible because an uncached endpoint is read from the API server.
+                self._ctx.log.info("follow_failed", namespace=namespace, error=str(error))
+                return
+            for entry in batch:
+                self._checked_ms[entry.key] = now
+                self._queue_if_changed(entry, summaries.get(entry.flow_id), now)
+
+    async def _fetch_flows(self, namespace: str, ids: list[str]) -> dict[str, flow_service_pb2.FlowSummary]:
+        request = flow_service_pb2.BatchGetFlowsRequest(flow_ids=ids)
+        response = await self._ctx.brokers.call(
+            namespace, "BatchGetFlows", lambda admin: admin.batch_get_flows(request)
+        )
+        return {flow.flow_id: flow for flow in response.flows}
+
+    def _queue_if_changed(self, entry: Entry, summary: flow_service_pb2.FlowSummary | None, now: float) -> None:
+        finished = summary is None or run.is_terminal(summary.state)
+        if not finished and summary is not None:
+            reported = self._reported_ms.get(entry.key)
+            throttled = reported is not None and now - reported < run.PROGRESS_EVERY_MS
+            if throttled or run.progress(summary.counts) == entry.progress:
+                return
+        self._reported_ms[entry.key] = now
+        self._ctx.registry.flows[entry.key] = PollResult(entry.flow_id, summary)
+        self._ctx.queue.add(entry.key)
+
+    def _is_due(self, entry: Entry, now: float) -> bool:
+        age = self._ctx.clock.wall_ms() - entry.submitted_ms
+        checked_ms = self._checked_ms.get(entry.key)
+        return checked_ms is None or age < RECENT_FLOW_MS or now - checked_ms >= SLOW_POLL_INTERVAL_MS
+
+    def _forget(self, runs: Iterable[Entry]) -> None:
+        open_keys = {entry.key for entry in runs}
+        for timestamps in (self._checked_ms, self._reported_ms):
+            for key in timestamps.keys() - open_keys:
+                del timestamps[key]
+
+
+def _is_open(entry: Entry) -> bool:
+    return entry.key.kind == model.FLOW_RUN and entry.is_open and bool(entry.flow_id) and not entry.deleting

@@ -1,0 +1,47 @@
+"""The timer settings control the operator's waits."""
+
+import asyncio
+
+import msgspec
+
+from anvilmq_operator.app import runtime
+from tests.unit.operator_.harness import make_scheduler
+from tests.unit.operator_.test_broker_backoff import next_check_s
+
+
+def configure(harness, **timers):
+    harness.ctx.settings = msgspec.structs.replace(harness.ctx.settings, **timers)
+
+
+async def test_resync_interval_controls_when_a_deleted_secret_is_restored(harness):
+    await harness.broker_ready()
+    configure(harness, resync_seconds=0.1)
+    harness.api.drop("Secret", "anvilmq-binding")
+    async with asyncio.timeout(30), asyncio.TaskGroup() as tasks:
+        resync = tasks.create_task(harness.reconciler.resync.run())
+        await harness.api.wait_changed()
+        resync.cancel()
+    assert ("Secret", "shop", "anvilmq-binding") in harness.api.objects
+
+
+async def test_implicit_broker_is_created_after_the_configured_delay(harness):
+    configure(harness, implicit_broker_seconds=1_000)
+    harness.api.put("JobScheduler", make_scheduler())
+    await harness.converge("JobScheduler", "nightly")
+    await harness.settle(within_s=500)
+    assert "POST Broker" not in harness.api.writes()
+    await harness.settle(within_s=1_000)
+    assert "POST Broker" in harness.api.writes()
+
+
+async def test_unresponsive_broker_is_rechecked_after_the_poll_interval(harness):
+    await harness.broker_ready()
+    configure(harness, poll_seconds=1_000)
+    harness.link.is_down = True
+    await harness.deliver("Broker", "default")
+    assert 500 < next_check_s(harness) <= 1_000
+
+
+async def test_watch_timeout_is_passed_to_kopf(harness):
+    configure(harness, watch_timeout_seconds=3)
+    assert runtime.kopf_settings(harness.ctx.settings).watching.inactivity_timeout == 3
