@@ -6,7 +6,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from unittest import mock
 
-from anvilmq_broker.store.libsql.driver import Connection, Row, Scalar
+from anvilmq_broker.store.db.protocol import Row, Scalar
+from anvilmq_broker.store.db.sqlite.connection import Connection
 
 
 class Steps:

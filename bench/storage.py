@@ -10,7 +10,8 @@ from pathlib import Path
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.state import SettleOutcome
 from anvilmq_broker.store import protocol
-from anvilmq_broker.store.libsql.store import LibsqlStore
+from anvilmq_broker.store.db.libsql.database import FileDatabase
+from anvilmq_broker.store.store import SqlStore
 
 QUEUE = "bench"
 
@@ -27,7 +28,7 @@ class RandomSource:
 
 @contextmanager
 def fresh_store(folder: Path) -> Iterator[protocol.Store]:
-    store = LibsqlStore(folder / "data", rng=RandomSource(), durability="full")
+    store = SqlStore(FileDatabase(folder / "data", durability="full"), rng=RandomSource())
     store.start()
     try:
         yield store

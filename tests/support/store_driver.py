@@ -9,7 +9,9 @@ from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
+from anvilmq_broker.store.db.libsql.database import FileDatabase
 from anvilmq_broker.store.protocol import Applied, Slot
+from anvilmq_broker.store.store import SqlStore
 from tests.support import bundles
 from tests.support.clock import FakeClock
 
@@ -156,3 +158,8 @@ def refs(added: commands.AddedJobs, items: int) -> list[commands.JobRef]:
     met = {earlier.index: earlier.ref for earlier in added.earlier}
     numbers = iter(range(added.first_number, added.first_number + items))
     return [met[index] if index in met else commands.JobRef(next(numbers), added.created_ms) for index in range(items)]
+
+
+def file_store(data_dir, *, rng, limits=None, **options) -> SqlStore:
+    """Create a store on a file without starting it. Extra options go to FileDatabase."""
+    return SqlStore(FileDatabase(data_dir, **options), rng=rng, limits=limits)

@@ -26,7 +26,7 @@ from anvilmq_broker.gateway.rpc import Gateway
 from anvilmq_broker.gateway.status import Failure
 from anvilmq_broker.gateway.streams.wire import Broken
 from anvilmq_broker.gateway.telemetry import Telemetry
-from anvilmq_broker.store.memory.store import MemoryStore
+from anvilmq_broker.store.memory import MemoryStore
 
 __all__ = ["Failure", "Inproc", "in_memory"]
 

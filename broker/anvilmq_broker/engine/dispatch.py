@@ -210,7 +210,7 @@ class Dispatcher:
                     for item in started:
                         size += len(item.delivery.data)
                     if len(started) < len(slots):
-                        self._exhaust(batch, state, slots[len(started) :], now_ms)
+                        self._exhaust(batch, state, slots[len(started) :], now_ms, progressed=bool(started))
             finally:
                 for slots in plan.values():
                     self._return(slots)
@@ -231,11 +231,13 @@ class Dispatcher:
             remaining -= 1
         return plan
 
-    def _exhaust(self, batch: protocol.Batch, state: QueueState, unused: list[protocol.Slot], now_ms: int) -> None:
+    def _exhaust(
+        self, batch: protocol.Batch, state: QueueState, unused: list[protocol.Slot], now_ms: int, *, progressed: bool
+    ) -> None:
         self._ready.pop(state, None)
         state.ready_at = batch.next_ready_at(state.name)
-        if state.ready_at is not None and state.ready_at <= now_ms:
-            # The store returned fewer jobs than are ready. Retrying within this batch could loop forever.
+        if state.ready_at is not None and state.ready_at <= now_ms and not progressed:
+            # The store returned no jobs although some are ready. Retrying within this batch could loop forever.
             state.ready_at = now_ms + 1
         self._return(unused)
         if state.ready_at is not None and state.ring:

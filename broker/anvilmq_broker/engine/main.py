@@ -23,6 +23,10 @@ from anvilmq_broker.ipc.reporting import Reporter
 from anvilmq_broker.ipc.server import SocketHub
 from anvilmq_broker.metrics import Snapshot
 from anvilmq_broker.store import protocol
+from anvilmq_broker.store.db.libsql import drivers
+from anvilmq_broker.store.db.protocol import Database, Durability
+from anvilmq_broker.store.db.sqlite.memory import MemoryDatabase
+from anvilmq_broker.store.store import SqlStore
 
 EXIT_OK: Final = 0
 EXIT_FAILED: Final = 1
@@ -67,7 +71,7 @@ def run_engine(config: Config, reporter: Reporter, warn: Callable[[str], None], 
     control = _Control(engine)
     reporter.serve(control)
     engine.start(opening)
-    reporter.ready(facts={"store": config.store, "durability": config.durability})
+    reporter.ready(facts={"store": config.store, "driver": store.database.driver, "durability": config.durability})
     _tune_gc()
     try:
         while not control.stopping:
@@ -88,26 +92,32 @@ def run_engine(config: Config, reporter: Reporter, warn: Callable[[str], None], 
     return EXIT_OK
 
 
-def open_store(config: Config, warn: Callable[[str], None]) -> protocol.Store:
+def open_store(config: Config, warn: Callable[[str], None]) -> SqlStore:
     """Create the configured store without starting it."""
-    limits = config.limits
-    if config.store == "memory":
-        from anvilmq_broker.store.memory.store import MemoryStore
+    return SqlStore(_create_database(config, warn), rng=SystemRandomSource(), limits=config.limits)
 
-        return MemoryStore(rng=SystemRandomSource(), limits=limits)
-    from anvilmq_broker.store.libsql import guard, volume
-    from anvilmq_broker.store.libsql.store import LibsqlStore
+
+def _create_database(config: Config, warn: Callable[[str], None]) -> Database:
+    # The other adapters are imported on demand, because they need fcntl or an optional package.
+    if config.store == "memory":
+        return MemoryDatabase(drivers.connect_in_memory)
+    durability: Durability = "relaxed" if config.durability == "relaxed" else "full"
+    lock_wait_s = config.lock_wait_ms / 1000
+    if config.store == "postgres":
+        from anvilmq_broker.store.db.postgres.database import PostgresDatabase
+
+        return PostgresDatabase(config.postgres_url, durability=durability, lock_wait_s=lock_wait_s)
+    from anvilmq_broker.store.db.libsql import guard, volume
+    from anvilmq_broker.store.db.libsql.database import FileDatabase
 
     guard.install(config.data_dir)
-    return LibsqlStore(
+    return FileDatabase(
         config.data_dir,
-        rng=SystemRandomSource(),
-        durability="relaxed" if config.durability == "relaxed" else "full",
-        limits=limits,
-        lock_wait_s=config.lock_wait_ms / 1000,
+        durability=durability,
+        lock_wait_s=lock_wait_s,
         allow_filesystem=config.allow_filesystem,
         startup_check="always" if config.startup_check == "always" else "auto",
-        check_beside=True,
+        background_check=True,
         warn=warn,
         ballast_bytes=volume.BALLAST_BYTES,
     )

@@ -1,1 +1,1 @@
-"""What the engine writes through; the stores do not know each other."""
+"""Persistence: one SQL store that runs on libSQL, SQLite and PostgreSQL. See DESIGN.md."""

@@ -9,12 +9,11 @@ import pytest
 from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.engine.inproc import InprocEngine
 from anvilmq_broker.store import protocol
-from anvilmq_broker.store.libsql.store import LibsqlStore
 from anvilmq_broker.store.memory import MemoryStore
 from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
 from tests.support.socket_engine import SocketEngine
-from tests.support.store_driver import StoreDriver
+from tests.support.store_driver import StoreDriver, file_store
 from tests.unit.conformance.lab import Lab
 from tests.unit.conformance.scheduling import Schedules
 
@@ -43,7 +42,7 @@ def bounds() -> limits.Limits:
 def open_store(request: pytest.FixtureRequest, tmp_path: Path, rng: SeededRandom, bounds: limits.Limits) -> OpenStore:
     """Makes the store over the test's data, as often as it is called."""
     if request.param == "libsql":
-        return lambda: LibsqlStore(tmp_path / "data", rng=rng, limits=bounds)
+        return lambda: file_store(tmp_path / "data", rng=rng, limits=bounds)
     # A memory store outlives its stop: it is its own data.
     store = MemoryStore(rng=rng, limits=bounds)
     return lambda: store
@@ -63,7 +62,7 @@ def lab(request: pytest.FixtureRequest, tmp_path: Path, rng: SeededRandom) -> It
     memory = MemoryStore(rng=rng)
 
     def open_store() -> protocol.Store:
-        return memory if request.param == "memory" else LibsqlStore(tmp_path / "data", rng=rng)
+        return memory if request.param == "memory" else file_store(tmp_path / "data", rng=rng)
 
     # The path of a Unix socket is short, pytest's folders are not.
     with tempfile.TemporaryDirectory(prefix="anvilmq-") as folder:

@@ -21,12 +21,13 @@ from anvilmq_broker.domain.backoff import Backoff, Kind
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.store import protocol
-from anvilmq_broker.store.libsql.store import LibsqlStore
 from anvilmq_broker.store.memory import MemoryStore
+from anvilmq_broker.store.store import SqlStore
 from tests.support import bundles
 from tests.support.bundles import NO_BACKOFF, policy
 from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
+from tests.support.store_driver import file_store
 
 QUEUES: Final = ("a", "b")
 NAMES: Final = ("n", "m")
@@ -194,7 +195,7 @@ class StoreMachine(RuleBasedStateMachine):
         super().__init__()
         self._folder = tempfile.TemporaryDirectory(prefix="anvilmq-model-")
         data = Path(self._folder.name) / "data"
-        self._tested = Side(lambda rng: LibsqlStore(data, rng=rng, durability="relaxed", limits=BOUNDS))
+        self._tested = Side(lambda rng: file_store(data, rng=rng, durability="relaxed", limits=BOUNDS))
         memory: list[MemoryStore] = []
 
         def open_memory(rng: protocol.RandomSource) -> MemoryStore:
@@ -356,7 +357,7 @@ class StoreMachine(RuleBasedStateMachine):
             looked_ms = self._tested.store.prune_at_ms()
             assert looked_ms is not None
             assert max(looked_ms, now) <= max(due_ms, now)
-        if isinstance(self._tested.store, LibsqlStore):
+        if isinstance(self._tested.store, SqlStore):
             assert self._tested.store.violations() == []
 
     # --------------------------------------------------------------------------------------------- inside

@@ -6,7 +6,7 @@ import pytest
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.flows.parameters import Parameter
-from anvilmq_broker.store.libsql import scheduler_queries
+from anvilmq_broker.store.queries import scheduler_queries
 from tests.support import bundles
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver

@@ -9,7 +9,7 @@ import pytest
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
-from anvilmq_broker.store.memory.batch import MemoryBatch
+from anvilmq_broker.store.batch import SqlBatch
 from tests.support import bundles
 from tests.support.rules import rule
 from tests.unit.engine.rig import Rig
@@ -62,15 +62,15 @@ async def test_credit_that_a_refused_add_had_taken_is_free_again() -> None:
 
 async def test_large_jobs_of_many_queues_are_started_in_bounded_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     started: Counter[int] = Counter()
-    claim = MemoryBatch.claim
+    claim = SqlBatch.claim
 
-    def counting(batch: MemoryBatch, queue: str, slots: Sequence[protocol.Slot]) -> list[protocol.Started]:
+    def counting(batch: SqlBatch, queue: str, slots: Sequence[protocol.Slot]) -> list[protocol.Started]:
         found = claim(batch, queue, slots)
         started[batch.now_ms] += sum(len(one.delivery.data) for one in found)
         rig.clock.advance(1)
         return found
 
-    monkeypatch.setattr(MemoryBatch, "claim", counting)
+    monkeypatch.setattr(SqlBatch, "claim", counting)
     queues = [f"q{number}" for number in range(40)]
     async with Rig() as rig:
         for queue in queues:

@@ -14,8 +14,8 @@ from anvilmq_broker.engine.telemetry import Telemetry
 from anvilmq_broker.ipc import link
 from anvilmq_broker.ipc.server import InprocHub, InprocPeer
 from anvilmq_broker.store import protocol
+from anvilmq_broker.store.batch import SqlBatch
 from anvilmq_broker.store.memory import MemoryStore
-from anvilmq_broker.store.memory.batch import MemoryBatch
 from tests.support import bundles
 from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
@@ -190,14 +190,14 @@ def test_leaves_that_arrive_as_a_parent_is_released_start_without_being_claimed(
     bench.engine.step()
     (child,) = bench.delivered()
     claimed: list[str] = []
-    claim = MemoryBatch.claim
+    claim = SqlBatch.claim
 
-    def noted(batch: MemoryBatch, queue: str, slots: Sequence[protocol.Slot]) -> list[protocol.Started]:
+    def noted(batch: SqlBatch, queue: str, slots: Sequence[protocol.Slot]) -> list[protocol.Started]:
         started = claim(batch, queue, slots)
         claimed.extend(one.delivery.name for one in started)
         return started
 
-    monkeypatch.setattr(MemoryBatch, "claim", noted)
+    monkeypatch.setattr(SqlBatch, "claim", noted)
     bench.say(commands.Settle([bundles.complete(child)]), 2)
     bench.say(commands.AddFlows([flat(node("second", node("a"), node("b")))]), 3)
     bench.engine.step()

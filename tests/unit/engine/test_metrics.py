@@ -7,8 +7,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from anvilmq_broker import metrics
 from anvilmq_broker.engine.random_source import SystemRandomSource
 from anvilmq_broker.metrics import Counter, Gauge, Histogram, QueueNames
-from anvilmq_broker.store.libsql.store import LibsqlStore
 from tests.support import bundles
+from tests.support.store_driver import file_store
 from tests.unit.engine.rig import Rig
 
 
@@ -119,7 +119,7 @@ async def test_the_age_of_the_longest_waiting_job_is_told_by_queue() -> None:
 
 
 async def test_a_store_with_a_volume_tells_what_it_takes_and_what_is_free(tmp_path: Path) -> None:
-    store = LibsqlStore(tmp_path, rng=SystemRandomSource(), free_space=lambda _: (5 << 30, 9 << 30))
+    store = file_store(tmp_path, rng=SystemRandomSource(), free_space=lambda _: (5 << 30, 9 << 30))
     async with Rig(store) as rig:
         await rig.add_one(data=bytes(100_000))
         assert rig.metric("anvilmq_store_free_bytes") == 5 << 30

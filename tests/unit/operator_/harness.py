@@ -16,7 +16,7 @@ from anvilmq_broker.app.inproc import Inproc
 from anvilmq_broker.clock import SystemClock
 from anvilmq_broker.engine.inproc import InprocEngine
 from anvilmq_broker.engine.random_source import SystemRandomSource
-from anvilmq_broker.store.memory.store import MemoryStore
+from anvilmq_broker.store.memory import MemoryStore
 from anvilmq_operator import model
 from anvilmq_operator.clients import observe
 from anvilmq_operator.clients.kube import Kube

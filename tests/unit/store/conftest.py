@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.store.libsql.store import LibsqlStore
+from anvilmq_broker.store.store import SqlStore
 from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
-from tests.support.store_driver import StoreDriver
+from tests.support.store_driver import StoreDriver, file_store
 
-OpenStore = Callable[..., LibsqlStore]
+OpenStore = Callable[..., SqlStore]
 
 
 @pytest.fixture
@@ -35,11 +35,11 @@ def folder(tmp_path: Path) -> Path:
 @pytest.fixture
 def open_store(folder: Path, rng: SeededRandom, clock: FakeClock) -> Iterator[OpenStore]:
     """Makes a store over the data folder, not started; further options by name."""
-    made: list[LibsqlStore] = []
+    made: list[SqlStore] = []
 
-    def make(**options: Any) -> LibsqlStore:
+    def make(**options: Any) -> SqlStore:
         options.setdefault("monotonic", lambda: clock.monotonic_ms() / 1000)
-        made.append(LibsqlStore(options.pop("folder", folder), rng=rng, **options))
+        made.append(file_store(options.pop("folder", folder), rng=rng, **options))
         return made[-1]
 
     yield make

@@ -12,10 +12,8 @@ from anvilmq_broker.domain import commands, errors
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
-from anvilmq_broker.store.libsql.batch import LibsqlBatch
-from anvilmq_broker.store.libsql.claims import NEVER
-from anvilmq_broker.store.libsql.driver import Connection
-from anvilmq_broker.store.libsql.store import LibsqlStore
+from anvilmq_broker.store.batch import SqlBatch
+from anvilmq_broker.store.ready_queue import NEVER
 from tests.support import bundles
 from tests.support.bundles import complete, new_job, slots
 from tests.support.rules import rule
@@ -23,12 +21,6 @@ from tests.support.store_driver import StoreDriver
 
 TOO_LOW = 2_097_152
 """A priority that a gateway refuses, and the schema too."""
-
-
-def inner(store: StoreDriver) -> LibsqlStore:
-    """The store that is driven."""
-    assert isinstance(store.store, LibsqlStore)
-    return store.store
 
 
 def bad(queue: str = "mail", **fields: Any) -> commands.AddJobs:
@@ -57,16 +49,16 @@ def test_a_command_that_the_schema_refuses_is_refused_alone(store: StoreDriver) 
     assert [first.first_number, third.first_number] == [1, 2]
     assert store.store.counts() == {("mail", State.WAITING): 2}
     assert [row[2] for row in store.rows()["events"]] == [1, 2]
-    assert inner(store).violations() == []
+    assert store.store.violations() == []
 
 
 @rule("1.10")
 def test_a_refused_command_leaves_no_queue_and_its_successor_gets_the_place(store: StoreDriver) -> None:
     found = outcomes(store, bad("first"), good("second"), bad("third"))
     assert [isinstance(outcome, Rejection) for outcome in found] == [True, False, True]
-    assert list(inner(store).queues) == ["second"]
+    assert list(store.store.cache.queues) == ["second"]
     store.add(new_job("fourth"), new_job("first"))
-    ids = {queue.name: queue.id for queue in inner(store).queues.values()}
+    ids = {queue.name: queue.id for queue in store.store.cache.queues.values()}
     assert ids == {"second": 1, "fourth": 2, "first": 3}
     assert store.reopen().queues == {"second": 0, "fourth": 0, "first": 0}
 
@@ -87,7 +79,7 @@ def test_slots_of_a_run_that_is_replayed_are_handed_out_again(store: StoreDriver
     started = [effect for one in applied for effect in one.effects if isinstance(effect, protocol.Started)]
     assert [one.delivery.number for one in started] == [1, 2]
     assert taken == 3
-    assert inner(store).violations() == []
+    assert store.store.violations() == []
 
 
 @rule("2.1")
@@ -129,9 +121,9 @@ def test_commands_of_other_kinds_are_replayed_as_well(store: StoreDriver) -> Non
 # ---------------------------------------------------------------------------------------------- rollback
 
 
-def rolled_back(store: StoreDriver, do: Callable[[LibsqlBatch], object]) -> None:
+def rolled_back(store: StoreDriver, do: Callable[[SqlBatch], object]) -> None:
     """Do something in a batch that is dropped."""
-    batch = inner(store).begin(store.now_ms)
+    batch = store.store.begin(store.now_ms)
     do(batch)
     batch.rollback()
 
@@ -142,7 +134,7 @@ def test_a_rolled_back_batch_leaves_neither_rows_nor_memory(store: StoreDriver) 
     rolled_back(store, lambda batch: batch.apply([good("fresh"), good(), good()], lambda _: None))
     rolled_back(store, lambda batch: batch.claim("mail", slots(2)))
     assert (store.rows(), store.store.counts()) == (before, counts)
-    assert inner(store).violations() == []
+    assert store.store.violations() == []
     assert store.add(new_job("other"))[0].number == 3
 
 
@@ -158,10 +150,10 @@ def test_a_rolled_back_step_of_the_clock_is_no_step(store: StoreDriver) -> None:
     now = store.now_ms
     store.clock.set_wall(now - 100_000)
     rolled_back(store, lambda batch: batch.next_ready_at("mail"))
-    assert inner(store).queues["mail"].next_ready_at == now
+    assert store.store.cache.queues["mail"].next_ready_at == now
     store.clock.set_wall(now)
     assert store.start().number == job.number
-    assert inner(store).violations() == []
+    assert store.store.violations() == []
 
 
 def test_there_is_one_batch_at_a_time_and_no_query_beside_it(store: StoreDriver) -> None:
@@ -201,18 +193,11 @@ def test_a_line_emptied_by_exactly_as_many_slots_is_clear(store: StoreDriver) ->
 @rule("1.3")
 def test_no_statement_looks_at_a_line_of_which_nothing_is_due(store: StoreDriver) -> None:
     store.add_one(delay_ms=50)
-    batch = inner(store).begin(store.now_ms)
-    batch.sql = Untouchable(batch.sql.connection, {})  # type: ignore[assignment]
+    batch = store.store.begin(store.now_ms)
+    batch.db = None
     assert batch.claim("mail", slots(1)) == []
     assert batch.next_ready_at("mail") == store.now_ms + 50
-    batch.rollback()
-
-
-class Untouchable:
-    """Stands for the statements and has none."""
-
-    def __init__(self, connection: Connection, known: dict[str, Any]) -> None:
-        self.connection = connection
+    store.store.database.rollback()
 
 
 @rule("1.3")
@@ -225,8 +210,8 @@ def test_a_step_back_of_the_clock_makes_what_waits_claimable(store: StoreDriver)
     assert store.next_ready_at() == store.now_ms + 3_601_000
     assert store.start("post").number == waiting[2].number
     assert store.state(delayed) is State.DELAYED
-    assert inner(store).violations() == []
-    assert inner(store).queues["post"].next_ready_at in (NEVER, -1)
+    assert store.store.violations() == []
+    assert store.store.cache.queues["post"].next_ready_at in (NEVER, -1)
 
 
 # ------------------------------------------------------------------------------------------- what is kept
@@ -302,7 +287,7 @@ def test_a_claim_of_large_payloads_takes_no_more_than_a_bounded_piece(store: Sto
     assert store.next_ready_at() == 0
     claimed = store.send(commands.Claim(bundles.identity(), ["mail", "post"], 80))
     assert [one.number for one in claimed.deliveries] == [*range(33, 41), *range(41, 65)]
-    assert inner(store).violations() == []
+    assert store.store.violations() == []
 
 
 @rule("1.3")
@@ -328,7 +313,7 @@ def test_progress_does_not_write_the_payload_again(store: StoreDriver, folder: P
 def test_a_batch_is_freed_when_it_is_over(store: StoreDriver) -> None:
     gc.disable()
     try:
-        batch = inner(store).begin(store.now_ms)
+        batch = store.store.begin(store.now_ms)
         batch.apply([good(), bad(), good()], lambda _: None)
         batch.claim("mail", slots(1))
         batch.commit()
@@ -341,7 +326,7 @@ def test_a_batch_is_freed_when_it_is_over(store: StoreDriver) -> None:
 
 @rule("1.4")
 def test_an_abandoned_store_answers_nothing(store: StoreDriver) -> None:
-    inner(store).abandon()
+    store.store.abandon()
     for call in (lambda: store.add_one(), lambda: store.store.accepts_adds(), lambda: store.rows()):
         with pytest.raises(errors.StoreError, match="not open"):
             call()

@@ -12,8 +12,9 @@ from pathlib import Path
 import pytest
 
 from anvilmq_broker.domain.errors import Corrupt, StartupError
-from anvilmq_broker.store.libsql import checking, opening, volume
-from anvilmq_broker.store.libsql.store import LibsqlStore
+from anvilmq_broker.store.db.libsql import database as file_database
+from anvilmq_broker.store.db.libsql import integrity, volume
+from anvilmq_broker.store.store import SqlStore
 from tests.support.bundles import new_job
 from tests.support.store_driver import StoreDriver
 from tests.unit.store.conftest import OpenStore
@@ -21,15 +22,15 @@ from tests.unit.store.conftest import OpenStore
 CRASH = """
 import os, sys
 from pathlib import Path
-from anvilmq_broker.store.libsql.store import LibsqlStore
+from tests.support.store_driver import file_store
 from tests.support.bundles import new_job
 from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
 from tests.support.store_driver import StoreDriver
-driver = StoreDriver(lambda **_: LibsqlStore(Path(sys.argv[1]), rng=SeededRandom()), FakeClock())
+driver = StoreDriver(lambda **_: file_store(Path(sys.argv[1]), rng=SeededRandom()), FakeClock())
 driver.add(*(new_job(data=b"x" * 2_000) for _ in range(200)))
 driver.store.housekeep(idle=False)
-driver.store._sql.connection.execute("PRAGMA wal_checkpoint(PASSIVE)")
+driver.store.database.connection.execute("PRAGMA wal_checkpoint(PASSIVE)")
 # Begins at the head of the log again: what stands in the file is read from there now.
 driver.add(new_job())
 os._exit(9)
@@ -60,7 +61,7 @@ def damage(folder: Path) -> None:
         damaged.write(os.urandom(16 * 4096))
 
 
-def _until_checked(store: LibsqlStore) -> None:
+def _until_checked(store: SqlStore) -> None:
     began = time.monotonic()
     while store.housekeep(idle=True):
         assert time.monotonic() - began < 30
@@ -71,14 +72,14 @@ def test_after_a_clean_stop_nothing_is_checked(store: StoreDriver, open_store: O
     store.add_one()
     store.store.stop()
     assert not volume.was_left_open(folder)
-    again = open_store(check_beside=True)
+    again = open_store(background_check=True)
     again.start()
     assert again.housekeep(idle=True) is False
 
 
 def test_after_a_kill_a_good_file_is_checked_while_it_is_written(crashed: Path, open_store: OpenStore) -> None:
     warnings: list[str] = []
-    store = open_store(check_beside=True, warn=warnings.append)
+    store = open_store(background_check=True, warn=warnings.append)
     store.start()
     assert store.housekeep(idle=True) is True
     batch = store.begin(10)
@@ -91,13 +92,13 @@ def test_damage_that_a_start_does_not_see_stops_the_engine_and_refuses_the_next_
     crashed: Path, open_store: OpenStore
 ) -> None:
     damage(crashed)
-    store = open_store(check_beside=True)
+    store = open_store(background_check=True)
     store.start()
     with pytest.raises(Corrupt, match="found damage"):
         _until_checked(store)
     store.abandon()
     store.stop()
-    assert (crashed / opening.CHECK_NEEDED).exists()
+    assert (crashed / file_database.CHECK_NEEDED).exists()
     with pytest.raises(StartupError) as refused:
         open_store().start()
     assert refused.value.reason in ("database_damaged", "database_unusable")
@@ -105,18 +106,18 @@ def test_damage_that_a_start_does_not_see_stops_the_engine_and_refuses_the_next_
 
 def test_a_check_that_was_killed_is_told_and_stops_nothing(crashed: Path, open_store: OpenStore) -> None:
     warnings: list[str] = []
-    store = open_store(check_beside=True, warn=warnings.append)
+    store = open_store(background_check=True, warn=warnings.append)
     store.start()
-    assert store._checker is not None
-    assert store._checker._child is not None
-    os.kill(store._checker._child.pid, signal.SIGKILL)
+    assert store.database._checker is not None
+    assert store.database._checker._child is not None
+    os.kill(store.database._checker._child.pid, signal.SIGKILL)
     _until_checked(store)
     assert len(warnings) == 1
     assert "could not be checked" in warnings[0]
 
 
 def test_a_stop_does_not_wait_for_the_check(crashed: Path, open_store: OpenStore) -> None:
-    store = open_store(check_beside=True)
+    store = open_store(background_check=True)
     store.start()
     store.stop()
     assert not volume.was_left_open(crashed)
@@ -124,7 +125,7 @@ def test_a_stop_does_not_wait_for_the_check(crashed: Path, open_store: OpenStore
 
 def test_the_check_holds_the_lock_of_its_folder(crashed: Path) -> None:
     lock = volume.Lock(crashed, 0)
-    checker = checking.Checker(crashed / volume.DATABASE, lock.descriptor, lambda _: None)
+    checker = integrity.Checker(crashed / volume.DATABASE, lock.descriptor, lambda _: None)
     assert checker._child is not None
     os.kill(checker._child.pid, signal.SIGSTOP)
     lock.close()
@@ -137,4 +138,4 @@ def test_the_check_holds_the_lock_of_its_folder(crashed: Path) -> None:
 def test_a_new_job_is_no_damage(store: StoreDriver, folder: Path) -> None:
     store.add(new_job(), new_job())
     store.store.stop()
-    assert checking.find_damage(folder / volume.DATABASE) == []
+    assert integrity.find_damage(folder / volume.DATABASE) == []

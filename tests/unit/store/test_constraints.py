@@ -7,9 +7,10 @@ import pytest
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Constraint, StartupError
-from anvilmq_broker.store.libsql import invariants, statements
-from anvilmq_broker.store.libsql.driver import Connection
-from anvilmq_broker.store.libsql.store import LibsqlStore
+from anvilmq_broker.store import invariants
+from anvilmq_broker.store.db import statements
+from anvilmq_broker.store.db.sqlite.connection import Connection
+from anvilmq_broker.store.store import SqlStore
 from tests.support import bundles
 from tests.support.bundles import complete, fail, new_job, policy
 from tests.support.rules import rule
@@ -86,7 +87,7 @@ BREAKS: Final = {
 
 
 @pytest.fixture
-def full(store: StoreDriver) -> LibsqlStore:
+def full(store: StoreDriver) -> SqlStore:
     """A store with jobs in every state, receipts, attempts, results, a log, a definition that has ticked."""
     store.add(*(new_job(key=f"k{n}") for n in range(6)))
     first, second, third, fourth, _ = store.claim(5)
@@ -99,15 +100,14 @@ def full(store: StoreDriver) -> LibsqlStore:
     store.send(commands.TriggerScheduler("hourly", "key"))
     store.clock.advance(3_600_000)
     store.send(commands.FireDue([defined.scheduler.uid], store.now_ms))
-    assert isinstance(store.store, LibsqlStore)
     assert store.store.violations() == []
     return store.store
 
 
 @pytest.fixture
-def connection(full: LibsqlStore) -> Connection:
+def connection(full: SqlStore) -> Connection:
     """Its connection."""
-    return full._open_sql().connection
+    return full.database.connection
 
 
 # ------------------------------------------------------------------------------------------- the schema
@@ -147,7 +147,7 @@ def tamper(connection: Connection, text: str) -> None:
 
 
 @pytest.mark.parametrize("name", BREAKS)
-def test_an_invariant_speaks_when_a_row_breaks_it(full: LibsqlStore, connection: Connection, name: str) -> None:
+def test_an_invariant_speaks_when_a_row_breaks_it(full: SqlStore, connection: Connection, name: str) -> None:
     tamper(connection, BREAKS[name])
     assert name in {found.partition(":")[0] for found in full.violations()}
 
@@ -158,7 +158,7 @@ def test_every_invariant_was_broken() -> None:
 
 @pytest.mark.parametrize("name", [name for name in BREAKS if name.startswith("structural_")])
 def test_a_broken_structure_refuses_the_start(
-    full: LibsqlStore, connection: Connection, open_store: OpenStore, name: str
+    full: SqlStore, connection: Connection, open_store: OpenStore, name: str
 ) -> None:
     tamper(connection, BREAKS[name])
     full.stop()
@@ -169,21 +169,21 @@ def test_a_broken_structure_refuses_the_start(
 
 @pytest.mark.parametrize("name", [name for name in BREAKS if name.startswith("derived_")])
 def test_a_broken_derived_value_does_not(
-    full: LibsqlStore, connection: Connection, open_store: OpenStore, name: str
+    full: SqlStore, connection: Connection, open_store: OpenStore, name: str
 ) -> None:
     tamper(connection, BREAKS[name])
     full.stop()
     open_store().start()
 
 
-def test_a_hint_in_memory_that_rows_contradict_is_told(full: LibsqlStore) -> None:
-    full.queues["mail"].next_ready_at = 5
+def test_a_hint_in_memory_that_rows_contradict_is_told(full: SqlStore) -> None:
+    full.cache.queues["mail"].next_ready_at = 5
     assert [found for found in full.violations() if found.startswith("next_ready_at of mail: 5")]
 
 
-def test_structural_ones_are_looked_at_alone_when_asked(full: LibsqlStore, connection: Connection) -> None:
+def test_structural_ones_are_looked_at_alone_when_asked(full: SqlStore, connection: Connection) -> None:
     tamper(connection, BREAKS["derived_counts_differ"])
-    assert invariants.violations(full._open_sql(), structural_only=True) == []
+    assert invariants.violations(full.database, structural_only=True) == []
 
 
 @rule("1.12")
@@ -191,7 +191,6 @@ def test_nothing_is_broken_by_jobs_with_a_retention_of_their_own(store: StoreDri
     store.add(*(new_job(policy=policy(retain_completed_ms=5, retain_failed_ms=9)) for _ in range(4)))
     running = store.claim(3)
     store.settle(complete(running[0]), fail(running[1], non_retryable=True), complete(running[2]))
-    assert isinstance(store.store, LibsqlStore)
     assert store.store.violations() == []
     store.clock.advance(5)
     assert store.prune_all() == 2

@@ -13,14 +13,17 @@ from typing import Any, Final
 import pytest
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.store.libsql import migrate, opening, statements
-from anvilmq_broker.store.libsql.driver import Connection
-from anvilmq_broker.store.libsql.store import LibsqlStore
+from anvilmq_broker.store import recovery
+from anvilmq_broker.store.db import migrations, statements
+from anvilmq_broker.store.db.libsql.driver import LibsqlConnection
+from anvilmq_broker.store.db.sqlite import dialect
+from anvilmq_broker.store.db.sqlite.connection import Connection
+from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
 from tests.support import bundles
 from tests.support.bundles import complete, fail, new_job, policy, release
 from tests.support.clock import START_MS, FakeClock
 from tests.support.rng import SeededRandom
-from tests.support.store_driver import StoreDriver
+from tests.support.store_driver import StoreDriver, file_store
 from tests.support.trees import flat, merge, node, plant
 from tests.unit.store.test_statements import hot
 
@@ -58,7 +61,7 @@ class Measured:
 
     def __init__(self, inner: Connection) -> None:
         self._connection = inner
-        self._names = {text: name for name, found in statements.load().items() for text in (found.text, found.single)}
+        self._names = {text: name for name, found in dialect.load().items() for text in (found.text, found.single)}
         self.noted: list[tuple[str, int]] = []
 
     def __getattr__(self, name: str) -> Any:
@@ -77,10 +80,10 @@ class Measured:
 def filled(folder: Path, jobs: int) -> None:
     """Lay down a file with so many jobs: of 20 one has ended, 10 are delayed; a few of everything are due for removal."""
     (folder / "db").mkdir(parents=True)
-    connection = Connection(folder / "db" / "anvilmq.db")
+    connection = LibsqlConnection(folder / "db" / "anvilmq.db")
     connection.execute("PRAGMA journal_mode = OFF")
     connection.execute("PRAGMA synchronous = OFF")
-    migrate.migrate(connection, migrate.steps())
+    migrations.migrate(SqliteDatabase(connection), migrations.load("sqlite"))
     connection.execute("BEGIN")
     for text in FILL:
         connection.execute(text.replace(":t", str(START_MS)).replace(":jobs", str(jobs)))
@@ -91,14 +94,12 @@ def filled(folder: Path, jobs: int) -> None:
 def measured(folder: Path, jobs: int) -> Steps:
     """What everything that a broker does costs in a store of so many jobs."""
     filled(folder, jobs)
-    driver = StoreDriver(lambda: LibsqlStore(folder, rng=SeededRandom()), FakeClock())
+    driver = StoreDriver(lambda: file_store(folder, rng=SeededRandom()), FakeClock())
     store = driver.store
-    assert isinstance(store, LibsqlStore)
-    assert store._sql is not None
-    noting = Measured(store._sql.connection)
-    store._sql.connection = noting  # type: ignore[assignment]
-    opening.describe(store._sql, opening.take_over(store._sql), {})
-    store._sql.connection.execute("UPDATE engine SET epoch = epoch - 1")
+    noting = Measured(store.database.connection)
+    store.database.connection = noting
+    recovery.recover(store.database)
+    store.database.connection.execute("UPDATE engine SET epoch = epoch - 1")
     steps: Steps = {"start": noting.noted}
     noting.noted = []
     for name in plays(driver):
@@ -344,9 +345,8 @@ def test_every_hot_statement_was_measured(steps: tuple[Steps, Steps]) -> None:
 
 def test_nothing_that_a_broker_does_leaves_the_log_pinned(tmp_path: Path) -> None:
     filled(tmp_path, 1_000)
-    driver = StoreDriver(lambda: LibsqlStore(tmp_path, rng=SeededRandom()), FakeClock())
-    assert isinstance(driver.store, LibsqlStore)
-    connection = driver.store._open_sql().connection
+    driver = StoreDriver(lambda: file_store(tmp_path, rng=SeededRandom()), FakeClock())
+    connection = driver.store.database.connection
     pinned = [did for did in plays(driver) if connection.execute("PRAGMA wal_checkpoint(TRUNCATE)") != [(0, 0, 0)]]
     driver.store.stop()
     assert pinned == []
@@ -356,7 +356,7 @@ def test_a_walk_of_the_table_would_be_seen(tmp_path: Path) -> None:
     noted = []
     for jobs in (100, 200):
         filled(tmp_path / str(jobs), jobs)
-        connection = Measured(Connection(tmp_path / str(jobs) / "db" / "anvilmq.db"))
+        connection = Measured(LibsqlConnection(tmp_path / str(jobs) / "db" / "anvilmq.db"))
         connection._names = {"SELECT count(*) FROM jobs WHERE name = 1": "walk"}
         connection.execute("SELECT count(*) FROM jobs WHERE name = 1")
         noted += connection.noted

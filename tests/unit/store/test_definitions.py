@@ -6,9 +6,8 @@ import pytest
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.store import protocol
-from anvilmq_broker.store.libsql.driver import Connection
-from anvilmq_broker.store.libsql.sql import Sql
-from anvilmq_broker.store.libsql.store import LibsqlStore
+from anvilmq_broker.store.db.sqlite.connection import Connection
+from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
 from tests.support import bundles
 from tests.support.bundles import new_job
 from tests.support.clock import START_MS
@@ -35,8 +34,7 @@ def get(store: StoreDriver, name: str) -> commands.SchedulerRecord:
 
 def connection(store: StoreDriver) -> Connection:
     """The open database."""
-    assert isinstance(store.store, LibsqlStore)
-    return store.store._open_sql().connection
+    return store.store.database.connection
 
 
 @rule("6.4")
@@ -71,7 +69,6 @@ def test_a_job_that_the_schema_refuses_is_skipped_and_spoils_no_other(store: Sto
     told = {it.uid: it.due_ms for it in store.effects if isinstance(it, protocol.Ticks)}
     assert told == dict.fromkeys(uids, START_MS + 3 * SECOND)
     assert len([it for it in store.effects if isinstance(it, protocol.Started)]) == 3
-    assert isinstance(store.store, LibsqlStore)
     assert store.store.violations() == []
     assert store.send(commands.TriggerScheduler("bad")).reason == "INVALID_FIELD"
 
@@ -81,13 +78,13 @@ def test_two_hundred_ticks_cost_as_many_statements_as_two(store: StoreDriver, mo
     uids = [define(store, f"s{n}", concurrency_policy=1 + n % 2) for n in range(200)]
     names: list[str] = []
     for method in ("run", "run_rows"):
-        original = getattr(Sql, method)
+        original = getattr(SqliteDatabase, method)
 
-        def noting(self: Sql, name: str, *args: Any, original: Any = original) -> Any:
+        def noting(self: SqliteDatabase, name: str, *args: Any, original: Any = original) -> Any:
             names.append(name)
             return original(self, name, *args)
 
-        monkeypatch.setattr(Sql, method, noting)
+        monkeypatch.setattr(SqliteDatabase, method, noting)
     store.clock.advance(SECOND)
     store.send(commands.FireDue(uids[:2], START_MS))
     few, names[:] = list(names), []
@@ -100,13 +97,13 @@ def test_ticks_that_replace_each_other_cost_no_more_the_more_there_are(
     store: StoreDriver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     counted: list[str] = []
-    run, cost = Sql.run, dict[int, int]()
+    run, cost = SqliteDatabase.run, dict[int, int]()
 
-    def noting(self: Sql, name: str, *args: Any) -> Any:
+    def noting(self: SqliteDatabase, name: str, *args: Any) -> Any:
         counted.append(name)
         return run(self, name, *args)
 
-    monkeypatch.setattr(Sql, "run", noting)
+    monkeypatch.setattr(SqliteDatabase, "run", noting)
     uid = define(store, "often", concurrency_policy=3, catch_up=3, max_catch_up_runs=1_000)
     for ticks in (20, 200):
         store.clock.advance(ticks * SECOND)

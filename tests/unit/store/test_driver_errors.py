@@ -7,7 +7,8 @@ import libsql
 import pytest
 
 from anvilmq_broker.domain import errors
-from anvilmq_broker.store.libsql.driver import Connection, translate
+from anvilmq_broker.store.db.libsql.driver import LibsqlConnection
+from anvilmq_broker.store.db.sqlite.connection import Connection, translate
 
 TABLE = """
 CREATE TABLE t (
@@ -24,7 +25,7 @@ CREATE TABLE t (
 @pytest.fixture
 def connection(tmp_path: Path) -> Iterator[Connection]:
     """An open file with one table and one row."""
-    opened = Connection(tmp_path / "t.db")
+    opened = LibsqlConnection(tmp_path / "t.db")
     opened.execute("PRAGMA foreign_keys = ON")
     opened.execute("PRAGMA busy_timeout = 0")
     opened.execute(TABLE)
@@ -77,7 +78,7 @@ def test_a_file_that_may_not_grow_is_full(connection: Connection) -> None:
 
 
 def test_a_file_that_another_connection_writes_is_busy(connection: Connection, tmp_path: Path) -> None:
-    other = Connection(tmp_path / "t.db")
+    other = LibsqlConnection(tmp_path / "t.db")
     other.execute("BEGIN IMMEDIATE")
     with pytest.raises(errors.Busy):
         connection.execute("BEGIN IMMEDIATE")
@@ -87,7 +88,7 @@ def test_a_file_that_another_connection_writes_is_busy(connection: Connection, t
 
 def test_a_file_that_is_no_database_is_corrupt(tmp_path: Path) -> None:
     (tmp_path / "t.db").write_bytes(b"no database" * 1000)
-    opened = Connection(tmp_path / "t.db")
+    opened = LibsqlConnection(tmp_path / "t.db")
     with pytest.raises(errors.Corrupt):
         opened.execute("SELECT name FROM sqlite_schema")
     opened.close()
@@ -95,7 +96,7 @@ def test_a_file_that_is_no_database_is_corrupt(tmp_path: Path) -> None:
 
 def test_a_file_in_a_folder_that_is_not_there_cannot_be_opened(tmp_path: Path) -> None:
     with pytest.raises(errors.StorageIO):
-        Connection(tmp_path / "nowhere" / "t.db")
+        LibsqlConnection(tmp_path / "nowhere" / "t.db")
 
 
 @pytest.mark.parametrize(

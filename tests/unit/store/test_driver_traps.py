@@ -16,9 +16,11 @@ import libsql
 import pytest
 
 from anvilmq_broker.domain import errors
-from anvilmq_broker.store.libsql import statements
-from anvilmq_broker.store.libsql.driver import Connection
-from anvilmq_broker.store.libsql.sql import Sql
+from anvilmq_broker.store.db import statements
+from anvilmq_broker.store.db.libsql.driver import LibsqlConnection
+from anvilmq_broker.store.db.sqlite import dialect
+from anvilmq_broker.store.db.sqlite.connection import Connection
+from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
 
 LONG_STATEMENT = """
 WITH RECURSIVE steps (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM steps WHERE n < 300000) SELECT count(*) FROM steps
@@ -47,7 +49,7 @@ def raw_file(tmp_path: Path) -> Iterator[Any]:
 @pytest.fixture
 def safe(tmp_path: Path) -> Iterator[Connection]:
     """The driver's connection, likewise."""
-    connection = Connection(tmp_path / "safe.db")
+    connection = LibsqlConnection(tmp_path / "safe.db")
     connection.execute("PRAGMA journal_mode = WAL")
     connection.execute("CREATE TABLE t (a INTEGER PRIMARY KEY, b TEXT) STRICT")
     connection.execute("INSERT INTO t (a) VALUES (1), (2), (3)")
@@ -55,9 +57,11 @@ def safe(tmp_path: Path) -> Iterator[Connection]:
     connection.close()
 
 
-def loaded(connection: Connection, text: str) -> Sql:
+def loaded(connection: Connection, text: str) -> SqliteDatabase:
     """A statement of that text, ready to run under its name."""
-    return Sql(connection, {found.name: found for found in statements.parse(text, "test.sql")})
+    return SqliteDatabase(
+        connection, {found.name: dialect.render(found) for found in statements.parse(text, "test.sql")}
+    )
 
 
 # ---------------------------------------------------------------------------------------------- integers

@@ -14,12 +14,12 @@ PROGRAM: Final = """
 import json, os, shutil, sqlite3, sys
 from pathlib import Path
 from anvilmq_broker.domain import commands
-from anvilmq_broker.store.libsql import guard
-from anvilmq_broker.store.libsql.store import LibsqlStore
+from anvilmq_broker.store.db.libsql import guard
+from tests.support.store_driver import file_store
 from tests.support.rng import SeededRandom
 
 folder = Path(sys.argv[1])
-store = LibsqlStore(folder, rng=SeededRandom(), startup_check="always")
+store = file_store(folder, rng=SeededRandom(), startup_check="always")
 guard.install(folder)
 store.start()
 for now in range(3):

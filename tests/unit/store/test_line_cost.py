@@ -4,24 +4,22 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from anvilmq_broker.store.libsql.store import LibsqlStore
 from tests.support.bundles import new_job, slots
 from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
-from tests.support.store_driver import StoreDriver
+from tests.support.store_driver import StoreDriver, file_store
 from tests.unit.store.test_cost import Measured
 
 
 def noted(store: StoreDriver) -> Measured:
     """From now on the statements of this store are noted."""
-    assert isinstance(store.store, LibsqlStore)
-    sql = store.store._open_sql()
-    noting = sql.connection = Measured(sql.connection)  # type: ignore[assignment]
+    sql = store.store.database
+    noting = sql.connection = Measured(sql.connection)
     return noting
 
 
 def test_how_long_jobs_wait_is_asked_in_one_statement_for_all_queues(tmp_path: Path) -> None:
-    store = StoreDriver(lambda: LibsqlStore(tmp_path, rng=SeededRandom()), FakeClock())
+    store = StoreDriver(lambda: file_store(tmp_path, rng=SeededRandom()), FakeClock())
     store.add(*(new_job(f"q{n}") for n in range(50)), *(new_job(f"later{n}", delay_ms=5_000) for n in range(50)))
     noting = noted(store)
     assert len(store.store.waiting_since_ms(store.now_ms)) == 50
@@ -31,7 +29,7 @@ def test_how_long_jobs_wait_is_asked_in_one_statement_for_all_queues(tmp_path: P
 
 def statements_of_work(folder: Path, priorities: int) -> list[str]:
     """What an add, a claim that wants more than there is and another add run while so many classes wait for their time."""
-    store = StoreDriver(lambda: LibsqlStore(folder, rng=SeededRandom()), FakeClock())
+    store = StoreDriver(lambda: file_store(folder, rng=SeededRandom()), FakeClock())
     store.add(*(new_job(priority=10 + n, delay_ms=5_000) for n in range(priorities)))
     noting = noted(store)
     store.add(new_job(priority=5), idle=slots(1))

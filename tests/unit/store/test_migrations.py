@@ -6,9 +6,11 @@ from pathlib import Path
 import pytest
 
 from anvilmq_broker.domain.errors import Constraint, StartupError
-from anvilmq_broker.store.libsql import migrate
-from anvilmq_broker.store.libsql.driver import Connection
-from anvilmq_broker.store.libsql.migrate import Step
+from anvilmq_broker.store.db import migrations
+from anvilmq_broker.store.db.libsql.driver import LibsqlConnection
+from anvilmq_broker.store.db.migrations import Step
+from anvilmq_broker.store.db.sqlite.connection import Connection
+from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
 from tests.support.store_driver import StoreDriver
 from tests.unit.store.conftest import OpenStore
 
@@ -23,13 +25,13 @@ FAILING = Step(
 @pytest.fixture
 def connection(tmp_path: Path) -> Iterator[Connection]:
     """An empty file."""
-    opened = Connection(tmp_path / "t.db")
+    opened = LibsqlConnection(tmp_path / "t.db")
     yield opened
     opened.close()
 
 
 def test_the_steps_of_the_package_are_numbered_without_a_gap() -> None:
-    steps = migrate.steps()
+    steps = migrations.load("sqlite")
     assert [step.version for step in steps] == list(range(1, len(steps) + 1))
     assert all(step.statements and all(step.statements) for step in steps)
 
@@ -37,17 +39,17 @@ def test_the_steps_of_the_package_are_numbered_without_a_gap() -> None:
 def test_a_fresh_file_has_the_schema_that_the_steps_come_to_one_by_one(
     connection: Connection, store: StoreDriver, folder: Path
 ) -> None:
-    for step in migrate.steps():
-        migrate.migrate(connection, migrate.steps()[: step.version])
+    for step in migrations.load("sqlite"):
+        migrations.migrate(SqliteDatabase(connection), migrations.load("sqlite")[: step.version])
     schema = connection.execute(SCHEMA)
     store.store.stop()
-    fresh = Connection(folder / "db" / "anvilmq.db")
+    fresh = LibsqlConnection(folder / "db" / "anvilmq.db")
     assert fresh.execute(SCHEMA) == schema
     fresh.close()
 
 
 def test_every_table_is_strict_with_a_named_key_and_named_checks(connection: Connection) -> None:
-    migrate.migrate(connection, migrate.steps())
+    migrations.migrate(SqliteDatabase(connection), migrations.load("sqlite"))
     tables = connection.execute("SELECT name, sql FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite%'")
     assert len(tables) > 10
     for name, sql in tables:
@@ -58,19 +60,19 @@ def test_every_table_is_strict_with_a_named_key_and_named_checks(connection: Con
 
 
 def test_only_missing_steps_are_taken(connection: Connection) -> None:
-    assert migrate.migrate(connection, [FIRST]) == 1
+    assert migrations.migrate(SqliteDatabase(connection), [FIRST]) == 1
     connection.execute("UPDATE a SET x = 5")
-    assert migrate.migrate(connection, [FIRST, SECOND]) == 2
-    assert migrate.migrate(connection, [FIRST, SECOND]) == 2
-    assert migrate.version(connection) == 2
+    assert migrations.migrate(SqliteDatabase(connection), [FIRST, SECOND]) == 2
+    assert migrations.migrate(SqliteDatabase(connection), [FIRST, SECOND]) == 2
+    assert SqliteDatabase(connection).schema_version() == 2
     assert connection.execute("SELECT x, y FROM a") == [(5, 6)]
 
 
 def test_a_step_that_fails_is_undone_whole_with_its_version(connection: Connection) -> None:
     with pytest.raises(Constraint):
-        migrate.migrate(connection, [FIRST, SECOND, FAILING])
+        migrations.migrate(SqliteDatabase(connection), [FIRST, SECOND, FAILING])
     assert not connection.in_transaction
-    assert migrate.version(connection) == 2
+    assert SqliteDatabase(connection).schema_version() == 2
     assert connection.execute("SELECT x, y FROM a") == [(1, 2)]
     assert connection.execute("SELECT name FROM sqlite_schema WHERE name = 'b'") == []
 
@@ -78,8 +80,8 @@ def test_a_step_that_fails_is_undone_whole_with_its_version(connection: Connecti
 def test_a_file_of_a_newer_program_is_refused_and_left_alone(connection: Connection) -> None:
     connection.execute("CREATE TABLE future (x)")
     connection.execute("PRAGMA user_version = 9")
-    with pytest.raises(StartupError, match="has schema 9, this program knows up to 2: run the newer version") as caught:
-        migrate.migrate(connection, [FIRST, SECOND])
+    with pytest.raises(StartupError, match="has schema 9, but this broker supports up to 2") as caught:
+        migrations.migrate(SqliteDatabase(connection), [FIRST, SECOND])
     assert caught.value.reason == "schema_too_new"
     assert connection.execute("SELECT name FROM sqlite_schema") == [("future",)]
 
@@ -92,13 +94,13 @@ def test_a_store_does_not_start_on_a_newer_file_and_starts_again_on_its_own(
     set_version(folder, 77)
     with pytest.raises(StartupError, match="has schema 77"):
         open_store().start()
-    set_version(folder, migrate.steps()[-1].version)
+    set_version(folder, migrations.load("sqlite")[-1].version)
     store.reopen()
     assert store.exists(job)
 
 
 def set_version(folder: Path, version: int) -> None:
     """Pretend that the file is of this schema."""
-    connection = Connection(folder / "db" / "anvilmq.db")
+    connection = LibsqlConnection(folder / "db" / "anvilmq.db")
     connection.execute(f"PRAGMA user_version = {version}")
     connection.close()

@@ -7,13 +7,12 @@ from pathlib import Path
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store.libsql.prunes import MOST_LOOKED_AT
-from anvilmq_broker.store.libsql.store import LibsqlStore
+from anvilmq_broker.store.handlers.pruning import MOST_LOOKED_AT
 from tests.support.bundles import complete, new_job, policy, slots
 from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
 from tests.support.rules import rule
-from tests.support.store_driver import StoreDriver
+from tests.support.store_driver import StoreDriver, file_store
 from tests.unit.store.test_cost import Measured
 
 DAY = 24 * 3_600_000
@@ -22,7 +21,7 @@ DAY = 24 * 3_600_000
 def opened(folder: Path) -> StoreDriver:
     """A store in a folder that is made."""
     folder.mkdir()
-    return StoreDriver(lambda: LibsqlStore(folder, rng=SeededRandom()), FakeClock())
+    return StoreDriver(lambda: file_store(folder, rng=SeededRandom()), FakeClock())
 
 
 def end_in(store: StoreDriver, *jobs: commands.NewJob) -> None:
@@ -50,9 +49,8 @@ def statements(folder: Path, queues: int, due: Callable[[StoreDriver], None]) ->
     store.clock.advance(500)
     end_in(store, *(new_job(f"q{n}") for n in range(1, queues)))
     due(store)
-    assert isinstance(store.store, LibsqlStore)
-    sql = store.store._open_sql()
-    noting = sql.connection = Measured(sql.connection)  # type: ignore[assignment]
+    sql = store.store.database
+    noting = sql.connection = Measured(sql.connection)
     at_ms = store.store.prune_at_ms()
     assert at_ms is not None
     assert at_ms <= store.now_ms

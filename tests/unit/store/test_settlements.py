@@ -8,7 +8,7 @@ import pytest
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
-from anvilmq_broker.store.memory.store import MemoryStore
+from anvilmq_broker.store.memory import MemoryStore
 from tests.support import bundles
 from tests.support.bundles import complete, fail, new_job, policy, release
 from tests.support.clock import FakeClock

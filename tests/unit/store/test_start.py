@@ -11,9 +11,12 @@ import pytest
 from anvilmq_broker.domain import commands, errors
 from anvilmq_broker.domain.errors import StartupError
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store.libsql import driver, opening, volume
-from anvilmq_broker.store.libsql.driver import Connection
-from anvilmq_broker.store.libsql.store import LibsqlStore
+from anvilmq_broker.store.db.libsql import database as file_database
+from anvilmq_broker.store.db.libsql import driver, volume
+from anvilmq_broker.store.db.libsql.database import FileDatabase
+from anvilmq_broker.store.db.libsql.driver import LibsqlConnection
+from anvilmq_broker.store.db.sqlite.connection import Connection
+from anvilmq_broker.store.store import SqlStore
 from tests.support import bundles
 from tests.support.bundles import complete, new_job, policy
 from tests.support.rules import rule
@@ -24,20 +27,14 @@ from tests.unit.store.conftest import OpenStore
 @contextmanager
 def opened(folder: Path) -> Iterator[Connection]:
     """The database file, opened beside or without its store."""
-    connection = Connection(folder / "db" / "anvilmq.db")
+    connection = LibsqlConnection(folder / "db" / "anvilmq.db")
     try:
         yield connection
     finally:
         connection.close()
 
 
-def libsql(store: StoreDriver) -> LibsqlStore:
-    """The store that is driven."""
-    assert isinstance(store.store, LibsqlStore)
-    return store.store
-
-
-def refusal(store: LibsqlStore) -> StartupError:
+def refusal(store: SqlStore) -> StartupError:
     """Why it does not start."""
     with pytest.raises(StartupError) as caught:
         store.start()
@@ -52,23 +49,23 @@ def refusal(store: LibsqlStore) -> StartupError:
 def test_pragmas_are_read_back_as_they_were_set(open_store: OpenStore, durability: str, synchronous: int) -> None:
     store = open_store(durability=durability)
     store.start()
-    sql = store._open_sql()
-    for name, _, expected in (*opening.PRAGMAS, ("synchronous", 0, synchronous)):
+    sql = store.database
+    for name, _, expected in (*file_database.PRAGMAS, ("synchronous", 0, synchronous)):
         assert sql.connection.execute(f"PRAGMA {name}") == [(expected,)], name
 
 
 def test_a_pragma_that_does_not_take_refuses_the_start(open_store: OpenStore, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(opening, "PRAGMAS", (("mmap_size", 0, 4096),))
+    monkeypatch.setattr(file_database, "PRAGMAS", (("mmap_size", 0, 4096),))
     assert "PRAGMA mmap_size is 0" in refusal(open_store()).message
 
 
 def test_a_driver_that_was_not_tested_is_refused(open_store: OpenStore, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(opening, "KNOWN_SOURCE_IDS", frozenset({"another"}))
+    monkeypatch.setattr(driver, "KNOWN_SOURCE_IDS", frozenset({"another"}))
     assert refusal(open_store()).reason == "driver_unknown"
 
 
 def test_the_installed_driver_is_one_that_was_tested(tmp_path: Path) -> None:
-    connection = Connection(tmp_path / "t.db")
+    connection = LibsqlConnection(tmp_path / "t.db")
     assert connection.execute("SELECT sqlite_source_id()")[0][0] in driver.KNOWN_SOURCE_IDS
     connection.close()
 
@@ -113,7 +110,7 @@ def test_numbers_of_the_last_batch_are_not_used_again(store: StoreDriver, crash:
     before = [store.add_one().number for _ in range(3)]
     events = len(store.rows()["events"])
     if crash:
-        libsql(store).abandon()
+        store.store.abandon()
     store.reopen()
     after = store.add_one().number
     assert after == before[-1] + 1
@@ -140,7 +137,7 @@ def test_numbers_of_an_emptied_log_are_not_used_again(store: StoreDriver) -> Non
     assert store.rows()["events"] == []
     store.reopen()
     store.add_one()
-    assert store.rows()["events"][0][0] == last + 1  # type: ignore[operator]
+    assert store.rows()["events"][0][0] == last + 1
 
 
 @rule("1.7")
@@ -156,10 +153,10 @@ def test_places_at_the_front_are_not_used_again(store: StoreDriver) -> None:
 
 def test_a_check_that_was_asked_for_is_done_once(store: StoreDriver, open_store: OpenStore, folder: Path) -> None:
     job = store.add_one()
-    libsql(store).abandon()
-    assert (folder / opening.CHECK_NEEDED).exists()
+    store.store.abandon()
+    assert (folder / file_database.CHECK_NEEDED).exists()
     store.reopen()
-    assert not (folder / opening.CHECK_NEEDED).exists()
+    assert not (folder / file_database.CHECK_NEEDED).exists()
     assert store.exists(job)
 
 
@@ -167,11 +164,11 @@ def test_a_damaged_file_is_found_when_a_check_is_asked_for(
     store: StoreDriver, open_store: OpenStore, folder: Path
 ) -> None:
     damage(store, folder)
-    (folder / opening.CHECK_NEEDED).touch()
+    (folder / file_database.CHECK_NEEDED).touch()
     refused = refusal(open_store())
     assert refused.reason in ("database_damaged", "database_unusable")
     assert "restore" in refused.message
-    assert (folder / opening.CHECK_NEEDED).exists()
+    assert (folder / file_database.CHECK_NEEDED).exists()
 
 
 def test_a_damaged_file_is_found_when_every_start_checks(
@@ -232,9 +229,9 @@ def test_a_file_that_another_program_writes_is_refused(
 ) -> None:
     store.store.stop()
     quick = tuple(
-        (name, 0, 0) if name == "busy_timeout" else (name, value, got) for name, value, got in opening.PRAGMAS
+        (name, 0, 0) if name == "busy_timeout" else (name, value, got) for name, value, got in file_database.PRAGMAS
     )
-    monkeypatch.setattr(opening, "PRAGMAS", quick)
+    monkeypatch.setattr(file_database, "PRAGMAS", quick)
     with opened(folder) as other:
         other.execute("BEGIN IMMEDIATE")
         refused = refusal(open_store())
@@ -253,7 +250,7 @@ def test_a_file_that_another_program_writes_is_refused(
     ],
 )
 def test_each_error_of_a_start_has_its_remedy(error: errors.StoreError, reason: str) -> None:
-    assert opening.refusal(error, Path("/data")).reason == reason
+    assert FileDatabase(Path("/data")).startup_error(error).reason == reason
 
 
 def test_a_failed_start_leaves_the_folder_to_the_next(open_store: OpenStore, folder: Path) -> None:
@@ -296,7 +293,7 @@ def test_a_stop_drops_an_open_batch(store: StoreDriver) -> None:
 def test_an_abandoned_file_is_left_as_it_is(store: StoreDriver, folder: Path) -> None:
     store.add_one()
     log = (folder / "db" / "anvilmq.db-wal").stat()
-    libsql(store).abandon()
+    store.store.abandon()
     store.store.stop()
     gc.collect()
     assert (folder / "db" / "anvilmq.db-wal").stat() == log
@@ -320,7 +317,7 @@ def test_a_start_tells_all_that_memory_is_rebuilt_from(store: StoreDriver) -> No
     assert found.counts == {
         ("mail", State.ACTIVE): 1, ("mail", State.DELAYED): 1, ("post", State.DELAYED): 1, ("done", State.COMPLETED): 1
     }  # fmt: skip
-    assert libsql(store).violations() == []
+    assert store.store.violations() == []
 
 
 @rule("8")

@@ -6,11 +6,12 @@ from typing import Final
 
 import pytest
 
-import anvilmq_broker.store.libsql
-from anvilmq_broker.store.libsql import statements
+import anvilmq_broker.store
+from anvilmq_broker.store.db import statements
+from anvilmq_broker.store.db.sqlite import dialect
 from tests.unit.store import query_plans
 
-PACKAGE: Final = Path(anvilmq_broker.store.libsql.__file__).parent
+PACKAGE: Final = Path(anvilmq_broker.store.__file__).parent
 
 COLD: Final = {
     # At a start, once: of queues, of counts, of definitions, of what partial indexes hold.
@@ -19,16 +20,14 @@ COLD: Final = {
     "all_due",
     "all_queues",
     "parked_jobs",
-    # By a check beside the broker, in a process of its own.
-    "all_tables",
 }
 """Statements that may walk a table. So may invariants and those for export; all others are hot."""
 
 
-def parsed(text: str) -> statements.Statement:
+def parsed(text: str) -> dialect.Rendered:
     """The only statement of that text."""
     (found,) = statements.parse(text, "test.sql")
-    return found
+    return dialect.render(found)
 
 
 def hot(name: str) -> bool:
@@ -42,7 +41,7 @@ def hot(name: str) -> bool:
 def test_integers_stand_under_a_cast_and_other_parameters_bare() -> None:
     found = parsed("-- name: a\n-- Test.\n-- params: n int, s small, t text, b blob\nSELECT :b, :n, :s, :t;")
     assert found.text == "SELECT ?4, CAST(?1 AS INTEGER), ?2, ?3;"
-    assert (found.params, found.row, found.blobs) == (("n", "s", "t", "b"), (), ())
+    assert (tuple(found.source.params), tuple(found.source.row), found.blobs) == (("n", "s", "t", "b"), (), ())
 
 
 def test_rows_are_read_from_an_array_with_their_blobs_beside_it() -> None:
@@ -52,20 +51,20 @@ def test_rows_are_read_from_an_array_with_their_blobs_beside_it() -> None:
         "INSERT INTO t SELECT (rows.value ->> 0), substr(?3, rows.value ->> 1, rows.value ->> 2), (rows.value ->> 3), "
         "CAST(?1 AS INTEGER) FROM (SELECT value FROM json_each(?2) LIMIT -1) AS rows;"
     )
-    assert (found.row, found.blobs) == (("id", "body", "last"), (1,))
+    assert (tuple(found.source.row), found.blobs) == (("id", "body", "last"), (1,))
 
 
 def test_rows_of_one_field_are_read_as_they_are() -> None:
     found = parsed("-- name: a\n-- Test.\n-- params: n int\n-- each: id int\nSELECT :id, :n FROM rows;")
     assert found.text == "SELECT rows.value, CAST(?1 AS INTEGER) FROM json_each(?2) AS rows;"
-    assert (found.row, found.shape) == (("id",), "each")
+    assert (tuple(found.source.row), found.source.shape) == (("id",), "each")
 
 
 @pytest.mark.parametrize(("kind", "key"), [("text", "rows.key"), ("int", "CAST(rows.key AS INTEGER)")])
 def test_rows_of_two_fields_are_read_from_the_members_of_an_object(kind: str, key: str) -> None:
     found = parsed(f"-- name: a\n-- Test.\n-- pairs: k {kind}, v int\nSELECT :k, :v FROM rows;")
     assert found.text == f"SELECT {key}, rows.value FROM json_each(?1) AS rows;"
-    assert (found.row, found.shape) == (("k", "v"), "pairs")
+    assert (tuple(found.source.row), found.source.shape) == (("k", "v"), "pairs")
 
 
 @pytest.mark.parametrize(
@@ -97,11 +96,11 @@ def test_a_file_has_any_number_of_statements_and_a_declaration_any_number_of_lin
     text = (
         "-- name: a\n-- Test.\nSELECT 1;\n\n-- name: b\n-- Test.\n-- params: x int\n-- params: y int\nSELECT :x, :y;\n"
     )
-    assert [(found.name, found.params) for found in statements.parse(text, "t")] == [("a", ()), ("b", ("x", "y"))]
+    assert [(found.name, (*found.params,)) for found in statements.parse(text, "t")] == [("a", ()), ("b", ("x", "y"))]
 
 
 def test_a_colon_that_belongs_to_something_else_is_no_parameter() -> None:
-    assert parsed("-- name: a\n-- Test.\nSELECT 'at 12:30' FROM t;").params == ()
+    assert parsed("-- name: a\n-- Test.\nSELECT 'at 12:30' FROM t;").source.params == {}
 
 
 @pytest.mark.parametrize(
@@ -141,6 +140,7 @@ def test_no_name_stands_twice_in_the_files() -> None:
     names = [
         found.name
         for file in (PACKAGE / "sql").glob("*.sql")
+        if file.name != "columns.sql"
         for found in statements.parse(file.read_text("utf-8"), file.name)
     ]
     assert sorted(names) == sorted(statements.load())
@@ -153,7 +153,8 @@ def texts_of_the_package() -> list[tuple[str, str]]:
     """Every literal text of the package's Python, with its file."""
     return [
         (path.name, node.value)
-        for path in PACKAGE.glob("*.py")
+        for path in PACKAGE.rglob("*.py")
+        if not path.is_relative_to(PACKAGE / "db")
         for node in ast.walk(ast.parse(path.read_text("utf-8")))
         if isinstance(node, ast.Constant) and isinstance(node.value, str)
     ]
@@ -167,7 +168,7 @@ def test_every_statement_is_used() -> None:
 def test_there_is_no_sql_in_python_but_transactions_and_pragmas() -> None:
     words = ("SELECT ", "INSERT ", "UPDATE ", "DELETE ", "REPLACE ", "CREATE ")
     found = [(file, text) for file, text in texts_of_the_package() if text.startswith(words)]
-    assert found == [("opening.py", "SELECT sqlite_source_id()")]
+    assert found == []
 
 
 # ----------------------------------------------------------------------------------------------- plans

@@ -8,9 +8,9 @@ import pytest
 
 from anvilmq_broker.domain import commands, errors
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store.libsql import upkeep, volume
-from anvilmq_broker.store.libsql.driver import Connection
-from anvilmq_broker.store.libsql.store import LibsqlStore
+from anvilmq_broker.store.db.libsql import maintenance, volume
+from anvilmq_broker.store.db.sqlite.connection import Connection
+from anvilmq_broker.store.store import SqlStore
 from tests.support.bundles import complete, new_job
 from tests.support.clock import FakeClock
 from tests.support.rules import rule
@@ -24,12 +24,6 @@ def log_bytes(folder: Path) -> int:
     """Size of the write-ahead log."""
     log = folder / "db" / "anvilmq.db-wal"
     return log.stat().st_size if log.exists() else 0
-
-
-def inner(store: StoreDriver) -> LibsqlStore:
-    """The store that is driven."""
-    assert isinstance(store.store, LibsqlStore)
-    return store.store
 
 
 class Space:
@@ -56,7 +50,7 @@ def roomy(open_store: OpenStore, clock: FakeClock, space: Space) -> Iterator[Sto
     """A store on that volume, with a ballast of 1 MiB."""
     driver = StoreDriver(lambda: open_store(free_space=space, ballast_bytes=MIB), clock)
     yield driver
-    assert inner(driver).violations() == []
+    assert driver.store.violations() == []
 
 
 # ------------------------------------------------------------------------------------------ checkpoints
@@ -69,13 +63,13 @@ def test_the_log_does_not_grow_with_the_jobs(store: StoreDriver, folder: Path) -
         store.settle(*map(complete, store.claim(100)))
         store.store.housekeep(idle=False)
         sizes.append(log_bytes(folder))
-    assert max(sizes) < upkeep.PASSIVE_AT + upkeep.PASSIVE_AT
+    assert max(sizes) < maintenance.PASSIVE_AT + maintenance.PASSIVE_AT
     assert sizes[-1] == max(sizes[:150])
     assert store.store.counts() == {("mail", State.COMPLETED): 20_000}
 
 
 def test_a_log_that_grew_too_large_is_cut(store: StoreDriver, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(upkeep, "TRUNCATE_AT", 4 * MIB)
+    monkeypatch.setattr(maintenance, "TRUNCATE_AT", 4 * MIB)
     for _ in range(20):
         store.add_one(data=b"x" * MIB)
     assert log_bytes(folder) > 16 * MIB
@@ -99,15 +93,15 @@ def test_an_idle_store_is_left_alone(store: StoreDriver, clock: FakeClock) -> No
     store.add_one()
     clock.advance(1_000)
     store.store.housekeep(idle=True)
-    calls = noted(inner(store))
+    calls = noted(store.store)
     for _ in range(3):
         store.store.housekeep(idle=True)
     assert calls == []
 
 
-def noted(store: LibsqlStore) -> list[str]:
+def noted(store: SqlStore) -> list[str]:
     """Every statement from now on."""
-    connection = store._open_sql().connection
+    connection = store.database.connection
     calls: list[str] = []
     execute = connection.execute
 
@@ -115,7 +109,7 @@ def noted(store: LibsqlStore) -> list[str]:
         calls.append(sql)
         return execute(sql, args)
 
-    connection.execute = note  # type: ignore[method-assign]
+    connection.execute = note
     return calls
 
 
@@ -162,9 +156,9 @@ def test_pages_that_pruning_freed_are_room(roomy: StoreDriver, space: Space) -> 
 # ------------------------------------------------------------------------------------------ full volume
 
 
-def fill_up(store: LibsqlStore) -> Connection:
+def fill_up(store: SqlStore) -> Connection:
     """From now on the file cannot grow."""
-    connection = store._open_sql().connection
+    connection = store.database.connection
     pages = connection.execute("PRAGMA page_count")[0][0]
     connection.execute(f"PRAGMA max_page_count = {pages}")
     return connection
@@ -180,7 +174,7 @@ def add(store: StoreDriver, size: int) -> Any:
 def test_a_batch_that_does_not_fit_leaves_no_trace(roomy: StoreDriver) -> None:
     job = roomy.add_one()
     before = roomy.rows()
-    fill_up(inner(roomy))
+    fill_up(roomy.store)
     batch, apply = add(roomy, 200_000)
     with pytest.raises(errors.StorageFull):
         apply()
@@ -188,7 +182,7 @@ def test_a_batch_that_does_not_fit_leaves_no_trace(roomy: StoreDriver) -> None:
     assert roomy.rows() == before
     assert roomy.settle_one(complete(roomy.start())) is State.COMPLETED
     assert roomy.state(job) is State.COMPLETED
-    assert inner(roomy).violations() == []
+    assert roomy.store.violations() == []
 
 
 @rule("8")
@@ -196,7 +190,7 @@ def test_a_transaction_that_a_full_volume_has_ended_may_be_rolled_back(roomy: St
     batch, apply = add(roomy, 1)
     apply()
     # A volume without room for the commit does this by itself.
-    inner(roomy)._open_sql().connection.execute("ROLLBACK")
+    roomy.store.database.connection.execute("ROLLBACK")
     batch.rollback()
     assert roomy.add_one().number == 1
 
@@ -208,7 +202,7 @@ def test_a_full_volume_is_given_the_ballast(
     store = StoreDriver(lambda: open_store(free_space=space, ballast_bytes=MIB, warn=warnings.append), clock)
     store.store.accepts_adds()
     assert (folder / volume.BALLAST_FILE).exists()
-    fill_up(inner(store))
+    fill_up(store.store)
     batch, apply = add(store, 200_000)
     with pytest.raises(errors.StorageFull):
         apply()
@@ -242,7 +236,7 @@ def test_a_checkpoint_without_room_is_put_off(open_store: OpenStore, clock: Fake
     warnings: list[str] = []
     store = StoreDriver(lambda: open_store(warn=warnings.append), clock)
     store.add_one()
-    connection = inner(store)._open_sql().connection
+    connection = store.store.database.connection
     execute = connection.execute
 
     def full(sql: str, args: Any = ()) -> Any:
@@ -250,17 +244,17 @@ def test_a_checkpoint_without_room_is_put_off(open_store: OpenStore, clock: Fake
             raise errors.StorageFull("database or disk is full")
         return execute(sql, args)
 
-    connection.execute = full  # type: ignore[method-assign]
+    connection.execute = full
     clock.advance(1_000)
     store.store.housekeep(idle=True)
-    connection.execute = execute  # type: ignore[method-assign]
+    connection.execute = execute
     assert "could not be folded in" in warnings[0]
     assert not store.store.accepts_adds()
     assert store.start().number == 1
 
 
 def test_a_batch_that_cannot_begin_leaves_no_transaction(store: StoreDriver) -> None:
-    connection = inner(store)._open_sql().connection
+    connection = store.store.database.connection
     execute = connection.execute
 
     def failing(sql: str, args: Any = ()) -> Any:
@@ -268,8 +262,8 @@ def test_a_batch_that_cannot_begin_leaves_no_transaction(store: StoreDriver) -> 
             raise errors.StorageFull("database or disk is full")
         return execute(sql, args)
 
-    connection.execute = failing  # type: ignore[method-assign]
+    connection.execute = failing
     with pytest.raises(errors.StorageFull):
         store.store.begin(store.now_ms)
-    connection.execute = execute  # type: ignore[method-assign]
+    connection.execute = execute
     assert store.add_one().number == 1

@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 
 from anvilmq_broker.domain.errors import StartupError
-from anvilmq_broker.store.libsql import volume
+from anvilmq_broker.store.db.libsql import volume
 from tests.unit.store.conftest import OpenStore
 
 HOLDER = """
 import sys
 from pathlib import Path
-from anvilmq_broker.store.libsql.volume import Lock
+from anvilmq_broker.store.db.libsql.volume import Lock
 lock = Lock(Path(sys.argv[1]), 0)
 print("held", flush=True)
 sys.stdin.read()

@@ -1,0 +1,132 @@
+"""Routes commands to their handlers and isolates commands that violate a constraint."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import groupby
+from typing import Any
+
+import msgspec
+
+from anvilmq_broker.domain import commands, rejections
+from anvilmq_broker.domain.errors import Constraint
+from anvilmq_broker.store import protocol, retention_timers
+from anvilmq_broker.store.handlers import (
+    adds,
+    cancellations,
+    claims,
+    clock_steps,
+    flows,
+    merges,
+    pruning,
+    receipts,
+    removals,
+    reports,
+    retries,
+    schedulers,
+    settlements,
+    templates,
+    ticks,
+    timeouts,
+)
+from anvilmq_broker.store.protocol import Applied, Slot, TakeSlot
+from anvilmq_broker.store.ready_queue import NEVER
+from anvilmq_broker.store.transaction import SlotPool, Transaction
+
+Handler = Callable[[Transaction, list[Any]], list[Applied]]
+"""Executes consecutive commands of one type and returns one result per command."""
+
+
+def _each(handle: Callable[[Transaction, Any], Applied]) -> Handler:
+    """Adapt a function that executes a single command."""
+    return lambda tx, group: [handle(tx, command) for command in group]
+
+
+_HANDLERS: dict[type, Handler] = {
+    commands.AddJobs: adds.add_jobs,
+    commands.Claim: _each(claims.claim_for_caller),
+    commands.Settle: settlements.settle,
+    commands.Report: reports.report,
+    commands.Reap: timeouts.reap,
+    commands.FollowClock: clock_steps.follow,
+    commands.CancelJob: _each(cancellations.cancel),
+    commands.ReleaseReceipt: receipts.release_receipt,
+    commands.DeleteReceipt: receipts.delete_receipt,
+    commands.Prune: pruning.prune,
+    commands.RetryJob: _each(retries.retry_jobs),
+    commands.DeleteJob: _each(removals.delete_jobs),
+    commands.AddFlows: flows.add,
+    commands.MergeFlow: _each(merges.merge),
+    commands.CancelFlow: _each(cancellations.cancel_flows),
+    commands.RetryFlow: _each(retries.retry_flows),
+    commands.UpsertTemplate: templates.upsert,
+    commands.DeleteTemplate: templates.delete,
+    commands.RunTemplate: _each(templates.run),
+    commands.UpsertScheduler: _each(schedulers.upsert),
+    commands.DeleteScheduler: _each(schedulers.delete),
+    commands.SuspendScheduler: _each(schedulers.suspend),
+    commands.TriggerScheduler: _each(ticks.trigger),
+    commands.FireDue: ticks.fire_due,
+    commands.ReanchorSchedulers: _each(schedulers.reanchor),
+    commands.ReleaseDefinition: _each(schedulers.release),
+}
+
+
+class SqlBatch(Transaction):
+    """Implements `protocol.Batch`."""
+
+    def apply(self, batch: Sequence[commands.Command], take_slot: TakeSlot) -> list[Applied]:
+        """Execute the commands in order. After a constraint violation, replay them to find the one at fault."""
+        self._slots = SlotPool(take_slot)
+        self.take_slot = self._slots.take
+        groups = [(_HANDLERS[kind], list(group)) for kind, group in groupby(batch, type)]
+        with suppress(Constraint):
+            return self.attempt(lambda: [applied for handler, group in groups for applied in handler(self, group)])
+        return [applied for handler, group in groups for applied in self._replay(handler, group)]
+
+    def claim(self, queue: str, slots: Sequence[Slot]) -> list[protocol.Started]:
+        """Start the next claimable jobs of the queue, at most one a slot."""
+        found = self.find_queue(queue)
+        self._pristine = False
+        return claims.claim(self, found, slots) if found else []
+
+    def next_ready_at(self, queue: str) -> int | None:
+        """0 when a job is claimable now, else when the earliest will be, None for an empty line."""
+        found = self.find_queue(queue)
+        if found is None:
+            return None
+        at = self._ready_at(found)
+        return None if at == NEVER else 0 if at <= self.now_ms else at
+
+    def commit(self) -> None:
+        """Make it durable, then let memory follow."""
+        if self.log.count:
+            self.db.run(
+                "insert_events",
+                self.staged.next_event,
+                self.now_ms,
+                self.log.count,
+                msgspec.msgpack.encode(self.log.runs),
+            )
+            self.staged.next_event += self.log.count
+        if changed := [key for key, change in self.staged.counts.items() if change]:
+            self.db.run_pairs("set_counts", {key: self.jobs_in(key) for key in changed})
+        if self.staged.next_front != self.cache.next_front or self._deleted:
+            # The next batch would write them as well; but the number of a job that is gone again is in no table.
+            self.db.run("set_counters", self.staged.next_number, self.staged.next_front)
+        self.db.commit(self.staged.bytes)
+        self.cache.apply(self.staged, self.now_ms)
+        retention_timers.follow(self.cache, self.staged, self.now_ms)
+
+    def rollback(self) -> None:
+        self.db.rollback()
+
+    def _replay(self, handler: Handler, group: list[commands.Command]) -> list[Applied]:
+        try:
+            return self.attempt(partial(handler, self, group))
+        except Constraint as error:
+            if len(group) == 1:
+                return [Applied(rejections.constraint_violated(error.name), [])]
+        return [applied for command in group for applied in self._replay(handler, [command])]

@@ -1,0 +1,1 @@
+"""The Database protocol and its adapters."""

@@ -1,0 +1,185 @@
+"""The database that is stored in a file on a local volume."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final, Literal
+
+from anvilmq_broker.domain.errors import Busy, StartupError, StorageFull, StorageIO, StoreError
+from anvilmq_broker.store.db.libsql import drivers, guard, volume
+from anvilmq_broker.store.db.libsql.integrity import Checker
+from anvilmq_broker.store.db.libsql.maintenance import Maintenance
+from anvilmq_broker.store.db.protocol import Durability
+from anvilmq_broker.store.db.sqlite.connection import Connection
+from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
+from anvilmq_broker.store.protocol import Sizes
+
+PRAGMAS: Final[tuple[tuple[str, str | int, str | int], ...]] = (
+    ("journal_mode", "WAL", "wal"),
+    # On macOS, fsync does not flush the drive's cache. Other systems ignore this pragma.
+    ("fullfsync", "ON", 1),
+    ("foreign_keys", "ON", 1),
+    ("wal_autocheckpoint", 0, 0),
+    ("busy_timeout", 5000, 5000),
+    ("mmap_size", 0, 0),
+    ("cell_size_check", "ON", 1),
+    ("cache_size", -65536, -65536),
+    ("journal_size_limit", 67108864, 67108864),
+)
+"""Name, value to set, value read back."""
+
+SYNCHRONOUS: Final = {"full": 2, "relaxed": 1}
+
+CHECK_NEEDED: Final = "check.needed"
+"""Left beside `db/` by a broker that stopped without knowing what it had written."""
+
+
+class FileDatabase(SqliteDatabase):
+    """Owns the data directory and the database file in it.
+
+    Args:
+        lock_wait_s: How long to wait for another broker to release the directory.
+        allow_filesystem: Comma-separated network file system types to accept.
+        startup_check: Whether to check the whole file at every start, or only after a storage error.
+        background_check: After an unclean shutdown, check the file in a child process while the broker serves.
+        ballast_bytes: Disk space to reserve for recovering from a full volume.
+        warn: Receives warnings for the administrator.
+    """
+
+    def __init__(
+        self,
+        data_dir: Path,
+        *,
+        durability: Durability = "full",
+        lock_wait_s: float = 0,
+        allow_filesystem: str = "",
+        startup_check: Literal["auto", "always"] = "auto",
+        background_check: bool = False,
+        ballast_bytes: int = 0,
+        warn: Callable[[str], None] = lambda _: None,
+        monotonic: Callable[[], float] = time.monotonic,
+        free_space: Callable[[Path], tuple[int, int]] = volume.space,
+        connect: Callable[[Path], Connection] = drivers.connect,
+    ) -> None:
+        super().__init__()
+        self._data_dir = data_dir
+        self._path = data_dir.absolute() / volume.DATABASE
+        self._synchronous = SYNCHRONOUS[durability]
+        self._lock_wait_s = lock_wait_s
+        self._allow_filesystem = allow_filesystem
+        self._always_check = startup_check == "always"
+        self._background_check = background_check
+        self._warn = warn
+        self._free_space = free_space
+        self._connect = connect
+        self._ballast = volume.Ballast(data_dir, ballast_bytes)
+        self._maintenance = Maintenance(
+            data_dir, ballast=self._ballast, monotonic=monotonic, free_space=free_space, warn=warn
+        )
+        self._lock: volume.Lock | None = None
+        self._checker: Checker | None = None
+        self._connected = False
+
+    def open(self) -> int:
+        volume.prepare(self._data_dir)
+        self._lock = volume.Lock(self._data_dir, self._lock_wait_s)
+        if warning := volume.check_mount(self._data_dir, self._allow_filesystem):
+            self._warn(warning)
+        volume.check_made(self._data_dir)
+        if self.sizes().free < volume.ROOM_TO_START:
+            self._ballast.drop()
+        unclean = volume.was_left_open(self._data_dir)
+        with guard.suspended():
+            self.connection = self._connect(self._path)
+        self._connected = True
+        self._set_pragmas()
+        check_now = self._always_check or (self._data_dir / CHECK_NEEDED).exists()
+        if check_now:
+            self._check_integrity()
+        version = super().open()
+        volume.mark_made(self._data_dir)
+        if self._background_check and unclean and not check_now:
+            self._checker = Checker(self._path, self._lock.descriptor, self._warn)
+        return version
+
+    def close(self) -> None:
+        self._stop_checker()
+        if self._connected:
+            self._connected = False
+            try:
+                super().rollback()
+                self.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+            except StoreError as error:
+                self._warn(f"the final checkpoint failed, so the next start will replay the write-ahead log: {error}")
+            super().close()
+        if self._lock is not None:
+            self._lock.close()
+            self._lock = None
+
+    def abandon(self) -> None:
+        self._stop_checker()
+        if self._connected:
+            self._connected = False
+            self.connection.leave_open()
+            try:
+                (self._data_dir / CHECK_NEEDED).touch()
+            except OSError as error:
+                self._warn(f"could not request an integrity check for the next start: {error.strerror}")
+
+    def startup_error(self, error: StoreError) -> StartupError:
+        match error:
+            case StorageFull():
+                reason, remedy = "storage_full", "free some space or expand the volume"
+            case Busy():
+                reason, remedy = "database_in_use", "stop the other program that has the file open"
+            case StorageIO():
+                reason, remedy = "storage_failing", "check the volume and the file permissions"
+            case _:
+                reason, remedy = "database_unusable", "restore it from a backup, or use a new data directory"
+        return StartupError(reason, f"cannot open {self._path} ({error}): {remedy}")
+
+    def commit(self, estimated_bytes: int = 0) -> None:
+        self.connection.execute("COMMIT")
+        self._maintenance.wrote(estimated_bytes)
+
+    def rollback(self) -> None:
+        if not self._connected:
+            raise StoreError("the database is not open")
+        super().rollback()
+        if self.connection.was_full:
+            self.connection.was_full = False
+            self._maintenance.make_room(self.connection)
+
+    def maintain(self, idle: bool) -> bool:
+        if self._checker is not None:
+            self._checker.look()
+            self._maintenance.is_read = self._checker.running
+        self._maintenance.maintain(self.connection, idle)
+        return self._maintenance.is_read
+
+    def has_capacity(self) -> bool:
+        return self._maintenance.accepts_adds(self.connection)
+
+    def sizes(self) -> Sizes:
+        free, _ = self._free_space(self._data_dir)
+        return Sizes(volume.sizes(self._data_dir), free)
+
+    def _set_pragmas(self) -> None:
+        for name, value, expected in (*PRAGMAS, ("synchronous", self._synchronous, self._synchronous)):
+            self.execute(f"PRAGMA {name} = {value}")
+            ((actual,),) = self.execute(f"PRAGMA {name}")
+            if actual != expected:
+                raise StoreError(f"PRAGMA {name} is {actual!r} after setting it to {value!r}")
+
+    def _check_integrity(self) -> None:
+        report = "; ".join(message for (message,) in self.execute("PRAGMA quick_check(20)"))
+        if report != "ok":
+            raise StartupError("database_damaged", f"the database is corrupt ({report}): restore a backup")
+        (self._data_dir / CHECK_NEEDED).unlink(missing_ok=True)
+
+    def _stop_checker(self) -> None:
+        if self._checker is not None:
+            self._checker.end()
+            self._checker = None

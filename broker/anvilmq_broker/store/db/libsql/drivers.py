@@ -1,0 +1,24 @@
+"""Chooses between libsql and sqlite3, which share one file format."""
+
+from __future__ import annotations
+
+import sqlite3
+from importlib.util import find_spec
+from pathlib import Path
+
+from anvilmq_broker.store.db.sqlite.connection import Connection
+from anvilmq_broker.store.db.sqlite.stdlib import MIN_SQLITE_VERSION, StdlibConnection
+
+
+def connect(path: Path | str) -> Connection:
+    """Open a database with libsql if it is installed, and with sqlite3 otherwise."""
+    if find_spec("libsql") is None:
+        return StdlibConnection(path)
+    from anvilmq_broker.store.db.libsql.driver import LibsqlConnection
+
+    return LibsqlConnection(path)
+
+
+def connect_in_memory(path: str) -> Connection:
+    """Prefer sqlite3, which caches prepared statements, unless its SQLite is too old."""
+    return StdlibConnection(path) if sqlite3.sqlite_version_info >= MIN_SQLITE_VERSION else connect(path)

@@ -1,0 +1,59 @@
+"""Applies numbered, forward-only migrations, each in its own transaction."""
+
+from __future__ import annotations
+
+import re
+from importlib import resources
+from typing import Final
+
+import msgspec
+
+from anvilmq_broker.domain.errors import StartupError
+from anvilmq_broker.store.db.protocol import Database
+
+_FILE_NAME: Final = re.compile(r"(\d{4})_[a-z0-9_]+\.sql")
+_SEPARATOR: Final = re.compile(r"(?m)^-- next$")
+
+
+class Step(msgspec.Struct, frozen=True):
+    """One migration file."""
+
+    version: int
+    name: str
+    statements: tuple[str, ...]
+
+
+def load(dialect: str) -> list[Step]:
+    """Return the migrations for "sqlite" or "postgres" in order."""
+    directory = resources.files("anvilmq_broker.store.db") / dialect / "migrations"
+    steps = [
+        Step(int(match[1]), file.name, tuple(part.strip() for part in _SEPARATOR.split(file.read_text("utf-8"))))
+        for file in directory.iterdir()
+        if (match := _FILE_NAME.fullmatch(file.name))
+    ]
+    steps.sort(key=lambda step: step.version)
+    if [step.version for step in steps] != list(range(1, len(steps) + 1)):
+        raise ValueError("migrations must be numbered consecutively from 1")
+    return steps
+
+
+def migrate(db: Database, steps: list[Step]) -> int:
+    """Apply the pending migrations and return the resulting schema version."""
+    current, latest = db.schema_version(), steps[-1].version
+    if current > latest:
+        raise StartupError(
+            "schema_too_new",
+            f"the database has schema {current}, but this broker supports up to {latest}: run the newer version that "
+            "wrote it, or restore a backup taken before the upgrade",
+        )
+    for step in steps[current:]:
+        db.begin()
+        try:
+            for statement in step.statements:
+                db.execute(statement)
+            db.set_schema_version(step.version)
+            db.commit()
+        except BaseException:
+            db.rollback()
+            raise
+    return latest

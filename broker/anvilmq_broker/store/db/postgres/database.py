@@ -1,0 +1,189 @@
+"""The database that is stored in a PostgreSQL schema."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+import psycopg
+from psycopg.adapt import Transformer
+from psycopg.pq import ExecStatus, Format, TransactionStatus
+from psycopg.pq.abc import PGresult
+
+from anvilmq_broker.domain.errors import Busy, StartupError, StorageIO, StoreError
+from anvilmq_broker.store.db import migrations
+from anvilmq_broker.store.db.postgres import dialect, encoding, session
+from anvilmq_broker.store.db.protocol import Database, Durability, Pairs, Row, Scalar
+
+MIN_SERVER_VERSION: Final = 16
+_LOCK_CLASS: Final = int.from_bytes(b"Anvl")
+"""First half of the advisory lock's key. The second half is the schema's OID."""
+_MIN_LOCK_WAIT_S: Final = 1.0
+"""The server takes a moment to notice that the previous broker has disconnected."""
+
+_SESSION_SETTINGS: Final = {
+    # Queue tables grow much faster than their statistics are refreshed. Every statement is written for an index,
+    # so rule out the plans that only look cheap while a table is empty.
+    "plan_cache_mode": "force_generic_plan",
+    "jit": "off",
+    "enable_seqscan": "off",
+    "enable_bitmapscan": "off",
+    "enable_sort": "off",
+    "enable_hashjoin": "off",
+    "enable_mergejoin": "off",
+    "enable_material": "off",
+    "max_parallel_workers_per_gather": 0,
+    # Keep the lock while the broker is idle, but release it soon if the broker's node disappears.
+    "idle_session_timeout": 0,
+    "tcp_keepalives_idle": 10,
+    "tcp_keepalives_interval": 5,
+    "tcp_keepalives_count": 3,
+    "tcp_user_timeout": 25_000,
+}
+
+
+class PostgresDatabase(Database):
+    """One session, which holds an advisory lock on the first schema in its search path.
+
+    The adapter never reconnects, because another broker may have written in the meantime. The engine restarts instead.
+    """
+
+    driver = "psycopg"
+
+    def __init__(self, url: str, *, durability: Durability = "full", lock_wait_s: float = 0) -> None:
+        self._url = url
+        self._durability = durability
+        self._lock_wait_s = max(lock_wait_s, _MIN_LOCK_WAIT_S)
+        self._statements = dialect.load()
+        self._prepared: dict[str, list[Format]] = {}
+        self._connection: psycopg.Connection[Row] | None = None
+
+    def open(self) -> int:
+        self._connection = session.connect(self._url)
+        self._pgconn = self._connection.pgconn
+        self._transformer = Transformer(self._connection)
+        self._prepared.clear()
+        self._check_server()
+        self._configure_durability()
+        self._lock_schema()
+        version = migrations.migrate(self, migrations.load("postgres"))
+        self.execute("; ".join(f"SET {name} = {value}" for name, value in _SESSION_SETTINGS.items()))
+        return version
+
+    def close(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
+
+    def startup_error(self, error: StoreError) -> StartupError:
+        if isinstance(error, Busy):
+            return StartupError(
+                "database_in_use",
+                "another broker is using this PostgreSQL schema: stop that broker, or wait for it to exit by setting "
+                "ANVILMQ_LOCK_WAIT=60s",
+            )
+        return StartupError(
+            "database_unusable",
+            f"cannot use the PostgreSQL database ({error}): point ANVILMQ_POSTGRES_URL at a writable database or "
+            "schema that the broker's role owns and that no other application uses",
+        )
+
+    def run(self, name: str, *args: Scalar) -> list[Row]:
+        return self._run(name, "", args, [])
+
+    def run_rows(self, name: str, rows: Sequence[Row], *args: Scalar) -> list[Row]:
+        return self._run(name, "rows", args, list(zip(*rows, strict=True)))
+
+    def run_each(self, name: str, values: Sequence[int | str], *args: Scalar, expect: int | None = None) -> list[Row]:
+        return self._run(name, "each", args, [values], expect)
+
+    def run_pairs(self, name: str, pairs: Pairs, *args: Scalar, expect: int | None = None) -> list[Row]:
+        return self._run(name, "pairs", args, [list(pairs), list(pairs.values())], expect)
+
+    def execute(self, sql: str) -> list[Row]:
+        return self._rows(_call(self._pgconn.exec_, sql.encode()))
+
+    @property
+    def in_transaction(self) -> bool:
+        return self._pgconn.transaction_status in (TransactionStatus.INTRANS, TransactionStatus.INERROR)
+
+    def begin(self) -> None:
+        self.execute("BEGIN")
+
+    def commit(self, estimated_bytes: int = 0) -> None:
+        # Committing a failed transaction rolls it back without reporting an error.
+        if _call(self._pgconn.exec_, b"COMMIT").command_status != b"COMMIT":
+            raise StoreError("PostgreSQL rolled back the transaction instead of committing it")
+
+    def schema_version(self) -> int:
+        if self._value("SELECT to_regclass(quote_ident(current_schema()) || '.anvilmq_schema')") is None:
+            return 0
+        return int(self._value("SELECT version FROM anvilmq_schema"))
+
+    def set_schema_version(self, version: int) -> None:
+        _call(self._pgconn.exec_params, b"UPDATE anvilmq_schema SET version = $1", [encoding.scalar(version)])
+
+    def _check_server(self) -> None:
+        version, charset = self._pgconn.server_version // 10_000, self._value("SHOW server_encoding")
+        if version < MIN_SERVER_VERSION or charset != "UTF8":
+            raise StartupError(
+                "database_unsupported",
+                f"found PostgreSQL {version} with {charset} encoding: use version {MIN_SERVER_VERSION} or later and a "
+                "database created with ENCODING 'UTF8'",
+            )
+
+    def _configure_durability(self) -> None:
+        if self._durability == "relaxed":
+            self.execute("SET synchronous_commit = off")
+            return
+        for setting in ("fsync", "synchronous_commit"):
+            if self._value(f"SHOW {setting}") == "off":
+                raise StartupError(
+                    "database_not_durable",
+                    f"PostgreSQL has {setting}=off, so a crash could lose acknowledged jobs: turn it on, or accept "
+                    "the risk with ANVILMQ_DURABILITY=relaxed",
+                )
+
+    def _lock_schema(self) -> None:
+        schema_oid = self._value("SELECT quote_ident(current_schema())::regnamespace::oid::integer")
+        if schema_oid is None:
+            raise StoreError("no schema in search_path exists")
+        self.begin()
+        self.execute(f"SET LOCAL lock_timeout = {round(self._lock_wait_s * 1000)}")
+        self.execute(f"SELECT pg_advisory_lock({_LOCK_CLASS}, {schema_oid})")
+        self.commit()
+
+    def _run(
+        self, name: str, shape: str, args: Row, columns: list[Sequence[Any]], expect: int | None = None
+    ) -> list[Row]:
+        statement = self._statements[name]
+        statement.check_call(shape, len(args), len(columns))
+        values = [*map(encoding.scalar, args), *map(encoding.array, statement.row.values(), columns)]
+        if name not in self._prepared:
+            _call(self._pgconn.prepare, name.encode(), dialect.render(statement).encode())
+            self._prepared[name] = [encoding.wire_format(kind) for kind in (statement.params | statement.row).values()]
+        result = _call(self._pgconn.exec_prepared, name.encode(), values, self._prepared[name], Format.BINARY)
+        if expect is not None and result.command_tuples != expect:
+            raise AssertionError(f"{name} changed {result.command_tuples} rows, expected {expect}")
+        return self._rows(result)
+
+    def _rows(self, result: PGresult) -> list[Row]:
+        if not result.ntuples:
+            return []
+        self._transformer.set_pgresult(result)
+        return self._transformer.load_rows(0, result.ntuples, tuple)
+
+    def _value(self, sql: str) -> Any:
+        ((value,),) = self.execute(sql)
+        return value
+
+
+def _call(function: Callable[..., PGresult], *args: object) -> PGresult:
+    """Call a libpq function and raise StoreError if it fails."""
+    try:
+        result = function(*args)
+    except psycopg.Error as error:
+        raise StorageIO("lost the connection to PostgreSQL") from error
+    if result.status not in (ExecStatus.COMMAND_OK, ExecStatus.TUPLES_OK):
+        raise session.translate(result)
+    return result

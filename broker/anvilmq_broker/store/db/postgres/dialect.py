@@ -1,0 +1,41 @@
+"""Renders the shared statements for PostgreSQL. Input rows are bound as one array per field."""
+
+from __future__ import annotations
+
+import functools
+import re
+from importlib import resources
+from typing import Final
+
+from anvilmq_broker.store.db import statements
+from anvilmq_broker.store.db.statements import Statement
+
+_TYPES: Final = {"int": "bigint", "small": "bigint", "text": "text", "blob": "bytea"}
+_REWRITES: Final = (
+    (statements.PACKED_ID, r"split_part(\1, ' ', 1)::bigint"),
+    (statements.PACKED_TEXT, r"substr(\1, strpos(\1, ' ') + 1)"),
+    # SQLite uses CROSS JOIN ... ON to fix the join order.
+    (re.compile(r"CROSS JOIN (\w+ AS \w+\s+ON)\b"), r"JOIN \1"),
+    (re.compile(r"\browid\b"), "ctid"),
+)
+_IN_ROWS: Final = re.compile(r"\bIN \(SELECT :(\w+) FROM rows\)")
+
+
+@functools.cache
+def load() -> dict[str, Statement]:
+    """Return the shared statements by name, with the PostgreSQL overrides applied."""
+    text = (resources.files("anvilmq_broker.store.db.postgres") / "overrides.sql").read_text("utf-8")
+    return statements.load() | {override.name: override for override in statements.parse(text, "overrides.sql")}
+
+
+def render(statement: Statement) -> str:
+    """Translate one statement. The arrays are numbered after the parameters."""
+    sql, params, row = statement.sql, statement.params, statement.row
+    for pattern, replacement in _REWRITES:
+        sql = pattern.sub(replacement, sql)
+    bound = {name: f"${number}::{_TYPES[kind]}" for number, (name, kind) in enumerate((params | row).items(), 1)}
+    fields = {name: f"row_{name}" for name in row}
+    sql = _IN_ROWS.sub(lambda match: f"= ANY({bound[match[1]]}[])", sql)
+    sql = statements.PARAM.sub(lambda match: fields.get(match[1]) or bound[match[1]], sql)
+    arrays = ", ".join(f"{bound[name]}[]" for name in row)
+    return statements.FROM_ROWS.sub(f"FROM unnest({arrays}) AS rows ({', '.join(fields.values())})", sql)

@@ -1,0 +1,26 @@
+-- name: insert_bodies
+-- PostgreSQL's substr does not accept bigint offsets.
+-- params: content_type text, data blob
+-- pairs: job_id int, packed int
+INSERT INTO job_bodies (job_id, content_type, data)
+SELECT :job_id, :content_type, substr(:data, (:packed >> 26)::integer, (:packed & 67108863)::integer) FROM rows;
+
+-- name: put_receipts
+-- PostgreSQL has no REPLACE statement.
+-- params: created_ms int
+-- rows: queue_id small, name text, key text, singleton small, job_id int, digest blob
+INSERT INTO receipts (queue_id, name, key, singleton, job_id, job_created_ms, digest, created_ms)
+SELECT :queue_id, :name, :key, :singleton, :job_id, :created_ms, :digest, :created_ms FROM rows
+ON CONFLICT (queue_id, name, key) DO UPDATE SET
+    singleton = excluded.singleton, job_id = excluded.job_id, job_created_ms = excluded.job_created_ms,
+    digest = excluded.digest, created_ms = excluded.created_ms, expires_at = NULL, content_hash = NULL;
+
+-- name: insert_scheduler
+-- Takes the ID from a transactional counter, as SQLite's AUTOINCREMENT does.
+-- params: uid text, name text, now_ms int
+WITH counter AS (
+    UPDATE anvilmq_schema SET last_scheduler_id = last_scheduler_id + 1 WHERE id = 1 RETURNING last_scheduler_id
+)
+INSERT INTO schedulers (id, uid, name, anchor_ms, created_ms, updated_ms)
+SELECT last_scheduler_id, :uid, :name, :now_ms, :now_ms, :now_ms FROM counter
+RETURNING id;

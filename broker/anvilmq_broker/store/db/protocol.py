@@ -1,0 +1,124 @@
+"""The interface between the store and a database."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from typing import Any, Literal
+
+from anvilmq_broker.domain.errors import Constraint, StartupError, StoreError
+from anvilmq_broker.store.protocol import Sizes
+
+Scalar = int | str | bytes | None
+Row = tuple[Any, ...]
+Pairs = Mapping[int, int] | Mapping[int, str] | Mapping[str, str]
+Durability = Literal["full", "relaxed"]
+
+
+class Database(ABC):
+    """A single connection that runs named statements. Database failures are raised as StoreError.
+
+    After a Constraint error, roll back to a savepoint or roll back the transaction before running anything else.
+    Where a method takes `expect`, it raises AssertionError unless the statement changes exactly that many rows.
+    """
+
+    driver: str
+    """Name of the Python driver. It is set once the database is open."""
+
+    @abstractmethod
+    def open(self) -> int:
+        """Connect, acquire exclusive ownership, apply migrations and return the schema version."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Discard any open transaction and release ownership. Safe to call twice, or after `open` has failed."""
+
+    def abandon(self) -> None:
+        """Stop using the database after a fatal error, without writing to it again."""
+        self.close()
+
+    def startup_error(self, error: StoreError) -> StartupError:
+        """Turn an error that occurred during startup into a message for the administrator."""
+        return StartupError("database_unusable", f"cannot open the database: {error}")
+
+    @abstractmethod
+    def run(self, name: str, *args: Scalar) -> list[Row]:
+        """Run a statement that takes no input rows."""
+
+    def scalar(self, name: str, *args: Scalar) -> Any:
+        """Run a statement and return its only value, or None if it returns no rows."""
+        return next((value for (value,) in self.run(name, *args)), None)
+
+    @abstractmethod
+    def run_rows(self, name: str, rows: Sequence[Row], *args: Scalar) -> list[Row]:
+        """Run a statement declared with `-- rows:` over one or more tuples."""
+
+    @abstractmethod
+    def run_each(self, name: str, values: Sequence[int | str], *args: Scalar, expect: int | None = None) -> list[Row]:
+        """Run a statement declared with `-- each:` over a list of values."""
+
+    @abstractmethod
+    def run_pairs(self, name: str, pairs: Pairs, *args: Scalar, expect: int | None = None) -> list[Row]:
+        """Run a statement declared with `-- pairs:` over the items of a mapping."""
+
+    @abstractmethod
+    def execute(self, sql: str) -> list[Row]:
+        """Run literal SQL. This is for migrations and transaction control, not for handlers."""
+
+    @property
+    @abstractmethod
+    def in_transaction(self) -> bool:
+        """Whether a transaction is open."""
+
+    @abstractmethod
+    def begin(self) -> None:
+        """Start a write transaction."""
+
+    def commit(self, estimated_bytes: int = 0) -> None:
+        """Commit the transaction. Its estimated size helps the adapter to schedule checkpoints."""
+        self.execute("COMMIT")
+
+    def rollback(self) -> None:
+        """Roll back the transaction, if it is still open."""
+        if self.in_transaction:
+            self.execute("ROLLBACK")
+
+    def savepoint(self, name: str) -> None:
+        self.execute(f"SAVEPOINT {name}")
+
+    def rollback_to(self, name: str) -> None:
+        self.execute(f"ROLLBACK TO {name}")
+
+    def release(self, name: str) -> None:
+        self.execute(f"RELEASE {name}")
+
+    @abstractmethod
+    def schema_version(self) -> int:
+        """Return the number of the last applied migration, or 0 for an empty database."""
+
+    @abstractmethod
+    def set_schema_version(self, version: int) -> None:
+        """Record a migration in the open transaction."""
+
+    def maintain(self, idle: bool) -> bool:
+        """Do a bounded amount of maintenance between transactions. Return True to be called again soon."""
+        return False
+
+    def has_capacity(self) -> bool:
+        """Return whether there is enough free space to accept new jobs."""
+        return True
+
+    def sizes(self) -> Sizes | None:
+        """Return disk usage, or None if the database has no local volume."""
+        return None
+
+
+def check_text(text: str) -> None:
+    """Raise Constraint if a database could not store the string unchanged."""
+    if "\0" in text:
+        raise Constraint("text", "strings must not contain U+0000")
+    if not text.isascii():
+        try:
+            text.encode()
+        except UnicodeEncodeError as error:
+            raise Constraint("text", "strings must not contain unpaired surrogates") from error

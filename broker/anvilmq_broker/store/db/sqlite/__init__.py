@@ -1,0 +1,1 @@
+"""The SQLite dialect, shared by the in-memory and file databases."""

@@ -1,0 +1,93 @@
+"""Renders the shared statements for SQLite.
+
+libsql has no prepared statements and parses the SQL on every call. Rows are therefore bound as one JSON document,
+which keeps the SQL the same size for any number of rows. Blobs are concatenated into one extra parameter.
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+from typing import Final
+
+import msgspec
+
+from anvilmq_broker.store.db import statements
+from anvilmq_broker.store.db.statements import Statement
+
+_PLAINER: Final = (
+    (re.compile(r"(?s)^((?:INSERT|REPLACE) .*?)SELECT (.*?)\s+FROM rows WHERE true"), r"\1VALUES (\2)"),
+    (re.compile(r"(?s)^(UPDATE .*?)\s+FROM rows(?=\s+WHERE)"), r"\1"),
+    (re.compile(r"\bIN \(SELECT (:[a-z_]+) FROM rows\)"), r"= \1"),
+)
+"""Forms of statements over rows, and what does the same for one row."""
+
+_NARROW: Final = "json_each(?)"
+
+_WIDE: Final = "(SELECT value FROM json_each(?) LIMIT -1)"
+"""The limit keeps it in one piece: else each field that is read from a row makes the whole row's text once more."""
+
+
+class Rendered(msgspec.Struct, frozen=True):
+    """A statement in SQLite syntax.
+
+    Attributes:
+        single: A variant for exactly one row, which is faster to parse. Empty if none can be derived.
+        blobs: Positions of the blob fields in a row.
+    """
+
+    source: Statement
+    text: str
+    single: str
+    blobs: tuple[int, ...]
+
+
+@functools.cache
+def load() -> dict[str, Rendered]:
+    """Return every shared statement by name."""
+    return {name: render(statement) for name, statement in statements.load().items()}
+
+
+def render(statement: Statement) -> Rendered:
+    """Translate one statement."""
+    sql = statements.PACKED_ID.sub(r"CAST(\1 AS INTEGER)", statement.sql)
+    sql = statements.PACKED_TEXT.sub(r"substr(\1, instr(\1, ' ') + 1)", sql)
+    params, row = statement.params, statement.row
+    single = _for_one_row(sql, params | row) if row else ""
+    blobs = tuple(index for index, kind in enumerate(row.values()) if kind == "blob")
+    return Rendered(statement, _ready(sql, params, row, statement.shape), single, blobs)
+
+
+def _ready(sql: str, params: dict[str, str], row: dict[str, str], shape: str) -> str:
+    """The text with its places: params first, then the array of rows, then the blobs."""
+    array, blobs = len(params) + 1, len(params) + 2
+    texts = _places(params)
+    field = 0
+    for name, kind in row.items():
+        if shape == "pairs" and not field:
+            texts[name] = "CAST(rows.key AS INTEGER)" if kind in ("int", "small") else "rows.key"
+        elif shape != "rows":
+            texts[name] = "rows.value"
+        elif kind == "blob":
+            texts[name] = f"substr(?{blobs}, rows.value ->> {field}, rows.value ->> {field + 1})"
+        else:
+            texts[name] = f"(rows.value ->> {field})"
+        field += 2 if kind == "blob" else 1
+    sql = statements.PARAM.sub(lambda match: texts[match[1]], sql)
+    source = (_WIDE if shape == "rows" else _NARROW).replace("?", f"?{array}")
+    return statements.FROM_ROWS.sub(f"FROM {source} AS rows", sql)
+
+
+def _for_one_row(sql: str, params: dict[str, str]) -> str:
+    for form, plainer in _PLAINER:
+        sql = form.sub(plainer, sql)
+    texts = _places(params)
+    return "" if statements.FROM_ROWS.search(sql) else statements.PARAM.sub(lambda match: texts[match[1]], sql)
+
+
+def _places(params: dict[str, str]) -> dict[str, str]:
+    """What stands for each parameter in the text."""
+    return {
+        name: f"CAST(?{place} AS INTEGER)" if kind == "int" else f"?{place}"
+        for place, (name, kind) in enumerate(params.items(), 1)
+    }

@@ -1,0 +1,40 @@
+"""The connection that uses the standard library's sqlite3 module."""
+
+from __future__ import annotations
+
+import sqlite3
+import sys
+from collections.abc import Sequence
+from typing import Final
+
+from anvilmq_broker.domain.errors import StartupError
+from anvilmq_broker.store.db.protocol import Row, Scalar
+from anvilmq_broker.store.db.sqlite.connection import Connection
+
+MIN_SQLITE_VERSION: Final = (3, 38)
+"""The first version with the ->> operator."""
+
+_NEEDS_NAMED_ARGUMENTS: Final = (3, 12) <= sys.version_info < (3, 12, 4)
+"""These versions mistake ?1 for a named placeholder, and warn when it is bound from a sequence."""
+
+
+class StdlibConnection(Connection):
+    """A sqlite3 connection in autocommit mode."""
+
+    driver = "sqlite3"
+    _driver_error = sqlite3.Error
+
+    def _connect(self, path: str) -> sqlite3.Connection:
+        if sqlite3.sqlite_version_info < MIN_SQLITE_VERSION:
+            raise StartupError(
+                "driver_unknown",
+                f"SQLite 3.38 or later is required, but this Python uses {sqlite3.sqlite_version}: use a Python build "
+                "with a newer SQLite, such as one from `uv python install`",
+            )
+        return sqlite3.connect(path, isolation_level=None, check_same_thread=False, cached_statements=512, uri=True)
+
+    def _fetch(self, sql: str, args: Sequence[Scalar]) -> list[Row]:
+        connection: sqlite3.Connection = self._inner
+        if _NEEDS_NAMED_ARGUMENTS and "?1" in sql:
+            return connection.execute(sql, {str(number): arg for number, arg in enumerate(args, 1)}).fetchall()
+        return connection.execute(sql, args).fetchall()

@@ -1,0 +1,159 @@
+"""Loads the named statements of `sql/*.sql`; there is no SQL anywhere else.
+
+A file is a row of blocks:
+
+    -- name: free_singleton_receipt
+    -- Purpose, in words.
+    -- params: queue_id small, key text
+    DELETE FROM receipts WHERE queue_id = :queue_id AND key = :key RETURNING key;
+
+Types: int (any integer; bound under a CAST, since the driver binds 2^31 and more as REAL), small (an integer below
+2^31, bound bare), text, blob. Arguments are given in the order of the params line.
+
+A statement over many rows declares a row's fields on `-- rows:` lines and reads them from the table `rows`. The rows
+travel as one JSON array (integers and texts), blobs beside it in one piece that the statement cuts up: the text of the
+statement is the same for any number of rows, which the driver, keeping no prepared statement, has to parse each time.
+Measured against multi-row VALUES: half the time for 64 rows.
+
+Taking an array out of an array costs as much as all else about a row. A row of one field is declared on an `-- each:` line
+and travels as it is; one of two on a `-- pairs:` line, as the name and the value of a member of one JSON object. Hot
+statements make do with these.
+
+For a single row, which is all that a broker writes at a time while little happens, a plainer text is derived where the
+statement has the form for it: its fields are bound one by one, and it takes a third less to parse.
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+from collections.abc import Iterator
+from importlib import resources
+from typing import Final
+
+import msgspec
+
+from anvilmq_broker.store import schema
+
+_FIELDS: Final = {"each": 1, "pairs": 2}
+_SHAPES: Final = ("rows", *_FIELDS)
+_DECLARATIONS: Final = ("params:", *(f"{shape}:" for shape in _SHAPES))
+_TYPES: Final = frozenset({"int", "small", "text", "blob"})
+PARAM: Final = re.compile(r"(?<![:\w]):([a-z_]+)")
+FROM_ROWS: Final = re.compile(r"\bFROM rows\b")
+PACKED_ID: Final = re.compile(r"packed_id\((:\w+)\)")
+PACKED_TEXT: Final = re.compile(r"packed_text\((:\w+)\)")
+_UPPERCASE_WORD: Final = re.compile(r"\b[A-Z_]+\b")
+_DEFINITION: Final = re.compile(r"(?m)^-- define: (\w+)\n(?:--.*\n)*((?:.+\n)+)")
+_DIRECTORY: Final = resources.files("anvilmq_broker.store") / "sql"
+_COLUMNS_FILE: Final = "columns.sql"
+
+
+class SqlFileError(Exception):
+    """A statement file breaks the rules above."""
+
+
+class Statement(msgspec.Struct, frozen=True):
+    """A parsed statement, independent of the dialect.
+
+    Attributes:
+        params: Type of each parameter, in argument order.
+        row: Type of each field of an input row.
+        shape: "rows", "each" or "pairs", or empty if the statement takes no rows.
+    """
+
+    name: str
+    sql: str
+    params: dict[str, str]
+    row: dict[str, str]
+    shape: str
+
+    def check_call(self, shape: str, args: int, fields: int) -> None:
+        """Raise TypeError unless a call matches the declaration. libsql would silently bind NULL instead."""
+        if shape != self.shape or args != len(self.params) or fields != len(self.row):
+            rows = f" and {self.shape} of {len(self.row)} fields" if self.shape else ""
+            raise TypeError(f"{self.name} takes {len(self.params)} arguments{rows}")
+
+
+@functools.cache
+def load() -> dict[str, Statement]:
+    """Every statement by name. Raises SqlFileError."""
+    found: dict[str, Statement] = {}
+    for file in sorted(_DIRECTORY.iterdir(), key=lambda entry: entry.name):
+        if not file.name.endswith(".sql") or file.name == _COLUMNS_FILE:
+            continue
+        for statement in parse(file.read_text("utf-8"), file.name):
+            if statement.name in found:
+                raise SqlFileError(f"{file.name}: {statement.name} is defined twice")
+            found[statement.name] = statement
+    return found
+
+
+def parse(text: str, where: str) -> Iterator[Statement]:
+    """The statements of one file's text. Raises SqlFileError naming the file and the statement."""
+    blocks = re.split(r"(?m)^-- name: ", text)
+    if blocks[0].strip():
+        raise SqlFileError(f"{where}: text before the first '-- name:' line")
+    for block in blocks[1:]:
+        head, _, rest = block.partition("\n")
+        yield _statement(head.strip(), rest, where)
+
+
+def _statement(name: str, block: str, where: str) -> Statement:
+    comments = [line[2:].strip() for line in block.splitlines() if line.startswith("--")]
+    sql = "\n".join(line for line in block.splitlines() if not line.startswith("--")).strip()
+    _check_shape(name, sql, comments, where)
+    params = _declared(name, comments, "params:", where)
+    shape = next((shape for shape in _SHAPES if any(comment.startswith(f"{shape}:") for comment in comments)), "")
+    row = _declared(name, comments, f"{shape}:", where) if shape else {}
+    used = frozenset(PARAM.findall(sql))
+    if unused := (params.keys() | row.keys()) - used:
+        raise SqlFileError(f"{where}: {name} declares {sorted(unused)} and does not use it")
+    if unknown := used - params.keys() - row.keys():
+        raise SqlFileError(f"{where}: {name} uses {sorted(unknown)} and does not declare it")
+    if doubled := params.keys() & row.keys():
+        raise SqlFileError(f"{where}: {name} declares {sorted(doubled)} twice")
+    if bool(row) != (len(FROM_ROWS.findall(sql)) == 1):
+        raise SqlFileError(f"{where}: {name} must read FROM rows once, exactly when it declares rows")
+    if shape in _FIELDS and len(row) != _FIELDS[shape]:
+        raise SqlFileError(f"{where}: {name} declares {len(row)} fields as {shape}, which takes {_FIELDS[shape]}")
+    if "blob" in row.values() and shape != "rows":
+        raise SqlFileError(f"{where}: {name} declares a blob as {shape}; only rows carry blobs")
+    return Statement(name, _expand(sql, _definitions()), params, row, shape)
+
+
+@functools.cache
+def _definitions() -> dict[str, str]:
+    constants = {name: str(int(value)) for name, value in schema.SQL_CONSTANTS.items()}
+    columns = _DEFINITION.findall((_DIRECTORY / _COLUMNS_FILE).read_text("utf-8"))
+    return constants | {name: _expand(text.strip(), constants) for name, text in columns}
+
+
+def _expand(sql: str, definitions: dict[str, str]) -> str:
+    return _UPPERCASE_WORD.sub(lambda match: definitions.get(match[0], match[0]), sql)
+
+
+def _check_shape(name: str, sql: str, comments: list[str], where: str) -> None:
+    if not re.fullmatch(r"[a-z][a-z0-9_]*", name):
+        raise SqlFileError(f"{where}: {name!r} is not a statement's name")
+    if not sql.endswith(";") or ";" in sql[:-1]:
+        raise SqlFileError(f"{where}: {name} must be one statement that ends with ';'")
+    if re.search(r"(?i)(select|returning|,)\s+\*|\.\*", sql):
+        raise SqlFileError(f"{where}: {name} selects *: name the columns")
+    if "?" in sql:
+        raise SqlFileError(f"{where}: {name} has a parameter without a name")
+    if all(comment.startswith(_DECLARATIONS) for comment in comments):
+        raise SqlFileError(f"{where}: {name} does not say its purpose")
+
+
+def _declared(name: str, comments: list[str], label: str, where: str) -> dict[str, str]:
+    line = ", ".join(comment.removeprefix(label) for comment in comments if comment.startswith(label))
+    types: dict[str, str] = {}
+    for item in filter(None, (part.strip() for part in line.split(","))):
+        param, _, kind = item.partition(" ")
+        if kind not in _TYPES or param in types:
+            raise SqlFileError(
+                f"{where}: {name} declares {item!r}; write 'name type' once, type one of {sorted(_TYPES)}"
+            )
+        types[param] = kind
+    return types

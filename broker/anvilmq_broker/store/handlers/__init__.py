@@ -1,0 +1,1 @@
+"""Command handlers. Each loads rows, applies the domain rules and writes the result."""

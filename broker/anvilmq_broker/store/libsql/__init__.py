@@ -1,1 +1,0 @@
-"""The default store: one libSQL file, one connection, one thread."""

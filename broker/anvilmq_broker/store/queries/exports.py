@@ -1,0 +1,68 @@
+"""Everything stored, laid out as domain/view.py says: the same for every store, for comparison."""
+
+from __future__ import annotations
+
+import msgspec
+
+from anvilmq_broker.domain import commands, events, export_rows
+from anvilmq_broker.domain.flows import flow
+from anvilmq_broker.store.cache import Cache
+from anvilmq_broker.store.db.protocol import Database
+from anvilmq_broker.store.queries import records
+from anvilmq_broker.store.rows import job_rows, scheduler_rows, template_rows
+
+_ALL_LINES = 1_000_000
+_unpack_answer = msgspec.msgpack.Decoder(commands.AddedJobs).decode
+_unpack_runs = msgspec.msgpack.Decoder(list[events.Run]).decode
+Rows = list[tuple[object, ...]]
+
+
+def export(cache: Cache, db: Database) -> dict[str, Rows]:
+    """Tables of the export. counters: next job number, next number for the front, next event."""
+    jobs: Rows = []
+    attempts: Rows = []
+    logs: Rows = []
+    for number, created in db.run("export_jobs"):
+        found = records.find_job(cache, db, commands.JobRef(number, created))
+        assert found is not None
+        jobs.append(export_rows.job_row(found, records.body_of(db, found)))
+        for row in db.run("export_attempts", number):
+            attempts.append((number, *msgspec.structs.astuple(job_rows.to_attempt(row)), *row[10:]))
+        for place, at_ms, level, attempt, text in db.run("list_log_lines", number, 0, _ALL_LINES):
+            logs.append(export_rows.log_row(number, place, commands.LogLine(at_ms, level, text, attempt)))
+    return {
+        "jobs": jobs,
+        "attempts": attempts,
+        "job_logs": logs,
+        "receipts": sorted(_receipt(cache, *row) for row in db.run("export_receipts")),
+        "producers": [
+            (producer_id, seq, _unpack_answer(answer), used_at)
+            for producer_id, seq, answer, used_at in db.run("export_producers")
+        ],
+        "events": [
+            row
+            for first, at_ms, body in db.run("export_events")
+            for row in export_rows.event_rows(first, at_ms, _unpack_runs(body))
+        ],
+        "edges": [
+            export_rows.edge_row(parent, child, flow.Edge(key, policy, bool(held)))
+            for parent, child, key, policy, held in db.run("export_edges")
+        ],
+        "flows": db.run("export_flows"),
+        "templates": [export_rows.template_row(template_rows.to_template(row)) for row in db.run("export_templates")],
+        "engine": [(cache.now_ms, cache.next_number, cache.next_front, cache.next_event)],
+        "schedulers": [
+            export_rows.scheduler_row(stored.number, stored.it)
+            for stored in sorted(map(scheduler_rows.to_stored, db.run("schedulers_after", "", _ALL_LINES)), key=_number)
+        ],
+        "ticks": db.run("export_ticks"),
+        "triggers": db.run("export_triggers"),
+    }
+
+
+def _number(stored: scheduler_rows.Stored) -> int:
+    return stored.number
+
+
+def _receipt(cache: Cache, queue_id: int, name: str, key: str, *rest: object) -> tuple[object, ...]:
+    return msgspec.structs.astuple(job_rows.to_receipt(rest, cache.queue_names[queue_id], name, key))

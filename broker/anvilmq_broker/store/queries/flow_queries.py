@@ -1,0 +1,132 @@
+"""Queries about flows in the libSQL store: bounded trees and keyset pages."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from anvilmq_broker.domain import commands, filters, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows import flow
+from anvilmq_broker.domain.jobs import job, view
+from anvilmq_broker.domain.state import State
+from anvilmq_broker.store import schema
+from anvilmq_broker.store.cache import Cache
+from anvilmq_broker.store.db.protocol import Database, Row
+from anvilmq_broker.store.queries import records
+from anvilmq_broker.store.rows import job_rows
+
+_PAGE: Final = 100
+_ROWS: Final = 500
+
+
+def answer(cache: Cache, db: Database, query: commands.FlowQuery, now_ms: int) -> commands.Answer:
+    """Answer one query."""
+    match query:
+        case commands.GetFlow():
+            return _get(cache, db, query, now_ms)
+        case commands.GetFlows():
+            found = [it for ref in query.flows if (it := _summary(cache, db, ref, now_ms)) is not None]
+            return commands.FlowsFound(found)
+        case commands.GetChildren():
+            return _children(cache, db, query)
+        case commands.ListFlows():
+            return _list(cache, db, query, now_ms)
+
+
+def held_child(cache: Cache, db: Database, it: job.Job) -> job.Job | None:
+    """The first of the children that the job waits for; of those that have ended and block it, if there are any."""
+    found = db.run("held_ended_child", it.number) or db.run("held_child", it.number)
+    return records.find_job(cache, db, commands.JobRef(*found[0])) if found else None
+
+
+def _get(cache: Cache, db: Database, query: commands.GetFlow, now_ms: int) -> commands.FlowFound | Rejection:
+    found = records.find_job(cache, db, query.ref)
+    if found is None:
+        return rejections.job_not_found(query.ref)
+    if found.flow is None:
+        return rejections.flow_not_found(query.ref)
+    root = records.find_job(cache, db, found.flow) if query.from_root else None
+    tree = flow.Tree(query, partial(_record, cache, db), partial(_numbers, db))
+    return commands.FlowFound(tree.build((root or found).number), _counts(db, found.flow, now_ms)[0])
+
+
+def _record(cache: Cache, db: Database, number: int) -> commands.JobRecord:
+    row = db.run_each("get_jobs", [number])[0]
+    found = job_rows.to_job(row, cache.queue_names.__getitem__)
+    return view.record(found, view.Body(labels=records.labels_of(db, found)), records.node_of(db, found))
+
+
+def _numbers(db: Database, number: int) -> list[int]:
+    return [row[0] for row in db.run("children_of", number)]
+
+
+def _counts(db: Database, ref: commands.JobRef, now_ms: int) -> tuple[dict[int, int], int]:
+    """Nodes by reported state; the first start of any of them, 0 = none."""
+    found = [row[1:] for row in db.run("flow_states", ref.number) if row[0] == ref.created_ms]
+    counts = Counter(int(view.effective_state(State(state), run_at, now_ms)) for state, run_at, _ in found)
+    return dict(counts), min((row[2] for row in found if row[2]), default=0)
+
+
+def _summary(cache: Cache, db: Database, ref: commands.JobRef, now_ms: int) -> commands.FlowSummary | None:
+    root = records.find_job(cache, db, ref)
+    if root is None or root.flow != ref:
+        return None
+    counts, started = _counts(db, ref, now_ms)
+    return commands.FlowSummary(_record(cache, db, ref.number), started, counts)
+
+
+def _children(cache: Cache, db: Database, query: commands.GetChildren) -> commands.ChildPage | Rejection:
+    found = records.find_job(cache, db, query.ref)
+    if found is None:
+        return rejections.job_not_found(query.ref)
+    return flow.fill_page(_each_child(cache, db, query), query.limit)
+
+
+def _each_child(cache: Cache, db: Database, query: commands.GetChildren) -> Iterator[commands.Child]:
+    after = query.after
+    while found := db.run("children_page", query.ref.number, after, _PAGE):
+        for key, number, created_ms in found:
+            it = records.find_job(cache, db, commands.JobRef(number, created_ms))
+            assert it is not None
+            attempts = records.attempts_of(db, it) if it.state in (State.FAILED, State.CANCELLED) else []
+            yield view.child(key, it, records.body_of(db, it), attempts)
+        if len(found) < _PAGE:
+            return
+        after = found[-1][1]
+
+
+class _Root(msgspec.Struct):
+    """As much of a root as filters look at."""
+
+    queue: str
+    state: State
+    run_at_ms: int
+
+
+def _list(cache: Cache, db: Database, query: commands.ListFlows, now_ms: int) -> commands.JobPage:
+    page: list[commands.JobRecord] = []
+    last = query.after
+    for looked, (number, queue_id, state, run_at, template) in enumerate(_roots(db, query)):
+        if looked == filters.MAX_SCANNED_ROWS:
+            return commands.JobPage(page, last)
+        root = _Root(cache.queue_names[queue_id], State(state), run_at)
+        if filters.flow_matches(query, root, template, now_ms):
+            if len(page) == query.limit:
+                return commands.JobPage(page, page[-1].number)
+            page.append(_record(cache, db, number))
+        last = number
+    return commands.JobPage(page, None)
+
+
+def _roots(db: Database, query: commands.ListFlows) -> Iterator[Row]:
+    before = schema.MAX_JOB_NUMBER if query.after is None else query.after
+    while found := db.run("newest_flows", before, _ROWS):
+        yield from found
+        if len(found) < _ROWS:
+            return
+        before = found[-1][0]

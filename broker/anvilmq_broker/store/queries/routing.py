@@ -1,0 +1,44 @@
+"""Routes each query to the function that executes it."""
+
+from __future__ import annotations
+
+from anvilmq_broker.domain import commands
+from anvilmq_broker.store.cache import Cache
+from anvilmq_broker.store.db.protocol import Database
+from anvilmq_broker.store.queries import (
+    flow_queries,
+    job_listing,
+    job_queries,
+    receipt_queries,
+    scheduler_queries,
+    template_queries,
+)
+
+
+def answer(cache: Cache, db: Database, query: commands.Query, now_ms: int) -> commands.Answer:
+    """Answer one query. Raises TypeError for those that only the engine can answer."""
+    match query:
+        case commands.GetJob():
+            return job_queries.get_job(cache, db, query, now_ms)
+        case commands.ListJobs():
+            return job_listing.list_jobs(cache, db, query, now_ms)
+        case commands.ListJobLogs():
+            return job_queries.list_logs(cache, db, query)
+        case commands.GetReceipt():
+            return receipt_queries.get_receipt(cache, db, query, now_ms)
+        case commands.ListReceipts():
+            return receipt_queries.list_receipts(cache, db, query, now_ms)
+        case commands.GetScheduler():
+            return scheduler_queries.get_scheduler(db, query, now_ms)
+        case commands.ListSchedulers():
+            return scheduler_queries.list_schedulers(db, query, now_ms)
+        case commands.ListDefinitions():
+            return scheduler_queries.list_definitions(db, query)
+        case commands.GetTemplate():
+            return template_queries.get_template(db, query)
+        case commands.ListTemplates():
+            return template_queries.list_templates(db, query)
+        case commands.GetFlow() | commands.GetFlows() | commands.GetChildren() | commands.ListFlows():
+            return flow_queries.answer(cache, db, query, now_ms)
+        case _:
+            raise TypeError(f"{type(query).__name__} is not the store's to answer")

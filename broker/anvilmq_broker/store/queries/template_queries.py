@@ -1,0 +1,48 @@
+"""Queries about flow templates."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from anvilmq_broker.domain import commands, filters, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows import template
+from anvilmq_broker.store import schema
+from anvilmq_broker.store.db.protocol import Database, Row
+from anvilmq_broker.store.rows import template_rows
+
+_ROWS: Final = 100
+
+
+def get_template(db: Database, query: commands.GetTemplate) -> commands.TemplateFound | Rejection:
+    """Answer GetTemplate."""
+    found = template_rows.find(db, query.name)
+    return commands.TemplateFound(template.record(found)) if found else rejections.template_not_found(query.name)
+
+
+def list_templates(db: Database, query: commands.ListTemplates) -> commands.TemplatePage:
+    """Answer ListTemplates."""
+    page: list[commands.TemplateRecord] = []
+    size, last = 0, query.after
+    for looked, row in enumerate(_templates(db, query)):
+        it = template_rows.to_template(row)
+        matched = filters.template_matches(query, [node.job.queue for node in it.spec.nodes])
+        record = template.record(it, nodes=False)
+        size += template.listed_size(record) if matched else 0
+        full = matched and bool(page) and (len(page) == query.limit or size > template.PAGE_BYTES)
+        if full or looked == filters.MAX_SCANNED_ROWS:
+            return commands.TemplatePage(page, last)
+        last = it.name
+        if matched:
+            page.append(record)
+    return commands.TemplatePage(page)
+
+
+def _templates(db: Database, query: commands.ListTemplates) -> Iterator[Row]:
+    after, below = query.after, query.name_prefix + schema.MAX_TEXT
+    while found := db.run("list_templates", after, query.name_prefix, below, _ROWS):
+        yield from found
+        if len(found) < _ROWS:
+            return
+        after = found[-1][0]

@@ -1,0 +1,74 @@
+"""Takes over a database at startup and rebuilds the in-memory state from its rows."""
+
+from __future__ import annotations
+
+from anvilmq_broker.domain.errors import StartupError
+from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.domain.state import TERMINAL
+from anvilmq_broker.store import invariants, protocol, retention_timers, schema
+from anvilmq_broker.store.cache import Cache, Queue
+from anvilmq_broker.store.db.protocol import Database, Row
+from anvilmq_broker.store.ready_queue import NEVER, find_next_ready_at
+from anvilmq_broker.store.rows import job_rows
+from anvilmq_broker.store.schema import slot_of
+
+
+def recover(db: Database) -> tuple[Cache, protocol.Opening]:
+    """Fence any previous broker, and return the store's cache and the engine's initial state."""
+    db.begin()
+    (engine_row,) = db.run("take_epoch")
+    db.commit()
+    if violations := invariants.violations(db, structural_only=True):
+        raise StartupError(
+            "invariant_broken",
+            f"the database is inconsistent ({'; '.join(violations)}): restore a backup and report this as a bug",
+        )
+    cache = _load_cache(db, engine_row)
+    return cache, protocol.Opening(
+        now_ms=cache.now_ms,
+        leases=[_restore_attempt(cache, row) for row in db.run("active_jobs")],
+        parked=[protocol.Parked(*row) for row in db.run("parked_jobs")],
+        expires=[protocol.Expires(*row) for row in db.run("expiring_jobs")],
+        queues={name: _ready_at(queue, cache.now_ms) for name, queue in cache.queues.items()},
+        counts=cache.job_counts(),
+        ticks=[
+            protocol.Ticks(uid, due_ms, protocol.standing(due_ms, bool(suspended), problem or ""))
+            for uid, due_ms, suspended, problem in db.run("all_due")
+        ],
+    )
+
+
+def _load_cache(db: Database, engine_row: Row) -> Cache:
+    cache = Cache(*engine_row)
+    # The counters are saved when a batch begins, so they do not include the numbers that the last batch used.
+    cache.next_number = max(cache.next_number, db.scalar("highest_job_id") + 1)
+    cache.next_event = max(cache.next_event, db.scalar("highest_event") or 1)
+    for queue_id, name, max_completed, max_failed, packed_defaults in db.run("all_queues"):
+        defaults = job_rows.unpack_policy_patch(packed_defaults) if packed_defaults else None
+        rules = retention.QueueRules(max_completed=max_completed, max_failed=max_failed)
+        cache.add_queue(Queue(queue_id, name, defaults, find_next_ready_at(db, queue_id), rules))
+    cache.counts = dict(db.run("all_counts"))
+    pinned_slots = {schema.pinned_slot(state) for state in TERMINAL}
+    cache.pinned = sum(jobs for key, jobs in cache.counts.items() if slot_of(key) in pinned_slots)
+    retention_timers.restore(cache, db)
+    return cache
+
+
+def _restore_attempt(cache: Cache, row: Row) -> protocol.HeldLease:
+    (
+        number, created_ms, token, queue_id, worker_id, claim_id, lease_ms, timeout_at, started_at, cancel_requested,
+        name, attempt, flags, pending, key,
+    ) = row  # fmt: skip
+    queue, worker_id, started_at = cache.queues[cache.queue_names[queue_id]], worker_id or "", started_at or 0
+    if not cancel_requested and flags < schema.OWN_RETENTION and not pending:
+        cache.running[token] = (number, created_ms, queue, name, attempt, worker_id, started_at, flags, key or "")
+    return protocol.HeldLease(
+        number, created_ms, token, queue.name, worker_id, claim_id or "", lease_ms, timeout_at or 0, started_at,
+        bool(cancel_requested),
+    )  # fmt: skip
+
+
+def _ready_at(queue: Queue, now_ms: int) -> int | None:
+    if queue.next_ready_at == NEVER:
+        return None
+    return 0 if queue.next_ready_at <= now_ms else queue.next_ready_at

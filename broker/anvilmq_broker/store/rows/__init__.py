@@ -1,0 +1,1 @@
+"""Conversion between database rows and domain values."""

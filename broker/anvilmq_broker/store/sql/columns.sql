@@ -1,0 +1,25 @@
+-- define: JOB_COLUMNS
+-- The columns that job_rows.to_job reads.
+j.id, j.created_ms, j.queue_id, j.name, j.state, j.priority, j.run_at, j.ready_at, j.ready_seq, j.expires_at, j.attempt,
+    j.starts, j.stalled, j.token, j.worker_id, j.claim_id, j.started_at, j.timeout_at, j.finished_at, j.finish_reason,
+    j.finish_message, j.cancel_requested, j.last_token, j.last_outcome, j.last_answer, j.max_attempts, j.lease_ms,
+    j.attempt_timeout_ms, j.max_stalled, j.max_starts, j.retain_completed_ms, j.retain_failed_ms, j.receipt_ttl_ms,
+    j.traits, j.revision, b.backoff, b.idempotency_key, j.scheduler_id, j.scheduler, j.tick_ms, j.caused_by,
+    j.caused_by_created_ms, j.flow_id, j.flow_created_ms, j.level, j.pending, j.gate, j.past_starts
+
+-- define: LISTING_COLUMNS
+-- The columns that job list filters need.
+j.id, j.created_ms, j.queue_id, j.name, j.state, j.run_at, j.finished_at, j.finish_reason, b.idempotency_key, b.labels,
+    j.scheduler, j.flow_id, j.flow_created_ms
+
+-- define: SCHEDULER_COLUMNS
+-- The columns that scheduler_rows.to_stored reads.
+s.id, s.uid, s.name, s.suspended, s.anchor_ms, s.next_tick, s.last_tick, s.last_job_id, s.last_job_created_ms, s.run_count,
+    s.skipped_count, s.missed_count, s.problem_reason, s.problem_message, s.created_ms, s.updated_ms, c.content_hash, c.owner,
+    c.spec, s.last_is_flow
+
+-- define: PRUNING_COLUMNS
+-- A finished job, and whether a parent that has not completed still needs it.
+id, flow_id IS NOT NULL AND EXISTS (
+    SELECT 1 FROM edges AS e CROSS JOIN jobs AS p ON p.id = e.parent_id WHERE e.child_id = jobs.id AND p.state <> COMPLETED
+), queue_id, state, prune_at

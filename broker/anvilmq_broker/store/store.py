@@ -1,0 +1,97 @@
+"""The store's lifecycle and entry points."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.errors import StoreError
+from anvilmq_broker.domain.queues.limits import Limits
+from anvilmq_broker.store import invariants, protocol, ready_queue, recovery, retention_timers
+from anvilmq_broker.store.batch import SqlBatch
+from anvilmq_broker.store.cache import Cache
+from anvilmq_broker.store.db.protocol import Database
+from anvilmq_broker.store.queries import exports, routing
+
+
+class SqlStore:
+    """Implements `protocol.Store` on any `Database`. Call `start` before using it."""
+
+    cache: Cache
+
+    def __init__(self, database: Database, *, rng: protocol.RandomSource, limits: Limits | None = None) -> None:
+        self.database = database
+        self.rng = rng
+        self.limits = limits or Limits()
+        self.schema_version = 0
+        self._is_open = False
+
+    def start(self) -> protocol.Opening:
+        try:
+            self.schema_version = self.database.open()
+            self.cache, opening = recovery.recover(self.database)
+        except BaseException as error:
+            self.stop()
+            if isinstance(error, StoreError):
+                raise self.database.startup_error(error) from error
+            raise
+        self._is_open = True
+        return opening
+
+    def stop(self) -> None:
+        self._is_open = False
+        self.database.close()
+
+    def abandon(self) -> None:
+        self._is_open = False
+        self.database.abandon()
+
+    def begin(self, now_ms: int) -> SqlBatch:
+        db = self._require_open()
+        if db.in_transaction:
+            raise RuntimeError("the store runs one batch at a time")
+        batch = SqlBatch(db, self.cache, now_ms, self.rng, self.limits)
+        try:
+            batch.begin()
+        except StoreError:
+            with suppress(StoreError):
+                db.rollback()
+            raise
+        return batch
+
+    def query(self, query: commands.Query, now_ms: int) -> commands.Answer:
+        db = self._require_open()
+        if db.in_transaction:
+            raise RuntimeError("cannot run a query while a batch is open")
+        return routing.answer(self.cache, db, query, now_ms)
+
+    def counts(self) -> dict[tuple[str, int], int]:
+        return self.cache.job_counts()
+
+    def waiting_since_ms(self, now_ms: int) -> dict[str, int]:
+        return ready_queue.waiting_since_ms(self._require_open(), self.cache.queues, now_ms)
+
+    def prune_at_ms(self) -> int | None:
+        return retention_timers.next_due(self.cache, self._require_open())
+
+    def accepts_adds(self) -> bool:
+        return self._require_open().has_capacity()
+
+    def sizes(self) -> protocol.Sizes | None:
+        return self.database.sizes()
+
+    def housekeep(self, idle: bool) -> bool:
+        return self._require_open().maintain(idle)
+
+    def export(self) -> dict[str, list[tuple[object, ...]]]:
+        return exports.export(self.cache, self._require_open())
+
+    def violations(self) -> list[str]:
+        """Return every violated invariant. This scans whole tables."""
+        db = self._require_open()
+        return invariants.violations(db, structural_only=False) + invariants.wrong_hints(db, self.cache.queues.values())
+
+    def _require_open(self) -> Database:
+        if not self._is_open:
+            raise StoreError("the store is not open")
+        return self.database
