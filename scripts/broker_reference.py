@@ -1,4 +1,4 @@
-"""Generate docs/reference/settings.md and metrics.md from the source code.
+"""Generate the settings and metrics tables in docs/reference from the source code.
 
 With --check, write nothing and exit with status 1 if a page is out of date.
 """
@@ -7,13 +7,14 @@ import argparse
 import ast
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from anvilmq._worker.metrics import Metrics
 from anvilmq_broker.app import resources, settings
 from anvilmq_common.settings import Setting
+from anvilmq_operator import settings as operator_settings
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 DIRECTORY: Final = ROOT / "docs" / "reference"
@@ -71,9 +72,18 @@ class Metric(NamedTuple):
 
 def settings_page() -> str:
     others = ", ".join(f"`{name}`" for name in sorted(settings.CLIENT_VARIABLES))
-    rows = [f"| `{_flag(row)}` | `{row.variable}` | {_default(row)} | {row.help} |" for row in settings.TABLE]
-    head = SETTINGS_HEAD.replace("{others}", others)
-    return "\n".join([head, "| Flag | Variable | Default | Description |", "|---|---|---|---|", *rows, SETTINGS_FOOT])
+    return f"{SETTINGS_HEAD.format(others=others)}\n{_settings_table(settings.TABLE)}{SETTINGS_FOOT}"
+
+
+def operator_page() -> str:
+    """Return the operator's reference page with its settings table regenerated."""
+    page = (DIRECTORY / "operator.md").read_text(encoding="utf-8")
+    return re.sub(r"(?im)^\| flag .*\n(\|.*\n)+", lambda _: _settings_table(operator_settings.TABLE), page)
+
+
+def _settings_table(table: Iterable[Setting]) -> str:
+    rows = [f"| `{_flag(row)}` | `{row.variable}` | {_default(row)} | {row.help} |\n" for row in table]
+    return "| Flag | Variable | Default | Description |\n|---|---|---|---|\n" + "".join(rows)
 
 
 def _flag(setting: Setting) -> str:
@@ -132,7 +142,11 @@ def _table(metrics: list[Metric]) -> str:
 
 def pages() -> dict[Path, str]:
     """Return the expected contents of each generated file."""
-    return {DIRECTORY / "settings.md": settings_page(), DIRECTORY / "metrics.md": metrics_page()}
+    return {
+        DIRECTORY / "settings.md": settings_page(),
+        DIRECTORY / "metrics.md": metrics_page(),
+        DIRECTORY / "operator.md": operator_page(),
+    }
 
 
 def main() -> int:

@@ -50,11 +50,3 @@ class KubeError(OperatorError):
     def is_namespace_terminating(self) -> bool:
         """Whether the request was denied because the namespace is terminating."""
         return "NamespaceTerminating" in self.causes
-
-
-class SettingsInvalid(OperatorError):
-    """One or more settings are invalid."""
-
-    def __init__(self, faults: Sequence[str]) -> None:
-        super().__init__("; ".join(faults))
-        self.faults = list(faults)

@@ -1,21 +1,19 @@
-"""The settings of the operator: one table, one frozen value, the only reader of its environment.
-
-Each setting is a flag and the variable named beside it; the flag wins. An empty variable counts as not set.
-"""
+"""The operator's settings. No other operator module reads the environment."""
 
 from __future__ import annotations
 
 import argparse
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 import yaml
 
+from anvilmq_common.settings import LOG_LEVEL, Setting, SettingsInvalid, ValueType, build_parser, one_of, resolve
 from anvilmq_operator import model
-from anvilmq_operator.errors import SettingsInvalid
 from anvilmq_operator.plan import drift
 
 PREFIX: Final = "ANVILMQ_OPERATOR_"
@@ -23,7 +21,7 @@ SERVICE_ACCOUNT: Final = "/var/run/secrets/kubernetes.io/serviceaccount"
 
 
 class Access(msgspec.Struct, frozen=True):
-    """The way to the API server. The token is read from its file again and again, since it is renewed there."""
+    """How to connect to the Kubernetes API server. The token file is reread because the kubelet rotates it."""
 
     server: str
     token_file: Path
@@ -31,11 +29,7 @@ class Access(msgspec.Struct, frozen=True):
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """All settings in effect.
-
-    manager: `<release namespace>/<release name>`, by which our definitions are told from those of others.
-    watch_namespaces: empty = all of the cluster. broker_address: with `{namespace}` in it.
-    """
+    """The parsed values of the settings in TABLE, plus the API server address and pod name set by Kubernetes."""
 
     manager: str
     watch_namespaces: tuple[str, ...]
@@ -54,19 +48,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_clusterwide(self) -> bool:
-        """Whether every namespace is ours."""
+        """Whether the operator watches all namespaces."""
         return not self.watch_namespaces
-
-
-class Setting(msgspec.Struct, frozen=True):
-    """One row of the table. help: one sentence. shown: how its value is written, in the usage."""
-
-    flag: str
-    variable: str
-    default: str
-    help: str
-    parse: Callable[[str], Any]
-    shown: str
 
 
 def _parse_manager(text: str) -> str:
@@ -80,22 +63,22 @@ def _parse_namespaces(text: str) -> tuple[str, ...]:
     return tuple(part.strip() for part in text.split(",") if part.strip())
 
 
-def _parse_text(text: str) -> str:
+def _parse_image(text: str) -> str:
     if not text:
-        raise ValueError("given")
+        raise ValueError("a container image, such as example.com/anvilmq:1.0")
     return text
 
 
 def _parse_address(text: str) -> tuple[str, int]:
     host, colon, port = text.rpartition(":")
     if not colon or not port.isdecimal() or int(port) > 65_535:
-        raise ValueError("HOST:PORT or :PORT, such as :8080; port 0 takes any free one")
+        raise ValueError("HOST:PORT or :PORT, such as :8080 (port 0 picks a free port)")
     return host.strip("[]"), int(port)
 
 
 def _parse_template(text: str) -> str:
     if ":" not in text.replace("{namespace}", ""):
-        raise ValueError("HOST:PORT, in which {namespace} stands for the Broker's namespace")
+        raise ValueError("HOST:PORT, where {namespace} is replaced by the Broker's namespace")
     return text
 
 
@@ -109,17 +92,8 @@ def _parse_seconds(text: str) -> float:
     return seconds
 
 
-def _one_of(*words: str) -> Callable[[str], str]:
-    def parse(text: str) -> str:
-        if text not in words:
-            raise ValueError(f"one of {', '.join(words)}")
-        return text
-
-    return parse
-
-
 def _parse_defaults(text: str) -> model.BrokerDefaults:
-    """The chart's `brokerDefaults`, from a YAML file; "" = none."""
+    """Load the chart's `brokerDefaults` from a YAML file, if a path is given."""
     if not text:
         return model.BrokerDefaults()
     try:
@@ -132,101 +106,89 @@ def _parse_defaults(text: str) -> model.BrokerDefaults:
     return defaults
 
 
-TABLE: Final[tuple[Setting, ...]] = (
-    Setting("--manager", PREFIX + "MANAGER", "", "NAMESPACE/RELEASE of this installation.", _parse_manager, "NAMESPACE/RELEASE"),
-    Setting(
-        "--watch-namespace", PREFIX + "WATCH_NAMESPACES", "",
-        "Namespace to look after, may be repeated; none: the whole cluster.", _parse_namespaces, "NAMESPACE",
+_SECONDS: Final = ValueType("SECONDS", _parse_seconds)
+_setting: Final = partial(Setting, PREFIX)
+
+TABLE: Final = (
+    _setting(
+        "manager",
+        ValueType("NAMESPACE/RELEASE", _parse_manager),
+        "",
+        "Namespace and release name of this installation, recorded as the owner of what it creates. Required.",
     ),
-    Setting("--broker-image", PREFIX + "BROKER_IMAGE", "", "Image of Brokers that name none.", _parse_text, "IMAGE"),
-    Setting("--broker-defaults", PREFIX + "BROKER_DEFAULTS", "", "YAML file of what Brokers do not say.", _parse_defaults, "FILE"),
-    Setting(
-        "--broker-address", PREFIX + "BROKER_ADDRESS", "anvilmq.{namespace}.svc:50051",
-        "Where a namespace's broker is reached; for an operator outside of the cluster.", _parse_template, "HOST:PORT",
+    _setting(
+        "watch_namespaces",
+        ValueType("NAMESPACE", _parse_namespaces),
+        "",
+        "Namespace to watch. Repeat the flag to watch several. By default, all namespaces are watched.",
+        repeated_flag="--watch-namespace",
     ),
-    Setting("--http-address", PREFIX + "HTTP_ADDRESS", ":8080", "Where /healthz, /readyz and /metrics are.", _parse_address, "HOST:PORT"),
-    Setting(
-        "--service-account", PREFIX + "SERVICE_ACCOUNT", SERVICE_ACCOUNT,
-        "Folder with token and ca.crt; for an operator outside of the cluster.", _parse_text, "FOLDER",
+    _setting("broker_image", ValueType("IMAGE", _parse_image), "", "Default container image for Brokers. Required."),
+    _setting("broker_defaults", ValueType("FILE", _parse_defaults), "", "YAML file with defaults for Broker fields."),
+    _setting(
+        "broker_address",
+        ValueType("HOST:PORT", _parse_template),
+        "anvilmq.{namespace}.svc:50051",
+        "Address of each namespace's broker. Change this when running outside the cluster.",
     ),
-    Setting(
-        "--log-level", PREFIX + "LOG_LEVEL", "info",
-        "Least important lines to print.", _one_of("debug", "info", "warning", "error"), "debug|info|warning|error",
+    _setting(
+        "http_address",
+        ValueType("HOST:PORT", _parse_address),
+        ":8080",
+        "Address that serves /healthz, /readyz and /metrics.",
     ),
-    Setting("--log-format", PREFIX + "LOG_FORMAT", "json", "json, or console with colours.", _one_of("json", "console"), "json|console"),
-    Setting(
-        "--resync-seconds", PREFIX + "RESYNC_SECONDS", "60",
-        "Interval between comparisons of each namespace with its broker.", _parse_seconds, "SECONDS",
+    _setting(
+        "service_account",
+        ValueType("DIR", Path),
+        SERVICE_ACCOUNT,
+        "Directory that contains the token and ca.crt files. Change this when running outside the cluster.",
     ),
-    Setting(
-        "--watch-timeout-seconds", PREFIX + "WATCH_TIMEOUT_SECONDS", "70",
-        "Reconnect a watch that has been silent for this long.", _parse_seconds, "SECONDS",
+    _setting("log_level", LOG_LEVEL, "info", "Minimum severity of log messages."),
+    _setting("log_format", one_of("json", "console"), "json", "Log format. Use 'console' for human-readable output."),
+    _setting("resync_seconds", _SECONDS, "60", "Interval between comparisons of each namespace with its broker."),
+    _setting("watch_timeout_seconds", _SECONDS, "70", "Reconnect a watch that has been silent for this long."),
+    _setting(
+        "poll_seconds", _SECONDS, "5", "Initial interval for polling running flows and brokers that are not ready."
     ),
-    Setting(
-        "--poll-seconds", PREFIX + "POLL_SECONDS", "5",
-        "Initial interval for polling running flows and brokers that are not ready.", _parse_seconds, "SECONDS",
+    _setting(
+        "implicit_broker_seconds",
+        _SECONDS,
+        "5",
+        "Delay before creating a default Broker in a namespace that needs one.",
     ),
-    Setting(
-        "--implicit-broker-seconds", PREFIX + "IMPLICIT_BROKER_SECONDS", "5",
-        "Delay before creating a default Broker in a namespace that needs one.", _parse_seconds, "SECONDS",
-    ),
-)  # fmt: skip
+)
 
 
 def read(arguments: Sequence[str] | None = None, environ: Mapping[str, str] | None = None) -> Settings:
-    """The settings in effect: flags, else the environment, else the defaults.
+    """Read the settings from the given arguments and environment, which default to those of the process.
 
-    arguments, environ: None = the process's own. Raises SettingsInvalid; --help and a wrong flag exit as argparse does.
+    Raises:
+        SettingsInvalid: One or more settings are invalid.
+        SystemExit: The arguments contain --help or an unknown flag.
     """
     environ = os.environ if environ is None else environ
-    flags = vars(parser().parse_args(arguments))
-    values: dict[str, Any] = {}
-    faults = []
-    for setting in TABLE:
-        name = _name(setting)
-        given = flags[name]
-        source = setting.flag if given else setting.variable
-        text = (
-            (",".join(given) if isinstance(given, list) else given) or environ.get(setting.variable) or setting.default
-        )
-        try:
-            values[name] = setting.parse(text)
-        except ValueError as error:
-            faults.append(f"{source} is {text!r}; it must be {error}")
+    # The operator treats an empty flag as unset, like an empty variable.
+    flags = {name: value for name, value in vars(parser().parse_args(arguments)).items() if value not in ("", [""])}
+    values, problems = resolve(TABLE, flags, environ)
     server = _server(environ)
     if not server:
-        faults.append("KUBERNETES_SERVICE_HOST is not set; Kubernetes sets it in every pod")
-    if faults:
-        raise SettingsInvalid(faults)
-    folder = Path(values.pop("service_account"))
-    values["watch_namespaces"] = values.pop("watch_namespace")
+        problems.append("KUBERNETES_SERVICE_HOST is not set; run in a pod, or set it to the API server's host")
+    if problems:
+        raise SettingsInvalid(problems)
+    account = values.pop("service_account")
     return Settings(
-        access=Access(server, folder / "token", folder / "ca.crt"), pod_name=environ.get("HOSTNAME", ""), **values
+        access=Access(server, account / "token", account / "ca.crt"), pod_name=environ.get("HOSTNAME", ""), **values
     )
 
 
 def parser() -> argparse.ArgumentParser:
-    """The command line of `anvilmq-operator`."""
-    top = argparse.ArgumentParser(
-        prog="anvilmq-operator",
-        description="The AnvilMQ operator. Stops on SIGTERM; whatever it was at is taken up again at the next start.",
-        epilog="Exit codes: 0 stopped, 1 failed, 78 wrong settings.",
-        allow_abbrev=False,
+    """Create the command-line parser for `anvilmq-operator`."""
+    return build_parser(
+        TABLE,
+        "anvilmq-operator",
+        "Run the AnvilMQ operator. It stops on SIGTERM and resumes unfinished work when it restarts.",
+        "The exit code is 0 after a clean shutdown, 1 after a failure, 2 for a usage error, and 78 for invalid settings.",
     )
-    for setting in TABLE:
-        default = setting.default or "none"
-        top.add_argument(
-            setting.flag,
-            dest=_name(setting),
-            metavar=setting.shown,
-            action="append" if setting.flag == "--watch-namespace" else "store",
-            help=f"{setting.help} [{setting.variable}, default {default}]",
-        )
-    return top
-
-
-def _name(setting: Setting) -> str:
-    return setting.flag.removeprefix("--").replace("-", "_")
 
 
 def _server(environ: Mapping[str, str]) -> str:

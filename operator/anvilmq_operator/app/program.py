@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import structlog
 
+from anvilmq_common.settings import SettingsInvalid
 from anvilmq_operator import model
 from anvilmq_operator import settings as operator_settings
 from anvilmq_operator.app.probes import Probes
@@ -20,7 +21,7 @@ from anvilmq_operator.clients.rpc import Brokers, Endpoint, GrpcConnect
 from anvilmq_operator.clock import SystemClock
 from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.controllers.reconciler import Reconciler
-from anvilmq_operator.errors import KubeError, SettingsInvalid
+from anvilmq_operator.errors import KubeError
 from anvilmq_operator.settings import Settings
 from anvilmq_operator.telemetry import Telemetry, configure_logs
 
@@ -41,8 +42,8 @@ def run() -> int:
     try:
         settings = operator_settings.read()
     except SettingsInvalid as invalid:
-        for fault in invalid.faults:
-            sys.stderr.write(f"error: {fault}\n")
+        for problem in invalid.problems:
+            sys.stderr.write(f"error: {problem}\n")
         return EXIT_SETTINGS
     configure_logs(settings)
     return asyncio.run(Program(settings).run())

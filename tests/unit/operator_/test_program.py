@@ -10,11 +10,11 @@ import kopf
 import msgspec
 import pytest
 
+from anvilmq_common.settings import SettingsInvalid
 from anvilmq_operator import settings
 from anvilmq_operator.app import runtime
 from anvilmq_operator.app.probes import LAG_FOR_MS, Lag, Probes
 from anvilmq_operator.app.program import Program
-from anvilmq_operator.errors import SettingsInvalid
 from anvilmq_operator.settings import Access
 from anvilmq_operator.telemetry import Telemetry
 from tests.unit.operator_.harness import OperatorClock
@@ -170,8 +170,8 @@ def test_no_metric_has_a_name_or_a_namespace_in_its_labels() -> None:
 def test_the_reference_lists_every_setting_and_metric() -> None:
     page = (Path(__file__).parents[3] / "docs" / "reference" / "operator.md").read_text()
     for item in settings.TABLE:
-        default = f"`{item.default}`" if item.default else "none"
-        flag = f"{item.flag} {item.shown}".replace("|", "\\|")
+        default = f"`{item.default}`" if item.default else "unset"
+        flag = f"{item.flag} {item.type.metavar}".replace("|", "\\|")
         assert f"| `{flag}` | `{item.variable}` | {default} | {item.help} |" in page
     result = {metric.name + ("_total" if metric.type == "counter" else "") for metric in Telemetry().registry.collect()}
     assert set(re.findall(r"^\| `(anvilmq_\w+)`", page, re.MULTILINE)) == result
