@@ -1,4 +1,4 @@
-"""A real broker in processes of its own, for tests: started as a user starts it, killed as a machine kills it."""
+"""Runs a real broker in subprocesses for tests."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ atexit.register(_port_reservations.close)
 
 
 class BrokerProcess:
-    """`anvilmq-broker` on free loopback ports over libSQL in `folder`; `settings` are further ANVILMQ_ variables.
+    """Runs `anvilmq-broker` on free loopback ports, with its data and log in `folder`.
 
-    As a context manager: entering waits until it is ready, leaving stops it and fails when it does not exit with 0
-    (unless it was killed by the test). Its output goes to `log`.
+    `settings` holds extra environment variables. As a context manager, it waits for readiness on entry. On exit, it
+    stops the broker and asserts a clean shutdown, unless the test killed it.
     """
 
     def __init__(self, folder: Path, *, gateways: int = 1, settings: dict[str, str] | None = None) -> None:
@@ -59,7 +59,7 @@ class BrokerProcess:
             assert code in (0, None), f"the broker exited with {code}:\n{self.tail()}"
 
     def start(self, wait: bool = True) -> None:
-        """Start it; wait: until it is ready."""
+        """Start the broker and, by default, wait until it is ready."""
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")}
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(
@@ -75,13 +75,13 @@ class BrokerProcess:
         try:
             self.wait_ready()
         except BaseException:
-            # Nobody else would end it: a context that was not entered is not left.
+            # Clean up here, because __exit__ is not called when __enter__ raises.
             if self._process.poll() is None:
                 self.kill_all()
             raise
 
     def wait_ready(self, within_s: float = _START_S) -> float:
-        """Seconds until /readyz said yes. AssertionError with the log when it does not, or the process ends."""
+        """Wait for /readyz to succeed and return the elapsed seconds. Fail if the broker exits or times out."""
         began = time.monotonic()
         while time.monotonic() - began < within_s:
             assert self.process.poll() is None, f"the broker exited with {self.process.poll()}:\n{self.tail()}"
@@ -91,7 +91,7 @@ class BrokerProcess:
         raise AssertionError(f"not ready within {within_s} s:\n{self.tail()}")
 
     def wait_gone_and_back(self, parts: tuple[str, ...]) -> float:
-        """After a kill of these children: seconds until new ones stand in their place and it is ready."""
+        """Wait until the killed children have restarted and the broker is ready. Return the elapsed seconds."""
         began = time.monotonic()
         while not set(parts) <= set(self.children().values()) or not self.ready():
             assert time.monotonic() - began < _START_S, f"not restarted within {_START_S} s:\n{self.tail()}"
@@ -99,7 +99,7 @@ class BrokerProcess:
         return time.monotonic() - began
 
     def ready(self) -> bool:
-        """What /readyz says now."""
+        """Return whether /readyz succeeds."""
         try:
             self.get("/readyz")
         except (OSError, urllib.error.URLError):
@@ -107,18 +107,18 @@ class BrokerProcess:
         return True
 
     def get(self, path: str) -> str:
-        """Body of an HTTP path. URLError, HTTPError."""
+        """Fetch an HTTP path and return the body. Raises URLError on failure."""
         with urllib.request.urlopen(f"http://127.0.0.1:{self._http_port}{path}", timeout=5) as response:
             return str(response.read().decode())
 
     @property
     def process(self) -> subprocess.Popen[bytes]:
-        """The supervisor."""
+        """The supervisor process."""
         assert self._process is not None, "not started"
         return self._process
 
     def stop(self) -> int | None:
-        """SIGTERM, then the exit code; None when it was not running. Killed, and an error, if it does not leave."""
+        """Send SIGTERM and return the exit code, or None if the broker was killed or never started."""
         if self._process is None or self._process.poll() is not None:
             code = self._process.poll() if self._process else None
             self._process = None
@@ -133,21 +133,21 @@ class BrokerProcess:
             self._process = None
 
     def kill_all(self) -> None:
-        """SIGKILL to every process of it at once, as a node that loses power would."""
+        """Send SIGKILL to all of the broker's processes at once."""
         os.killpg(self.process.pid, signal.SIGKILL)
         self.process.wait()
 
     def kill(self, part: str) -> None:
-        """SIGKILL to one child: part is "engine" or "gateway"."""
+        """Send SIGKILL to one child. `part` is "engine" or "gateway"."""
         pid = next(pid for pid, name in self.children().items() if name == part)
         os.kill(pid, signal.SIGKILL)
-        # Gone from the table, or a zombie that the supervisor has not reaped yet: either way it does nothing more.
+        # Wait until the process has exited. A zombie counts as exited.
         while self.children().get(pid):
             time.sleep(_POLL_INTERVAL_S)
 
     def children(self) -> dict[int, str]:
-        """Each child of the supervisor with its part."""
-        found = {}
+        """Return the role of each child process by process ID."""
+        roles = {}
         for entry in Path("/proc").iterdir():
             if not entry.name.isdecimal():
                 continue
@@ -155,11 +155,11 @@ class BrokerProcess:
                 state, parent = (entry / "stat").read_text().rpartition(")")[2].split()[:2]
                 if state != "Z" and int(parent) == self.process.pid:
                     command = (entry / "cmdline").read_bytes()
-                    found[int(entry.name)] = "engine" if b".engine" in command else "gateway"
-        return found
+                    roles[int(entry.name)] = "engine" if b".engine" in command else "gateway"
+        return roles
 
     def tail(self) -> str:
-        """The end of its output."""
+        """Return the end of the broker's log."""
         return self.log.read_text(errors="replace")[-4_000:] if self.log.exists() else ""
 
 

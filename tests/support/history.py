@@ -1,7 +1,7 @@
-"""Checks what was seen from outside against what the broker promises; knows nothing of the broker's inside.
+"""Checks events observed by clients against the broker's guarantees, without using its internals.
 
-A test records invocations and their answers, starts and ends of handlers, what each parent waits for, and the list of
-jobs at the end; `violations` names every broken rule. Linear in the history, but for sorting.
+A test records adds and their responses, handler starts and ends, parent-child relationships, and the final state of
+each job. `History.violations` then lists every broken guarantee.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from collections.abc import Iterable, Mapping
 
 
 class Answer(enum.Enum):
-    """What the caller of an add knows of it."""
+    """The outcome of an add as seen by its caller."""
 
     ACKNOWLEDGED = "acknowledged"
     UNKNOWN = "unknown"
@@ -24,10 +24,12 @@ class Answer(enum.Enum):
 
 @dataclasses.dataclass(frozen=True)
 class Add:
-    """One job of a call that adds, with a payload nobody else used.
+    """A request to add one job, identified by its unique payload.
 
-    job_id: "" when no answer told it. unit: the call that adds all its jobs or none, "" for a job by itself. ends: the
-    state that it must come to.
+    Attributes:
+        job_id: The ID from the response, or an empty string if it is unknown.
+        unit: Identifies a group of jobs that must be added atomically. It is empty for a single job.
+        ends: The job's expected final state.
     """
 
     payload: str
@@ -39,10 +41,12 @@ class Add:
 
 @dataclasses.dataclass(frozen=True)
 class Edge:
-    """A parent, by payload, and a child it waits for.
+    """A dependency of a parent on a child, both identified by payload.
 
-    since_s: when the caller knew that the child was accepted; 0 for a child that came with its parent, infinite when
-    the answer is unknown. on_failure: of the child.
+    Attributes:
+        since_s: When the caller learned that the child was accepted. It is 0 if the child was added with its parent,
+            and infinite if the response was lost.
+        on_failure: The child's failure policy.
     """
 
     parent: str
@@ -53,7 +57,7 @@ class Edge:
 
 @dataclasses.dataclass(frozen=True)
 class Start:
-    """A handler began: one attempt, told apart by (job_id, starts)."""
+    """The start of a handler. The pair (job_id, starts) identifies the attempt."""
 
     payload: str
     job_id: str
@@ -64,7 +68,7 @@ class Start:
 
 @dataclasses.dataclass(frozen=True)
 class End:
-    """That handler ended, which is before the broker can hear of it."""
+    """The end of a handler, recorded before the result is sent to the broker."""
 
     payload: str
     job_id: str
@@ -75,7 +79,7 @@ class End:
 
 @dataclasses.dataclass(frozen=True)
 class Final:
-    """A job as listed at the end."""
+    """A job's state at the end of the test."""
 
     payload: str
     job_id: str
@@ -87,7 +91,7 @@ class Final:
 
 @dataclasses.dataclass
 class History:
-    """What was recorded, in no order."""
+    """The recorded events, in any order."""
 
     adds: list[Add] = dataclasses.field(default_factory=list)
     edges: list[Edge] = dataclasses.field(default_factory=list)
@@ -96,7 +100,7 @@ class History:
     finals: list[Final] = dataclasses.field(default_factory=list)
 
     def violations(self) -> list[str]:
-        """Every broken rule, one line each; empty when the history is legal."""
+        """Return one message for each violated guarantee."""
         return [
             *self._lost(),
             *self._unexpected(),
@@ -113,24 +117,22 @@ class History:
         units: dict[str, set[bool]] = defaultdict(set)
         for add in self.adds:
             if add.answer is Answer.ACKNOWLEDGED and add.payload not in kept:
-                yield f"lost: {add.payload} {add.job_id} was acknowledged and is gone"
+                yield f"lost: {add.payload} {add.job_id} was acknowledged but is missing"
             if add.unit:
                 units[add.unit].add(add.payload in kept)
-        yield from (
-            f"lost: a part of {unit} is there, a part is not" for unit, there in units.items() if len(there) > 1
-        )
+        yield from (f"lost: {unit} was only partly stored" for unit, present in units.items() if len(present) > 1)
 
     def _unexpected(self) -> Iterable[str]:
         added = {add.payload for add in self.adds if add.answer is not Answer.REFUSED}
         seen = {start.payload for start in self.starts} | {final.payload for final in self.finals}
-        return (f"unexpected: {payload} is there and nobody added it" for payload in sorted(seen - added))
+        return (f"unexpected: {payload} exists but was never added" for payload in sorted(seen - added))
 
     def _duplicated(self) -> Iterable[str]:
         jobs: dict[str, set[str]] = defaultdict(set)
         seen: Iterable[Add | Start | Final] = (*self.adds, *self.starts, *self.finals)
-        for it in seen:
-            if it.job_id:
-                jobs[it.payload].add(it.job_id)
+        for event in seen:
+            if event.job_id:
+                jobs[event.payload].add(event.job_id)
         many = {payload: ids for payload, ids in jobs.items() if len(ids) > 1}
         return (f"duplicated: {payload} is {len(ids)} jobs: {sorted(ids)}" for payload, ids in many.items())
 
@@ -146,7 +148,7 @@ class History:
         stalls = {final.job_id: final.stalled_count for final in self.finals}
         counted = Counter(end.job_id for end in self.ends if end.completed)
         return (
-            # Only a lease that ran out voids the work of a handler that came to its end.
+            # A handler may succeed again only if its earlier result was discarded because the lease expired.
             f"completion: {job_id} completed {times} times, its lease was lost {stalls.get(job_id, 0)} times"
             for job_id, times in counted.items()
             if times > 1 + stalls.get(job_id, 0)
@@ -169,7 +171,7 @@ class History:
 
 
 class _Flows:
-    """The rule about parents: none starts before every child that was accepted has ended, unless a policy let it."""
+    """Checks that a parent starts only after its accepted children finish, unless a failure policy releases it."""
 
     def __init__(self, history: History) -> None:
         self._children: Mapping[str, list[Edge]] = defaultdict(list)
@@ -193,13 +195,13 @@ class _Flows:
                     until = min(self._ended(edge.child), released)
                 for start in self._starts.get(parent, ()):
                     if began <= start.at_s < until:
-                        yield f"parent: start {start.starts} of {parent} came before {edge.child} had ended"
+                        yield f"parent: start {start.starts} of {parent} came before {edge.child} finished"
 
     def _ended_s(self, payload: str) -> float:
-        """When it came to its end, as far as its handlers tell; infinite when none does."""
+        """Return when the job finished according to its handlers, or infinity if that was not observed."""
         starts = self._starts.get(payload, ())
         if not starts:
-            # A job that no handler saw can only have failed with its child.
+            # A job that never ran can only have finished because a child failed.
             return self._first_failure(payload, "fail_parent")
         newest = max(starts, key=lambda start: start.starts)
         return self._ends.get((newest.job_id, newest.starts), math.inf)

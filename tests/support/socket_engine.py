@@ -1,4 +1,4 @@
-"""An engine behind its real socket, in the process and on the event loop of the test, on a clock that the test holds."""
+"""An engine that uses a real Unix socket, but runs on the test's event loop with a manual clock."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.clock import FakeClock
 
 
 class SocketEngine(InprocEngine):
-    """As InprocEngine, but every frame goes through a Unix socket at `path`, both ways, as in production."""
+    """An InprocEngine whose frames pass through a Unix socket at `path`, as they do in production."""
 
     def __init__(self, store: protocol.Store, clock: FakeClock, path: Path) -> None:
         super().__init__(store, clock, held=True)
@@ -33,24 +33,24 @@ class SocketEngine(InprocEngine):
             link.schema_hash(), "test", self._clock.wall_ms(), self._store.schema_version, 1, os.urandom(32)
         )
         hub = SocketHub(self._path, link.encode(0, hello))
-        # To the inherited steps a hub is a hub; only connecting differs.
+        # Only `connect` depends on the hub's type, and this class overrides it.
         self._hub = cast("InprocHub", hub)
         self._engine = Engine(self._store, hub, self._clock, Telemetry())
         self._engine.start(opening)
-        # The hub waits in a selector of its own, which is readable itself when one of its sockets is ready.
+        # The selector's own descriptor becomes readable whenever one of its sockets is ready.
         self._ready = hub._selector.fileno()
         self._loop.add_reader(self._ready, self._wake)
         self._wake()
 
     async def connect(self) -> InprocBroker:
-        """A new connection, as a gateway has one."""
+        """Open a new gateway connection."""
         broker = await SocketBroker.connect(self._path)
         self._brokers.append(broker)
-        # For its users the two are the same: what they share is the seam.
+        # Both classes implement the same Broker interface.
         return cast("InprocBroker", broker)
 
     async def stop(self) -> None:
-        """End all connections, wait until they are closed, stop the store."""
+        """Stop the engine and wait for all connections to close."""
         if self._hub is not None:
             self._loop.remove_reader(self._ready)
         await super().stop()

@@ -1,1 +1,1 @@
-"""The last minute of a process: kill -9, SIGTERM, SIGSTOP, restarts, with real processes."""
+"""Tests that send signals to real broker, worker and operator processes."""

@@ -1,4 +1,4 @@
-"""Flows for the process tests: trees of every failure policy, and children merged in while they run."""
+"""Generates flows that cover every failure policy, and merges children into them while they run."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from tests.support.history import Add, Answer, Edge
 PRODUCERS: Final = 4
 MERGED: Final = ("late-1", "late-2")
 MERGE_WITHIN_S: Final = 0.05
-"""About what a tree takes: some merges find its root waiting, some find it ended."""
+"""Roughly the duration of a flow, so that some merges arrive before the root finishes and some after."""
 
 
 @dataclasses.dataclass(frozen=True)
 class Node:
-    """A part of a tree: what its handler does, its children by key, and the state it must come to."""
+    """A flow node with its handler name, its children by key, and its expected final state."""
 
-    does: str
+    handler: str
     children: tuple[tuple[str, Node], ...] = ()
     on_failure: OnFailure = "ignore"
     ends: str = "completed"
@@ -42,7 +42,7 @@ TREES: Final = (
     Node("complete", (("a", Node("complete", (("a", _FLAKY), ("b", _LEAF)))), ("b", _FLAKY))),
     Node("complete", (("a", _BROKEN), ("b", _SLOW))),
     Node("complete", (("a", dataclasses.replace(_BROKEN, on_failure="continue_parent")), ("b", _SLOW))),
-    # The middle one fails with its child; the root above, which did not ask for that, runs.
+    # The middle job fails with its child. The failure does not propagate further, so the root still runs.
     Node(
         "complete",
         (
@@ -55,15 +55,12 @@ TREES: Final = (
 
 
 class FlowLoad:
-    """Producers of trees beside the plain jobs of a load: in its queue, for its worker, in its history.
+    """Adds flows to a `Load`, sharing its queue, worker and history. `merges` counts merge requests by outcome."""
 
-    merges: how many were accepted, refused, and not answered.
-    """
-
-    def __init__(self, load: Load, chance: random.Random) -> None:
+    def __init__(self, load: Load, rng: random.Random) -> None:
         self.merges: Counter[Answer] = Counter()
         self._load = load
-        self._chance = chance
+        self._rng = rng
         self._numbers = itertools.count(1)
         app, queue = load.app, load.queue
 
@@ -86,7 +83,7 @@ class FlowLoad:
         @app.job(queue=queue, name="fail")
         async def fail(job: Job, args: str) -> None:
             with load.running(job, args):
-                raise Fail("as it should")
+                raise Fail("intentional failure")
 
         @app.job(queue=queue, name="add two children")
         async def add_two_children(job: Job, args: str) -> None:
@@ -99,7 +96,7 @@ class FlowLoad:
         self._jobs = {job.name: job for job in jobs}
 
     async def produce(self) -> None:
-        """Add trees, one after the other in each producer, until the load is told to stop."""
+        """Add flows from several concurrent producers until the load stops."""
         async with asyncio.TaskGroup() as group:
             for _ in range(PRODUCERS):
                 group.create_task(self._producer())
@@ -119,28 +116,28 @@ class FlowLoad:
             answer = Answer.ACKNOWLEDGED
         self._record(tree, root, unit=root, answer=answer)
         if answer is Answer.ACKNOWLEDGED:
-            await asyncio.sleep(self._chance.uniform(0, MERGE_WITHIN_S))
+            await asyncio.sleep(self._rng.uniform(0, MERGE_WITHIN_S))
             await self._merge(tree, root)
 
     def _spec(
         self, node: Node, payload: str, on_failure: OnFailure | None = None, idempotency_key: str | None = None
     ) -> Spec[None]:
-        children = {key: self._spec(it, f"{payload}/{key}", it.on_failure) for key, it in node.children}
-        return self._jobs[node.does].spec(
+        children = {key: self._spec(child, f"{payload}/{key}", child.on_failure) for key, child in node.children}
+        return self._jobs[node.handler].spec(
             payload, children=children, on_failure=on_failure, idempotency_key=idempotency_key
         )
 
     def _record(self, node: Node, payload: str, unit: str, answer: Answer) -> None:
         self._load.history.adds.append(Add(payload, answer, unit=unit, ends=node.ends))
         for key, child in node.children:
-            below = f"{payload}/{key}"
-            self._load.history.edges.append(Edge(payload, below, on_failure=child.on_failure))
-            self._record(child, below, unit, answer)
+            child_payload = f"{payload}/{key}"
+            self._load.history.edges.append(Edge(payload, child_payload, on_failure=child.on_failure))
+            self._record(child, child_payload, unit, answer)
 
     async def _merge(self, tree: Node, root: str) -> None:
         children = {key: self._spec(_LEAF, f"{root}/{key}") for key in MERGED}
         try:
-            await self._load.app.add_flow_merge(self._jobs[tree.does], root, children)
+            await self._load.app.add_flow_merge(self._jobs[tree.handler], root, children)
         except (errors.FlowTargetTerminal, errors.FlowTargetActive):
             answer = Answer.REFUSED
         except errors.Unavailable:
@@ -151,7 +148,7 @@ class FlowLoad:
         self._record_late(root, MERGED, f"merge under {root}", answer)
 
     async def _add_children(self, job: Job, payload: str) -> None:
-        # The second run repeats the call, and finds the children of the first, which may have died before its answer.
+        # A later attempt repeats this call. It finds the existing children even if the first response was lost.
         keys = ("grown-1", "grown-2")
         answer = Answer.UNKNOWN
         try:
@@ -163,7 +160,7 @@ class FlowLoad:
     def _record_late(self, parent: str, keys: tuple[str, ...], unit: str, answer: Answer) -> None:
         since_s = time.monotonic() if answer is Answer.ACKNOWLEDGED else math.inf
         for key in keys:
-            below = f"{parent}/{key}"
-            self._load.history.adds.append(Add(below, answer, unit=unit))
+            child_payload = f"{parent}/{key}"
+            self._load.history.adds.append(Add(child_payload, answer, unit=unit))
             if answer is not Answer.REFUSED:
-                self._load.history.edges.append(Edge(parent, below, since_s))
+                self._load.history.edges.append(Edge(parent, child_payload, since_s))

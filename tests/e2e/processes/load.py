@@ -1,4 +1,4 @@
-"""A load for the process tests: producers and workers on the public SDK, recording what they see."""
+"""Producers and workers that use the public SDK and record what they observe."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SLOTS = 16
 
 
 class Load:
-    """Producers that each wait for one add at a time, and one worker; `history` grows meanwhile."""
+    """Producers that each add one job at a time, and a handler for those jobs. Events are recorded in `history`."""
 
     def __init__(self, url: str, queue: str = "load") -> None:
         self.history = History()
@@ -32,7 +32,7 @@ class Load:
         self.stopping = False
         self._url = url
         self._numbers: Iterator[int] = itertools.count(1)
-        self._answered = asyncio.Semaphore(0)
+        self._acknowledgements = asyncio.Semaphore(0)
 
         @self.app.job(queue=queue, name="note", max_attempts=3)
         async def note(job: Job, args: str) -> None:
@@ -53,7 +53,7 @@ class Load:
             self.history.ends.append(End(payload, job.id, job.starts, completed, time.monotonic()))
 
     async def produce(self, per_producer: int) -> None:
-        """Add that many jobs in each producer, one after the other, however often the broker dies meanwhile."""
+        """Add `per_producer` jobs from each producer, continuing through broker crashes."""
         async with asyncio.TaskGroup() as group:
             for _ in range(PRODUCERS):
                 group.create_task(self._producer(per_producer))
@@ -71,23 +71,20 @@ class Load:
             self.history.adds.append(Add(payload, Answer.UNKNOWN))
         else:
             self.history.adds.append(Add(payload, Answer.ACKNOWLEDGED, handle.id))
-            self._answered.release()
+            self._acknowledgements.release()
 
     async def acknowledged(self, adds: int) -> None:
-        """Return when that many more adds have been answered than were when it was called."""
-        self._answered = asyncio.Semaphore(0)
+        """Wait until `adds` more adds have been acknowledged."""
+        self._acknowledgements = asyncio.Semaphore(0)
         for _ in range(adds):
-            await self._answered.acquire()
+            await self._acknowledgements.acquire()
 
     def stop_producing(self) -> None:
-        """Let each producer finish its open add."""
+        """Stop each producer after its current add."""
         self.stopping = True
 
     async def drained(self, within_s: float = 60) -> None:
-        """Return when every job, of whatever queue, has ended; read the final list into the history.
-
-        A part that was killed may not be back yet.
-        """
+        """Wait for all jobs to finish and record their final states. The broker may still be restarting."""
         deadline = time.monotonic() + within_s
         while True:
             try:
@@ -109,7 +106,7 @@ class Load:
 
 @asynccontextmanager
 async def admin(url: str, token: str | None = None) -> AsyncIterator[Admin]:
-    """The calls of the broker at `url` on this loop."""
+    """Open an admin client on the current event loop."""
     channel = Channel(_settings.read(url=url, token=token))
     try:
         yield Admin(channel)

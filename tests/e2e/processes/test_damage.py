@@ -1,4 +1,4 @@
-"""A database that was damaged while its broker was dead, and a broker that starts on it."""
+"""Starting the broker on a database that was corrupted after a crash."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.support.broker_process import BrokerProcess
 from tests.unit.store.test_checking import crash, damage
 
 
-def test_damage_after_a_kill_is_found_while_the_broker_serves_and_ends_it_with_its_reason(tmp_path: Path) -> None:
+def test_background_check_detects_corruption_and_stops_the_broker(tmp_path: Path) -> None:
     crash(tmp_path / "data")
     damage(tmp_path / "data")
     broker = BrokerProcess(tmp_path)

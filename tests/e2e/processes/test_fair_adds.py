@@ -1,4 +1,4 @@
-"""Producers of one gateway, of which one sends all it can."""
+"""Fairness between producers when one of them floods a gateway."""
 
 from __future__ import annotations
 
@@ -18,39 +18,39 @@ OTHERS = 50
 OTHER_BYTES = 200_000
 
 
-async def test_a_producer_that_floods_gets_nobody_else_refused(tmp_path: Path) -> None:
+async def test_flooding_producer_does_not_cause_rejections_for_others(tmp_path: Path) -> None:
     with BrokerProcess(tmp_path) as broker:
         async with _channel(broker) as flooding, _channel(broker) as modest:
-            answers: Counter[str] = Counter()
+            outcomes: Counter[str] = Counter()
             overloaded = asyncio.Event()
-            flood = [asyncio.create_task(_flood(flooding, answers, overloaded)) for _ in range(IN_FLIGHT)]
+            flood = [asyncio.create_task(_flood(flooding, outcomes, overloaded)) for _ in range(IN_FLIGHT)]
             await overloaded.wait()
-            refused = 0
+            rejected = 0
             for _ in range(OTHERS):
-                refused += await _add(modest, OTHER_BYTES) != ""
+                rejected += await _add(modest, OTHER_BYTES) != ""
             for task in flood:
                 task.cancel()
             await asyncio.gather(*flood, return_exceptions=True)
-        assert set(answers) <= {"added", "RESOURCE_EXHAUSTED"}
-        print(f"the flood was answered {dict(answers)}; of {OTHERS} others {refused} were refused")
-        assert refused == 0
+        assert set(outcomes) <= {"added", "RESOURCE_EXHAUSTED"}
+        print(f"flood outcomes: {dict(outcomes)}; other adds rejected: {rejected} of {OTHERS}")
+        assert rejected == 0
 
 
 def _channel(broker: BrokerProcess) -> grpc.aio.Channel:
-    # A connection of its own: by default all channels of a process share one.
+    # Use a separate connection. By default, all channels in a process share one.
     return grpc.aio.insecure_channel(broker.url, options=[("grpc.use_local_subchannel_pool", 1)])
 
 
-async def _flood(channel: grpc.aio.Channel, answers: Counter[str], overloaded: asyncio.Event) -> None:
+async def _flood(channel: grpc.aio.Channel, outcomes: Counter[str], overloaded: asyncio.Event) -> None:
     while True:
-        refused = await _add(channel, FLOOD_BYTES)
-        answers[refused or "added"] += 1
-        if refused:
+        rejected = await _add(channel, FLOOD_BYTES)
+        outcomes[rejected or "added"] += 1
+        if rejected:
             overloaded.set()
 
 
 async def _add(channel: grpc.aio.Channel, size: int) -> str:
-    """Add a job; "" or the code of its refusal."""
+    """Add a job. Return the gRPC error code's name, or an empty string on success."""
     add: Any = channel.unary_unary(
         "/anvilmq.v1.JobService/AddJob", request_serializer=job_service_pb2.AddJobRequest.SerializeToString
     )

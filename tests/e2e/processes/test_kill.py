@@ -1,4 +1,4 @@
-"""kill -9 of the broker's processes under load: nothing acknowledged is lost, nothing happens twice or too early."""
+"""Killing broker processes under load never loses an acknowledged job or starts an attempt twice or early."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.rules import rule
 
 ROUNDS = 7
 KILLS = (("engine",), ("gateway",), ("engine", "gateway"))
-"""One round. More deaths within a minute and the supervisor rightly waits longer, then gives up."""
+"""The kills in one round. More than this would trigger the supervisor's longer restart delays and its crash limit."""
 ADDS_BETWEEN_KILLS = 30
 SEED = 20_260
 
@@ -25,10 +25,10 @@ SEED = 20_260
 @rule("8")
 @rule("1.4")
 @rule("5.2")
-async def test_twenty_one_kills_under_load_lose_no_job_or_child_and_start_no_attempt_twice_or_early(
+async def test_repeated_kills_under_load_preserve_delivery_guarantees(
     broker: BrokerProcess,
 ) -> None:
-    chance = random.Random(SEED)
+    rng = random.Random(SEED)
     load = Load(broker.url)
     flows = FlowLoad(load, random.Random(SEED))
     broker.start()
@@ -36,8 +36,8 @@ async def test_twenty_one_kills_under_load_lose_no_job_or_child_and_start_no_att
         producing = asyncio.gather(load.produce(per_producer=1_000_000), flows.produce())
         for _ in range(ROUNDS):
             for parts in KILLS:
-                await _kill(broker, load, chance, parts)
-            # Between the rounds the whole broker leaves by SIGTERM and comes back, still under load.
+                await _kill(broker, load, rng, parts)
+            # Restart the whole broker gracefully between rounds, while the load continues.
             assert await asyncio.to_thread(broker.stop) == 0
             await asyncio.to_thread(broker.start)
         load.stop_producing()
@@ -51,17 +51,17 @@ async def test_twenty_one_kills_under_load_lose_no_job_or_child_and_start_no_att
     assert flows.merges[Answer.REFUSED] > 0
 
 
-async def _kill(broker: BrokerProcess, load: Load, chance: random.Random, parts: tuple[str, ...]) -> None:
-    """Kill at a random moment of the load; seconds until it serves again."""
+async def _kill(broker: BrokerProcess, load: Load, rng: random.Random, parts: tuple[str, ...]) -> None:
+    """Kill the processes at a random moment and wait for the broker to recover."""
     await load.acknowledged(ADDS_BETWEEN_KILLS)
-    await asyncio.sleep(chance.uniform(0, 0.05))
+    await asyncio.sleep(rng.uniform(0, 0.05))
     for part in parts:
         broker.kill(part)
     await asyncio.to_thread(broker.wait_gone_and_back, parts)
 
 
 @rule("8")
-async def test_a_broker_killed_whole_comes_back_with_every_acknowledged_job(broker: BrokerProcess) -> None:
+async def test_acknowledged_jobs_survive_killing_all_processes(broker: BrokerProcess) -> None:
     broker.start()
     load = Load(broker.url)
     flows = FlowLoad(load, random.Random(SEED))
@@ -81,7 +81,9 @@ async def test_a_broker_killed_whole_comes_back_with_every_acknowledged_job(brok
 
 @pytest.mark.parametrize("part", ["engine", "gateway"])
 @rule("8")
-async def test_an_add_whose_answer_is_lost_is_there_once_without_a_key(tmp_path: Path, part: str) -> None:
+async def test_add_with_a_lost_response_is_not_duplicated_even_without_an_idempotency_key(
+    tmp_path: Path, part: str
+) -> None:
     with BrokerProcess(tmp_path) as broker:
         load = Load(broker.url)
         async with load.app:

@@ -1,4 +1,4 @@
-"""A merge against the end of the last child, a thousand times in each order: the parent runs once, after all of it."""
+"""Races a merge against the completion of a parent's last child, a thousand times in each order."""
 
 from __future__ import annotations
 
@@ -25,24 +25,24 @@ from tests.support.history import Add, Answer, Edge, End, Start
 from tests.support.rules import rule
 
 TIMES: Final = 1_000
-"""Of each order."""
-MOST_RACES: Final = 4 * TIMES
-A_BULK: Final = 100
-AT_ONCE: Final = 50
+"""The number of races that each side must win."""
+MAX_RACES: Final = 4 * TIMES
+BULK_SIZE: Final = 100
+CONCURRENT_RACES: Final = 50
 LEADS_S: Final = (0.0, 0.002, 0.005, 0.01, 0.02)
-"""How long before the other call the first one starts: with none the two meet in one transaction, as a rule."""
+"""Head starts for the first call. Without one, both calls usually land in the same transaction."""
 LAST: Final = "last"
-"""The queue of the children that the test itself claims and settles."""
+"""The queue for the children that the test claims and settles directly."""
 
 
 @pytest.mark.timeout(400)
 @rule("5.2")
 @rule("5.5")
-async def test_a_parent_runs_once_after_everything_that_was_accepted_whoever_is_first(tmp_path: Path) -> None:
+async def test_parent_runs_once_after_all_accepted_children_in_either_order(tmp_path: Path) -> None:
     with BrokerProcess(tmp_path) as broker:
         async with _race(broker.url) as race:
             while min(race.first["merge"], race.first["end"]) < TIMES:
-                assert race.first.total() < MOST_RACES, race.first
+                assert race.first.total() < MAX_RACES, race.first
                 await race.run_bulk(merge_leads=race.first["merge"] < race.first["end"])
             await race.load.drained()
     print(f"first was {dict(race.first)}")
@@ -53,10 +53,9 @@ async def test_a_parent_runs_once_after_everything_that_was_accepted_whoever_is_
 
 
 class Race:
-    """Flows of a parent and one child, whose end meets a merge.
+    """Creates flows with one child, and completes that child while merging in another.
 
-    first: how often each was, as the answers tell: a merge that the broker accepts came before the parent started, one
-    that it refuses came after.
+    `first` counts the winners. An accepted merge arrived before the parent started, and a rejected one arrived after.
     """
 
     def __init__(self, load: Load, merging: Admin, settling: Admin) -> None:
@@ -70,8 +69,8 @@ class Race:
         self._last = load.app.ref(LAST, "last", str)
 
     async def run_bulk(self, merge_leads: bool) -> None:
-        """Race a bulk of flows, `AT_ONCE` at a time."""
-        parents = [f"flow-{next(self._numbers)}" for _ in range(A_BULK)]
+        """Add a batch of flows and run their races, `CONCURRENT_RACES` at a time."""
+        parents = [f"flow-{next(self._numbers)}" for _ in range(BULK_SIZE)]
         self.parents += parents
         await self.load.app.add_flow_bulk(
             self.load.note.spec(parent, idempotency_key=parent, children={"last": self._last.spec(f"{parent}/last")})
@@ -79,21 +78,23 @@ class Race:
         )
         for parent in parents:
             child = f"{parent}/last"
-            self.load.history.adds += [Add(it, Answer.ACKNOWLEDGED, unit=parent) for it in (parent, child)]
+            self.load.history.adds += [Add(item, Answer.ACKNOWLEDGED, unit=parent) for item in (parent, child)]
             self.load.history.edges.append(Edge(parent, child))
         claimed = await self._claim()
-        for start in range(0, A_BULK, AT_ONCE):
-            await asyncio.gather(*(self._one(it, merge_leads) for it in claimed[start : start + AT_ONCE]))
+        for start in range(0, BULK_SIZE, CONCURRENT_RACES):
+            await asyncio.gather(
+                *(self._run_race(item, merge_leads) for item in claimed[start : start + CONCURRENT_RACES])
+            )
 
     async def _claim(self) -> list[worker_pb.Delivery]:
         request = worker_pb.ClaimJobsRequest(
-            worker=worker_pb.WorkerIdentity(worker_id="race"), queues=[LAST], max_jobs=A_BULK
+            worker=worker_pb.WorkerIdentity(worker_id="race"), queues=[LAST], max_jobs=BULK_SIZE
         )
         claimed = list((await self._settling.claim_jobs(request)).deliveries)
-        assert len(claimed) == A_BULK
+        assert len(claimed) == BULK_SIZE
         return claimed
 
-    async def _one(self, child: worker_pb.Delivery, merge_leads: bool) -> None:
+    async def _run_race(self, child: worker_pb.Delivery, merge_leads: bool) -> None:
         payload = msgspec.json.decode(child.data, type=str)
         parent = payload.removesuffix("/last")
         lead_s = next(self._leads)
@@ -125,18 +126,18 @@ class Race:
         settlement = worker_pb.Settlement(
             job_id=child.job_id, lease_token=child.lease_token, outcome=worker_pb.SETTLE_OUTCOME_COMPLETE
         )
-        answer = await self._settling.settle_jobs(worker_pb.SettleJobsRequest(settlements=[settlement]))
-        assert not answer.errors
+        response = await self._settling.settle_jobs(worker_pb.SettleJobsRequest(settlements=[settlement]))
+        assert not response.errors
 
 
 @asynccontextmanager
 async def _race(url: str) -> AsyncIterator[Race]:
-    """A race with a worker for parents and merged children, and a connection of its own for each side."""
+    """Set up a race, with a worker for the parents and merged children and a separate connection for each side."""
     load = Load(url)
     async with AsyncExitStack() as stack:
         merging = await stack.enter_async_context(admin(url))
         settling = await stack.enter_async_context(admin(url))
         await stack.enter_async_context(load.app)
-        # More slots than races at once: a parent that is released starts at once.
-        await stack.enter_async_context(load.app.worker(queues=[load.queue], concurrency=3 * AT_ONCE))
+        # Provide spare slots so that each parent starts as soon as it is ready.
+        await stack.enter_async_context(load.app.worker(queues=[load.queue], concurrency=3 * CONCURRENT_RACES))
         yield Race(load, merging, settling)

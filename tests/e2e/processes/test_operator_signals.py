@@ -1,4 +1,4 @@
-"""An operator that is told to leave before there is anything to watch."""
+"""Stopping the operator before it has started watching resources."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from pathlib import Path
 
 from tests.support.broker_process import free_ports
 
-WITHIN_S = 30.0
+TIMEOUT_S = 30.0
 
 
-def test_an_operator_that_waits_for_its_kinds_leaves_at_sigterm(tmp_path: Path) -> None:
+def test_operator_exits_on_sigterm_while_waiting_for_its_crds(tmp_path: Path) -> None:
     api_port, http_port = free_ports(2)
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")}
     account = {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": str(api_port)}
@@ -27,8 +27,8 @@ def test_an_operator_that_waits_for_its_kinds_leaves_at_sigterm(tmp_path: Path) 
         text=True,
     ) as process:
         assert process.stdout is not None
-        said = next(line for line in process.stdout if "kinds_not_served" in line or not line)
+        output = next(line for line in process.stdout if "kinds_not_served" in line or not line)
         process.send_signal(signal.SIGTERM)
         rest = process.stdout.read()
-        assert process.wait(WITHIN_S) == 0, said + rest
+        assert process.wait(TIMEOUT_S) == 0, output + rest
         assert "operator_stopped" in rest

@@ -1,4 +1,4 @@
-"""kill -9 of the broker's processes while definitions tick: each tick has one job, none is lost, none comes twice."""
+"""Each scheduled run creates exactly one job, even when broker processes are killed."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ QUEUE: Final = "ticks"
 RUNS_BETWEEN_KILLS: Final = 3 * len(NAMES)
 SEED: Final = 6_202
 KILLS: Final = (("engine",), ("gateway",), ("engine", "gateway"), (), ("engine",))
-"""(): the whole broker, at once, as a node that loses power."""
+"""The processes to kill at each step. An empty tuple kills the whole broker."""
 
 
 @pytest.mark.timeout(240)
 @rule("6.2")
 @rule("6.5")
-async def test_five_kills_among_ticks_leave_one_job_for_each(tmp_path: Path) -> None:
+async def test_each_tick_creates_exactly_one_job_across_five_kills(tmp_path: Path) -> None:
     with BrokerProcess(tmp_path) as broker:
         async with admin(broker.url) as client:
             for name in NAMES:
@@ -49,9 +49,9 @@ async def test_five_kills_among_ticks_leave_one_job_for_each(tmp_path: Path) -> 
         async with app, app.worker(queues=[QUEUE], concurrency=16):
             await _kill_among_ticks(broker, ran, random.Random(SEED))
             async with admin(broker.url) as client:
-                found = [await _stop(client, name) for name in NAMES]
+                schedulers = [await _stop(client, name) for name in NAMES]
                 jobs = await _drained(client)
-    for scheduler in found:
+    for scheduler in schedulers:
         ticks = [job.tick_at_ms for job in jobs if job.scheduler == scheduler.name]
         assert ticks == list(range(ticks[0], scheduler.last_tick_at_ms + EVERY_MS, EVERY_MS))
         assert len(ticks) == scheduler.run_count > 2 * len(KILLS)
@@ -97,13 +97,13 @@ def _kill(broker: BrokerProcess, parts: tuple[str, ...]) -> None:
 
 
 async def _stop(client: Admin, name: str) -> pb.Scheduler:
-    """Suspend it; what it is then."""
-    answer = await client.set_scheduler_suspended(pb.SetSchedulerSuspendedRequest(name=name, suspended=True))
-    return answer.scheduler
+    """Suspend a scheduler and return its final state."""
+    response = await client.set_scheduler_suspended(pb.SetSchedulerSuspendedRequest(name=name, suspended=True))
+    return response.scheduler
 
 
 async def _drained(client: Admin) -> list[types_pb2.Job]:
-    """Every job, by tick, when the worker has ended them all."""
+    """Wait for all jobs to finish, and return them in order of scheduled time."""
     deadline = time.monotonic() + 60
     while True:
         jobs = [job for name in NAMES for job in await _runs(client, name)]

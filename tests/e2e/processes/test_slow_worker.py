@@ -1,4 +1,4 @@
-"""A worker that asks for jobs and never reads them, against a real gateway."""
+"""Backpressure on a worker that grants credit but never reads its jobs."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from tests.support.broker_process import BrokerProcess
 
 JOBS = 300
 JOB_BYTES = 1_000_000
-MOST_GROWTH_MIB = 128
-"""16 MiB are held for the worker, and at most as much is on its way to and from the gateway; the rest is its machinery."""
+MAX_GROWTH_MIB = 128
+"""The gateway buffers 16 MiB for the worker, and as much again can be in flight. The rest allows for overhead."""
 
 
-async def test_a_worker_that_never_reads_does_not_fill_the_gateway_and_others_get_the_jobs(tmp_path: Path) -> None:
+async def test_worker_that_never_reads_uses_bounded_memory_and_does_not_block_others(tmp_path: Path) -> None:
     with BrokerProcess(tmp_path, settings={"ANVILMQ_STORE": "memory"}) as broker:
         gateway = next(pid for pid, part in broker.children().items() if part == "gateway")
         async with grpc.aio.insecure_channel(broker.url) as channel:
@@ -37,7 +37,7 @@ async def test_a_worker_that_never_reads_does_not_fill_the_gateway_and_others_ge
                 await add(job_service_pb2.AddJobBulkRequest(jobs=[job] * 3))
             grown = _resident_mib(gateway) - before
             print(f"{JOBS} jobs of {JOB_BYTES} bytes, none read: the gateway grew by {grown} MiB")
-            assert grown < MOST_GROWTH_MIB
+            assert grown < MAX_GROWTH_MIB
             reader = _work(channel, "reader")
             got = 0
             while got < JOBS // 2:
@@ -48,7 +48,7 @@ async def test_a_worker_that_never_reads_does_not_fill_the_gateway_and_others_ge
 
 
 def _work(channel: grpc.aio.Channel, worker_id: str) -> Any:
-    """A session with credit for all jobs."""
+    """Open a session with enough credit for all the jobs."""
 
     async def frames() -> AsyncIterator[bytes]:
         identity, pools = pb.WorkerIdentity(worker_id=worker_id), [pb.Pool(id=1, queues=["large"], concurrency=1_000)]

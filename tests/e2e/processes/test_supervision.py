@@ -1,4 +1,4 @@
-"""What the supervisor makes of children that fail, freeze or refuse to start, with real processes."""
+"""How the supervisor handles child processes that crash, freeze or fail to start."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def _pid(broker: BrokerProcess, part: str) -> int:
     return next(pid for pid, name in broker.children().items() if name == part)
 
 
-def test_a_frozen_engine_is_unready_within_three_seconds_and_ready_again_when_it_wakes(tmp_path: Path) -> None:
+def test_broker_is_unready_but_live_while_the_engine_is_frozen(tmp_path: Path) -> None:
     with BrokerProcess(tmp_path, settings={"ANVILMQ_STORE": "memory"}) as broker:
         engine = _pid(broker, "engine")
         os.kill(engine, signal.SIGSTOP)
@@ -47,9 +47,7 @@ def test_a_frozen_engine_is_unready_within_three_seconds_and_ready_again_when_it
 
 
 @pytest.mark.parametrize("gateways", [1, 2])
-def test_a_gateway_that_dies_while_the_tokens_file_is_wrong_comes_back_when_it_is_right(
-    tmp_path: Path, gateways: int
-) -> None:
+def test_gateway_restart_is_retried_until_the_tokens_file_is_valid(tmp_path: Path, gateways: int) -> None:
     tokens = tmp_path / "tokens.yaml"
     tokens.write_text(TOKENS)
     settings = {"ANVILMQ_STORE": "memory", "ANVILMQ_AUTH": "token", "ANVILMQ_TOKENS_FILE": str(tokens)}
@@ -59,13 +57,13 @@ def test_a_gateway_that_dies_while_the_tokens_file_is_wrong_comes_back_when_it_i
         _wait(lambda: broker.tail().count("child_start_refused") >= 2)
         assert "tokens_invalid" in broker.tail()
         assert broker.process.poll() is None
-        # One that serves is enough; without any the broker is not ready.
+        # The broker stays ready as long as at least one gateway is serving.
         assert broker.ready() is (gateways > 1)
         tokens.write_text(TOKENS)
         _wait(lambda: list(broker.children().values()).count("gateway") == gateways and broker.ready())
 
 
-def test_a_broker_whose_tokens_file_is_wrong_from_the_first_refuses_to_start(tmp_path: Path) -> None:
+def test_invalid_tokens_file_prevents_startup(tmp_path: Path) -> None:
     tokens = tmp_path / "tokens.yaml"
     tokens.write_text("tokens: 7\n")
     settings = {"ANVILMQ_STORE": "memory", "ANVILMQ_AUTH": "token", "ANVILMQ_TOKENS_FILE": str(tokens)}
@@ -75,8 +73,8 @@ def test_a_broker_whose_tokens_file_is_wrong_from_the_first_refuses_to_start(tmp
     assert "TokensInvalid" in broker.tail()
 
 
-def test_a_broker_without_data_of_time_zones_refuses_to_start(tmp_path: Path) -> None:
-    # Found before the real package, and without a zone in it.
+def test_missing_time_zone_data_prevents_startup(tmp_path: Path) -> None:
+    # Shadow the real tzdata package with an empty one.
     (tmp_path / "shadow" / "tzdata").mkdir(parents=True)
     (tmp_path / "shadow" / "tzdata" / "__init__.py").touch()
     path = os.pathsep.join([str(tmp_path / "shadow"), os.environ.get("PYTHONPATH", "")])
@@ -87,20 +85,20 @@ def test_a_broker_without_data_of_time_zones_refuses_to_start(tmp_path: Path) ->
     assert "install the package tzdata" in broker.tail()
 
 
-def test_a_signal_to_all_of_its_processes_at_once_ends_the_broker_in_order(tmp_path: Path) -> None:
+def test_signal_to_the_process_group_shuts_down_cleanly(tmp_path: Path) -> None:
     with BrokerProcess(tmp_path) as broker:
         os.killpg(broker.process.pid, signal.SIGTERM)
         assert broker.process.wait(30) == 0
-        said = broker.tail()
-        assert "engine_stopped" in said, "the engine must keep running while the gateways drain"
-        assert "child_died" not in said
+        output = broker.tail()
+        assert "engine_stopped" in output, "the engine must keep running while the gateways drain"
+        assert "child_died" not in output
 
 
 @pytest.mark.parametrize(
     "loading", ["anvilmq_broker.app.program", "asyncio", "structlog", "anvilmq_broker.app.supervisor"]
 )
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_while_the_program_still_loads_ends_it_well(loading: str, number: signal.Signals) -> None:
+def test_signal_during_imports_exits_cleanly(loading: str, number: signal.Signals) -> None:
     program = f"""
 import os, sys
 class Watch:
@@ -117,9 +115,9 @@ main()
 
 
 @pytest.mark.parametrize("role", ["engine", "gateway"])
-def test_a_child_that_starts_loads_no_rich_for_the_sake_of_its_log_lines(role: str) -> None:
+def test_child_process_does_not_import_rich(role: str) -> None:
     ours, theirs = socket.socketpair()
-    # Without a supervisor it ends as soon as it would read its orders, when it can log.
+    # With no supervisor, the child exits when it reads its Start message, just after importing structlog.
     ours.close()
     with theirs:
         ended = subprocess.run(

@@ -1,4 +1,4 @@
-"""The last minute of a worker process, and the ones before: signals, a stopped process, a gateway that dies."""
+"""How a worker process handles signals, being paused, and a gateway crash."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.e2e.processes.load import wait_for_worker
 from tests.support.broker_process import BrokerProcess
 from tests.support.rules import rule
 
-WITHIN_S = 30.0
+TIMEOUT_S = 30.0
 
 SHOP = """
 import asyncio
@@ -80,12 +80,14 @@ time.sleep(600)
 
 
 class WorkerProcess:
-    """`anvilmq worker run` on a queue, in a process whose lines the test reads."""
+    """Runs `anvilmq worker run` for one queue and captures its output."""
 
-    def __init__(self, broker: BrokerProcess, folder: Path, queue: str, grace: str = "20s", shop: str = SHOP) -> None:
-        folder.mkdir(exist_ok=True)
-        (folder / "shop.py").write_text(shop.replace("QUEUE", queue))
-        self.errors = folder / "worker.err"
+    def __init__(
+        self, broker: BrokerProcess, directory: Path, queue: str, grace: str = "20s", shop: str = SHOP
+    ) -> None:
+        directory.mkdir(exist_ok=True)
+        (directory / "shop.py").write_text(shop.replace("QUEUE", queue))
+        self.errors = directory / "worker.err"
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")}
         with self.errors.open("wb") as errors:
             self.process = subprocess.Popen(
@@ -101,7 +103,7 @@ class WorkerProcess:
                     "--concurrency",
                     "1",
                 ],
-                cwd=folder,
+                cwd=directory,
                 env=inherited | {"ANVILMQ_URL": broker.url},
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
@@ -121,9 +123,9 @@ class WorkerProcess:
         self.process.stdout.close()
 
     async def line(self) -> list[str]:
-        """The words of the next line that a handler prints."""
+        """Return the words of the next line that a handler prints."""
         assert self.process.stdout is not None
-        async with asyncio.timeout(WITHIN_S):
+        async with asyncio.timeout(TIMEOUT_S):
             line = await asyncio.to_thread(self.process.stdout.readline)
         assert line, f"the worker has exited:\n{self.errors.read_text()}"
         return line.decode().split()
@@ -132,32 +134,30 @@ class WorkerProcess:
         self.process.send_signal(number)
 
     async def exit_code(self) -> int:
-        return await asyncio.to_thread(self.process.wait, WITHIN_S)
+        return await asyncio.to_thread(self.process.wait, TIMEOUT_S)
 
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
-    """One for all: each test has a queue of its own."""
-    folder = tmp_path_factory.mktemp("broker")
-    with BrokerProcess(folder, settings={"ANVILMQ_STORE": "memory"}) as started:
+    """Provide one broker for the module. Each test uses its own queue."""
+    directory = tmp_path_factory.mktemp("broker")
+    with BrokerProcess(directory, settings={"ANVILMQ_STORE": "memory"}) as started:
         yield started
 
 
 async def stored(app: Anvil, handle: Handle[Any]) -> types_pb.Job:
-    """The job as the broker has it."""
+    """Fetch the job from the broker."""
     reply = app.client.io.run(lambda: _stored(app, handle.id))
     return await reply
 
 
 async def _stored(app: Anvil, job_id: str) -> types_pb.Job:
-    answer = await Admin(app.client.transport()).get_job(job_pb.GetJobRequest(job_id=job_id))
-    return answer.job
+    response = await Admin(app.client.transport()).get_job(job_pb.GetJobRequest(job_id=job_id))
+    return response.job
 
 
 @rule("1.7")
-async def test_at_sigterm_the_running_job_ends_and_the_process_with_exit_code_0(
-    broker: BrokerProcess, tmp_path: Path
-) -> None:
+async def test_sigterm_finishes_the_running_job_and_exits_cleanly(broker: BrokerProcess, tmp_path: Path) -> None:
     async with Anvil(broker.url) as app:
         with WorkerProcess(broker, tmp_path, "term") as worker:
             handle = await app.ref("term", "hold", str, str).add(str(tmp_path / "release"))
@@ -171,9 +171,7 @@ async def test_at_sigterm_the_running_job_ends_and_the_process_with_exit_code_0(
         assert await late.state() == "waiting"
 
 
-async def test_a_worker_whose_app_still_loads_ends_at_sigterm_with_exit_code_0(
-    broker: BrokerProcess, tmp_path: Path
-) -> None:
+async def test_sigterm_while_the_app_is_loading_exits_cleanly(broker: BrokerProcess, tmp_path: Path) -> None:
     with WorkerProcess(broker, tmp_path, "loading", shop=SLOW_SHOP) as worker:
         assert await worker.line() == ["loading"]
         worker.signal(signal.SIGTERM)
@@ -181,7 +179,7 @@ async def test_a_worker_whose_app_still_loads_ends_at_sigterm_with_exit_code_0(
 
 
 @rule("1.7")
-async def test_at_the_end_of_the_grace_the_handler_is_cancelled_and_its_job_handed_back(
+async def test_handler_is_cancelled_and_its_job_released_when_the_grace_period_ends(
     broker: BrokerProcess, tmp_path: Path
 ) -> None:
     async with Anvil(broker.url) as app:
@@ -196,9 +194,7 @@ async def test_at_the_end_of_the_grace_the_handler_is_cancelled_and_its_job_hand
 
 
 @rule("1.7")
-async def test_the_second_sigterm_hands_back_at_once_also_what_blocks_its_loop(
-    broker: BrokerProcess, tmp_path: Path
-) -> None:
+async def test_second_signal_releases_a_job_that_blocks_the_event_loop(broker: BrokerProcess, tmp_path: Path) -> None:
     async with Anvil(broker.url) as app:
         with WorkerProcess(broker, tmp_path, "twice") as worker:
             handle = await app.ref("twice", "block", float).add(600.0)
@@ -211,9 +207,7 @@ async def test_the_second_sigterm_hands_back_at_once_also_what_blocks_its_loop(
 
 
 @rule("1.7")
-async def test_signals_are_heard_also_where_the_kernel_gives_them_to_another_thread(
-    broker: BrokerProcess, tmp_path: Path
-) -> None:
+async def test_signals_delivered_to_another_thread_are_handled(broker: BrokerProcess, tmp_path: Path) -> None:
     async with Anvil(broker.url) as app:
         with WorkerProcess(broker, tmp_path, "threads") as worker:
             handle = await app.ref("threads", "block_and_signal", float).add(600.0)
@@ -223,9 +217,7 @@ async def test_signals_are_heard_also_where_the_kernel_gives_them_to_another_thr
 
 
 @rule("1.4")
-async def test_a_stopped_worker_that_wakes_after_its_lease_changes_nothing(
-    broker: BrokerProcess, tmp_path: Path
-) -> None:
+async def test_paused_worker_cannot_affect_a_job_after_losing_its_lease(broker: BrokerProcess, tmp_path: Path) -> None:
     async with Anvil(broker.url) as app:
         with WorkerProcess(broker, tmp_path / "a", "stopped") as first:
             handle = await app.ref("stopped", "hold", str, str).add(str(tmp_path / "release"), lease="1s")
@@ -242,7 +234,7 @@ async def test_a_stopped_worker_that_wakes_after_its_lease_changes_nothing(
 
 
 @rule("1.4")
-async def test_a_job_outlives_the_gateway_it_came_through(broker: BrokerProcess, tmp_path: Path) -> None:
+async def test_running_job_survives_a_gateway_crash(broker: BrokerProcess, tmp_path: Path) -> None:
     async with Anvil(broker.url) as app:
         with WorkerProcess(broker, tmp_path, "gateway") as worker:
             handle = await app.ref("gateway", "hold", str, str).add(str(tmp_path / "release"))

@@ -1,1 +1,1 @@
-"""Settings and the supervisor."""
+"""Tests for the broker's settings, supervisor and in-process mode."""

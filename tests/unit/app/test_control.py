@@ -1,4 +1,4 @@
-"""What the supervisor and a child say to each other, over a real socket pair."""
+"""The control protocol between the supervisor and a child, over a real socket pair."""
 
 from __future__ import annotations
 
@@ -25,47 +25,44 @@ from anvilmq_broker.metrics import Counter, Snapshot
 
 
 class Supervisor:
-    """The other end of a line, blocking."""
+    """The supervisor's end of the socket, with blocking I/O."""
 
     def __init__(self, sock: socket.socket) -> None:
         self._sock = sock
         self._file = sock.makefile("rb")
         self._decoder = msgspec.json.Decoder(FromChild)
 
-    def say(self, *messages: ToChild) -> None:
-        """Send the messages at once."""
+    def send(self, *messages: ToChild) -> None:
+        """Send the messages in a single write."""
         self._sock.sendall(b"".join(msgspec.json.encode(message) + b"\n" for message in messages))
 
-    def hear(self) -> FromChild:
-        """The next message."""
-        heard: FromChild = self._decoder.decode(self._file.readline())
-        return heard
+    def receive(self) -> FromChild:
+        """Return the next message."""
+        replies: FromChild = self._decoder.decode(self._file.readline())
+        return replies
 
     def close(self) -> None:
-        """Be gone."""
         self._file.close()
         self._sock.close()
 
 
 class Child:
-    """A handler that remembers."""
+    """A handler that records stop requests."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
         self.stops: list[int] = []
 
     def snapshot(self) -> Snapshot:
-        """As it was made with."""
         return self._snapshot
 
     def stop(self, grace_ms: int) -> None:
-        """Remember."""
         self.stops.append(grace_ms)
 
 
 @pytest.fixture
 def ends() -> Iterator[tuple[Supervisor, ControlChannel]]:
-    """Both ends of a line."""
+    """Provide both ends of a control channel."""
     parent_socket, child_socket = socket.socketpair()
     supervisor, channel = Supervisor(parent_socket), ControlChannel(child_socket)
     yield supervisor, channel
@@ -80,34 +77,34 @@ def _start() -> Start:
 
 def test_a_child_is_started_with_all_settings(ends: tuple[Supervisor, ControlChannel]) -> None:
     supervisor, channel = ends
-    supervisor.say(_start(), Ping(1))
+    supervisor.send(_start(), Ping(1))
     assert channel.receive_start() == _start()
     assert _start().process == "gateway-1"
 
 
-def test_what_came_with_the_start_is_not_lost(ends: tuple[Supervisor, ControlChannel]) -> None:
+def test_requests_sent_together_with_start_are_handled(ends: tuple[Supervisor, ControlChannel]) -> None:
     supervisor, channel = ends
-    supervisor.say(_start(), Ping(1), Stop(5_000))
+    supervisor.send(_start(), Ping(1), Stop(5_000))
     channel.receive_start()
     child = Child([])
     channel.serve(child)
-    assert supervisor.hear() == Pong(1)
+    assert supervisor.receive() == Pong(1)
     assert child.stops == [5_000]
 
 
-def test_a_child_tells_how_it_is_and_what_it_counted(ends: tuple[Supervisor, ControlChannel]) -> None:
+def test_child_reports_its_status_and_metrics(ends: tuple[Supervisor, ControlChannel]) -> None:
     supervisor, channel = ends
-    supervisor.say(_start())
+    supervisor.send(_start())
     channel.receive_start()
     counter = Counter("c_total", "Counts.", "queue")
     counter.add(("mail",), 3)
     channel.serve(Child([counter.family()]))
     channel.ready(facts={"store": "memory"})
     channel.ready(serving=False)
-    supervisor.say(Ping(1), Ping(2, metrics=True))
+    supervisor.send(Ping(1), Ping(2, metrics=True))
     channel.readable()
     channel.stopping()
-    assert [supervisor.hear() for _ in range(5)] == [
+    assert [supervisor.receive() for _ in range(5)] == [
         Ready(facts={"store": "memory"}),
         Ready(serving=False),
         Pong(1),
@@ -116,9 +113,9 @@ def test_a_child_tells_how_it_is_and_what_it_counted(ends: tuple[Supervisor, Con
     ]
 
 
-def test_more_than_the_socket_takes_follows_as_room_comes(ends: tuple[Supervisor, ControlChannel]) -> None:
+def test_large_message_is_sent_as_the_socket_drains(ends: tuple[Supervisor, ControlChannel]) -> None:
     supervisor, channel = ends
-    supervisor.say(_start())
+    supervisor.send(_start())
     channel.receive_start()
     channel.ready(facts={"long": "x" * 5_000_000})
     assert channel.unsent
@@ -130,18 +127,18 @@ def test_more_than_the_socket_takes_follows_as_room_comes(ends: tuple[Supervisor
     assert len(received) > 5_000_000
 
 
-def test_last_words_arrive(ends: tuple[Supervisor, ControlChannel]) -> None:
+def test_fatal_error_reaches_the_supervisor(ends: tuple[Supervisor, ControlChannel]) -> None:
     supervisor, channel = ends
-    supervisor.say(_start())
+    supervisor.send(_start())
     channel.receive_start()
     channel.fatal("lock_held", "another broker holds the folder")
     channel.close()
-    assert supervisor.hear() == Fatal("lock_held", "another broker holds the folder")
+    assert supervisor.receive() == Fatal("lock_held", "another broker holds the folder")
 
 
-def test_a_supervisor_that_is_gone_stops_the_child_at_once(ends: tuple[Supervisor, ControlChannel]) -> None:
+def test_child_stops_immediately_when_the_supervisor_exits(ends: tuple[Supervisor, ControlChannel]) -> None:
     supervisor, channel = ends
-    supervisor.say(_start())
+    supervisor.send(_start())
     channel.receive_start()
     child = Child([])
     channel.serve(child)

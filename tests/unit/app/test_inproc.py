@@ -1,4 +1,4 @@
-"""The whole broker in one process: the same calls as over gRPC, time held by the test."""
+"""The in-process broker behaves like the gRPC server and runs on a manual clock."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def state(inproc: Inproc, job_id: str) -> Any:
 
 
 class Frames:
-    """The requests of a stream, as a test sends them."""
+    """A request stream that the test can append to."""
 
     def __init__(self, *first: Message) -> None:
         self._queue: asyncio.Queue[Message | None] = asyncio.Queue()
@@ -68,19 +68,19 @@ CREDIT = pb.WorkRequest(credits=[pb.Credit(pool=1, jobs=1)])
 
 @rule("1.4")
 @rule("1.5")
-async def test_a_job_whose_worker_falls_silent_is_given_to_it_again_and_the_first_lease_is_dead() -> None:
+async def test_stalled_job_is_redelivered_and_its_old_lease_is_invalid() -> None:
     async with broker() as (inproc, engine):
         job_id = (await add(inproc)).job_id
         frames = Frames(OPENING, CREDIT)
-        async with aclosing(inproc.stream(f"{WORKERS}Work", aiter(frames))) as answers:
-            await anext(answers)
-            first: Any = (await anext(answers)).deliveries[0]  # type: ignore[attr-defined]
+        async with aclosing(inproc.stream(f"{WORKERS}Work", aiter(frames))) as responses:
+            await anext(responses)
+            first: Any = (await anext(responses)).deliveries[0]  # type: ignore[attr-defined]
             await engine.advance(31_000)
             frames.send(CREDIT)
-            found: list[Any] = []
-            while not any(frame.deliveries for frame in found):
-                found.append(await anext(answers))
-            (again,) = [each for frame in found for each in frame.deliveries]
+            result: list[Any] = []
+            while not any(frame.deliveries for frame in result):
+                result.append(await anext(responses))
+            (again,) = [each for frame in result for each in frame.deliveries]
             assert (again.job_id, again.attempt, again.stalled_count) == (job_id, 1, 1)
             frames.send(
                 pb.WorkRequest(
@@ -94,14 +94,14 @@ async def test_a_job_whose_worker_falls_silent_is_given_to_it_again_and_the_firs
                     )
                 )
             )
-            settled: Any = (await anext(answers)).settled[0]  # type: ignore[attr-defined]
+            settled: Any = (await anext(responses)).settled[0]  # type: ignore[attr-defined]
             assert [(error.index, error.reason) for error in settled.errors] == [(0, "LEASE_LOST")]
             frames.send(None)
         assert await state(inproc, job_id) == types_pb2.JOB_STATE_COMPLETED
 
 
 @rule("1.1")
-async def test_a_delayed_job_is_told_as_waiting_from_its_due_time_on() -> None:
+async def test_delayed_job_is_reported_as_waiting_once_it_is_due() -> None:
     async with broker() as (inproc, engine):
         job_id = (await add(inproc, delay_ms=1_000)).job_id
         assert await state(inproc, job_id) == types_pb2.JOB_STATE_DELAYED
@@ -109,7 +109,7 @@ async def test_a_delayed_job_is_told_as_waiting_from_its_due_time_on() -> None:
         assert await state(inproc, job_id) == types_pb2.JOB_STATE_WAITING
 
 
-async def test_time_goes_from_one_due_moment_to_the_next_however_far_it_is() -> None:
+async def test_manual_clock_jumps_directly_to_the_next_deadline() -> None:
     class Watched(FakeClock):
         def advance(self, by_ms: int) -> None:
             steps.append(by_ms)
@@ -125,7 +125,7 @@ async def test_time_goes_from_one_due_moment_to_the_next_however_far_it_is() -> 
 
 
 @rule("2.1")
-async def test_a_repeat_with_another_trace_is_the_same_request_and_one_with_other_data_is_not() -> None:
+async def test_idempotency_ignores_trace_context_but_not_the_payload() -> None:
     async with broker() as (inproc, _):
         first = await add(inproc, idempotency_key="k", headers={"traceparent": "00-1"})
         again = await add(inproc, idempotency_key="k", headers={"traceparent": "00-2"})
@@ -135,7 +135,7 @@ async def test_a_repeat_with_another_trace_is_the_same_request_and_one_with_othe
         assert caught.value.status.code == 6
 
 
-async def test_a_failure_has_the_status_that_grpc_would_bring() -> None:
+async def test_failure_carries_a_grpc_status() -> None:
     async with broker() as (inproc, _):
         with pytest.raises(Failure) as caught:
             await add(inproc, queue="!")
@@ -151,13 +151,13 @@ async def test_a_call_that_takes_too_long_ends_at_its_deadline() -> None:
         assert caught.value.status.code == DEADLINE_EXCEEDED
 
 
-async def test_closing_the_answers_cancels_the_call_and_its_lease_stays_for_resumption() -> None:
+async def test_closing_a_stream_cancels_the_call_and_keeps_its_lease() -> None:
     async with broker() as (inproc, engine):
         job_id = (await add(inproc)).job_id
-        answers = inproc.stream(f"{WORKERS}Work", aiter(Frames(OPENING, CREDIT)))
-        await anext(answers)
-        delivery: Any = (await anext(answers)).deliveries[0]  # type: ignore[attr-defined]
-        await answers.aclose()
+        responses = inproc.stream(f"{WORKERS}Work", aiter(Frames(OPENING, CREDIT)))
+        await anext(responses)
+        delivery: Any = (await anext(responses)).deliveries[0]  # type: ignore[attr-defined]
+        await responses.aclose()
         resuming = pb.WorkRequest()
         resuming.CopyFrom(OPENING)
         resuming.open.resume.add(job_id=job_id, lease_token=delivery.lease_token)
@@ -169,9 +169,9 @@ async def test_closing_the_answers_cancels_the_call_and_its_lease_stays_for_resu
 
 async def test_a_stopped_broker_ends_its_streams() -> None:
     async with broker() as (inproc, _):
-        answers = inproc.stream(f"{WORKERS}Work", aiter(Frames(OPENING)))
-        await anext(answers)
+        responses = inproc.stream(f"{WORKERS}Work", aiter(Frames(OPENING)))
+        await anext(responses)
         await inproc.stop()
         with pytest.raises(Failure) as caught:
-            _ = [response async for response in answers]
+            _ = [response async for response in responses]
         assert caught.value.status.code == 14

@@ -1,4 +1,4 @@
-"""What the broker's processes print: they share one stream."""
+"""Log output from broker processes that share one stream."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ structlog.get_logger().info("something_happened", queue="mail")
 """
 
 
-def test_a_line_is_written_at_once_so_that_processes_do_not_cut_into_each_others_lines() -> None:
-    # In a process of its own: logging is set up once for good.
+def test_each_log_line_is_a_single_write() -> None:
+    # Use a subprocess, because the logging configuration is global.
     done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True)
     (written,) = done.stdout.splitlines()
     assert written.endswith("\\n'")

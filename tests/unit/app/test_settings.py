@@ -1,4 +1,4 @@
-"""The settings of the broker: every row of the table, every refusal."""
+"""Parsing and validation of the broker's settings."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def problems(*flags: str, **variables: str) -> str:
     return "\n".join(caught.value.problems)
 
 
-def test_the_deproblems_are_those_of_the_documentation() -> None:
+def test_default_values() -> None:
     settings = read()
     assert settings.store == "libsql"
     assert settings.data_dir == "./anvilmq-data"
@@ -39,7 +39,7 @@ def test_the_deproblems_are_those_of_the_documentation() -> None:
     assert settings.gateways >= 1
 
 
-def test_a_flag_wins_over_the_environment_and_an_empty_variable_counts_as_not_set() -> None:
+def test_flag_overrides_variable_and_empty_variable_is_unset() -> None:
     assert read("--store", "memory", STORE="libsql").store == "memory"
     assert read(STORE="").store == "libsql"
 
@@ -61,7 +61,7 @@ def test_a_flag_wins_over_the_environment_and_an_empty_variable_counts_as_not_se
         ("LOG_LEVEL", "debug", "debug"),
     ],
 )
-def test_a_value_is_read_as_it_is_meant(name: str, text: str, value: Any) -> None:
+def test_valid_value_is_parsed(name: str, text: str, value: Any) -> None:
     assert getattr(read(**{name: text}), name.lower()) == value
 
 
@@ -83,27 +83,27 @@ def test_a_value_is_read_as_it_is_meant(name: str, text: str, value: Any) -> Non
         ("ALLOW_OPEN", "yes", "0 or 1"),
     ],
 )
-def test_a_wrong_value_is_refused_naming_the_variable_and_what_it_may_be(name: str, text: str, hint: str) -> None:
+def test_invalid_value_error_names_the_variable_and_the_expected_format(name: str, text: str, hint: str) -> None:
     message = problems(**{name: text})
     assert f"ANVILMQ_{name} is {text!r}" in message
     assert hint in message
 
 
-def test_a_wrong_flag_is_named_as_the_flag_it_was_given_as() -> None:
+def test_invalid_flag_error_names_the_flag() -> None:
     assert "--grace is '25'" in problems("--grace", "25")
 
 
-def test_all_problems_are_told_at_once() -> None:
+def test_all_problems_are_reported_together() -> None:
     message = problems(GRACE="25", STORE="redis", DATADIR="/x")
     assert len(message.splitlines()) == 3
 
 
-def test_an_unknown_variable_is_refused_with_the_nearest_known_one() -> None:
+def test_unknown_variable_is_rejected_with_a_suggestion() -> None:
     assert problems(DATADIR="/data") == "ANVILMQ_DATADIR is not a known setting; did you mean ANVILMQ_DATA_DIR?"
 
 
 @pytest.mark.parametrize("name", sorted(CLIENT_VARIABLES))
-def test_variables_of_the_sdk_and_the_command_line_are_left_alone(name: str) -> None:
+def test_client_variables_are_ignored(name: str) -> None:
     app_settings.read([], OPEN | {name: "x"})
 
 
@@ -118,19 +118,19 @@ def test_variables_of_the_sdk_and_the_command_line_are_left_alone(name: str) -> 
         "ANVILMQ_HEADLESS_SERVICE_HOST",
     ],
 )
-def test_what_kubernetes_injects_for_services_is_left_alone(name: str) -> None:
+def test_kubernetes_service_variables_are_ignored(name: str) -> None:
     app_settings.read([], OPEN | {name: "tcp://10.0.0.1:50051"})
 
 
-def test_no_setting_looks_like_what_kubernetes_injects() -> None:
+def test_no_setting_collides_with_a_kubernetes_service_variable() -> None:
     assert [row.variable for row in TABLE if SERVICE_LINK_VARIABLE.match(row.variable)] == []
 
 
-def test_everything_that_is_not_ours_is_ignored() -> None:
+def test_variables_without_the_prefix_are_ignored() -> None:
     app_settings.read([], OPEN | {"PATH": "/bin", "ANVIL": "x"})
 
 
-def test_without_authentication_only_the_loopback_is_served_unless_said_otherwise() -> None:
+def test_disabling_auth_requires_loopback_or_allow_open() -> None:
     for address in ("0.0.0.0:50051", "[::]:50051", "10.0.0.1:50051", "broker:50051"):
         assert "ANVILMQ_ALLOW_OPEN=1" in problems(GRPC_ADDRESS=address)
         assert read(GRPC_ADDRESS=address, ALLOW_OPEN="1").auth == "none"
@@ -138,7 +138,7 @@ def test_without_authentication_only_the_loopback_is_served_unless_said_otherwis
         assert read(GRPC_ADDRESS=address).auth == "none"
 
 
-def test_tokens_are_the_default_and_want_a_file_that_is_there(tmp_path: Path) -> None:
+def test_token_auth_is_the_default_and_requires_a_readable_file(tmp_path: Path) -> None:
     with pytest.raises(SettingsInvalid, match="ANVILMQ_TOKENS_FILE is not set"):
         app_settings.read([], {})
     missing = tmp_path / "tokens.yaml"
@@ -148,7 +148,7 @@ def test_tokens_are_the_default_and_want_a_file_that_is_there(tmp_path: Path) ->
     assert app_settings.read([], {"ANVILMQ_TOKENS_FILE": str(missing)}).auth == "token"
 
 
-def test_half_of_tls_is_refused(tmp_path: Path) -> None:
+def test_incomplete_tls_configuration_is_rejected(tmp_path: Path) -> None:
     pem = tmp_path / "a.pem"
     pem.write_text("x")
     assert "must be set together" in problems(TLS_CERT_FILE=str(pem))
@@ -164,15 +164,15 @@ def test_the_help_names_every_flag_every_variable_and_every_default() -> None:
         assert row.default_text() in text
 
 
-def test_what_is_dangerous_is_said_at_start() -> None:
+def test_risky_settings_produce_warnings() -> None:
     assert len(app_settings.warnings(read(DURABILITY="relaxed"))) == 2
 
 
-def test_an_address_is_written_as_it_is_read() -> None:
+def test_address_is_formatted_as_host_and_port() -> None:
     assert [str(Address("::", 1)), str(Address("127.0.0.1", 2))] == ["[::]:1", "127.0.0.1:2"]
 
 
-def test_the_help_shows_what_each_flag_takes() -> None:
+def test_help_shows_value_placeholders() -> None:
     shown = " ".join(app_settings.parser().format_usage().split())
     assert "[--auth token|none]" in shown
     assert "[--grace DURATION]" in shown

@@ -1,4 +1,4 @@
-"""Parts of the supervisor that need no processes; the whole of it is tested with real ones."""
+"""Supervisor logic that needs no child processes. See tests/e2e/processes for the rest."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from anvilmq_broker.app.settings import Address
 from anvilmq_broker.app.supervisor import AddressTaken, Supervisor, reserve_address
 
 
-def test_a_held_port_is_shared_by_gateways_and_by_no_second_broker() -> None:
+def test_reserved_port_is_shared_with_gateways_but_not_with_a_second_broker() -> None:
     with reserve_address(Address("127.0.0.1", 0)) as held:
         port = held.getsockname()[1]
         assert port
@@ -26,7 +26,7 @@ def test_a_held_port_is_shared_by_gateways_and_by_no_second_broker() -> None:
                 reserve_address(Address("127.0.0.1", port))
 
 
-def test_a_port_on_which_anything_listens_is_taken() -> None:
+def test_port_in_use_cannot_be_reserved() -> None:
     with socket.socket() as other:
         other.bind(("127.0.0.1", 0))
         other.listen()
@@ -43,7 +43,7 @@ async def _ask(port: int, request: bytes) -> bytes:
     return response
 
 
-async def test_pages_are_served_and_everything_else_is_refused() -> None:
+async def test_probe_server_serves_known_paths_and_rejects_other_requests() -> None:
     async def page() -> Response:
         return 503, "waiting\n"
 
@@ -61,7 +61,7 @@ async def test_pages_are_served_and_everything_else_is_refused() -> None:
     await probes.stop()
 
 
-async def test_pages_on_every_address_are_served_to_ipv4_too() -> None:
+async def test_ipv6_wildcard_address_also_accepts_ipv4() -> None:
     async def page() -> Response:
         return 200, "ready\n"
 
@@ -72,7 +72,7 @@ async def test_pages_on_every_address_are_served_to_ipv4_too() -> None:
 
 
 class _SilentChild:
-    """A child that has owed a sign of life for so long."""
+    """A child that has not responded to a heartbeat for `silent_s` seconds."""
 
     def __init__(self, name: str, silent_s: float, *, ready: bool = True) -> None:
         self.name, self.ready, self._silent_s = name, ready, silent_s
@@ -82,15 +82,17 @@ class _SilentChild:
         return self._silent_s
 
 
-async def test_a_broker_is_alive_until_a_child_has_owed_a_sign_of_life_for_fifteen_seconds() -> None:
+async def test_liveness_fails_after_fifteen_seconds_without_a_heartbeat() -> None:
     supervisor = Supervisor(settings.read(["--auth", "none"], {}), [])
-    children: dict[str, Any] = {it.name: it for it in (_SilentChild("engine", 15.0), _SilentChild("gateway-0", 0.0))}
+    children: dict[str, Any] = {
+        child.name: child for child in (_SilentChild("engine", 15.0), _SilentChild("gateway-0", 0.0))
+    }
     supervisor._children = children
     assert await supervisor._live() == (200, "alive\n")
     children["engine"] = _SilentChild("engine", 15.1)
     assert await supervisor._live() == (503, "no response from engine\n")
     children["engine"] = _SilentChild("engine", 15.1, ready=False)
-    assert await supervisor._live() == (200, "alive\n"), "one that still starts was not asked"
+    assert await supervisor._live() == (200, "alive\n"), "a child that is still starting is not checked"
 
 
 @pytest.mark.parametrize(("silent_s", "status"), [(2.0, 200), (2.3, 503)])

@@ -1,1 +1,1 @@
-"""The engine on a held clock over the memory store, and its link over real sockets."""
+"""Tests for the engine, using a manual clock, and for its IPC layer, using real sockets."""

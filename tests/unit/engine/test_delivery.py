@@ -1,4 +1,4 @@
-"""Who gets which job, and when: direct starts, credit, turns."""
+"""Job delivery: direct starts, credit and round-robin fairness."""
 
 import asyncio
 from collections import Counter
@@ -16,7 +16,7 @@ from tests.unit.engine.rig import Rig
 
 
 @rule("1.4")
-async def test_a_job_that_finds_an_idle_worker_is_active_in_its_own_answer() -> None:
+async def test_job_added_for_an_idle_worker_is_already_active_in_the_response() -> None:
     async with Rig() as rig:
         worker = await rig.working()
         added = await rig.broker.submit(commands.AddJobs([bundles.new_job(data=b"x")]))
@@ -27,17 +27,17 @@ async def test_a_job_that_finds_an_idle_worker_is_active_in_its_own_answer() -> 
         assert (delivery.number, delivery.data, delivery.pool) == (added.first_number, b"x", 1)
 
 
-async def test_jobs_that_wait_are_started_as_credit_comes() -> None:
+async def test_waiting_jobs_start_when_credit_arrives() -> None:
     async with Rig() as rig:
         jobs = await rig.add(*(bundles.new_job() for _ in range(5)))
         worker = await rig.working(credit=2)
-        assert [one.number for one in worker.deliveries] == [ref.number for ref in jobs[:2]]
+        assert [item.number for item in worker.deliveries] == [ref.number for ref in jobs[:2]]
         worker.credit(3)
         await rig.engine.settle()
-        assert [one.number for one in worker.deliveries] == [ref.number for ref in jobs]
+        assert [item.number for item in worker.deliveries] == [ref.number for ref in jobs]
 
 
-async def test_no_job_is_started_beyond_the_credit() -> None:
+async def test_deliveries_never_exceed_credit() -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=3)
         jobs = await rig.add(*(bundles.new_job() for _ in range(5)))
@@ -45,30 +45,30 @@ async def test_no_job_is_started_beyond_the_credit() -> None:
         assert [await rig.state(ref) for ref in jobs] == [State.ACTIVE] * 3 + [State.WAITING] * 2
 
 
-async def test_credit_that_a_refused_add_had_taken_is_free_again() -> None:
+async def test_rejected_add_releases_its_reserved_credit() -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=1)
         key = {"key": "k"}
         await rig.add_one(**key)
         await rig.settle(bundles.complete(worker.deliveries[0]))
         worker.credit(1)
-        # The first item is good and may take the slot; the second one refuses the whole batch.
+        # The first job is valid and may reserve the slot. The second causes the whole request to be rejected.
         bad = [bundles.new_job(), bundles.new_job(data=b"other", **key)]
-        refused = await rig.broker.submit(commands.AddJobs(bad))
-        assert getattr(refused, "reason", "") == "IDEMPOTENCY_KEY_REUSED"
+        rejection = await rig.broker.submit(commands.AddJobs(bad))
+        assert getattr(rejection, "reason", "") == "IDEMPOTENCY_KEY_REUSED"
         await rig.add_one()
         assert len(worker.deliveries) == 2
 
 
-async def test_large_jobs_of_many_queues_are_started_in_bounded_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_large_jobs_from_many_queues_start_in_bounded_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     started: Counter[int] = Counter()
     claim = SqlBatch.claim
 
     def counting(batch: SqlBatch, queue: str, slots: Sequence[protocol.Slot]) -> list[protocol.Started]:
-        found = claim(batch, queue, slots)
-        started[batch.now_ms] += sum(len(one.delivery.data) for one in found)
+        result = claim(batch, queue, slots)
+        started[batch.now_ms] += sum(len(item.delivery.data) for item in result)
         rig.clock.advance(1)
-        return found
+        return result
 
     monkeypatch.setattr(SqlBatch, "claim", counting)
     queues = [f"q{number}" for number in range(40)]
@@ -80,7 +80,7 @@ async def test_large_jobs_of_many_queues_are_started_in_bounded_pieces(monkeypat
     assert max(started.values()) == 8 << 20
 
 
-async def test_idle_workers_take_turns() -> None:
+async def test_idle_workers_are_served_round_robin() -> None:
     async with Rig() as rig:
         workers = [await rig.working(10, f"w{number}") for number in range(3)]
         await rig.add(*(bundles.new_job() for _ in range(9)))
@@ -90,7 +90,7 @@ async def test_idle_workers_take_turns() -> None:
         assert [len(worker.deliveries) for worker in workers] == [4, 4, 4]
 
 
-async def test_a_backlog_is_shared_among_workers_by_turns() -> None:
+async def test_backlog_is_distributed_round_robin() -> None:
     async with Rig() as rig:
         await rig.add(*(bundles.new_job() for _ in range(20)))
         workers = [rig.worker(f"w{number}").open().credit(5) for number in range(2)]
@@ -98,15 +98,15 @@ async def test_a_backlog_is_shared_among_workers_by_turns() -> None:
         assert [len(worker.deliveries) for worker in workers] == [5, 5]
 
 
-async def test_the_queues_of_a_pool_take_turns() -> None:
+async def test_queues_of_a_pool_are_served_round_robin() -> None:
     async with Rig() as rig:
         await rig.add(*(bundles.new_job("a") for _ in range(10)), *(bundles.new_job("b") for _ in range(10)))
         worker = await rig.working(10, "w", "a", "b")
-        assert sorted(one.queue for one in worker.deliveries) == ["a"] * 5 + ["b"] * 5
+        assert sorted(item.queue for item in worker.deliveries) == ["a"] * 5 + ["b"] * 5
 
 
 @pytest.mark.parametrize("slots", [1, 3])
-async def test_the_queues_of_a_pool_take_turns_also_when_its_credit_comes_back_one_by_one(slots: int) -> None:
+async def test_queues_are_served_round_robin_when_credit_arrives_one_job_at_a_time(slots: int) -> None:
     async with Rig() as rig:
         for _ in range(20):
             await rig.add(bundles.new_job("a"), bundles.new_job("b"))
@@ -115,29 +115,29 @@ async def test_the_queues_of_a_pool_take_turns_also_when_its_credit_comes_back_o
             await rig.settle(bundles.complete(worker.deliveries[done]))
             worker.credit(1)
             await rig.engine.settle()
-        served = [one.queue for one in worker.deliveries]
+        served = [item.queue for item in worker.deliveries]
         assert abs(served.count("a") - served.count("b")) <= 1, "".join(served)
 
 
-async def test_a_pool_whose_other_queue_is_empty_gives_all_its_credit_to_the_one_that_is_not() -> None:
+async def test_empty_queue_does_not_consume_pool_credit() -> None:
     async with Rig() as rig:
         await rig.add(bundles.new_job("a"), *(bundles.new_job("b") for _ in range(9)))
         worker = await rig.working(10, "w", "a", "b")
         assert len(worker.deliveries) == 10
 
 
-async def test_a_large_backlog_is_delivered_whole_to_large_credit() -> None:
+async def test_large_backlog_is_fully_delivered_given_enough_credit() -> None:
     async with Rig() as rig:
         for _ in range(3):
             await rig.add(*(bundles.new_job() for _ in range(500)))
         workers = [rig.worker(f"w{number}").open().credit(1000) for number in range(2)]
         await rig.engine.settle()
-        numbers = [one.number for worker in workers for one in worker.deliveries]
+        numbers = [item.number for worker in workers for item in worker.deliveries]
         assert sorted(numbers) == list(range(1, 1501))
 
 
 @rule("1.3")
-async def test_a_delayed_job_starts_the_moment_it_falls_due_when_a_worker_is_idle() -> None:
+async def test_delayed_job_starts_as_soon_as_it_is_due() -> None:
     async with Rig() as rig:
         worker = await rig.working()
         await rig.add_one(delay_ms=60_000)
@@ -148,17 +148,17 @@ async def test_a_delayed_job_starts_the_moment_it_falls_due_when_a_worker_is_idl
 
 
 @rule("1.3")
-async def test_an_earlier_due_time_added_later_wakes_the_idle_worker_first() -> None:
+async def test_adding_a_job_with_an_earlier_due_time_reschedules_the_wakeup() -> None:
     async with Rig() as rig:
         worker = await rig.working()
         late, early = await rig.add(bundles.new_job(delay_ms=40_000), bundles.new_job(delay_ms=20_000))
         await rig.engine.advance(20_000)
-        assert [one.number for one in worker.deliveries] == [early.number]
+        assert [item.number for item in worker.deliveries] == [early.number]
         await rig.engine.advance(20_000)
-        assert [one.number for one in worker.deliveries] == [early.number, late.number]
+        assert [item.number for item in worker.deliveries] == [early.number, late.number]
 
 
-async def test_deliveries_of_many_large_jobs_come_in_frames_that_the_link_can_carry() -> None:
+async def test_large_deliveries_are_split_across_frames() -> None:
     async with Rig() as rig:
         for _ in range(12):
             await rig.add(bundles.new_job(data=bytes(1_500_000)))
@@ -168,7 +168,7 @@ async def test_deliveries_of_many_large_jobs_come_in_frames_that_the_link_can_ca
         assert max(frames) == 2
 
 
-async def test_a_job_of_a_queue_nobody_serves_starts_nowhere() -> None:
+async def test_job_in_a_queue_without_workers_does_not_start() -> None:
     async with Rig() as rig:
         worker = await rig.working(10, "w", "other")
         ref = await rig.add_one()
@@ -177,14 +177,14 @@ async def test_a_job_of_a_queue_nobody_serves_starts_nowhere() -> None:
 
 
 @rule("1.8")
-async def test_the_last_words_of_an_attempt_count_though_its_settlement_arrives_in_the_same_moment() -> None:
+async def test_progress_report_is_kept_when_the_settlement_arrives_in_the_same_batch() -> None:
     async with Rig() as rig:
         worker = await rig.working()
         ref = await rig.add_one()
         (delivery,) = worker.deliveries
         lease = commands.LeaseRef(delivery.number, delivery.created_ms, delivery.token)
-        told = asyncio.create_task(rig.broker.submit(commands.Report(lease, "99")))
+        report = asyncio.create_task(rig.broker.submit(commands.Report(lease, "99")))
         settled = asyncio.create_task(rig.settle(bundles.complete(delivery)))
         await settled
-        assert await told == commands.Done()
+        assert await report == commands.Done()
         assert (await rig.job(ref)).progress_json == "99"

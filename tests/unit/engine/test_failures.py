@@ -1,4 +1,4 @@
-"""When the store cannot do its work: nothing uncommitted shows, nothing is answered that is not durable."""
+"""Store failures never expose uncommitted state or cause a lost write to be acknowledged."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -14,11 +14,11 @@ from anvilmq_broker.store.memory import MemoryStore
 from tests.support import bundles
 from tests.support.rng import SeededRandom
 from tests.support.rules import rule
-from tests.unit.engine.rig import Rig, refused
+from tests.unit.engine.rig import Rig, rejection
 
 
 class FailingStore(MemoryStore):
-    """A memory store whose batches fail as the test says. fail: called with begin, apply, claim or commit."""
+    """An in-memory store with fault injection. `fail` is called with "begin", "apply", "claim" or "commit"."""
 
     def __init__(self) -> None:
         super().__init__(rng=SeededRandom())
@@ -26,39 +26,35 @@ class FailingStore(MemoryStore):
         self.accepting = True
         self.abandoned = False
         self.greedy = False
-        """Take a slot for each command, and do nothing with it."""
+        """If true, reserve a slot for each command without using it."""
         self.began = 0
         self.kept_house: list[bool] = []
 
     def begin(self, now_ms: int) -> Any:
-        """A batch that may fail."""
         self.began += 1
         self.fail("begin", None)
         return FailingBatch(self, super().begin(now_ms))
 
     def accepts_adds(self) -> bool:
-        """As the test says."""
         return self.accepting
 
     def housekeep(self, idle: bool) -> bool:
-        """Remember that it was asked."""
         self.kept_house.append(idle)
         return False
 
     def abandon(self) -> None:
-        """Remember that it was asked."""
         self.abandoned = True
 
 
 class FailingBatch:
-    """A batch that may fail."""
+    """Wraps a real batch and injects the store's faults."""
 
     def __init__(self, store: FailingStore, batch: protocol.Batch) -> None:
         self._store = store
         self._batch = batch
 
     def apply(self, batch: Sequence[commands.Command], take_slot: protocol.TakeSlot) -> list[protocol.Applied]:
-        """Carried out, and then perhaps failed: a store fails late as well as early."""
+        """Apply the commands before failing, so that there is something to roll back."""
         if self._store.greedy:
             assert take_slot(bundles.QUEUE) is not None
         applied = self._batch.apply(batch, take_slot)
@@ -66,22 +62,19 @@ class FailingBatch:
         return applied
 
     def claim(self, queue: str, slots: Sequence[protocol.Slot]) -> list[protocol.Started]:
-        """Claimed, and then perhaps failed."""
+        """Claim the jobs before failing."""
         started = self._batch.claim(queue, slots)
         self._store.fail("claim", queue)
         return started
 
     def next_ready_at(self, queue: str) -> int | None:
-        """As it is."""
         return self._batch.next_ready_at(queue)
 
     def commit(self) -> None:
-        """Perhaps failed instead."""
         self._store.fail("commit", None)
         self._batch.commit()
 
     def rollback(self) -> None:
-        """As it is."""
         self._batch.rollback()
 
 
@@ -101,7 +94,7 @@ def _has_adds(batch: Any) -> bool:
 
 @rule("8")
 @pytest.mark.parametrize("where", ["begin", "apply", "commit"])
-async def test_after_an_error_of_the_store_nothing_is_answered_and_the_engine_stops(where: str) -> None:
+async def test_store_error_stops_the_engine_without_a_response(where: str) -> None:
     store = FailingStore()
     async with Rig(store) as rig:
         store.fail = _once(where, errors.StorageIO("I/O error"))
@@ -126,7 +119,7 @@ async def test_a_failed_commit_delivers_nothing() -> None:
 
 
 @pytest.mark.parametrize("where", ["apply", "commit"])
-async def test_without_room_the_adds_of_a_batch_are_refused_and_its_settlements_go_on(where: str) -> None:
+async def test_full_disk_rejects_adds_but_commits_settlements(where: str) -> None:
     store = FailingStore()
     async with Rig(store) as rig:
         worker = await rig.working(credit=2)
@@ -135,7 +128,7 @@ async def test_without_room_the_adds_of_a_batch_are_refused_and_its_settlements_
         store.fail = _once(where, errors.StorageFull("disk full"), when)
         settling = asyncio.ensure_future(rig.broker.submit(commands.Settle([bundles.complete(worker.deliveries[0])])))
         adding = asyncio.ensure_future(rig.broker.submit(commands.AddJobs([bundles.new_job()])))
-        outcome = refused(await adding)
+        outcome = rejection(await adding)
         assert outcome.reason == "STORAGE_FULL"
         assert outcome.retry_after_ms > 0
         assert await settling == commands.Settled(bytes([State.COMPLETED]))
@@ -143,19 +136,19 @@ async def test_without_room_the_adds_of_a_batch_are_refused_and_its_settlements_
         assert store.counts().get((bundles.QUEUE, State.WAITING), 0) == 0
 
 
-async def test_the_slot_of_a_refused_add_is_free_for_the_next_one() -> None:
+async def test_slot_of_a_rejected_add_is_reused() -> None:
     store = FailingStore()
     async with Rig(store) as rig:
         worker = await rig.working(credit=1)
         store.fail = _once("apply", errors.StorageFull("disk full"))
-        refused(await rig.broker.submit(commands.AddJobs([bundles.new_job()])))
+        rejection(await rig.broker.submit(commands.AddJobs([bundles.new_job()])))
         assert worker.deliveries == []
         await rig.add_one()
         assert len(worker.deliveries) == 1
 
 
 @pytest.mark.parametrize("where", ["claim", "commit"])
-async def test_a_job_whose_claim_was_undone_is_claimed_again(where: str) -> None:
+async def test_job_is_claimed_again_after_a_rollback(where: str) -> None:
     store = FailingStore()
     async with Rig(store) as rig:
         await rig.add_one()
@@ -165,7 +158,7 @@ async def test_a_job_whose_claim_was_undone_is_claimed_again(where: str) -> None
         assert worker.deliveries[0].starts == 1
 
 
-async def test_a_slot_that_the_store_took_for_nothing_is_free_again() -> None:
+async def test_unused_reserved_slot_is_released() -> None:
     store = FailingStore()
     async with Rig(store) as rig:
         worker = await rig.working(credit=1)
@@ -176,7 +169,7 @@ async def test_a_slot_that_the_store_took_for_nothing_is_free_again() -> None:
         assert len(worker.deliveries) == 1
 
 
-async def test_a_claim_that_waits_through_an_undone_batch_still_gets_its_job() -> None:
+async def test_waiting_claim_survives_a_rollback() -> None:
     store = FailingStore()
     async with Rig(store) as rig:
         store.fail = _once("commit", errors.StorageFull("disk full"))
@@ -188,7 +181,7 @@ async def test_a_claim_that_waits_through_an_undone_batch_still_gets_its_job() -
         assert len(claimed.deliveries) == 1
 
 
-async def test_no_room_twice_stops_the_engine() -> None:
+async def test_engine_stops_if_the_retry_also_finds_the_disk_full() -> None:
     store = FailingStore()
     async with Rig(store) as rig:
 
@@ -202,15 +195,15 @@ async def test_no_room_twice_stops_the_engine() -> None:
         assert isinstance(rig.engine.failure, errors.StorageFull)
 
 
-async def test_below_the_floor_adds_are_refused_without_a_statement() -> None:
+async def test_low_disk_space_rejects_adds_without_a_query() -> None:
     store = FailingStore()
     async with Rig(store) as rig:
         store.accepting = False
-        outcome = refused(await rig.broker.submit(commands.AddJobs([bundles.new_job()])))
+        outcome = rejection(await rig.broker.submit(commands.AddJobs([bundles.new_job()])))
         assert outcome.reason == "STORAGE_FULL"
         assert store.began == 0
         response = await rig.broker.submit(commands.CancelJob(commands.JobRef(1, 1)))
-        assert refused(response).reason == "JOB_NOT_FOUND"
+        assert rejection(response).reason == "JOB_NOT_FOUND"
 
 
 async def test_an_idle_engine_executes_no_statement() -> None:
@@ -227,7 +220,7 @@ async def test_an_idle_engine_executes_no_statement() -> None:
         assert store.began == began
 
 
-async def test_upkeep_follows_each_batch_and_once_a_second_of_quiet() -> None:
+async def test_maintenance_runs_after_each_batch_and_after_one_idle_second() -> None:
     store = FailingStore()
     async with Rig(store) as rig:
         await rig.add_one()
@@ -237,28 +230,27 @@ async def test_upkeep_follows_each_batch_and_once_a_second_of_quiet() -> None:
 
 
 @rule("1.12")
-async def test_retention_acts_on_an_idle_queue() -> None:
+async def test_idle_queue_is_pruned() -> None:
     async with Rig() as rig:
         worker = await rig.working()
         ref = await rig.add_one()
         await rig.settle(bundles.complete(worker.deliveries[0]))
         await rig.engine.advance(24 * 3_600_000 + 60_000)
         response = await rig.broker.query(commands.GetJob(ref))
-        assert refused(response).reason == "JOB_NOT_FOUND"
+        assert rejection(response).reason == "JOB_NOT_FOUND"
 
 
-class VerboseStore(MemoryStore):
-    """A memory store whose pages of templates fit no frame of the link."""
+class OversizedResponseStore(MemoryStore):
+    """An in-memory store that returns a template list too large for one frame."""
 
     def query(self, query: commands.Query, now_ms: int) -> commands.Answer:
-        """As the memory store, but for the list of templates."""
         if isinstance(query, commands.ListTemplates):
             return commands.TemplatePage([], "x" * (MAX_FRAME_BYTES + 1))
         return super().query(query, now_ms)
 
 
 @rule("7")
-async def test_an_answer_that_is_too_large_is_refused_and_the_engine_goes_on() -> None:
-    async with Rig(VerboseStore(rng=SeededRandom())) as rig:
-        assert refused(await rig.broker.query(commands.ListTemplates())).reason == "BATCH_TOO_LARGE"
+async def test_oversized_response_is_rejected_without_stopping_the_engine() -> None:
+    async with Rig(OversizedResponseStore(rng=SeededRandom())) as rig:
+        assert rejection(await rig.broker.query(commands.ListTemplates())).reason == "BATCH_TOO_LARGE"
         await rig.add(bundles.new_job())

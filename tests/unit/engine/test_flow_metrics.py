@@ -1,4 +1,4 @@
-"""The seven metrics of flows, under exactly their names."""
+"""The names and values of the flow metrics."""
 
 from anvilmq_broker.domain.state import FinishReason, State
 from anvilmq_broker.engine.telemetry import Telemetry
@@ -8,7 +8,7 @@ from tests.support.rules import rule
 
 
 @rule("5.8")
-def test_flows_merges_and_failed_parents_are_counted_under_their_names() -> None:
+def test_flows_merges_and_failed_parents_are_counted() -> None:
     telemetry = Telemetry()
     telemetry.flows_added(protocol.FlowsAdded(2, 21))
     telemetry.flows_added(protocol.FlowsAdded(merged_nodes=3))
@@ -34,8 +34,8 @@ def test_flows_merges_and_failed_parents_are_counted_under_their_names() -> None
 
 
 @rule("5.8")
-def test_refused_flows_are_counted_by_reason_at_the_border() -> None:
+def test_gateway_counts_rejected_flows_by_reason() -> None:
     telemetry = GatewayTelemetry("0")
     telemetry.flow_rejected("FLOW_TOO_DEEP")
-    (family,) = (it for it in telemetry.snapshot() if it.name == "anvilmq_flows_rejected_total")
+    (family,) = (metric for metric in telemetry.snapshot() if metric.name == "anvilmq_flows_rejected_total")
     assert [(sample.labels, sample.value) for sample in family.samples] == [(["flow_too_deep"], 1)]

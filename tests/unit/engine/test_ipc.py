@@ -1,4 +1,4 @@
-"""The link over real sockets: greeting, framing, back pressure, breaks."""
+"""The IPC layer over real sockets: handshake, framing, backpressure and disconnects."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _HELLO = link.Hello(link.schema_hash(), "here", 1, 1, 1, b"key")
 
 
 class Echo:
-    """An engine that answers each AddJobs with its number of jobs, in a thread of its own; nothing while `silent`."""
+    """A server thread that responds to each AddJobs with its job count, unless `silent` is set."""
 
     def __init__(self, path: Path, hello: link.Hello = _HELLO) -> None:
         self.hub = SocketHub(path, link.encode(0, hello))
@@ -38,7 +38,6 @@ class Echo:
         self._thread.start()
 
     def close(self) -> None:
-        """Stop and join."""
         self._stop.set()
         self._thread.join()
         self.hub.close()
@@ -61,14 +60,13 @@ class Echo:
 
 @pytest.fixture
 def path() -> Iterator[Path]:
-    """Where the engine listens; short enough for a socket."""
-    with tempfile.TemporaryDirectory(prefix="anvilmq-") as folder:
-        yield Path(folder) / "engine.sock"
+    """Provide a path that is short enough for a Unix socket."""
+    with tempfile.TemporaryDirectory(prefix="anvilmq-") as directory:
+        yield Path(directory) / "engine.sock"
 
 
 @pytest.fixture
 def engine(path: Path) -> Iterator[Echo]:
-    """An answering engine."""
     echo = Echo(path)
     yield echo
     echo.close()
@@ -78,13 +76,13 @@ def _add(*data: bytes) -> commands.AddJobs:
     return commands.AddJobs([bundles.new_job(data=each) for each in data])
 
 
-async def test_the_engine_says_who_it_is_at_connect(engine: Echo, path: Path) -> None:
+async def test_engine_sends_hello_on_connect(engine: Echo, path: Path) -> None:
     broker = await SocketBroker.connect(path)
     assert broker.hello == _HELLO
     await broker.close()
 
 
-async def test_an_engine_of_another_build_is_refused(path: Path) -> None:
+async def test_engine_from_a_different_build_is_rejected(path: Path) -> None:
     echo = Echo(path, link.Hello("another", "there", 1, 1, 1, b""))
     try:
         with pytest.raises(BuildMismatch):
@@ -93,7 +91,7 @@ async def test_an_engine_of_another_build_is_refused(path: Path) -> None:
         echo.close()
 
 
-async def test_an_engine_that_speaks_something_else_is_refused(path: Path) -> None:
+async def test_server_with_a_different_protocol_is_rejected(path: Path) -> None:
     left = asyncio.Event()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -110,12 +108,12 @@ async def test_an_engine_that_speaks_something_else_is_refused(path: Path) -> No
     server.close()
 
 
-async def test_connecting_to_nobody_fails_at_once(path: Path) -> None:
+async def test_connect_fails_when_nothing_is_listening(path: Path) -> None:
     with pytest.raises(OSError):
         await SocketBroker.connect(path)
 
 
-async def test_many_calls_share_the_connection_and_each_gets_its_own_answer(engine: Echo, path: Path) -> None:
+async def test_concurrent_calls_each_receive_their_own_response(engine: Echo, path: Path) -> None:
     broker = await SocketBroker.connect(path)
     responses = await asyncio.gather(*(broker.submit(_add(*[b""] * n)) for n in range(1, 50)))
     assert [response.first_number for response in responses if isinstance(response, commands.AddedJobs)] == list(
@@ -135,14 +133,14 @@ async def test_messages_of_one_connection_keep_their_order(engine: Echo, path: P
     await broker.close()
 
 
-async def test_a_frame_of_sixteen_mebibytes_passes(engine: Echo, path: Path) -> None:
+async def test_sixteen_mebibyte_frame_is_accepted(engine: Echo, path: Path) -> None:
     broker = await SocketBroker.connect(path)
     response = await broker.submit(_add(*[bytes(1 << 20)] * 16))
     assert response == commands.AddedJobs(16, 0)
     await broker.close()
 
 
-async def test_a_frame_that_no_link_carries_is_refused_and_nothing_is_sent(engine: Echo, path: Path) -> None:
+async def test_oversized_request_is_rejected_without_being_sent(engine: Echo, path: Path) -> None:
     broker = await SocketBroker.connect(path)
     response = await broker.submit(_add(*[bytes(1 << 20)] * 21))
     assert isinstance(response, errors.Rejection)
@@ -152,21 +150,19 @@ async def test_a_frame_that_no_link_carries_is_refused_and_nothing_is_sent(engin
 
 
 @rule("7")
-async def test_too_much_unanswered_refuses_adds_first_then_others_and_settlements_never(
-    engine: Echo, path: Path
-) -> None:
+async def test_overload_rejects_adds_before_other_calls_and_never_rejects_settlements(engine: Echo, path: Path) -> None:
     engine.silent.set()
     broker = await SocketBroker.connect(path)
     open_calls = [asyncio.ensure_future(broker.submit(_add(bytes(1 << 20)))) for _ in range(5)]
     await asyncio.sleep(0)
-    refused = await broker.submit(_add(bytes(1 << 20)))
-    assert isinstance(refused, errors.Rejection)
-    assert (refused.reason, refused.retry_after_ms) == ("OVERLOADED", client.OVERLOADED_RETRY_AFTER_MS)
+    rejection = await broker.submit(_add(bytes(1 << 20)))
+    assert isinstance(rejection, errors.Rejection)
+    assert (rejection.reason, rejection.retry_after_ms) == ("OVERLOADED", client.OVERLOADED_RETRY_AFTER_MS)
     one_mebibyte = commands.CancelJob(commands.JobRef(1, 1), "x" * (1 << 20))
     open_calls += [asyncio.ensure_future(broker.submit(one_mebibyte)) for _ in range(2)]
     await asyncio.sleep(0)
-    refused = await broker.submit(one_mebibyte)
-    assert isinstance(refused, errors.Rejection)
+    rejection = await broker.submit(one_mebibyte)
+    assert isinstance(rejection, errors.Rejection)
     settlement = commands.Settlement(1, 1, "t", 1, bytes(1 << 20))
     open_calls += [asyncio.ensure_future(broker.submit(commands.Settle([settlement]))) for _ in range(4)]
     await asyncio.sleep(0)
@@ -177,7 +173,7 @@ async def test_too_much_unanswered_refuses_adds_first_then_others_and_settlement
 
 
 @rule("7")
-async def test_a_producer_that_floods_is_overloaded_alone(engine: Echo, path: Path) -> None:
+async def test_only_the_flooding_producer_is_overloaded(engine: Echo, path: Path) -> None:
     engine.silent.set()
     broker = await SocketBroker.connect(path)
     flood = [asyncio.ensure_future(broker.submit(_add(bytes(1 << 20)), "flood")) for _ in range(20)]
@@ -185,12 +181,12 @@ async def test_a_producer_that_floods_is_overloaded_alone(engine: Echo, path: Pa
     await asyncio.sleep(0)
     engine.silent.clear()
     assert [type(each) for each in await asyncio.gather(*others)] == [commands.AddedJobs] * 5
-    refused = [each for each in await asyncio.gather(*flood) if isinstance(each, errors.Rejection)]
-    assert {each.reason for each in refused} == {"OVERLOADED"}
+    rejection = [each for each in await asyncio.gather(*flood) if isinstance(each, errors.Rejection)]
+    assert {each.reason for each in rejection} == {"OVERLOADED"}
     await broker.close()
 
 
-async def test_a_request_larger_than_the_bound_goes_when_nothing_of_its_kind_is_open(engine: Echo, path: Path) -> None:
+async def test_request_over_the_limit_is_sent_when_none_of_its_kind_is_in_flight(engine: Echo, path: Path) -> None:
     engine.silent.set()
     broker = await SocketBroker.connect(path)
     large = asyncio.ensure_future(broker.submit(_add(*[bytes(1 << 20)] * 10)))
@@ -201,7 +197,7 @@ async def test_a_request_larger_than_the_bound_goes_when_nothing_of_its_kind_is_
     await broker.close()
 
 
-async def test_when_the_engine_is_gone_open_calls_fail_and_sessions_end(engine: Echo, path: Path) -> None:
+async def test_losing_the_engine_fails_open_calls_and_ends_sessions(engine: Echo, path: Path) -> None:
     engine.silent.set()
     broker = await SocketBroker.connect(path)
     notices: list[commands.Notice] = []
@@ -220,13 +216,13 @@ async def test_when_the_engine_is_gone_open_calls_fail_and_sessions_end(engine: 
     assert notices[-1] == commands.SessionEnded(8, "NOT_READY")
 
 
-async def test_the_engine_notices_that_a_gateway_is_gone(engine: Echo, path: Path) -> None:
+async def test_engine_detects_a_gateway_disconnect(engine: Echo, path: Path) -> None:
     broker = await SocketBroker.connect(path)
     await broker.close()
     assert await asyncio.to_thread(engine.lost.wait, 10)
 
 
-async def test_a_gateway_that_sends_an_impossible_length_is_dropped(engine: Echo, path: Path) -> None:
+async def test_invalid_frame_length_disconnects_the_gateway(engine: Echo, path: Path) -> None:
     reader, writer = await asyncio.open_unix_connection(path)
     writer.write(b"\xff\xff\xff\xff")
     await reader.read()
@@ -234,7 +230,7 @@ async def test_a_gateway_that_sends_an_impossible_length_is_dropped(engine: Echo
     writer.close()
 
 
-def test_a_peer_that_does_not_read_is_congested_and_costs_the_others_nothing(path: Path) -> None:
+def test_peer_that_does_not_read_becomes_congested_without_blocking_others(path: Path) -> None:
     hub = SocketHub(path, link.encode(0, _HELLO))
     slow, quick = socket.socket(socket.AF_UNIX), socket.socket(socket.AF_UNIX)
     with slow, quick:
@@ -256,11 +252,11 @@ def test_a_peer_that_does_not_read_is_congested_and_costs_the_others_nothing(pat
         hub.close()
 
 
-def test_peers_take_turns_and_one_that_sends_much_is_read_no_further_than_held(path: Path) -> None:
+def test_peers_are_read_round_robin_with_bounded_input_buffers(path: Path) -> None:
     hub = SocketHub(path, link.encode(0, _HELLO))
-    busy, calm = socket.socket(socket.AF_UNIX), socket.socket(socket.AF_UNIX)
-    with busy, calm:
-        for sock in (busy, calm):
+    busy, quiet = socket.socket(socket.AF_UNIX), socket.socket(socket.AF_UNIX)
+    with busy, quiet:
+        for sock in (busy, quiet):
             sock.connect(str(path))
             hub.poll(1_000)
         frame = link.encode(1, _add(bytes(1 << 20)))
@@ -273,7 +269,7 @@ def test_peers_take_turns_and_one_that_sends_much_is_read_no_further_than_held(p
         first = hub._peers[0]
         assert first.full
         assert first._buffered < server.MAX_BUFFERED_BYTES + 2 * len(frame)
-        calm.sendall(link.encode(2, _add(b"")))
+        quiet.sendall(link.encode(2, _add(b"")))
         hub.poll(1_000)
         taken = [hub.take() for _ in range(3)]
         calls = [link.decode_message(payload)[0] for _, payload in filter(None, taken)]
@@ -281,7 +277,7 @@ def test_peers_take_turns_and_one_that_sends_much_is_read_no_further_than_held(p
         hub.close()
 
 
-def test_frames_come_whole_however_the_bytes_are_cut() -> None:
+def test_frames_are_reassembled_from_arbitrary_chunks() -> None:
     frames = [link.encode(n, _add(bytes(n))) for n in range(1, 30)]
     stream = b"".join(frames)
     for size in (1, 3, 7, 100, len(stream)):
@@ -291,12 +287,12 @@ def test_frames_come_whole_however_the_bytes_are_cut() -> None:
 
 
 @pytest.mark.parametrize("payload", [b"", b"\xc1", b"\x92\x01\x02", b"\x92\x01\x91\x7f"])
-def test_what_is_no_message_is_a_breach(payload: bytes) -> None:
+def test_invalid_message_raises_protocol_error(payload: bytes) -> None:
     with pytest.raises(link.ProtocolError):
         link.decode_message(payload)
 
 
-def test_every_message_and_reply_passes_the_link_unchanged() -> None:
+def test_messages_and_replies_round_trip() -> None:
     add = commands.AddJobs([bundles.new_job(key="k", headers={"a": "b"}, policy=bundles.policy(max_attempts=5))])
     for message in (
         add,
@@ -306,25 +302,25 @@ def test_every_message_and_reply_passes_the_link_unchanged() -> None:
         commands.DrainWorker("w"),
     ):
         assert link.decode_message(link.encode(3, message)[4:]) == (3, message)
-    refused = errors.Rejection("OVERLOADED", "later", retry_after_ms=5)
+    rejection = errors.Rejection("OVERLOADED", "later", retry_after_ms=5)
     for reply in (
-        refused,
+        rejection,
         commands.Done(),
-        commands.Settled(b"\x05", [refused]),
+        commands.Settled(b"\x05", [rejection]),
         commands.GoAway(1, "x", True),
         _HELLO,
     ):
         assert link.decode_reply(link.encode(0, reply)[4:]) == (0, reply)
 
 
-def test_an_answer_that_no_frame_could_hold_is_a_refusal() -> None:
+def test_oversized_response_is_replaced_by_a_rejection() -> None:
     huge = commands.AddedJobs(1, 2, states=b"x" * (link.MAX_FRAME_BYTES + 1))
     call, response = link.decode_reply(link.encode_response(7, huge)[4:])
     assert isinstance(response, errors.Rejection)
     assert (call, response.reason) == (7, "BATCH_TOO_LARGE")
 
 
-def test_the_hash_of_the_structs_is_the_same_in_another_process() -> None:
+def test_schema_hash_is_stable_across_processes() -> None:
     code = "from anvilmq_broker.ipc import link; print(link.schema_hash())"
     out = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout
     assert out.strip() == link.schema_hash()

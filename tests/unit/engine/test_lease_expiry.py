@@ -1,4 +1,4 @@
-"""Leases that run out, attempts that take too long, jobs cancelled under their worker."""
+"""Lease expiry, attempt timeouts and cancellation of running jobs."""
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.state import FinishReason, InterruptCause, State
@@ -8,7 +8,7 @@ from tests.unit.engine.rig import Rig
 
 
 @rule("1.5")
-async def test_a_lease_that_is_not_renewed_is_recovered_within_a_second_of_its_end() -> None:
+async def test_expired_lease_is_recovered_within_one_second() -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=1)
         ref = await rig.add_one()
@@ -22,7 +22,7 @@ async def test_a_lease_that_is_not_renewed_is_recovered_within_a_second_of_its_e
 
 
 @rule("1.4")
-async def test_a_renewed_lease_lives_on_and_nothing_is_written_for_it() -> None:
+async def test_renewal_extends_a_lease_without_a_write() -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=1)
         ref = await rig.add_one()
@@ -37,7 +37,7 @@ async def test_a_renewed_lease_lives_on_and_nothing_is_written_for_it() -> None:
 
 
 @rule("1.4")
-async def test_a_lost_lease_is_told_at_its_renewal() -> None:
+async def test_renewing_a_lost_lease_returns_an_interrupt() -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=1)
         await rig.add_one()
@@ -47,7 +47,7 @@ async def test_a_lost_lease_is_told_at_its_renewal() -> None:
 
 
 @rule("1.5")
-async def test_the_dead_token_settles_nothing_and_the_new_holder_keeps_the_job() -> None:
+async def test_stale_token_cannot_settle_a_reassigned_job() -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=2)
         ref = await rig.add_one()
@@ -56,13 +56,13 @@ async def test_the_dead_token_settles_nothing_and_the_new_holder_keeps_the_job()
         await rig.engine.advance(0)
         old, new = worker.deliveries
         settled = await rig.settle(bundles.complete(old))
-        assert [one.reason for one in settled.refused] == ["LEASE_LOST"]
+        assert [item.reason for item in settled.refused] == ["LEASE_LOST"]
         assert (await rig.settle(bundles.complete(new))).refused == []
         assert await rig.state(ref) is State.COMPLETED
 
 
 @rule("1.5")
-async def test_a_worker_that_let_a_lease_run_out_unheard_gets_nothing_until_a_word_comes_from_it() -> None:
+async def test_unresponsive_worker_receives_no_jobs_until_it_sends_a_message() -> None:
     async with Rig() as rig:
         frozen = await rig.working(credit=5)
         ref = await rig.add_one()
@@ -80,18 +80,18 @@ async def test_a_worker_that_let_a_lease_run_out_unheard_gets_nothing_until_a_wo
 
 
 @rule("1.5")
-async def test_several_leases_that_end_together_give_the_oldest_job_first() -> None:
+async def test_jobs_that_stall_together_are_redelivered_oldest_first() -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=3)
         jobs = await rig.add(*(bundles.new_job() for _ in range(3)))
         await rig.engine.advance(31_000)
         worker.credit(3)
         await rig.engine.settle()
-        assert [one.number for one in worker.deliveries[3:]] == [ref.number for ref in jobs]
+        assert [item.number for item in worker.deliveries[3:]] == [ref.number for ref in jobs]
 
 
 @rule("1.5")
-async def test_more_leases_than_one_batch_takes_are_all_recovered() -> None:
+async def test_expired_leases_beyond_the_batch_limit_are_all_recovered() -> None:
     async with Rig() as rig:
         await rig.working(credit=1_000)
         await rig.add(*(bundles.new_job() for _ in range(1_000)))
@@ -101,7 +101,7 @@ async def test_more_leases_than_one_batch_takes_are_all_recovered() -> None:
 
 
 @rule("1.4")
-async def test_an_attempt_timeout_ends_the_attempt_however_often_it_is_renewed() -> None:
+async def test_renewals_do_not_extend_the_attempt_timeout() -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=1)
         policy = bundles.policy(attempt_timeout_ms=45_000, max_attempts=1)
@@ -113,12 +113,12 @@ async def test_an_attempt_timeout_ends_the_attempt_however_often_it_is_renewed()
         await rig.engine.advance(1)
         job = await rig.job(ref)
         assert (job.state, job.finish_reason) == (State.FAILED, FinishReason.ATTEMPT_TIMEOUT)
-        assert [one.cause for one in worker.interrupts] == [InterruptCause.ATTEMPT_TIMEOUT]
+        assert [item.cause for item in worker.interrupts] == [InterruptCause.ATTEMPT_TIMEOUT]
         (late,) = await rig.renew(worker.deliveries[0])
         assert late.cause == InterruptCause.LEASE_LOST
 
 
-async def test_an_attempt_that_settled_in_time_is_not_timed_out_later() -> None:
+async def test_settled_attempt_does_not_time_out_later() -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=1)
         ref = await rig.add_one(policy=bundles.policy(attempt_timeout_ms=45_000))
@@ -130,7 +130,7 @@ async def test_an_attempt_that_settled_in_time_is_not_timed_out_later() -> None:
 
 
 @rule("1.9")
-async def test_cancelling_an_active_job_tells_its_worker_at_once_and_at_every_renewal() -> None:
+async def test_cancellation_interrupts_the_worker_immediately_and_on_every_renewal() -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=1)
         ref = await rig.add_one()
@@ -138,14 +138,14 @@ async def test_cancelling_an_active_job_tells_its_worker_at_once_and_at_every_re
         assert response == commands.CancelledJob(State.ACTIVE, True)
         await rig.engine.settle()
         expected = (InterruptCause.CANCEL_REQUESTED, "wrong tenant")
-        assert [(one.cause, one.reason) for one in worker.interrupts] == [expected]
-        assert [(one.cause, one.reason) for one in await rig.renew(worker.deliveries[0])] == [expected]
+        assert [(item.cause, item.reason) for item in worker.interrupts] == [expected]
+        assert [(item.cause, item.reason) for item in await rig.renew(worker.deliveries[0])] == [expected]
         await rig.settle(bundles.complete(worker.deliveries[0]))
         assert await rig.state(ref) is State.CANCELLED
 
 
 @rule("1.9")
-async def test_a_cancelled_job_whose_worker_is_gone_ends_cancelled_with_its_lease() -> None:
+async def test_cancelled_job_of_a_lost_worker_finishes_when_its_lease_expires() -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=1)
         ref = await rig.add_one()
@@ -177,7 +177,7 @@ async def test_a_started_job_does_not_expire() -> None:
 
 
 @rule("1.7")
-async def test_a_release_with_a_delay_comes_back_to_the_head_when_the_delay_is_over() -> None:
+async def test_job_released_with_a_delay_returns_to_the_front_of_the_queue() -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=1)
         first, second = await rig.add(bundles.new_job(), bundles.new_job())
@@ -185,11 +185,11 @@ async def test_a_release_with_a_delay_comes_back_to_the_head_when_the_delay_is_o
         await rig.engine.advance(5_000)
         worker.credit(2)
         await rig.engine.settle()
-        assert [one.number for one in worker.deliveries[1:]] == [first.number, second.number]
+        assert [item.number for item in worker.deliveries[1:]] == [first.number, second.number]
 
 
 @rule("1.9")
-async def test_a_parked_job_can_be_cancelled_and_is_not_brought_back() -> None:
+async def test_cancelled_parked_job_is_not_requeued() -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=2)
         ref = await rig.add_one()

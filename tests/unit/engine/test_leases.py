@@ -1,4 +1,4 @@
-"""The table of leases, alone."""
+"""Unit tests for the lease table."""
 
 from collections.abc import Iterator
 
@@ -25,7 +25,7 @@ def _held(leases: Leases, number: int, now_ms: float = 0, lease_ms: int = 30_000
 
 
 @rule("1.5")
-def test_a_lease_that_runs_out_is_found_within_a_tenth_of_a_second() -> None:
+def test_expiry_is_detected_within_100_ms() -> None:
     leases = Leases(FakeClock())
     _held(leases, 1, lease_ms=1_234)
     assert leases.pop_expired(1_233, 10) == []
@@ -36,7 +36,7 @@ def test_a_lease_that_runs_out_is_found_within_a_tenth_of_a_second() -> None:
 
 
 @rule("1.4")
-def test_a_renewed_lease_runs_for_its_full_time_again() -> None:
+def test_renewal_restores_the_full_duration() -> None:
     leases = Leases(FakeClock())
     _held(leases, 1)
     assert leases.renew(_ref(1), "w", 20_000) is not None
@@ -45,7 +45,7 @@ def test_a_renewed_lease_runs_for_its_full_time_again() -> None:
     assert len(leases.pop_expired(50_000, 10)) == 1
 
 
-def test_a_renewal_moves_nothing_however_often_it_comes() -> None:
+def test_renewal_does_not_move_the_lease_between_buckets() -> None:
     leases = Leases(FakeClock())
     lease = _held(leases, 1)
     bucket = lease.bucket
@@ -56,14 +56,14 @@ def test_a_renewal_moves_nothing_however_often_it_comes() -> None:
 
 
 @rule("1.4")
-def test_a_token_of_another_job_or_of_none_renews_nothing() -> None:
+def test_unknown_or_mismatched_token_is_not_renewed() -> None:
     leases = Leases(FakeClock())
     _held(leases, 1)
     assert leases.renew(_ref(2, "token-1"), "w", 0) is None
     assert leases.renew(_ref(1, "made up"), "w", 0) is None
 
 
-def test_a_good_token_under_another_worker_moves_the_lease() -> None:
+def test_renewal_by_another_worker_transfers_the_lease() -> None:
     leases = Leases(FakeClock())
     _held(leases, 1, worker_id="a")
     leases.renew(_ref(1), "b", 0)
@@ -71,7 +71,7 @@ def test_a_good_token_under_another_worker_moves_the_lease() -> None:
     assert [lease.number for lease in leases.held_by("b")] == [1]
 
 
-def test_an_ended_lease_is_forgotten_everywhere() -> None:
+def test_ended_lease_is_removed_from_every_index() -> None:
     leases = Leases(FakeClock())
     _held(leases, 1)
     assert leases.end("token-1") is not None
@@ -82,7 +82,7 @@ def test_an_ended_lease_is_forgotten_everywhere() -> None:
     assert leases.next_ms() is None
 
 
-def test_what_is_above_the_limit_is_found_the_next_time() -> None:
+def test_expired_leases_over_the_limit_are_returned_by_the_next_call() -> None:
     leases = Leases(FakeClock())
     for number in range(5):
         _held(leases, number)
@@ -91,7 +91,7 @@ def test_what_is_above_the_limit_is_found_the_next_time() -> None:
 
 
 @rule("1.5")
-def test_an_attempt_found_at_start_gets_a_fresh_full_lease() -> None:
+def test_restored_lease_gets_its_full_duration() -> None:
     clock = FakeClock()
     leases = Leases(clock)
     leases.restore(HeldLease(1, START_MS, "token-1", "mail", "w", "", 30_000, 0, START_MS), 5_000)
@@ -99,7 +99,7 @@ def test_an_attempt_found_at_start_gets_a_fresh_full_lease() -> None:
     assert len(leases.pop_expired(35_000, 10)) == 1
 
 
-def test_the_time_at_which_a_lease_ends_is_told_in_unix_time() -> None:
+def test_expiry_is_reported_in_unix_time() -> None:
     clock = FakeClock()
     clock.advance(1_000)
     leases = Leases(clock)
@@ -107,8 +107,8 @@ def test_the_time_at_which_a_lease_ends_is_told_in_unix_time() -> None:
     assert (leases.expires_at_ms(7), leases.expires_at_ms(8)) == (START_MS + 31_000, 0)
 
 
-class _Unlisted(dict[str, Lease]):
-    """Leases that may be found by their token, and not gone through."""
+class _LookupOnly(dict[str, Lease]):
+    """A lease index that allows lookups but fails when it is iterated."""
 
     def __iter__(self) -> Iterator[str]:
         raise AssertionError("the cost of a read must not grow with the number of leases")
@@ -116,15 +116,15 @@ class _Unlisted(dict[str, Lease]):
     values = items = __iter__  # type: ignore[assignment]
 
 
-def test_reading_when_a_lease_ends_goes_through_no_other_lease() -> None:
+def test_expiry_lookup_does_not_scan_other_leases() -> None:
     leases = Leases(FakeClock())
     for number in range(100):
         _held(leases, number)
-    leases._by_token = _Unlisted(leases._by_token)
+    leases._by_token = _LookupOnly(leases._by_token)
     assert leases.expires_at_ms(42) == START_MS + 30_000
 
 
-def test_the_end_of_an_earlier_attempt_leaves_the_lease_of_the_next_one() -> None:
+def test_ending_an_earlier_attempt_keeps_the_current_lease() -> None:
     leases = Leases(FakeClock())
     _held(leases, 1)
     second = commands.Delivery(1, START_MS, "token-b", "mail", "send", b"", "", 2, 3, 50_000, 0)

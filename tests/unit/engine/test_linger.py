@@ -1,4 +1,4 @@
-"""Completions that nobody waits for share the commit of what comes next; all others are written at once."""
+"""Completions that nothing is waiting for share the next commit. Other settlements are written immediately."""
 
 from __future__ import annotations
 
@@ -11,26 +11,26 @@ from anvilmq_broker.engine.pruner import FIRST_CHECK_MS
 from anvilmq_broker.store import protocol
 from tests.support import bundles
 from tests.support.rules import rule
-from tests.unit.engine.test_loop import Bench
+from tests.unit.engine.test_loop import Harness
 
 LINGER_MS = 5
 LEASE_MS = policies.DEFAULT.lease_ms
 
 
-class PatientBench(Bench):
-    """An engine that waits, a worker, and one job that it runs."""
+class LingerHarness(Harness):
+    """An engine with linger enabled, and a worker that is running one job."""
 
     linger_ms = LINGER_MS
 
     def __init__(self) -> None:
         super().__init__()
         self.worker(2)
-        self.say(commands.AddJobs([bundles.new_job()]), 1)
+        self.send(commands.AddJobs([bundles.new_job()]), 1)
         self.engine.step()
 
     def settle(self, *items: commands.Settlement, patient: bool = True) -> None:
-        """A worker's word, call 2; the engine looks at it."""
-        self.say(commands.Settle(list(items), patient), 2)
+        """Send a settlement as call 2 and run one iteration."""
+        self.send(commands.Settle(list(items), patient), 2)
         self.engine.step()
 
     @property
@@ -40,122 +40,122 @@ class PatientBench(Bench):
         return started.deliveries[0]
 
     @property
-    def is_answered(self) -> bool:
-        """Whether the settlement is."""
+    def is_acknowledged(self) -> bool:
+        """Return whether the settlement has been acknowledged."""
         return 2 in dict(self.resume)
 
 
 def test_a_completion_is_written_with_the_next_add() -> None:
-    bench = PatientBench()
-    bench.settle(bundles.complete(bench.running))
-    assert not bench.is_answered
-    assert bench.engine.wait_ms() == LINGER_MS
-    bench.say(commands.AddJobs([bundles.new_job()]), 3)
-    bench.engine.step()
-    assert bench.is_answered
-    assert bench.store.counts() == {(bundles.QUEUE, State.COMPLETED): 1, (bundles.QUEUE, State.ACTIVE): 1}
+    harness = LingerHarness()
+    harness.settle(bundles.complete(harness.running))
+    assert not harness.is_acknowledged
+    assert harness.engine.wait_ms() == LINGER_MS
+    harness.send(commands.AddJobs([bundles.new_job()]), 3)
+    harness.engine.step()
+    assert harness.is_acknowledged
+    assert harness.store.counts() == {(bundles.QUEUE, State.COMPLETED): 1, (bundles.QUEUE, State.ACTIVE): 1}
 
 
-def test_a_completion_waits_for_its_time_and_no_longer() -> None:
-    bench = PatientBench()
-    bench.settle(bundles.complete(bench.running))
-    bench.clock.advance(LINGER_MS - 1)
-    bench.engine.step()
-    assert not bench.is_answered
-    bench.clock.advance(1)
-    bench.engine.step()
-    assert bench.is_answered
-    assert bench.store.counts() == {(bundles.QUEUE, State.COMPLETED): 1}
+def test_completion_is_written_when_the_linger_time_expires() -> None:
+    harness = LingerHarness()
+    harness.settle(bundles.complete(harness.running))
+    harness.clock.advance(LINGER_MS - 1)
+    harness.engine.step()
+    assert not harness.is_acknowledged
+    harness.clock.advance(1)
+    harness.engine.step()
+    assert harness.is_acknowledged
+    assert harness.store.counts() == {(bundles.QUEUE, State.COMPLETED): 1}
 
 
-def test_a_completion_does_not_keep_its_worker_from_what_is_in_line() -> None:
-    bench = PatientBench()
-    bench.say(commands.AddJobs([bundles.new_job(), bundles.new_job()]), 3)
-    bench.engine.step()
-    assert len(bench.delivered()) == 2
-    bench.say(commands.Settle([bundles.complete(bench.running)], patient=True), 2)
-    bench.say(commands.AddCredit(1, [(1, 1)]))
-    bench.engine.step()
-    assert bench.is_answered
-    assert len(bench.delivered()) == 3
+def test_deferred_completion_does_not_delay_the_next_delivery() -> None:
+    harness = LingerHarness()
+    harness.send(commands.AddJobs([bundles.new_job(), bundles.new_job()]), 3)
+    harness.engine.step()
+    assert len(harness.delivered()) == 2
+    harness.send(commands.Settle([bundles.complete(harness.running)], patient=True), 2)
+    harness.send(commands.AddCredit(1, [(1, 1)]))
+    harness.engine.step()
+    assert harness.is_acknowledged
+    assert len(harness.delivered()) == 3
 
 
-def test_a_caller_that_waits_for_the_answer_has_it_at_once() -> None:
-    bench = PatientBench()
-    bench.settle(bundles.complete(bench.running), patient=False)
-    assert bench.is_answered
+def test_settlement_with_a_waiting_caller_is_written_immediately() -> None:
+    harness = LingerHarness()
+    harness.settle(bundles.complete(harness.running), patient=False)
+    assert harness.is_acknowledged
 
 
-def test_a_failure_is_written_at_once_since_another_try_may_follow() -> None:
-    bench = PatientBench()
-    bench.settle(bundles.fail(bench.running))
-    assert bench.is_answered
+def test_failure_is_written_immediately() -> None:
+    harness = LingerHarness()
+    harness.settle(bundles.fail(harness.running))
+    assert harness.is_acknowledged
 
 
-def test_whoever_waits_for_the_result_has_it_at_once() -> None:
-    bench = PatientBench()
-    bench.say(commands.WaitJob(bundles.ref(bench.running), wait_ms=60_000), 3)
-    bench.engine.step()
-    bench.settle(bundles.complete(bench.running))
-    assert bench.is_answered
-    bench.engine.step()
-    assert isinstance(dict(bench.resume)[3], commands.JobFound)
+def test_completion_of_a_watched_job_is_written_immediately() -> None:
+    harness = LingerHarness()
+    harness.send(commands.WaitJob(bundles.ref(harness.running), wait_ms=60_000), 3)
+    harness.engine.step()
+    harness.settle(bundles.complete(harness.running))
+    assert harness.is_acknowledged
+    harness.engine.step()
+    assert isinstance(dict(harness.resume)[3], commands.JobFound)
 
 
 @pytest.mark.parametrize("child", [True, False])
-def test_a_job_of_a_flow_is_written_at_once_since_its_parent_may_wait(child: bool) -> None:
-    bench = PatientBench()
+def test_completion_of_a_flow_job_is_written_immediately(child: bool) -> None:
+    harness = LingerHarness()
     nodes = [commands.NewNode(bundles.new_job(queue="parents" if child else bundles.QUEUE))]
     if child:
         nodes.append(commands.NewNode(bundles.new_job(), parent=0, key="a"))
-    bench.say(commands.AddFlows([nodes]), 3)
-    bench.engine.step()
-    assert len(bench.delivered()) == 2
-    (_, of_flow) = [reply for _, reply in bench.resume if isinstance(reply, commands.Deliveries)]
-    bench.settle(bundles.complete(of_flow.deliveries[0]))
-    assert bench.is_answered
+    harness.send(commands.AddFlows([nodes]), 3)
+    harness.engine.step()
+    assert len(harness.delivered()) == 2
+    (_, in_flow) = [reply for _, reply in harness.resume if isinstance(reply, commands.Deliveries)]
+    harness.settle(bundles.complete(in_flow.deliveries[0]))
+    assert harness.is_acknowledged
 
 
-def test_a_lost_lease_is_told_at_once() -> None:
-    bench = PatientBench()
-    stale = commands.Settlement(bench.running.number, bench.running.created_ms, "no-such-token", 1)
-    bench.settle(stale)
-    assert bench.is_answered
+def test_lost_lease_is_reported_immediately() -> None:
+    harness = LingerHarness()
+    stale = commands.Settlement(harness.running.number, harness.running.created_ms, "no-such-token", 1)
+    harness.settle(stale)
+    assert harness.is_acknowledged
 
 
 @rule("1.12")
-def test_a_completion_is_written_with_a_slice_of_retention() -> None:
-    bench = PatientBench()
-    bench.say(commands.AddJobs([bundles.new_job(policy=bundles.policy(retain_completed_ms=0))]), 3)
-    bench.engine.step()
-    *_, short = bench.delivered()
-    bench.say(commands.Settle([bundles.complete(short)]), 4)
-    bench.engine.step()
-    bench.clock.advance(FIRST_CHECK_MS - 1)
-    bench.settle(bundles.complete(bench.running))
-    assert not bench.is_answered
-    bench.clock.advance(1)
-    bench.engine.step()
-    assert bench.is_answered
-    assert bench.store.counts() == {(bundles.QUEUE, State.COMPLETED): 1}
+def test_deferred_completion_is_written_with_a_pruning_pass() -> None:
+    harness = LingerHarness()
+    harness.send(commands.AddJobs([bundles.new_job(policy=bundles.policy(retain_completed_ms=0))]), 3)
+    harness.engine.step()
+    *_, short = harness.delivered()
+    harness.send(commands.Settle([bundles.complete(short)]), 4)
+    harness.engine.step()
+    harness.clock.advance(FIRST_CHECK_MS - 1)
+    harness.settle(bundles.complete(harness.running))
+    assert not harness.is_acknowledged
+    harness.clock.advance(1)
+    harness.engine.step()
+    assert harness.is_acknowledged
+    assert harness.store.counts() == {(bundles.QUEUE, State.COMPLETED): 1}
 
 
 @rule("1.5")
-def test_a_lease_that_ran_out_is_not_forgotten_when_the_volume_has_no_room(monkeypatch: pytest.MonkeyPatch) -> None:
-    bench = PatientBench()
-    bench.say(commands.AddJobs([bundles.new_job()]), 3)
-    bench.engine.step()
-    bench.clock.advance(LEASE_MS - 1)
-    bench.settle(bundles.complete(bench.running))
-    bench.clock.advance(LINGER_MS)
-    begin, fulls = bench.store.begin, [errors.StorageFull("no room")]
+def test_expired_lease_is_still_recovered_after_a_full_disk_rollback(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = LingerHarness()
+    harness.send(commands.AddJobs([bundles.new_job()]), 3)
+    harness.engine.step()
+    harness.clock.advance(LEASE_MS - 1)
+    harness.settle(bundles.complete(harness.running))
+    harness.clock.advance(LINGER_MS)
+    begin, failures = harness.store.begin, [errors.StorageFull("no room")]
 
     def full_once(now_ms: int) -> protocol.Batch:
-        if fulls:
-            raise fulls.pop()
+        if failures:
+            raise failures.pop()
         return begin(now_ms)
 
-    monkeypatch.setattr(bench.store, "begin", full_once)
-    bench.engine.step()
-    assert not fulls
-    assert bench.store.counts() == {(bundles.QUEUE, State.COMPLETED): 1, (bundles.QUEUE, State.WAITING): 1}
+    monkeypatch.setattr(harness.store, "begin", full_once)
+    harness.engine.step()
+    assert not failures
+    assert harness.store.counts() == {(bundles.QUEUE, State.COMPLETED): 1, (bundles.QUEUE, State.WAITING): 1}

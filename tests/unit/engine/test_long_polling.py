@@ -1,4 +1,4 @@
-"""ClaimJobs that wait for a job, WaitJob that waits for an end."""
+"""Long polling with ClaimJobs and WaitJob."""
 
 import asyncio
 
@@ -9,7 +9,7 @@ from anvilmq_broker.domain.state import State, WaitReason
 from anvilmq_broker.engine.inbox import CHUNK_ITEMS
 from tests.support import bundles
 from tests.support.rules import rule
-from tests.unit.engine.rig import Rig, refused
+from tests.unit.engine.rig import Rig, rejection
 
 
 def _claim(jobs: int = 1, wait_ms: int = 10_000, claim_id: str = "", worker_id: str = "caller") -> commands.Claim:
@@ -25,13 +25,13 @@ def _deliveries(outcome: object) -> list[commands.Delivery]:
     return outcome.deliveries
 
 
-async def test_a_claim_takes_what_is_there_at_once() -> None:
+async def test_claim_returns_ready_jobs_immediately() -> None:
     async with Rig() as rig:
         await rig.add(*(bundles.new_job() for _ in range(3)))
         assert len(_deliveries(await rig.broker.submit(_claim(2)))) == 2
 
 
-async def test_a_claim_waits_for_its_first_job_and_is_answered_with_all_that_came_with_it() -> None:
+async def test_waiting_claim_returns_the_jobs_of_the_first_batch_that_arrives() -> None:
     async with Rig() as rig:
         claim = _ask(rig, _claim(5))
         await rig.engine.settle()
@@ -42,7 +42,7 @@ async def test_a_claim_waits_for_its_first_job_and_is_answered_with_all_that_cam
         assert await rig.state(later) is State.WAITING
 
 
-async def test_a_claim_that_waited_in_vain_is_answered_with_nothing() -> None:
+async def test_claim_returns_no_jobs_on_timeout() -> None:
     async with Rig() as rig:
         claim = _ask(rig, _claim())
         await rig.engine.advance(9_999)
@@ -53,24 +53,24 @@ async def test_a_claim_that_waited_in_vain_is_answered_with_nothing() -> None:
         assert await rig.state(ref) is State.WAITING
 
 
-async def test_a_claim_without_waiting_is_answered_at_once() -> None:
+async def test_claim_without_a_wait_time_returns_immediately() -> None:
     async with Rig() as rig:
         assert _deliveries(await rig.broker.submit(_claim(wait_ms=0))) == []
 
 
 @rule("1.4")
-async def test_the_same_claim_id_gets_the_same_jobs_while_a_lease_of_them_lives() -> None:
+async def test_repeated_claim_id_returns_the_same_jobs_while_they_are_leased() -> None:
     async with Rig() as rig:
         await rig.add(*(bundles.new_job() for _ in range(3)))
         first = _deliveries(await rig.broker.submit(_claim(2, claim_id="c1")))
         again = _deliveries(await rig.broker.submit(_claim(2, claim_id="c1")))
-        assert [(one.number, one.token) for one in again] == [(one.number, one.token) for one in first]
+        assert [(item.number, item.token) for item in again] == [(item.number, item.token) for item in first]
         assert len(_deliveries(await rig.broker.submit(_claim(2, claim_id="c2")))) == 1
 
 
 @rule("1.4")
 @pytest.mark.parametrize("first_waits", [False, True])
-async def test_a_claim_that_is_repeated_while_it_waits_has_the_same_answer_for_all(first_waits: bool) -> None:
+async def test_waiting_claims_with_the_same_id_receive_the_same_response(first_waits: bool) -> None:
     async with Rig() as rig:
         gateway = await rig.engine.connect()
         asked = [_ask(rig, _claim(2, claim_id="c1"))]
@@ -80,13 +80,13 @@ async def test_a_claim_that_is_repeated_while_it_waits_has_the_same_answer_for_a
         asked += [asyncio.ensure_future(gateway.submit(_claim(2, claim_id="c1"))) for _ in range(4)]
         await rig.engine.settle()
         await rig.add(*(bundles.new_job() for _ in range(3)))
-        tokens = [[one.token for one in _deliveries(await each)] for each in asked]
+        tokens = [[item.token for item in _deliveries(await each)] for each in asked]
         assert len(tokens[0]) == 2
         assert tokens == [tokens[0]] * 10
         assert rig.store.counts() == {(bundles.QUEUE, State.ACTIVE): 2, (bundles.QUEUE, State.WAITING): 1}
 
 
-async def test_of_repeated_claims_one_that_gives_up_leaves_the_others_waiting() -> None:
+async def test_abandoning_one_duplicate_claim_leaves_the_others_waiting() -> None:
     async with Rig() as rig:
         gateway = await rig.engine.connect()
         first = asyncio.ensure_future(gateway.submit(_claim(claim_id="c1")))
@@ -101,7 +101,7 @@ async def test_of_repeated_claims_one_that_gives_up_leaves_the_others_waiting() 
         assert len(_deliveries(await third)) == 1
 
 
-async def test_a_claim_whose_caller_has_left_takes_no_job() -> None:
+async def test_cancelled_claim_takes_no_job() -> None:
     async with Rig() as rig:
         claim = _ask(rig, _claim())
         await rig.engine.settle()
@@ -111,12 +111,12 @@ async def test_a_claim_whose_caller_has_left_takes_no_job() -> None:
         assert await rig.state(ref) is State.WAITING
 
 
-async def test_jobs_on_their_way_to_a_caller_that_has_left_go_back_uncounted() -> None:
+async def test_jobs_in_flight_to_a_cancelled_claim_are_requeued_without_counting_an_attempt() -> None:
     async with Rig() as rig:
         ref = await rig.add_one()
         claim = _ask(rig, _claim())
         await asyncio.sleep(0)
-        # The engine answers in its next step; the caller leaves before the answer is read.
+        # The engine responds in its next iteration, but the caller cancels before the response is read.
         rig.broker._flush()
         rig.engine._engine.step()
         claim.cancel()
@@ -125,14 +125,14 @@ async def test_jobs_on_their_way_to_a_caller_that_has_left_go_back_uncounted() -
         assert (job.state, job.attempt, job.starts) == (State.WAITING, 0, 0)
 
 
-async def test_jobs_that_arrive_in_the_moment_in_which_their_caller_leaves_go_back_uncounted() -> None:
+async def test_jobs_that_arrive_together_with_the_cancellation_are_requeued() -> None:
     async with Rig() as rig:
         ref = await rig.add_one()
         claim = _ask(rig, _claim())
         await asyncio.sleep(0)
         rig.broker._flush()
         rig.engine._engine.step()
-        # The answer is read before the caller leaves, who had no turn in between.
+        # The client reads the response, but the calling task is cancelled before it resumes.
         asyncio.get_running_loop().call_soon(claim.cancel)
         await asyncio.sleep(0)
         await rig.engine.settle()
@@ -142,7 +142,7 @@ async def test_jobs_that_arrive_in_the_moment_in_which_their_caller_leaves_go_ba
 
 
 @rule("1.4")
-async def test_a_claim_repeated_while_its_first_answer_finds_nobody_keeps_its_jobs() -> None:
+async def test_retried_claim_keeps_its_jobs_when_the_first_response_is_discarded() -> None:
     async with Rig() as rig:
         await rig.add_one()
         gateway = await rig.engine.connect()
@@ -151,7 +151,7 @@ async def test_a_claim_repeated_while_its_first_answer_finds_nobody_keeps_its_jo
         await asyncio.sleep(0)
         rig.broker._flush()
         gateway._flush()
-        # A slow engine has both before it answers one; the first caller leaves while its answer is on its way.
+        # The engine receives both calls before it responds. The first is cancelled while its response is in flight.
         rig.engine._engine.step()
         first.cancel()
         (delivery,) = _deliveries(await second)
@@ -162,11 +162,11 @@ async def test_a_claim_repeated_while_its_first_answer_finds_nobody_keeps_its_jo
 
 
 @rule("1.4")
-async def test_a_claim_repeated_in_the_turn_in_which_its_first_caller_leaves_keeps_its_jobs() -> None:
+async def test_claim_cancelled_and_retried_in_one_batch_keeps_its_jobs() -> None:
     async with Rig() as rig:
         first = _ask(rig, _claim(claim_id="c1"))
         await rig.engine.settle()
-        # Enough jobs that what follows is taken in a second piece of the same batch, when one of them was started.
+        # Add enough jobs to push the next messages into a second chunk of the batch, after a job has started.
         adding = _ask(rig, commands.AddJobs([bundles.new_job() for _ in range(CHUNK_ITEMS)]))
         await asyncio.sleep(0)
         first.cancel()
@@ -181,7 +181,7 @@ async def test_a_claim_repeated_in_the_turn_in_which_its_first_caller_leaves_kee
         assert (await rig.settle(bundles.complete(delivery))).refused == []
 
 
-async def test_a_lost_gateway_takes_its_waiting_claims_with_it() -> None:
+async def test_gateway_disconnect_removes_its_waiting_claims() -> None:
     async with Rig() as rig:
         gateway = await rig.engine.connect()
         claim = asyncio.ensure_future(gateway.submit(_claim()))
@@ -193,16 +193,16 @@ async def test_a_lost_gateway_takes_its_waiting_claims_with_it() -> None:
         assert await rig.state(ref) is State.WAITING
 
 
-async def test_an_answer_to_a_claim_is_cut_at_four_mebibytes_and_the_rest_stays_in_order() -> None:
+async def test_claim_response_is_limited_to_four_mebibytes_and_preserves_queue_order() -> None:
     async with Rig() as rig:
         for number in range(5):
             await rig.add(bundles.new_job(data=bytes([number]) * 1_500_000))
         got = [_deliveries(await rig.broker.submit(_claim(5, claim_id=f"c{n}"))) for n in range(3)]
-        assert [[one.data[0] for one in response] for response in got] == [[0, 1], [2, 3], [4]]
-        assert all(one.starts == 1 for response in got for one in response)
+        assert [[item.data[0] for item in response] for response in got] == [[0, 1], [2, 3], [4]]
+        assert all(item.starts == 1 for response in got for item in response)
 
 
-async def test_the_same_cut_holds_for_a_claim_that_waited() -> None:
+async def test_response_size_limit_applies_to_waiting_claims() -> None:
     async with Rig() as rig:
         claim = _ask(rig, _claim(5))
         await rig.engine.settle()
@@ -211,10 +211,10 @@ async def test_the_same_cut_holds_for_a_claim_that_waited() -> None:
         job = await rig.job(jobs[2])
         assert (job.state, job.starts) == (State.WAITING, 0)
         worker = await rig.working(credit=1)
-        assert [one.number for one in worker.deliveries] == [jobs[2].number]
+        assert [item.number for item in worker.deliveries] == [jobs[2].number]
 
 
-async def test_a_claim_lease_that_runs_out_stalls_its_job() -> None:
+async def test_claimed_job_stalls_when_its_lease_expires() -> None:
     async with Rig() as rig:
         ref = await rig.add_one()
         await rig.broker.submit(_claim())
@@ -223,7 +223,7 @@ async def test_a_claim_lease_that_runs_out_stalls_its_job() -> None:
 
 
 @rule("1.1")
-async def test_a_job_nobody_asks_for_waits_for_a_worker() -> None:
+async def test_job_in_an_unserved_queue_reports_that_it_has_no_worker() -> None:
     async with Rig() as rig:
         ref = await rig.add_one()
 
@@ -243,14 +243,14 @@ async def test_a_job_nobody_asks_for_waits_for_a_worker() -> None:
 
 
 @rule("1.1")
-async def test_who_asked_by_claim_in_the_last_minute_counts_as_a_worker() -> None:
+async def test_claim_caller_counts_as_a_worker_for_one_minute() -> None:
     async with Rig() as rig:
         await rig.broker.submit(_claim(wait_ms=0))
         ref = await rig.add_one()
         wait = (await rig.job(ref)).wait
         assert wait is not None
         assert wait.reason == WaitReason.NEXT
-        assert [(one.identity.worker_id, one.session) for one in await rig.workers()] == [("caller", False)]
+        assert [(item.identity.worker_id, item.session) for item in await rig.workers()] == [("caller", False)]
         await rig.engine.advance(60_001)
         wait = (await rig.job(ref)).wait
         assert wait is not None
@@ -258,7 +258,7 @@ async def test_who_asked_by_claim_in_the_last_minute_counts_as_a_worker() -> Non
         assert await rig.workers() == []
 
 
-async def test_a_watch_ends_with_the_commit_that_ends_the_job() -> None:
+async def test_wait_job_returns_when_the_job_finishes() -> None:
     async with Rig() as rig:
         worker = await rig.working()
         ref = await rig.add_one()
@@ -266,32 +266,32 @@ async def test_a_watch_ends_with_the_commit_that_ends_the_job() -> None:
         await rig.engine.settle()
         assert not watch.done()
         await rig.settle(bundles.complete(worker.deliveries[0], b"42"))
-        found = await watch
-        assert isinstance(found, commands.JobFound)
-        assert (found.job.state, found.job.result) == (State.COMPLETED, b"42")
+        result = await watch
+        assert isinstance(result, commands.JobFound)
+        assert (result.job.state, result.job.result) == (State.COMPLETED, b"42")
 
 
-async def test_a_watch_shows_the_job_as_it_is_when_its_time_is_over() -> None:
+async def test_wait_job_returns_the_current_state_on_timeout() -> None:
     async with Rig() as rig:
         ref = await rig.add_one()
         watch = asyncio.ensure_future(rig.broker.query(commands.WaitJob(ref, 5_000)))
         await rig.engine.advance(5_000)
-        found = await watch
-        assert isinstance(found, commands.JobFound)
-        assert found.job.state == State.WAITING
+        result = await watch
+        assert isinstance(result, commands.JobFound)
+        assert result.job.state == State.WAITING
 
 
-async def test_a_watch_of_an_ended_job_or_of_none_is_answered_at_once() -> None:
+async def test_wait_job_returns_immediately_for_a_finished_or_missing_job() -> None:
     async with Rig() as rig:
         ref = await rig.add_one()
         await rig.broker.submit(commands.CancelJob(ref))
-        found = await rig.broker.query(commands.WaitJob(ref, 60_000))
-        assert isinstance(found, commands.JobFound)
+        result = await rig.broker.query(commands.WaitJob(ref, 60_000))
+        assert isinstance(result, commands.JobFound)
         missing = await rig.broker.query(commands.WaitJob(commands.JobRef(99, 1), 60_000))
-        assert refused(missing).reason == "JOB_NOT_FOUND"
+        assert rejection(missing).reason == "JOB_NOT_FOUND"
 
 
-async def test_several_watches_of_one_job_are_all_answered_and_forgotten_ones_are_not() -> None:
+async def test_all_waiters_except_cancelled_ones_receive_the_result() -> None:
     async with Rig() as rig:
         ref = await rig.add_one()
         watches = [asyncio.ensure_future(rig.broker.query(commands.WaitJob(ref, 60_000))) for _ in range(3)]

@@ -1,4 +1,4 @@
-"""The bounds of a turn, and what a turn that came late gives back."""
+"""Batch limits, ordering within a batch, and recovery from pauses."""
 
 from __future__ import annotations
 
@@ -24,19 +24,18 @@ from tests.support.trees import flat, node
 from tests.unit.engine.rig import Rig
 
 
-class RushingClock(FakeClock):
-    """A clock on which each look costs `rush_ms`, as on a machine that is slow."""
+class AdvancingClock(FakeClock):
+    """Simulates a slow machine by advancing `rush_ms` on every read."""
 
     rush_ms = 0.0
 
     def monotonic_ms(self) -> float:
-        """Later with each look."""
         self._monotonic_ms += self.rush_ms
         return self._monotonic_ms
 
 
-class SleepyHub(InprocHub):
-    """A hub whose waiting takes `overslept_ms` longer than it was asked to."""
+class LateHub(InprocHub):
+    """A hub whose `poll` returns `overslept_ms` late."""
 
     def __init__(self, clock: FakeClock) -> None:
         super().__init__(b"", lambda: None)
@@ -44,193 +43,192 @@ class SleepyHub(InprocHub):
         self.overslept_ms = 0
 
     def poll(self, wait_ms: float | None) -> None:
-        """Sleep too long."""
         self._clock.advance(self.overslept_ms)
 
 
-class Bench:
-    """An engine that is stepped by hand, and one peer."""
+class Harness:
+    """An engine with one peer, which the test runs one iteration at a time."""
 
     linger_ms = 0
 
     def __init__(self, clock: FakeClock | None = None) -> None:
         self.clock = clock or FakeClock()
-        self.hub = SleepyHub(self.clock)
+        self.hub = LateHub(self.clock)
         self.store = MemoryStore(rng=SeededRandom())
         self.engine = Engine(self.store, self.hub, self.clock, Telemetry(), linger_ms=self.linger_ms)
         self.engine.start(self.store.start())
         self._splitter = link.Splitter()
         self.resume: list[tuple[int, link.Reply]] = []
-        self.peer: InprocPeer = self.hub.connect(self._hear)
+        self.peer: InprocPeer = self.hub.connect(self._receive)
 
-    def say(self, message: link.Message, call: int = 0) -> None:
-        """A frame arrives."""
+    def send(self, message: link.Message, call: int = 0) -> None:
+        """Send a message to the engine."""
         self.hub.feed(self.peer, link.encode(call, message))
 
     def worker(self, credit: int, *queues: str) -> None:
-        """A worker connects, with credit."""
-        self.say(commands.OpenSession(1, bundles.identity(), [commands.Pool(1, list(queues or (bundles.QUEUE,)))]))
-        self.say(commands.AddCredit(1, [(1, credit)]))
+        """Connect a worker and grant credit."""
+        self.send(commands.OpenSession(1, bundles.identity(), [commands.Pool(1, list(queues or (bundles.QUEUE,)))]))
+        self.send(commands.AddCredit(1, [(1, credit)]))
 
     def delivered(self) -> list[commands.Delivery]:
         """The jobs delivered so far."""
-        return [one for _, reply in self.resume if isinstance(reply, commands.Deliveries) for one in reply.deliveries]
+        return [item for _, reply in self.resume if isinstance(reply, commands.Deliveries) for item in reply.deliveries]
 
-    def _hear(self, data: bytes) -> None:
+    def _receive(self, data: bytes) -> None:
         self.resume += [link.decode_reply(payload) for payload in self._splitter.feed(data)]
 
 
-def test_all_that_has_arrived_is_one_batch() -> None:
-    bench = Bench()
+def test_pending_commands_share_one_batch() -> None:
+    harness = Harness()
     for call in range(1, 6):
-        bench.say(commands.AddJobs([bundles.new_job() for _ in range(10)]), call)
-    bench.engine.step()
-    created = {reply.created_ms for _, reply in bench.resume if isinstance(reply, commands.AddedJobs)}
-    assert len(bench.resume) == 5
+        harness.send(commands.AddJobs([bundles.new_job() for _ in range(10)]), call)
+    harness.engine.step()
+    created = {reply.created_ms for _, reply in harness.resume if isinstance(reply, commands.AddedJobs)}
+    assert len(harness.resume) == 5
     assert len(created) == 1
-    assert len(bench.store.export()["events"]) >= 50
+    assert len(harness.store.export()["events"]) >= 50
 
 
-def test_a_batch_ends_at_a_thousand_jobs_and_the_rest_comes_with_the_next() -> None:
-    bench = Bench()
+def test_batch_is_limited_to_a_thousand_jobs() -> None:
+    harness = Harness()
     for call in range(1, 8):
-        bench.say(commands.AddJobs([bundles.new_job() for _ in range(300)]), call)
-    bench.engine.step()
-    assert len(bench.resume) == 4
-    assert bench.engine.wait_ms() == 0
-    bench.engine.step()
-    assert len(bench.resume) == 7
+        harness.send(commands.AddJobs([bundles.new_job() for _ in range(300)]), call)
+    harness.engine.step()
+    assert len(harness.resume) == 4
+    assert harness.engine.wait_ms() == 0
+    harness.engine.step()
+    assert len(harness.resume) == 7
 
 
-def test_a_batch_ends_when_its_time_is_over() -> None:
-    clock = RushingClock()
-    bench = Bench(clock)
+def test_batch_ends_when_its_time_budget_is_used_up() -> None:
+    clock = AdvancingClock()
+    harness = Harness(clock)
     for call in range(1, 4):
-        bench.say(commands.AddJobs([bundles.new_job() for _ in range(256)]), call)
+        harness.send(commands.AddJobs([bundles.new_job() for _ in range(256)]), call)
     clock.rush_ms = MAX_APPLY_MS
-    bench.engine.step()
-    assert len(bench.resume) == 0
+    harness.engine.step()
+    assert len(harness.resume) == 0
     clock.rush_ms = MAX_APPLY_MS - 1
-    bench.engine.step()
-    assert len(bench.resume) == 1
+    harness.engine.step()
+    assert len(harness.resume) == 1
 
 
-def test_adds_without_end_do_not_keep_workers_idle() -> None:
-    clock = RushingClock()
-    bench = Bench(clock)
-    bench.say(commands.AddJobs([bundles.new_job() for _ in range(256)]), 1)
-    bench.engine.step()
-    bench.worker(100)
+def test_continuous_adds_do_not_starve_dispatch() -> None:
+    clock = AdvancingClock()
+    harness = Harness(clock)
+    harness.send(commands.AddJobs([bundles.new_job() for _ in range(256)]), 1)
+    harness.engine.step()
+    harness.worker(100)
     for call in range(2, 10):
-        bench.say(commands.AddJobs([bundles.new_job() for _ in range(256)]), call)
+        harness.send(commands.AddJobs([bundles.new_job() for _ in range(256)]), call)
     clock.rush_ms = MAX_APPLY_MS - 1
-    bench.engine.step()
-    assert bench.delivered()
+    harness.engine.step()
+    assert harness.delivered()
 
 
-def test_jobs_that_arrive_all_the_time_do_not_keep_a_worker_from_its_other_queue() -> None:
-    bench = Bench()
-    bench.say(commands.AddJobs([bundles.new_job("waits") for _ in range(20)]), 1)
-    bench.engine.step()
-    bench.worker(1, "arrives", "waits")
+def test_continuous_adds_to_one_queue_do_not_starve_another() -> None:
+    harness = Harness()
+    harness.send(commands.AddJobs([bundles.new_job("waits") for _ in range(20)]), 1)
+    harness.engine.step()
+    harness.worker(1, "arrives", "waits")
     for call in range(2, 22):
-        bench.say(commands.AddJobs([bundles.new_job("arrives")]), call)
-        bench.engine.step()
-        bench.say(commands.Settle([bundles.complete(bench.delivered()[-1])]), 100 + call)
-        bench.say(commands.AddCredit(1, [(1, 1)]))
-    assert [one.queue for one in bench.delivered()].count("waits") >= 9
+        harness.send(commands.AddJobs([bundles.new_job("arrives")]), call)
+        harness.engine.step()
+        harness.send(commands.Settle([bundles.complete(harness.delivered()[-1])]), 100 + call)
+        harness.send(commands.AddCredit(1, [(1, 1)]))
+    assert [item.queue for item in harness.delivered()].count("waits") >= 9
 
 
 @rule("1.5")
-def test_time_that_the_engine_lost_is_given_back_to_the_leases() -> None:
-    bench = Bench()
-    bench.worker(1)
-    bench.say(commands.AddJobs([bundles.new_job()]), 1)
-    bench.engine.step()
-    # As if the process had been stopped for a minute: the worker could not renew.
-    bench.hub.overslept_ms = 60_000
-    bench.engine.step()
-    bench.hub.overslept_ms = 0
-    assert bench.store.counts() == {(bundles.QUEUE, State.ACTIVE): 1}
-    bench.clock.advance(31_000)
-    bench.engine.step()
-    assert bench.store.counts() == {(bundles.QUEUE, State.WAITING): 1}
+def test_leases_are_extended_after_an_engine_pause() -> None:
+    harness = Harness()
+    harness.worker(1)
+    harness.send(commands.AddJobs([bundles.new_job()]), 1)
+    harness.engine.step()
+    # Simulate a one-minute pause of the process, during which the worker cannot renew.
+    harness.hub.overslept_ms = 60_000
+    harness.engine.step()
+    harness.hub.overslept_ms = 0
+    assert harness.store.counts() == {(bundles.QUEUE, State.ACTIVE): 1}
+    harness.clock.advance(31_000)
+    harness.engine.step()
+    assert harness.store.counts() == {(bundles.QUEUE, State.WAITING): 1}
 
 
-def test_a_peer_that_sends_what_is_no_message_is_dropped_and_the_others_are_served() -> None:
-    bench = Bench()
-    bad = bench.hub.connect(lambda data: None)
-    bench.hub.feed(bad, link.LENGTH.pack(1) + b"\xc1")
-    bench.say(commands.AddJobs([bundles.new_job()]), 1)
-    bench.engine.step()
+def test_invalid_message_disconnects_only_its_sender() -> None:
+    harness = Harness()
+    bad = harness.hub.connect(lambda data: None)
+    harness.hub.feed(bad, link.LENGTH.pack(1) + b"\xc1")
+    harness.send(commands.AddJobs([bundles.new_job()]), 1)
+    harness.engine.step()
     assert bad.closed
-    assert [call for call, _ in bench.resume] == [1]
+    assert [call for call, _ in harness.resume] == [1]
 
 
-def test_settlements_of_a_turn_free_slots_for_its_adds() -> None:
-    bench = Bench()
-    bench.worker(1)
-    bench.say(commands.AddJobs([bundles.new_job(key="k", singleton=True)]), 1)
-    bench.engine.step()
-    (started,) = [reply for _, reply in bench.resume if isinstance(reply, commands.Deliveries)]
-    bench.say(commands.AddJobs([bundles.new_job(key="k", singleton=True)]), 2)
-    bench.say(commands.Settle([bundles.complete(started.deliveries[0])]), 3)
-    bench.engine.step()
-    response = dict(bench.resume)[2]
+def test_settlements_free_slots_for_adds_in_the_same_batch() -> None:
+    harness = Harness()
+    harness.worker(1)
+    harness.send(commands.AddJobs([bundles.new_job(key="k", singleton=True)]), 1)
+    harness.engine.step()
+    (started,) = [reply for _, reply in harness.resume if isinstance(reply, commands.Deliveries)]
+    harness.send(commands.AddJobs([bundles.new_job(key="k", singleton=True)]), 2)
+    harness.send(commands.Settle([bundles.complete(started.deliveries[0])]), 3)
+    harness.engine.step()
+    response = dict(harness.resume)[2]
     assert isinstance(response, commands.AddedJobs)
     assert response.earlier == []
 
 
-def test_leaves_that_arrive_as_a_parent_is_released_start_without_being_claimed(
+def test_new_leaves_start_directly_when_a_parent_becomes_ready_in_the_same_batch(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    bench = Bench()
-    bench.worker(10)
-    bench.say(commands.AddFlows([flat(node("first", node("child")))]), 1)
-    bench.engine.step()
-    (child,) = bench.delivered()
+    harness = Harness()
+    harness.worker(10)
+    harness.send(commands.AddFlows([flat(node("first", node("child")))]), 1)
+    harness.engine.step()
+    (child,) = harness.delivered()
     claimed: list[str] = []
     claim = SqlBatch.claim
 
-    def noted(batch: SqlBatch, queue: str, slots: Sequence[protocol.Slot]) -> list[protocol.Started]:
+    def recording(batch: SqlBatch, queue: str, slots: Sequence[protocol.Slot]) -> list[protocol.Started]:
         started = claim(batch, queue, slots)
-        claimed.extend(one.delivery.name for one in started)
+        claimed.extend(item.delivery.name for item in started)
         return started
 
-    monkeypatch.setattr(SqlBatch, "claim", noted)
-    bench.say(commands.Settle([bundles.complete(child)]), 2)
-    bench.say(commands.AddFlows([flat(node("second", node("a"), node("b")))]), 3)
-    bench.engine.step()
-    assert [one.name for one in bench.delivered()] == ["child", "first", "a", "b"]
+    monkeypatch.setattr(SqlBatch, "claim", recording)
+    harness.send(commands.Settle([bundles.complete(child)]), 2)
+    harness.send(commands.AddFlows([flat(node("second", node("a"), node("b")))]), 3)
+    harness.engine.step()
+    assert [item.name for item in harness.delivered()] == ["child", "first", "a", "b"]
     assert claimed == ["first"]
 
 
 @rule("1.12")
-def test_under_full_load_retention_keeps_pace_with_what_ends() -> None:
-    bench = Bench()
-    bench.clock.advance(15_000)
-    bench.worker(0)
+def test_pruning_keeps_up_under_full_load() -> None:
+    harness = Harness()
+    harness.clock.advance(15_000)
+    harness.worker(0)
     own = bundles.policy(retain_completed_ms=0)
-    most = 0
+    peak = 0
     for call in range(1, 60):
-        bench.resume.clear()
-        bench.say(commands.AddCredit(1, [(1, 100)]))
-        bench.say(commands.AddJobs([bundles.new_job(policy=own) for _ in range(100)]), call)
-        bench.engine.step()
-        bench.say(commands.Settle([bundles.complete(one) for one in bench.delivered()]), call)
-        bench.clock.advance(20)
-        most = max(most, bench.store.counts().get(("mail", State.COMPLETED), 0))
-    # What ends between two looks, and while that goes.
-    assert most <= 100 * (RECHECK_MS // 20 + 3)
+        harness.resume.clear()
+        harness.send(commands.AddCredit(1, [(1, 100)]))
+        harness.send(commands.AddJobs([bundles.new_job(policy=own) for _ in range(100)]), call)
+        harness.engine.step()
+        harness.send(commands.Settle([bundles.complete(item) for item in harness.delivered()]), call)
+        harness.clock.advance(20)
+        peak = max(peak, harness.store.counts().get(("mail", State.COMPLETED), 0))
+    # Allow for the jobs that finish between two checks and while those are being pruned.
+    assert peak <= 100 * (RECHECK_MS // 20 + 3)
 
 
 @rule("1.8")
-async def test_errors_of_attempts_count_for_a_page_of_whole_jobs() -> None:
+async def test_attempt_errors_count_towards_the_page_size_limit() -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=100)
         await rig.add(*(bundles.new_job() for _ in range(100)))
         error = commands.ErrorInfo("E", "m" * 4_096, "s" * 32_768, "d" * 16_384)
-        await rig.settle(*(bundles.fail(it, error, non_retryable=True) for it in worker.deliveries))
+        await rig.settle(*(bundles.fail(delivery, error, non_retryable=True) for delivery in worker.deliveries))
         pages: list[int] = []
         after: int | None = None
         while not pages or after is not None:

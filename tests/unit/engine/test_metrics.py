@@ -1,4 +1,4 @@
-"""Counting, merging, and the text that Prometheus reads."""
+"""Collecting, merging and rendering metrics."""
 
 from pathlib import Path
 
@@ -12,7 +12,7 @@ from tests.support.store_driver import file_store
 from tests.unit.engine.rig import Rig
 
 
-def test_snapshots_of_several_processes_are_added_up() -> None:
+def test_snapshots_from_several_processes_are_summed() -> None:
     one, other = Counter("c_total", "Counts.", "queue"), Counter("c_total", "Counts.", "queue")
     one.add(("mail",))
     one.add(("mail",), 2)
@@ -22,7 +22,7 @@ def test_snapshots_of_several_processes_are_added_up() -> None:
     assert {tuple(sample.labels): sample.value for sample in merged.samples} == {("mail",): 7, ("images",): 1}
 
 
-def test_histograms_are_added_up_bucket_by_bucket() -> None:
+def test_histograms_are_summed_per_bucket() -> None:
     one, other = Histogram("h", "Times."), Histogram("h", "Times.")
     one.observe(0.001)
     one.observe(7200)
@@ -33,7 +33,7 @@ def test_histograms_are_added_up_bucket_by_bucket() -> None:
     assert merged.samples[0].buckets[-1] == 1
 
 
-def test_the_text_is_read_back_by_a_parser_as_it_was_meant() -> None:
+def test_rendered_metrics_round_trip_through_the_prometheus_parser() -> None:
     gauge, histogram = Gauge("g", "A gauge.", "name"), Histogram("h_seconds", "Times.", "queue")
     gauge.set(1.5, ('a "quoted" \\ name\n',))
     for value in (0.001, 0.002, 4.0):
@@ -55,7 +55,7 @@ def test_queues_beyond_two_hundred_are_counted_together() -> None:
     assert names("q5") == "q5"
 
 
-async def test_a_job_leaves_its_marks() -> None:
+async def test_job_lifecycle_updates_the_metrics() -> None:
     async with Rig() as rig:
         worker = await rig.working()
         await rig.add_one(key="k")
@@ -84,7 +84,7 @@ async def test_a_delayed_job_is_measured_from_its_due_time() -> None:
         assert family.samples[0].value == 5.0
 
 
-async def test_an_attempt_that_was_never_delivered_counts_nowhere() -> None:
+async def test_undelivered_attempt_is_not_counted() -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=1)
         await rig.add_one()
@@ -96,15 +96,15 @@ async def test_an_attempt_that_was_never_delivered_counts_nowhere() -> None:
         assert family.samples == []
 
 
-def test_tokens_are_long_texts_that_never_come_twice() -> None:
-    chance = SystemRandomSource()
-    tokens = {chance.token() for _ in range(1_000)}
+def test_lease_tokens_are_unique_and_24_characters_long() -> None:
+    rng = SystemRandomSource()
+    tokens = {rng.token() for _ in range(1_000)}
     assert len(tokens) == 1_000
     assert {len(token) for token in tokens} == {24}
-    assert all(0 <= chance.spread() < 1 for _ in range(100))
+    assert all(0 <= rng.spread() < 1 for _ in range(100))
 
 
-async def test_the_age_of_the_longest_waiting_job_is_told_by_queue() -> None:
+async def test_oldest_waiting_job_age_is_reported_per_queue() -> None:
     async with Rig() as rig:
         await rig.add_one(delay_ms=3_000)
         assert rig.metric("anvilmq_queue_oldest_waiting_age_seconds", bundles.QUEUE) == 0
@@ -118,7 +118,7 @@ async def test_the_age_of_the_longest_waiting_job_is_told_by_queue() -> None:
         assert rig.metric("anvilmq_queue_oldest_waiting_age_seconds", bundles.QUEUE) == 0
 
 
-async def test_a_store_with_a_volume_tells_what_it_takes_and_what_is_free(tmp_path: Path) -> None:
+async def test_file_store_reports_used_and_free_bytes(tmp_path: Path) -> None:
     store = file_store(tmp_path, rng=SystemRandomSource(), free_space=lambda _: (5 << 30, 9 << 30))
     async with Rig(store) as rig:
         await rig.add_one(data=bytes(100_000))

@@ -1,4 +1,4 @@
-"""When retention is asked to act: never for nothing, and quickly while there is something."""
+"""Pruning runs promptly when rows have expired, and does not run otherwise."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ from tests.unit.engine.rig import Rig
 HOUR = 3_600_000
 
 
-class Bench:
-    """A pruner over a store that says `at`, and takes `row_ms` to remove a row."""
+class Harness:
+    """A pruner whose simulated store reports its next expiry as `at` and takes `row_ms` to delete a row."""
 
     def __init__(self, at: int | None) -> None:
         self.clock = FakeClock()
@@ -32,14 +32,14 @@ class Bench:
         self.looks = 0
         self.row_ms = 0.0
         self.limits: list[int] = []
-        self.pruner = Pruner(self.clock, self._look)
+        self.pruner = Pruner(self.clock, self._next_expiry)
 
-    def _look(self) -> int | None:
+    def _next_expiry(self) -> int | None:
         self.looks += 1
         return self.at
 
     def run(self, ms: int, taken: int = 0, more: bool = False, rows: int | None = None) -> int:
-        """Slices within so much time, looked for every 10 ms; each removes all it may, or `rows`."""
+        """Run the pruner in 10 ms steps. Each pass deletes `rows` rows, or its full limit by default."""
         self.limits = []
         for _ in range(0, ms, 10):
             self.clock.advance(10)
@@ -51,66 +51,66 @@ class Bench:
         return len(self.limits)
 
 
-def test_an_idle_engine_looks_once_and_then_asks_its_store_nothing() -> None:
-    bench = Bench(None)
-    assert bench.run(10 * 60_000) == 0
-    assert bench.looks == 1
-    assert bench.pruner.next_ms() is None
+def test_idle_pruner_queries_the_store_only_once() -> None:
+    harness = Harness(None)
+    assert harness.run(10 * 60_000) == 0
+    assert harness.looks == 1
+    assert harness.pruner.next_ms() is None
 
 
-def test_a_known_moment_is_waited_for_without_a_look() -> None:
-    bench = Bench(START_MS + HOUR)
-    assert bench.run(HOUR - 60_000) == 0
-    assert bench.looks == 1
-    assert bench.run(61_000, rows=0) == 1
+def test_known_expiry_time_is_awaited_without_polling() -> None:
+    harness = Harness(START_MS + HOUR)
+    assert harness.run(HOUR - 60_000) == 0
+    assert harness.looks == 1
+    assert harness.run(61_000, rows=0) == 1
 
 
-def test_what_is_written_has_the_store_asked_again_soon_and_once() -> None:
-    bench = Bench(None)
-    bench.run(20_000)
+def test_write_triggers_one_new_check() -> None:
+    harness = Harness(None)
+    harness.run(20_000)
     for _ in range(6):
-        bench.pruner.wrote()
-        bench.run(RECHECK_MS // 2)
-    assert bench.looks == 4
+        harness.pruner.wrote()
+        harness.run(RECHECK_MS // 2)
+    assert harness.looks == 4
 
 
 @rule("1.12")
-def test_slices_follow_each_other_while_there_is_something() -> None:
-    bench = Bench(0)
-    bench.run(20_000, rows=0)
-    bench.run(EMPTY_PASS_DELAY_MS, more=True)
-    assert bench.run(60_000, more=True) == 60_000 // PAUSE_MS
+def test_passes_continue_while_expired_rows_remain() -> None:
+    harness = Harness(0)
+    harness.run(20_000, rows=0)
+    harness.run(EMPTY_PASS_DELAY_MS, more=True)
+    assert harness.run(60_000, more=True) == 60_000 // PAUSE_MS
 
 
 @rule("1.12")
-def test_a_slice_has_room_for_all_that_its_batch_may_have_ended() -> None:
-    bench = Bench(0)
-    bench.run(20_000, more=True)
-    bench.run(100, taken=10, more=True)
-    assert set(bench.limits) == {MIN_ROWS}
-    bench.run(100, taken=900, more=True)
-    assert set(bench.limits) == {900}
+def test_pass_size_follows_the_previous_batch_size() -> None:
+    harness = Harness(0)
+    harness.run(20_000, more=True)
+    harness.run(100, taken=10, more=True)
+    assert set(harness.limits) == {MIN_ROWS}
+    harness.run(100, taken=900, more=True)
+    assert set(harness.limits) == {900}
 
 
 @rule("1.12")
-def test_rows_that_take_long_to_remove_make_slices_short() -> None:
-    bench = Bench(0)
-    bench.run(20_000, more=True)
-    bench.row_ms = 1
-    bench.run(100, more=True)
-    assert bench.limits[1:] == [PASS_BUDGET_MS] * 9
-    bench.row_ms = 0.01
-    bench.run(100, more=True)
-    assert bench.limits[1:] == [MIN_ROWS] * 9
+def test_slow_deletes_reduce_the_pass_size() -> None:
+    harness = Harness(0)
+    harness.run(20_000, more=True)
+    harness.row_ms = 1
+    harness.run(100, more=True)
+    assert harness.limits[1:] == [PASS_BUDGET_MS] * 9
+    harness.row_ms = 0.01
+    harness.run(100, more=True)
+    assert harness.limits[1:] == [MIN_ROWS] * 9
 
 
-def test_a_slice_that_found_nothing_is_not_followed_by_another_at_once() -> None:
-    bench = Bench(0)
-    assert bench.run(20_000 + 2 * EMPTY_PASS_DELAY_MS, rows=0) == 3
+def test_empty_pass_delays_the_next_one() -> None:
+    harness = Harness(0)
+    assert harness.run(20_000 + 2 * EMPTY_PASS_DELAY_MS, rows=0) == 3
 
 
 @rule("1.12")
-async def test_an_idle_broker_opens_no_batch_until_something_is_to_be_removed() -> None:
+async def test_idle_broker_opens_no_transaction_until_a_row_expires() -> None:
     async with Rig() as rig:
         ref = await rig.add_one(policy=bundles.policy(retain_completed_ms=HOUR))
         worker = await rig.working(1)
@@ -134,7 +134,7 @@ async def test_an_idle_broker_opens_no_batch_until_something_is_to_be_removed() 
 
 @rule("1.8")
 @rule("1.12")
-async def test_who_waits_for_a_result_gets_it_though_the_job_is_not_to_be_kept() -> None:
+async def test_waiter_receives_the_result_of_a_job_with_zero_retention() -> None:
     own = bundles.policy(retain_completed_ms=0)
     async with Rig() as rig:
         worker = await rig.working(2)
@@ -145,8 +145,8 @@ async def test_who_waits_for_a_result_gets_it_though_the_job_is_not_to_be_kept()
         await rig.engine.advance(FIRST_CHECK_MS - 1)
         rig.clock.advance(1)
         await rig.settle(bundles.complete(worker.deliveries[1], b"the result"))
-        found = await waiting
-        assert isinstance(found, commands.JobFound)
-        assert found.job.result == b"the result"
+        result = await waiting
+        assert isinstance(result, commands.JobFound)
+        assert result.job.result == b"the result"
         await rig.engine.advance(RECHECK_MS)
         assert rig.store.counts() == {}

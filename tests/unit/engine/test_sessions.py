@@ -1,4 +1,4 @@
-"""Worker sessions: opening, resuming, replacing, draining, losing the stream or the whole gateway (api 3, 9.11)."""
+"""Opening, resuming, replacing, draining and losing worker sessions (rule 9.11)."""
 
 import asyncio
 
@@ -7,17 +7,17 @@ from anvilmq_broker.domain.state import InterruptCause, State
 from anvilmq_broker.ipc import link
 from tests.support import bundles
 from tests.support.rules import rule
-from tests.unit.engine.rig import Rig, refused
+from tests.unit.engine.rig import Rig, rejection
 
 
-async def test_the_opening_comes_before_everything_else() -> None:
+async def test_opened_is_the_first_notice() -> None:
     async with Rig() as rig:
         await rig.add_one()
         worker = await rig.working()
         assert [type(notice) for notice in worker.notices] == [commands.Opened, commands.Deliveries]
 
 
-async def test_a_closed_stream_takes_its_credit_with_it_and_leaves_its_leases() -> None:
+async def test_closing_a_session_discards_credit_and_keeps_leases() -> None:
     async with Rig() as rig:
         worker = await rig.working()
         first = await rig.add_one()
@@ -29,7 +29,7 @@ async def test_a_closed_stream_takes_its_credit_with_it_and_leaves_its_leases() 
 
 
 @rule("1.4")
-async def test_a_resumed_lease_stays_and_one_that_was_not_received_goes_back_uncounted() -> None:
+async def test_resume_keeps_listed_leases_and_requeues_the_others() -> None:
     async with Rig() as rig:
         worker = await rig.working()
         kept, lost = await rig.add(bundles.new_job(), bundles.new_job())
@@ -44,7 +44,7 @@ async def test_a_resumed_lease_stays_and_one_that_was_not_received_goes_back_unc
         assert (await rig.settle(bundles.complete(worker.deliveries[0]))).refused == []
 
 
-async def test_resuming_a_dead_lease_is_answered_with_an_interrupt() -> None:
+async def test_resuming_a_lost_lease_returns_an_interrupt() -> None:
     async with Rig() as rig:
         worker = await rig.working()
         await rig.add_one()
@@ -58,7 +58,7 @@ async def test_resuming_a_dead_lease_is_answered_with_an_interrupt() -> None:
 
 
 @rule("1.9")
-async def test_resuming_a_lease_whose_job_was_cancelled_meanwhile_tells_so() -> None:
+async def test_resuming_a_cancelled_job_reports_the_cancellation() -> None:
     async with Rig() as rig:
         worker = await rig.working()
         ref = await rig.add_one()
@@ -71,7 +71,7 @@ async def test_resuming_a_lease_whose_job_was_cancelled_meanwhile_tells_so() -> 
         assert (interrupt.cause, interrupt.reason) == (InterruptCause.CANCEL_REQUESTED, "enough")
 
 
-async def test_a_resumed_lease_is_as_good_as_new() -> None:
+async def test_resuming_a_lease_renews_it() -> None:
     async with Rig() as rig:
         worker = await rig.working()
         ref = await rig.add_one()
@@ -82,7 +82,7 @@ async def test_a_resumed_lease_is_as_good_as_new() -> None:
         assert await rig.state(ref) is State.ACTIVE
 
 
-async def test_leases_of_a_claim_are_not_taken_for_ones_that_the_stream_never_received() -> None:
+async def test_opening_a_session_does_not_requeue_jobs_from_claim_calls() -> None:
     async with Rig() as rig:
         ref = await rig.add_one()
         claimed = await rig.broker.submit(commands.Claim(bundles.identity(), [bundles.QUEUE], 1))
@@ -112,7 +112,7 @@ async def test_closing_a_replaced_session_leaves_its_successor_alone() -> None:
         assert len(second.deliveries) == 1
 
 
-async def test_after_drained_nothing_is_delivered() -> None:
+async def test_drained_session_receives_no_jobs() -> None:
     async with Rig() as rig:
         worker = await rig.working()
         worker.drain()
@@ -132,7 +132,7 @@ async def test_a_drained_pool_works_again_after_new_credit() -> None:
         assert [record.draining for record in await rig.workers()] == [False]
 
 
-async def test_what_is_delivered_in_the_same_turn_stands_before_drained() -> None:
+async def test_deliveries_from_the_same_batch_precede_the_drained_notice() -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=0)
         await rig.add_one()
@@ -144,7 +144,7 @@ async def test_what_is_delivered_in_the_same_turn_stands_before_drained() -> Non
         assert isinstance(worker.notices[-1], commands.Drained)
 
 
-async def test_what_could_not_be_written_goes_back_uncounted_to_the_head() -> None:
+async def test_undelivered_job_returns_to_the_front_without_counting_an_attempt() -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=1)
         first, second = await rig.add(bundles.new_job(), bundles.new_job())
@@ -154,13 +154,13 @@ async def test_what_could_not_be_written_goes_back_uncounted_to_the_head() -> No
         job = await rig.job(first)
         assert (job.state, job.attempt, job.starts, job.stalled) == (State.WAITING, 0, 0, 0)
         other = await rig.working(credit=2, worker_id="w2")
-        assert [one.number for one in other.deliveries] == [first.number, second.number]
+        assert [item.number for item in other.deliveries] == [first.number, second.number]
 
 
-async def test_a_job_for_a_session_that_closed_in_the_same_turn_goes_back_by_itself() -> None:
+async def test_job_is_requeued_if_its_session_closes_in_the_same_batch() -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=1)
-        # More than one piece of a batch: the first takes the slot, the stream's end is read with the second.
+        # The batch has two chunks. The first reserves the slot, and the second closes the session.
         adds = commands.AddJobs([bundles.new_job() for _ in range(300)])
         adding = asyncio.ensure_future(rig.broker.submit(adds))
         await asyncio.sleep(0)
@@ -174,7 +174,7 @@ async def test_a_job_for_a_session_that_closed_in_the_same_turn_goes_back_by_its
         assert (job.state, job.starts) == (State.WAITING, 0)
 
 
-async def test_a_lost_gateway_takes_its_sessions_and_leaves_their_leases() -> None:
+async def test_gateway_disconnect_closes_sessions_and_keeps_leases() -> None:
     async with Rig() as rig:
         gateway = await rig.engine.connect()
         worker = rig.worker("w", broker=gateway).open().credit(5)
@@ -189,7 +189,7 @@ async def test_a_lost_gateway_takes_its_sessions_and_leaves_their_leases() -> No
         assert await rig.state(second) is State.WAITING
 
 
-async def test_a_worker_can_be_asked_to_leave_through_any_gateway() -> None:
+async def test_worker_can_be_drained_through_any_gateway() -> None:
     async with Rig() as rig:
         worker = await rig.working()
         gateway = await rig.engine.connect()
@@ -199,20 +199,20 @@ async def test_a_worker_can_be_asked_to_leave_through_any_gateway() -> None:
         await gateway.close()
 
 
-async def test_asking_an_unknown_worker_to_leave_is_refused() -> None:
+async def test_draining_an_unknown_worker_is_rejected() -> None:
     async with Rig() as rig:
-        outcome = refused(await rig.broker.submit(commands.DrainWorker("nobody")))
+        outcome = rejection(await rig.broker.submit(commands.DrainWorker("nobody")))
         assert outcome.reason == "WORKER_NOT_FOUND"
         assert outcome.metadata == {"worker_id": "nobody"}
 
 
-async def test_workers_are_listed_with_what_they_hold_and_in_pages() -> None:
+async def test_worker_list_is_paginated_and_includes_running_jobs() -> None:
     async with Rig() as rig:
         for name in ("a", "b", "c"):
             await rig.working(4, name)
         await rig.add(bundles.new_job(), bundles.new_job())
         records = await rig.workers(queue=bundles.QUEUE)
-        assert [(one.identity.worker_id, one.running, one.open_credit) for one in records] == [
+        assert [(item.identity.worker_id, item.running, item.open_credit) for item in records] == [
             ("a", 1, 3),
             ("b", 1, 3),
             ("c", 0, 4),
@@ -220,12 +220,12 @@ async def test_workers_are_listed_with_what_they_hold_and_in_pages() -> None:
         page = await rig.broker.query(commands.ListWorkers(limit=2))
         assert isinstance(page, commands.WorkerPage)
         assert page.next == "b"
-        assert [one.identity.worker_id for one in await rig.workers(after="b")] == ["c"]
+        assert [item.identity.worker_id for item in await rig.workers(after="b")] == ["c"]
         assert await rig.workers(queue="other") == []
         assert await rig.workers(allowed=["x*"]) == []
 
 
-async def test_a_worker_that_was_heard_from_says_when() -> None:
+async def test_worker_list_reports_the_last_seen_time() -> None:
     async with Rig() as rig:
         worker = await rig.working()
         await rig.engine.advance(5_000)
@@ -235,7 +235,7 @@ async def test_a_worker_that_was_heard_from_says_when() -> None:
         assert record.last_seen_at_ms - record.connected_at_ms == 5_000
 
 
-async def test_a_worker_that_is_behind_with_reading_gets_no_job_whatever_it_says_until_it_has_read() -> None:
+async def test_backlogged_worker_receives_no_jobs_until_it_catches_up() -> None:
     async with Rig() as rig:
         worker = await rig.working()
         rig.broker.attach(link.Backlog(worker.session, True))
@@ -246,13 +246,13 @@ async def test_a_worker_that_is_behind_with_reading_gets_no_job_whatever_it_says
         assert await rig.state(ref) is State.WAITING
         other = await rig.add_one(queue="other")
         reader = await rig.working(1, "reader", "other")
-        assert [one.number for one in reader.deliveries] == [other.number]
+        assert [item.number for item in reader.deliveries] == [other.number]
         rig.broker.attach(link.Backlog(worker.session, False))
         await rig.engine.settle()
-        assert [one.number for one in worker.deliveries] == [ref.number]
+        assert [item.number for item in worker.deliveries] == [ref.number]
 
 
-async def test_who_asks_by_claims_is_forgotten_after_a_minute_whoever_looks() -> None:
+async def test_claim_callers_expire_after_a_minute() -> None:
     async with Rig() as rig:
         for name in ("a", "b", "a"):
             await rig.engine.advance(25_000)

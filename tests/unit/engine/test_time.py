@@ -1,4 +1,4 @@
-"""The broker's time, and a restart with all its leases and timers."""
+"""Wall clock changes, and recovery of leases and timers after a restart."""
 
 from collections.abc import Callable
 
@@ -36,7 +36,7 @@ def test_time_stands_still_while_the_wall_clock_is_up_to_a_minute_behind() -> No
     assert time.until_ms(START_MS + 10) == 60_010
 
 
-def test_after_a_longer_step_back_time_takes_the_wall_clock_and_says_so_once() -> None:
+def test_large_backward_step_is_followed_and_reported_once() -> None:
     clock = FakeClock()
     time = BrokerTime(clock)
     time.now_ms()
@@ -46,7 +46,7 @@ def test_after_a_longer_step_back_time_takes_the_wall_clock_and_says_so_once() -
     assert not time.stepped_back()
 
 
-def test_time_does_not_start_below_the_last_commit() -> None:
+def test_time_never_starts_before_the_last_commit() -> None:
     clock = FakeClock()
     assert BrokerTime(clock, START_MS + 1_000).now_ms() == START_MS + 1_000
 
@@ -56,10 +56,10 @@ async def test_a_job_that_waits_is_claimable_after_the_clock_was_set_back_by_hou
         ref = await rig.add_one()
         rig.clock.set_wall(START_MS - 7_200_000)
         worker = await rig.working()
-        assert [one.number for one in worker.deliveries] == [ref.number]
+        assert [item.number for item in worker.deliveries] == [ref.number]
 
 
-async def test_leases_do_not_care_about_the_wall_clock() -> None:
+async def test_leases_ignore_wall_clock_changes() -> None:
     async with Rig() as rig:
         await rig.working(credit=1)
         ref = await rig.add_one()
@@ -72,10 +72,10 @@ async def test_leases_do_not_care_about_the_wall_clock() -> None:
 @rule("1.7")
 @pytest.mark.parametrize(
     "settle",
-    [lambda one: bundles.fail(one, retry_after_ms=50_000), lambda one: bundles.release(one, delay_ms=50_000)],
+    [lambda item: bundles.fail(item, retry_after_ms=50_000), lambda item: bundles.release(item, delay_ms=50_000)],
     ids=["failed", "handed back"],
 )
-async def test_a_job_comes_again_after_its_delay_though_the_clock_was_set_back(
+async def test_job_delay_survives_a_backward_clock_step(
     settle: Callable[[commands.Delivery], commands.Settlement],
 ) -> None:
     async with Rig() as rig:
@@ -90,7 +90,7 @@ async def test_a_job_comes_again_after_its_delay_though_the_clock_was_set_back(
 
 
 @rule("1.9")
-async def test_a_job_expires_after_its_time_though_the_clock_was_set_back() -> None:
+async def test_job_expiry_survives_a_backward_clock_step() -> None:
     async with Rig() as rig:
         ref = await rig.add_one(expires_after_ms=50_000)
         rig.clock.set_wall(START_MS - DAY_MS)
@@ -100,7 +100,7 @@ async def test_a_job_expires_after_its_time_though_the_clock_was_set_back() -> N
         assert await rig.state(ref) is State.CANCELLED
 
 
-async def test_a_clock_set_back_while_the_broker_was_down_holds_up_nothing() -> None:
+async def test_backward_clock_step_during_downtime_does_not_delay_jobs() -> None:
     store = MemoryStore(rng=SeededRandom())
     async with Rig(store) as rig:
         worker = await rig.working(credit=1)
@@ -116,7 +116,7 @@ async def test_a_clock_set_back_while_the_broker_was_down_holds_up_nothing() -> 
 
 @rule("1.4")
 @pytest.mark.parametrize("step_ms", [-DAY_MS, DAY_MS])
-async def test_an_attempt_has_its_time_whatever_the_wall_clock_does(step_ms: int) -> None:
+async def test_attempt_timeout_ignores_wall_clock_changes(step_ms: int) -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=1)
         ref = await rig.add_one(policy=bundles.policy(attempt_timeout_ms=60_000, max_attempts=1))
@@ -130,7 +130,7 @@ async def test_an_attempt_has_its_time_whatever_the_wall_clock_does(step_ms: int
 
 
 @rule("1.4")
-async def test_an_attempt_has_its_time_though_the_clock_was_set_back_while_the_broker_was_down() -> None:
+async def test_attempt_timeout_survives_a_backward_clock_step_during_downtime() -> None:
     store = MemoryStore(rng=SeededRandom())
     async with Rig(store) as rig:
         await rig.working(credit=1)
@@ -168,7 +168,7 @@ async def test_after_a_restart_every_active_job_has_a_full_new_lease_and_then_st
 
 
 @rule("1.5")
-async def test_after_a_restart_a_worker_resumes_what_it_holds() -> None:
+async def test_worker_resumes_its_leases_after_a_restart() -> None:
     store = MemoryStore(rng=SeededRandom())
     async with Rig(store) as rig:
         worker = await rig.working(credit=1)
@@ -181,7 +181,7 @@ async def test_after_a_restart_a_worker_resumes_what_it_holds() -> None:
         assert await rig.state(ref) is State.COMPLETED
 
 
-async def test_after_a_restart_timers_go_on() -> None:
+async def test_timers_survive_a_restart() -> None:
     store = MemoryStore(rng=SeededRandom())
     async with Rig(store) as rig:
         worker = await rig.working(credit=2)
@@ -197,12 +197,12 @@ async def test_after_a_restart_timers_go_on() -> None:
         await rig.engine.advance(1)
         assert await rig.state(parked) is State.WAITING
         assert await rig.state(expiring) is State.CANCELLED
-        assert [one.number for one in other.deliveries] == [due.number]
+        assert [item.number for item in other.deliveries] == [due.number]
         await rig.engine.advance(5_000)
         assert await rig.state(timed) is State.FAILED
 
 
-async def test_after_a_restart_the_backlog_is_found() -> None:
+async def test_backlog_is_delivered_after_a_restart() -> None:
     store = MemoryStore(rng=SeededRandom())
     async with Rig(store) as rig:
         await rig.add(*(bundles.new_job() for _ in range(3)))
@@ -213,7 +213,7 @@ async def test_after_a_restart_the_backlog_is_found() -> None:
 
 @rule("1.7")
 @rule("1.9")
-async def test_what_falls_due_while_a_batch_is_written_is_not_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_timer_that_becomes_due_during_a_batch_still_fires(monkeypatch: pytest.MonkeyPatch) -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=3)
         await rig.add_one(name="parked")
@@ -230,5 +230,5 @@ async def test_what_falls_due_while_a_batch_is_written_is_not_forgotten(monkeypa
             during.setattr(rig.store, "begin", slow)
             await rig.add_one(name="other")
         await rig.engine.advance(1)
-        assert [one.name for one in worker.deliveries] == ["parked", "other", "parked"]
+        assert [item.name for item in worker.deliveries] == ["parked", "other", "parked"]
         assert await rig.state(expiring) is State.CANCELLED

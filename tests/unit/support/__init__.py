@@ -1,1 +1,1 @@
-"""The harnesses themselves: what they are to find, they find."""
+"""Tests for the test helpers."""
