@@ -1,1 +1,1 @@
-"""What Argo CD is told of our objects' health."""
+"""Tests for the Argo CD integration."""

@@ -1,4 +1,4 @@
-"""The health scripts in Argo CD's own Lua, over statuses that the operator wrote in a real cluster."""
+"""Run the Argo CD health checks in Lua 5.1 against sample resources."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ KINDS: Final = sorted(path.name for path in DIRECTORY.iterdir())
 
 
 def cases() -> list[Any]:
-    """(kind, expected health, file with the object) of every health_test.yaml."""
+    """Load the kind, expected health and input path of every case in the health_test.yaml files."""
     result = []
     for kind in KINDS:
         for case in yaml.safe_load((DIRECTORY / kind / "health_test.yaml").read_text())["tests"]:
@@ -24,7 +24,7 @@ def cases() -> list[Any]:
 
 
 def health(kind: str, resource: dict[str, Any]) -> dict[str, str]:
-    """What the script says, run as Argo CD runs it: no libraries but the language, the object as `obj`."""
+    """Run the health check as Argo CD does, with the resource in `obj` and no system libraries."""
     lua = lua51.LuaRuntime(register_eval=False, register_builtins=False)
     lua.globals()["obj"] = lua.table_from(resource, recursive=True)
     for name in ("os", "io", "require", "package", "debug"):
@@ -33,16 +33,14 @@ def health(kind: str, resource: dict[str, Any]) -> dict[str, str]:
 
 
 @pytest.mark.parametrize(("kind", "expected", "path"), cases())
-def test_a_recorded_status_has_the_health_that_is_written_beside_it(
-    kind: str, expected: dict[str, str], path: Path
-) -> None:
+def test_sample_resource_has_expected_health(kind: str, expected: dict[str, str], path: Path) -> None:
     resource = yaml.safe_load(path.read_text())
     assert resource["kind"] == kind
     assert health(kind, resource) == expected
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_what_the_operator_has_not_seen_yet_is_progressing(kind: str) -> None:
+def test_unobserved_generation_is_progressing(kind: str) -> None:
     unseen: dict[str, Any] = {"metadata": {"generation": 2}}
     for status in (None, {}, {"observedGeneration": 1, "conditions": []}):
         status_report = health(kind, {**unseen, **({} if status is None else {"status": status})})
@@ -56,13 +54,13 @@ CONDITIONS: Final = {
     **{(kind, "Ready", "True"): "Healthy" for kind in ("Broker", "JobScheduler", "FlowTemplate")},
     **{(kind, "Stalled", "True"): "Degraded" for kind in ("Broker", "JobScheduler", "FlowTemplate")},
     **{(kind, "Reconciling", "True"): "Progressing" for kind in ("Broker", "JobScheduler", "FlowTemplate")},
-    # Healthy, or a sync would wait for ever.
+    # Any other result would block the sync indefinitely.
     **{(kind, "Suspended", "True"): "Healthy" for kind in ("Broker", "JobScheduler", "FlowTemplate")},
 }
 
 
 @pytest.mark.parametrize(("kind", "type_", "status"), CONDITIONS)
-def test_each_condition_alone_makes_its_health(kind: str, type_: str, status: str) -> None:
+def test_each_condition_maps_to_a_health_status(kind: str, type_: str, status: str) -> None:
     condition = {"type": type_, "status": status, "reason": "Any", "message": "why"}
     resource = {"metadata": {"generation": 1}, "status": {"observedGeneration": 1, "conditions": [condition]}}
     assert health(kind, resource)["status"] == CONDITIONS[kind, type_, status]

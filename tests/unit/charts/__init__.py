@@ -1,1 +1,1 @@
-"""The kinds and the chart, as files."""
+"""Static checks of the CRDs and the Helm chart."""

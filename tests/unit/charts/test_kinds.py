@@ -1,4 +1,4 @@
-"""What crds/ promises of every field, and that the chart installs just that."""
+"""Conventions that every CRD follows."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ KINDS = {path.stem: yaml.safe_load(path.read_text()) for path in sorted((ROOT / 
 
 
 def schema(kind: str) -> dict[str, Any]:
-    """The schema of the one version."""
+    """Return the schema of the CRD's only version."""
     (version,) = KINDS[kind]["spec"]["versions"]
     result: dict[str, Any] = version["schema"]["openAPIV3Schema"]
     return result
 
 
 def fields(node: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[str, Any]]]:
-    """Every field below, with its path."""
+    """Yield the path and schema of every nested field."""
     for name, field in node.get("properties", {}).items():
         yield f"{path}.{name}", field
         yield from fields(field, f"{path}.{name}")
@@ -33,13 +33,13 @@ def fields(node: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[str
 
 
 def job_of(kind: str) -> dict[str, Any]:
-    """The job fragment of a kind, without what tells the two places apart."""
+    """Return the CRD's job schema without its top-level description."""
     spec = schema(kind)["properties"]["spec"]["properties"]
     fragment = spec["jobTemplate"] if kind == "jobschedulers" else spec["nodes"]["items"]["properties"]["job"]
     return {key: value for key, value in fragment.items() if key != "description"}
 
 
-def test_the_chart_installs_what_the_folder_of_kinds_says() -> None:
+def test_generated_files_match_the_crds() -> None:
     assert runpy.run_path(str(ROOT / "scripts" / "crds.py"))["stale_files"]() == []
 
 
@@ -55,7 +55,7 @@ def test_every_field_is_described(kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_every_text_list_map_and_number_is_bounded(kind: str) -> None:
+def test_every_string_list_map_and_number_is_bounded(kind: str) -> None:
     loose = []
     for path, field in fields(schema(kind)):
         is_text = field.get("type") == "string" or "x-kubernetes-int-or-string" in field
@@ -68,7 +68,7 @@ def test_every_text_list_map_and_number_is_bounded(kind: str) -> None:
         is_open = field.get("type") == "object" and "x-kubernetes-preserve-unknown-fields" in field
         if is_open and "maxProperties" not in field:
             loose.append(path)
-        # A generation has no upper end.
+        # A generation has no upper bound.
         ends = {"minimum"} if path.endswith(".observedGeneration") else {"minimum", "maximum"}
         if field.get("type") == "integer" and not ends <= field.keys():
             loose.append(path)
@@ -77,7 +77,7 @@ def test_every_text_list_map_and_number_is_bounded(kind: str) -> None:
     assert loose == []
 
 
-def test_a_job_has_the_same_fields_wherever_it_stands() -> None:
+def test_schedulers_and_templates_share_the_job_schema() -> None:
     assert job_of("jobschedulers") == job_of("flowtemplates")
 
 
@@ -93,6 +93,6 @@ def test_every_kind_is_namespaced_has_a_status_and_belongs_to_the_category(kind:
     assert undescribed in ([], ["Age"])
     status = schema(kind)["properties"]["status"]["properties"]
     assert {"observedGeneration", "conditions"} <= status.keys()
-    # The framework notes only what its finalizer does, which runs alone may have.
+    # kopf stores only finalizer progress, and only FlowRuns have a finalizer.
     assert ("kopf" in status) == (kind == "flowruns")
     assert status["conditions"]["x-kubernetes-list-map-keys"] == ["type"]

@@ -1,4 +1,4 @@
-"""The JSON schemas that are made from crds/: closed, so that a field nobody knows is refused, and free of CEL's words."""
+"""The generated JSON schemas reject unknown fields and contain no Kubernetes extensions."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ OPEN: Final = {
     ".spec.podTemplate.affinity",
     ".status.kopf",
 }
-"""Where anything may stand; whatever else is an object says which fields or which values it has."""
+"""The only objects that accept arbitrary fields."""
 to_json_schema: Final = runpy.run_path(str(ROOT / "scripts" / "crds.py"))["to_json_schema"]
 
 
 def nodes(node: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[str, Any]]]:
-    """Every schema in a schema, with its path."""
+    """Yield the path and contents of the schema and all of its subschemas."""
     yield path, node
     for name, field in node.get("properties", {}).items():
         yield from nodes(field, f"{path}.{name}")
@@ -36,7 +36,7 @@ def nodes(node: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[str,
             yield from nodes(node[key], f"{path}[]")
 
 
-def test_there_is_a_schema_for_each_kind_where_validators_look_for_it() -> None:
+def test_each_kind_has_a_schema_with_the_conventional_file_name() -> None:
     assert sorted(SCHEMAS) == [f"{kind}_v1alpha1" for kind in ("broker", "flowrun", "flowtemplate", "jobscheduler")]
     for name, schema in SCHEMAS.items():
         (kind,) = schema["properties"]["kind"]["enum"]
@@ -46,29 +46,29 @@ def test_there_is_a_schema_for_each_kind_where_validators_look_for_it() -> None:
 
 
 @pytest.mark.parametrize("name", SCHEMAS)
-def test_every_object_is_closed_but_those_in_which_anything_may_stand(name: str) -> None:
+def test_only_free_form_objects_accept_unknown_fields(name: str) -> None:
     objects = {path: node for path, node in nodes(SCHEMAS[name]) if node.get("type") == "object"}
     loose = {path for path, node in objects.items() if node.get("additionalProperties") in (None, True)}
     assert loose <= OPEN
 
 
 @pytest.mark.parametrize("name", SCHEMAS)
-def test_nothing_is_left_that_only_an_api_server_understands(name: str) -> None:
+def test_kubernetes_extensions_are_removed(name: str) -> None:
     left = {key for _, node in nodes(SCHEMAS[name]) for key in node if key.startswith("x-") or key == "nullable"}
     assert left == set()
 
 
-def test_a_quantity_may_be_a_number_or_a_text() -> None:
+def test_int_or_string_field_drops_its_type() -> None:
     quantity = {"type": "string", "x-kubernetes-int-or-string": True, "anyOf": [{"type": "integer"}]}
     assert to_json_schema(quantity) == {"anyOf": [{"type": "integer"}]}
 
 
-def test_a_field_that_may_be_null_says_so_in_its_type() -> None:
+def test_nullable_field_accepts_the_null_type() -> None:
     assert to_json_schema({"type": "string", "nullable": True}) == {"type": ["string", "null"]}
     assert to_json_schema({"nullable": True, "x-kubernetes-preserve-unknown-fields": True}) == {}
 
 
-def test_defaults_for_brokers_in_the_chart_are_as_strict_as_a_brokers_spec() -> None:
+def test_chart_broker_defaults_match_the_broker_schema() -> None:
     spec = SCHEMAS["broker_v1alpha1"]["properties"]["spec"]["properties"]
     defaults = VALUES["properties"]["brokerDefaults"]["properties"]
     assert set(defaults) == {"image", "imagePullPolicy", "imagePullSecrets", "storage", "resources", "podTemplate"}

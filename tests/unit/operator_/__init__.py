@@ -1,1 +1,1 @@
-"""The operator: decisions as values, requests against an API server that a test holds."""
+"""Tests for the operator, using a fake Kubernetes API server."""

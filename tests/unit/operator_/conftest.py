@@ -1,4 +1,4 @@
-"""The operator under test."""
+"""Fixtures for the operator tests."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -10,6 +10,6 @@ from tests.unit.operator_.harness import Harness, running
 
 @pytest.fixture
 async def harness(tmp_path: Path) -> AsyncIterator[Harness]:
-    """An operator of the whole cluster."""
+    """Run a cluster-wide operator."""
     async with running(tmp_path) as harness:
         yield harness

@@ -1,7 +1,7 @@
-"""An API server for tests: kmock serves HTTP and records requests, and this keeps objects as Kubernetes would.
+"""A fake Kubernetes API server with fault injection, served over HTTP by kmock.
 
-It knows names, uids, generations, resource versions, server-side apply (as a merge that drops what the manager no longer
-sends), preconditions, paging and watches (but for deletions); it knows no schema, no field owners and no controllers. A test can have it fail.
+It supports UIDs, generations, resource versions, preconditions, pagination, a simplified server-side apply, and watches
+without deletion events. It has no schema validation, field ownership or controllers.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 import kmock
 
-# What its answers are made of, though not exported.
+# kmock does not export its response class.
 from kmock._internal.rendering import Response
 
 Object = dict[str, Any]
@@ -49,7 +49,7 @@ GROUPS: Object = {
 
 
 class Call(NamedTuple):
-    """One request. subresource: such as "status"."""
+    """A recorded API request."""
 
     method: str
     kind: str
@@ -58,7 +58,7 @@ class Call(NamedTuple):
 
     @property
     def is_write(self) -> bool:
-        """Whether it asks for a change."""
+        """Whether the request modifies an object."""
         return self.method in WRITES
 
     def __str__(self) -> str:
@@ -67,7 +67,7 @@ class Call(NamedTuple):
 
 
 class Fault(NamedTuple):
-    """What to answer in place of the truth: a status, its message and its cause ("" = none). times: how often."""
+    """An error response to return for the next `times` matching requests."""
 
     match: Callable[[Call], bool]
     code: int
@@ -77,7 +77,7 @@ class Fault(NamedTuple):
 
 
 class FakeApi:
-    """The objects, the requests so far, and the faults to come."""
+    """Stores objects, records requests and injects faults."""
 
     def __init__(self) -> None:
         self.objects: dict[tuple[str, str, str], Object] = {}
@@ -93,10 +93,8 @@ class FakeApi:
         self._faults: list[Fault] = []
         self._numbers = itertools.count(1)
 
-    # ---------------------------------------------------------------------------------- what tests do
-
     def put(self, kind: str, body: Object, namespace: str = "shop") -> Object:
-        """An object as somebody else wrote it; a new spec raises the generation."""
+        """Store an object as another client would. Changing the spec increments the generation."""
         meta = body.setdefault("metadata", {})
         meta.setdefault("namespace", "" if kind == "Namespace" else namespace)
         place = (kind, meta["namespace"], meta["name"])
@@ -114,17 +112,17 @@ class FakeApi:
         return body
 
     def get(self, kind: str, name: str, namespace: str = "shop") -> Object:
-        """An object that must be there."""
+        """Return a stored object."""
         return self.objects[kind, "" if kind == "Namespace" else namespace, name]
 
     def drop(self, kind: str, name: str, namespace: str = "shop") -> Object:
-        """An object is gone."""
+        """Remove and return an object without sending a watch event."""
         return self.objects.pop((kind, namespace, name))
 
     def fail(
         self, code: int, message: str = "injected failure", *, cause: str = "", times: int = 1, **match: str
     ) -> None:
-        """The next requests that match (method, kind, name, subresource) are answered with that status."""
+        """Fail the next requests that match the given method, kind, name and subresource."""
 
         def matches(call: Call) -> bool:
             return all(getattr(call, key) == value for key, value in match.items())
@@ -132,21 +130,21 @@ class FakeApi:
         self._faults.append(Fault(matches, code, message, cause, times))
 
     def writes(self) -> list[str]:
-        """What was asked to change since the last `forget`, events aside."""
+        """Return the write requests since the last call to `forget`, excluding Events."""
         return [str(call) for call in self.calls if call.is_write and call.kind != "Event"]
 
     def events(self) -> list[str]:
-        """Reasons of the events that were posted."""
+        """Return the reasons of the posted Events."""
         result = [item for (kind, _, _), item in self.objects.items() if kind == "Event"]
         return [item["reason"] for item in result]
 
     def forget(self) -> None:
-        """Forget the requests so far."""
+        """Clear the recorded requests."""
         self.calls.clear()
         self.bodies.clear()
 
     async def wait_changed(self) -> None:
-        """Until the next object is written."""
+        """Wait for the next write."""
         await self._change.wait()
 
     def close(self) -> None:
@@ -154,10 +152,8 @@ class FakeApi:
         self._is_closing = True
         self._change.set()
 
-    # ---------------------------------------------------------------------------------- what it serves
-
     def respond(self, request: kmock.Request) -> Response:
-        """One request."""
+        """Record a request and return its response."""
         call, namespace = _parse(str(request.url.path), request.method.value)
         body = json.loads(request.body) if request.body else None
         self.calls.append(call)
@@ -179,7 +175,7 @@ class FakeApi:
         self._change = asyncio.Event()
 
     def _discover(self, path: str) -> Object:
-        """The groups, and the kinds of the one that is asked for."""
+        """Build an API discovery response."""
         group = path.removeprefix("/apis/").removeprefix("/api/")
         kinds = [kind for kind, place in PLURALS.items() if place.rpartition("/")[0] == group and kind in self.served]
         return GROUPS | {"resources": [_described(kind) for kind in kinds]}
@@ -211,7 +207,7 @@ class FakeApi:
         return _ok({"items": result[start : start + limit], "metadata": meta})
 
     async def _watch(self, kind: str, since: int) -> AsyncIterator[Object]:
-        """Each object of the kind whenever it has changed, until the server ends."""
+        """Yield an event whenever an object of the kind changes."""
         while not self._is_closing:
             result = [
                 copy.deepcopy(item) for (k, _, _), item in self.objects.items() if k == kind and _version(item) > since
@@ -274,7 +270,7 @@ class FakeApi:
 
 @asynccontextmanager
 async def serving() -> AsyncIterator[FakeApi]:
-    """An API server on a free port of the loopback."""
+    """Run the fake API server on a free loopback port."""
     api = FakeApi()
     handler = kmock.RawHandler()
     handler << api.respond

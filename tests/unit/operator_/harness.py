@@ -1,4 +1,4 @@
-"""An operator in this process: a fake API server, a real broker in memory, time that a test moves."""
+"""An in-process operator with a fake API server, a real in-memory broker and a manual clock."""
 
 from __future__ import annotations
 
@@ -35,18 +35,19 @@ NAMESPACE = "shop"
 
 
 class OperatorClock(FakeClock):
-    """A clock whose sleeps are over at once, and move it."""
+    """A fake clock that advances instead of sleeping."""
 
     async def sleep(self, seconds: float) -> None:
-        """See Clock."""
         self.advance(round(seconds * 1_000))
         await asyncio.sleep(0)
 
 
 class BrokerLink:
-    """The way to the one broker, which a test can cut.
+    """Connection to the broker that records calls and injects faults.
 
-    token: the only one that it takes; "" = any. tls: how it wants to be connected to, with which authority; None = any.
+    Attributes:
+        token: The only accepted token. If empty, any token is accepted.
+        tls: The required TLS flag and CA certificate. If None, any are accepted.
     """
 
     def __init__(self, loopback: Loopback) -> None:
@@ -60,16 +61,16 @@ class BrokerLink:
         self.tls: tuple[bool, str] | None = None
 
     def __call__(self, endpoint: Endpoint) -> Transport:
-        """See rpc.Connect."""
+        """Open a transport to the endpoint."""
         return _Connection(self, endpoint)
 
     async def unary(self, endpoint: Endpoint, method: Method[Any, Any], request: Any, timeout_s: float) -> Any:
-        """One call on one line."""
+        """Record a call, and forward it to the broker unless the test has overridden its outcome."""
         name = method.path.rpartition("/")[2]
         self.calls.append(name)
         self.requests.append(request)
         if self.is_down or self.tls not in (None, (endpoint.tls, endpoint.ca)):
-            raise errors.Unavailable("cut by the test")
+            raise errors.Unavailable("simulated outage")
         if self.token and endpoint.token != self.token:
             raise errors.Unauthenticated("the token is not valid", reason="TOKEN_INVALID")
         if self.failures.get(name):
@@ -99,7 +100,7 @@ class _Connection:
 
 
 class Harness:
-    """One operator. Watches are played by `bring` and `gone`; due work is done by `settle`."""
+    """Drives an operator. `deliver` and `delete` simulate watch events, and `settle` runs the queued work."""
 
     def __init__(
         self, api: FakeApi, link: BrokerLink, ctx: Context, reconciler: Reconciler, clock: OperatorClock
@@ -111,7 +112,7 @@ class Harness:
         self.clock = clock
 
     async def deliver(self, kind: str, name: str) -> None:
-        """An event about an object as it is now, and the work on it."""
+        """Send a watch event for the object and reconcile it."""
         body = self.api.get(kind, name, NAMESPACE)
         self.reconciler.handle_event(kind, "MODIFIED", body)
         if kind in model.KINDS:
@@ -121,7 +122,7 @@ class Harness:
             self._emit_event(kind, name)
 
     async def work(self, key: model.Key) -> None:
-        """Work on a key now, whatever else waits."""
+        """Process a key immediately."""
         queue = self.ctx.queue
         queue.add(key)
         queue._waiting.pop(key).cancel()
@@ -130,11 +131,11 @@ class Harness:
         await asyncio.sleep(0)
 
     async def delete(self, kind: str, name: str) -> None:
-        """An object is deleted, and its watch tells so."""
+        """Delete the object and send the watch event."""
         self.reconciler.handle_event(kind, "DELETED", self.api.drop(kind, name, NAMESPACE))
 
     async def settle(self, within_s: float = 0.0) -> None:
-        """Do the queued work that falls due within that time, and what follows at once; its writes are heard."""
+        """Run the work that is due within `within_s` seconds, along with any immediate follow-up work."""
         queue = self.ctx.queue
         loop = asyncio.get_running_loop()
         for _ in range(40):
@@ -150,32 +151,31 @@ class Harness:
             if not due:
                 return
             within_s = 0.0
-        raise AssertionError(f"work without end: {sorted(queue._waiting)}")
+        raise AssertionError(f"the queue did not settle: {sorted(queue._waiting)}")
 
     async def converge(self, kind: str, name: str) -> None:
-        """Bring an object, and do what follows from it."""
+        """Send a watch event for the object and run all of the resulting work."""
         await self.deliver(kind, name)
         await self.settle()
 
     def waiting(self) -> set[model.Key]:
-        """Keys that are queued for later."""
+        """Return the keys that are queued for later."""
         return set(self.ctx.queue._waiting)
 
     def status(self, kind: str, name: str) -> dict[str, Any]:
-        """An object's status."""
         result: dict[str, Any] = self.api.get(kind, name).get("status") or {}
         return result
 
     def reason(self, kind: str, name: str, type: str = "Ready") -> str:
-        """The reason of one of its conditions; "" without."""
+        """Return a condition's reason, or an empty string if the condition is missing."""
         return next((c["reason"] for c in self.status(kind, name).get("conditions", ()) if c["type"] == type), "")
 
     def conditions(self, kind: str, name: str) -> dict[str, str]:
-        """Each condition as "status/reason"."""
+        """Map each condition type to "status/reason"."""
         return {c["type"]: f"{c['status']}/{c['reason']}" for c in self.status(kind, name)["conditions"]}
 
     async def broker_ready(self) -> None:
-        """A Broker of the namespace, with a pod that is ready, as its controllers would make it."""
+        """Create a Broker if necessary and drive it to the Ready state."""
         if ("Broker", NAMESPACE, "default") not in self.api.objects:
             self.api.put("Broker", {"metadata": {"name": "default"}, "spec": {}})
         await self.converge("Broker", "default")
@@ -185,7 +185,7 @@ class Harness:
         assert self.reason("Broker", "default") == "Available"
 
     def pod_ready(self, *, ready: bool = True) -> None:
-        """The StatefulSet's controller has done its work."""
+        """Update the StatefulSet's status as its controller would."""
         live = self.api.get("StatefulSet", "anvilmq")
         replicas = live["spec"]["replicas"]
         live["status"] = {
@@ -197,13 +197,13 @@ class Harness:
         }
 
     async def definitions(self) -> list[system_service_pb2.Definition]:
-        """What the broker holds for owners."""
+        """List the broker's owned definitions."""
         admin = Admin(self.link._loopback)
         response = await admin.list_definitions(system_service_pb2.ListDefinitionsRequest())
         return list(response.definitions)
 
     async def scheduler(self, name: str) -> scheduler_service_pb2.Scheduler:
-        """A scheduler of the broker. Raises SchedulerNotFound."""
+        """Fetch a scheduler from the broker."""
         request = scheduler_service_pb2.GetSchedulerRequest(name=name)
         return (await Admin(self.link._loopback).get_scheduler(request)).scheduler
 
@@ -215,7 +215,7 @@ class Harness:
 
 @asynccontextmanager
 async def running(directory: Path, *, namespaces: tuple[str, ...] = (), **defaults: Any) -> AsyncIterator[Harness]:
-    """An operator with everything around it."""
+    """Start an operator, a broker and a fake API server."""
     (directory / "token").write_text("operator-token")
     clock, telemetry = OperatorClock(), Telemetry()
     broker = Inproc(InprocEngine(MemoryStore(rng=SystemRandomSource()), SystemClock()), namespace=NAMESPACE)
@@ -241,7 +241,7 @@ async def running(directory: Path, *, namespaces: tuple[str, ...] = (), **defaul
 
 
 def check_statuses(api: FakeApi) -> None:
-    """Whatever a test was about: a status only says what the table has, all of it, and no contradiction."""
+    """Check that every written status is complete and consistent, and uses only allowed reasons."""
     for kind, status in api.statuses:
         result = {c["type"]: c for c in status["conditions"]}
         for item in result.values():
@@ -272,7 +272,7 @@ def _settings(url: str, directory: Path, namespaces: tuple[str, ...], defaults: 
 
 
 def make_scheduler(name: str = "nightly", **spec: Any) -> Object:
-    """A JobScheduler with a cron expression."""
+    """Build a JobScheduler with a cron expression."""
     base = {
         "schedule": "30 2 * * *",
         "timeZone": "Europe/Berlin",

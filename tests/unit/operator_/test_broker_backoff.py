@@ -1,4 +1,4 @@
-"""Brokers: what is tried again without an edit, and ever more seldom."""
+"""Retries and backoff for rejected volume expansions and unresponsive brokers."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.unit.operator_.harness import Harness
 from tests.unit.operator_.test_brokers import make_broker, make_claim
 
 
-async def test_a_class_that_does_not_grow_is_stalled_and_asked_once(harness: Harness) -> None:
+async def test_rejected_expansion_stalls_and_is_not_retried_immediately(harness: Harness) -> None:
     await reject_expansion(harness)
     assert harness.reason("Broker", "default") == "Available"
     harness.api.forget()
@@ -18,7 +18,7 @@ async def test_a_class_that_does_not_grow_is_stalled_and_asked_once(harness: Har
     assert harness.reason("Broker", "default", "Stalled") == "ExpansionRefused"
 
 
-async def test_a_class_that_has_learned_to_grow_is_noticed_without_an_edit(harness: Harness) -> None:
+async def test_expansion_is_retried_without_an_edit(harness: Harness) -> None:
     await reject_expansion(harness, times=1)
     harness.clock.advance(300_000 - 1)
     await harness.converge("Broker", "default")
@@ -29,7 +29,7 @@ async def test_a_class_that_has_learned_to_grow_is_noticed_without_an_edit(harne
     assert harness.reason("Broker", "default", "Stalled") == "OK"
 
 
-async def test_growth_that_stays_refused_is_tried_ever_more_seldom_and_changes_no_status(harness: Harness) -> None:
+async def test_rejected_expansion_backs_off_without_changing_the_status(harness: Harness) -> None:
     await reject_expansion(harness)
     status = harness.status("Broker", "default")
     tries = []
@@ -44,14 +44,14 @@ async def test_growth_that_stays_refused_is_tried_ever_more_seldom_and_changes_n
     assert harness.status("Broker", "default") == status
 
 
-async def test_an_edit_of_the_broker_asks_for_growth_at_once(harness: Harness) -> None:
+async def test_editing_the_broker_retries_expansion_immediately(harness: Harness) -> None:
     await reject_expansion(harness, times=1)
     harness.api.put("Broker", make_broker(storage={"size": "30Gi"}))
     await harness.converge("Broker", "default")
     assert requested_size(harness) == "30Gi"
 
 
-async def test_a_broker_that_stays_silent_is_looked_at_ever_more_seldom_until_it_speaks(harness: Harness) -> None:
+async def test_checks_of_an_unresponsive_broker_back_off_and_reset_on_recovery(harness: Harness) -> None:
     await harness.broker_ready()
     harness.link.is_down = True
     await harness.deliver("Broker", "default")
@@ -69,13 +69,13 @@ async def test_a_broker_that_stays_silent_is_looked_at_ever_more_seldom_until_it
 
 
 def next_check_s(harness: Harness) -> int:
-    """Seconds until the Broker is looked at again."""
+    """Return the number of seconds until the Broker is next reconciled."""
     handle = harness.ctx.queue._waiting[context.broker_key("shop")]
     return round(handle.when() - asyncio.get_running_loop().time())
 
 
 async def reject_expansion(harness: Harness, *, times: int = 999) -> None:
-    """A Broker of 10Gi that is to have 20Gi, on a class that says no so many times."""
+    """Request an expansion from 10Gi to 20Gi, which the API server rejects the given number of times."""
     await harness.broker_ready()
     harness.api.put("PersistentVolumeClaim", make_claim())
     harness.api.put("Broker", make_broker(storage={"size": "20Gi"}))
@@ -86,7 +86,6 @@ async def reject_expansion(harness: Harness, *, times: int = 999) -> None:
 
 
 def requested_size(harness: Harness) -> str:
-    """The size that the claim asks for."""
     claim = harness.api.get("PersistentVolumeClaim", "data-anvilmq-0")
     size: str = claim["spec"]["resources"]["requests"]["storage"]
     return size

@@ -1,4 +1,4 @@
-"""Brokers: the requests and their order, and what the status says, against an API server in this process."""
+"""Reconciliation of Broker resources."""
 
 import base64
 from pathlib import Path
@@ -44,7 +44,7 @@ def message(harness: Harness, type: str) -> str:
     return next(str(c["message"]) for c in harness.status("Broker", "default")["conditions"] if c["type"] == type)
 
 
-async def test_the_objects_are_applied_in_order_and_the_status_last(harness: Harness) -> None:
+async def test_objects_are_applied_in_order_before_the_status(harness: Harness) -> None:
     harness.api.put("Broker", make_broker())
     await harness.converge("Broker", "default")
     assert harness.api.writes() == [
@@ -64,7 +64,7 @@ async def test_the_objects_are_applied_in_order_and_the_status_last(harness: Har
     }
 
 
-async def test_a_ready_broker_tells_its_version_and_where_it_is(harness: Harness) -> None:
+async def test_ready_broker_reports_its_version_and_endpoint(harness: Harness) -> None:
     await harness.broker_ready()
     status = harness.status("Broker", "default")
     assert status["endpoint"] == "anvilmq.shop.svc:50051"
@@ -78,7 +78,7 @@ async def test_a_ready_broker_tells_its_version_and_where_it_is(harness: Harness
     }
 
 
-async def test_a_namespace_that_ends_under_a_reconciliation_is_no_failure(harness: Harness) -> None:
+async def test_terminating_namespace_is_not_counted_as_a_failure(harness: Harness) -> None:
     harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": {}})
     harness.api.fail(403, cause="NamespaceTerminating", kind="Service", name="anvilmq")
     with capture_logs() as lines:
@@ -88,7 +88,7 @@ async def test_a_namespace_that_ends_under_a_reconciliation_is_no_failure(harnes
     assert harness.waiting() == set()
 
 
-async def test_nothing_is_written_once_it_is_as_it_should_be(harness: Harness) -> None:
+async def test_converged_broker_causes_no_writes(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.forget()
     for _ in range(3):
@@ -100,7 +100,7 @@ async def test_nothing_is_written_once_it_is_as_it_should_be(harness: Harness) -
     ("kind", "name"),
     [("Service", "anvilmq"), ("Secret", "anvilmq-binding"), ("ServiceAccount", "anvilmq"), ("StatefulSet", "anvilmq")],
 )
-async def test_what_was_deleted_comes_back_with_the_round(harness: Harness, kind: str, name: str) -> None:
+async def test_resync_restores_deleted_objects(harness: Harness, kind: str, name: str) -> None:
     await harness.broker_ready()
     harness.api.drop(kind, name)
     await harness.reconciler.resync.sync_namespace("shop")
@@ -108,7 +108,7 @@ async def test_what_was_deleted_comes_back_with_the_round(harness: Harness, kind
     assert harness.api.get(kind, name)["metadata"]["labels"]["app.kubernetes.io/managed-by"] == "anvilmq-operator"
 
 
-async def test_a_deleted_stateful_set_leaves_the_claim_and_gets_its_size(harness: Harness) -> None:
+async def test_recreated_stateful_set_matches_the_existing_claim(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("PersistentVolumeClaim", make_claim("30Gi"))
     harness.reconciler.handle_event("StatefulSet", "DELETED", harness.api.drop("StatefulSet", "anvilmq"))
@@ -118,7 +118,7 @@ async def test_a_deleted_stateful_set_leaves_the_claim_and_gets_its_size(harness
     assert template["spec"]["storageClassName"] == "fast"
 
 
-async def test_an_object_of_somebody_else_is_not_touched(harness: Harness) -> None:
+async def test_unmanaged_object_is_not_modified(harness: Harness) -> None:
     harness.api.put("Service", {"metadata": {"name": "anvilmq"}, "spec": {"ports": []}})
     harness.api.put("Broker", make_broker())
     await harness.converge("Broker", "default")
@@ -127,7 +127,7 @@ async def test_an_object_of_somebody_else_is_not_touched(harness: Harness) -> No
     assert "Service anvilmq" in message(harness, "Stalled")
 
 
-async def test_objects_of_a_former_broker_are_waited_for(harness: Harness) -> None:
+async def test_new_broker_waits_for_previous_objects_to_be_deleted(harness: Harness) -> None:
     await harness.broker_ready()
     old = harness.api.drop("Broker", "default")
     harness.api.put("Broker", make_broker())
@@ -143,7 +143,7 @@ async def test_objects_of_a_former_broker_are_waited_for(harness: Harness) -> No
     assert ("StatefulSet", "shop", "anvilmq") in harness.api.objects
 
 
-async def test_an_invalid_object_is_stalled_with_what_the_api_server_said(harness: Harness) -> None:
+async def test_invalid_object_stalls_with_the_api_error_message(harness: Harness) -> None:
     harness.api.fail(
         422, "spec.template.spec.priorityClassName: not found", kind="StatefulSet", method="PATCH", times=9
     )
@@ -154,7 +154,7 @@ async def test_an_invalid_object_is_stalled_with_what_the_api_server_said(harnes
     assert harness.conditions("Broker", "default")["Reconciling"] == "False/Done"
 
 
-async def test_a_conflict_or_a_busy_server_is_tried_again(harness: Harness) -> None:
+async def test_conflicts_and_throttling_are_retried(harness: Harness) -> None:
     harness.api.fail(409, kind="Service", method="PATCH")
     harness.api.fail(429, kind="StatefulSet", method="PATCH")
     harness.api.put("Broker", make_broker())
@@ -165,7 +165,7 @@ async def test_a_conflict_or_a_busy_server_is_tried_again(harness: Harness) -> N
     assert harness.reason("Broker", "default", "Stalled") == "OK"
 
 
-async def test_the_implicit_label_goes_once_there_is_a_spec(harness: Harness) -> None:
+async def test_setting_a_spec_removes_the_implicit_label(harness: Harness) -> None:
     body = make_broker(durability="Relaxed")
     body["metadata"]["labels"] = {"anvilmq.io/implicit": "true", "team": "shop"}
     harness.api.put("Broker", body)
@@ -173,7 +173,7 @@ async def test_the_implicit_label_goes_once_there_is_a_spec(harness: Harness) ->
     assert harness.api.get("Broker", "default")["metadata"]["labels"] == {"team": "shop"}
 
 
-async def test_a_spec_that_is_still_empty_keeps_the_implicit_label(harness: Harness) -> None:
+async def test_empty_spec_keeps_the_implicit_label(harness: Harness) -> None:
     body = make_broker()
     body["metadata"]["labels"] = {"anvilmq.io/implicit": "true"}
     harness.api.put("Broker", body)
@@ -196,7 +196,7 @@ async def test_a_suspended_broker_has_no_pod_and_is_not_ready(harness: Harness) 
     }
 
 
-async def test_a_broker_that_comes_back_gets_what_waited_for_it(harness: Harness) -> None:
+async def test_resumed_broker_receives_pending_definitions(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("Broker", make_broker(suspend=True))
     await harness.converge("Broker", "default")
@@ -211,7 +211,7 @@ async def test_a_broker_that_comes_back_gets_what_waited_for_it(harness: Harness
     assert harness.reason("JobScheduler", "nightly") == "Applied"
 
 
-async def test_a_broker_that_is_deleted_is_made_again_while_definitions_are_left(harness: Harness) -> None:
+async def test_deleted_broker_is_recreated_while_definitions_exist(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
@@ -222,7 +222,7 @@ async def test_a_broker_that_is_deleted_is_made_again_while_definitions_are_left
     assert harness.reason("JobScheduler", "nightly") == "Applied"
 
 
-async def test_a_broker_that_is_deleted_with_its_namespace_stays_away(harness: Harness) -> None:
+async def test_broker_is_not_recreated_in_a_terminating_namespace(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
@@ -233,7 +233,7 @@ async def test_a_broker_that_is_deleted_with_its_namespace_stays_away(harness: H
     assert ("Broker", "shop", "default") not in harness.api.objects
 
 
-async def test_a_paused_broker_is_left_alone(harness: Harness) -> None:
+async def test_paused_broker_is_not_reconciled(harness: Harness) -> None:
     body = make_broker()
     body["metadata"]["annotations"] = {"anvilmq.io/reconcile": "paused"}
     harness.api.put("Broker", body)
@@ -245,7 +245,7 @@ async def test_a_paused_broker_is_left_alone(harness: Harness) -> None:
 # ------------------------------------------------------------------------------------------------ pods
 
 
-async def test_a_pod_of_an_old_revision_that_is_not_ready_is_replaced(harness: Harness) -> None:
+async def test_unready_pod_with_an_old_revision_is_deleted(harness: Harness) -> None:
     await harness.broker_ready()
     harness.pod_ready(ready=False)
     harness.api.get("StatefulSet", "anvilmq")["status"]["updateRevision"] = "anvilmq-2"
@@ -255,7 +255,7 @@ async def test_a_pod_of_an_old_revision_that_is_not_ready_is_replaced(harness: H
     assert "DELETE Pod/anvilmq-0" in harness.api.writes()
 
 
-async def test_a_pod_of_the_right_revision_is_never_deleted(harness: Harness) -> None:
+async def test_unready_pod_with_the_current_revision_is_kept(harness: Harness) -> None:
     await harness.broker_ready()
     harness.pod_ready(ready=False)
     harness.api.put("Pod", {"metadata": {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}})
@@ -264,7 +264,7 @@ async def test_a_pod_of_the_right_revision_is_never_deleted(harness: Harness) ->
     assert harness.reason("Broker", "default") == "PodNotReady"
 
 
-async def test_a_missing_pod_is_told_with_the_phase_of_its_claim(harness: Harness) -> None:
+async def test_missing_pod_message_includes_the_claim_phase(harness: Harness) -> None:
     await harness.broker_ready()
     harness.pod_ready(ready=False)
     harness.api.put("PersistentVolumeClaim", make_claim() | {"status": {"phase": "Pending"}})
@@ -277,7 +277,7 @@ async def test_a_missing_pod_is_told_with_the_phase_of_its_claim(harness: Harnes
 @pytest.mark.parametrize(
     ("exit_reason", "reason"), [("SettingsInvalid", "InvalidSpec"), ("SchemaTooNew", "DowngradeRefused")]
 )
-async def test_the_last_words_of_the_broker_are_repeated(harness: Harness, exit_reason: str, reason: str) -> None:
+async def test_termination_message_is_copied_to_the_status(harness: Harness, exit_reason: str, reason: str) -> None:
     await harness.broker_ready()
     harness.pod_ready(ready=False)
     words = f'a line before\n{{"reason": "{exit_reason}", "message": "what is wrong"}}'
@@ -289,7 +289,7 @@ async def test_the_last_words_of_the_broker_are_repeated(harness: Harness, exit_
     assert message(harness, "Stalled") == f"{exit_reason}: what is wrong"
 
 
-async def test_a_broker_that_is_not_ready_for_ten_minutes_has_passed_its_deadline(harness: Harness) -> None:
+async def test_broker_exceeds_its_deadline_after_ten_unready_minutes(harness: Harness) -> None:
     await harness.broker_ready()
     harness.pod_ready(ready=False)
     harness.api.put("Pod", {"metadata": {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}})
@@ -300,7 +300,7 @@ async def test_a_broker_that_is_not_ready_for_ten_minutes_has_passed_its_deadlin
     assert harness.conditions("Broker", "default")["Reconciling"] == "False/DeadlineExceeded"
 
 
-async def test_a_new_broker_is_ready_only_when_it_answers(harness: Harness) -> None:
+async def test_new_broker_is_ready_only_after_it_responds(harness: Harness) -> None:
     harness.link.is_down = True
     harness.api.put("Broker", make_broker())
     await harness.converge("Broker", "default")
@@ -312,7 +312,7 @@ async def test_a_new_broker_is_ready_only_when_it_answers(harness: Harness) -> N
     assert harness.reason("Broker", "default") == "Available"
 
 
-async def test_a_call_that_fails_later_does_not_make_it_unready(harness: Harness) -> None:
+async def test_failed_call_does_not_make_a_ready_broker_unready(harness: Harness) -> None:
     await harness.broker_ready()
     harness.link.is_down = True
     harness.api.forget()
@@ -323,7 +323,7 @@ async def test_a_call_that_fails_later_does_not_make_it_unready(harness: Harness
 # -------------------------------------------------------------------------------------------- the volume
 
 
-async def test_a_bigger_volume_is_claimed_and_the_stateful_set_made_anew_around_its_pod(harness: Harness) -> None:
+async def test_expansion_patches_the_claim_and_recreates_the_stateful_set(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("PersistentVolumeClaim", make_claim())
     harness.api.put("Broker", make_broker(storage={"size": "20Gi"}))
@@ -348,7 +348,7 @@ async def test_a_bigger_volume_is_claimed_and_the_stateful_set_made_anew_around_
     assert "Resized" in harness.api.events()
 
 
-async def test_growth_goes_on_where_a_restart_has_cut_it_short(harness: Harness) -> None:
+async def test_interrupted_expansion_resumes(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("Broker", make_broker(storage={"size": "20Gi"}))
     harness.api.put("PersistentVolumeClaim", make_claim("20Gi"))
@@ -357,7 +357,7 @@ async def test_growth_goes_on_where_a_restart_has_cut_it_short(harness: Harness)
     assert harness.api.writes()[0] == "DELETE StatefulSet/anvilmq"
 
 
-async def test_a_403_that_speaks_of_our_rights_is_tried_again(harness: Harness) -> None:
+async def test_rbac_denial_during_expansion_is_retried(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("PersistentVolumeClaim", make_claim())
     harness.api.put("Broker", make_broker(storage={"size": "20Gi"}))
@@ -370,7 +370,7 @@ async def test_a_403_that_speaks_of_our_rights_is_tried_again(harness: Harness) 
     )
 
 
-async def test_a_smaller_size_is_a_message_and_nothing_else(harness: Harness) -> None:
+async def test_smaller_size_is_reported_without_stalling(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("PersistentVolumeClaim", make_claim("30Gi"))
     harness.api.put("Broker", make_broker(storage={"size": "20Gi"}))
@@ -381,7 +381,7 @@ async def test_a_smaller_size_is_a_message_and_nothing_else(harness: Harness) ->
     assert harness.conditions("Broker", "default")["Stalled"] == "False/OK"
 
 
-async def test_another_class_than_the_volumes_is_stalled(harness: Harness) -> None:
+async def test_storage_class_mismatch_stalls_the_broker(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("PersistentVolumeClaim", make_claim())
     harness.api.put("Broker", make_broker(storage={"storageClassName": "slow"}))
@@ -390,7 +390,7 @@ async def test_another_class_than_the_volumes_is_stalled(harness: Harness) -> No
     assert harness.reason("Broker", "default") == "Available"
 
 
-async def test_changed_defaults_of_the_chart_are_no_mismatch(tmp_path: Path) -> None:
+async def test_changed_chart_defaults_do_not_cause_a_storage_mismatch(tmp_path: Path) -> None:
     async with running(tmp_path, storage={"storageClassName": "slow", "accessMode": "ReadWriteOncePod"}) as harness:
         harness.api.put("PersistentVolumeClaim", make_claim())
         await harness.broker_ready()
@@ -399,7 +399,7 @@ async def test_changed_defaults_of_the_chart_are_no_mismatch(tmp_path: Path) -> 
         assert template["spec"]["storageClassName"] == "fast"
 
 
-async def test_the_volume_goes_with_the_broker_only_when_the_spec_says_so(harness: Harness) -> None:
+async def test_broker_owns_the_claim_only_with_the_delete_policy(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("PersistentVolumeClaim", make_claim())
     harness.api.put("Broker", make_broker(storage={"deletionPolicy": "Delete"}))
@@ -414,7 +414,7 @@ async def test_the_volume_goes_with_the_broker_only_when_the_spec_says_so(harnes
 # ------------------------------------------------------------------------------------------------ tokens
 
 
-async def test_tokens_are_made_once_and_kept(harness: Harness) -> None:
+async def test_tokens_are_generated_once(harness: Harness) -> None:
     await harness.broker_ready()
     before = tokens(harness)
     assert set(before) == {"admin", "binding"}
@@ -424,7 +424,7 @@ async def test_tokens_are_made_once_and_kept(harness: Harness) -> None:
     assert tokens(harness) == before
 
 
-async def test_a_rotated_token_is_given_out_only_when_the_broker_takes_it(harness: Harness) -> None:
+async def test_rotated_token_is_published_only_after_the_broker_accepts_it(harness: Harness) -> None:
     await harness.broker_ready()
     old = tokens(harness)
     harness.api.get("Broker", "default")["metadata"]["annotations"] = {"anvilmq.io/rotate-token": "1"}
@@ -441,13 +441,13 @@ async def test_a_rotated_token_is_given_out_only_when_the_broker_takes_it(harnes
     await harness.settle(within_s=6)
     assert secret(harness, "anvilmq-binding", "token") == new["binding"]
     assert secret(harness, "anvilmq-admin", "token") == new["admin"]
-    assert tokens(harness) == new, "the former ones stay good until the next rotation"
+    assert tokens(harness) == new, "the previous tokens remain valid until the next rotation"
     harness.api.forget()
     await harness.converge("Broker", "default")
     assert harness.api.writes() == []
 
 
-async def test_the_next_rotation_ends_the_tokens_of_the_one_before_the_last(harness: Harness) -> None:
+async def test_second_rotation_revokes_the_original_tokens(harness: Harness) -> None:
     await harness.broker_ready()
     first = tokens(harness)
     for round_ in ("1", "2"):
@@ -457,7 +457,7 @@ async def test_the_next_rotation_ends_the_tokens_of_the_one_before_the_last(harn
     assert not set(first.values()) & set(tokens(harness).values())
 
 
-async def test_tokens_that_somebody_added_are_kept(harness: Harness) -> None:
+async def test_rotation_preserves_user_added_tokens(harness: Harness) -> None:
     await harness.broker_ready()
     mine = {"name": "importer", "token": "t-1", "scopes": [{"scope": "produce", "queues": ["imports"]}]}
     entries = [*yaml.safe_load(secret(harness, "anvilmq-admin", "tokens.yaml")), mine]
@@ -469,7 +469,7 @@ async def test_tokens_that_somebody_added_are_kept(harness: Harness) -> None:
     assert mine in yaml.safe_load(secret(harness, "anvilmq-admin", "tokens.yaml"))
 
 
-async def test_a_broker_that_turns_to_tls_and_to_another_authority_is_reached_again(harness: Harness) -> None:
+async def test_operator_reconnects_after_tls_or_ca_changes(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("Broker", make_broker(tls={"enabled": True}))
     for authority in ("first", "second"):
@@ -483,7 +483,7 @@ async def test_a_broker_that_turns_to_tls_and_to_another_authority_is_reached_ag
         assert harness.reason("JobScheduler", authority) == "Applied"
 
 
-async def test_without_an_authority_of_its_own_a_broker_is_reached_over_tls_all_the_same(harness: Harness) -> None:
+async def test_tls_is_used_without_a_custom_ca(harness: Harness) -> None:
     harness.api.put("Broker", make_broker(tls={"enabled": True}))
     harness.api.put("Secret", make_tls_secret())
     harness.link.tls = (True, "")
@@ -491,7 +491,7 @@ async def test_without_an_authority_of_its_own_a_broker_is_reached_over_tls_all_
     assert "ca.crt" not in harness.api.get("Secret", "anvilmq-binding")["data"]
 
 
-async def test_the_features_of_the_broker_are_remembered(harness: Harness) -> None:
+async def test_broker_features_are_cached(harness: Harness) -> None:
     info = system_service_pb2.GetServerInfoResponse(version="9.9", features=["schedulers", "templates"])
     harness.link.responses["GetServerInfo"] = info
     await harness.broker_ready()
@@ -499,19 +499,19 @@ async def test_the_features_of_the_broker_are_remembered(harness: Harness) -> No
     assert harness.status("Broker", "default")["version"] == "9.9"
 
 
-async def test_a_read_before_the_event_does_not_swallow_that_the_broker_turned_ready(harness: Harness) -> None:
+async def test_dependents_are_queued_when_a_read_precedes_the_ready_event(harness: Harness) -> None:
     harness.api.put("Broker", make_broker())
     await harness.converge("Broker", "default")
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
     harness.pod_ready()
     await harness.work(broker_key("shop"))
-    await harness.work(broker_key("shop"))  # reads what the first has written
+    await harness.work(broker_key("shop"))  # Reads the status that the first call wrote.
     await harness.settle()
     assert harness.reason("JobScheduler", "nightly") == "Applied"
 
 
-async def test_a_stateful_set_that_is_made_anew_around_its_pod_leaves_the_broker_ready(harness: Harness) -> None:
+async def test_broker_stays_ready_while_its_stateful_set_is_recreated(harness: Harness) -> None:
     await harness.broker_ready()
     pod: dict[str, Any] = {"metadata": {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}}
     pod["status"] = {"conditions": [{"type": "Ready", "status": "True"}]}

@@ -1,4 +1,4 @@
-"""Conditions: when they move, and that every reason has its place."""
+"""Status conditions, their reasons, and the mapping from broker errors."""
 
 import re
 import time
@@ -17,7 +17,7 @@ PAGE = Path(__file__).parents[3] / "docs" / "explanation" / "operator.md"
 NOW = 1_800_000_000_000
 
 
-def test_the_time_of_a_condition_moves_only_with_its_status() -> None:
+def test_transition_time_changes_only_with_the_status() -> None:
     first = conditions.merge([], [DesiredCondition(Condition.READY, Status.FALSE, Reason.BROKER_MISSING)], 1, NOW)
     second = conditions.merge(
         first, [DesiredCondition(Condition.READY, Status.FALSE, Reason.BROKER_NOT_READY)], 2, NOW + 5_000
@@ -33,7 +33,7 @@ def test_the_time_of_a_condition_moves_only_with_its_status() -> None:
 
 @pytest.fixture
 def in_tokyo(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """The machine has a zone of its own."""
+    """Set the process time zone to Asia/Tokyo."""
     with monkeypatch.context() as patch:
         patch.setenv("TZ", "Asia/Tokyo")
         time.tzset()
@@ -42,14 +42,14 @@ def in_tokyo(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("in_tokyo")
-def test_the_machines_zone_does_not_matter() -> None:
-    assert time.localtime(NOW / 1_000).tm_hour == 17, "the zone of the test does not hold"
+def test_timestamps_ignore_the_local_time_zone() -> None:
+    assert time.localtime(NOW / 1_000).tm_hour == 17, "the test time zone was not applied"
     assert conditions.rfc3339(NOW) == "2027-01-15T08:00:00Z"
     for text in ("2027-01-15T08:00:00Z", "2027-01-15T08:00:00", "2027-01-15T10:00:00+02:00"):
         assert conditions.parse_ms(text) == NOW
 
 
-def test_a_long_message_is_cut() -> None:
+def test_long_message_is_truncated() -> None:
     (actual,) = conditions.merge(
         [], [DesiredCondition(Condition.READY, Status.FALSE, Reason.INVALID_SPEC, "x" * 5_000)], 1, NOW
     )
@@ -66,19 +66,19 @@ def test_stalled_and_reconciling_are_never_both_true() -> None:
         assert not {Condition.STALLED, Condition.RECONCILING} <= yes
 
 
-def test_every_reason_has_a_place_in_the_table() -> None:
+def test_every_reason_is_allowed_for_some_condition() -> None:
     placed = set().union(*(reasons for kind in TABLE.values() for reasons in kind.values()))
     assert placed == set(Reason)
 
 
-def test_every_reason_stands_on_the_page_with_what_to_do() -> None:
-    rows = re.findall(r"^\| `(\w+)` \|", PAGE.read_text().partition("## On call")[2], re.MULTILINE)
+def test_every_reason_is_documented_once() -> None:
+    rows = re.findall(r"^\| `(\w+)` \|", PAGE.read_text().partition("## Condition reasons")[2], re.MULTILINE)
     assert set(rows) == {str(reason) for reason in Reason}
     assert len(rows) == len(set(rows))
 
 
 @pytest.mark.parametrize("kind", TABLE)
-def test_stalled_reasons_may_stand_under_ready_too(kind: str) -> None:
+def test_stalled_reasons_are_also_allowed_for_ready(kind: str) -> None:
     if kind != "FlowRun":
         assert TABLE[kind][Condition.READY, Status.FALSE] >= STALLED
 
@@ -105,18 +105,18 @@ def test_stalled_reasons_may_stand_under_ready_too(kind: str) -> None:
         (errors.Closed(), Reason.BROKER_NOT_READY),
     ],
 )
-def test_each_answer_has_its_reason(error: errors.AnvilError, reason: Reason) -> None:
+def test_broker_error_maps_to_a_reason(error: errors.AnvilError, reason: Reason) -> None:
     verdict = verdicts.from_error(error)
     assert verdict.reason is reason
     assert verdict.is_final == (reason in STALLED)
 
 
-def test_the_path_of_the_field_stands_in_the_message() -> None:
+def test_message_includes_the_field_path() -> None:
     error = errors.InvalidArgument("must be 1 to 1000", fields={"scheduler.spec.max_catch_up_runs": "x"})
     assert verdicts.from_error(error).message == "scheduler.spec.max_catch_up_runs: must be 1 to 1000"
 
 
-def test_a_problem_of_a_stored_definition_is_a_verdict_too() -> None:
+def test_stored_problem_maps_to_a_reason() -> None:
     assert verdicts.from_problem("", "") is None
     result = verdicts.from_problem("TIME_ZONE_UNKNOWN", "")
     assert result is not None

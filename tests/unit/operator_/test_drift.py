@@ -1,4 +1,4 @@
-"""Whether an object differs, as the API server gives objects back."""
+"""Drift detection between desired manifests and live objects."""
 
 from typing import Any
 
@@ -6,7 +6,7 @@ import pytest
 
 from anvilmq_operator.plan import drift
 
-WANTED: dict[str, Any] = {
+DESIRED: dict[str, Any] = {
     "metadata": {"labels": {"a": "1"}},
     "spec": {
         "replicas": 1,
@@ -18,7 +18,7 @@ WANTED: dict[str, Any] = {
 
 
 def live(**changes: Any) -> dict[str, Any]:
-    """As it comes back: with defaults, other people's fields, and quantities in their own way."""
+    """Build a live object with server defaults, other managers' fields and differently formatted quantities."""
     result: dict[str, Any] = {
         "metadata": {"labels": {"a": "1", "theirs": "2"}, "uid": "u"},
         "spec": {
@@ -36,8 +36,8 @@ def live(**changes: Any) -> dict[str, Any]:
     return result
 
 
-def test_defaults_and_other_peoples_fields_are_no_difference() -> None:
-    assert not drift.differs(WANTED, live())
+def test_defaults_and_unmanaged_fields_are_not_drift() -> None:
+    assert not drift.differs(DESIRED, live())
 
 
 @pytest.mark.parametrize(
@@ -51,8 +51,8 @@ def test_defaults_and_other_peoples_fields_are_no_difference() -> None:
         {"tolerations": [{"key": "x"}]},
     ],
 )
-def test_a_field_of_ours_that_is_other_is_a_difference(changes: dict[str, Any]) -> None:
-    assert drift.differs(WANTED, live(**changes))
+def test_changed_managed_field_is_drift(changes: dict[str, Any]) -> None:
+    assert drift.differs(DESIRED, live(**changes))
 
 
 def owned(fields: dict[str, Any], manager: str = "anvilmq-operator", subresource: str = "") -> dict[str, Any]:
@@ -62,33 +62,33 @@ def owned(fields: dict[str, Any], manager: str = "anvilmq-operator", subresource
     return result
 
 
-def test_a_field_that_we_once_set_and_render_no_more_is_a_difference() -> None:
+def test_obsolete_managed_field_is_drift() -> None:
     container: dict[str, Any] = {
         'k:{"name":"broker"}': {".": {}, "f:env": {'k:{"name":"B"}': {".": {}, "f:value": {}}}}
     }
-    assert drift.differs(WANTED, owned({"f:spec": {"f:containers": container}}))
-    assert drift.differs(WANTED, owned({"f:metadata": {"f:annotations": {"f:x": {}}}}))
-    assert drift.differs({**WANTED, "list": ["a"]}, owned({"f:list": {'v:"b"': {}}}) | {"list": ["a"]})
+    assert drift.differs(DESIRED, owned({"f:spec": {"f:containers": container}}))
+    assert drift.differs(DESIRED, owned({"f:metadata": {"f:annotations": {"f:x": {}}}}))
+    assert drift.differs({**DESIRED, "list": ["a"]}, owned({"f:list": {'v:"b"': {}}}) | {"list": ["a"]})
 
 
-def test_what_we_still_render_or_others_own_is_no_difference() -> None:
+def test_current_fields_and_other_managers_are_not_drift() -> None:
     container: dict[str, Any] = {
         'k:{"name":"broker"}': {".": {}, "f:env": {'k:{"name":"A"}': {".": {}, "f:value": {}}}}
     }
-    assert not drift.differs(WANTED, owned({"f:spec": {"f:containers": container, "f:replicas": {}}}))
+    assert not drift.differs(DESIRED, owned({"f:spec": {"f:containers": container, "f:replicas": {}}}))
     gone: dict[str, Any] = {"f:metadata": {"f:annotations": {"f:x": {}}}}
-    assert not drift.differs(WANTED, owned(gone, manager="kubectl"))
-    assert not drift.differs(WANTED, owned(gone, subresource="status"))
+    assert not drift.differs(DESIRED, owned(gone, manager="kubectl"))
+    assert not drift.differs(DESIRED, owned(gone, subresource="status"))
 
 
 @pytest.mark.parametrize(
     ("text", "number"), [("10Gi", 10 * 2**30), ("1.5Gi", 3 * 2**29), ("500m", 0.5), ("7", 7), ("1k", 1000)]
 )
-def test_quantities_are_numbers(text: str, number: float) -> None:
+def test_quantities_are_parsed(text: str, number: float) -> None:
     assert drift.quantity(text) == number
 
 
 @pytest.mark.parametrize("text", ["", "10GiB", "-1", "ten"])
-def test_what_is_no_quantity_is_refused(text: str) -> None:
+def test_invalid_quantity_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="quantity"):
         drift.quantity(text)

@@ -1,4 +1,4 @@
-"""Events: once for each change of state, on the object it is about, and never a flood."""
+"""Posting and rate limiting of Kubernetes Events."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ def resource() -> model.Resource:
     return model.resource(model.JOB_SCHEDULER, body)
 
 
-def about(harness: Harness, reason: str) -> list[str]:
-    """Kinds of the objects that events of that reason are about."""
+def involved_kinds(harness: Harness, reason: str) -> list[str]:
+    """Return the involved object's kind for each Event with this reason."""
     result = [item for (kind, _, _), item in harness.api.objects.items() if kind == "Event"]
     return [item["involvedObject"]["kind"] for item in result if item["reason"] == reason]
 
 
-async def test_definitions_that_wait_for_their_broker_say_so_in_their_status_alone(harness: Harness) -> None:
+async def test_waiting_definitions_post_no_events(harness: Harness) -> None:
     harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": {}})
     await harness.converge("Broker", "default")
     for number in range(5):
@@ -31,7 +31,7 @@ async def test_definitions_that_wait_for_their_broker_say_so_in_their_status_alo
     assert harness.api.events() == []
 
 
-async def test_a_broker_that_was_ready_and_is_not_any_more_is_one_event(harness: Harness) -> None:
+async def test_broker_outage_posts_one_event(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
@@ -40,36 +40,36 @@ async def test_a_broker_that_was_ready_and_is_not_any_more_is_one_event(harness:
         await harness.deliver("StatefulSet", "anvilmq")
         await harness.settle()
     assert harness.reason("Broker", "default") != "Available"
-    assert about(harness, "BrokerUnavailable") == ["Broker"]
+    assert involved_kinds(harness, "BrokerUnavailable") == ["Broker"]
 
 
-async def test_a_broker_that_is_suspended_is_no_trouble(harness: Harness) -> None:
+async def test_suspending_a_broker_posts_no_warning(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": {"suspend": True}})
     await harness.converge("Broker", "default")
     assert harness.reason("Broker", "default") == "Suspended"
-    assert about(harness, "BrokerUnavailable") == []
+    assert involved_kinds(harness, "BrokerUnavailable") == []
 
 
-async def test_a_flood_is_cut_off_and_what_comes_later_is_posted_again(harness: Harness) -> None:
+async def test_events_are_rate_limited(harness: Harness) -> None:
     for _ in range(events.BURST + 50):
-        await harness.ctx.events.post(resource(), "Applied", "it is")
+        await harness.ctx.events.post(resource(), "Applied", "example message")
     assert len(harness.api.events()) == events.BURST
     harness.clock.advance(2_000)
     for _ in range(50):
-        await harness.ctx.events.post(resource(), "Applied", "it is")
+        await harness.ctx.events.post(resource(), "Applied", "example message")
     assert len(harness.api.events()) == events.BURST + 2 * events.PER_S
 
 
 @pytest.mark.parametrize("code", [403, 404, 500])
-async def test_an_event_that_cannot_be_posted_is_no_trouble(harness: Harness, code: int) -> None:
+async def test_failure_to_post_an_event_is_ignored(harness: Harness, code: int) -> None:
     harness.api.fail(code, "no", kind="Event", method="POST")
-    await harness.ctx.events.post(resource(), "Applied", "it is")
+    await harness.ctx.events.post(resource(), "Applied", "example message")
     assert harness.api.events() == []
 
 
-async def test_an_event_that_a_namespace_does_not_take_any_more_leaves_no_line(harness: Harness) -> None:
+async def test_event_dropped_in_a_terminating_namespace_is_not_logged(harness: Harness) -> None:
     harness.api.fail(403, cause="NamespaceTerminating", kind="Event", method="POST")
     with capture_logs() as lines:
-        await harness.ctx.events.post(resource(), "Applied", "it is")
+        await harness.ctx.events.post(resource(), "Applied", "example message")
     assert lines == []

@@ -1,4 +1,4 @@
-"""The files of examples/kubernetes, brought to an operator with a broker in memory: each of them does what it says."""
+"""Apply the manifests in examples/kubernetes to an in-process operator and broker."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ DIRECTORY: Final = Path(__file__).resolve().parents[3] / "examples" / "kubernete
 
 
 async def apply(harness: Harness, name: str) -> list[tuple[str, str]]:
-    """Put our kinds of a file into the API server and let the operator see them. Their kinds and names."""
+    """Apply the AnvilMQ resources in a file, and return their kinds and names."""
     applied = []
     for body in yaml.safe_load_all((DIRECTORY / name).read_text(encoding="utf-8")):
         if not body["apiVersion"].startswith("anvilmq.io/"):
@@ -28,7 +28,7 @@ async def apply(harness: Harness, name: str) -> list[tuple[str, str]]:
     return applied
 
 
-async def test_the_broker_takes_schedules_and_templates(harness: Harness) -> None:
+async def test_scheduler_and_template_examples_are_applied(harness: Harness) -> None:
     await harness.broker_ready()
     for file in ("scheduler.yaml", "flowtemplate.yaml", "scheduler-flow.yaml"):
         for kind, name in await apply(harness, file):
@@ -47,7 +47,7 @@ async def test_the_run_starts_a_flow_of_five_jobs(harness: Harness) -> None:
     assert (flow.counts.waiting, flow.counts.waiting_children) == (3, 2)
 
 
-async def test_the_broker_becomes_what_its_file_asks_for(harness: Harness) -> None:
+async def test_broker_example_configures_the_stateful_set_and_network_policy(harness: Harness) -> None:
     await apply(harness, "broker.yaml")
     stateful = harness.api.get("StatefulSet", "anvilmq")["spec"]
     (claim,) = stateful["volumeClaimTemplates"]

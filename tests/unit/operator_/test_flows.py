@@ -1,4 +1,4 @@
-"""FlowTemplates and FlowRuns: what is sent, when, and what the status says. The broker's answers are the test's."""
+"""Reconciliation of FlowTemplates and FlowRuns. Most tests use scripted broker responses."""
 
 import asyncio
 import copy
@@ -59,7 +59,7 @@ def poll_response(*flows: flow_service_pb2.FlowSummary) -> flow_service_pb2.Batc
 
 @pytest.fixture
 async def flows(harness: Harness) -> Harness:
-    """A broker that has templates and flows, and a template that it holds."""
+    """Provide a ready broker with one applied template."""
     await with_flows(harness)
     return harness
 
@@ -102,7 +102,7 @@ async def poll(harness: Harness, *result: flow_service_pb2.FlowSummary) -> None:
 # ------------------------------------------------------------------------------------------- templates
 
 
-async def test_a_template_is_sent_as_a_tree_and_its_shape_is_told(harness: Harness) -> None:
+async def test_applied_template_reports_its_size_depth_and_queues(harness: Harness) -> None:
     await with_flows(harness)
     assert harness.conditions("FlowTemplate", "import") == {
         "Ready": "True/Applied",
@@ -128,7 +128,7 @@ async def test_a_broker_without_templates_is_too_old(harness: Harness) -> None:
     assert harness.reason("FlowRun", "run-1", "Succeeded") == "TemplateNotReady"
 
 
-async def test_a_newer_broker_gets_what_the_old_one_could_not_take(harness: Harness) -> None:
+async def test_template_is_applied_after_a_broker_upgrade(harness: Harness) -> None:
     harness.link.responses["GetServerInfo"] = system_service_pb2.GetServerInfoResponse(
         version="0.1", features=["schedulers"]
     )
@@ -150,7 +150,7 @@ async def test_a_newer_broker_gets_what_the_old_one_could_not_take(harness: Harn
         (errors.from_code(3, "too large", reason="PAYLOAD_TOO_LARGE"), "PayloadTooLarge"),
     ],
 )
-async def test_a_refused_template_is_stalled(flows: Harness, error: errors.CallError, reason: str) -> None:
+async def test_rejected_template_is_stalled(flows: Harness, error: errors.CallError, reason: str) -> None:
     flows.link.failures["UpsertFlowTemplate"] = [error]
     flows.api.put("FlowTemplate", make_template("other"))
     await flows.converge("FlowTemplate", "other")
@@ -159,7 +159,7 @@ async def test_a_refused_template_is_stalled(flows: Harness, error: errors.CallE
 
 
 @pytest.mark.parametrize("node", range(4))
-async def test_a_refusal_names_the_node_that_it_is_about_and_what_to_do(harness: Harness, node: int) -> None:
+async def test_rejection_names_the_node_and_a_remedy(harness: Harness, node: int) -> None:
     await harness.broker_ready()
     template = make_template()
     nodes = template["spec"]["nodes"]
@@ -175,7 +175,7 @@ async def test_a_refusal_names_the_node_that_it_is_about_and_what_to_do(harness:
     assert "raise ANVILMQ_MAX_PAYLOAD_BYTES" in status_report["message"]
 
 
-async def test_a_scheduler_waits_for_its_template_and_follows_it(flows: Harness) -> None:
+async def test_scheduler_is_applied_once_its_template_is_ready(flows: Harness) -> None:
     body = make_scheduler()
     del body["spec"]["jobTemplate"]
     body["spec"]["flow"] = {"templateRef": {"name": "later"}, "params": {"day": "$(run.date)"}}
@@ -190,7 +190,7 @@ async def test_a_scheduler_waits_for_its_template_and_follows_it(flows: Harness)
     assert sent.scheduler.spec.flow.parameters_json == '{"day":"$(run.date)"}'
 
 
-async def test_a_deleted_template_leaves_the_broker(flows: Harness) -> None:
+async def test_deleted_template_is_removed_from_the_broker(flows: Harness) -> None:
     flows.link.responses["DeleteFlowTemplate"] = flow_template_service_pb2.DeleteFlowTemplateResponse(deleted=True)
     await flows.delete("FlowTemplate", "import")
     await flows.settle()
@@ -200,7 +200,7 @@ async def test_a_deleted_template_leaves_the_broker(flows: Harness) -> None:
 # ------------------------------------------------------------------------------------------------ runs
 
 
-async def test_a_run_is_written_down_before_it_is_started(flows: Harness) -> None:
+async def test_submission_is_recorded_before_the_flow_starts(flows: Harness) -> None:
     flows.api.put("FlowRun", make_run())
     await flows.deliver("FlowRun", "run-1")
     assert flows.api.writes() == ["PATCH FlowRun/run-1/status", "PATCH FlowRun/run-1/status"]
@@ -223,7 +223,7 @@ async def test_a_run_is_written_down_before_it_is_started(flows: Harness) -> Non
 
 @pytest.fixture
 def deep_objects() -> Iterator[None]:
-    """As the program sets it."""
+    """Raise the recursion limit as the operator does at startup."""
     before = sys.getrecursionlimit()
     program.raise_recursion_limit()
     yield
@@ -231,8 +231,8 @@ def deep_objects() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("deep_objects")
-async def test_a_run_as_deep_as_the_api_server_takes_is_for_the_broker_to_judge(flows: Harness) -> None:
-    # 10 000 levels with those around it.
+async def test_deeply_nested_parameters_reach_the_broker(flows: Harness) -> None:
+    # With the enclosing objects, this is close to the API server's limit of 10,000 levels.
     deep = json.loads("[" * 9_990 + "]" * 9_990)
     flows.api.put("FlowRun", make_run(params={"n": deep}))
     rejection = errors.from_code(3, "n: is nested too deep", reason="PARAMETER_INVALID")
@@ -249,13 +249,13 @@ async def test_a_run_whose_submission_cannot_be_written_is_not_started(flows: Ha
     assert "RunFlowTemplate" not in flows.link.calls
 
 
-async def test_a_restart_between_the_call_and_its_answer_asks_with_the_same_key(flows: Harness) -> None:
+async def test_retry_after_a_lost_response_reuses_the_idempotency_key(flows: Harness) -> None:
     flows.api.put("FlowRun", make_run())
     flows.link.failures["RunFlowTemplate"] = [errors.Unavailable("lost")]
     await flows.deliver("FlowRun", "run-1")
     assert flows.conditions("FlowRun", "run-1")["Succeeded"] == "Unknown/BrokerNotReady"
     assert "submitTime" in flows.status("FlowRun", "run-1")
-    flows.api.put("FlowTemplate", make_template(params=[]))  # an edit does not matter any more
+    flows.api.put("FlowTemplate", make_template(params=[]))  # Editing the template must not affect the retry.
     await flows.reconciler.resync.sync_namespace("shop")
     await flows.settle()
     assert flows.status("FlowRun", "run-1")["flowId"] == "flow-1"
@@ -278,7 +278,7 @@ async def test_a_submission_that_is_older_than_its_receipt_is_never_repeated(flo
     assert "RunFlowTemplate" not in flows.link.calls
 
 
-async def test_wrong_parameters_end_the_run(flows: Harness) -> None:
+async def test_invalid_parameters_fail_the_run(flows: Harness) -> None:
     flows.link.failures["RunFlowTemplate"] = [errors.from_code(3, "n: not a number", reason="PARAMETER_INVALID")]
     flows.api.put("FlowRun", make_run())
     await flows.converge("FlowRun", "run-1")
@@ -292,7 +292,7 @@ async def test_wrong_parameters_end_the_run(flows: Harness) -> None:
     assert flows.link.calls == []
 
 
-async def test_a_template_that_changed_under_way_is_waited_for(flows: Harness) -> None:
+async def test_run_is_retried_if_its_template_changes_during_submission(flows: Harness) -> None:
     flows.link.failures["RunFlowTemplate"] = [errors.from_code(10, "another revision", reason="REVISION_MISMATCH")]
     flows.api.put("FlowRun", make_run())
     await flows.deliver("FlowRun", "run-1")
@@ -303,7 +303,7 @@ async def test_a_template_that_changed_under_way_is_waited_for(flows: Harness) -
     assert flows.status("FlowRun", "run-1")["flowId"] == "flow-1"
 
 
-async def test_progress_is_told_on_change_and_not_more_than_every_ten_seconds(flows: Harness) -> None:
+async def test_progress_is_written_on_change_and_rate_limited(flows: Harness) -> None:
     await started(flows)
     await poll(flows, make_flow(types_pb2.JOB_STATE_WAITING_CHILDREN, done=1))
     assert flows.status("FlowRun", "run-1")["progress"] == "1/3"
@@ -328,9 +328,7 @@ async def test_progress_is_told_on_change_and_not_more_than_every_ten_seconds(fl
         (types_pb2.JOB_STATE_CANCELLED, "False/Cancelled"),
     ],
 )
-async def test_the_end_of_the_flow_is_the_end_of_the_run(
-    flows: Harness, state: types_pb2.JobState, outcome: str
-) -> None:
+async def test_run_reports_the_final_state_of_its_flow(flows: Harness, state: types_pb2.JobState, outcome: str) -> None:
     await started(flows)
     await poll(flows, make_flow(state, done=3, message="why"))
     status = flows.status("FlowRun", "run-1")
@@ -338,11 +336,11 @@ async def test_the_end_of_the_flow_is_the_end_of_the_run(
     assert (status["progress"], status["completionTime"]) == ("3/3", "2027-01-15T08:00:09Z")
     flows.link.calls.clear()
     await poll(flows, make_flow(types_pb2.JOB_STATE_WAITING))
-    assert flows.link.calls == [], "a final status stays, whatever becomes of the flow"
+    assert flows.link.calls == [], "a finished run must not be polled"
     assert flows.conditions("FlowRun", "run-1")["Succeeded"] == outcome
 
 
-async def test_a_flow_that_is_lost_is_told_and_never_made_again(flows: Harness) -> None:
+async def test_missing_flow_is_reported_and_not_resubmitted(flows: Harness) -> None:
     await started(flows)
     await poll(flows)
     assert flows.conditions("FlowRun", "run-1")["Succeeded"] == "False/FlowNotFound"
@@ -350,7 +348,7 @@ async def test_a_flow_that_is_lost_is_told_and_never_made_again(flows: Harness) 
     assert "RunFlowTemplate" not in flows.link.calls
 
 
-async def test_an_outage_is_no_lost_flow(flows: Harness) -> None:
+async def test_run_stays_running_during_a_broker_outage(flows: Harness) -> None:
     await started(flows)
     flows.link.is_down = True
     flows.clock.advance(31_000)
@@ -359,7 +357,7 @@ async def test_an_outage_is_no_lost_flow(flows: Harness) -> None:
     assert flows.conditions("FlowRun", "run-1")["Succeeded"] == "Unknown/Running"
 
 
-async def test_an_api_server_that_is_away_when_the_broker_is_looked_up_is_no_end_of_following(flows: Harness) -> None:
+async def test_polling_survives_an_api_error_during_endpoint_lookup(flows: Harness) -> None:
     await started(flows)
     await flows.ctx.brokers.forget("shop")
     flows.api.fail(503, kind="Secret", method="GET")
@@ -369,7 +367,7 @@ async def test_an_api_server_that_is_away_when_the_broker_is_looked_up_is_no_end
     assert flows.reason("FlowRun", "run-1", "Succeeded") == "Succeeded"
 
 
-async def test_open_flows_are_looked_at_together(flows: Harness) -> None:
+async def test_running_flows_are_polled_in_one_batch(flows: Harness) -> None:
     for number in range(3):
         body = make_run()
         body["metadata"]["name"] = f"run-{number}"
@@ -380,7 +378,7 @@ async def test_open_flows_are_looked_at_together(flows: Harness) -> None:
     assert flows.link.calls == ["BatchGetFlows"]
 
 
-async def test_a_finished_run_goes_when_its_time_is_over(flows: Harness) -> None:
+async def test_finished_run_is_deleted_after_its_ttl(flows: Harness) -> None:
     await started(flows, ttlSecondsAfterFinished=60)
     await poll(flows, make_flow(types_pb2.JOB_STATE_COMPLETED, done=3))
     assert ("FlowRun", "shop", "run-1") in flows.api.objects
@@ -389,7 +387,7 @@ async def test_a_finished_run_goes_when_its_time_is_over(flows: Harness) -> None
     assert ("FlowRun", "shop", "run-1") not in flows.api.objects
 
 
-async def test_a_time_to_live_of_zero_is_at_once_and_none_is_for_ever(flows: Harness) -> None:
+async def test_zero_ttl_deletes_immediately_and_unset_ttl_never_deletes(flows: Harness) -> None:
     await started(flows, ttlSecondsAfterFinished=0)
     await poll(flows, make_flow(types_pb2.JOB_STATE_COMPLETED, done=3))
     await flows.settle(within_s=1)
@@ -410,13 +408,13 @@ def deleted(harness: Harness) -> dict[str, Any]:
     return body
 
 
-async def test_a_deleted_run_has_its_flow_cancelled(flows: Harness) -> None:
+async def test_deleting_a_run_cancels_its_flow(flows: Harness) -> None:
     await started(flows)
     await flows.reconciler.finalize(deleted(flows))
     assert flows.link.calls == ["CancelFlow"]
 
 
-async def test_a_run_that_may_have_been_started_is_asked_for_its_flow_first(flows: Harness) -> None:
+async def test_finalizer_recovers_an_unknown_flow_id_before_cancelling(flows: Harness) -> None:
     flows.api.put("FlowRun", make_run())
     flows.link.failures["RunFlowTemplate"] = [errors.Unavailable("lost")]
     await flows.deliver("FlowRun", "run-1")
@@ -425,19 +423,19 @@ async def test_a_run_that_may_have_been_started_is_asked_for_its_flow_first(flow
     assert flows.link.calls == ["RunFlowTemplate", "CancelFlow"]
 
 
-@pytest.mark.parametrize("way", ["never started", "retained", "no broker", "suspended", "namespace ends"])
-async def test_a_run_with_nothing_to_wait_for_goes_at_once(flows: Harness, way: str) -> None:
-    if way != "never started":
-        await started(flows, **({"deletionPolicy": "Retain"} if way == "retained" else {}))
+@pytest.mark.parametrize("scenario", ["never started", "retained", "no broker", "suspended", "namespace terminating"])
+async def test_finalizer_returns_immediately_when_cancellation_can_be_skipped(flows: Harness, scenario: str) -> None:
+    if scenario != "never started":
+        await started(flows, **({"deletionPolicy": "Retain"} if scenario == "retained" else {}))
     else:
         flows.api.put("FlowRun", make_run())
-    if way == "no broker":
+    if scenario == "no broker":
         flows.api.drop("Broker", "default")
         flows.ctx.registry.forget_broker("shop")
-    if way == "suspended":
+    if scenario == "suspended":
         flows.api.put("Broker", {"metadata": {"name": "default"}, "spec": {"suspend": True}})
         await flows.converge("Broker", "default")
-    if way == "namespace ends":
+    if scenario == "namespace terminating":
         flows.api.get("Namespace", "shop")["metadata"]["deletionTimestamp"] = "2027-01-15T08:00:00Z"
     flows.link.calls.clear()
     before = flows.clock.wall_ms()
@@ -446,7 +444,7 @@ async def test_a_run_with_nothing_to_wait_for_goes_at_once(flows: Harness, way: 
     assert flows.clock.wall_ms() == before
 
 
-async def test_a_broker_that_does_not_answer_holds_a_run_for_ten_minutes_with_one_write(flows: Harness) -> None:
+async def test_finalizer_gives_up_after_ten_minutes_with_one_status_write(flows: Harness) -> None:
     await started(flows)
     flows.link.is_down = True
     began = flows.clock.wall_ms()
@@ -458,9 +456,7 @@ async def test_a_broker_that_does_not_answer_holds_a_run_for_ten_minutes_with_on
     assert flows.api.events()[-1] == "BrokerUnavailable"
 
 
-async def test_a_run_that_waits_to_go_leaves_room_for_other_work(
-    flows: Harness, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_waiting_finalizer_does_not_block_reconciliation(flows: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     await started(flows)
     flows.link.is_down = True
     waits = asyncio.Event()
@@ -476,7 +472,7 @@ async def test_a_run_that_waits_to_go_leaves_room_for_other_work(
     going.cancel()
 
 
-async def test_a_flow_that_is_started_while_its_run_is_deleted_is_cancelled(flows: Harness) -> None:
+async def test_flow_started_during_deletion_is_cancelled(flows: Harness) -> None:
     flows.api.put("FlowRun", make_run())
     event = copy.deepcopy(deleted(flows))
     del flows.api.get("FlowRun", "run-1")["metadata"]["deletionTimestamp"]
@@ -487,21 +483,21 @@ async def test_a_flow_that_is_started_while_its_run_is_deleted_is_cancelled(flow
     assert flows.link.calls == ["CancelFlow"]
 
 
-async def test_a_run_that_is_gone_before_it_had_its_finalizer_has_its_flow_cancelled(flows: Harness) -> None:
+async def test_flow_is_cancelled_if_the_run_is_deleted_before_it_has_a_finalizer(flows: Harness) -> None:
     await started(flows)
     await flows.delete("FlowRun", "run-1")
     await flows.settle()
     assert flows.link.calls == ["CancelFlow"]
 
 
-async def test_a_bug_while_letting_go_lets_go(flows: Harness) -> None:
+async def test_unexpected_exception_releases_the_finalizer(flows: Harness) -> None:
     await started(flows)
     flows.link.responses["CancelFlow"] = lambda request: 1 / 0
     await flows.reconciler.finalize(deleted(flows))
     assert flows.ctx.telemetry.reconcile_errors.labels("FlowRun")._value.get() == 1
 
 
-async def test_a_run_holds_on_only_while_it_is_open_and_cancels() -> None:
+async def test_only_unfinished_runs_with_the_cancel_policy_need_cancellation() -> None:
     def cancels(**parts: Any) -> bool:
         return plan.needs_cancellation(model.resource("FlowRun", make_run() | parts))
 
@@ -511,7 +507,7 @@ async def test_a_run_holds_on_only_while_it_is_open_and_cancels() -> None:
     assert not cancels(spec={"deletionPolicy": "Retain"})
 
 
-async def test_in_a_namespaced_installation_the_cancel_is_best_effort(tmp_path: Path) -> None:
+async def test_namespaced_installation_cancels_without_a_finalizer(tmp_path: Path) -> None:
     async with running(tmp_path, namespaces=("shop",)) as harness:
         await with_flows(harness)
         await started(harness)

@@ -1,4 +1,4 @@
-"""JobSchedulers: from YAML to the broker and back, against an API server and a broker in this process."""
+"""Reconciliation of JobScheduler resources."""
 
 import base64
 
@@ -10,7 +10,7 @@ from anvilmq_proto.v1 import scheduler_service_pb2, system_service_pb2
 from tests.unit.operator_.harness import MANAGER, Harness, make_scheduler
 
 
-async def test_a_scheduler_of_an_empty_namespace_gets_a_broker_after_the_grace(harness: Harness) -> None:
+async def test_scheduler_in_an_empty_namespace_creates_an_implicit_broker(harness: Harness) -> None:
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
     assert harness.conditions("JobScheduler", "nightly") == {
@@ -26,7 +26,7 @@ async def test_a_scheduler_of_an_empty_namespace_gets_a_broker_after_the_grace(h
     assert "spec" not in actual
 
 
-async def test_no_broker_is_made_when_the_users_own_comes_within_the_grace(harness: Harness) -> None:
+async def test_implicit_broker_is_skipped_if_the_user_creates_one(harness: Harness) -> None:
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
     harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": {"durability": "Relaxed"}})
@@ -34,7 +34,7 @@ async def test_no_broker_is_made_when_the_users_own_comes_within_the_grace(harne
     assert "POST Broker" not in harness.api.writes()
 
 
-async def test_no_broker_is_made_when_the_definition_is_gone_by_then(harness: Harness) -> None:
+async def test_implicit_broker_is_skipped_if_the_definition_is_deleted(harness: Harness) -> None:
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
     await harness.delete("JobScheduler", "nightly")
@@ -42,7 +42,7 @@ async def test_no_broker_is_made_when_the_definition_is_gone_by_then(harness: Ha
     assert "POST Broker" not in harness.api.writes()
 
 
-async def test_no_broker_is_made_in_a_namespace_that_ends(harness: Harness) -> None:
+async def test_implicit_broker_is_skipped_in_a_terminating_namespace(harness: Harness) -> None:
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
     harness.api.get("Namespace", "shop")["metadata"]["deletionTimestamp"] = "2027-01-15T08:00:00Z"
@@ -50,7 +50,7 @@ async def test_no_broker_is_made_in_a_namespace_that_ends(harness: Harness) -> N
     assert "POST Broker" not in harness.api.writes()
 
 
-async def test_somebody_else_making_the_broker_at_the_same_time_is_no_trouble(harness: Harness) -> None:
+async def test_concurrent_broker_creation_is_not_an_error(harness: Harness) -> None:
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
     harness.api.fail(409, method="POST", kind="Broker")
@@ -73,7 +73,7 @@ async def test_a_definition_waits_for_the_broker_and_is_sent_when_it_is_ready(ha
     assert (stored.owner.manager, stored.owner.kind, stored.owner.generation) == (MANAGER, "JobScheduler", 1)
 
 
-async def test_the_write_that_reports_applied_carries_the_next_time(harness: Harness) -> None:
+async def test_first_status_write_includes_the_next_schedule_time(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
@@ -84,7 +84,7 @@ async def test_the_write_that_reports_applied_carries_the_next_time(harness: Har
     assert [call for call in harness.api.writes() if "JobScheduler" in call] == ["PATCH JobScheduler/nightly/status"]
 
 
-async def test_nothing_is_sent_or_written_for_a_definition_that_the_broker_holds(harness: Harness) -> None:
+async def test_applied_definition_causes_no_requests(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
@@ -106,7 +106,7 @@ async def test_an_edit_is_sent_with_its_generation(harness: Harness) -> None:
     assert harness.status("JobScheduler", "nightly")["observedGeneration"] == 2
 
 
-async def test_a_restart_between_the_call_and_the_status_repeats_the_call_and_changes_nothing(harness: Harness) -> None:
+async def test_retry_after_a_failed_status_write_is_idempotent(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     harness.api.fail(500, method="PATCH", kind="JobScheduler", subresource="status")
@@ -119,7 +119,7 @@ async def test_a_restart_between_the_call_and_the_status_repeats_the_call_and_ch
     assert harness.reason("JobScheduler", "nightly") == "Applied"
 
 
-async def test_a_schedule_that_the_broker_refuses_is_stalled_and_sent_only_once(harness: Harness) -> None:
+async def test_rejected_schedule_stalls_and_is_not_resent(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler(schedule="0 0 31 2 *"))
     await harness.converge("JobScheduler", "nightly")
@@ -139,14 +139,14 @@ async def test_a_schedule_that_the_broker_refuses_is_stalled_and_sent_only_once(
     assert "UpsertScheduler" not in harness.link.calls
 
 
-async def test_an_unknown_zone_is_stalled(harness: Harness) -> None:
+async def test_unknown_time_zone_stalls_the_scheduler(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler(timeZone="Mars/Olympus"))
     await harness.converge("JobScheduler", "nightly")
     assert harness.reason("JobScheduler", "nightly", "Stalled") == "UnknownTimeZone"
 
 
-async def test_an_edit_helps_what_was_refused(harness: Harness) -> None:
+async def test_correcting_the_spec_clears_the_stalled_condition(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler(timeZone="Mars/Olympus"))
     await harness.converge("JobScheduler", "nightly")
@@ -155,18 +155,18 @@ async def test_an_edit_helps_what_was_refused(harness: Harness) -> None:
     assert harness.conditions("JobScheduler", "nightly")["Stalled"] == "False/OK"
 
 
-async def test_what_was_refused_of_a_former_object_of_that_name_is_sent(harness: Harness) -> None:
+async def test_recreated_resource_does_not_inherit_a_rejection(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler(timeZone="Mars/Olympus"))
     await harness.converge("JobScheduler", "nightly")
-    # While the watch was away: a new listing does not tell of deletions.
+    # Simulate a deletion that occurs while the watch is disconnected.
     harness.api.drop("JobScheduler", "nightly")
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
     assert harness.reason("JobScheduler", "nightly") == "Applied"
 
 
-async def test_a_refusal_that_could_not_be_written_down_is_told_at_the_next_try(harness: Harness) -> None:
+async def test_rejection_is_reported_after_a_failed_status_write(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
@@ -178,7 +178,7 @@ async def test_a_refusal_that_could_not_be_written_down_is_told_at_the_next_try(
     assert harness.reason("JobScheduler", "nightly", "Stalled") == "UnknownTimeZone"
 
 
-async def test_a_refusal_comes_back_into_a_status_that_was_wiped(harness: Harness) -> None:
+async def test_rejection_is_restored_after_the_status_is_cleared(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler(timeZone="Mars/Olympus"))
     await harness.converge("JobScheduler", "nightly")
@@ -189,7 +189,7 @@ async def test_a_refusal_comes_back_into_a_status_that_was_wiped(harness: Harnes
     assert harness.reason("JobScheduler", "nightly", "Stalled") == "UnknownTimeZone"
 
 
-async def test_a_definition_of_somebody_else_is_a_conflict_until_it_is_adopted(harness: Harness) -> None:
+async def test_unowned_definition_conflicts_until_it_is_adopted(harness: Harness) -> None:
     await harness.broker_ready()
     request = definitions.scheduler_request(
         model.resource("JobScheduler", harness.api.put("JobScheduler", make_scheduler())), MANAGER
@@ -205,7 +205,7 @@ async def test_a_definition_of_somebody_else_is_a_conflict_until_it_is_adopted(h
     assert (await harness.scheduler("nightly")).owner.kind == "JobScheduler"
 
 
-async def test_an_outage_shows_only_on_what_is_not_applied_yet(harness: Harness) -> None:
+async def test_outage_affects_only_unapplied_definitions(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
@@ -225,20 +225,20 @@ async def test_an_outage_shows_only_on_what_is_not_applied_yet(harness: Harness)
     assert harness.reason("JobScheduler", "hourly") == "Applied"
 
 
-async def test_a_refused_token_is_read_again(harness: Harness) -> None:
+async def test_rejected_token_is_reloaded(harness: Harness) -> None:
     await harness.broker_ready()
-    harness.link.token = "somebody's"
+    harness.link.token = "another-token"
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
     assert harness.reason("JobScheduler", "nightly") == "BrokerDenied"
     secret = harness.api.get("Secret", "anvilmq-admin")
-    secret["data"]["token"] = base64.b64encode(b"somebody's").decode()
+    secret["data"]["token"] = base64.b64encode(b"another-token").decode()
     await harness.reconciler.resync.sync_namespace("shop")
     await harness.settle()
     assert harness.reason("JobScheduler", "nightly") == "Applied"
 
 
-async def test_a_suspended_broker_is_told_on_what_waits_for_it(harness: Harness) -> None:
+async def test_waiting_scheduler_reports_a_suspended_broker(harness: Harness) -> None:
     harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": {"suspend": True}})
     await harness.converge("Broker", "default")
     harness.api.put("JobScheduler", make_scheduler())
@@ -251,7 +251,7 @@ async def test_a_suspended_broker_is_told_on_what_waits_for_it(harness: Harness)
     }
 
 
-async def test_a_suspended_scheduler_is_applied_and_says_that_it_is_suspended(harness: Harness) -> None:
+async def test_suspended_scheduler_is_applied_and_reports_suspension(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler(suspend=True))
     await harness.converge("JobScheduler", "nightly")
@@ -261,7 +261,7 @@ async def test_a_suspended_scheduler_is_applied_and_says_that_it_is_suspended(ha
     assert "nextScheduleTime" not in harness.status("JobScheduler", "nightly")
 
 
-async def test_a_scheduler_without_a_further_tick_is_completed(harness: Harness) -> None:
+async def test_scheduler_past_its_end_time_is_completed(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler(endTime="2020-01-01T00:00:00Z"))
     await harness.converge("JobScheduler", "nightly")
@@ -271,7 +271,7 @@ async def test_a_scheduler_without_a_further_tick_is_completed(harness: Harness)
     assert harness.api.writes() == []
 
 
-async def test_a_paused_object_is_left_alone_until_the_annotation_goes(harness: Harness) -> None:
+async def test_paused_resource_is_skipped_until_the_annotation_is_removed(harness: Harness) -> None:
     await harness.broker_ready()
     body = make_scheduler()
     body["metadata"]["annotations"] = {"anvilmq.io/reconcile": "paused"}
@@ -284,7 +284,7 @@ async def test_a_paused_object_is_left_alone_until_the_annotation_goes(harness: 
     assert harness.conditions("JobScheduler", "nightly")["Reconciling"] == "False/Done"
 
 
-async def test_a_paused_object_is_taken_out_of_the_broker_when_it_is_deleted(harness: Harness) -> None:
+async def test_deleting_a_paused_resource_removes_its_definition(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
@@ -295,7 +295,7 @@ async def test_a_paused_object_is_taken_out_of_the_broker_when_it_is_deleted(har
     assert await harness.definitions() == []
 
 
-async def test_a_deleted_scheduler_leaves_the_broker(harness: Harness) -> None:
+async def test_deleted_scheduler_is_removed_from_the_broker(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
@@ -313,7 +313,7 @@ async def test_a_retained_scheduler_stays_in_the_broker_without_an_owner(harness
     assert not (await harness.scheduler("nightly")).HasField("owner")
 
 
-async def test_a_deletion_that_the_broker_does_not_hear_of_is_swept_later(harness: Harness) -> None:
+async def test_deletion_during_an_outage_is_cleaned_up_by_resync(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
@@ -324,13 +324,13 @@ async def test_a_deletion_that_the_broker_does_not_hear_of_is_swept_later(harnes
     assert "DeferredToSweep" in harness.api.events()
     harness.link.is_down = False
     await harness.reconciler.resync.sync_namespace("shop")
-    assert len(await harness.definitions()) == 1, "before every kind was listed nothing is an orphan"
+    assert len(await harness.definitions()) == 1, "orphan cleanup must wait for the first audit"
     await harness.reconciler.resync.audit()
     await harness.reconciler.resync.sync_namespace("shop")
     assert await harness.definitions() == []
 
 
-async def test_the_sweep_takes_nothing_of_another_installation_or_of_a_living_resource(harness: Harness) -> None:
+async def test_cleanup_skips_live_resources_and_other_installations(harness: Harness) -> None:
     await harness.broker_ready()
     admin = Admin(harness.link._loopback)
     ours = harness.api.put("JobScheduler", make_scheduler("unseen"))
@@ -343,7 +343,7 @@ async def test_the_sweep_takes_nothing_of_another_installation_or_of_a_living_re
     assert {item.name for item in await harness.definitions()} == {"unseen", "theirs"}
 
 
-async def test_what_the_broker_lost_is_sent_again_by_the_round(harness: Harness) -> None:
+async def test_resync_restores_a_missing_definition(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
@@ -355,7 +355,7 @@ async def test_what_the_broker_lost_is_sent_again_by_the_round(harness: Harness)
     assert [item.name for item in await harness.definitions()] == ["nightly"]
 
 
-async def test_a_round_writes_nothing_when_all_is_as_it_was(harness: Harness) -> None:
+async def test_resync_without_changes_causes_no_writes(harness: Harness) -> None:
     await harness.broker_ready()
     for number in range(5):
         harness.api.put("JobScheduler", make_scheduler(f"s-{number}"))
@@ -369,7 +369,7 @@ async def test_a_round_writes_nothing_when_all_is_as_it_was(harness: Harness) ->
     assert [call for call in harness.api.calls if call.kind == "JobScheduler" and call.name] == []
 
 
-async def test_times_follow_from_the_round(harness: Harness) -> None:
+async def test_resync_updates_schedule_times(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
@@ -385,7 +385,7 @@ async def test_times_follow_from_the_round(harness: Harness) -> None:
     assert times_of(Stored("", 0, "", 1_800_000_000_000))[0] == "2027-01-15T08:00:00Z"
 
 
-async def test_a_problem_that_the_broker_lists_is_stalled_and_ends_with_it(harness: Harness) -> None:
+async def test_scheduler_is_stalled_while_the_broker_reports_a_problem(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
@@ -405,7 +405,7 @@ async def test_a_problem_that_the_broker_lists_is_stalled_and_ends_with_it(harne
     assert harness.reason("JobScheduler", "nightly") == "Applied"
 
 
-async def test_a_feature_that_the_broker_lacks_is_told_without_a_call(harness: Harness) -> None:
+async def test_unsupported_feature_is_reported_without_an_upsert(harness: Harness) -> None:
     harness.ctx.registry.features["shop"] = frozenset()
     harness.link.responses["GetServerInfo"] = system_service_pb2.GetServerInfoResponse(version="0.0.1")
     await harness.broker_ready()
@@ -415,7 +415,7 @@ async def test_a_feature_that_the_broker_lacks_is_told_without_a_call(harness: H
     assert "UpsertScheduler" not in harness.link.calls
 
 
-async def test_a_field_that_the_broker_does_not_have_yet_is_too_old(harness: Harness) -> None:
+async def test_unsupported_field_reports_broker_too_old(harness: Harness) -> None:
     await harness.broker_ready()
     harness.link.failures["UpsertScheduler"] = [errors.FeatureNotBuilt(fields={"scheduler.spec.job.group_id": ""})]
     harness.api.put("JobScheduler", make_scheduler())
@@ -423,7 +423,7 @@ async def test_a_field_that_the_broker_does_not_have_yet_is_too_old(harness: Har
     assert harness.reason("JobScheduler", "nightly", "Stalled") == "BrokerTooOld"
 
 
-async def test_a_busy_api_server_is_asked_again_and_nothing_gets_out(harness: Harness) -> None:
+async def test_throttled_status_write_is_retried(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     harness.api.fail(429, method="PATCH", kind="JobScheduler", subresource="status", times=2)
@@ -435,7 +435,7 @@ async def test_a_busy_api_server_is_asked_again_and_nothing_gets_out(harness: Ha
     assert harness.ctx.telemetry.reconcile_errors.labels("JobScheduler")._value.get() == 2
 
 
-async def test_a_status_of_an_object_that_is_gone_or_another_is_dropped(harness: Harness) -> None:
+async def test_status_write_to_a_deleted_or_replaced_resource_is_ignored(harness: Harness) -> None:
     await harness.broker_ready()
     for code in (404, 410, 409):
         harness.api.put("JobScheduler", make_scheduler(f"gone-{code}"))
@@ -444,7 +444,7 @@ async def test_a_status_of_an_object_that_is_gone_or_another_is_dropped(harness:
     assert harness.ctx.telemetry.reconcile_errors.labels("JobScheduler")._value.get() == 0
 
 
-async def test_a_bug_in_a_reconciliation_does_not_reach_kopf(harness: Harness) -> None:
+async def test_unexpected_exception_does_not_propagate_to_kopf(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", {"metadata": {"name": "odd"}, "spec": {"flow": {"templateRef": 7}}})
     await harness.deliver("JobScheduler", "odd")

@@ -1,4 +1,4 @@
-"""Who is let in by the NetworkPolicy of a Broker. No cluster of the tests enforces one: its text is all there is to see."""
+"""Contents of a Broker's NetworkPolicy. These tests check the manifest, not its enforcement."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ def ingress(**desired: Any) -> list[dict[str, Any]]:
     return rules
 
 
-def test_there_is_none_unless_it_is_asked_for() -> None:
+def test_policy_is_disabled_by_default() -> None:
     assert policies({}) == policies({"networkPolicy": {"from": [KEDA]}}) == []
 
 
-def test_it_is_about_the_brokers_pod_and_about_who_comes_in_alone() -> None:
+def test_policy_restricts_only_ingress_to_the_broker_pod() -> None:
     (policy,) = policies(FULL)
     pod = rendered(FULL)[-1]["spec"]["template"]["metadata"]["labels"]
     selected = policy["spec"]["podSelector"]["matchLabels"]
@@ -34,11 +34,11 @@ def test_it_is_about_the_brokers_pod_and_about_who_comes_in_alone() -> None:
     assert policy["metadata"]["namespace"] == "shop"
 
 
-def test_pods_of_the_namespace_and_the_operator_reach_the_port_of_clients_and_nothing_else() -> None:
+def test_namespace_pods_and_the_operator_can_access_only_the_grpc_port() -> None:
     (rule,) = ingress()
     own, operator = rule["from"]
     assert own == {"podSelector": {}}
-    # Both in one peer: in two, every pod of the operator's namespace would be let in, and whoever borrows its label.
+    # Separate peers would allow every pod in the operator's namespace, as well as pods that copy its label.
     assert operator == {
         "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "anvilmq-system"}},
         "podSelector": {"matchLabels": {"app.kubernetes.io/name": "anvilmq-operator"}},
@@ -46,18 +46,18 @@ def test_pods_of_the_namespace_and_the_operator_reach_the_port_of_clients_and_no
     assert rule["ports"] == [{"port": "grpc", "protocol": "TCP"}]
 
 
-def test_who_is_named_besides_is_let_in_as_it_is_written() -> None:
+def test_additional_peers_are_copied_unchanged() -> None:
     (rule,) = ingress(**{"from": [KEDA]})
     assert rule["from"][2:] == [KEDA]
 
 
-def test_metrics_are_for_those_who_are_named_alone() -> None:
+def test_metrics_port_is_open_only_to_listed_peers() -> None:
     clients, metrics = ingress(metricsFrom=[MONITORING])
     assert MONITORING not in clients["from"]
     assert metrics == {"from": [MONITORING], "ports": [{"port": "http", "protocol": "TCP"}]}
 
 
-def test_its_ports_are_those_of_the_pod() -> None:
+def test_policy_ports_match_the_container_ports() -> None:
     (container,) = rendered(FULL)[-1]["spec"]["template"]["spec"]["containers"]
     port_names = {item["name"] for item in container["ports"]}
     (policy,) = policies(FULL)

@@ -1,4 +1,4 @@
-"""Settings, probes, and what kopf is told."""
+"""Operator settings, kopf configuration and health probes."""
 
 import asyncio
 import re
@@ -28,18 +28,18 @@ def read(*flags: str, **environ: str) -> settings.Settings:
     return settings.read([*NEEDED, *flags], INPOD | environ)
 
 
-def test_flags_win_over_the_environment() -> None:
+def test_flags_override_environment_variables() -> None:
     assert read(ANVILMQ_OPERATOR_LOG_LEVEL="debug").log_level == "debug"
     assert read("--log-level", "error", ANVILMQ_OPERATOR_LOG_LEVEL="debug").log_level == "error"
 
 
-def test_namespaces_are_given_one_by_one_or_as_a_list() -> None:
+def test_namespaces_accept_repeated_flags_or_a_list() -> None:
     assert read("--watch-namespace", "a", "--watch-namespace", "b").watch_namespaces == ("a", "b")
     assert read(ANVILMQ_OPERATOR_WATCH_NAMESPACES="a, b").watch_namespaces == ("a", "b")
     assert read().is_clusterwide
 
 
-def test_the_way_to_the_api_server_is_that_of_the_pod() -> None:
+def test_api_access_defaults_to_the_in_cluster_configuration() -> None:
     directory = Path("/var/run/secrets/kubernetes.io/serviceaccount")
     assert read().access == Access("https://10.0.0.1:443", directory / "token", directory / "ca.crt")
     assert read(KUBERNETES_SERVICE_HOST="fd00::1").access.server == "https://[fd00::1]:443"
@@ -56,12 +56,12 @@ def test_the_way_to_the_api_server_is_that_of_the_pod() -> None:
         (NEEDED, {}, "KUBERNETES_SERVICE_HOST"),
     ],
 )
-def test_a_wrong_setting_is_named_with_what_it_may_be(flags: list[str], environ: dict[str, str], word: str) -> None:
+def test_invalid_setting_is_named_in_the_error(flags: list[str], environ: dict[str, str], word: str) -> None:
     with pytest.raises(SettingsInvalid, match=word):
         settings.read(flags, environ)
 
 
-def test_defaults_of_brokers_come_from_a_file_and_unknown_ones_are_refused(tmp_path: Path) -> None:
+def test_broker_defaults_are_loaded_from_a_file_and_validated(tmp_path: Path) -> None:
     file = tmp_path / "defaults.yaml"
     file.write_text("storage: {size: 20Gi}\npodTemplate: {nodeSelector: {disk: ssd}}\n")
     result = read("--broker-defaults", str(file)).broker_defaults
@@ -84,7 +84,7 @@ def test_help_names_every_variable() -> None:
 # -------------------------------------------------------------------------------------------- kopf
 
 
-def test_kopf_is_told_what_was_seen_to_be_needed() -> None:
+def test_kopf_settings_have_the_required_values() -> None:
     actual = runtime.kopf_settings(read())
     assert actual.queueing.worker_limit is None
     assert actual.queueing.idle_timeout < 1
@@ -97,7 +97,7 @@ def test_kopf_is_told_what_was_seen_to_be_needed() -> None:
     assert len(list(actual.networking.error_backoffs)) == len(list(actual.networking.error_backoffs)) > 3  # type: ignore[arg-type]
 
 
-async def test_the_same_token_twice_is_waited_over_and_a_new_one_taken(tmp_path: Path) -> None:
+async def test_login_waits_for_a_rejected_token_to_be_renewed(tmp_path: Path) -> None:
     file = tmp_path / "token"
     file.write_text("one")
     login = runtime._Login(Access("http://127.0.0.1:1", file, tmp_path / "ca.crt"))
@@ -121,7 +121,7 @@ def status_of(port: int, path: str) -> int:
         return error.code
 
 
-async def test_probes_say_why_not() -> None:
+async def test_probes_return_503_while_their_check_fails() -> None:
     why = {"ready": "not yet", "healthy": ""}
     probes = Probes(("127.0.0.1", 0), Telemetry(), OperatorClock(), lambda: why["ready"], lambda: why["healthy"])
     port = await probes.start()
@@ -138,7 +138,7 @@ async def test_probes_say_why_not() -> None:
 
 
 @pytest.mark.parametrize("host", ["", "::"])
-async def test_probes_on_every_address_answer_ipv4_too(host: str) -> None:
+async def test_wildcard_listener_accepts_ipv4(host: str) -> None:
     probes = Probes((host, 0), Telemetry(), OperatorClock(), str, str)
     port = await probes.start()
     try:
@@ -148,7 +148,7 @@ async def test_probes_on_every_address_answer_ipv4_too(host: str) -> None:
         await probes.stop()
 
 
-def test_a_loop_that_is_late_for_long_is_unhealthy() -> None:
+def test_sustained_event_loop_lag_is_unhealthy() -> None:
     clock = OperatorClock()
     lag = Lag(Telemetry(), clock)
     lag.measured(6_000)
@@ -177,7 +177,7 @@ def test_the_reference_lists_every_setting_and_metric() -> None:
     assert set(re.findall(r"^\| `(anvilmq_\w+)`", page, re.MULTILINE)) == result
 
 
-async def test_work_in_the_background_that_crashes_ends_the_program(tmp_path: Path) -> None:
+async def test_crashed_background_task_stops_the_operator(tmp_path: Path) -> None:
     access = Access("http://127.0.0.1:1", tmp_path / "token", tmp_path / "ca.crt")
     program = Program(msgspec.structs.replace(read(), access=access))
 

@@ -1,4 +1,4 @@
-"""The objects of a Broker, compared with files that were read by people: `golden/`."""
+"""Rendering of a Broker's manifests. The expected output is in `golden/`."""
 
 from pathlib import Path
 from typing import Any
@@ -48,17 +48,17 @@ def rendered(spec: dict[str, Any], defaults: dict[str, Any] | None = None, ca: s
 
 
 @pytest.mark.parametrize(("name", "spec", "ca"), [("empty", {}, None), ("full", FULL, "PEM")])
-def test_the_objects_are_those_of_the_file(name: str, spec: dict[str, Any], ca: str | None) -> None:
+def test_manifests_match_the_golden_files(name: str, spec: dict[str, Any], ca: str | None) -> None:
     actual = yaml.safe_dump_all(rendered(spec, ca=ca), sort_keys=False)
     assert actual == (GOLDEN / f"{name}.yaml").read_text()
 
 
-def test_the_broker_takes_every_setting_that_the_pod_gives_it() -> None:
+def test_broker_accepts_the_rendered_environment() -> None:
     for spec in ({}, FULL, {"auth": {"mode": "None"}}):
         (container,) = rendered(spec)[-1]["spec"]["template"]["spec"]["containers"]
         environ = {item["name"]: item["value"] for item in container["env"]}
         files = {name for name in environ if name.endswith("_FILE")}
-        # They are not on this machine; that a file is missing is the only fault there may be.
+        # The mounted files exist only in the pod, so expect exactly one error for each.
         if files:
             with pytest.raises(broker_settings.SettingsInvalid) as rejected:
                 broker_settings.read([], environ)
@@ -67,11 +67,11 @@ def test_the_broker_takes_every_setting_that_the_pod_gives_it() -> None:
             broker_settings.read([], environ)
 
 
-def test_rendering_twice_gives_the_same() -> None:
+def test_rendering_is_deterministic() -> None:
     assert rendered(FULL) == rendered(FULL)
 
 
-def test_what_the_spec_does_not_say_the_defaults_of_the_chart_do() -> None:
+def test_unset_fields_use_the_chart_defaults() -> None:
     defaults = {
         "image": "registry.test/mirror:1",
         "imagePullPolicy": "Always",
@@ -88,22 +88,22 @@ def test_what_the_spec_does_not_say_the_defaults_of_the_chart_do() -> None:
     assert (claim["resources"]["requests"]["storage"], claim["storageClassName"]) == ("20Gi", "slow")
 
 
-def test_the_claim_never_goes_with_the_stateful_set() -> None:
+def test_stateful_set_always_retains_its_claim() -> None:
     policy = rendered({})[-1]["spec"]["persistentVolumeClaimRetentionPolicy"]
     assert policy == {"whenDeleted": "Retain", "whenScaled": "Retain"}
 
 
-def test_labels_of_the_pod_that_are_ours_cannot_be_replaced() -> None:
+def test_operator_labels_cannot_be_overridden() -> None:
     labels = rendered(FULL)[-1]["spec"]["template"]["metadata"]["labels"]
     assert labels["app.kubernetes.io/name"] == "anvilmq"
     assert labels["team"] == "platform"
 
 
-def test_tokens_do_not_show_when_they_are_printed() -> None:
+def test_repr_hides_tokens() -> None:
     assert "admin-token" not in repr(TOKENS)
 
 
-def test_a_tokens_file_that_cannot_be_read_is_made_anew_around_the_tokens_in_use() -> None:
+def test_invalid_token_file_is_rebuilt_from_the_published_tokens() -> None:
     broken = {"metadata": {}, "data": t._encoded({"token": "old-admin", "tokens.yaml": "{]"})}
     binding = {"metadata": {}, "data": t._encoded({"token": "old-binding"})}
     actual = t.decide(broken, binding, "", t.NewTokens("a", "b"))

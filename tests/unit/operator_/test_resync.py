@@ -1,4 +1,4 @@
-"""The loop, the audit and the queue: what no watch tells, and keys that wait."""
+"""Periodic resyncs, audits and the work queue."""
 
 import asyncio
 from pathlib import Path
@@ -15,13 +15,13 @@ from tests.unit.operator_.harness import Harness, make_scheduler, running
 KEY = model.Key("JobScheduler", "shop", "nightly")
 
 
-async def test_an_edit_that_no_watch_told_of_is_found_by_the_audit(harness: Harness) -> None:
+async def test_audit_finds_an_edit_that_the_watch_missed(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
     harness.api.put("JobScheduler", make_scheduler(schedule="0 9 * * *"))
     await harness.reconciler.resync.audit()
-    assert harness.reconciler.resync.dead_watches == 0, "the event may be on its way"
+    assert harness.reconciler.resync.dead_watches == 0, "the event may be on its scenario"
     harness.clock.advance(61_000)
     await harness.reconciler.resync.audit()
     assert harness.reconciler.resync.dead_watches == 1
@@ -32,7 +32,7 @@ async def test_an_edit_that_no_watch_told_of_is_found_by_the_audit(harness: Harn
     assert harness.reconciler.resync.dead_watches == 1
 
 
-async def test_one_dead_watch_is_one_however_many_objects_it_has_missed(harness: Harness) -> None:
+async def test_dead_watch_is_counted_once_per_audit(harness: Harness) -> None:
     await harness.broker_ready()
     for number in range(3):
         harness.api.put("JobScheduler", make_scheduler(f"s{number}"))
@@ -45,7 +45,7 @@ async def test_one_dead_watch_is_one_however_many_objects_it_has_missed(harness:
     assert harness.reconciler.resync.dead_watches == 1
 
 
-async def test_edits_that_keep_coming_are_no_dead_watch(harness: Harness) -> None:
+async def test_frequent_edits_are_not_mistaken_for_a_dead_watch(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
@@ -56,7 +56,7 @@ async def test_edits_that_keep_coming_are_no_dead_watch(harness: Harness) -> Non
     assert harness.reconciler.resync.dead_watches == 0
 
 
-async def test_what_says_that_it_waits_while_the_broker_is_listed_is_sent(harness: Harness) -> None:
+async def test_waiting_definition_that_changes_during_resync_is_sent(harness: Harness) -> None:
     harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": {}})
     await harness.converge("Broker", "default")
     harness.api.put("JobScheduler", make_scheduler())
@@ -72,7 +72,7 @@ async def test_what_says_that_it_waits_while_the_broker_is_listed_is_sent(harnes
     assert harness.reason("JobScheduler", "nightly") == "Applied"
 
 
-async def test_a_deletion_that_no_watch_told_of_is_found_and_swept(harness: Harness) -> None:
+async def test_missed_deletion_is_detected_and_cleaned_up(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
@@ -84,7 +84,7 @@ async def test_a_deletion_that_no_watch_told_of_is_found_and_swept(harness: Harn
     assert await harness.definitions() == []
 
 
-async def test_a_broker_that_vanished_unseen_is_made_again(harness: Harness) -> None:
+async def test_broker_is_recreated_after_a_missed_deletion(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
@@ -95,12 +95,12 @@ async def test_a_broker_that_vanished_unseen_is_made_again(harness: Harness) -> 
     assert ("Broker", "shop", "default") in harness.api.objects
 
 
-async def test_a_deleted_run_does_not_keep_its_finalizer_for_ever(harness: Harness) -> None:
+async def test_audit_removes_an_overdue_finalizer(harness: Harness) -> None:
     meta = {"name": "run-1", "deletionTimestamp": "2027-01-15T08:00:00Z", "finalizers": ["theirs", model.FINALIZER]}
     harness.api.put("FlowRun", {"metadata": meta, "spec": {"templateRef": {"name": "import"}}})
     harness.clock.advance(600_000)
     await harness.reconciler.resync.audit()
-    assert harness.api.writes() == [], "its flow may still be waited for"
+    assert harness.api.writes() == [], "the finalizer is not overdue yet"
     harness.clock.advance(600_000)
     harness.api.fail(409, method="PATCH", kind="FlowRun")
     await harness.reconciler.resync.audit()
@@ -108,7 +108,7 @@ async def test_a_deleted_run_does_not_keep_its_finalizer_for_ever(harness: Harne
     assert harness.api.get("FlowRun", "run-1")["metadata"]["finalizers"] == ["theirs"]
 
 
-async def test_times_that_wait_to_be_written_are_not_put_off_by_each_round(harness: Harness) -> None:
+async def test_repeated_resyncs_do_not_accumulate_write_delays(harness: Harness) -> None:
     await harness.broker_ready()
     for name in ("a", "b"):
         harness.api.put("JobScheduler", make_scheduler(name))
@@ -121,15 +121,16 @@ async def test_times_that_wait_to_be_written_are_not_put_off_by_each_round(harne
     assert harness.reconciler.resync._slot_s() < 1
 
 
-async def test_an_audit_reads_page_after_page(harness: Harness) -> None:
+async def test_list_follows_pagination(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(kube, "PAGE", 3)
     for number in range(7):
         harness.api.put("JobScheduler", make_scheduler(f"s-{number}"))
     result = [item async for item in harness.ctx.kube.list("JobScheduler", None)]
     assert len(result) == 7
-    assert kube.PAGE == 500
+    assert len(harness.api.calls) == 3
 
 
-async def test_a_namespaced_installation_lists_its_namespaces_alone(tmp_path: Path) -> None:
+async def test_namespaced_installation_lists_only_its_namespaces(tmp_path: Path) -> None:
     async with running(tmp_path, namespaces=("shop", "bank")) as harness:
         harness.api.put("JobScheduler", make_scheduler(), namespace="elsewhere")
         await harness.reconciler.load_brokers()
@@ -138,7 +139,7 @@ async def test_a_namespaced_installation_lists_its_namespaces_alone(tmp_path: Pa
         assert harness.reconciler.resync.is_listed
 
 
-async def test_a_resource_of_the_same_name_takes_the_definition_over(harness: Harness) -> None:
+async def test_recreated_resource_takes_over_the_definition(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
@@ -149,7 +150,7 @@ async def test_a_resource_of_the_same_name_takes_the_definition_over(harness: Ha
     assert stored.owner.uid == harness.api.get("JobScheduler", "nightly")["metadata"]["uid"] != old
 
 
-async def test_brokers_do_not_wait_behind_definitions(harness: Harness) -> None:
+async def test_broker_lane_is_available_when_the_bulk_lane_is_full(harness: Harness) -> None:
     full = [harness.ctx.kube._lanes["bulk"].acquire() for _ in range(10)]
     await asyncio.gather(*full)
     with kube.broker_lane():
@@ -158,7 +159,7 @@ async def test_brokers_do_not_wait_behind_definitions(harness: Harness) -> None:
         await asyncio.wait_for(harness.ctx.kube.find("Namespace", "", "shop"), 0.05)
 
 
-async def test_the_audit_the_sweep_and_the_way_to_a_broker_do_not_wait_behind_definitions(harness: Harness) -> None:
+async def test_audit_and_resync_run_when_the_bulk_lane_is_full(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
@@ -175,7 +176,7 @@ async def test_the_audit_the_sweep_and_the_way_to_a_broker_do_not_wait_behind_de
 
 
 class Work:
-    """Runs that a test lets end."""
+    """A work function that blocks until the test sets `go`."""
 
     def __init__(self) -> None:
         self.started: list[model.Key] = []
@@ -193,7 +194,7 @@ async def run_event_loop(count: int = 5) -> None:
         await asyncio.sleep(0)
 
 
-async def test_a_key_that_waits_is_worked_on_once() -> None:
+async def test_queued_keys_are_deduplicated() -> None:
     work = Work()
     queue = Workqueue(work)
     work.go.set()
@@ -204,21 +205,21 @@ async def test_a_key_that_waits_is_worked_on_once() -> None:
     await queue.stop()
 
 
-async def test_a_key_that_is_added_during_its_own_work_is_worked_on_again_after_it() -> None:
+async def test_key_added_while_running_is_processed_again() -> None:
     work = Work()
     queue = Workqueue(work)
     queue.add(KEY)
     await run_event_loop()
     queue.add(KEY)
     await run_event_loop()
-    assert work.started == [KEY], "never two at a time"
+    assert work.started == [KEY], "a key must not run concurrently with itself"
     work.go.set()
     await run_event_loop(10)
     assert work.started == [KEY, KEY]
     await queue.stop()
 
 
-async def test_a_key_that_is_added_while_it_waits_for_room_is_worked_on_once() -> None:
+async def test_key_added_while_waiting_for_capacity_is_processed_once() -> None:
     work = Work()
     queue = Workqueue(work)
     others = [model.Key("JobScheduler", "shop", f"s{number}") for number in range(MAX_CONCURRENCY)]
@@ -233,7 +234,7 @@ async def test_a_key_that_is_added_while_it_waits_for_room_is_worked_on_once() -
     await queue.stop()
 
 
-async def test_a_key_that_others_wait_for_goes_ahead_of_them() -> None:
+async def test_priority_key_bypasses_a_busy_namespace() -> None:
     work = Work()
     queue = Workqueue(work, priority_kinds=("Broker",))
     for number in range(MAX_CONCURRENCY + 1):
@@ -245,7 +246,7 @@ async def test_a_key_that_others_wait_for_goes_ahead_of_them() -> None:
     await queue.stop()
 
 
-async def test_a_namespace_does_not_wait_behind_the_work_of_another() -> None:
+async def test_busy_namespace_does_not_block_other_namespaces() -> None:
     work = Work()
     queue = Workqueue(work)
     for number in range(MAX_CONCURRENCY + 1):
@@ -257,7 +258,7 @@ async def test_a_namespace_does_not_wait_behind_the_work_of_another() -> None:
     await queue.stop()
 
 
-async def test_work_does_not_take_the_lane_of_who_asked_for_it() -> None:
+async def test_work_does_not_inherit_the_callers_lane() -> None:
     lanes = []
 
     async def work(_: model.Key) -> bool:
@@ -272,7 +273,7 @@ async def test_work_does_not_take_the_lane_of_who_asked_for_it() -> None:
     await queue.stop()
 
 
-async def test_the_earlier_time_of_a_key_counts() -> None:
+async def test_earliest_due_time_wins() -> None:
     work = Work()
     work.go.set()
     queue = Workqueue(work)
@@ -284,7 +285,7 @@ async def test_the_earlier_time_of_a_key_counts() -> None:
     await queue.stop()
 
 
-async def test_failures_in_a_row_wait_longer_and_not_for_ever() -> None:
+async def test_retry_backoff_grows_up_to_a_limit_and_resets() -> None:
     queue = Workqueue(Work())
     loop = asyncio.get_running_loop()
     waits = []
@@ -300,7 +301,7 @@ async def test_failures_in_a_row_wait_longer_and_not_for_ever() -> None:
     await queue.stop()
 
 
-async def test_an_event_that_is_worked_on_well_ends_a_row_of_failures(harness: Harness) -> None:
+async def test_success_resets_the_failure_count(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     harness.api.fail(500, kind="JobScheduler", method="PATCH", subresource="status", times=3)
@@ -311,7 +312,7 @@ async def test_an_event_that_is_worked_on_well_ends_a_row_of_failures(harness: H
     assert harness.ctx.queue._failures == {}
 
 
-async def test_a_queue_that_is_stopped_ends_its_work_and_takes_no_more() -> None:
+async def test_stopped_queue_cancels_work_and_ignores_new_keys() -> None:
     work = Work()
     queue = Workqueue(work)
     queue.add(KEY)

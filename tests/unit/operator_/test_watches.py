@@ -1,4 +1,4 @@
-"""With kopf itself between the API server and the reconciler: what it adds to what we write."""
+"""Handling of watch events, including a run through kopf itself."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ TIMEOUT_S = 10
 
 @asynccontextmanager
 async def watching(harness: Harness) -> AsyncIterator[None]:
-    """kopf at work."""
+    """Run kopf against the fake API server."""
     stop, ready = asyncio.Event(), asyncio.Event()
     task = asyncio.create_task(runtime.run(harness.ctx.settings, harness.reconciler, stop, ready))
     try:
@@ -27,13 +27,13 @@ async def watching(harness: Harness) -> AsyncIterator[None]:
 
 
 async def applied(harness: Harness, generation: int) -> None:
-    """Wait until the status tells of that generation. Raises TimeoutError."""
+    """Wait until the status reports this generation."""
     async with asyncio.timeout(TIMEOUT_S):
         while harness.status("JobScheduler", "nightly").get("observedGeneration") != generation:
             await harness.api.wait_changed()
 
 
-async def test_a_definition_is_written_to_once_for_each_edit(harness: Harness) -> None:
+async def test_each_edit_causes_one_write(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.forget()
     async with watching(harness):
@@ -43,7 +43,7 @@ async def test_a_definition_is_written_to_once_for_each_edit(harness: Harness) -
     assert harness.api.writes() == ["PATCH JobScheduler/nightly/status"] * 2
 
 
-async def test_an_event_of_our_own_write_is_no_news(harness: Harness) -> None:
+async def test_own_status_write_does_not_trigger_reconciliation(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.deliver("JobScheduler", "nightly")
@@ -51,7 +51,7 @@ async def test_an_event_of_our_own_write_is_no_news(harness: Harness) -> None:
     assert harness.waiting() == set()
 
 
-async def test_what_a_watch_brings_is_worked_on_without_a_request_for_it(harness: Harness) -> None:
+async def test_new_resource_is_reconciled_without_a_get_request(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.forget()
     harness.reconciler.handle_event("JobScheduler", "ADDED", harness.api.put("JobScheduler", make_scheduler()))
@@ -61,7 +61,7 @@ async def test_what_a_watch_brings_is_worked_on_without_a_request_for_it(harness
     ]
 
 
-async def test_an_event_from_before_our_write_does_not_have_it_written_again(harness: Harness) -> None:
+async def test_stale_event_does_not_repeat_a_status_write(harness: Harness) -> None:
     await harness.broker_ready()
     harness.api.forget()
     before = copy.deepcopy(harness.api.put("JobScheduler", make_scheduler()))
@@ -73,7 +73,7 @@ async def test_an_event_from_before_our_write_does_not_have_it_written_again(har
     assert harness.api.writes() == ["PATCH JobScheduler/nightly/status"]
 
 
-async def test_a_broker_that_is_gone_before_it_was_looked_at_is_not_made(harness: Harness) -> None:
+async def test_broker_deleted_before_reconciliation_creates_no_objects(harness: Harness) -> None:
     body = harness.api.put("Broker", {"metadata": {"name": "default"}})
     harness.reconciler.handle_event("Broker", "ADDED", body)
     harness.reconciler.handle_event("Broker", "DELETED", harness.api.drop("Broker", "default"))
@@ -81,7 +81,7 @@ async def test_a_broker_that_is_gone_before_it_was_looked_at_is_not_made(harness
     assert harness.api.writes() == []
 
 
-async def test_an_edit_that_comes_before_a_new_object_was_looked_at_is_not_lost(harness: Harness) -> None:
+async def test_edit_before_the_first_reconciliation_is_applied(harness: Harness) -> None:
     await harness.broker_ready()
     for hour in (3, 4):
         body = copy.deepcopy(harness.api.put("JobScheduler", make_scheduler(schedule=f"0 {hour} * * *")))
