@@ -1,4 +1,4 @@
-"""What a store refuses, worded once: the same reason, message and metadata from every store (api section 5)."""
+"""Constructors for the rejections that the store returns, so that each error is worded in one place."""
 
 from __future__ import annotations
 
@@ -9,19 +9,18 @@ from anvilmq_broker.domain.jobs.job import Job
 
 
 def job_not_found(ref: commands.JobRef) -> Rejection:
-    """No job has this id, or it was removed."""
     job_id = ids.encode(ref.created_ms, ref.number)
     return Rejection(
-        "JOB_NOT_FOUND", f"there is no job {job_id}: it was removed, or never added", "job_id", {"job_id": job_id}
+        "JOB_NOT_FOUND", f"job {job_id} not found; it was removed or never existed", "job_id", {"job_id": job_id}
     )
 
 
 def lease_lost(lease: commands.LeaseRef | commands.Settlement, holder: Job | None, index: int = 0) -> Rejection:
-    """The token is not that of a running attempt. holder: the job as it is, None when it is gone."""
+    """Reject a token that does not belong to a running attempt. `holder` is the job, or None if it was removed."""
     job_id = ids.encode(lease.created_ms, lease.number)
     return Rejection(
         "LEASE_LOST",
-        f"the lease of job {job_id} is no longer held: it ran out, or the job was settled, cancelled or removed",
+        f"the lease on job {job_id} is no longer held; it expired, or the job was settled, cancelled or removed",
         "lease_token",
         {
             "job_id": job_id,
@@ -32,125 +31,128 @@ def lease_lost(lease: commands.LeaseRef | commands.Settlement, holder: Job | Non
     )
 
 
-def children_pending(of: Job, index: int = 0) -> Rejection:
-    """A completion before the children that the attempt has added have ended; the lease stays good."""
-    what = f"waits for {of.pending} children: settle it with AWAIT_CHILDREN, and it runs again when they ended"
-    return _by_state("CHILDREN_PENDING", of, what, "outcome", index)
+def children_pending(job: Job, index: int = 0) -> Rejection:
+    """Reject a completion while the job has unfinished children. The lease remains valid."""
+    problem = f"has unfinished children ({job.pending}); settle it with AWAIT_CHILDREN to run it again after them"
+    return _wrong_state("CHILDREN_PENDING", job, problem, "outcome", index)
 
 
-def job_state(of: Job, wanted: str) -> Rejection:
-    """The job's state does not allow the call. wanted: what would."""
-    return _by_state("JOB_STATE", of, f"is {of.state.name.lower()}; this is for {wanted}", "job_id")
+def job_state(job: Job, wanted: str) -> Rejection:
+    """Reject an operation that the job's state does not allow. `wanted` describes the jobs that it applies to."""
+    return _wrong_state(
+        "JOB_STATE", job, f"is {job.state.name.lower()}; this operation applies only to {wanted}", "job_id"
+    )
 
 
-def job_active(of: Job) -> Rejection:
-    """The job, or one below what was to be removed, runs."""
-    return _by_state("JOB_ACTIVE", of, "is active: cancel it and wait for its end, or set force", "job_id")
+def job_active(job: Job) -> Rejection:
+    """Reject a deletion because the job or one of its descendants is running."""
+    return _wrong_state("JOB_ACTIVE", job, "is active; cancel it and wait for it to finish, or set force", "job_id")
 
 
-def key_held(of: Job, holder: commands.JobRef) -> Rejection:
-    """Another job has the singleton key that the job would need again."""
+def key_held(job: Job, holder: commands.JobRef) -> Rejection:
+    """Reject a retry because another job now holds the singleton key."""
     job_id = ids.encode(holder.created_ms, holder.number)
     return Rejection(
         "KEY_HELD",
-        f"the key {of.key!r} is held by job {job_id}: wait for its end, or cancel it",
+        f"key {job.key!r} is held by job {job_id}; wait for that job to finish, or cancel it",
         "job_id",
-        {"key": of.key, "job_id": job_id},
+        {"key": job.key, "job_id": job_id},
     )
 
 
 def flow_not_found(ref: commands.JobRef) -> Rejection:
-    """No flow has this root, or the job is part of none."""
     job_id = ids.encode(ref.created_ms, ref.number)
-    return Rejection("FLOW_NOT_FOUND", f"{job_id} is no flow, nor part of one", "flow_id", {"flow_id": job_id})
+    return Rejection("FLOW_NOT_FOUND", f"{job_id} is not a flow or a job in a flow", "flow_id", {"flow_id": job_id})
 
 
 def queue_not_authorized(queue: str) -> Rejection:
-    """The caller's token does not reach a queue that the command concerns. Who and which scope: the gateway knows."""
-    return Rejection("SCOPE_MISSING", f"the token does not reach queue {queue!r}", metadata={"queue": queue})
+    """Reject access to a queue. The gateway adds the token's name and the required scope."""
+    return Rejection("SCOPE_MISSING", f"token is not authorized for queue {queue!r}", metadata={"queue": queue})
 
 
 def flow_target_not_found(key: commands.FlowKey) -> Rejection:
-    """No job has the key under which children were to be put."""
     return Rejection(
         "FLOW_TARGET_NOT_FOUND",
-        f"queue {key.queue!r}, job name {key.name!r} has no job with the key {key.key!r}: add it first",
+        f"no {key.name!r} job with key {key.key!r} exists in queue {key.queue!r}; add it first",
         "key",
         {"queue": key.queue, "name": key.name, "key": key.key},
     )
 
 
-def flow_target_terminal(of: Job) -> Rejection:
-    """The job under which children were to be put has ended."""
-    return _by_state("FLOW_TARGET_TERMINAL", of, "has ended: add a new flow")
+def flow_target_terminal(job: Job) -> Rejection:
+    return _wrong_state("FLOW_TARGET_TERMINAL", job, "has already finished; add a new flow instead")
 
 
-def flow_target_active(of: Job) -> Rejection:
-    """The job under which children were to be put runs, and its lease did not come with the call."""
-    return _by_state("FLOW_TARGET_ACTIVE", of, "is active: only its own attempt may add children, with its lease")
+def flow_target_active(job: Job) -> Rejection:
+    return _wrong_state(
+        "FLOW_TARGET_ACTIVE", job, "is active, so only the worker that holds its lease can add children"
+    )
 
 
-def _by_state(reason: str, of: Job, what: str, field: str = "", index: int = 0) -> Rejection:
-    """The job is not in a state for the call. what: is said of it, and the remedy."""
-    job_id = ids.encode(of.created_ms, of.number)
-    return Rejection(reason, f"job {job_id} {what}", field, {"job_id": job_id, "state": of.state.name}, index)
+def _wrong_state(reason: str, job: Job, problem: str, field: str = "", index: int = 0) -> Rejection:
+    job_id = ids.encode(job.created_ms, job.number)
+    return Rejection(reason, f"job {job_id} {problem}", field, {"job_id": job_id, "state": job.state.name}, index)
 
 
 def flow_child_exists(target: Job, key: str, child: commands.JobRef, field: str) -> Rejection:
-    """Some of the children of a merge are there already, others are not."""
-    ids_of = {
+    """Reject a merge in which only some of the children already exist."""
+    metadata = {
         "target_job_id": ids.encode(target.created_ms, target.number),
         "key": key,
         "job_id": ids.encode(child.created_ms, child.number),
     }
-    message = f"job {ids_of['target_job_id']} already has a child {key!r}: repeat a merge whole, or take another key"
-    return Rejection("FLOW_CHILD_EXISTS", message, field, ids_of)
+    message = (
+        f"job {metadata['target_job_id']} already has a child {key!r}; repeat the original merge or use another key"
+    )
+    return Rejection("FLOW_CHILD_EXISTS", message, field, metadata)
 
 
 def flow_too_large(nodes: int, limit: int) -> Rejection:
-    """The tree would have too many nodes."""
-    message = (
-        f"the flow would have {nodes} nodes, at most {limit} are allowed: split it, or raise ANVILMQ_MAX_FLOW_NODES"
-    )
+    message = f"the flow would have {nodes} nodes, but the limit is {limit}; split it or raise ANVILMQ_MAX_FLOW_NODES"
     return Rejection("FLOW_TOO_LARGE", message, metadata={"value": str(nodes), "limit": str(limit)})
 
 
 def flow_too_deep(depth: int, limit: int) -> Rejection:
-    """The tree would have too many levels."""
-    message = f"the flow would have {depth} levels, at most {limit} are allowed: raise ANVILMQ_MAX_FLOW_DEPTH"
+    message = (
+        f"the flow would have {depth} levels, but the limit is {limit}; flatten it or raise ANVILMQ_MAX_FLOW_DEPTH"
+    )
     return Rejection("FLOW_TOO_DEEP", message, metadata={"value": str(depth), "limit": str(limit)})
 
 
 def sequence_stale(producer_id: str, seq: int, last: int) -> Rejection:
-    """A frame older than the producer's last answered one."""
+    """Reject a batch that is older than the producer's last acknowledged batch."""
     return Rejection(
         "SEQUENCE_STALE",
-        f"producer {unscoped(producer_id)!r} was already answered up to seq {last}, so {seq} comes too late; send rising numbers",
+        f"producer {unscoped(producer_id)!r} sent seq {seq} after seq {last} was acknowledged; use a higher seq",
         "seq",
         {"producer_id": unscoped(producer_id), "seq": str(last)},
     )
 
 
 def duplicate_key(new: commands.NewJob) -> Rejection:
-    """Two nodes of one request have the same key."""
-    message = (
-        f"two nodes in queue {new.queue!r} with the name {new.name!r} have the idempotency key {new.key!r}: give each its "
-        "own"
-    )
+    """Reject a request in which two nodes have the same idempotency key."""
+    message = f"two {new.name!r} nodes in queue {new.queue!r} have the idempotency key {new.key!r}; use unique keys"
     return key_reused(message, (new.queue, new.name, new.key))
 
 
 def key_reused(
     message: str,
-    place: tuple[str, str, str],
+    receipt_key: tuple[str, str, str],
     job_id: str = "",
     flow_id: str = "",
     *,
     same: bool = False,
     field: str = "idempotency_key",
 ) -> Rejection:
-    """The key is taken. place: queue, job name, key. job_id, flow_id: whose it is. same: it was by this same request."""
-    queue, name, key = place
+    """Reject an idempotency key that is already in use.
+
+    Args:
+        receipt_key: The queue, job name and idempotency key.
+        job_id: The job that holds the key.
+        flow_id: The flow that contains that job.
+        same: Whether the key was used by an identical request.
+    """
+    queue, name, key = receipt_key
     return Rejection(
         "IDEMPOTENCY_KEY_REUSED",
         message,
@@ -167,23 +169,23 @@ def key_reused(
 
 
 def receipt_not_found(queue: str, name: str, key: str) -> Rejection:
-    """No live receipt has this key."""
     return Rejection(
         "RECEIPT_NOT_FOUND",
-        f"queue {queue!r}, job name {name!r} has no receipt for the key {key!r}",
+        f"no receipt found for key {key!r} and job name {name!r} in queue {queue!r}",
         metadata={"queue": queue, "name": name, "key": key},
     )
 
 
 def scheduler_not_found(name: str) -> Rejection:
-    """No definition has this name."""
-    return Rejection("SCHEDULER_NOT_FOUND", f"there is no scheduler {name!r}", "name", {"name": name})
+    return Rejection("SCHEDULER_NOT_FOUND", f"scheduler {name!r} not found", "name", {"name": name})
 
 
 def owned_by_crd(name: str, owner: commands.Owner, verb: str, kind: str = "scheduler") -> Rejection:
-    """A custom resource owns the definition, and the call does not come from it. verb: edit, delete, suspend or resume.
+    """Reject a direct change to a definition that a custom resource manages.
 
-    kind: scheduler or template.
+    Args:
+        verb: "edit", "delete", "suspend" or "resume".
+        kind: "scheduler" or "template".
     """
     resource = f"{owner.kind.lower()} {owner.name}"
     prefix = f"kubectl -n {owner.namespace}"
@@ -194,7 +196,7 @@ def owned_by_crd(name: str, owner: commands.Owner, verb: str, kind: str = "sched
         command = f"{prefix} {verb} {resource}"
     return Rejection(
         "OWNED_BY_CRD",
-        f"{kind} {name!r} belongs to {owner.kind} {owner.namespace}/{owner.name}: change that, with: {command}",
+        f"{kind} {name!r} is managed by {owner.kind} {owner.namespace}/{owner.name}; change that resource instead: {command}",
         metadata={"kind": owner.kind, "namespace": owner.namespace, "name": owner.name},
     )
 
@@ -202,52 +204,49 @@ def owned_by_crd(name: str, owner: commands.Owner, verb: str, kind: str = "sched
 def name_conflict(
     name: str, holder: commands.Owner | None, field: str = "scheduler.name", kind: str = "scheduler"
 ) -> Rejection:
-    """An owner wants a definition that is not its own. holder: whose it is; None: it has no owner."""
+    """Reject a resource's attempt to change a definition that it does not own. `holder` is the owner, if any."""
     if holder is None:
         return Rejection(
             "NAME_CONFLICT",
-            f"{kind} {name!r} exists and was not made by this resource: delete it, take another name, or set adopt",
+            f"{kind} {name!r} already exists and was not created by this resource; delete it, use another name, or set adopt",
             field,
             {"kind": "", "namespace": "", "name": ""},
         )
     return Rejection(
         "NAME_CONFLICT",
-        f"{kind} {name!r} belongs to {holder.kind} {holder.namespace}/{holder.name}: take another name",
+        f"{kind} {name!r} is managed by {holder.kind} {holder.namespace}/{holder.name}; use another name",
         field,
         {"kind": holder.kind, "namespace": holder.namespace, "name": holder.name},
     )
 
 
 def template_not_found(name: str, field: str = "name") -> Rejection:
-    """No flow template has this name."""
-    return Rejection("TEMPLATE_NOT_FOUND", f"there is no flow template {name!r}: make it first", field, {"name": name})
+    return Rejection("TEMPLATE_NOT_FOUND", f"flow template {name!r} not found; create it first", field, {"name": name})
 
 
 def template_in_use(name: str, scheduler: str) -> Rejection:
-    """A recurring definition names the template."""
     return Rejection(
         "TEMPLATE_IN_USE",
-        f"template {name!r} is run by scheduler {scheduler!r}: delete that first, or set force, and its ticks are skipped",
+        f"template {name!r} is used by scheduler {scheduler!r}; delete the scheduler first, "
+        "or set force to delete the template and skip its scheduled runs",
         "name",
         {"scheduler": scheduler},
     )
 
 
 def revision_mismatch(revision: str) -> Rejection:
-    """The definition is not the one that the caller means. revision: the stored one."""
-    message = f"the template's owner has written another version, {revision!r}: read it again"
+    """Reject a run that expects a different version of the template. `revision` is the stored spec hash."""
+    message = f"the stored template has a different spec hash, {revision!r}; fetch it again and retry"
     return Rejection("REVISION_MISMATCH", message, "expected_spec_hash", {"revision": revision})
 
 
 def no_target(name: str) -> Rejection:
-    """The definition says of no job that could be made."""
     return Rejection(
         "TEMPLATE_NOT_FOUND",
-        f"scheduler {name!r} has no job that this broker could make: send it again with `job`",
+        f"scheduler {name!r} has no job or flow template to run; save it again with `job` or `flow`",
         "name",
     )
 
 
 def constraint_violated(name: str) -> Rejection:
-    """A row that the schema of the store does not take. name: of the constraint."""
-    return Rejection("INVALID_FIELD", f"the store refuses it: {name}; correct the value and send it again")
+    return Rejection("INVALID_FIELD", f"a value violates the database constraint {name}; correct it and retry")

@@ -215,7 +215,7 @@ def test_releases_without_end_stop_at_max_starts(store: StoreDriver) -> None:
     assert states == [State.WAITING] * 3 + [State.FAILED]
     found = store.job(added)
     assert (found.starts, found.attempt, found.finish_reason) == (4, 0, FinishReason.MAX_STARTS)
-    assert found.finish_message == "it was started 4 times, and the last time it was handed back"
+    assert found.finish_message == "the job reached its limit of 4 starts; the last attempt was released"
 
 
 @rule("1.7")
@@ -240,7 +240,7 @@ def test_stalls_and_retries_do_not_pass_the_bound_of_starts_either(store: StoreD
     store.stall(store.start())
     store.stall(store.start())
     assert store.job(stalling).finish_reason == FinishReason.MAX_STARTS
-    assert store.job(stalling).finish_message == "it was started 2 times, and the last time it stalled"
+    assert store.job(stalling).finish_message == "the job reached its limit of 2 starts; the last attempt stalled"
     store.settle_one(release(store.start("other")))
     # The second start is the last: one of two attempts is left, but it cannot be started.
     assert store.settle_one(fail(store.start("other"))) is State.FAILED

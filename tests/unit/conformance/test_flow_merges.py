@@ -203,7 +203,7 @@ def test_waiting_without_children_is_bounded_by_the_starts(store: StoreDriver) -
     found = store.job(parent)
     assert found.finish_reason == FinishReason.MAX_STARTS
     assert found.finish_message == (
-        "it was started 2 times, and the last time it asked to wait for children (AwaitChildren) instead of returning"
+        "the job reached its limit of 2 starts; the last attempt raised AwaitChildren instead of returning"
     )
 
 

@@ -258,7 +258,7 @@ def test_a_schedule_whose_zone_is_back_goes_on_from_now_when_it_is_tried_again(
     known = frozenset({"Etc/UTC"})
     monkeypatch.setattr(localtime, "available_timezones", lambda: known)
     localtime.refresh_zone_names()
-    scheduler._timing.cache_clear()
+    scheduler._parse_timing.cache_clear()
     bad = schedules.define(cron="* * * * *", time_zone="Europe/Berlin")
     assert bad.problem_reason == "TIME_ZONE_UNKNOWN"
     schedules.fire(bad.uid)

@@ -1,1 +1,1 @@
-"""What the broker decides: pure functions, tables and properties."""
+"""Tests for the broker's pure domain rules."""

@@ -1,7 +1,6 @@
-"""Cron by brute force: walks every minute or second in UTC, looks at the local clock, applies rule 6.4 to the letter.
+"""A brute-force cron implementation that checks the local clock at every minute or second, following rule 6.4.
 
-Knows nothing of the broker's code: it reads expressions itself, as slowly as it likes, and trusts only the standard
-library's zones.
+It has its own parser and shares no code with the broker.
 """
 
 from __future__ import annotations
@@ -11,7 +10,6 @@ from calendar import monthrange
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
-from itertools import pairwise
 from zoneinfo import ZoneInfo
 
 MONTHS = ("", *"JAN FEB MAR APR MAY JUN JUL AUG SEP OCT NOV DEC".split())
@@ -30,11 +28,11 @@ ZONES = (
     "Antarctica/Troll",
 )
 LOOK_BACK_S = 36 * 3600
-"""Longer than any clock was ever set back: walls that were there before must be known."""
+"""Longer than any historical backward clock change, so that every repeated local time is detected."""
 
 
 class Expression:
-    """The values that each field of an expression lets through."""
+    """The values that each field of a cron expression matches."""
 
     def __init__(self, text: str) -> None:
         fields = text.upper().split()
@@ -45,11 +43,11 @@ class Expression:
         self.minutes = _values(self.minute_text, 0, 59)
         self.hours = _values(self.hour_text, 0, 23)
         self.months = _values(self.month_text, 1, 12, MONTHS)
-        self.wild = self.hour_text[0] in "*?"
+        self.wild = self.hour_text.startswith(("*", "?", "0/"))
         self._days: dict[datetime, bool] = {}
 
     def is_due(self, wall: datetime) -> bool:
-        """Whether a local clock that shows this is one of the expression's."""
+        """Return whether a local time matches the expression."""
         if wall.second not in self.seconds or wall.minute not in self.minutes or wall.hour not in self.hours:
             return False
         day = wall.replace(hour=0, minute=0, second=0)
@@ -79,8 +77,8 @@ def _is_day_of_month(part: str, day: datetime) -> bool:
 def _is_weekday(part: str, day: datetime) -> bool:
     cron_day = day.isoweekday() % 7
     if "#" in part:
-        name, place = part.split("#")
-        return _number(name, WEEKDAYS) % 7 == cron_day and (day.day + 6) // 7 == int(place)
+        name, nth = part.split("#")
+        return _number(name, WEEKDAYS) % 7 == cron_day and (day.day + 6) // 7 == int(nth)
     if part != "L" and "L" in part:
         is_last = (day + timedelta(days=7)).month != day.month
         return _number(part.replace("L", ""), WEEKDAYS) % 7 == cron_day and is_last
@@ -93,7 +91,7 @@ def _number(text: str, names: tuple[str, ...]) -> int:
 
 @lru_cache(maxsize=10_000)
 def _values(text: str, low: int, high: int, names: tuple[str, ...] = ()) -> frozenset[int]:
-    found: set[int] = set()
+    values: set[int] = set()
     for part in text.split(","):
         span, _, step = part.partition("/")
         first, _, last = span.partition("-")
@@ -102,16 +100,16 @@ def _values(text: str, low: int, high: int, names: tuple[str, ...] = ()) -> froz
         else:
             start = _number(first, names)
             end = _number(last, names) if last else (6 if high == 7 else high) if step else start
-        found.update(
+        values.update(
             value for value in range(low, high + 1) if start <= value <= end and (value - start) % int(step or 1) == 0
         )
-    return frozenset(found)
+    return frozenset(values)
 
 
 def ticks(text: str, zone_name: str, after_s: int, until_s: int, step_s: int = 60) -> list[int]:
-    """The ticks of (after_s, until_s], in s since the epoch; both must be multiples of step_s.
+    """Return the ticks in (after_s, until_s] as Unix seconds. Both bounds must be multiples of `step_s`.
 
-    step_s: 60 for five fields in a zone whose offsets are whole minutes, else 1.
+    Use a step of 1 if the expression has seconds, or if the zone's offset is not a whole number of minutes.
     """
     expression = Expression(text)
     return (
@@ -122,14 +120,14 @@ def ticks(text: str, zone_name: str, after_s: int, until_s: int, step_s: int = 6
 
 
 def _wild(expression: Expression, zone_name: str, after_s: int, until_s: int, step_s: int) -> Iterator[int]:
-    """At every real slot, the folded hour included."""
+    """Yield every instant whose local time matches, including both passes of a repeated hour."""
     for at, wall in _walk(zone_name, after_s + step_s, until_s, step_s):
         if expression.is_due(wall):
             yield at
 
 
 def _fixed(expression: Expression, zone_name: str, after_s: int, until_s: int, step_s: int) -> Iterator[int]:
-    """Once a local day: in the gap at the first valid instant after it, in the fold at the first of the two."""
+    """Yield the first occurrence of each matching local time. Skipped times fire when the gap ends."""
     step = timedelta(seconds=step_s)
     seen: set[datetime] = set()
     previous: datetime | None = None
@@ -146,7 +144,7 @@ def _fixed(expression: Expression, zone_name: str, after_s: int, until_s: int, s
 
 @lru_cache(maxsize=64)
 def _walk(zone_name: str, first_s: int, last_s: int, step_s: int) -> tuple[tuple[int, datetime], ...]:
-    """Every instant with what the local clock shows."""
+    """Return (Unix time, local time) for every step in the range."""
     zone = ZoneInfo(zone_name)
     return tuple(
         (at, datetime.fromtimestamp(at, zone).replace(tzinfo=None, fold=0)) for at in range(first_s, last_s + 1, step_s)
@@ -155,8 +153,12 @@ def _walk(zone_name: str, first_s: int, last_s: int, step_s: int) -> tuple[tuple
 
 @lru_cache(maxsize=1024)
 def changes(zone_name: str, year: int) -> tuple[int, ...]:
-    """The hours of a year, in s since the epoch, in which a zone's clocks change."""
+    """Return the start of each hour of the year in which the zone's offset changes, as Unix seconds."""
     zone = ZoneInfo(zone_name)
     begin, end = (int(datetime(each, 1, 1, tzinfo=UTC).timestamp()) for each in (year, year + 1))
-    offsets = [datetime.fromtimestamp(at, zone).utcoffset() for at in range(begin, end + 1, 3600)]
-    return tuple(begin + n * 3600 for n, (old, new) in enumerate(pairwise(offsets)) if old != new)
+
+    def changed(at: int, seconds: int) -> bool:
+        return datetime.fromtimestamp(at, zone).utcoffset() != datetime.fromtimestamp(at + seconds, zone).utcoffset()
+
+    days = [day for day in range(begin, end, 86_400) if changed(day, 86_400)]
+    return tuple(hour for day in days for hour in range(day, day + 86_400, 3600) if changed(hour, 3600))

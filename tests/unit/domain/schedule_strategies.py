@@ -1,4 +1,4 @@
-"""Random schedules for hypothesis, most of them near what daylight saving time changes."""
+"""Hypothesis strategies for schedules, biased toward daylight saving transitions."""
 
 from hypothesis import strategies as st
 
@@ -11,14 +11,13 @@ def _lists(*parts: st.SearchStrategy[str]) -> st.SearchStrategy[str]:
 
 
 def _span(low: int, high: int) -> st.SearchStrategy[str]:
-    ends = st.tuples(st.integers(low, high), st.integers(low, high)).map(sorted)
-    plain = ends.map(lambda pair: f"{pair[0]}-{pair[1]}")
-    stepped = st.tuples(ends, st.integers(1, 13)).map(lambda both: f"{both[0][0]}-{both[0][1]}/{both[1]}")
-    return st.one_of(plain, stepped)
+    # Sampling from a list takes one draw, which is faster than composing the range from three.
+    plain = [f"{first}-{last}" for first in range(low, high + 1) for last in range(first, high + 1)]
+    return st.sampled_from(plain) | st.sampled_from([f"{span}/{step}" for span in plain for step in range(1, 14)])
 
 
 def _number(low: int, high: int) -> st.SearchStrategy[str]:
-    return st.integers(low, high).map(str)
+    return st.sampled_from([str(value) for value in range(low, high + 1)])
 
 
 MINUTES = st.one_of(
@@ -45,30 +44,23 @@ WEEKDAYS = st.one_of(
 SECONDS = st.one_of(st.sampled_from(["0", "*", "*/7", "59", "30"]), _lists(_number(0, 59), _span(0, 59)))
 
 
-def comes(text: str) -> bool:
-    """Whether the broker takes an expression; it may refuse only those that never come."""
-    try:
-        cron.parse(text)
-    except cron.Invalid as error:
-        if "never comes" not in str(error):
-            raise
-        return False
-    return True
+def matches_any_date(text: str) -> bool:
+    return cron.parse(text).matches_any_date
 
 
-EXPRESSIONS = st.tuples(MINUTES, HOURS, DAYS, MONTHS, WEEKDAYS).map(" ".join).filter(comes)
-"""Of five fields."""
+EXPRESSIONS = st.tuples(MINUTES, HOURS, DAYS, MONTHS, WEEKDAYS).map(" ".join).filter(matches_any_date)
+"""Five-field expressions."""
 SECOND_EXPRESSIONS = st.tuples(SECONDS, EXPRESSIONS).map(" ".join)
-"""Of six fields."""
+"""Six-field expressions."""
 ZONES = st.sampled_from(schedule_oracle.ZONES)
 INSTANTS_MS = st.integers(0, 4_102_444_800_000)
-"""From 1970 to the end of 2099."""
+"""Times from 1970 to the end of 2099."""
 
 
 @st.composite
 def changes(draw: st.DrawFn) -> tuple[str, int]:
-    """A zone and an hour in which its clocks change, in s; any hour of a zone that has no change."""
+    """Draw a zone and the Unix time of an hour in which its offset changes, or any hour if it never changes."""
     zone = draw(ZONES)
     year = 2011 if zone == "Pacific/Apia" else draw(st.integers(2023, 2033))
-    found = schedule_oracle.changes(zone, year)
-    return zone, draw(st.sampled_from(found)) if found else 1_800_000_000 + 3600 * draw(st.integers(0, 100))
+    hours = schedule_oracle.changes(zone, year)
+    return zone, draw(st.sampled_from(hours)) if hours else 1_800_000_000 + 3600 * draw(st.integers(0, 100))

@@ -1,4 +1,4 @@
-"""Whose a recurring definition is: resources that come again, older generations, names that are taken."""
+"""Ownership of schedulers by custom resources."""
 
 from __future__ import annotations
 
@@ -17,27 +17,27 @@ SPEC = commands.SchedulerSpec(every_ms=60_000, job=commands.NewJob("q", "n"))
 
 
 def upsert(stored: scheduler.Scheduler | None, owner: commands.Owner | None, **fields: object) -> Upserted | Rejection:
-    """What an upsert of the same content by that owner comes to."""
-    wanted = commands.UpsertScheduler("nightly", SPEC, owner, **fields)  # type: ignore[arg-type]
-    return definitions.upsert(stored, wanted, lambda: "uid", START_MS)
+    """Upsert the same spec on behalf of `owner`."""
+    command = commands.UpsertScheduler("nightly", SPEC, owner, **fields)
+    return definitions.upsert(stored, command, lambda: "uid", START_MS)
 
 
 def stored(owner: commands.Owner | None) -> scheduler.Scheduler:
-    made = upsert(None, owner)
-    assert isinstance(made, Upserted)
-    return made.after
+    result = upsert(None, owner)
+    assert isinstance(result, Upserted)
+    return result.after
 
 
 @rule("6.7")
-def test_a_resource_made_again_under_its_name_takes_over_whatever_its_generation() -> None:
-    again = replace(OWNER, uid="u-2", generation=1)
-    done = upsert(stored(OWNER), again)
-    assert isinstance(done, Upserted)
-    assert (done.outcome, done.after.owner) == (Outcome.UNCHANGED, again)
+def test_recreated_resource_takes_over_regardless_of_generation() -> None:
+    recreated = replace(OWNER, uid="u-2", generation=1)
+    result = upsert(stored(OWNER), recreated)
+    assert isinstance(result, Upserted)
+    assert (result.outcome, result.after.owner) == (Outcome.UNCHANGED, recreated)
 
 
 @rule("6.7")
-def test_an_older_generation_of_the_same_resource_is_ignored_and_a_newer_one_recorded() -> None:
+def test_older_generation_is_ignored_and_newer_is_recorded() -> None:
     older = upsert(stored(OWNER), replace(OWNER, generation=4, spec_hash="old"))
     newer = upsert(stored(OWNER), replace(OWNER, generation=6, spec_hash="new"))
     assert isinstance(older, Upserted)
@@ -48,19 +48,19 @@ def test_an_older_generation_of_the_same_resource_is_ignored_and_a_newer_one_rec
 
 @rule("6.7")
 @pytest.mark.parametrize("other", [{"kind": "Other"}, {"namespace": "other"}, {"name": "other"}])
-def test_another_resource_does_not_get_it(other: dict[str, str]) -> None:
-    refused = upsert(stored(OWNER), replace(OWNER, **other), adopt=True)
-    assert isinstance(refused, Rejection)
-    assert (refused.reason, refused.metadata["name"]) == ("NAME_CONFLICT", "nightly")
+def test_another_resource_cannot_adopt_an_owned_scheduler(other: dict[str, str]) -> None:
+    rejection = upsert(stored(OWNER), replace(OWNER, **other), adopt=True)
+    assert isinstance(rejection, Rejection)
+    assert (rejection.reason, rejection.metadata["name"]) == ("NAME_CONFLICT", "nightly")
 
 
 @rule("6.7")
-def test_one_without_owner_is_adopted_when_that_is_asked_for_and_an_owned_one_is_edited_by_its_owner_alone() -> None:
-    refused, adopted = upsert(stored(None), OWNER), upsert(stored(None), OWNER, adopt=True)
-    assert isinstance(refused, Rejection)
-    assert refused.reason == "NAME_CONFLICT"
+def test_adoption_is_explicit_and_only_the_owner_can_edit() -> None:
+    rejection, adopted = upsert(stored(None), OWNER), upsert(stored(None), OWNER, adopt=True)
+    assert isinstance(rejection, Rejection)
+    assert rejection.reason == "NAME_CONFLICT"
     assert isinstance(adopted, Upserted)
     assert (adopted.outcome, adopted.after.next_tick_ms) == (Outcome.UPDATED, stored(None).next_tick_ms)
-    alone = upsert(stored(OWNER), None)
-    assert isinstance(alone, Rejection)
-    assert alone.reason == "OWNED_BY_CRD"
+    direct_edit = upsert(stored(OWNER), None)
+    assert isinstance(direct_edit, Rejection)
+    assert direct_edit.reason == "OWNED_BY_CRD"

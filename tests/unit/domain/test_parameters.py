@@ -1,4 +1,4 @@
-"""Parameters of a template: declared and given."""
+"""Validation of flow template parameters."""
 
 import pytest
 
@@ -30,37 +30,35 @@ def test_defaults_are_filled_in_and_an_unspecified_type_is_a_string() -> None:
         (ARRAY, "[]", ["{}", '"a"']),
     ],
 )
-def test_a_value_of_another_type_is_refused_where_it_is_given_and_as_default(
-    type_: int, good: str, bad: list[str]
-) -> None:
+def test_wrong_type_is_rejected_as_a_value_and_as_a_default(type_: int, good: str, bad: list[str]) -> None:
     declared = [Parameter("p", type_)]
     assert not isinstance(parameters.bind(declared, f'{{"p":{good}}}'), Rejection)
     assert parameters.check([Parameter("p", type_, good)]) is None
     for text in bad:
-        refused = parameters.bind(declared, f'{{"p":{text}}}')
-        assert isinstance(refused, Rejection)
-        assert (refused.reason, refused.metadata) == ("PARAMETER_INVALID", {"parameter": "p"})
-        declared_so = parameters.check([Parameter("p", type_, text)])
-        assert declared_so is not None
-        assert (declared_so.reason, declared_so.field) == ("TEMPLATE_INVALID", "parameters[0].default_json")
+        rejection = parameters.bind(declared, f'{{"p":{text}}}')
+        assert isinstance(rejection, Rejection)
+        assert (rejection.reason, rejection.metadata) == ("PARAMETER_INVALID", {"parameter": "p"})
+        bad_default = parameters.check([Parameter("p", type_, text)])
+        assert bad_default is not None
+        assert (bad_default.reason, bad_default.field) == ("TEMPLATE_INVALID", "parameters[0].default_json")
 
 
 @pytest.mark.parametrize(
-    ("given", "said"),
+    ("given", "message"),
     [
         ("{}", "day is required"),
         ('{"day":"x","dya":1}', "did you mean 'day'?"),
-        ("[]", "one JSON object"),
-        ("{", "one JSON object"),
-        ('{"day":' + "[" * 5_000 + "]" * 5_000 + "}", "one JSON object"),
+        ("[]", "a JSON object"),
+        ("{", "a JSON object"),
+        ('{"day":' + "[" * 5_000 + "]" * 5_000 + "}", "a JSON object"),
         ('{"day":"x"}', 'must be one of "a", "b"'),
     ],
 )
-def test_missing_unknown_and_not_allowed_values_are_refused(given: str, said: str) -> None:
-    refused = parameters.bind([Parameter("day", STRING, None, "", ('"a"', '"b"'))], given)
-    assert isinstance(refused, Rejection)
-    assert refused.reason == "PARAMETER_INVALID"
-    assert said in refused.message
+def test_missing_unknown_and_disallowed_values_are_rejected(given: str, message: str) -> None:
+    rejection = parameters.bind([Parameter("day", STRING, None, "", ('"a"', '"b"'))], given)
+    assert isinstance(rejection, Rejection)
+    assert rejection.reason == "PARAMETER_INVALID"
+    assert message in rejection.message
 
 
 @pytest.mark.parametrize(
@@ -76,7 +74,7 @@ def test_missing_unknown_and_not_allowed_values_are_refused(given: str, said: st
         ([Parameter("x", ARRAY, "[" * 5_000 + "]" * 5_000)], "parameters[0].default_json"),
     ],
 )
-def test_a_faulty_declaration_is_refused_with_its_path(declared: list[Parameter], field: str) -> None:
-    refused = parameters.check(declared)
-    assert refused is not None
-    assert (refused.reason, refused.field) == ("TEMPLATE_INVALID", field)
+def test_invalid_declaration_is_rejected_with_its_path(declared: list[Parameter], field: str) -> None:
+    rejection = parameters.check(declared)
+    assert rejection is not None
+    assert (rejection.reason, rejection.field) == ("TEMPLATE_INVALID", field)

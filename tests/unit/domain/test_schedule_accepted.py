@@ -1,4 +1,4 @@
-"""What a cron expression means, field by field: what Kubernetes' CronJob reads, and more."""
+"""The meaning of each field in a valid cron expression."""
 
 import pytest
 
@@ -11,18 +11,18 @@ ALL_MONTHS = tuple(range(1, 13))
 
 
 def days(text: str, year: int, month: int) -> list[int]:
-    """The days of a month on which an expression is due."""
+    """Return the days of a month that an expression matches."""
     return list(cron.parse(text).days_of(year, month))
 
 
 @rule("6.1")
-def test_five_fields_are_due_in_second_0() -> None:
+def test_five_fields_fire_at_second_zero() -> None:
     fields = cron.parse("* * * * *")
     assert (fields.seconds, fields.minutes, fields.hours) == ((0,), ALL_MINUTES, ALL_HOURS)
 
 
 @rule("6.1")
-def test_six_fields_begin_with_the_seconds() -> None:
+def test_six_fields_start_with_seconds() -> None:
     fields = cron.parse("15 30 2 1 6 *")
     assert (fields.seconds, fields.minutes, fields.hours, fields.days, fields.months) == (
         (15,),
@@ -53,6 +53,7 @@ def test_six_fields_begin_with_the_seconds() -> None:
         ("48-48", (48,)),
         ("10-20/5", (10, 15, 20)),
         ("10-20/6", (10, 16)),
+        ("59/5", (59,)),
         ("50/4", (50, 54, 58)),
         ("0-59", ALL_MINUTES),
         ("1-3,20,50/5", (1, 2, 3, 20, 50, 55)),
@@ -75,7 +76,7 @@ def test_lists_ranges_and_steps_of_minutes(text: str, minutes: tuple[int, ...]) 
         ("1-12", ALL_MONTHS),
     ],
 )
-def test_months_have_names_in_any_case(text: str, months: tuple[int, ...]) -> None:
+def test_month_names_are_case_insensitive(text: str, months: tuple[int, ...]) -> None:
     assert cron.parse(f"0 0 1 {text} *").months == months
 
 
@@ -90,6 +91,10 @@ def test_months_have_names_in_any_case(text: str, months: tuple[int, ...]) -> No
         ("MON-FRI", (1, 2, 3, 4, 5)),
         ("mon-Fri/2", (1, 3, 5)),
         ("5-7", (0, 5, 6)),
+        ("SAT-SUN", (0, 6)),
+        ("6-0", (0, 6)),
+        ("MON-SUN/3", (0, 1, 4)),
+        ("SUN-SUN", (0,)),
         ("FRI-7", (0, 5, 6)),
         ("0-7", (0, 1, 2, 3, 4, 5, 6)),
         ("1-7/3", (0, 1, 4)),
@@ -104,7 +109,7 @@ def test_weekdays_have_names_and_sunday_is_0_and_7(text: str, weekdays: tuple[in
 
 @rule("6.1")
 @pytest.mark.parametrize(
-    ("word", "same"),
+    ("macro", "equivalent"),
     [
         ("@yearly", "0 0 1 1 *"),
         ("@annually", "0 0 1 1 *"),
@@ -116,12 +121,12 @@ def test_weekdays_have_names_and_sunday_is_0_and_7(text: str, weekdays: tuple[in
         (" @Daily ", "0 0 * * *"),
     ],
 )
-def test_the_words_of_cronjob_stand_for_an_expression(word: str, same: str) -> None:
-    assert cron.parse(word) == cron.parse(same)
+def test_macros_expand_to_expressions(macro: str, equivalent: str) -> None:
+    assert cron.parse(macro) == cron.parse(equivalent)
 
 
 @rule("6.1")
-def test_blanks_around_and_between_the_fields_do_not_count() -> None:
+def test_extra_whitespace_is_ignored() -> None:
     assert cron.parse("  0\t2  *   * MON\n") == cron.parse("0 2 * * MON")
 
 
@@ -148,7 +153,7 @@ def test_blanks_around_and_between_the_fields_do_not_count() -> None:
         ("0 0 1 3 *", []),
     ],
 )
-def test_days_counted_from_the_start_or_the_end_of_a_month(text: str, february_2027: list[int]) -> None:
+def test_last_day_and_nth_weekday(text: str, february_2027: list[int]) -> None:
     assert days(text, 2027, 2) == february_2027
 
 
@@ -162,7 +167,7 @@ def test_days_counted_from_the_start_or_the_end_of_a_month(text: str, february_2
         ("0 0 1 * 1#1", [1]),
         ("0 0 3 * 1#1,5L", [1, 3, 26]),
         ("0 0 L * 1", [1, 8, 15, 22, 28]),
-        # `*`, `?` and `*/1` are not given: the other field alone decides.
+        # `*`, `?` and `*/1` are unrestricted, so only the other field applies.
         ("0 0 13 * *", [13]),
         ("0 0 13 * ?", [13]),
         ("0 0 13 * */1", [13]),
@@ -170,12 +175,12 @@ def test_days_counted_from_the_start_or_the_end_of_a_month(text: str, february_2
         ("0 0 ? * 5", [5, 12, 19, 26]),
         ("0 0 */1 * 5", [5, 12, 19, 26]),
         ("0 0 */1,3 * 5", [5, 12, 19, 26]),
-        # Every day of a field that is given is every day.
+        # An explicit full range counts as restricted, so every day matches.
         ("0 0 1-31 * 5", list(range(1, 29))),
         ("0 0 5 * 0-6", list(range(1, 29))),
     ],
 )
-def test_when_day_and_weekday_are_both_given_either_matches(text: str, february_2027: list[int]) -> None:
+def test_either_day_field_matches_when_both_are_restricted(text: str, february_2027: list[int]) -> None:
     assert days(text, 2027, 2) == february_2027
 
 
@@ -184,7 +189,7 @@ def test_when_day_and_weekday_are_both_given_either_matches(text: str, february_
     "text",
     ["0 0 31 2 1", "0 0 31 2,3 *", "0 0 29 2 *", "0 0 L 2 *", "0 0 30,L 2 *", "0 0 31 2 1#1", "0 0 * 2 1#5"],
 )
-def test_a_rare_day_is_accepted_when_it_comes_at_all(text: str) -> None:
+def test_rare_dates_have_ticks(text: str) -> None:
     assert schedule.parse_cron(text).next_after(1_800_000_000_000) is not None
 
 
@@ -199,11 +204,12 @@ def test_a_rare_day_is_accepted_when_it_comes_at_all(text: str) -> None:
         ("*,5", True),
         ("2", False),
         ("0-23", False),
-        ("0/2", False),
+        ("0/2", True),
+        ("1/2", False),
         ("5,*", False),
     ],
 )
-def test_an_hour_is_wild_when_its_text_starts_with_a_star(hour: str, wild: bool) -> None:
+def test_wildcard_hour_detection(hour: str, wild: bool) -> None:
     assert cron.parse(f"0 {hour} * * *").wild is wild
 
 
@@ -218,7 +224,7 @@ def test_an_hour_is_wild_when_its_text_starts_with_a_star(hour: str, wild: bool)
         (90_000, 1_000, [1_000, 91_000, 181_000]),
     ],
 )
-def test_an_interval_counts_from_the_epoch_and_its_offset(every_ms: int, offset_ms: int, ticks: list[int]) -> None:
-    when = schedule.parse_every(every_ms, offset_ms)
-    assert [when.next_after(tick - 1) for tick in ticks] == ticks
-    assert [when.next_after(tick) for tick in ticks[:-1]] == ticks[1:]
+def test_interval_is_aligned_to_the_epoch_plus_its_offset(every_ms: int, offset_ms: int, ticks: list[int]) -> None:
+    timing = schedule.parse_every(every_ms, offset_ms)
+    assert [timing.next_after(tick - 1) for tick in ticks] == ticks
+    assert [timing.next_after(tick) for tick in ticks[:-1]] == ticks[1:]

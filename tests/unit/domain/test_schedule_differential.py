@@ -1,7 +1,7 @@
-"""The broker's cron against cronsim, an independent reader of the same language, and where croniter alone would go wrong.
+"""Compare the broker's cron implementation with cronsim and croniter.
 
-They may disagree in the classes below alone, each pinned by an example; any other disagreement is a bug of one of them.
-What differs in spelling only (`?`, `L5`, names before L, and `a-a/n`, which cronsim takes for `a/n`) is translated.
+Every known difference has a predicate and an example below. Any other difference from cronsim is a bug in one of the
+two. Purely syntactic differences, such as `?` and `L5`, are translated first.
 """
 
 from __future__ import annotations
@@ -28,78 +28,79 @@ HALF_HOUR = timedelta(minutes=30)
 
 
 class Difference:
-    """A tick that one of the two has: at_s, and what the local clocks do there."""
+    """A tick that only one implementation produced. `ours` is true if that was the broker."""
 
     def __init__(self, text: str, zone_name: str, at_s: int, ours: bool) -> None:
         minute, hour = text.split()[:2]
         self.zone = ZoneInfo(zone_name)
         self.at_s = at_s
         self.ours = ours
-        self.wild = hour[0] in "*?"
+        self.wild = hour.startswith(("*", "?", "0/"))
         self.by_minutes = minute[0] in "*?" and not self.wild
-        """The hour is fixed and the minute is not: cronsim goes by real slots, ours by local days."""
 
     def local(self, at_s: int) -> datetime:
-        """The local clock at an instant."""
         return datetime.fromtimestamp(at_s, self.zone)
 
     def shift(self, at_s: int) -> timedelta:
-        """By how much the clocks were set forward at this instant."""
+        """Return how far the clocks moved forward at this instant."""
         new, old = self.local(at_s).utcoffset(), self.local(at_s - 1).utcoffset()
         assert new is not None
         assert old is not None
         return new - old
 
     def since_shift(self, within_s: int) -> tuple[int, timedelta]:
-        """The seconds from the last shift to the tick, and the shift; at most that far back, else no shift."""
+        """Return the age in seconds and the size of the last clock change, looking back at most `within_s`."""
         for ago in range(self.at_s % 60, within_s, 60):
             if shift := self.shift(self.at_s - ago):
                 return ago, shift
         return within_s, timedelta(0)
 
 
-def gap_at_minutes(it: Difference) -> bool:
-    """Gap, fixed hour, minute `*` or step: cronsim skips the day, ours is due once."""
-    return it.ours and it.by_minutes and it.shift(it.at_s) > timedelta(0)
+def gap_at_minutes(difference: Difference) -> bool:
+    """With a fixed hour in a gap and a wildcard minute, cronsim skips the day and the broker fires once."""
+    return difference.ours and difference.by_minutes and difference.shift(difference.at_s) > timedelta(0)
 
 
-def fold_at_minutes(it: Difference) -> bool:
-    """Fold, fixed hour, minute `*` or step: cronsim is due in both, ours in the first only."""
-    return not it.ours and it.by_minutes and it.local(it.at_s).fold == 1
+def fold_at_minutes(difference: Difference) -> bool:
+    """With a fixed hour in a fold and a wildcard minute, cronsim fires in both passes and the broker in the first."""
+    return not difference.ours and difference.by_minutes and difference.local(difference.at_s).fold == 1
 
 
-def half_hour_shift(it: Difference) -> bool:
-    """A shift of half an hour: cronsim goes on by whole hours until midnight and loses the half hours it steps over."""
-    if not it.ours or not (it.by_minutes or it.wild):
+def half_hour_shift(difference: Difference) -> bool:
+    """After a 30-minute clock change, cronsim advances by whole hours until midnight and misses some ticks."""
+    if not difference.ours or not (difference.by_minutes or difference.wild):
         return False
-    ago, shift = it.since_shift(DAY_S)
-    stepped_over = it.local(it.at_s).minute < 30 or ago < HOUR_S
+    ago, shift = difference.since_shift(DAY_S)
+    stepped_over = difference.local(difference.at_s).minute < 30 or ago < HOUR_S
     return abs(shift) == timedelta(minutes=30) and stepped_over
 
 
-def gap_at_midnight(it: Difference) -> bool:
-    """A gap that swallows midnight: cronsim takes the missing midnight for a slot, or steps over the hour after it."""
-    if not (it.by_minutes or it.wild):
+def gap_at_midnight(difference: Difference) -> bool:
+    """When a gap includes midnight, cronsim either fires for the missing midnight or skips the next hour."""
+    if not (difference.by_minutes or difference.wild):
         return False
-    ago, shift = it.since_shift(HOUR_S)
-    swallowed = shift > timedelta(0) and it.local(it.at_s - ago - 1).date() < it.local(it.at_s - ago).date()
-    return swallowed and (it.ours or ago == 0)
+    ago, shift = difference.since_shift(HOUR_S)
+    swallowed = (
+        shift > timedelta(0)
+        and difference.local(difference.at_s - ago - 1).date() < difference.local(difference.at_s - ago).date()
+    )
+    return swallowed and (difference.ours or ago == 0)
 
 
-CLASSES = (gap_at_minutes, fold_at_minutes, gap_at_midnight, half_hour_shift)
+KNOWN_DIFFERENCES = (gap_at_minutes, fold_at_minutes, gap_at_midnight, half_hour_shift)
 
 
 def is_starred_pair(text: str) -> bool:
-    """Day of month and weekday both given, one as `*/n`: cronsim wants both, ours either."""
+    """If both day fields are restricted and one is `*/n`, cronsim requires both to match and the broker either."""
     fields = cron.parse(text)
     _, _, day, _, weekday = text.split()
     return fields.day_given and fields.weekday_given and (day[0] in "*?" or weekday[0] in "*?")
 
 
-def theirs(text: str, zone_name: str, after_s: int, until_s: int) -> list[int]:
-    """The ticks of cronsim in (after_s, until_s], in s."""
+def cronsim_ticks(text: str, zone_name: str, after_s: int, until_s: int) -> list[int]:
+    """Return cronsim's ticks in (after_s, until_s] as Unix seconds."""
     begin = datetime.fromtimestamp(after_s, UTC if zone_name == "Etc/UTC" else ZoneInfo(zone_name))
-    # Begun inside a fold it also tells a tick of the first pass, which is over.
+    # When started in the second pass of a fold, cronsim also returns a past tick from the first pass.
     return [tick for tick in _until(CronSim(translated(text), begin), until_s) if tick > after_s]
 
 
@@ -111,8 +112,9 @@ def _until(ticks: Iterator[datetime], until_s: int) -> Iterator[int]:
 
 
 def translated(text: str) -> str:
-    """The same in cronsim's spelling."""
+    """Rewrite an expression in cronsim's syntax."""
     *others, weekday = re.sub(r"\b(\w+)-\1/\d+", r"\1", text.upper().replace("?", "*")).split()
+    others[1] = re.sub(r"^0/", "*/", others[1])
     weekday = re.sub(r"L([0-9A-Z]+)", r"\1L", weekday)
     for number, name in enumerate(WEEKDAYS):
         weekday = weekday.replace(f"{name}L", f"{number}L")
@@ -120,40 +122,40 @@ def translated(text: str) -> str:
 
 
 def ours(text: str, zone_name: str, after_s: int, until_s: int) -> list[int]:
-    """The broker's ticks in (after_s, until_s], in s."""
-    when = schedule.parse_cron(text, zone_name)
-    found: list[int] = []
+    """Return the broker's ticks in (after_s, until_s] as Unix seconds."""
+    timing = schedule.parse_cron(text, zone_name)
+    ticks: list[int] = []
     at: int | None = after_s * 1000
-    while at is not None and (at := when.next_after(at)) is not None and at <= until_s * 1000:
-        found.append(at // 1000)
-    return found
+    while at is not None and (at := timing.next_after(at)) is not None and at <= until_s * 1000:
+        ticks.append(at // 1000)
+    return ticks
 
 
 @rule("6.4")
 @settings(max_examples=800, deadline=None, derandomize=True, suppress_health_check=[HealthCheck.filter_too_much])
 @given(schedule_strategies.EXPRESSIONS, schedule_strategies.changes(), st.integers(-36 * 60, 6 * 60))
-def test_ours_agrees_with_cronsim_but_for_the_known_classes(text: str, change: tuple[str, int], minutes: int) -> None:
+def test_matches_cronsim_except_for_known_differences(text: str, change: tuple[str, int], minutes: int) -> None:
     assume(not is_starred_pair(text))
     zone_name, changed_s = change
     after_s = changed_s + minutes * 60
     until_s = changed_s + 2 * DAY_S
-    mine, other = (set(ticks(text, zone_name, after_s, until_s)) for ticks in (ours, theirs))
+    mine, other = (set(ticks(text, zone_name, after_s, until_s)) for ticks in (ours, cronsim_ticks))
     unknown = [
         (at, "ours" if at in mine else "cronsim's")
         for at in sorted(mine ^ other)
-        if not any(known(Difference(text, zone_name, at, at in mine)) for known in CLASSES)
+        if not any(known(Difference(text, zone_name, at, at in mine)) for known in KNOWN_DIFFERENCES)
     ]
     assert unknown == []
 
 
-def bare(text: str, zone_name: str, after_s: int, until_s: int) -> list[int]:
-    """The ticks of croniter in (after_s, until_s], in s."""
-    found = croniter(text, datetime.fromtimestamp(after_s, ZoneInfo(zone_name)))
-    return list(_until(iter(lambda: found.get_next(datetime), None), until_s))
+def croniter_ticks(text: str, zone_name: str, after_s: int, until_s: int) -> list[int]:
+    """Return croniter's ticks in (after_s, until_s] as Unix seconds."""
+    iterator = croniter(text, datetime.fromtimestamp(after_s, ZoneInfo(zone_name)))
+    return list(_until(iter(lambda: iterator.get_next(datetime), None), until_s))
 
 
-def shown(ticks: list[int], zone_name: str) -> list[str]:
-    """Ticks as local days and times, with the offset from UTC."""
+def format_ticks(ticks: list[int], zone_name: str) -> list[str]:
+    """Format ticks as local times with their UTC offset."""
     return [datetime.fromtimestamp(at, ZoneInfo(zone_name)).strftime("%d %H:%M %z") for at in ticks]
 
 
@@ -162,7 +164,7 @@ EXAMPLES = {
         ("52 1 * * *", "America/New_York", "2027-11-07T00:00", "2027-11-07T12:00"),
         {"ours": ["07 01:52 -0400"], "cronsim": ["07 01:52 -0400"], "croniter": ["07 01:52 -0400", "07 01:52 -0500"]},
     ),
-    "fold, list of hours by a step": (
+    "fold, list of hours with a step": (
         ("12 1-4/2 * * *", "America/New_York", "2027-11-07T00:00", "2027-11-07T02:00"),
         {"ours": ["07 01:12 -0400"], "cronsim": ["07 01:12 -0400"], "croniter": ["07 01:12 -0400", "07 01:12 -0500"]},
     ),
@@ -170,11 +172,11 @@ EXAMPLES = {
         ("0 */2 * * *", "Europe/Berlin", "2027-03-28T00:00", "2027-03-28T05:00"),
         {"ours": ["28 04:00 +0200"], "cronsim": ["28 04:00 +0200"], "croniter": ["28 03:00 +0200", "28 04:00 +0200"]},
     ),
-    "gap, fixed hour, minute by a step": (
+    "gap, fixed hour, minute with a step": (
         ("*/20 2 * * *", "Europe/Berlin", "2027-03-28T00:00", "2027-03-28T12:00"),
         {"ours": ["28 03:00 +0200"], "cronsim": [], "croniter": ["28 03:00 +0200"]},
     ),
-    "fold, fixed hour, minute by a step": (
+    "fold, fixed hour, minute with a step": (
         ("*/30 2 * * *", "Europe/Berlin", "2027-10-31T00:00", "2027-10-31T12:00"),
         {
             "ours": ["31 02:00 +0200", "31 02:30 +0200"],
@@ -198,7 +200,7 @@ EXAMPLES = {
             "croniter": ["04 01:30 +1100", "04 01:30 +1030"],
         },
     ),
-    "gap at midnight, slot that is not there": (
+    "gap at midnight, nonexistent time": (
         ("0 */2 * * 0", "America/Santiago", "2027-09-04T12:00", "2027-09-05T03:00"),
         {
             "ours": ["05 02:00 -0300"],
@@ -214,7 +216,7 @@ EXAMPLES = {
             "croniter": ["28 01:00 +0000", "28 01:30 +0000"],
         },
     ),
-    "day of month and weekday, one by a step": (
+    "day of month and weekday, one with a step": (
         ("0 0 */7 * 5", "Etc/UTC", "2027-02-04T12:00", "2027-02-08T12:00"),
         {"ours": ["05 00:00 +0000", "08 00:00 +0000"], "cronsim": [], "croniter": ["05 00:00 +0000", "08 00:00 +0000"]},
     ),
@@ -231,11 +233,12 @@ EXAMPLES = {
 
 @rule("6.4")
 @pytest.mark.parametrize("name", EXAMPLES)
-def test_each_class_of_disagreement_has_an_example(name: str) -> None:
+def test_known_difference_examples(name: str) -> None:
     (text, zone_name, *window), expected = EXAMPLES[name]
     zone = ZoneInfo(zone_name)
     after_s, until_s = (int(datetime.fromisoformat(at).replace(tzinfo=zone).timestamp()) for at in window)
-    readers = {"ours": ours, "cronsim": theirs, "croniter": bare}
+    implementations = {"ours": ours, "cronsim": cronsim_ticks, "croniter": croniter_ticks}
     assert {
-        reader: shown(ticks(text, zone_name, after_s, until_s), zone_name) for reader, ticks in readers.items()
+        implementation: format_ticks(ticks(text, zone_name, after_s, until_s), zone_name)
+        for implementation, ticks in implementations.items()
     } == expected

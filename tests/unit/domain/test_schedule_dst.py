@@ -1,4 +1,4 @@
-"""Daylight saving time as a table: gaps, folds, half hours, missing days, written down by hand from the zones' laws."""
+"""Expected ticks around daylight saving transitions, including half-hour changes and a skipped day."""
 
 from __future__ import annotations
 
@@ -35,7 +35,8 @@ TABLE = [
     ("30 * * * *", BERLIN, "28T01:00 2027-03", "28T01:30+01:00 28T03:30+02:00"),
     ("0 */2 * * *", BERLIN, "28T00:30 2027-03", "28T04:00+02:00 28T06:00+02:00"),
     ("0 ?/2 * * *", BERLIN, "28T00:30 2027-03", "28T04:00+02:00 28T06:00+02:00"),
-    ("0 0/2 * * *", BERLIN, "28T00:30 2027-03", "28T03:00+02:00 28T04:00+02:00"),
+    ("0 0/2 * * *", BERLIN, "28T00:30 2027-03", "28T04:00+02:00 28T06:00+02:00"),
+    ("0 0-23/2 * * *", BERLIN, "28T00:30 2027-03", "28T03:00+02:00 28T04:00+02:00"),
     # Berlin, 31 October 2027: 03:00 +02:00 becomes 02:00 +01:00.
     ("30 2 * * *", BERLIN, "30T12:00 2027-10", "31T02:30+02:00"),
     ("0 3 * * *", BERLIN, "30T12:00 2027-10", "31T03:00+01:00"),
@@ -43,6 +44,7 @@ TABLE = [
     ("30 0-23 * * *", BERLIN, "31T00:40 2027-10", "31T01:30+02:00 31T02:30+02:00 31T03:30+01:00"),
     ("30 * * * *", BERLIN, "31T00:40 2027-10", "31T01:30+02:00 31T02:30+02:00 31T02:30+01:00 31T03:30+01:00"),
     ("0 */2 * * *", BERLIN, "31T00:40 2027-10", "31T02:00+02:00 31T02:00+01:00 31T04:00+01:00"),
+    ("0 0/2 * * *", BERLIN, "31T00:40 2027-10", "31T02:00+02:00 31T02:00+01:00 31T04:00+01:00"),
     ("15 30 2 * * *", BERLIN, "30T12:00 2027-10", "31T02:30:15+02:00"),
     # New York, 14 March and 7 November 2027, at 02:00.
     ("30 2 * * *", NEW_YORK, "14T00:00 2027-03", "14T03:00-04:00 15T02:30-04:00"),
@@ -62,7 +64,7 @@ TABLE = [
     ("0 0 L * *", CAIRO, "29T12:00 2027-04", "30T01:00+03:00"),
     ("59 23 * * *", CAIRO, "28T12:00 2027-10", "28T23:59+03:00 29T23:59+02:00"),
     ("0 * * * *", CAIRO, "28T22:30 2027-10", "28T23:00+03:00 28T23:00+02:00 29T00:00+02:00"),
-    # Lord Howe, half an hour: 3 October 2027 leaves out 02:00 to 02:30, 4 April 2027 has 01:30 to 02:00 twice.
+    # Lord Howe, half an hour: 3 October 2027 skips 02:00 to 02:30, 4 April 2027 has 01:30 to 02:00 twice.
     ("15 2 * * *", LORD_HOWE, "02T12:00 2027-10", "03T02:30+11:00 04T02:15+11:00"),
     ("45 2 * * *", LORD_HOWE, "02T12:00 2027-10", "03T02:45+11:00 04T02:45+11:00"),
     ("*/15 * * * *", LORD_HOWE, "03T01:40 2027-10", "03T01:45+10:30 03T02:30+11:00 03T02:45+11:00"),
@@ -82,7 +84,7 @@ TABLE = [
     ("0 12 * * *", APIA, "29T00:00 2011-12", "29T12:00-10:00 31T00:00+14:00 31T12:00+14:00"),
     ("0 * 30 12 *", APIA, "01T00:00 2011-12", ""),
     ("0 0 31 * *", APIA, "01T00:00 2011-12", "31T00:00+14:00"),
-    # No change.
+    # These zones have no daylight saving time.
     ("30 2 * * *", "Asia/Kolkata", "27T12:00 2027-03", "28T02:30+05:30 29T02:30+05:30"),
     ("30 2 * * *", "Etc/UTC", "27T12:00 2027-03", "28T02:30+00:00 29T02:30+00:00"),
 ]
@@ -90,30 +92,30 @@ TABLE = [
 
 @rule("6.4")
 @pytest.mark.parametrize(("text", "zone_name", "after", "expected"), TABLE, ids=lambda value: str(value)[:24])
-def test_ticks_around_a_change_of_the_clocks(text: str, zone_name: str, after: str, expected: str) -> None:
-    when = schedule.parse_cron(text, zone_name)
+def test_ticks_around_a_clock_change(text: str, zone_name: str, after: str, expected: str) -> None:
+    timing = schedule.parse_cron(text, zone_name)
     zone = ZoneInfo(zone_name)
     day_and_time, month = after.split()
     at: int | None = int(datetime.fromisoformat(f"{month}-{day_and_time}").replace(tzinfo=zone).timestamp()) * 1000
-    wanted = [datetime.fromisoformat(f"{month}-{tick}") for tick in expected.split()]
-    found: list[datetime] = []
-    while len(found) < max(len(wanted), 1) and at is not None and (at := when.next_after(at)) is not None:
-        found.append(datetime.fromtimestamp(at // 1000, zone))
-    if wanted:
-        assert [tick.isoformat() for tick in found] == [tick.isoformat() for tick in wanted]
+    expected_ticks = [datetime.fromisoformat(f"{month}-{tick}") for tick in expected.split()]
+    ticks: list[datetime] = []
+    while len(ticks) < max(len(expected_ticks), 1) and at is not None and (at := timing.next_after(at)) is not None:
+        ticks.append(datetime.fromtimestamp(at // 1000, zone))
+    if expected_ticks:
+        assert [tick.isoformat() for tick in ticks] == [tick.isoformat() for tick in expected_ticks]
     else:
-        assert [tick for tick in found if tick.strftime("%Y-%m") == month] == []
+        assert [tick for tick in ticks if tick.strftime("%Y-%m") == month] == []
 
 
 @rule("6.4")
 @pytest.mark.parametrize("offset_ms", [0, 60_000])
-def test_an_interval_is_counted_in_utc_whatever_the_clocks_do(offset_ms: int) -> None:
+def test_interval_ignores_daylight_saving_time(offset_ms: int) -> None:
     hour_ms = 3_600_000
-    when = schedule.parse_every(2 * hour_ms, offset_ms)
+    timing = schedule.parse_every(2 * hour_ms, offset_ms)
     change_ms = int(datetime.fromisoformat("2027-03-28T01:00+00:00").timestamp()) * 1000
     at, ticks = change_ms - 6 * hour_ms, []
     for _ in range(6):
-        tick = when.next_after(at)
+        tick = timing.next_after(at)
         assert tick is not None
         ticks.append(tick)
         at = tick

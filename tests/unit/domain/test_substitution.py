@@ -1,4 +1,4 @@
-"""Placeholders in texts and JSON."""
+"""Placeholder substitution in strings and JSON."""
 
 import msgspec
 import pytest
@@ -43,7 +43,7 @@ KNOWN = [name for name in VALUES if name.startswith("params.")]
         ('{"big":12345678901234567890123, "f":1.0e2, "t":"$(run.date)"}', None),
     ],
 )
-def test_string_values_are_replaced_and_the_rest_stays_byte_for_byte(data: str, rendered: str | None) -> None:
+def test_json_strings_are_substituted_and_other_bytes_are_preserved(data: str, rendered: str | None) -> None:
     expected = rendered or data.replace("$(run.date)", "2030-01-02")
     assert substitution.render_json(data.encode(), VALUES).decode() == expected
     substitution.check_json(data.encode(), KNOWN)
@@ -56,22 +56,22 @@ def test_string_values_are_replaced_and_the_rest_stays_byte_for_byte(data: str, 
         ("$(params.yes)", "true"),
         ("$(params.s)", 'a "b" $(params.n)'),
         ("$$(params.n)", "$(params.n)"),
-        ("no sign", "no sign"),
+        ("no placeholder", "no placeholder"),
     ],
 )
-def test_texts_outside_json_take_values_as_text(text: str, rendered: str) -> None:
+def test_plain_strings_receive_values_as_text(text: str, rendered: str) -> None:
     assert substitution.render(text, VALUES) == rendered
 
 
 @pytest.mark.parametrize("text", ["$(params.o)", "$(params.a)", "x$(params.o)"])
-def test_an_object_or_array_inside_text_is_refused(text: str) -> None:
+def test_object_or_array_inside_text_is_rejected(text: str) -> None:
     with pytest.raises(SubstitutionError, match="whole value"):
         substitution.render(text, VALUES)
 
 
 @pytest.mark.parametrize("text", ["$(params.absent)", "$(run.nr)", "$(n)", "$()", "$( params.n)"])
-def test_an_unknown_name_is_refused_with_those_that_are_known(text: str) -> None:
-    with pytest.raises(SubstitutionError, match=r"known are params\.a, .*run\.id"):
+def test_unknown_placeholder_error_lists_the_known_names(text: str) -> None:
+    with pytest.raises(SubstitutionError, match=r"use one of params\.a, .*run\.id"):
         substitution.check(text, KNOWN)
     with pytest.raises(SubstitutionError):
         substitution.check_json(msgspec.json.encode({"k": [text]}), KNOWN)
@@ -80,15 +80,15 @@ def test_an_unknown_name_is_refused_with_those_that_are_known(text: str) -> None
 
 
 @pytest.mark.parametrize("text", ["$(", "a $(params.n", "$(params.n $(params.n)"])
-def test_a_placeholder_that_is_not_closed_is_refused_with_the_remedy(text: str) -> None:
-    with pytest.raises(SubstitutionError, match=r"write '\$\$\('"):
+def test_unclosed_placeholder_is_rejected_with_a_remedy(text: str) -> None:
+    with pytest.raises(SubstitutionError, match=r"use '\$\$\('"):
         substitution.check(text, KNOWN)
 
 
 @pytest.mark.parametrize(
     "data", [b"", b"{", b"$(params.n)", b'"\xff$("', b"'a'", b'"a" "b"', b"[" * 5_000 + b"]" * 5_000]
 )
-def test_data_that_is_not_json_is_refused(data: bytes) -> None:
+def test_invalid_json_is_rejected(data: bytes) -> None:
     with pytest.raises(SubstitutionError, match="JSON"):
         substitution.check_json(data, KNOWN)
     with pytest.raises(SubstitutionError, match="JSON"):
@@ -98,24 +98,25 @@ def test_data_that_is_not_json_is_refused(data: bytes) -> None:
 @given(
     st.recursive(
         st.none() | st.booleans() | st.integers() | st.text('ab$()\\"'),
-        lambda x: st.lists(x) | st.dictionaries(st.text('ab$()\\":'), x),
+        lambda x: st.lists(x, max_size=4) | st.dictionaries(st.text('ab$()\\":'), x, max_size=4),
+        max_leaves=20,
     )
 )
-def test_json_with_every_sign_doubled_renders_to_what_it_was(value: object) -> None:
-    def doubled(it: object) -> object:
-        if isinstance(it, str):
-            return it.replace("$(", "$$(")
-        if isinstance(it, list):
-            return [doubled(one) for one in it]
-        return {key: doubled(one) for key, one in it.items()} if isinstance(it, dict) else it
+def test_escaped_json_renders_to_the_original(value: object) -> None:
+    def escaped(node: object) -> object:
+        if isinstance(node, str):
+            return node.replace("$(", "$$(")
+        if isinstance(node, list):
+            return [escaped(item) for item in node]
+        return {key: escaped(item) for key, item in node.items()} if isinstance(node, dict) else node
 
-    data = msgspec.json.encode(doubled(value))
+    data = msgspec.json.encode(escaped(value))
     assert msgspec.json.decode(substitution.render_json(data, {})) == msgspec.json.decode(msgspec.json.encode(value))
 
 
 @pytest.mark.parametrize("text", ["$(params.s)" * 3, "$(params.s), $(params.n)$(params.s)$(params.s)"])
-def test_no_more_is_inserted_than_there_is_room_for(text: str) -> None:
-    size = len(VALUES["params.s"])  # type: ignore[arg-type]
+def test_inserted_values_cannot_exceed_the_budget(text: str) -> None:
+    size = len(VALUES["params.s"])
     substitution.render("$(params.s)$(params.s)", VALUES, substitution.Budget(2 * size))
     with pytest.raises(substitution.BudgetExceeded):
         substitution.render(text, VALUES, substitution.Budget(2 * size + 1))

@@ -1,9 +1,9 @@
-"""Moments at which something falls due."""
+"""The keyed timer heap."""
 
 from anvilmq_broker.domain.timers import Timers
 
 
-def test_keys_fall_due_in_the_order_of_their_moments_and_equal_ones_in_the_order_they_were_set() -> None:
+def test_timers_fire_by_deadline_then_insertion_order() -> None:
     timers: Timers[str] = Timers()
     for key, at in (("late", 30), ("first", 10), ("second", 10)):
         timers.set(key, at)
@@ -12,7 +12,7 @@ def test_keys_fall_due_in_the_order_of_their_moments_and_equal_ones_in_the_order
     assert timers.next_ms() is None
 
 
-def test_a_key_that_is_set_again_falls_due_at_its_new_moment_alone() -> None:
+def test_setting_a_key_again_replaces_its_deadline() -> None:
     timers: Timers[str] = Timers()
     timers.set("job", 10)
     timers.set("job", 50)
@@ -21,7 +21,7 @@ def test_a_key_that_is_set_again_falls_due_at_its_new_moment_alone() -> None:
     assert timers.pop_due(50, 10) == ["job"]
 
 
-def test_a_dropped_key_never_falls_due() -> None:
+def test_dropped_timer_never_fires() -> None:
     timers: Timers[str] = Timers()
     timers.set("job", 10)
     timers.drop("job")
@@ -30,7 +30,7 @@ def test_a_dropped_key_never_falls_due() -> None:
     assert not timers
 
 
-def test_what_is_above_the_limit_stays_due() -> None:
+def test_timers_beyond_the_limit_stay_due() -> None:
     timers: Timers[int] = Timers()
     for key in range(5):
         timers.set(key, key)
@@ -38,7 +38,7 @@ def test_what_is_above_the_limit_stays_due() -> None:
     assert timers.pop_due(10, 3) == [3, 4]
 
 
-def test_keys_dropped_early_leave_nothing_behind() -> None:
+def test_dropped_timers_do_not_accumulate() -> None:
     timers: Timers[int] = Timers()
     for key in range(10_000):
         timers.set(key, 1_000_000 + key)

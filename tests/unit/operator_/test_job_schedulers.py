@@ -121,7 +121,7 @@ async def test_retry_after_a_failed_status_write_is_idempotent(harness: Harness)
 
 async def test_rejected_schedule_stalls_and_is_not_resent(harness: Harness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler(schedule="0 0 31 2 *"))
+    harness.api.put("JobScheduler", make_scheduler(schedule="0 0 32 2 *"))
     await harness.converge("JobScheduler", "nightly")
     assert harness.conditions("JobScheduler", "nightly") == {
         "Ready": "False/InvalidSchedule",

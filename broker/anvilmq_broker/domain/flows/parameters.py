@@ -1,7 +1,4 @@
-"""The parameters of a flow template: what they may hold, and what a run gives them. Pure.
-
-What lives elsewhere: where their values are put (substitution.py).
-"""
+"""Validate the parameter declarations of a flow template, and the values that a run passes for them."""
 
 from __future__ import annotations
 
@@ -20,7 +17,7 @@ _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,62}")
 
 
 class ParameterType(msgspec.Struct, frozen=True):
-    """What a value of a type is called, and what it is in Python."""
+    """A parameter type's name in error messages, and the Python types that it accepts."""
 
     name: str
     python: tuple[type, ...]
@@ -34,13 +31,16 @@ TYPES: Final = {
     5: ParameterType("an object", (dict,)),
     6: ParameterType("an array", (list,)),
 }
-"""By number of the contract's ParameterType; 0, unspecified, is 1."""
+"""Maps the API's ParameterType numbers to types. An unspecified type (0) is treated as a string."""
 
 
 class Parameter(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
-    """A declared parameter.
+    """A parameter that a template declares.
 
-    type: key of TYPES, or 0. default_json: None: a run must give it. enum_json: the values allowed; empty: any.
+    Attributes:
+        type: The ParameterType number from the gRPC API.
+        default_json: The default value, or None if the parameter is required.
+        enum_json: The allowed values. If this is empty, any value is allowed.
     """
 
     name: str
@@ -51,93 +51,99 @@ class Parameter(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
 
 
 def check(parameters: Sequence[Parameter], field: str = "parameters") -> Rejection | None:
-    """Why these cannot be declared (TEMPLATE_INVALID with the path), or None."""
+    """Return a TEMPLATE_INVALID rejection for the first invalid declaration, or None if all are valid."""
     seen: set[str] = set()
-    for index, it in enumerate(parameters):
+    for index, parameter in enumerate(parameters):
         path = f"{field}[{index}]"
-        if not _NAME.fullmatch(it.name):
-            return _invalid(f"{path}.name", "must be a letter or '_', then letters, digits, '_', at most 63 in all")
-        if it.name in seen:
-            return _invalid(f"{path}.name", f"'{it.name}' is declared twice")
-        seen.add(it.name)
-        if it.type and it.type not in TYPES:
-            return _invalid(f"{path}.type", "is not a known type")
-        for place, text in _texts(it, path):
-            if not _fits(it, _decode(text)):
-                return _invalid(place, f"must be JSON of the type: {_type(it).name}")
-        if it.default_json is not None and not _is_allowed(it, _decode(it.default_json)):
-            return _invalid(f"{path}.default_json", f"must be one of {_listed(it)}")
+        if not _NAME.fullmatch(parameter.name):
+            return _invalid_declaration(
+                f"{path}.name", "must be 1 to 63 letters, digits or underscores, and not start with a digit"
+            )
+        if parameter.name in seen:
+            return _invalid_declaration(f"{path}.name", f"'{parameter.name}' is declared twice")
+        seen.add(parameter.name)
+        if parameter.type and parameter.type not in TYPES:
+            return _invalid_declaration(f"{path}.type", "is not a known type")
+        for value_path, text in _declared_values(parameter, path):
+            if not _has_type(parameter, _decode(text)):
+                return _invalid_declaration(value_path, f"must be {_type(parameter).name}, encoded as JSON")
+        if parameter.default_json is not None and not _is_allowed(parameter, _decode(parameter.default_json)):
+            return _invalid_declaration(f"{path}.default_json", f"must be one of {_allowed_values(parameter)}")
     return None
 
 
 def bind(
     parameters: Sequence[Parameter], given_json: str, field: str = "parameters_json"
 ) -> dict[str, Any] | Rejection:
-    """Value of each declared parameter by name, defaults filled in; or PARAMETER_INVALID with the parameter.
+    """Return the value of each parameter with defaults applied, or a PARAMETER_INVALID rejection.
 
-    given_json: a JSON object; empty: `{}`. Numbers are checked by their value: 3.0 is no integer.
+    `given_json` must be a JSON object or an empty string. Types are strict, so 3.0 is not an integer.
     """
     given = _decode(given_json or "{}")
     if not isinstance(given, dict):
-        return _refuse(field, "", "must be one JSON object, such as {}")
-    declared = {it.name: it for it in parameters}
+        return _invalid_value(field, "", "must be a JSON object, such as {}")
+    declared = {parameter.name: parameter for parameter in parameters}
     for name in given:
         if name not in declared:
-            near = difflib.get_close_matches(name, declared, 1)
-            hint = f"; did you mean '{near[0]}'?" if near else f"; declared are {', '.join(declared) or 'none'}"
-            return _refuse(field, name, f"is not a parameter of this template{hint}")
+            similar = difflib.get_close_matches(name, declared, 1)
+            hint = (
+                f"; did you mean '{similar[0]}'?"
+                if similar
+                else f"; declared parameters: {', '.join(declared) or 'none'}"
+            )
+            return _invalid_value(field, name, f"is not a parameter of this template{hint}")
     bound: dict[str, Any] = {}
-    for it in parameters:
-        if it.name not in given and it.default_json is None:
-            return _refuse(field, it.name, f"is required: give {_type(it).name}")
-        # A default was checked when it was stored, but a few calls deeper it may be nested too deeply.
-        value = given[it.name] if it.name in given else _decode(it.default_json or "")
-        if not _fits(it, value):
-            return _refuse(field, it.name, f"must be {_type(it).name}")
-        if not _is_allowed(it, value):
-            return _refuse(field, it.name, f"must be one of {_listed(it)}")
-        bound[it.name] = value
+    for parameter in parameters:
+        if parameter.name not in given and parameter.default_json is None:
+            return _invalid_value(field, parameter.name, f"is required and must be {_type(parameter).name}")
+        # Check defaults again, because one that decoded when it was stored can hit the recursion limit here.
+        value = given[parameter.name] if parameter.name in given else _decode(parameter.default_json or "")
+        if not _has_type(parameter, value):
+            return _invalid_value(field, parameter.name, f"must be {_type(parameter).name}")
+        if not _is_allowed(parameter, value):
+            return _invalid_value(field, parameter.name, f"must be one of {_allowed_values(parameter)}")
+        bound[parameter.name] = value
     return bound
 
 
-def _texts(it: Parameter, path: str) -> list[tuple[str, str]]:
-    texts = [(f"{path}.enum_json[{n}]", text) for n, text in enumerate(it.enum_json)]
-    return texts if it.default_json is None else [*texts, (f"{path}.default_json", it.default_json)]
+def _declared_values(parameter: Parameter, path: str) -> list[tuple[str, str]]:
+    texts = [(f"{path}.enum_json[{n}]", text) for n, text in enumerate(parameter.enum_json)]
+    return texts if parameter.default_json is None else [*texts, (f"{path}.default_json", parameter.default_json)]
 
 
-def _type(it: Parameter) -> ParameterType:
-    return TYPES[it.type or 1]
+def _type(parameter: Parameter) -> ParameterType:
+    return TYPES[parameter.type or 1]
 
 
-def _fits(it: Parameter, value: Any) -> bool:
-    """A bool is an int in Python, not in JSON."""
-    if isinstance(value, bool) or not isinstance(value, _type(it).python):
-        return isinstance(value, bool) and _type(it).python == (bool,)
-    return not isinstance(value, int) or it.type != _INTEGER or abs(value) <= MAX_INTEGER
+def _has_type(parameter: Parameter, value: Any) -> bool:
+    """Check a value's JSON type. Unlike in Python, a boolean is not an integer."""
+    if isinstance(value, bool) or not isinstance(value, _type(parameter).python):
+        return isinstance(value, bool) and _type(parameter).python == (bool,)
+    return not isinstance(value, int) or parameter.type != _INTEGER or abs(value) <= MAX_INTEGER
 
 
-def _is_allowed(it: Parameter, value: Any) -> bool:
-    return not it.enum_json or value in [_decode(text) for text in it.enum_json]
+def _is_allowed(parameter: Parameter, value: Any) -> bool:
+    return not parameter.enum_json or value in [_decode(text) for text in parameter.enum_json]
 
 
-def _listed(it: Parameter) -> str:
-    return ", ".join(it.enum_json)
+def _allowed_values(parameter: Parameter) -> str:
+    return ", ".join(parameter.enum_json)
 
 
 def _decode(text: str) -> Any:
-    """An object of its own for what is no JSON, or is nested too deeply: it fits no type."""
+    """Decode JSON. If it is invalid or too deeply nested, return a sentinel that matches no type."""
     try:
         return msgspec.json.decode(text)
     except (msgspec.DecodeError, UnicodeDecodeError, UnicodeEncodeError, RecursionError):
-        return _NOTHING
+        return _INVALID_JSON
 
 
-_NOTHING: Final = object()
+_INVALID_JSON: Final = object()
 
 
-def _invalid(field: str, message: str) -> Rejection:
+def _invalid_declaration(field: str, message: str) -> Rejection:
     return Rejection("TEMPLATE_INVALID", f"{field}: {message}", field)
 
 
-def _refuse(field: str, name: str, message: str) -> Rejection:
+def _invalid_value(field: str, name: str, message: str) -> Rejection:
     return Rejection("PARAMETER_INVALID", f"{field}: {name + ' ' if name else ''}{message}", field, {"parameter": name})

@@ -1,9 +1,8 @@
-"""`$(params.x)`, `$(run.id)`, `$(run.time)`, `$(run.date)` in texts and JSON: found, checked, replaced. Pure.
+"""Validate and substitute placeholders such as `$(params.x)` and `$(run.id)` in strings and JSON.
 
-The rules are those of the contract's section on flow templates: a JSON string that is one placeholder and nothing else
-becomes the value, type kept; inside longer text strings stand as they are, numbers and booleans as JSON, objects and
-arrays not at all; `$$(` gives `$(`; what was inserted is not looked at again; object keys are literal. What lives
-elsewhere: which parameters there are and what they hold (parameters.py), which texts of a tree are looked at.
+A JSON string that consists of a single placeholder is replaced by the value, which keeps its type. Within a longer
+string, strings are inserted as they are, numbers and booleans are formatted as JSON, and objects and arrays are
+rejected. `$$(` produces a literal `$(`. Inserted values and object keys are never scanned for placeholders.
 """
 
 from __future__ import annotations
@@ -16,93 +15,97 @@ from typing import Any, Final
 import msgspec
 
 RUN_NAMES: Final = ("run.id", "run.time", "run.date")
-"""Known without being declared: id of the flow, time of tick or call (ISO 8601), its date in the schedule's zone."""
+"""Built-in placeholders: the flow ID, the run's ISO 8601 time, and its date in the schedule's time zone."""
 
 Values = Mapping[str, Any]
-"""Name of a placeholder without `$(` and `)`, such as `params.day`, to its value as msgspec decodes JSON."""
+"""Maps a placeholder name, such as `params.day`, to its decoded JSON value."""
 
-_PIECE: Final = re.compile(r"\$\$\(|\$\(([^()]*)(\)?)")
-_SIGNED: Final = re.compile(
-    rb'([^"]*+(?:"[^"\\$]*+(?:\\(?!u0024).[^"\\$]*+)*+"[^"]*+)*+)'  # strings without the sign, and what is between
+_PLACEHOLDER: Final = re.compile(r"\$\$\(|\$\(([^()]*)(\)?)")
+_NEXT_DOLLAR_STRING: Final = re.compile(
+    rb'([^"]*+(?:"[^"\\$]*+(?:\\(?!u0024).[^"\\$]*+)*+"[^"]*+)*+)'  # Skip everything except strings that contain `$`.
     rb'("[^"\\]*+(?:\\.[^"\\]*+)*+")(\s*:)?'
 )
-"""From anywhere between two strings of a JSON text up to the next one that holds a `$`, be it written as an escape.
+"""Matches up to the end of the next JSON string that contains a literal or escaped `$`.
 
-A megabyte without one is passed in some 10 ms: the engine looks, and has others to serve.
+Rendering blocks the engine loop, so all other strings are skipped in a single match.
 """
-_COMPOSITE: Final = "'$({})' is {}: it must be the whole value of a JSON string, not a part of one"
-_TOO_DEEP: Final = "is nested too deeply for JSON that others can read"
+_COMPOSITE: Final = "'$({})' is {}, so it must be the whole value of a JSON string and cannot be combined with text"
+_TOO_DEEP: Final = "is nested too deeply; reduce the depth of the JSON"
 
 
 class SubstitutionError(ValueError):
-    """A text that cannot be substituted; the message says what to write instead."""
+    """A string has an invalid placeholder, or the data is not valid JSON."""
 
 
 class BudgetExceeded(Exception):
-    """More would be inserted than there is room for."""
+    """The substituted values exceed the size budget."""
 
 
 class Budget:
-    """Characters that may still be inserted: a few KiB of placeholders make gigabytes of one large value."""
+    """Limits the total size of inserted values. Without it, a few KiB of placeholders could expand to gigabytes."""
 
-    __slots__ = ("_left",)
+    __slots__ = ("_remaining",)
 
-    def __init__(self, most: int) -> None:
-        self._left = most
+    def __init__(self, limit: int) -> None:
+        self._remaining = limit
 
     def take(self, size: int) -> None:
-        """So many are to be inserted. Raises BudgetExceeded."""
-        self._left -= size
-        if self._left < 0:
+        """Deduct `size` characters, and raise BudgetExceeded if the budget is overdrawn."""
+        self._remaining -= size
+        if self._remaining < 0:
             raise BudgetExceeded
 
 
 def has_placeholder(text: str) -> bool:
-    """Whether the text would change or be refused."""
+    """Return whether the string contains a placeholder or an escaped `$(`."""
     return "$(" in text
 
 
 def names(text: str) -> Iterator[str]:
-    """Names of the placeholders of a text, in order, known or not. Raises SubstitutionError for one that is not closed."""
-    for match in _PIECE.finditer(text):
+    """Yield the placeholder names in a string. Raise SubstitutionError if a placeholder is not closed."""
+    for match in _PLACEHOLDER.finditer(text):
         if (name := _name(match)) is not None:
             yield name
 
 
 def check(text: str, known: Collection[str]) -> None:
-    """Raises SubstitutionError unless every placeholder is one of `known` or of RUN_NAMES."""
+    """Raise SubstitutionError unless every placeholder is in `known` or RUN_NAMES."""
     for name in names(text):
         if name not in known and name not in RUN_NAMES:
             raise SubstitutionError(_unknown(name, known))
 
 
 def check_json(data: bytes, known: Collection[str]) -> None:
-    """`check` of each string value of a JSON text. Raises SubstitutionError, also when it is not JSON."""
-    _each_string(data, partial(_checked, known=known))
+    """Apply `check` to every string value in a JSON document. Invalid JSON also raises SubstitutionError."""
+    _map_strings(data, partial(_check_string, known=known))
 
 
-def render(text: str, values: Values, room: Budget | None = None) -> str:
-    """The text with its placeholders replaced; room: None: as much as it takes.
+def render(text: str, values: Values, budget: Budget | None = None) -> str:
+    """Substitute the placeholders in a string.
 
-    Raises BudgetExceeded, or SubstitutionError for an unknown name, an object or an array.
+    Raises:
+        SubstitutionError: A placeholder is unknown, or its value is an object or an array.
+        BudgetExceeded: The inserted values exceed `budget`.
     """
-    return _PIECE.sub(partial(_inserted, values=values, room=room), text) if has_placeholder(text) else text
+    return _PLACEHOLDER.sub(partial(_replacement, values=values, budget=budget), text) if has_placeholder(text) else text
 
 
-def render_json(data: bytes, values: Values, room: Budget | None = None) -> bytes:
-    """The JSON text with the placeholders of its string values replaced; everything else byte for byte as it was.
+def render_json(data: bytes, values: Values, budget: Budget | None = None) -> bytes:
+    """Substitute the placeholders in the string values of a JSON document, preserving all other bytes.
 
-    Raises BudgetExceeded, SubstitutionError as `render`, and when the text is not JSON.
+    Raises:
+        SubstitutionError: A placeholder cannot be substituted, or `data` is not valid JSON.
+        BudgetExceeded: The inserted values exceed `budget`.
     """
-    return _each_string(data, partial(_rendered, values=values, room=room))
+    return _map_strings(data, partial(_render_string, values=values, budget=budget))
 
 
-def _each_string(data: bytes, replace: Callable[[bytes], bytes]) -> bytes:
-    """A JSON text has no quotes but those of its strings, so a string that a colon follows is an object's key."""
-    _decode(data)
+def _map_strings(data: bytes, replace: Callable[[bytes], bytes]) -> bytes:
+    """Apply `replace` to each string value that contains `$`. A string followed by a colon is a key and is skipped."""
+    _validate_json(data)
     pieces: list[bytes] = []
     end = 0
-    while (match := _SIGNED.match(data, end)) is not None:
+    while (match := _NEXT_DOLLAR_STRING.match(data, end)) is not None:
         before, string, colon = match.groups()
         pieces += (before, string + colon if colon else replace(string))
         end = match.end()
@@ -110,26 +113,26 @@ def _each_string(data: bytes, replace: Callable[[bytes], bytes]) -> bytes:
     return b"".join(pieces)
 
 
-def _checked(string: bytes, *, known: Collection[str]) -> bytes:
+def _check_string(string: bytes, *, known: Collection[str]) -> bytes:
     check(msgspec.json.decode(string, type=str), known)
     return string
 
 
-def _rendered(string: bytes, *, values: Values, room: Budget | None) -> bytes:
+def _render_string(string: bytes, *, values: Values, budget: Budget | None) -> bytes:
     text = msgspec.json.decode(string, type=str)
     if not has_placeholder(text):
         return string
-    match = _PIECE.fullmatch(text)
+    match = _PLACEHOLDER.fullmatch(text)
     name = _name(match) if match else None
     if name is None:
-        return msgspec.json.encode(render(text, values, room))
+        return msgspec.json.encode(render(text, values, budget))
     encoded = _encode(_value(name, values))
-    if room is not None:
-        room.take(len(encoded))
+    if budget is not None:
+        budget.take(len(encoded))
     return encoded
 
 
-def _inserted(match: re.Match[str], *, values: Values, room: Budget | None) -> str:
+def _replacement(match: re.Match[str], *, values: Values, budget: Budget | None) -> str:
     name = _name(match)
     if name is None:
         return "$("
@@ -137,17 +140,17 @@ def _inserted(match: re.Match[str], *, values: Values, room: Budget | None) -> s
     if isinstance(value, dict | list):
         raise SubstitutionError(_COMPOSITE.format(name, "an object" if isinstance(value, dict) else "an array"))
     text = value if isinstance(value, str) else msgspec.json.encode(value).decode()
-    if room is not None:
-        room.take(len(text))
+    if budget is not None:
+        budget.take(len(text))
     return text
 
 
 def _name(match: re.Match[str]) -> str | None:
-    """None: an escaped `$(`."""
+    """Return the placeholder's name, or None for an escaped `$(`."""
     if match[1] is None:
         return None
     if not match[2]:
-        raise SubstitutionError("'$(' is not closed by ')'; for the two characters themselves write '$$('")
+        raise SubstitutionError("'$(' is not closed by ')'; use '$$(' for a literal '$('")
     return match[1]
 
 
@@ -158,22 +161,22 @@ def _value(name: str, values: Values) -> Any:
 
 
 def _unknown(name: str, known: Collection[str]) -> str:
-    named = ", ".join(sorted({*known, *RUN_NAMES}))
-    return f"'$({name})' is not known; known are {named}; for the two characters '$(' themselves write '$$('"
+    available = ", ".join(sorted({*known, *RUN_NAMES}))
+    return f"unknown placeholder '$({name})'; use one of {available}, or '$$(' for a literal '$('"
 
 
-def _decode(data: bytes) -> None:
+def _validate_json(data: bytes) -> None:
     try:
-        data.decode()  # Raw alone does not look at it
+        data.decode()  # Decoding as Raw does not validate UTF-8.
         msgspec.json.decode(data, type=msgspec.Raw)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise SubstitutionError(f"is not JSON ({error}); a template's data must be") from None
+        raise SubstitutionError(f"is not valid JSON ({error})") from None
     except RecursionError:
         raise SubstitutionError(_TOO_DEEP) from None
 
 
 def _encode(value: Any) -> bytes:
-    """What was decoded a few calls higher up may be too deep here."""
+    """Encode a value. It can hit the recursion limit here even though it was decoded higher up the stack."""
     try:
         return msgspec.json.encode(value)
     except RecursionError:

@@ -1,8 +1,4 @@
-"""Flow templates: stored trees with parameters, checked when they are stored, rendered when they run (semantics 5.9); pure.
-
-What a placeholder is stands in substitution.py, what a parameter holds in parameters.py, whose a definition is in
-definitions.py.
-"""
+"""Flow templates are stored job trees with parameters. They are validated on save and rendered per run (rule 5.9)."""
 
 from __future__ import annotations
 
@@ -22,12 +18,12 @@ from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.domain.schedules import definitions, localtime
 
 TEMPLATE_TYPE: Final = 2
-"""`DefinitionRecord.type` of a template."""
+"""The value of `DefinitionRecord.type` for a template."""
 DRY_RUN: Final = "dry-run"
 MAX_BYTES: Final = 16 << 20
-"""Of a template as it is stored, and of the tree of a run, which must pass the link in one frame."""
+"""Maximum size of a stored template or a rendered flow. Each must fit in one IPC frame."""
 PAGE_BYTES: Final = 4 << 20
-"""Parameters of the templates of one page; a larger one goes alone."""
+"""Maximum total size of the parameters in a page of templates. A larger template gets its own page."""
 _JSON: Final = ("", "application/json")
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _MAX_KEY: Final = 255
@@ -39,7 +35,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class Template(msgspec.Struct, frozen=True):
-    """A stored tree. owner: the resource that keeps it."""
+    """A stored template. `owner` is the custom resource that manages it, if any."""
 
     name: str
     spec: commands.TemplateSpec
@@ -50,275 +46,281 @@ class Template(msgspec.Struct, frozen=True):
 
 
 class Upserted(msgspec.Struct, frozen=True):
-    """What an upsert comes to. after: the very `stored` one when nothing is to be written."""
+    """The result of an upsert. If nothing needs to be written, `after` is the same object as the stored template."""
 
     outcome: definitions.Outcome
     after: Template
 
 
 class Run(msgspec.Struct, frozen=True):
-    """What `$(run.…)` stands for. id: of the flow. zone: that of the date, "" = UTC."""
+    """The source of the `$(run.*)` placeholders. `id` is the flow ID, and `zone` is the time zone for `run.date`."""
 
     id: str
     at_ms: int
     zone: str = ""
 
     def values(self) -> dict[str, Any]:
-        """By name of the placeholder."""
+        """Return the values by placeholder name."""
         at = datetime.fromtimestamp(self.at_ms / 1_000, UTC)
         local = localtime.to_local(self.at_ms, localtime.get_zone(self.zone)) if self.zone else at
         text = at.isoformat(timespec="milliseconds").replace("+00:00", "Z")
         return {"run.id": self.id, "run.time": text, "run.date": local.date().isoformat()}
 
 
-# ------------------------------------------------------------------------------------------------- storing
-
-
 def content_hash(spec: commands.TemplateSpec) -> str:
-    """Hash of what a template says; an upsert with the same one changes nothing."""
+    """Hash a spec, so that an upsert with identical content can be skipped."""
     return hashlib.sha256(_canonical(spec)).hexdigest()[:32]
 
 
 def check(spec: commands.TemplateSpec, bounds: limits.Limits) -> Rejection | None:
-    """Why this cannot be stored: TEMPLATE_INVALID with the path, or too large a tree."""
-    if (refused := parameters.check(spec.parameters) or flow.check_size(spec.nodes, bounds)) is not None:
-        return refused
+    """Return a rejection if the template is invalid or too large."""
+    if (rejection := parameters.check(spec.parameters) or flow.check_size(spec.nodes, bounds)) is not None:
+        return rejection
     if len(_canonical(spec)) > MAX_BYTES:
-        return _too_large("template", "the template has", "give it less data")
+        return _too_large("template", "the template", "reduce its job data")
     if spec.nodes[0].job.key:
-        return invalid("root.job.idempotency_key", "the run_key is the key of the root: leave it out")
-    known = [f"params.{it.name}" for it in spec.parameters]
-    for place, node in enumerate(spec.nodes):
+        return invalid("root.job.idempotency_key", "must not be set, because the root job uses run_key as its key")
+    known = [f"params.{parameter.name}" for parameter in spec.parameters]
+    for index, node in enumerate(spec.nodes):
         for field, problem in _problems(node.job, known):
-            return invalid(f"{path_by_key(spec.nodes, place)}.job.{field}", problem)
+            return invalid(f"{path_by_key(spec.nodes, index)}.job.{field}", problem)
     return None
 
 
 def _problems(job: commands.NewJob, known: list[str]) -> Iterator[tuple[str, str]]:
-    """Fields with placeholders that cannot be, and why."""
-    for field, text in _texts(job):
+    """Yield (field, message) for each field that has an invalid placeholder."""
+    for field, text in _string_fields(job):
         try:
             substitution.check(text, known)
-        except substitution.SubstitutionError as fault:
-            yield field, str(fault)
+        except substitution.SubstitutionError as error:
+            yield field, str(error)
     if job.content_type in _JSON and job.data:
         try:
             substitution.check_json(job.data, known)
-        except substitution.SubstitutionError as fault:
-            yield "data", str(fault)
+        except substitution.SubstitutionError as error:
+            yield "data", str(error)
 
 
 def invalid(field: str, message: str) -> Rejection:
-    """TEMPLATE_INVALID."""
     return Rejection("TEMPLATE_INVALID", f"{field}: {message}", field)
 
 
-def path_by_key(nodes: Sequence[commands.NewNode], place: int) -> str:
-    """Of a node of a template: "root", or its keys from the top down, "nodes.a.b"."""
+def path_by_key(nodes: Sequence[commands.NewNode], index: int) -> str:
+    """Return a node's path for error messages, such as "root" or "nodes.a.b"."""
     keys: list[str] = []
-    while nodes[place].parent >= 0:
-        keys.append(nodes[place].key)
-        place = nodes[place].parent
+    while nodes[index].parent >= 0:
+        keys.append(nodes[index].key)
+        index = nodes[index].parent
     return ".".join(["nodes", *reversed(keys)]) if keys else "root"
 
 
-def upsert(stored: Template | None, wanted: commands.UpsertTemplate, now_ms: int) -> Upserted | Rejection:
-    """Make or change a template, idempotent by content; an owned one is its owner's, as a scheduler is [6.7]."""
-    hashed = content_hash(wanted.spec)
+def upsert(stored: Template | None, command: commands.UpsertTemplate, now_ms: int) -> Upserted | Rejection:
+    """Create or update a template, with the same ownership and idempotency rules as a scheduler (rule 6.7)."""
+    hashed = content_hash(command.spec)
     if stored is None:
-        made = Template(wanted.name, wanted.spec, hashed, now_ms, now_ms, wanted.owner)
-        return Upserted(definitions.Outcome.CREATED, made)
-    refused = ownership.check_upsert("template", stored.name, stored.owner, wanted.owner, adopt=wanted.adopt)
-    if refused is not None:
-        return refused
-    if ownership.is_stale(stored.owner, wanted.owner):
+        created = Template(command.name, command.spec, hashed, now_ms, now_ms, command.owner)
+        return Upserted(definitions.Outcome.CREATED, created)
+    rejection = ownership.check_upsert("template", stored.name, stored.owner, command.owner, adopt=command.adopt)
+    if rejection is not None:
+        return rejection
+    if ownership.is_stale(stored.owner, command.owner):
         return Upserted(definitions.Outcome.STALE_GENERATION, stored)
-    after = stored if wanted.owner == stored.owner else replace(stored, owner=wanted.owner)
+    after = stored if command.owner == stored.owner else replace(stored, owner=command.owner)
     if hashed != stored.content_hash:
-        changed = replace(after, spec=wanted.spec, content_hash=hashed, updated_ms=now_ms)
+        changed = replace(after, spec=command.spec, content_hash=hashed, updated_ms=now_ms)
         return Upserted(definitions.Outcome.UPDATED, changed)
     adopted = stored.owner is None and after.owner is not None
     return Upserted(definitions.Outcome.UPDATED if adopted else definitions.Outcome.UNCHANGED, after)
 
 
-def record(it: Template, *, nodes: bool = True) -> commands.TemplateRecord:
-    """The template as readers see it."""
-    spec = it.spec if nodes else replace(it.spec, nodes=[])
+def record(template: Template, *, nodes: bool = True) -> commands.TemplateRecord:
+    """Convert a template to its query result."""
+    spec = template.spec if nodes else replace(template.spec, nodes=[])
     return commands.TemplateRecord(
-        it.name, spec, it.owner, it.content_hash, len(it.spec.nodes), it.created_ms, it.updated_ms
+        template.name,
+        spec,
+        template.owner,
+        template.content_hash,
+        len(template.spec.nodes),
+        template.created_ms,
+        template.updated_ms,
     )
 
 
-def owned_record(it: Template, owner: commands.Owner) -> commands.DefinitionRecord:
-    """The template as its owner's controller compares it."""
-    return commands.DefinitionRecord(TEMPLATE_TYPE, it.name, owner)
+def owned_record(template: Template, owner: commands.Owner) -> commands.DefinitionRecord:
+    """Return the summary that the operator compares with the owning resource."""
+    return commands.DefinitionRecord(TEMPLATE_TYPE, template.name, owner)
 
 
 def listed_size(record: commands.TemplateRecord) -> int:
-    """Bytes, as good as, of what a list shows of a template."""
+    """Estimate the size of a template in a list response, in bytes."""
     return sum(
-        len(it.default_json or "") + len(it.description) + sum(map(len, it.enum_json)) for it in record.spec.parameters
+        len(parameter.default_json or "") + len(parameter.description) + sum(map(len, parameter.enum_json))
+        for parameter in record.spec.parameters
     )
 
 
-def _too_large(field: str, what: str, remedy: str) -> Rejection:
-    message = f"{field}: {what} more than {MAX_BYTES} bytes; {remedy}"
+def _too_large(field: str, subject: str, remedy: str) -> Rejection:
+    message = f"{field}: {subject} exceeds the limit of {MAX_BYTES} bytes; {remedy}"
     return Rejection("BATCH_TOO_LARGE", message, field, {"limit": str(MAX_BYTES), "unit": "bytes"})
 
 
-# ------------------------------------------------------------------------------------------------- running
-
-
 def run_key(name: str, key: str) -> str:
-    """The idempotency key of the root of a run."""
+    """Return the idempotency key for the root job of a run."""
     return f"tpl:{name}:{key}"
 
 
-def digest(command: commands.RunTemplate, found: Template | None) -> bytes:
-    """Of a run's parameters: as given, and with the defaults of the template as it is filled in.
+def digest(command: commands.RunTemplate, template: Template | None) -> bytes:
+    """Return two concatenated hashes: one of the supplied parameters, and one with defaults applied.
 
-    Each half may tell that a repeat is one: a template that was edited meanwhile fills in others.
+    A match on either hash identifies a repeated request, even if the template's defaults have changed since.
     """
-    given = _of_given(command.name, command.parameters_json)
-    bound = parameters.bind(found.spec.parameters, command.parameters_json) if found else None
+    given = _hash_supplied(command.name, command.parameters_json)
+    bound = parameters.bind(template.spec.parameters, command.parameters_json) if template else None
     try:
         return given + (_sha((command.name, bound)) if isinstance(bound, dict) else b"")
     except RecursionError:
-        # What was decoded a few calls higher up may be too deep here; rendering will refuse it.
+        # The value is too deeply nested to hash. Rendering will reject it.
         return given
 
 
-def is_same(kept: bytes, asked: bytes) -> bool:
-    """Whether two digests are of one request."""
-    halves = [asked[start : start + 32] for start in range(0, len(asked), 32)]
-    return any(half == kept[start : start + 32] for start, half in zip((0, 32), halves, strict=False))
+def is_same(stored: bytes, requested: bytes) -> bool:
+    """Return whether two results of `digest` identify the same request."""
+    halves = [requested[start : start + 32] for start in range(0, len(requested), 32)]
+    return any(half == stored[start : start + 32] for start, half in zip((0, 32), halves, strict=False))
 
 
 def reused(command: commands.RunTemplate, root: commands.NewJob, holder: commands.JobRef) -> Rejection:
-    """The run key stands for a run with other parameters."""
+    """Reject a run key that was already used with different parameters."""
     job_id = ids.encode(holder.created_ms, holder.number)
     message = (
-        f"the run_key {command.run_key!r} of template {command.name!r} was used with other parameters, flow {job_id}; "
-        "use another key, or repeat the request unchanged"
+        f"the run_key {command.run_key!r} of template {command.name!r} was already used with different parameters "
+        f"(flow {job_id}); use another key, or repeat the original request unchanged"
     )
-    place = (root.queue, root.name, run_key(command.name, command.run_key))
-    return rejections.key_reused(message, place, job_id, job_id, field="run_key")
+    receipt_key = (root.queue, root.name, run_key(command.name, command.run_key))
+    return rejections.key_reused(message, receipt_key, job_id, job_id, field="run_key")
 
 
-def check_run(found: Template | None, command: commands.RunTemplate) -> Rejection | None:
-    """A template that is not there, or is not the one that the caller means."""
-    if found is None:
+def check_run(template: Template | None, command: commands.RunTemplate) -> Rejection | None:
+    """Return a rejection if the template is missing or does not have the expected spec hash."""
+    if template is None:
         return rejections.template_not_found(command.name, "template")
-    kept = found.owner.spec_hash if found.owner else ""
-    if command.expected_spec_hash and kept != command.expected_spec_hash:
-        return rejections.revision_mismatch(kept)
+    stored = template.owner.spec_hash if template.owner else ""
+    if command.expected_spec_hash and stored != command.expected_spec_hash:
+        return rejections.revision_mismatch(stored)
     return None
 
 
 def target_parameters(target: commands.FlowTarget, run: Run) -> str | Rejection:
-    """The parameters that a tick gives, its `$(run.…)` filled in."""
+    """Return a scheduler's flow parameters with the `$(run.*)` placeholders substituted."""
     try:
         return substitution.render_json((target.parameters_json or "{}").encode(), run.values()).decode()
-    except substitution.SubstitutionError as fault:
-        return Rejection("PARAMETER_INVALID", f"parameters_json: {fault}", "parameters_json", {"parameter": ""})
+    except substitution.SubstitutionError as error:
+        return Rejection("PARAMETER_INVALID", f"parameters_json: {error}", "parameters_json", {"parameter": ""})
     except localtime.UnknownZone:
-        # It was there when the schedule was taken: newer data of zones has dropped or renamed it.
-        message = f"the schedule's time zone {run.zone!r} is not known any more; give it one that is"
+        # A time zone database update removed or renamed the zone after the scheduler was saved.
+        message = f"the schedule's time zone {run.zone!r} no longer exists; set a current IANA time zone"
         return Rejection("TIME_ZONE_UNKNOWN", message, "", {"time_zone": run.zone})
 
 
 def check_target(target: commands.FlowTarget, find: Callable[[str], Template | None]) -> Rejection | None:
-    """Why a recurring definition cannot have this target: no such template, or parameters that do not fit."""
-    found = find(target.template)
-    if found is None:
+    """Return a rejection if a scheduler refers to a missing template or passes invalid parameters."""
+    template = find(target.template)
+    if template is None:
         return rejections.template_not_found(target.template, "scheduler.spec.flow.template")
     given = target_parameters(target, Run(DRY_RUN, 0))
     if isinstance(given, Rejection):
         return replace(given, field="scheduler.spec.flow.parameters_json")
-    bound = parameters.bind(found.spec.parameters, given, "scheduler.spec.flow.parameters_json")
+    bound = parameters.bind(template.spec.parameters, given, "scheduler.spec.flow.parameters_json")
     return bound if isinstance(bound, Rejection) else None
 
 
 def render(
-    it: Template,
+    template: Template,
     parameters_json: str,
     run: Run,
     bounds: limits.Limits,
     headers: Mapping[str, str] | None = None,
 ) -> list[commands.NewNode] | Rejection:
-    """The tree of a run, or PARAMETER_INVALID, or what is wrong in the tree that it would be.
+    """Render the nodes for a run, or return a rejection if the parameters or the resulting jobs are invalid.
 
-    Nothing much larger than MAX_BYTES is ever made: the engine renders, and has others to serve.
+    Rendering blocks the engine loop, so it stops as soon as the output exceeds MAX_BYTES.
     """
-    bound = parameters.bind(it.spec.parameters, parameters_json)
+    bound = parameters.bind(template.spec.parameters, parameters_json)
     if isinstance(bound, Rejection):
         return bound
     values = {**{f"params.{name}": value for name, value in bound.items()}, **run.values()}
     nodes: list[commands.NewNode] = []
-    left = MAX_BYTES
-    for place, node in enumerate(it.spec.nodes):
+    remaining = MAX_BYTES
+    for index, node in enumerate(template.spec.nodes):
         try:
-            job = _rendered(node.job, values, headers, substitution.Budget(left))
+            job = _render_job(node.job, values, headers, substitution.Budget(remaining))
         except substitution.BudgetExceeded:
-            return _too_large("parameters_json", "the flow would have", "give smaller parameters")
-        except substitution.SubstitutionError as fault:
-            path = path_by_key(it.spec.nodes, place)
-            return Rejection("PARAMETER_INVALID", f"{path}.job: {fault}", "parameters_json", {"parameter": ""})
-        if (refused := _refuse_job(job, bounds)) is not None:
-            return flow.with_node_path(refused, it.spec.nodes, place)
-        left -= len(_encode(job))
-        if left < 0:
-            return _too_large("parameters_json", "the flow would have", "give smaller parameters")
+            return _too_large("parameters_json", "the rendered flow", "use smaller parameters")
+        except substitution.SubstitutionError as error:
+            path = path_by_key(template.spec.nodes, index)
+            return Rejection("PARAMETER_INVALID", f"{path}.job: {error}", "parameters_json", {"parameter": ""})
+        if (rejection := _check_rendered_job(job, bounds)) is not None:
+            return flow.with_node_path(rejection, template.spec.nodes, index)
+        remaining -= len(_encode(job))
+        if remaining < 0:
+            return _too_large("parameters_json", "the rendered flow", "use smaller parameters")
         nodes.append(replace(node, job=job))
     return flow.check_size(nodes, bounds) or nodes
 
 
-def _rendered(
-    job: commands.NewJob, values: substitution.Values, headers: Mapping[str, str] | None, room: substitution.Budget
+def _render_job(
+    job: commands.NewJob, values: substitution.Values, headers: Mapping[str, str] | None, budget: substitution.Budget
 ) -> commands.NewJob:
-    def each(texts: Mapping[str, str] | None) -> dict[str, str] | None:
-        return {key: substitution.render(text, values, room) for key, text in texts.items()} if texts else None
+    def render_values(texts: Mapping[str, str] | None) -> dict[str, str] | None:
+        return {key: substitution.render(text, values, budget) for key, text in texts.items()} if texts else None
 
-    own = each(job.headers)
-    key = substitution.render(job.key, values, room)
+    job_headers = render_values(job.headers)
+    key = substitution.render(job.key, values, budget)
     data = job.data
     if job.content_type in _JSON and data:
-        data = substitution.render_json(data, values, room)
+        data = substitution.render_json(data, values, budget)
     rendered = replace(
         job,
         data=data,
         key=key,
-        group_id=substitution.render(job.group_id, values, room),
-        labels=each(job.labels),
-        headers={**(headers or {}), **(own or {})} or None,
+        group_id=substitution.render(job.group_id, values, budget),
+        labels=render_values(job.labels),
+        headers={**(headers or {}), **(job_headers or {})} or None,
     )
     return replace(rendered, digest=_sha(msgspec.structs.astuple(rendered))) if key else rendered
 
 
-def _refuse_job(job: commands.NewJob, bounds: limits.Limits) -> Rejection | None:
-    """What rendering may have made too long, or empty."""
+def _check_rendered_job(job: commands.NewJob, bounds: limits.Limits) -> Rejection | None:
+    """Check the limits that substitution can cause a job to exceed."""
     if len(job.data) > bounds.max_payload_bytes:
         sizes = {"size": str(len(job.data)), "limit": str(bounds.max_payload_bytes)}
-        message = f"data: {len(job.data)} bytes are more than the limit of {bounds.max_payload_bytes}; send less"
+        message = f"data: must be at most {bounds.max_payload_bytes} bytes after rendering, got {len(job.data)}"
         return Rejection("PAYLOAD_TOO_LARGE", message, "data", sizes)
     for field, text in (("idempotency_key", job.key), ("group_id", job.group_id)):
         if len(text.encode()) > _MAX_KEY or _CONTROL.search(text):
-            return _wrong(field, f"must have at most {_MAX_KEY} bytes and no control characters once rendered")
+            return _invalid_field(
+                field, f"must be at most {_MAX_KEY} bytes and contain no control characters after rendering"
+            )
     for key, text in (job.labels or {}).items():
         if len(text.encode()) > _MAX_LABEL or "\0" in text:
-            return _wrong(f"labels.{key}", f"must have at most {_MAX_LABEL} bytes and no U+0000 once rendered")
+            return _invalid_field(
+                f"labels.{key}", f"must be at most {_MAX_LABEL} bytes and contain no U+0000 after rendering"
+            )
     headers = job.headers or {}
     if sum(len(key.encode()) + len(text.encode()) for key, text in headers.items()) > _MAX_HEADERS:
-        return _wrong("headers", f"must have at most {_MAX_HEADERS} bytes in all once rendered")
-    return _wrong("headers", "must not have U+0000") if any("\0" in text for text in headers.values()) else None
+        return _invalid_field("headers", f"must be at most {_MAX_HEADERS} bytes in total after rendering")
+    return (
+        _invalid_field("headers", "must not contain U+0000") if any("\0" in text for text in headers.values()) else None
+    )
 
 
-def _wrong(field: str, message: str) -> Rejection:
+def _invalid_field(field: str, message: str) -> Rejection:
     return Rejection("INVALID_FIELD", f"{field}: {message}", field)
 
 
-def _texts(job: commands.NewJob) -> list[tuple[str, str]]:
-    """Texts in which placeholders may stand, by their path."""
+def _string_fields(job: commands.NewJob) -> list[tuple[str, str]]:
+    """Return (field, value) for each string field that supports placeholders."""
     return [
         ("idempotency_key", job.key),
         ("group_id", job.group_id),
@@ -327,8 +329,8 @@ def _texts(job: commands.NewJob) -> list[tuple[str, str]]:
     ]
 
 
-def _of_given(name: str, text: str) -> bytes:
-    """Of the text itself when it is no JSON, or is nested too deeply."""
+def _hash_supplied(name: str, text: str) -> bytes:
+    """Hash the supplied parameters, falling back to the raw string if they cannot be decoded."""
     try:
         return _sha((name, msgspec.json.decode(text or "{}")))
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
@@ -339,6 +341,6 @@ def _sha(value: object) -> bytes:
     try:
         packed = _canonical(value)
     except OverflowError:
-        # JSON has integers of more than 64 bits, msgpack has not.
+        # JSON allows integers wider than 64 bits, but MessagePack does not.
         packed = _canonical_json(value)
     return hashlib.sha256(packed).digest()

@@ -77,7 +77,7 @@ def stall(job: Job, moment: Context) -> Change:
     elif given_back.stalled > job.policy.max_stalled:
         after = _end(given_back, State.FAILED, FinishReason.STALLED, moment.now_ms)
     elif job.used_up:
-        after = _wear_out(given_back, "it stalled", moment)
+        after = _wear_out(given_back, "stalled", moment)
     else:
         after = _to_front(given_back, moment)
     event = events.Kind.STALLED if not after.terminal else _event_of_end(after)
@@ -91,7 +91,7 @@ def time_out(job: Job, moment: Context) -> Change:
     elif job.attempt >= job.policy.max_attempts:
         after = _end(job, State.FAILED, FinishReason.ATTEMPT_TIMEOUT, moment.now_ms)
     elif job.used_up:
-        after = _wear_out(job, "it ran into its timeout", moment)
+        after = _wear_out(job, "timed out", moment)
     else:
         after = _to_due(job, _backoff_ms(job, moment), moment)
     event = events.Kind.RETRYING if not after.terminal else _event_of_end(after)
@@ -146,7 +146,7 @@ def _release(job: Job, item: commands.Settlement, moment: Context) -> Change:
     given_back = replace(_settled(job, item), attempt=job.attempt - 1)
     if job.used_up:
         reason = _error_text(item)
-        after = _wear_out(given_back, f"it was handed back{': ' if reason else ''}{reason}", moment)
+        after = _wear_out(given_back, f"was released{': ' if reason else ''}{reason}", moment)
     elif item.delay_ms:
         after = _park(given_back, moment.now_ms + item.delay_ms)
     else:
@@ -160,7 +160,7 @@ def _await_children(job: Job, item: commands.Settlement, moment: Context) -> Cha
         return _settled_as_cancelled(job, item, moment)
     given_back = replace(_settled(job, item), attempt=job.attempt - 1)
     if job.used_up:
-        after = _wear_out(given_back, "it asked to wait for children (AwaitChildren) instead of returning", moment)
+        after = _wear_out(given_back, "raised AwaitChildren instead of returning", moment)
     else:
         after = _to_due(given_back, 0, moment)
     event = events.Kind.AWAITS_CHILDREN if not after.terminal else events.Kind.FAILED
@@ -187,7 +187,7 @@ def _event_of_end(job: Job) -> events.Kind:
 def _wear_out(job: Job, last: str, moment: Context) -> Job:
     """Failed for its starts. last: what came of the last one, which the reason alone does not tell."""
     after = _end(job, State.FAILED, FinishReason.MAX_STARTS, moment.now_ms)
-    told = f"it was started {job.policy.max_starts} times, and the last time {last}"
+    told = f"the job reached its limit of {job.policy.max_starts} starts; the last attempt {last}"
     return replace(after, finish_message=truncate_message(told))
 
 

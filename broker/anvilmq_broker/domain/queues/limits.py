@@ -1,4 +1,4 @@
-"""Bounds that an operator sets and that the store looks at in the transaction (api section 6)."""
+"""Configurable limits that the store enforces inside a transaction."""
 
 from __future__ import annotations
 
@@ -8,13 +8,17 @@ import msgspec
 
 from anvilmq_broker.domain.errors import Rejection
 
-_TRY_AGAIN_MS: Final = 1_000
+_RETRY_AFTER_MS: Final = 1_000
 
 
 class Limits(msgspec.Struct, frozen=True):
-    """max_queue_jobs: jobs of one queue that are not terminal, 0 = no bound; an add beyond it is QUEUE_FULL.
+    """Limits on the size of queues and flows.
 
-    max_flow_depth, max_flow_nodes: levels and nodes of one flow. max_payload_bytes: of what a template renders.
+    Attributes:
+        max_queue_jobs: Maximum number of unfinished jobs per queue. Use 0 for no limit.
+        max_flow_depth: Maximum number of levels in a flow.
+        max_flow_nodes: Maximum number of jobs in a flow.
+        max_payload_bytes: Maximum size of a payload rendered from a template.
     """
 
     max_queue_jobs: int = 0
@@ -24,14 +28,14 @@ class Limits(msgspec.Struct, frozen=True):
 
 
 NONE: Final = Limits()
-"""No bounds but the defaults of flows."""
+"""The default limits, under which queues are unbounded."""
 
 
 def queue_full(queue: str, limit: int) -> Rejection:
-    """The queue has as many jobs that are not terminal as it may."""
+    """Reject a job because its queue has reached `max_queue_jobs`."""
     return Rejection(
         "QUEUE_FULL",
-        f"queue {queue!r} has {limit} jobs that have not ended; wait for its workers, or raise ANVILMQ_MAX_QUEUE_JOBS",
+        f"queue {queue!r} is at its limit of {limit} unfinished jobs; retry later, or raise ANVILMQ_MAX_QUEUE_JOBS",
         metadata={"queue": queue, "limit": str(limit)},
-        retry_after_ms=_TRY_AGAIN_MS,
+        retry_after_ms=_RETRY_AFTER_MS,
     )

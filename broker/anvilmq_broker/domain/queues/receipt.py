@@ -1,4 +1,4 @@
-"""Idempotency receipts: what an add with a key meets, and how long the key lives (semantics 2.1, 2.2)."""
+"""Idempotency receipts, which record the job that was created for each key (rules 2.1 and 2.2)."""
 
 from __future__ import annotations
 
@@ -10,9 +10,11 @@ from anvilmq_broker.domain.jobs import job
 
 
 class Receipt(msgspec.Struct, frozen=True):
-    """The remembered answer to an add. expires_at_ms: 0 while its job is not terminal.
+    """The record of a job that was added with an idempotency key.
 
-    content_hash: of the template, for the run of one.
+    Attributes:
+        expires_at_ms: When the key is released. This is 0 until the job finishes.
+        content_hash: Hash of the template, if the job is the root of a template run.
     """
 
     queue: str
@@ -27,14 +29,14 @@ class Receipt(msgspec.Struct, frozen=True):
     content_hash: str = ""
 
     def live(self, now_ms: int) -> bool:
-        """Whether the key is still held."""
+        """Return whether the key is still held."""
         return self.expires_at_ms == 0 or self.expires_at_ms > now_ms
 
 
 def deduplicate(receipt: Receipt, new: commands.NewJob) -> commands.JobRef | Rejection:
-    """What an add with a live key gets: the first job, or a refusal when it asks for something else.
+    """Return the job that holds the key, or a rejection if the new request differs from the original.
 
-    The stored mode decides: a singleton matches whatever the request [2.1, 9.6].
+    A singleton receipt matches any request (rules 2.1 and 9.6).
     """
     if receipt.singleton or receipt.digest == new.digest:
         return commands.JobRef(receipt.number, receipt.job_created_ms)
@@ -42,26 +44,28 @@ def deduplicate(receipt: Receipt, new: commands.NewJob) -> commands.JobRef | Rej
 
 
 def reused(receipt: Receipt, new: commands.NewJob, flow: commands.JobRef | None = None) -> Rejection:
-    """The key is another's. flow: the one that its job is part of. A tree is never answered with an earlier one [5.5]:
-    whether it is the same request is told for those who repeat it."""
+    """Reject a key that another job holds. `flow` is the flow that contains that job, if any.
+
+    Flows are never deduplicated (rule 5.5). The rejection reports whether the request was identical, so that a client
+    that is retrying can recognize its own flow.
+    """
     job_id = ids.encode(receipt.job_created_ms, receipt.number)
     same = bool(new.digest) and receipt.digest == new.digest
     message = (
-        f"the idempotency key {new.key!r} was used by this same request, job {job_id}"
+        f"the idempotency key {new.key!r} was already used by an identical request (job {job_id})"
         if same
-        else f"the idempotency key {new.key!r} was used for another request, job {job_id}; use another key, or repeat "
-        "the request unchanged"
+        else f"the idempotency key {new.key!r} was already used by a different request (job {job_id}); "
+        "use another key, or repeat the original request unchanged"
     )
     flow_id = ids.encode(flow.created_ms, flow.number) if flow else ""
     return rejections.key_reused(message, (new.queue, new.name, new.key), job_id, flow_id, same=same)
 
 
 def reacquire(retried: job.Job, now_ms: int) -> Receipt:
-    """The singleton key of a job that has ended, taken again for its retry [1.5]."""
-    it = retried
-    return Receipt(it.queue, it.name, it.key, True, it.number, it.created_ms, b"", now_ms)
+    """Create the receipt with which a retried job takes back its singleton key (rule 1.5)."""
+    return Receipt(retried.queue, retried.name, retried.key, True, retried.number, retried.created_ms, b"", now_ms)
 
 
-def expires_at_ms(ended: job.Job, now_ms: int) -> int | None:
-    """When the RETAIN receipt of a job that has just ended or been removed expires; None: a singleton's, free at once."""
-    return None if ended.singleton else now_ms + ended.policy.receipt_ttl_ms
+def expires_at_ms(finished: job.Job, now_ms: int) -> int | None:
+    """Return when the receipt of a finished or removed job expires, or None to release a singleton key immediately."""
+    return None if finished.singleton else now_ms + finished.policy.receipt_ttl_ms

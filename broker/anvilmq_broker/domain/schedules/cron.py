@@ -1,8 +1,11 @@
-"""Cron expressions: what is read, what is refused and what to write instead (api 9.13).
+"""Parse cron expressions into the sets of values that they match (rule 6.1).
 
-Reads what Kubernetes' CronJob reads, and more: [second] minute hour day-of-month month weekday; names in any case;
-weekday 0 and 7 = Sunday; `?` = `*`; `a/n` = `a-max/n`; `L`, `5L` = `L5`, `5#2`; the @ words. Each field is checked here
-and handed to croniter as a plain list, which it cannot mistake: alone it takes `48-48` and `R`, and seconds last.
+The syntax is that of a Kubernetes CronJob, plus an optional leading seconds field, `L` for the last day of the month,
+`5L` or `L5` for the last Friday, and `5#2` for the second Friday.
+
+croniter resolves macros, month and weekday names, and nth weekdays. Ranges are expanded here because croniter differs
+from Kubernetes: it reads `48-48` as every minute and `59/5` as `*/5`. It is given one list item at a time because it
+rejects lists such as `1,5#2`.
 """
 
 from __future__ import annotations
@@ -10,16 +13,26 @@ from __future__ import annotations
 import re
 from calendar import monthrange
 from collections.abc import Sequence
+from functools import lru_cache
 from typing import Final
 
 import msgspec
 from croniter import croniter
 
 MAX_BYTES: Final = 128
+_LEAP_YEAR: Final = 2024
+_EVERY_VALUE: Final = re.compile(r"[*?](/0*1)?")
+_RANGE: Final = re.compile(r"(?:[*?]|(?P<first>[0-9]+|[A-Z]+)(?:-(?P<last>[0-9]+|[A-Z]+))?)(?:/(?P<step>[0-9]+))?")
+_NTH_WEEKDAY: Final = re.compile(r"([0-9]|[A-Z]{3})(?:#[0-9]+|L)|L([0-9]|[A-Z]{3})")
+_WILD_HOUR: Final = re.compile(r"[*?]|0+/")
+_AWS_ADVICE: Final = (
+    "This looks like an AWS expression, which ends with a year, but six fields start with seconds here. "
+    "Remove the last field, and write weekdays as names because AWS numbers them differently."
+)
 
 
 class Invalid(ValueError):
-    """A schedule that cannot be. field: path inside the schedule. The message has the remedy."""
+    """An invalid schedule. `field` is the name of the offending field within the schedule."""
 
     def __init__(self, field: str, message: str, reason: str = "SCHEDULE_INVALID") -> None:
         super().__init__(message)
@@ -28,11 +41,18 @@ class Invalid(ValueError):
 
 
 class Fields(msgspec.Struct, frozen=True):
-    """What an expression lets through; every tuple ascends.
+    """The values that an expression matches. Every tuple is sorted.
 
-    days: of the month; last_day: also its last one. weekdays: 0 = Sunday; nth: weekday → its occurrences in a month,
-    -1 = the last. *_given: the field is not `*`, `?` or `*/1`; both given: either matches. wild: the hour starts with
-    `*` or `?`, so that the expression goes by real slots and not by local days [6.4].
+    If both the day of the month and the weekday are restricted, a date needs to match only one of them.
+
+    Attributes:
+        last_day: Whether the last day of the month matches, in addition to `days`.
+        weekdays: Matching weekdays, where 0 is Sunday.
+        nth: Maps a weekday to its matching occurrences in a month, where -1 is the last.
+        day_given: Whether the day of the month is restricted, meaning that it is not `*`, `?` or `*/1`.
+        weekday_given: Whether the weekday is restricted.
+        wild: Whether the hour starts with `*`, `?` or `0/`. Such an expression fires in both passes of an hour that
+            daylight saving time repeats, and does not make up for an hour that it skips (rule 6.4).
     """
 
     seconds: tuple[int, ...]
@@ -47,225 +67,214 @@ class Fields(msgspec.Struct, frozen=True):
     weekday_given: bool
     wild: bool
 
+    @property
+    def matches_any_date(self) -> bool:
+        """Whether a matching date exists. Any weekday occurs eventually, even a fifth one in February."""
+        return self.weekday_given or any(self.days_of(_LEAP_YEAR, month) for month in self.months)
+
     def days_of(self, year: int, month: int) -> Sequence[int]:
-        """The days of a month that the day fields let through, ascending; none if the month is not."""
+        """Return the matching days of a month in ascending order."""
         if month not in self.months:
             return ()
         first_weekday, length = monthrange(year, month)
-        every = range(1, length + 1)
+        all_days = range(1, length + 1)
         if not self.day_given and not self.weekday_given:
-            return every
-        found: set[int] = set()
+            return all_days
+        matching: set[int] = set()
         if self.day_given:
-            found.update(self.days)
+            matching.update(self.days)
             if self.last_day:
-                found.add(length)
+                matching.add(length)
         if self.weekday_given:
-            for weekday, places in [*((day, None) for day in self.weekdays), *self.nth.items()]:
-                # monthrange counts from Monday, cron from Sunday.
+            for weekday in {*self.weekdays, *self.nth}:
+                # monthrange numbers weekdays from Monday, and cron numbers them from Sunday.
                 days = range((weekday - first_weekday - 1) % 7 + 1, length + 1, 7)
-                found.update(days if places is None else _pick(days, places))
-        return sorted(found.intersection(every))
-
-
-def _pick(days: range, places: tuple[int, ...]) -> list[int]:
-    return [days[place - 1 if place > 0 else place] for place in places if place <= len(days)]
-
-
-def parse(text: str) -> Fields:
-    """Read an expression. Raises Invalid with the path `cron` and the remedy."""
-    written = _split(text)
-    weekdays, nth = _split_weekdays(written[5])
-    parts = [_rewrite(part, field) for part, field in zip(written[:5], _FIELDS, strict=True)]
-    parts.append(_rewrite(weekdays, _WEEKDAY) if weekdays else "*")
-    try:
-        (minute, hour, day, month, weekday, second), _ = croniter.expand(" ".join([*parts[1:], parts[0]]))
-    except ValueError as error:
-        raise Invalid("cron", f"cannot read {text!r}: {error}") from error
-    fields = Fields(
-        seconds=_numbers(second, range(60)),
-        minutes=_numbers(minute, range(60)),
-        hours=_numbers(hour, range(24)),
-        days=_numbers(day, range(1, 32)),
-        last_day="l" in day,
-        months=_numbers(month, range(1, 13)),
-        weekdays=_numbers(weekday, range(7)) if weekdays else (),
-        nth={day: tuple(sorted(places)) for day, places in sorted(nth.items())},
-        day_given="*" not in parts[3].split(","),
-        weekday_given="*" not in parts[5].split(",") or not weekdays,
-        wild=written[2].startswith(("*", "?")),
-    )
-    if not _comes(fields):
-        raise Invalid("cron", f"{text!r} never comes: write a day that one of its months has, or L for the last one")
-    return fields
-
-
-# ----------------------------------------------------------------------------------------------- whole expressions
-
-_SHORTHANDS: Final = {
-    "@yearly": "0 0 1 1 *",
-    "@annually": "0 0 1 1 *",
-    "@monthly": "0 0 1 * *",
-    "@weekly": "0 0 * * 0",
-    "@daily": "0 0 * * *",
-    "@midnight": "0 0 * * *",
-    "@hourly": "0 * * * *",
-}
-
-
-def _split(text: str) -> list[str]:
-    """The six fields of an expression in upper case, seconds first."""
-    if len(text) > MAX_BYTES:
-        raise Invalid("cron", f"the expression is too long: write at most {MAX_BYTES} bytes")
-    if not text.isascii():
-        # Also because other digits count as numbers and other letters become these in upper case.
-        raise Invalid("cron", f"{text!r}: write plain ASCII, digits 0 to 9 and names such as MON")
-    upper = text.strip().upper()
-    if upper.startswith(("TZ=", "CRON_TZ=")):
-        raise Invalid("cron", f"{text!r}: write the zone into the field time_zone, not into the expression")
-    if upper.startswith("@"):
-        return ["0", *_shorthand(text.strip()).split()]
-    fields = upper.split()
-    if len(fields) == 5:
-        return ["0", *fields]
-    if len(fields) == 6:
-        return fields
-    hint = "; a year is not read, write end_at_ms" if len(fields) == 7 else ""
-    raise Invalid(
-        "cron",
-        f"{text!r} has {len(fields)} fields: write five, minute hour day month weekday, or six with seconds first{hint}",
-    )
-
-
-def _shorthand(text: str) -> str:
-    word = text.lower()
-    if word.split()[0] == "@every":
-        raise Invalid("cron", f"{text!r} is no cron expression: write the interval into every_ms")
-    if word == "@reboot":
-        raise Invalid("cron", "@reboot has no meaning here: add a job when the program starts")
-    if word not in _SHORTHANDS:
-        raise Invalid("cron", f"{text!r} is unknown: write one of {' '.join(_SHORTHANDS)}, or five fields")
-    return _SHORTHANDS[word]
-
-
-def _comes(fields: Fields) -> bool:
-    """Whether any month has a day for it. Every weekday comes, its fifth one too, if only in a leap year's February."""
-    if fields.weekday_given or not fields.day_given or fields.last_day:
-        return True
-    return min(fields.days) <= max(monthrange(2024, month)[1] for month in fields.months)
-
-
-# ---------------------------------------------------------------------------------------------------- one field
+                if weekday in self.weekdays:
+                    matching.update(days)
+                else:
+                    matching.update(days[n - 1 if n > 0 else n] for n in self.nth[weekday] if n <= len(days))
+        return sorted(matching.intersection(all_days))
 
 
 class _Field(msgspec.Struct, frozen=True):
-    """top: where `*` and `a/n` end."""
+    """The bounds of one cron field. `names` holds the names of `low` and `high`, if the field has names."""
 
-    name: str
+    label: str
     low: int
     high: int
-    top: int
-    words: dict[str, int] = {}
+    names: tuple[str, ...] = ()
+
+    @property
+    def size(self) -> int:
+        return self.high - self.low + 1
+
+    def invalid(self, item: str, problem: str) -> Invalid:
+        return Invalid("cron", f"{self.label} {item!r} {problem}{_unsupported_syntax_hint(item)}")
 
 
-_MONTHS: Final = {name: n for n, name in enumerate("JAN FEB MAR APR MAY JUN JUL AUG SEP OCT NOV DEC".split(), 1)}
-_WEEKDAYS: Final = {name: n for n, name in enumerate("SUN MON TUE WED THU FRI SAT".split())}
-_WEEKDAY: Final = _Field("weekday", 0, 7, 6, _WEEKDAYS)
-_FIELDS: Final = (
-    _Field("second", 0, 59, 59),
-    _Field("minute", 0, 59, 59),
-    _Field("hour", 0, 23, 23),
-    _Field("day of month", 1, 31, 31),
-    _Field("month", 1, 12, 12, _MONTHS),
-)
-_STARS: Final = ("*", "?")
-_PART: Final = re.compile(r"(\*|\?|[0-9]+|[A-Z]+)(?:-([0-9]+|[A-Z]+))?(?:/([0-9]+))?")
-_NTH: Final = re.compile(r"([0-9]|[A-Z]{3})#([0-9]+)")
-_LAST_WEEKDAY: Final = re.compile(r"L([0-9]|[A-Z]{3})|([0-9]|[A-Z]{3})L")
+_SECOND: Final = _Field("second", 0, 59)
+_MINUTE: Final = _Field("minute", 0, 59)
+_HOUR: Final = _Field("hour", 0, 23)
+_DAY: Final = _Field("day of month", 1, 31)
+_MONTH: Final = _Field("month", 1, 12, ("JAN", "DEC"))
+_WEEKDAY: Final = _Field("weekday", 0, 6, ("SUN", "SAT"))
+_FIELDS: Final = (_SECOND, _MINUTE, _HOUR, _DAY, _MONTH, _WEEKDAY)
 
 
-def _rewrite(text: str, field: _Field) -> str:
-    """One field as a plain list of numbers, `*` or `L`."""
-    return ",".join(_rewrite_part(part, field) for part in text.split(","))
+def normalize(text: str) -> str:
+    """Strip an expression and convert it to upper case. Raise Invalid if it is too long or is not ASCII."""
+    if len(text) > MAX_BYTES:
+        raise Invalid("cron", f"the expression must be at most {MAX_BYTES} bytes")
+    if not text.isascii():
+        # int() accepts non-ASCII digits, and upper() turns some non-ASCII letters into ASCII ones.
+        raise Invalid("cron", f"{text!r} must contain only ASCII characters")
+    return text.strip().upper()
 
 
-def _rewrite_part(part: str, field: _Field) -> str:
-    if field.name == "day of month" and part == "L":
-        return "L"
-    match = _PART.fullmatch(part)
-    if match is None or (match[1] in _STARS and match[2]):
-        remedy = _hint(part) or "; write numbers, ranges a-b and steps /n, with commas between them"
-        raise Invalid("cron", f"cannot read the {field.name} {part!r}{remedy}")
-    step = int(match[3]) if match[3] else 1
+def parse(text: str) -> Fields:
+    """Parse a five-field or six-field expression, or a macro such as `@daily`. Raise Invalid if it is malformed."""
+    seconds, minutes, hours, days, months, weekdays = _split(text)
+    try:
+        return Fields(
+            seconds=_expand(seconds, _SECOND),
+            minutes=_expand(minutes, _MINUTE),
+            hours=_expand(hours, _HOUR),
+            days=_expand([item for item in days if item != "L"], _DAY),
+            last_day="L" in days,
+            months=_expand(months, _MONTH),
+            weekdays=_expand([item for item in weekdays if not _NTH_WEEKDAY.fullmatch(item)], _WEEKDAY),
+            nth=_nth_weekdays(weekdays),
+            day_given=not any(map(_EVERY_VALUE.fullmatch, days)),
+            weekday_given=not any(map(_EVERY_VALUE.fullmatch, weekdays)),
+            wild=_WILD_HOUR.match(hours[0]) is not None,
+        )
+    except Invalid as error:
+        if _is_aws_style(text):
+            raise Invalid("cron", f"{error}. {_AWS_ADVICE}") from None
+        raise
+
+
+def warnings(text: str) -> list[str]:
+    """Return warnings about parts of a valid expression that probably do not mean what the author intended."""
+    messages = [_AWS_ADVICE] if _is_aws_style(text) else []
+    messages += [
+        f"The step in {item!r} is larger than the {field.label} field, so it matches only {field.label} "
+        f"{_expand([item], field)[0]}. For a fixed interval, use @every, as in '@every 1h30m'."
+        for field, items in zip(_FIELDS, _split(text), strict=True)
+        for item in items
+        if int(item.partition("/")[2] or 1) > field.size
+    ]
+    return messages
+
+
+def _is_aws_style(text: str) -> bool:
+    """AWS requires `?` as the day or the weekday. In our six-field layout, those positions are hour and month."""
+    fields = text.split()
+    return len(fields) == 6 and "?" in (fields[2], fields[4])
+
+
+def _split(text: str) -> list[list[str]]:
+    """Return the comma-separated items of all six fields, starting with seconds."""
+    expression = normalize(text)
+    if expression.startswith(("TZ=", "CRON_TZ=")):
+        raise Invalid("cron", f"{text!r} must not include a time zone; set time_zone instead")
+    fields = _expand_macro(text.strip()) if expression.startswith("@") else expression.split()
+    if len(fields) not in (5, 6):
+        hint = "; a year field is not supported, so set end_at_ms instead" if len(fields) == 7 else ""
+        raise Invalid(
+            "cron",
+            f"{text!r} must have 5 fields (minute hour day month weekday) or 6 with seconds first, "
+            f"got {len(fields)}{hint}",
+        )
+    return [field.split(",") for field in (fields if len(fields) == 6 else ["0", *fields])]
+
+
+def _expand_macro(macro: str) -> list[str]:
+    if macro.lower() == "@reboot":
+        raise Invalid("cron", "@reboot is not supported; add a job when your application starts instead")
+    try:
+        return [str(values[0]) for values in croniter.expand(macro)[0]]
+    except ValueError:
+        supported = "@yearly, @annually, @monthly, @weekly, @daily, @midnight, @hourly, @every DURATION or @manual"
+        raise Invalid("cron", f"unknown macro {macro!r}; use {supported}") from None
+
+
+def _expand(items: list[str], field: _Field) -> tuple[int, ...]:
+    values = {value for item in items for value in _range(item, field)}
+    return tuple(sorted({value % 7 for value in values} if field is _WEEKDAY else values))
+
+
+def _range(item: str, field: _Field) -> range:
+    match = _RANGE.fullmatch(item)
+    if match is None:
+        raise field.invalid(item, "is not a number, a range such as 1-5, or a step such as */5")
+    step = int(match["step"] or 1)
     if step == 0:
-        raise Invalid("cron", f"{field.name} {part!r}: write a step of 1 or more after the /")
-    if match[1] in _STARS and step == 1:
-        return "*"
-    low, high = _ends(match, part, field)
-    return ",".join(str(_plain(number, field)) for number in range(low, high + 1, step))
+        raise field.invalid(item, "must have a step of at least 1")
+    if match["first"] is None:
+        return range(field.low, field.high + 1, step)
+    first = last = _value(match["first"], item, field)
+    if match["last"]:
+        last = _value(match["last"], item, field)
+    elif match["step"]:
+        last = max(field.high, first)
+    if field is _WEEKDAY and last == 0 < first:
+        last = 7  # Sunday is both 0 and 7, so SAT-SUN means 6-7.
+    if last < first:
+        raise field.invalid(item, f"is a descending range; use {_ascending_equivalent(match, first, last, field)}")
+    return range(first, last + 1, step)
 
 
-def _ends(match: re.Match[str], part: str, field: _Field) -> tuple[int, int]:
-    if match[1] in _STARS:
-        return field.low, field.top
-    low = _value(match[1], part, field)
-    if match[2] is None:
-        return low, max(field.top, low) if match[3] else low
-    high = _value(match[2], part, field)
-    if high < low:
-        raise Invalid("cron", f"{field.name} {part!r} runs backwards: write {_unwrapped(match, low, high, field)}")
-    return low, high
+def _ascending_equivalent(match: re.Match[str], first: int, last: int, field: _Field) -> str:
+    """Rewrite a range that wraps around, such as `22-2`, as a valid list, such as `22-23,0-2`."""
+    if match["step"]:
+        values = range(first, last + field.size + 1, int(match["step"]))
+        return ",".join(str((value - field.low) % field.size + field.low) for value in values)
+    low, high = field.names if match["first"].isalpha() else (str(field.low), str(field.high))
+    head = match["first"] if first >= field.high else f"{match['first']}-{high}"
+    tail = match["last"] if last == field.low else f"{low}-{match['last']}"
+    return f"{head},{tail}"
 
 
-def _unwrapped(match: re.Match[str], low: int, high: int, field: _Field) -> str:
-    """A wrapped range as two, in the user's own kind of words; one with a step number by number."""
-    words = {number: word for word, number in field.words.items()} if match[1].isalpha() else {}
-    if match[3]:
-        size = field.top - field.low + 1
-        numbers = [(n - field.low) % size + field.low for n in range(low, high + size + 1, int(match[3]))]
-        return ",".join(words.get(number, str(number)) for number in numbers)
-    lowest, highest = words.get(field.low, str(field.low)), words.get(field.top, str(field.top))
-    head = match[1] if low >= field.top else f"{match[1]}-{highest}"
-    return f"{head},{match[2] if high == field.low else f'{lowest}-{match[2]}'}"
+def _nth_weekdays(items: list[str]) -> dict[int, tuple[int, ...]]:
+    occurrences: dict[int, set[int]] = {}
+    for item in items:
+        if match := _NTH_WEEKDAY.fullmatch(item):
+            weekday = _value(match[1] or match[2], item, _WEEKDAY) % 7
+            try:
+                nth = croniter.expand(f"* * * * {item}")[1][weekday] if "#" in item else {-1}
+            except ValueError:
+                raise _WEEKDAY.invalid(item, "must have 1 to 5 after the #") from None
+            occurrences.setdefault(weekday, set()).update(nth)
+    return {weekday: tuple(sorted(nth)) for weekday, nth in sorted(occurrences.items())}
 
 
-def _split_weekdays(text: str) -> tuple[str, dict[int, set[int]]]:
-    """The weekday field without its `5#2`, `5L` and `L5`, and those as weekday → occurrences, -1 = the last."""
-    plain: list[str] = []
-    nth: dict[int, set[int]] = {}
-    for part in text.split(","):
-        if match := _NTH.fullmatch(part):
-            if not 1 <= int(match[2]) <= 5:
-                raise Invalid("cron", f"weekday {part!r}: write 1 to 5 after the #, or 5L for the last Friday")
-            nth.setdefault(_plain(_value(match[1], part, _WEEKDAY), _WEEKDAY), set()).add(int(match[2]))
-        elif match := _LAST_WEEKDAY.fullmatch(part):
-            nth.setdefault(_plain(_value(match[1] or match[2], part, _WEEKDAY), _WEEKDAY), set()).add(-1)
-        else:
-            plain.append(part)
-    return ",".join(plain), nth
-
-
-def _value(word: str, part: str, field: _Field) -> int:
-    value = field.words.get(word, -1) if word.isalpha() else int(word)
-    if not field.low <= value <= field.high:
-        names = f" or {'/'.join(field.words)}" if field.words else ""
-        raise Invalid("cron", f"{field.name} {part!r}: write {field.low} to {field.high}{names}{_hint(part)}")
+def _value(word: str, item: str, field: _Field) -> int:
+    value = int(word) if word.isdigit() else _resolve_name(word, field)
+    high = 7 if field is _WEEKDAY else field.high
+    if value is None or not field.low <= value <= high:
+        names = f" or {' to '.join(field.names)}" if field.names else ""
+        raise field.invalid(item, f"must be {field.low} to {high}{names}")
     return value
 
 
-def _plain(value: int, field: _Field) -> int:
-    return value % 7 if field is _WEEKDAY else value
+@lru_cache(maxsize=64)
+def _resolve_name(name: str, field: _Field) -> int | None:
+    # The length check excludes croniter's extensions, such as R for a random value.
+    if not field.names or len(name) != 3:
+        return None
+    try:
+        *_, months, weekdays = croniter.expand(f"* * * {name} *" if field is _MONTH else f"* * * * {name}")[0]
+    except ValueError:
+        return None
+    return int(months[0] if field is _MONTH else weekdays[0])
 
 
-def _hint(part: str) -> str:
-    if part.startswith(("R", "H")):
-        return "; H and R are not read, spread definitions with jitter_ms"
-    if "W" in part and not any(day in part for day in _WEEKDAYS):
-        return "; W, the nearest working day, is not read"
-    if part.startswith("L"):
-        return "; L is read as a day of the month, and 5L as the last Friday"
+def _unsupported_syntax_hint(item: str) -> str:
+    if item.startswith(("R", "H")):
+        return "; H and R are not supported, so use jitter_ms to spread out schedulers"
+    if item.endswith("W"):
+        return "; W (nearest weekday) is not supported"
+    if item.startswith("L"):
+        return "; use L alone for the last day of the month, or a weekday such as 5L for the last Friday"
     return ""
-
-
-def _numbers(values: Sequence[object], every: range) -> tuple[int, ...]:
-    return tuple(every) if "*" in values else tuple(sorted(value for value in set(values) if isinstance(value, int)))

@@ -1,7 +1,7 @@
-"""Time zones: names, offsets, and the stretches of time between two changes of a zone's clocks.
+"""Look up time zones and the periods during which their UTC offset is constant.
 
-Zones come from the system's IANA data, else from the package tzdata; the machine's own zone is never looked at. A process
-must be started anew to see newer data of a zone that it has used.
+Zone data comes from the system's IANA database, with the tzdata package as a fallback. The machine's local zone is
+never used. Zones are cached, so the process must restart to see an update to a zone that it has already loaded.
 """
 
 from __future__ import annotations
@@ -18,18 +18,17 @@ EPOCH_ORDINAL: Final = date(1970, 1, 1).toordinal()
 DEFAULT_ZONE: Final = "Etc/UTC"
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_LAST_YEAR: Final = date.max.year
-_LOOK_EVERY_S: Final = 3 * DAY_S
-_LAST_LOOK_S: Final = (date.max.toordinal() - 2 - EPOCH_ORDINAL) * DAY_S
-"""Later instants have no local time east of Greenwich; no zone changes in the last days of the year 9999."""
-_MOST_NAME: Final = 64
+_SAMPLE_INTERVAL_S: Final = 3 * DAY_S
+_LAST_SAMPLE_S: Final = (date.max.toordinal() - 2 - EPOCH_ORDINAL) * DAY_S
+"""Later times overflow `datetime` east of Greenwich. No zone changes its offset in the last days of 9999."""
+_MAX_NAME_LENGTH: Final = 64
 _LONGEST_ABBREVIATION: Final = 5
 _NOT_ZONES: Final = frozenset({"localtime", "Factory"})
-"""Files beside the zones that some systems have: the machine's own zone, and none at all."""
+"""Files in some zone databases that are not real zones: the machine's local zone and a placeholder."""
 
 
 class UnknownZone(ValueError):
-    """No IANA zone has this name; `nearest` is one that does and looks like it, or empty."""
+    """The name is not an IANA time zone. `nearest` is a similar valid name, or an empty string."""
 
     def __init__(self, name: str, nearest: str) -> None:
         super().__init__(name)
@@ -37,16 +36,16 @@ class UnknownZone(ValueError):
 
 
 def get_zone(name: str) -> ZoneInfo:
-    """The zone of an IANA name, "" = Etc/UTC. Raises UnknownZone."""
+    """Return the zone with this IANA name, or UTC if the name is empty. Raise UnknownZone if it does not exist."""
     name = name or DEFAULT_ZONE
-    # Others are files too that ZoneInfo would read: "posixrules", "right/UTC", a name in the wrong case on some systems.
+    # ZoneInfo alone would also accept "posixrules", "right/UTC" and, on some systems, names in the wrong case.
     if name not in _names():
         raise UnknownZone(name, _nearest(name))
     return _zone(name)
 
 
 def has_data() -> bool:
-    """Whether there is data of zones at all, the right one: summer in Berlin, as it was in 2020."""
+    """Check that time zone data is installed by looking up a known daylight saving offset."""
     try:
         berlin = ZoneInfo.no_cache("Europe/Berlin")
     except (ZoneInfoNotFoundError, ValueError):
@@ -55,29 +54,29 @@ def has_data() -> bool:
 
 
 def refresh_zone_names() -> None:
-    """Have the data read anew for which zones there are: one that was missing may have come."""
+    """Clear the cached list of zone names, so that newly installed zones are found."""
     _names.cache_clear()
 
 
 def to_local(at_ms: int, zone: ZoneInfo) -> datetime:
-    """The aware local datetime of an instant."""
+    """Convert Unix milliseconds to an aware datetime in `zone`."""
     return (_EPOCH + timedelta(milliseconds=at_ms)).astimezone(zone)
 
 
-def stretches(zone_name: str, start_s: int, end_s: int) -> Iterator[tuple[int, int, int]]:
-    """(start, end, offset) of stretches of one UTC offset that cover the instants [start_s, end_s), in seconds.
+def offset_periods(zone_name: str, start_s: int, end_s: int) -> Iterator[tuple[int, int, int]]:
+    """Yield (start, end, UTC offset) for the periods that cover [start_s, end_s), all in seconds.
 
-    Two that follow each other may have the same offset. zone_name: one that get_zone knows.
+    Periods are also split at year boundaries, so adjacent periods can have the same offset.
     """
     for year in range(_year(start_s), _year(end_s - 1) + 1):
-        for start, end, offset in _stretches_of(zone_name, year):
+        for start, end, offset in _periods_in_year(zone_name, year):
             if start < end_s and end > start_s:
                 yield max(start, start_s), min(end, end_s), offset
 
 
 @lru_cache(maxsize=1)
 def _names() -> frozenset[str]:
-    # Kept, as finding them reads every file of the data.
+    # This is cached because listing the zones opens every file in the database.
     return frozenset(available_timezones()) - _NOT_ZONES
 
 
@@ -87,49 +86,49 @@ def _zone(name: str) -> ZoneInfo:
 
 
 def _nearest(name: str) -> str:
-    """The zone whose name, or whose city, is most likely meant by this one; "" when none is."""
-    if len(name) > _MOST_NAME:
+    """Suggest a zone with a similar name or city, or return an empty string."""
+    if len(name) > _MAX_NAME_LENGTH:
         return ""
-    wanted = name.replace(" ", "_").casefold()
+    normalized = name.replace(" ", "_").casefold()
     by_name = {zone.casefold(): zone for zone in sorted(_names())}
-    if wanted in by_name:
-        return by_name[wanted]
+    if normalized in by_name:
+        return by_name[normalized]
     if len(name) <= _LONGEST_ABBREVIATION:
-        # CEST looks like EST, and WEST like Brazil/West, which are hours away.
+        # Do not guess from abbreviations. CEST resembles EST and WEST resembles Brazil/West, but they are hours apart.
         return ""
-    # Places alone: GMT+10 is not Etc/GMT+10, whose sign is the other way round.
+    # Suggest only geographic names. Etc/GMT+10 resembles GMT+10 but has the opposite sign.
     by_name = {folded: zone for folded, zone in by_name.items() if "/" in zone and not zone.startswith("Etc/")}
     by_city = {zone.rpartition("/")[2]: by_name[zone] for zone in by_name}
-    if wanted in by_city:
-        return by_city[wanted]
-    for names, least in ((by_name, 0.9), (by_city, 0.8)):
-        if found := difflib.get_close_matches(wanted, names, n=1, cutoff=least):
-            return names[found[0]]
+    if normalized in by_city:
+        return by_city[normalized]
+    for names, cutoff in ((by_name, 0.9), (by_city, 0.8)):
+        if matches := difflib.get_close_matches(normalized, names, n=1, cutoff=cutoff):
+            return names[matches[0]]
     return ""
 
 
 def _year(at_s: int) -> int:
-    """The year of an instant in UTC, the last one for all later ones."""
+    """Return the UTC year of a Unix time, capped at 9999."""
     return date.fromordinal(min(EPOCH_ORDINAL + at_s // DAY_S, date.max.toordinal())).year
 
 
 @lru_cache(maxsize=4096)
-def _stretches_of(zone_name: str, year: int) -> tuple[tuple[int, int, int], ...]:
-    """The stretches that make up a year in UTC. A look each third day finds every change: no zone has had two in six."""
+def _periods_in_year(zone_name: str, year: int) -> tuple[tuple[int, int, int], ...]:
+    """Split a UTC year into periods. Sampling every third day is enough, as no zone has changed twice in six days."""
     zone = get_zone(zone_name)
     begin = (date(year, 1, 1).toordinal() - EPOCH_ORDINAL) * DAY_S
     end = (date(year, 12, 31).toordinal() + 1 - EPOCH_ORDINAL) * DAY_S
     offset = _offset_s(zone, begin)
-    found: list[tuple[int, int, int]] = []
-    for low in range(begin, end, _LOOK_EVERY_S):
-        high = min(low + _LOOK_EVERY_S, end)
+    periods: list[tuple[int, int, int]] = []
+    for low in range(begin, end, _SAMPLE_INTERVAL_S):
+        high = min(low + _SAMPLE_INTERVAL_S, end)
         if _offset_s(zone, high) != offset:
             change = _change_between(zone, low, high)
-            found.append((begin, change, offset))
+            periods.append((begin, change, offset))
             begin, offset = change, _offset_s(zone, high)
     if begin < end:
-        found.append((begin, end, offset))
-    return tuple(found)
+        periods.append((begin, end, offset))
+    return tuple(periods)
 
 
 def _change_between(zone: ZoneInfo, low: int, high: int) -> int:
@@ -141,6 +140,6 @@ def _change_between(zone: ZoneInfo, low: int, high: int) -> int:
 
 
 def _offset_s(zone: ZoneInfo, at_s: int) -> int:
-    offset = (_EPOCH + timedelta(seconds=min(at_s, _LAST_LOOK_S))).astimezone(zone).utcoffset()
+    offset = (_EPOCH + timedelta(seconds=min(at_s, _LAST_SAMPLE_S))).astimezone(zone).utcoffset()
     assert offset is not None
     return offset.days * DAY_S + offset.seconds

@@ -1,16 +1,20 @@
-"""When a recurring definition is due: cron expressions in a time zone, and fixed intervals (semantics 6.1, 6.4, 6.5).
+"""Calculate the ticks (scheduled fire times) of cron, interval and manual schedules (rules 6.1, 6.4 and 6.5).
 
-Time is cut at the zone's changes into stretches of one offset; inside one, wall clock and instants run alike, and a
-day's slots are counted by arithmetic, so that years of seconds cost a look at each month. An expression with a fixed hour
-is due once a local day: in a gap at the first valid instant after it, in a fold at the first of the two. One whose hour
-starts with `*` or `?` is due at every real slot, the folded ones included.
+For cron schedules, time is divided into periods with a constant UTC offset. Ticks within a period are counted
+arithmetically, so the cost depends on the number of days and not on the number of ticks.
+
+Daylight saving time creates gaps (skipped local times) and folds (repeated local times). An expression with a fixed
+hour fires at the end of a gap, and only in the first pass of a fold. An expression with a wildcard hour fires whenever
+the local clock shows a matching time, which includes both passes of a fold.
 """
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_left
 from collections.abc import Iterator
 from datetime import date
+from fractions import Fraction
 from typing import Final, Protocol
 
 import msgspec
@@ -20,129 +24,149 @@ from anvilmq_broker.domain.schedules import cron, localtime
 Invalid = cron.Invalid
 MIN_EVERY_MS: Final = 100
 LAST_MS: Final = 253_402_300_799_999
-"""No tick lies after the year 9999, in UTC and in its zone."""
+"""The end of the year 9999. No tick is later than this, either in UTC or in local time."""
 
+_MAX_EVERY_MS: Final = 100 * 365 * 86_400_000
+_UNIT_MS: Final = {"H": 3_600_000, "M": 60_000, "S": 1_000, "MS": 1}
+_DURATION_TERM: Final = re.compile(r"([0-9]*\.?[0-9]+)(MS|H|M|S)")
 _FIRST_MS: Final = -86_400_000
 _DAY_S: Final = localtime.DAY_S
 _YEAR_S: Final = 366 * _DAY_S
 _SEARCH_S: Final = 41 * _YEAR_S
-"""The rarest day, a fifth Monday of February, comes at least once in 40 years (2088, 2128)."""
+"""How far ahead to search. The rarest date, a fifth Monday in February, can take 40 years (2088 to 2128)."""
 _LOOK_BACK_S: Final = 3 * _DAY_S
 _LAST_DAY: Final = date.max.toordinal() - localtime.EPOCH_ORDINAL
 
 
 class Timing(Protocol):
-    """What a schedule is due by. Instants are Unix ms; all ranges are (after, until]."""
+    """A sequence of ticks. All times are in Unix milliseconds."""
 
     def next_after(self, after_ms: int) -> int | None:
-        """The first tick later than after_ms; None when there is none to the end of time."""
+        """Return the first tick after `after_ms`, or None if there are no more ticks."""
 
     def last_until(self, until_ms: int, after_ms: int) -> int | None:
-        """The last tick in (after_ms, until_ms], or None."""
+        """Return the last tick in the interval (after_ms, until_ms], or None if there is none."""
 
     def count(self, after_ms: int, until_ms: int) -> int:
-        """How many ticks lie in (after_ms, until_ms], by arithmetic."""
+        """Count the ticks in the interval (after_ms, until_ms] without enumerating them."""
 
 
 class Every(msgspec.Struct, frozen=True):
-    """Ticks at offset_ms + n·every_ms since the Unix epoch. every_ms ≥ 100, 0 ≤ offset_ms < every_ms."""
+    """A fixed interval that ticks at `offset_ms + n * every_ms` after the Unix epoch, regardless of the time zone."""
 
     every_ms: int
     offset_ms: int = 0
+    zone_name: str = localtime.DEFAULT_ZONE
+    warnings: tuple[str, ...] = ()
 
     def next_after(self, after_ms: int) -> int | None:
-        """See Timing."""
-        found = self._tick(self._number(after_ms) + 1)
-        return found if found <= LAST_MS else None
+        tick = self._tick(self._index(after_ms) + 1)
+        return tick if tick <= LAST_MS else None
 
     def last_until(self, until_ms: int, after_ms: int) -> int | None:
-        """See Timing."""
-        found = self._tick(self._number(min(until_ms, LAST_MS)))
-        return found if found > after_ms else None
+        tick = self._tick(self._index(min(until_ms, LAST_MS)))
+        return tick if tick > after_ms else None
 
     def count(self, after_ms: int, until_ms: int) -> int:
-        """See Timing."""
-        return max(self._number(min(until_ms, LAST_MS)) - self._number(after_ms), 0)
+        return max(self._index(min(until_ms, LAST_MS)) - self._index(after_ms), 0)
 
-    def _number(self, at_ms: int) -> int:
-        """The number of the last tick until then."""
+    def _index(self, at_ms: int) -> int:
+        """Return the index of the last tick at or before `at_ms`."""
         return (at_ms - self.offset_ms) // self.every_ms
 
-    def _tick(self, number: int) -> int:
-        return number * self.every_ms + self.offset_ms
+    def _tick(self, index: int) -> int:
+        return index * self.every_ms + self.offset_ms
+
+
+class Manual(msgspec.Struct, frozen=True):
+    """A schedule that never ticks, for a scheduler that runs only when it is triggered."""
+
+    zone_name: str
+    warnings: tuple[str, ...] = ()
+
+    def next_after(self, after_ms: int) -> int | None:
+        return None
+
+    def last_until(self, until_ms: int, after_ms: int) -> int | None:
+        return None
+
+    def count(self, after_ms: int, until_ms: int) -> int:
+        return 0
 
 
 class Cron(msgspec.Struct, frozen=True):
-    """An expression in its zone. Below the public methods everything counts walls: seconds of the local clock."""
+    """A cron expression in a time zone.
+
+    The private methods work in wall time, which is seconds since 1970-01-01 on the local clock. A slot is a wall time
+    that matches the expression.
+    """
 
     text: str
     zone_name: str
     fields: cron.Fields
+    warnings: tuple[str, ...] = ()
 
     def next_after(self, after_ms: int) -> int | None:
-        """See Timing."""
         start, end = max(after_ms, _FIRST_MS) // 1000, LAST_MS // 1000
-        # A year first: nearly every expression comes within one.
+        # Search one year first, because almost every expression matches within a year.
         for span in (_YEAR_S, _SEARCH_S):
-            for piece in self._pieces(start, min(start + span, end)):
-                wall = piece.low if piece.moved else self._first_slot(piece.low, piece.high)
+            for wall_range in self._wall_ranges(start, min(start + span, end)):
+                wall = wall_range.low if wall_range.moved else self._first_slot(wall_range.low, wall_range.high)
                 if wall is not None:
-                    return (wall - piece.offset) * 1000
+                    return (wall - wall_range.offset) * 1000
         return None
 
     def last_until(self, until_ms: int, after_ms: int) -> int | None:
-        """See Timing."""
         until, after = min(until_ms, LAST_MS) // 1000, max(after_ms, _FIRST_MS) // 1000
         for span in (_YEAR_S, until - after):
-            for piece in reversed(list(self._pieces(max(after, until - span), until))):
-                wall = piece.low if piece.moved else self._last_slot(piece.low, piece.high)
+            for wall_range in reversed(list(self._wall_ranges(max(after, until - span), until))):
+                wall = wall_range.low if wall_range.moved else self._last_slot(wall_range.low, wall_range.high)
                 if wall is not None:
-                    return (wall - piece.offset) * 1000
+                    return (wall - wall_range.offset) * 1000
         return None
 
     def count(self, after_ms: int, until_ms: int) -> int:
-        """See Timing."""
-        pieces = self._pieces(max(after_ms, _FIRST_MS) // 1000, min(until_ms, LAST_MS) // 1000)
-        return sum(1 if piece.moved else self._count_slots(piece.low, piece.high) for piece in pieces)
+        wall_ranges = self._wall_ranges(max(after_ms, _FIRST_MS) // 1000, min(until_ms, LAST_MS) // 1000)
+        return sum(
+            1 if wall_range.moved else self._count_slots(wall_range.low, wall_range.high) for wall_range in wall_ranges
+        )
 
     def slots_in_gap(self, end_ms: int) -> tuple[int, int] | None:
-        """The walls of the first and last slot, in s, in the gap that ends at this instant and moves its slots there.
+        """Return the first and last slot that were skipped by a daylight saving gap ending at `end_ms`.
 
-        None when no gap ends there, when it holds no slot, or when the expression goes by real slots.
+        Return None if no gap ends then, the gap contains no slot, or the hour is a wildcard.
         """
         end = end_ms // 1000
-        (*_, before), (*_, offset) = (next(self._stretches(at, at + 1)) for at in (end - 1, end))
+        (*_, before), (*_, offset) = (next(self._periods(at, at + 1)) for at in (end - 1, end))
         first = None if self.fields.wild else self._first_slot(end + before, end + offset)
         last = None if first is None else self._last_slot(end + before, end + offset)
         return None if first is None or last is None else (first, last)
 
-    # ------------------------------------------------------------------------------------- inside: walls, in s
+    def _periods(self, start_s: int, end_s: int) -> Iterator[tuple[int, int, int]]:
+        return localtime.offset_periods(self.zone_name, start_s, end_s)
 
-    def _stretches(self, start_s: int, end_s: int) -> Iterator[tuple[int, int, int]]:
-        return localtime.stretches(self.zone_name, start_s, end_s)
-
-    def _pieces(self, after_s: int, until_s: int) -> Iterator[_Piece]:
-        """Where ticks of (after_s, until_s] can lie: walls [low, high) that run with the instants at one offset."""
+    def _wall_ranges(self, after_s: int, until_s: int) -> Iterator[_WallRange]:
+        """Yield the wall time ranges that can contain ticks in the interval (after_s, until_s]."""
         seen = before = None
-        # A fixed hour needs to know which walls were there before.
+        # Look back far enough to detect wall times that already occurred in the first pass of a fold.
         look_back = 0 if self.fields.wild else _LOOK_BACK_S
-        for start, end, offset in self._stretches(after_s + 1 - look_back, until_s + 1):
+        for start, end, offset in self._periods(after_s + 1 - look_back, until_s + 1):
             low, high = start + offset, end + offset
             if not self.fields.wild:
                 if before is not None and offset > before and after_s < start:
                     skipped = self._first_slot(start + before, low) is not None
                     if skipped and self._first_slot(low, low + 1) is None:
-                        # Slots that the clocks leave out are due together, at the first instant after the gap.
-                        yield _Piece(low, low + 1, offset, moved=True)
+                        # All slots in the gap fire as one tick when the gap ends.
+                        yield _WallRange(low, low + 1, offset, moved=True)
                 low = low if seen is None else max(low, seen)
                 seen = high if seen is None else max(high, seen)
                 before = offset
             low = max(low, after_s + 1 + offset)
             if low < high:
-                yield _Piece(low, high, offset)
+                yield _WallRange(low, high, offset)
 
     def _days(self, first: int, last: int) -> Iterator[int]:
-        """The days that match, as days since the epoch, from first to last, descending when last is the lower one."""
+        """Yield the matching days from `first` to `last`, in either direction, as days since the epoch."""
         step = 1 if first <= last else -1
         low, high = min(first, last), min(max(first, last), _LAST_DAY)
         if low > high:
@@ -155,38 +179,38 @@ class Cron(msgspec.Struct, frozen=True):
                 yield from (before + day for day in days[::step] if low <= before + day <= high)
 
     def _first_slot(self, low: int, high: int) -> int | None:
-        """The first slot in the walls [low, high)."""
+        """Return the first slot in the wall time range [low, high)."""
         if low >= high:
             return None
         for day in self._days(low // _DAY_S, (high - 1) // _DAY_S):
-            found = self._slot(self._slots_below(max(low - day * _DAY_S, 0)))
-            if found is not None:
-                return day * _DAY_S + found if day * _DAY_S + found < high else None
+            second = self._slot(self._slots_below(max(low - day * _DAY_S, 0)))
+            if second is not None:
+                return day * _DAY_S + second if day * _DAY_S + second < high else None
         return None
 
     def _last_slot(self, low: int, high: int) -> int | None:
-        """The last slot in the walls [low, high)."""
+        """Return the last slot in the wall time range [low, high)."""
         for day in self._days((high - 1) // _DAY_S, low // _DAY_S):
-            found = self._slot(self._slots_below(min(high - day * _DAY_S, _DAY_S)) - 1)
-            if found is not None:
-                return day * _DAY_S + found if day * _DAY_S + found >= low else None
+            second = self._slot(self._slots_below(min(high - day * _DAY_S, _DAY_S)) - 1)
+            if second is not None:
+                return day * _DAY_S + second if day * _DAY_S + second >= low else None
         return None
 
     def _count_slots(self, low: int, high: int) -> int:
-        """How many slots lie in the walls [low, high)."""
+        """Count the slots in the wall time range [low, high)."""
         first, last = low // _DAY_S, (high - 1) // _DAY_S
-        each = len(self.fields.hours) * len(self.fields.minutes) * len(self.fields.seconds)
+        per_day = len(self.fields.hours) * len(self.fields.minutes) * len(self.fields.seconds)
         total = 0
         for day in self._days(first, last):
-            total += each
+            total += per_day
             if day == first:
                 total -= self._slots_below(low - day * _DAY_S)
             if day == last:
-                total -= each - self._slots_below(high - day * _DAY_S)
+                total -= per_day - self._slots_below(high - day * _DAY_S)
         return total
 
     def _slots_below(self, second: int) -> int:
-        """Slots of a day before this second of it, 0..86400."""
+        """Count the slots of a matching day that come before the given second of that day."""
         fields = self.fields
         hour, minute, rest = second // 3600, second // 60 % 60, second % 60
         total = bisect_left(fields.hours, hour) * len(fields.minutes) * len(fields.seconds)
@@ -196,18 +220,21 @@ class Cron(msgspec.Struct, frozen=True):
                 total += bisect_left(fields.seconds, rest)
         return total
 
-    def _slot(self, place: int) -> int | None:
-        """The slot of that place in a day, in seconds."""
+    def _slot(self, index: int) -> int | None:
+        """Return the second of the day for the slot with this index, or None if the index is out of range."""
         fields = self.fields
         in_hour = len(fields.minutes) * len(fields.seconds)
-        if not 0 <= place < len(fields.hours) * in_hour:
+        if not 0 <= index < len(fields.hours) * in_hour:
             return None
-        minute, second = divmod(place % in_hour, len(fields.seconds))
-        return (fields.hours[place // in_hour] * 60 + fields.minutes[minute]) * 60 + fields.seconds[second]
+        minute, second = divmod(index % in_hour, len(fields.seconds))
+        return (fields.hours[index // in_hour] * 60 + fields.minutes[minute]) * 60 + fields.seconds[second]
 
 
-class _Piece(msgspec.Struct, frozen=True):
-    """Walls [low, high) at one offset from UTC, in seconds. moved: one tick at `low`, moved there out of a gap."""
+class _WallRange(msgspec.Struct, frozen=True):
+    """A wall time range [low, high) with a constant UTC offset, in seconds.
+
+    If `moved` is set, the range holds a single tick that was moved to the end of a daylight saving gap.
+    """
 
     low: int
     high: int
@@ -215,21 +242,58 @@ class _Piece(msgspec.Struct, frozen=True):
     moved: bool = False
 
 
+Schedule = Cron | Every | Manual
+
+
 def parse_every(every_ms: int, offset_ms: int = 0) -> Every:
-    """Check an interval. Raises Invalid with the path every_ms or offset_ms."""
+    """Build an interval schedule. Raise Invalid if the interval or the offset is out of range."""
     if every_ms < MIN_EVERY_MS:
-        raise Invalid("every_ms", f"every_ms is {every_ms}: write at least {MIN_EVERY_MS}")
+        raise Invalid("every_ms", f"must be at least {MIN_EVERY_MS} ms, got {every_ms}")
     if not 0 <= offset_ms < every_ms:
-        raise Invalid("offset_ms", f"offset_ms is {offset_ms}: write 0 to every_ms - 1 ({every_ms - 1})")
+        raise Invalid("offset_ms", f"must be 0 to {every_ms - 1} ms (less than the interval), got {offset_ms}")
     return Every(every_ms, offset_ms)
 
 
-def parse_cron(text: str, zone_name: str = "") -> Cron:
-    """Read an expression (cron.parse) and its zone. Raises Invalid with the path cron or time_zone and the remedy."""
+def parse_cron(text: str, zone_name: str = "") -> Schedule:
+    """Parse a cron expression, `@every DURATION` or `@manual`.
+
+    An expression for an impossible date, such as `0 0 31 2 *`, is a common way to write a manual-only Kubernetes
+    CronJob. It is treated as `@manual`, with a warning.
+
+    Raises:
+        Invalid: The expression is malformed or the time zone is unknown.
+    """
+    expression = cron.normalize(text)
+    if expression == "@MANUAL":
+        return Manual(_resolve_zone(zone_name))
+    if expression.split()[:1] == ["@EVERY"]:
+        return _parse_every_macro(text, zone_name)
     fields = cron.parse(text)
+    warnings = cron.warnings(text)
+    if fields.matches_any_date:
+        return Cron(text, _resolve_zone(zone_name), fields, tuple(warnings))
+    warnings.append(
+        f"{text!r} matches no date, so the scheduler runs only when it is triggered. "
+        "Use @manual if that is intended, or L for the last day of the month."
+    )
+    return Manual(_resolve_zone(zone_name), tuple(warnings))
+
+
+def _parse_every_macro(text: str, zone_name: str) -> Every:
+    duration = cron.normalize(text).removeprefix("@EVERY").strip()
+    if not duration or _DURATION_TERM.sub("", duration):
+        raise Invalid("cron", f"{text!r} needs a duration in units of h, m, s or ms, such as '@every 1h30m'")
+    every_ms = sum(Fraction(amount) * _UNIT_MS[unit] for amount, unit in _DURATION_TERM.findall(duration))
+    if every_ms % 1 or not MIN_EVERY_MS <= every_ms <= _MAX_EVERY_MS:
+        raise Invalid("cron", f"{text!r} must be a whole number of milliseconds from {MIN_EVERY_MS}ms to 100 years")
+    zone = _resolve_zone(zone_name)
+    warning = f"@every is aligned to UTC, so {zone} does not affect when it fires. Use cron fields for a local time."
+    return Every(int(every_ms), 0, zone, () if zone in (localtime.DEFAULT_ZONE, "UTC") else (warning,))
+
+
+def _resolve_zone(zone_name: str) -> str:
     try:
-        zone = localtime.get_zone(zone_name)
+        return localtime.get_zone(zone_name).key
     except localtime.UnknownZone as error:
-        hint = f"did you mean {error.nearest}?" if error.nearest else "write an IANA name such as Europe/Berlin"
-        raise Invalid("time_zone", f"there is no time zone {zone_name[:64]!r}; {hint}", "TIME_ZONE_UNKNOWN") from error
-    return Cron(text, zone.key, fields)
+        hint = f"did you mean {error.nearest}?" if error.nearest else "use an IANA name such as Europe/Berlin"
+        raise Invalid("time_zone", f"unknown time zone {zone_name[:64]!r}; {hint}", "TIME_ZONE_UNKNOWN") from error

@@ -1,4 +1,4 @@
-"""Schedules in English words."""
+"""English descriptions of schedules."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from anvilmq_broker.domain.schedules import cron, describe, schedule
 from tests.support.rules import rule
 from tests.unit.domain import schedule_strategies
 
-WORDS = {
+DESCRIPTIONS = {
     # Times of day.
     "30 2 * * *": "At 02:30 every day",
     "15 30 2 * * *": "At 02:30:15 every day",
@@ -36,7 +36,7 @@ WORDS = {
     "*/20 0-3,9 * * *": "Every 20 minutes of hours 0 to 3 and 9",
     "0 9-17 * * *": "Every hour from 09:00 to 17:00",
     "30 9-17 * * 1-5": "Every hour from 09:30 to 17:30, Monday to Friday",
-    # What is neither: field by field.
+    # Irregular patterns are described field by field.
     "30 * * * *": "At minute 30 of every hour",
     "5,35 * * * *": "At minutes 5 and 35 of every hour",
     "*/7 * * * *": "At minutes 0, 7, 14, 21, 28, 35, 42, 49 and 56 of every hour",
@@ -71,7 +71,7 @@ WORDS = {
     "0 0 * 3 1": "At 00:00, every Monday, in March",
     "0 0 * 3,10 SUNL": "At 00:00, the last Sunday of March and October",
     "0 0 * 6-8 1,5L": "At 00:00, every Monday and the last Friday of the month, from June to August",
-    # Either.
+    # Both the day of the month and the weekday are restricted.
     "0 0 13 * 5": "At 00:00, on day 13 of the month and also every Friday",
     "0 0 1 * 1-5": "At 00:00, on day 1 of the month and also every Monday to Friday",
     "0 0 1 3 1#1": "At 00:00, on day 1 of March and also the 1st Monday of March",
@@ -82,14 +82,14 @@ WORDS = {
 
 
 @rule("6.8")
-@pytest.mark.parametrize("text", WORDS)
-def test_an_expression_in_words(text: str) -> None:
-    assert describe.description(schedule.parse_cron(text)) == WORDS[text]
+@pytest.mark.parametrize("text", DESCRIPTIONS)
+def test_cron_description(text: str) -> None:
+    assert describe.description(schedule.parse_cron(text)) == DESCRIPTIONS[text]
 
 
 @rule("6.8")
 @pytest.mark.parametrize(
-    ("every_ms", "offset_ms", "words"),
+    ("every_ms", "offset_ms", "description"),
     [
         (100, 0, "Every 100 ms"),
         (1_000, 0, "Every second"),
@@ -106,22 +106,22 @@ def test_an_expression_in_words(text: str) -> None:
         (1_000, 1, "Every second, shifted by 1 ms"),
     ],
 )
-def test_an_interval_in_words(every_ms: int, offset_ms: int, words: str) -> None:
-    assert describe.description(schedule.parse_every(every_ms, offset_ms)) == words
+def test_interval_description(every_ms: int, offset_ms: int, description: str) -> None:
+    assert describe.description(schedule.parse_every(every_ms, offset_ms)) == description
 
 
 @rule("6.8")
 @settings(max_examples=200, deadline=None, derandomize=True)
 @given(schedule_strategies.SECOND_EXPRESSIONS)
-def test_every_expression_that_is_accepted_has_words(text: str) -> None:
-    words = describe.description(schedule.parse_cron(text))
-    assert words.startswith(("At ", "Every "))
-    assert "  " not in words
-    assert words == words.strip()
+def test_every_valid_expression_has_a_description(text: str) -> None:
+    description = describe.description(schedule.parse_cron(text))
+    assert description.startswith(("At ", "Every "))
+    assert "  " not in description
+    assert description == description.strip()
 
 
 @rule("6.8")
-def test_expressions_with_the_same_words_are_due_at_the_same_times() -> None:
+def test_expressions_with_the_same_description_are_equivalent() -> None:
     seconds = ("0", "30", "*", "*/15", "0-10")
     minutes = ("0", "30", "*", "*/15", "5/15", "0-10", "*/7", "0,30")
     hours = ("*", "2", "9-17", "*/4", "*/2", "0,12", "9,12,15", "0-22")
@@ -140,9 +140,9 @@ def test_expressions_with_the_same_words_are_due_at_the_same_times() -> None:
     )
     meanings: dict[str, object] = {}
     for text in map(" ".join, product(seconds, minutes, hours, days)):
-        when = schedule.parse_cron(text)
-        meaning = (*_slots(when.fields), *(tuple(when.fields.days_of(2028, month)) for month in range(1, 13)))
-        assert meanings.setdefault(describe.description(when), meaning) == meaning, text
+        timing = schedule.parse_cron(text)
+        meaning = (*_slots(timing.fields), *(tuple(timing.fields.days_of(2028, month)) for month in range(1, 13)))
+        assert meanings.setdefault(describe.description(timing), meaning) == meaning, text
 
 
 def _slots(fields: cron.Fields) -> tuple[object, ...]:
