@@ -1,4 +1,4 @@
-"""Where the time comes from: handed in everywhere, so that a test can hold it."""
+"""Time sources. The broker receives its clock as a dependency, so that tests can control time."""
 
 from __future__ import annotations
 
@@ -6,36 +6,34 @@ import time
 from typing import Final, Protocol
 
 MAX_STANDSTILL_MS: Final = 60_000
-"""How far the wall clock may fall behind before the broker follows it."""
+"""The largest backward clock step that the broker waits out. It follows larger steps."""
 
 
 class Clock(Protocol):
-    """The two clocks of a machine."""
+    """A wall clock and a monotonic clock."""
 
     def wall_ms(self) -> int:
-        """Unix time in ms; may be set back or forth at any moment."""
+        """Return the Unix time in milliseconds. It can jump in either direction."""
 
     def monotonic_ms(self) -> float:
-        """Ms since some fixed moment, never falling; for waits and for measuring."""
+        """Return a time in milliseconds that never decreases, for timeouts and measurements."""
 
 
 class SystemClock:
-    """The clocks of this machine."""
+    """The operating system's clocks."""
 
     def wall_ms(self) -> int:
-        """Unix time in ms."""
         return time.time_ns() // 1_000_000
 
     def monotonic_ms(self) -> float:
-        """Ms since some fixed moment, never falling."""
         return time.monotonic_ns() / 1_000_000
 
 
 class BrokerTime:
-    """The time of the broker's decisions: the wall clock, kept from running backwards (storage.md 2).
+    """Wall clock time that is protected from small backward steps.
 
-    It stands still while the wall clock is behind, up to a minute. After a longer step back it takes the wall clock
-    and tells once by `stepped_back` how far it went.
+    If the wall clock is set back by up to a minute, this time pauses until the clock catches up. After a larger step it
+    follows the wall clock, and `stepped_back` reports the size of the step.
     """
 
     def __init__(self, clock: Clock, last_ms: int = 0) -> None:
@@ -44,7 +42,7 @@ class BrokerTime:
         self._back_ms = 0
 
     def now_ms(self) -> int:
-        """Unix time in ms, not below an earlier answer, but after a long step back."""
+        """Return the Unix time in milliseconds. It decreases only after a large backward step."""
         wall = self._clock.wall_ms()
         if wall >= self._now_ms:
             self._now_ms = wall
@@ -54,10 +52,10 @@ class BrokerTime:
         return self._now_ms
 
     def until_ms(self, at_ms: int) -> int:
-        """Ms of wall time until `now_ms` reaches at_ms; 0 when it has."""
+        """Return the milliseconds until `now_ms` reaches `at_ms`, or 0 if it already has."""
         return max(0, at_ms - self._clock.wall_ms()) if at_ms > self.now_ms() else 0
 
     def stepped_back(self) -> int:
-        """By how many ms long steps back were followed since the last question, 0 = there was none."""
+        """Return the total size of the large backward steps since the previous call, in milliseconds."""
         back, self._back_ms = self._back_ms, 0
         return back

@@ -1,1 +1,1 @@
-"""The rules of the broker as values and pure functions: no I/O, no clock, no chance but what is handed in."""
+"""The broker's rules as values and pure functions. Callers perform all I/O and pass in the time and randomness."""

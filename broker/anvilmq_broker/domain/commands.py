@@ -1,11 +1,13 @@
-"""Every command, query and notice of the broker, with its answer; the same over a socket, in a test's log, in the model.
+"""Every command, query, result and notice that the engine handles, re-exported from the `messages` package.
 
-Commands are batch-first, atomic, fail alone, and are safe to repeat by what they carry: a receipt, a producer's
-seq, a lease token, a claim id. A refusal is the value `errors.Rejection`. Instants are Unix ms, durations ms, both
-below 2^53. A job is named by (number, created_ms); text ids exist only at the gateway. The file is long because
-the whole vocabulary of the broker stands in this one place.
+Commands are atomic, and an invalid one returns a `Rejection` without affecting the others in its transaction.
+Idempotency keys, sequence numbers, lease tokens and claim IDs make commands safe to retry.
 
-Structs are arrays on the wire: fields are only added at the end, and the link refuses a peer of another build.
+Times are Unix milliseconds and durations are milliseconds, both below 2^53. Unless stated otherwise, 0 or an empty
+string means unset. An `allowed` field holds the queue patterns that the caller is authorized for, and None allows every
+queue. To fetch the next page of a list, pass the page's `next` as `after`. On the last page, `next` is None or empty.
+
+Structs are encoded as arrays, and some are stored or hashed, so field order is part of the data format.
 """
 
 from __future__ import annotations

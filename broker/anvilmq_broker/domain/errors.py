@@ -1,17 +1,7 @@
-"""What the broker refuses, and how it says so.
+"""The broker's errors and their gRPC status codes.
 
-    BrokerError
-    ├── StoreError            the store could not do its work: stop answering
-    │   ├── Constraint        a promise of the schema was broken; names it
-    │   ├── StorageFull       no room on the volume; the transaction was rolled back
-    │   ├── StorageIO         reading, writing or flushing failed: outcome unknown
-    │   ├── Busy              somebody else writes to the file
-    │   ├── Corrupt           the file is damaged
-    │   └── Fenced            another broker has taken the file over
-    └── StartupError          the engine must not start; has a reason, a message with a remedy
-
-A refusal of one command or item is a value, `Rejection`, never an exception: one bad item must not end the others.
-`CODES` is the one table from a stable reason (semantics 7, api section 5) to its gRPC code.
+An invalid command or batch item produces a `Rejection` value instead of an exception, so that the rest of the batch can
+proceed. Exceptions are reserved for failures of the broker itself.
 """
 
 from __future__ import annotations
@@ -23,10 +13,13 @@ import msgspec
 
 
 class Rejection(msgspec.Struct, frozen=True, array_like=True, tag=0, omit_defaults=True):
-    """One command or item that was refused; nothing was written for it.
+    """The result of a command or batch item that was rejected without writing anything.
 
-    reason: a key of CODES. field: path relative to the item. index: place of the item in its batch, 0 for a
-    command that stands alone. retry_after_ms: 0 when a repeat cannot help.
+    Attributes:
+        reason: A stable identifier from CODES.
+        field: Path of the offending field, relative to the item.
+        index: Position of the item in its batch, or 0 if there is no batch.
+        retry_after_ms: Suggested delay before a retry, or 0 if retrying will not help.
     """
 
     reason: str
@@ -38,15 +31,15 @@ class Rejection(msgspec.Struct, frozen=True, array_like=True, tag=0, omit_defaul
 
 
 class BrokerError(Exception):
-    """An error of the broker itself."""
+    """Base class for failures of the broker itself."""
 
 
 class StoreError(BrokerError):
-    """The store could not do its work; the outcome of the open transaction is unknown."""
+    """A storage operation failed. The outcome of the open transaction is unknown."""
 
 
 class Constraint(StoreError):
-    """A named constraint of the schema refused a row."""
+    """A row violated the database constraint called `name`."""
 
     def __init__(self, name: str, text: str) -> None:
         super().__init__(text)
@@ -54,27 +47,27 @@ class Constraint(StoreError):
 
 
 class StorageFull(StoreError):
-    """The volume has no room; the statement wrote nothing."""
+    """The volume is full, and the statement wrote nothing."""
 
 
 class StorageIO(StoreError):
-    """Reading, writing or flushing the file failed."""
+    """Reading, writing or flushing the database failed."""
 
 
 class Busy(StoreError):
-    """Another connection holds the file's write lock."""
+    """Another connection holds the database's write lock."""
 
 
 class Corrupt(StoreError):
-    """The file is damaged or not a database."""
+    """The file is damaged or is not a database."""
 
 
 class Fenced(StoreError):
-    """Another broker has started on this file since; this one must stop."""
+    """Another broker has taken over the database, so this one must stop."""
 
 
 class StartupError(BrokerError):
-    """The engine must not start on this data. reason: a stable snake_case word; the message has the remedy."""
+    """The engine cannot start. `reason` is a stable snake_case identifier, and `message` includes a remedy."""
 
     def __init__(self, reason: str, message: str) -> None:
         super().__init__(message)
@@ -116,4 +109,4 @@ _BY_CODE: Final[dict[int, Sequence[str]]] = {
 }
 
 CODES: Final[dict[str, int]] = {reason: code for code, reasons in _BY_CODE.items() for reason in reasons}
-"""gRPC code of each stable reason."""
+"""Maps each rejection reason to its gRPC status code."""

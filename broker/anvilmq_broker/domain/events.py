@@ -1,4 +1,4 @@
-"""The durable log's record of transitions (semantics 1.13), written in the transaction that makes them."""
+"""The durable event log. Each event is written in the same transaction as the change it records (rule 1.13)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import msgspec
 
 
 class Kind(IntEnum):
-    """What happened; the numbers are those of the wire."""
+    """The type of an event. The values match the gRPC API."""
 
     ADDED = 1
     DUPLICATE = 2
@@ -33,11 +33,13 @@ class Kind(IntEnum):
 
 
 class Run(msgspec.Struct, array_like=True):
-    """Neighbouring events that differ only in their jobs.
+    """Consecutive events that differ only in their job. Fields that do not apply are zero or empty.
 
-    jobs: (number, created_ms, attempt) of each, flat. at_ms is the commit's. due_at_ms, matched_by, finish_reason: 0
-    when they do not apply. error: (type, message) of RETRYING and FAILED. scheduler, tick_ms: of SCHEDULER_*, which have
-    the job of the tick, or none (zeros).
+    Attributes:
+        jobs: A flat list with the number, creation time and attempt of each job. A scheduler event that created no job
+            has three zeros.
+        error: The error type and message, for RETRYING and FAILED events.
+        scheduler: The scheduler's name, for scheduler events.
     """
 
     kind: int
@@ -56,7 +58,7 @@ class Run(msgspec.Struct, array_like=True):
 
 
 class Log:
-    """The events of one transaction, in order, neighbours that differ only in their jobs joined into runs."""
+    """Collects the events of one transaction in order, merging similar consecutive events into runs."""
 
     __slots__ = ("_last", "count", "runs")
 
@@ -81,7 +83,7 @@ class Log:
         matched_by: int = 0,
         error: tuple[str, str] | None = None,
     ) -> None:
-        """Append one event; see Run for the fields."""
+        """Append one event. See `Run` for the fields."""
         self.add_run(
             kind, queue, name, state, previous_state, [number, created_ms, attempt], worker_id, finish_reason, due_at_ms,
             matched_by, error,
@@ -101,13 +103,13 @@ class Log:
         matched_by: int = 0,
         error: tuple[str, str] | None = None,
     ) -> None:
-        """Append the same event of several jobs; `jobs` as in Run, and the log's own from now on."""
-        same = (kind, queue, name, state, previous_state, worker_id, finish_reason, due_at_ms, matched_by, error)
+        """Append the same event for several jobs. The log takes ownership of the `jobs` list."""
+        signature = (kind, queue, name, state, previous_state, worker_id, finish_reason, due_at_ms, matched_by, error)
         self.count += len(jobs) // 3
-        if same == self._last:
+        if signature == self._last:
             self.runs[-1].jobs += jobs
             return
-        self._last = same
+        self._last = signature
         self.runs.append(
             Run(kind, queue, name, state, previous_state, jobs, worker_id, finish_reason, due_at_ms, matched_by, error)
         )
@@ -121,17 +123,17 @@ class Log:
         name: str = "",
         job: tuple[int, int] = (0, 0),
     ) -> None:
-        """Append an event of a definition; job: (number, created_ms) of the run."""
+        """Append a scheduler event. `job` is the number and creation time of the job that it created."""
         self.count += 1
         self._last = ()
         self.runs.append(Run(kind, queue, name, 0, 0, [*job, 0], scheduler=scheduler, tick_ms=tick_ms))
 
     def mark(self) -> tuple[int, int, int]:
-        """A place to come back to with `reset`."""
+        """Return a savepoint that can be passed to `reset`."""
         return len(self.runs), len(self.runs[-1].jobs) if self.runs else 0, self.count
 
     def reset(self, mark: tuple[int, int, int]) -> None:
-        """Forget the events added since `mark`."""
+        """Discard the events added since `mark`."""
         runs, jobs, self.count = mark
         del self.runs[runs:]
         if self.runs:

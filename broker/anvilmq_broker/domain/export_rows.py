@@ -1,4 +1,4 @@
-"""What readers see of a job: pure functions that every store shares."""
+"""Database-independent row layouts for `Store.export`, which tests use to compare stored data."""
 
 from __future__ import annotations
 
@@ -17,39 +17,33 @@ from anvilmq_broker.domain.schedules.scheduler import Scheduler
 
 
 def job_row(job: Job, body: Body) -> tuple[object, ...]:
-    """A row of "jobs", by number."""
     return (*msgspec.structs.astuple(job), *msgspec.structs.astuple(body))
 
 
 def attempt_row(number: int, end: AttemptEnd) -> tuple[object, ...]:
-    """A row of "attempts", by number and start."""
     return (number, *msgspec.structs.astuple(end.record), end.token, end.settle_outcome, end.answer_state)
 
 
-def log_row(number: int, place: int, line: commands.LogLine) -> tuple[object, ...]:
-    """A row of "job_logs", by number and line."""
-    return (number, place, *msgspec.structs.astuple(line))
+def log_row(number: int, line_number: int, line: commands.LogLine) -> tuple[object, ...]:
+    return (number, line_number, *msgspec.structs.astuple(line))
 
 
-def scheduler_row(number: int, it: Scheduler) -> tuple[object, ...]:
-    """A row of "schedulers", by number."""
-    return (number, *msgspec.structs.astuple(it))
+def scheduler_row(number: int, scheduler: Scheduler) -> tuple[object, ...]:
+    return (number, *msgspec.structs.astuple(scheduler))
 
 
 def edge_row(parent: int, child: int, edge: flow.Edge) -> tuple[object, ...]:
-    """A row of "edges", by parent and child."""
     return (parent, child, *msgspec.structs.astuple(edge))
 
 
-def template_row(it: template.Template) -> tuple[object, ...]:
-    """A row of "templates", by name."""
-    return msgspec.structs.astuple(it)
+def template_row(stored: template.Template) -> tuple[object, ...]:
+    return msgspec.structs.astuple(stored)
 
 
 def event_rows(first: int, at_ms: int, runs: Sequence[events.Run]) -> list[tuple[object, ...]]:
-    """Rows of "events": (number of the commit's first, time, transition), by job inside a commit.
+    """Flatten the events of one commit into rows, sorted by job. `first` is the number of its first event.
 
-    Only the order of one job's transitions is a promise; neighbours may change places inside a commit.
+    Event order is guaranteed only within a job, so sorting makes equivalent commits compare equal.
     """
     flat = [
         (first, at_ms, number, created, attempt, *msgspec.structs.astuple(run)[:5], *msgspec.structs.astuple(run)[6:])

@@ -1,4 +1,4 @@
-"""What readers see of a job: pure functions that every store shares."""
+"""Predicates that apply the filters of list queries."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import State
 
 MAX_SCANNED_ROWS: Final = 10_000
-"""Rows that one page of ListJobs, or its total, looks at."""
+"""Maximum number of rows scanned to fill one page or to count the matches."""
 
 
 class Root(Protocol):
-    """As much of a flow's root as filters look at."""
+    """The fields of a flow's root job that filters need."""
 
     @property
     def queue(self) -> str: ...
@@ -29,72 +29,70 @@ class Root(Protocol):
     def run_at_ms(self) -> int: ...
 
 
-def flow_matches(wanted: commands.ListFlows, job: Root, template: str, now_ms: int) -> bool:
-    """Whether ListFlows asks for the flow of this root."""
+def flow_matches(query: commands.ListFlows, job: Root, template: str, now_ms: int) -> bool:
+    """Return whether the flow with this root job matches the query."""
     return (
-        wanted.queue in ("", job.queue)
-        and wanted.template in ("", template)
-        and (not wanted.states or effective_state(job.state, job.run_at_ms, now_ms) in wanted.states)
-        and queue_scope.allowed(job.queue, wanted.allowed)
+        query.queue in ("", job.queue)
+        and query.template in ("", template)
+        and (not query.states or effective_state(job.state, job.run_at_ms, now_ms) in query.states)
+        and queue_scope.allowed(job.queue, query.allowed)
     )
 
 
-def matches(wanted: commands.JobFilter, job: Listed, labels: dict[str, str] | None, now_ms: int) -> bool:
-    """Whether the filter lets the job through; its conditions are joined by AND. Instants are exclusive."""
+def matches(query: commands.JobFilter, job: Listed, labels: dict[str, str] | None, now_ms: int) -> bool:
+    """Return whether a job meets every condition of the filter. Time bounds are exclusive."""
     return (
-        wanted.queue in ("", job.queue)
-        and wanted.name in ("", job.name)
-        and (not wanted.states or reported_state(job, now_ms) in wanted.states)
-        and wanted.finish_reason in (0, job.finish_reason)
-        and wanted.scheduler in ("", job.scheduler)
-        and wanted.flow in (None, job.flow)
-        and _in_time(wanted, job)
-        and (not wanted.labels or wanted.labels.items() <= (labels or {}).items())
-        and not wanted.group_id
-        and (not wanted.search or _found(wanted.search, job))
-        and queue_scope.allowed(job.queue, wanted.allowed)
+        query.queue in ("", job.queue)
+        and query.name in ("", job.name)
+        and (not query.states or reported_state(job, now_ms) in query.states)
+        and query.finish_reason in (0, job.finish_reason)
+        and query.scheduler in ("", job.scheduler)
+        and query.flow in (None, job.flow)
+        and _in_time_range(query, job)
+        and (not query.labels or query.labels.items() <= (labels or {}).items())
+        and not query.group_id
+        and (not query.search or _matches_search(query.search, job))
+        and queue_scope.allowed(job.queue, query.allowed)
     )
 
 
-def receipt_matches(wanted: commands.ListReceipts, name: str, key: str) -> bool:
-    """Whether ListReceipts asks for this name and key."""
-    return wanted.name in ("", name) and key.startswith(wanted.key_prefix)
+def receipt_matches(query: commands.ListReceipts, name: str, key: str) -> bool:
+    return query.name in ("", name) and key.startswith(query.key_prefix)
 
 
-def definition_matches(wanted: commands.ListSchedulers, name: str, queue: str, template: str = "") -> bool:
-    """Whether ListSchedulers asks for a definition of this name whose job goes to this queue, or which runs this template.
+def definition_matches(query: commands.ListSchedulers, name: str, queue: str, template: str = "") -> bool:
+    """Return whether a scheduler matches the query.
 
-    One that runs a template has no queue of its own: only a token of every queue is shown it.
+    A scheduler that runs a template has no queue, so it is visible only to tokens that are authorized for all queues.
     """
     return (
-        name.startswith(wanted.name_prefix)
-        and wanted.queue in ("", queue)
-        and wanted.flow_template in ("", template)
-        and queue_scope.allowed(queue, wanted.allowed)
+        name.startswith(query.name_prefix)
+        and query.queue in ("", queue)
+        and query.flow_template in ("", template)
+        and queue_scope.allowed(queue, query.allowed)
     )
 
 
-def template_matches(wanted: commands.ListTemplates, queues: Iterable[str]) -> bool:
-    """Whether a token may see a template with nodes of these queues."""
-    return all(queue_scope.allowed(queue, wanted.allowed) for queue in queues)
+def template_matches(query: commands.ListTemplates, queues: Iterable[str]) -> bool:
+    """Return whether the caller is authorized for every queue that a template uses."""
+    return all(queue_scope.allowed(queue, query.allowed) for queue in queues)
 
 
-def owner_matches(wanted: commands.ListDefinitions, owner: commands.Owner) -> bool:
-    """Whether ListDefinitions asks for what this resource owns."""
+def owner_matches(query: commands.ListDefinitions, owner: commands.Owner) -> bool:
     return (
-        wanted.namespace in ("", owner.namespace)
-        and wanted.kind in ("", owner.kind)
-        and wanted.manager in ("", owner.manager)
+        query.namespace in ("", owner.namespace)
+        and query.kind in ("", owner.kind)
+        and query.manager in ("", owner.manager)
     )
 
 
-def _in_time(wanted: commands.JobFilter, job: Listed) -> bool:
+def _in_time_range(query: commands.JobFilter, job: Listed) -> bool:
     return (
-        (not wanted.created_after_ms or job.created_ms > wanted.created_after_ms)
-        and (not wanted.created_before_ms or job.created_ms < wanted.created_before_ms)
-        and (not wanted.finished_before_ms or (job.terminal and job.finished_at_ms < wanted.finished_before_ms))
+        (not query.created_after_ms or job.created_ms > query.created_after_ms)
+        and (not query.created_before_ms or job.created_ms < query.created_before_ms)
+        and (not query.finished_before_ms or (job.terminal and job.finished_at_ms < query.finished_before_ms))
     )
 
 
-def _found(text: str, job: Listed) -> bool:
+def _matches_search(text: str, job: Listed) -> bool:
     return text in job.name or text in job.key or text in ids.encode(job.created_ms, job.number)

@@ -1,7 +1,8 @@
-"""The public id of a job: 26 characters of Crockford base32 over (created, number).
+"""Encode and decode public job IDs.
 
-48 bits of creation time in ms and 80 bits of arrival number, upper case, sortable by creation. It is a name,
-not a secret. Both parts must match at a lookup, so a number used again after a restore never names another job.
+An ID is 26 characters of Crockford base32, made of a 48-bit creation time in milliseconds and an 80-bit job number. IDs
+sort by creation time and are not secret. A lookup must match both parts, so an old ID cannot refer to a different job
+if its number is reused after a restore.
 """
 
 from __future__ import annotations
@@ -14,13 +15,15 @@ LENGTH: Final = 26
 _ALPHABET: Final = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 _PYTHON_DIGITS: Final = "0123456789ABCDEFGHIJKLMNOPQRSTUV"
 _TO_PYTHON: Final = str.maketrans(_ALPHABET, _PYTHON_DIGITS)
-_FORM: Final = re.compile(f"[{_ALPHABET}]{{{LENGTH - 2}}}")
+_STEM_PATTERN: Final = re.compile(f"[{_ALPHABET}]{{{LENGTH - 2}}}")
 PAIRS: Final = tuple(a + b for a in _ALPHABET for b in _ALPHABET)
-"""Two letters, by the ten bits they stand for."""
-PLACES: Final = {pair: place for place, pair in enumerate(PAIRS)}
+"""Maps each 10-bit value to its two characters."""
+PLACES: Final = {pair: low_bits for low_bits, pair in enumerate(PAIRS)}
 STEM: Final = LENGTH - 2
-"""Letters of an id but for the lowest ten bits of the number. Jobs made at one time mostly share them; who works through
-many ids looks whether the next one begins as the last did."""
+"""Length of an ID's stem, which is everything except the last two characters.
+
+Jobs that are created together usually share a stem, so it needs to be encoded or decoded only once.
+"""
 _NUMBER_BITS: Final = 80
 _NUMBER_MASK: Final = (1 << _NUMBER_BITS) - 1
 _MAX_TIME: Final = 1 << 48
@@ -28,15 +31,15 @@ _MAX_TIME: Final = 1 << 48
 
 @lru_cache(maxsize=1_024)
 def stem(created_ms: int, high: int) -> str:
-    """What the ids of a time's jobs with these numbers, divided by 1 024, have in common: all but the last two letters."""
+    """Return the stem of an ID. `high` is the job number without its lowest 10 bits."""
     value = created_ms << _NUMBER_BITS - 10 | high
     return "".join([PAIRS[value >> shift & 1023] for shift in range(110, -1, -10)])
 
 
 @lru_cache(maxsize=1_024)
 def decode_stem(text: str) -> tuple[int, int] | None:
-    """created_ms and the lowest number of a stem, None when the text cannot be one."""
-    if _FORM.fullmatch(text) is None:
+    """Return the creation time and the lowest job number for a stem, or None if it is malformed."""
+    if _STEM_PATTERN.fullmatch(text) is None:
         return None
     value = int(text.translate(_TO_PYTHON), 32) << 10
     created_ms = value >> _NUMBER_BITS
@@ -44,25 +47,25 @@ def decode_stem(text: str) -> tuple[int, int] | None:
 
 
 def encode(created_ms: int, number: int) -> str:
-    """The public id of the job with this creation time (ms, 0..2^48-1) and arrival number (0..2^80-1)."""
+    """Return the public ID of a job."""
     return stem(created_ms, number >> 10) + PAIRS[number & 1023]
 
 
 def encode_run(created_ms: int, first: int, count: int) -> list[str]:
-    """The public ids of `count` jobs made together, from arrival number `first` on."""
-    found: list[str] = []
+    """Return the IDs of `count` consecutive jobs with the same creation time, starting at number `first`."""
+    job_ids: list[str] = []
     while count > 0:
-        place = first & 1023
-        shared = stem(created_ms, first >> 10)
-        piece = PAIRS[place : place + count]
-        found += [shared + pair for pair in piece]
-        first, count = first + len(piece), count - len(piece)
-    return found
+        low_bits = first & 1023
+        prefix = stem(created_ms, first >> 10)
+        suffixes = PAIRS[low_bits : low_bits + count]
+        job_ids += [prefix + pair for pair in suffixes]
+        first, count = first + len(suffixes), count - len(suffixes)
+    return job_ids
 
 
 def decode(text: str) -> tuple[int, int] | None:
-    """(created_ms, number) of a public id, or None when the text cannot be one."""
-    shared, place = decode_stem(text[:STEM]), PLACES.get(text[STEM:])
-    if shared is None or place is None:
+    """Return (created_ms, number) for an ID, or None if it is malformed."""
+    prefix, low_bits = decode_stem(text[:STEM]), PLACES.get(text[STEM:])
+    if prefix is None or low_bits is None:
         return None
-    return shared[0], shared[1] | place
+    return prefix[0], prefix[1] | low_bits

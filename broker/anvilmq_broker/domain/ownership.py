@@ -1,7 +1,7 @@
-"""Who may change a recurring definition, and what a change comes to (semantics 6.5, 6.7, api 9.16); pure decisions.
+"""Decide who can change a scheduler or template that a custom resource manages (rule 6.7).
 
-A definition that comes from a custom resource is its owner's: only a call from that resource changes it. A resource of
-the same kind, namespace and name under a new uid was deleted and made again: it takes over.
+Only the owning resource can change such a definition. A resource that is recreated with the same kind, namespace and
+name takes over, even though its uid is new.
 """
 
 from __future__ import annotations
@@ -11,35 +11,42 @@ from anvilmq_broker.domain.errors import Rejection
 
 
 def check_delete(
-    kind: str, name: str, stored: commands.Owner | None, wanted: commands.Owner | None
+    kind: str, name: str, stored: commands.Owner | None, caller: commands.Owner | None
 ) -> Rejection | None:
-    """A definition with an owner is not deleted by a call without one. kind, stored, wanted: as in not_its_own."""
-    return rejections.owned_by_crd(name, stored, "delete", kind) if stored and wanted is None else None
+    """Reject the deletion of an owned definition by a caller that does not identify itself as an owner."""
+    return rejections.owned_by_crd(name, stored, "delete", kind) if stored and caller is None else None
 
 
 def is_owner(stored: commands.Owner | None, owner: commands.Owner) -> bool:
-    """Whether a definition with the owner `stored` belongs to this very resource."""
+    """Return whether `owner` has the same uid as the stored owner."""
     return stored is not None and stored.uid == owner.uid
 
 
 def check_upsert(
-    kind: str, name: str, stored: commands.Owner | None, wanted: commands.Owner | None, *, adopt: bool
+    kind: str, name: str, stored: commands.Owner | None, caller: commands.Owner | None, *, adopt: bool
 ) -> Rejection | None:
-    """Why an upsert may not change a definition. kind: scheduler or template. stored, wanted: the owners."""
-    if wanted is None:
+    """Return a rejection if the caller is not allowed to change an existing definition.
+
+    Args:
+        kind: "scheduler" or "template".
+        stored: The definition's current owner.
+        caller: The owner named in the request.
+        adopt: Whether the caller can take over a definition that has no owner.
+    """
+    if caller is None:
         return rejections.owned_by_crd(name, stored, "edit", kind) if stored else None
     if stored is None:
         return None if adopt else rejections.name_conflict(name, None, f"{kind}.name", kind)
-    if _resource(wanted) == _resource(stored):
-        # The same uid, or a resource that was made anew under its old name: that one takes over.
+    if _resource(caller) == _resource(stored):
+        # The uid is not compared, so that a recreated resource takes over.
         return None
     return rejections.name_conflict(name, stored, f"{kind}.name", kind)
 
 
-def is_stale(stored: commands.Owner | None, wanted: commands.Owner | None) -> bool:
-    """Whether the very resource that owns the definition wants it as it was in an earlier generation."""
+def is_stale(stored: commands.Owner | None, caller: commands.Owner | None) -> bool:
+    """Return whether the request comes from an older generation of the owning resource."""
     return (
-        stored is not None and wanted is not None and stored.uid == wanted.uid and wanted.generation < stored.generation
+        stored is not None and caller is not None and stored.uid == caller.uid and caller.generation < stored.generation
     )
 
 

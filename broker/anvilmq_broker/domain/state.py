@@ -1,4 +1,4 @@
-"""States of a job and the legal transitions between them (semantics 1.1); the numbers are those of the wire."""
+"""Job states, their allowed transitions (rule 1.1), and related enums. The values match the gRPC API."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from enum import IntEnum
 
 
 class State(IntEnum):
-    """Where a job is in its life."""
+    """The lifecycle state of a job."""
 
     WAITING = 1
     DELAYED = 2
@@ -18,7 +18,7 @@ class State(IntEnum):
 
 
 TERMINAL = frozenset({State.COMPLETED, State.FAILED, State.CANCELLED})
-"""States that end a job. The store's CHECKs spell the same thing as `state >= 5`."""
+"""The states of a finished job. Database constraints rely on these having the highest values."""
 
 TRANSITIONS: dict[State, frozenset[State]] = {
     State.WAITING: frozenset({State.ACTIVE, State.DELAYED, State.WAITING_CHILDREN, State.FAILED, State.CANCELLED}),
@@ -29,11 +29,11 @@ TRANSITIONS: dict[State, frozenset[State]] = {
     State.FAILED: frozenset({State.WAITING, State.WAITING_CHILDREN}),
     State.CANCELLED: frozenset({State.WAITING, State.WAITING_CHILDREN}),
 }
-"""From each state, the states that may follow. From a terminal one only a manual retry leads on."""
+"""Maps each state to the states that can follow it. Only a manual retry leaves a terminal state."""
 
 
 class WaitReason(IntEnum):
-    """Why a job that is neither terminal nor active does not run now."""
+    """Why an unfinished job is not running."""
 
     QUEUE_PAUSED = 1
     GROUP_BUSY = 2
@@ -49,7 +49,7 @@ class WaitReason(IntEnum):
 
 
 class FinishReason(IntEnum):
-    """Why a job is terminal."""
+    """Why a job reached a terminal state."""
 
     COMPLETED = 1
     ATTEMPTS_EXHAUSTED = 2
@@ -64,7 +64,7 @@ class FinishReason(IntEnum):
 
 
 class SettleOutcome(IntEnum):
-    """What a worker says of an attempt."""
+    """The outcome that a worker reports for an attempt."""
 
     COMPLETE = 1
     FAIL = 2
@@ -73,7 +73,7 @@ class SettleOutcome(IntEnum):
 
 
 class ChildFailure(IntEnum):
-    """What the failure of a child (failed or cancelled, by any cause) means for its parent [5.3]."""
+    """How a failed or cancelled child affects its parent (rule 5.3)."""
 
     IGNORE = 1
     FAIL_PARENT = 2
@@ -82,7 +82,7 @@ class ChildFailure(IntEnum):
 
 
 class AttemptOutcome(IntEnum):
-    """How an attempt ended; 0 on the wire stands for one that still runs."""
+    """How an attempt ended."""
 
     COMPLETED = 1
     FAILED = 2
@@ -94,7 +94,7 @@ class AttemptOutcome(IntEnum):
 
 
 class InterruptCause(IntEnum):
-    """Why a worker is told to stop an attempt. Only after CANCEL_REQUESTED is the lease still good."""
+    """Why a worker must stop an attempt. The lease remains valid only for CANCEL_REQUESTED."""
 
     CANCEL_REQUESTED = 1
     LEASE_LOST = 2
@@ -104,7 +104,7 @@ class InterruptCause(IntEnum):
 
 
 class CatchUp(IntEnum):
-    """What becomes of ticks that fell due while the broker did not serve."""
+    """Which ticks to fire among those that became due while the broker was down."""
 
     LATEST = 1
     NONE = 2
@@ -112,7 +112,7 @@ class CatchUp(IntEnum):
 
 
 class Concurrency(IntEnum):
-    """What a tick does when the run before it goes on."""
+    """What a scheduler does when a tick is due and a previous run has not finished."""
 
     ALLOW = 1
     FORBID = 2

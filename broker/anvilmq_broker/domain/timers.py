@@ -1,8 +1,4 @@
-"""Moments at which something falls due, each known by a key; setting and dropping one costs O(log n).
-
-The engine keeps a few of these: attempt timeouts by token, expiries and parked releases by job, queues with unmet
-credit by name, deadlines of waits by call; a store may keep what retention reaches next. There is none for a waiting job.
-"""
+"""A heap of keyed deadlines, used for attempt timeouts, job expiry, delayed releases and long polls."""
 
 from __future__ import annotations
 
@@ -16,13 +12,13 @@ _SLACK: Final = 1_024
 
 
 class Timers(Generic[K]):
-    """Keys with the ms at which each falls due; one moment a key, the latest set."""
+    """Holds one deadline per key. Setting a deadline takes O(log n) time."""
 
     __slots__ = ("_heap", "_order", "moments")
 
     def __init__(self) -> None:
         self.moments: dict[K, tuple[float, int]] = {}
-        """By key: its moment and when it was set. To look at only; empty is false, quicker than asking the object."""
+        """Maps each key to (deadline, insertion order). Hot paths read it directly, but must not modify it."""
         self._heap: list[tuple[float, int, K]] = []
         self._order = 0
 
@@ -33,7 +29,7 @@ class Timers(Generic[K]):
         return bool(self.moments)
 
     def set(self, key: K, at_ms: float) -> None:
-        """From now on `key` falls due at this moment, and at no earlier one set before."""
+        """Set the deadline for `key`, replacing any previous one."""
         self._order += 1
         self.moments[key] = (at_ms, self._order)
         heapq.heappush(self._heap, (at_ms, self._order, key))
@@ -41,11 +37,11 @@ class Timers(Generic[K]):
             self._compact()
 
     def drop(self, key: K) -> None:
-        """Forget the key; unknown ones are no error."""
+        """Remove the deadline for `key`, if it has one."""
         self.moments.pop(key, None)
 
     def next_ms(self) -> float | None:
-        """The earliest moment, None when there is none."""
+        """Return the earliest deadline, or None if there are no timers."""
         heap = self._heap
         while heap:
             at_ms, order, key = heap[0]
@@ -55,7 +51,7 @@ class Timers(Generic[K]):
         return None
 
     def pop_due(self, now_ms: float, limit: int) -> list[K]:
-        """At most `limit` keys whose moment has come, earliest first; equal moments in the order they were set."""
+        """Remove and return up to `limit` due keys, ordered by deadline and then by when they were set."""
         due: list[K] = []
         while len(due) < limit and (at_ms := self.next_ms()) is not None and at_ms <= now_ms:
             key = heapq.heappop(self._heap)[2]
@@ -64,6 +60,6 @@ class Timers(Generic[K]):
         return due
 
     def _compact(self) -> None:
-        """Entries of dropped keys must not outgrow the living: ten thousand jobs a second drop theirs early."""
+        """Remove stale heap entries. Most timers are dropped before they fire, so these would otherwise accumulate."""
         self._heap = [(at_ms, order, key) for key, (at_ms, order) in self.moments.items()]
         heapq.heapify(self._heap)

@@ -1,7 +1,7 @@
-"""Trees of jobs: bounds, places, what the end of a child means for its parent (semantics 5); pure decisions.
+"""Rules for trees of jobs: size limits, merging, and how a finished child affects its parent (rules 5.1 to 5.7).
 
-Nodes are numbered root first, a parent always before its children; subtrees merged later have later numbers. So the
-order of numbers leads from the top down, in every flow and at any time.
+A parent always has a lower job number than its children, including children that are merged in later. Sorting by number
+therefore visits any flow from the top down.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from anvilmq_broker.domain.queues import limits, queue_scope
 from anvilmq_broker.domain.state import TERMINAL, ChildFailure, State
 
 MAX_TREE_NODES: Final = 1_000
-"""Nodes of one GetFlow."""
+"""Maximum number of nodes in a GetFlow result."""
 PAGE_BYTES: Final = 4 << 20
-"""Values of one page of GetChildren; one larger value goes alone."""
+"""Maximum total size of the results in a GetChildren page. A larger result gets its own page."""
 
 
 class Edge(msgspec.Struct, frozen=True):
-    """A child's dependency. held: the parent waits for it."""
+    """The link from a parent to a child. `held` is true while the parent is waiting for the child."""
 
     key: str
     policy: int
@@ -33,9 +33,12 @@ class Edge(msgspec.Struct, frozen=True):
 
 
 class Step(msgspec.Struct, frozen=True):
-    """What the end of a child whose edge is held comes to. clears: edges of the parent that are no longer held.
+    """The effect on a parent when a child that it is waiting for finishes.
 
-    parent: as it is then. change: what is to be saved of it; None when only its counter has changed.
+    Attributes:
+        clears: The edges that the parent stops waiting for.
+        parent: The updated parent.
+        change: The transition to save, or None if at most the parent's pending count changed.
     """
 
     clears: Clears
@@ -44,7 +47,7 @@ class Step(msgspec.Struct, frozen=True):
 
 
 class Clears(msgspec.Struct, frozen=True):
-    """this: the child's own edge. all: every held edge of the parent."""
+    """Which of a parent's edges to release: the edge to `this` child, or `all` of them."""
 
     this: bool = False
     all: bool = False
@@ -55,82 +58,90 @@ THIS: Final = Clears(this=True)
 ALL: Final = Clears(this=True, all=True)
 
 
-# -------------------------------------------------------------------------------------------------- adding
-
-
 def levels(nodes: Sequence[commands.NewNode], above: int = 0) -> list[int]:
-    """Level of each node; above: that of what the trees hang on."""
-    found: list[int] = []
+    """Return the level of each node. `above` is the level of the job that they are attached to."""
+    depths: list[int] = []
     for node in nodes:
-        found.append(above + 1 if node.parent < 0 else found[node.parent] + 1)
-    return found
+        depths.append(above + 1 if node.parent < 0 else depths[node.parent] + 1)
+    return depths
 
 
 def positions(nodes: Sequence[commands.NewNode], flow: commands.JobRef, above: int = 0) -> list[job.FlowPosition]:
-    """Where each node stands. above: as in `levels`."""
+    """Return the position of each node. `above` is the level of the job that they are attached to."""
     children = [0] * len(nodes)
     for node in nodes:
         if node.parent >= 0:
             children[node.parent] += 1
-    return [job.FlowPosition(flow, level, below) for level, below in zip(levels(nodes, above), children, strict=True)]
+    return [job.FlowPosition(flow, level, count) for level, count in zip(levels(nodes, above), children, strict=True)]
 
 
 def check_size(
-    nodes: Sequence[commands.NewNode], bounds: limits.Limits, above: int = 0, there: int = 0, deepest: int = 0
+    nodes: Sequence[commands.NewNode], bounds: limits.Limits, above: int = 0, existing: int = 0, deepest: int = 0
 ) -> Rejection | None:
-    """Whether the resulting tree is too large or too deep [5.6]. there, deepest: nodes and levels of the tree as it is."""
-    if (count := there + len(nodes)) > bounds.max_flow_nodes:
+    """Return a rejection if adding the nodes would make the flow too large or too deep (rule 5.6).
+
+    Args:
+        above: Level of the job that the nodes are attached to.
+        existing: Number of nodes already in the flow.
+        deepest: Current depth of the flow.
+    """
+    if (count := existing + len(nodes)) > bounds.max_flow_nodes:
         return rejections.flow_too_large(count, bounds.max_flow_nodes)
     if (depth := max(deepest, *levels(nodes, above))) > bounds.max_flow_depth:
         return rejections.flow_too_deep(depth, bounds.max_flow_depth)
     return None
 
 
-def path(nodes: Sequence[commands.NewNode], index: int, tops: str = "root") -> str:
-    """Field path of a node, such as "root.children[2]". tops: "root", or "children" for those of a merge."""
+def path(nodes: Sequence[commands.NewNode], index: int, prefix: str = "root") -> str:
+    """Return a node's field path, such as "root.children[2]". For a merge, pass "children" as the prefix."""
     steps: list[str] = []
     while (parent := nodes[index].parent) >= 0:
-        steps.append(f".children[{_place_among(nodes, index)}]")
+        steps.append(f".children[{_sibling_index(nodes, index)}]")
         index = parent
-    top = tops if tops == "root" else f"{tops}[{_place_among(nodes, index)}]"
+    top = prefix if prefix == "root" else f"{prefix}[{_sibling_index(nodes, index)}]"
     return top + "".join(reversed(steps))
 
 
-def with_node_path(refused: Rejection, nodes: Sequence[commands.NewNode], index: int, tops: str = "root") -> Rejection:
-    """The refusal of one node's job with its path."""
-    if not refused.field:
-        return refused
-    return replace(refused, field=f"{path(nodes, index, tops)}.job.{refused.field}")
+def with_node_path(
+    rejection: Rejection, nodes: Sequence[commands.NewNode], index: int, prefix: str = "root"
+) -> Rejection:
+    """Prefix a rejection's field with the path of the node that caused it."""
+    if not rejection.field:
+        return rejection
+    return replace(rejection, field=f"{path(nodes, index, prefix)}.job.{rejection.field}")
 
 
-def _place_among(nodes: Sequence[commands.NewNode], index: int) -> int:
+def _sibling_index(nodes: Sequence[commands.NewNode], index: int) -> int:
     parent = nodes[index].parent
     return sum(node.parent == parent for node in nodes[:index])
 
 
-# ------------------------------------------------------------------------------------------------- merging
-
-
 def replay(
-    target: job.Job, nodes: Sequence[commands.NewNode], found: Sequence[commands.JobRef | None]
+    target: job.Job, nodes: Sequence[commands.NewNode], existing: Sequence[commands.JobRef | None]
 ) -> list[commands.JobRef | None] | Rejection | None:
-    """Whether a merge was made before: what it made then; None: it was not; or a refusal when it was in part [5.5].
+    """Detect a repeated merge (rule 5.5).
 
-    found: what is there under the key of each node, in its place.
+    Args:
+        existing: For each node, the job that already has its key, if any.
+
+    Returns:
+        The existing jobs if the merge is a repeat, None if it is new, or a rejection if only some children exist.
     """
-    tops = [index for index, node in enumerate(nodes) if node.parent < 0]
-    there = [index for index in tops if found[index] is not None]
-    if not there:
+    roots = [index for index, node in enumerate(nodes) if node.parent < 0]
+    present = [index for index in roots if existing[index] is not None]
+    if not present:
         return None
-    if len(there) == len(tops):
-        return list(found)
-    ref = found[there[0]]
+    if len(present) == len(roots):
+        return list(existing)
+    ref = existing[present[0]]
     assert ref is not None
-    return rejections.flow_child_exists(target, nodes[there[0]].key, ref, f"{path(nodes, there[0], 'children')}.key")
+    return rejections.flow_child_exists(
+        target, nodes[present[0]].key, ref, f"{path(nodes, present[0], 'children')}.key"
+    )
 
 
 def check_target(target: job.Job, command: commands.MergeFlow) -> Rejection | None:
-    """Why nothing can be put under the job by this call."""
+    """Return a rejection if this command cannot add children to the target job."""
     if command.lease is not None:
         return None if target.token == command.lease.token else rejections.lease_lost(command.lease, target)
     if target.terminal:
@@ -138,53 +149,47 @@ def check_target(target: job.Job, command: commands.MergeFlow) -> Rejection | No
     return rejections.flow_target_active(target) if target.state is State.ACTIVE else None
 
 
-# ------------------------------------------------------------------------------------------ ends of children
-
-
-def on_child_finished(parent: job.Job, child: job.Job, edge: Edge, moment: job.Context) -> Step:
-    """What the end of a child, whose edge is held, means for its parent, which has not ended [5.2, 5.3]."""
+def on_child_finished(parent: job.Job, child: job.Job, edge: Edge, context: job.Context) -> Step:
+    """Apply a child's outcome to the unfinished parent that is waiting for it (rules 5.2 and 5.3)."""
     failed = child.state is not State.COMPLETED
     if failed and edge.policy == ChildFailure.BLOCK_PARENT:
         return Step(NOTHING, parent)
-    # One that is to be cancelled ends so, whatever its children say.
-    acts = failed and not parent.cancel_requested
-    if acts and edge.policy == ChildFailure.FAIL_PARENT:
-        change = lifecycle.fail_by_child(parent, child.ref, _sentence(child, edge.key), moment)
+    # A requested cancellation takes precedence over the child's failure policy.
+    apply_policy = failed and not parent.cancel_requested
+    if apply_policy and edge.policy == ChildFailure.FAIL_PARENT:
+        change = lifecycle.fail_by_child(parent, child.ref, _failure_message(child, edge.key), context)
         return Step(ALL, change.job, change)
-    if acts and edge.policy == ChildFailure.CONTINUE_PARENT:
-        return dropped(parent, parent.pending, moment)
-    return dropped(parent, 1, moment)
+    if apply_policy and edge.policy == ChildFailure.CONTINUE_PARENT:
+        return dropped(parent, parent.pending, context)
+    return dropped(parent, 1, context)
 
 
-def dropped(parent: job.Job, children: int, moment: job.Context) -> Step:
-    """The parent waits for so many children less; for none: it is runnable."""
-    left = parent.pending - children
-    clears = THIS if left else ALL
-    if left or parent.state is not State.WAITING_CHILDREN:
-        return Step(clears, replace(parent, pending=left))
-    change = lifecycle.open_gate(parent, moment)
+def dropped(parent: job.Job, children: int, context: job.Context) -> Step:
+    """Reduce the number of children that a parent is waiting for, and make it runnable if none remain."""
+    remaining = parent.pending - children
+    clears = THIS if remaining else ALL
+    if remaining or parent.state is not State.WAITING_CHILDREN:
+        return Step(clears, replace(parent, pending=remaining))
+    change = lifecycle.open_gate(parent, context)
     return Step(clears, change.job, change)
 
 
-def on_child_removed(parent: job.Job, moment: job.Context) -> Step:
-    """A child that the parent waits for was removed, and its edge with it [5.7]."""
-    step = dropped(parent, 1, moment)
+def on_child_removed(parent: job.Job, context: job.Context) -> Step:
+    """Update a parent after a pending child and its edge have been deleted (rule 5.7)."""
+    step = dropped(parent, 1, context)
     return step if step.clears.all else replace(step, clears=NOTHING)
 
 
 def waits_for(state: State, policy: int) -> bool:
-    """Whether a parent that is retried waits for a child in this state [1.5]."""
+    """Return whether a retried parent must wait for a child in this state (rule 1.5)."""
     failed = state in (State.FAILED, State.CANCELLED)
     return state not in TERMINAL or (failed and policy == ChildFailure.BLOCK_PARENT)
 
 
-# ------------------------------------------------------------------------------------------------- shown
-
-
 class Tree:
-    """Builds what GetFlow shows: each node before its children, so many nodes at most.
+    """Builds a GetFlow result depth first, with at most MAX_TREE_NODES nodes.
 
-    record: of a node by number. children: their numbers, ascending.
+    `record` loads a job by number, and `children` returns the numbers of its children in ascending order.
     """
 
     def __init__(
@@ -196,27 +201,27 @@ class Tree:
         self._query = query
         self._record = record
         self._children = children
-        self._left = MAX_TREE_NODES
+        self._remaining = MAX_TREE_NODES
 
     def build(self, top: int) -> commands.FlowTree:
-        """The node of that number with what is below it."""
-        return self._put(top, self._record(top), self._query.depth)
+        """Return the subtree rooted at job number `top`."""
+        return self._subtree(top, self._record(top), self._query.depth)
 
-    def _put(self, number: int, shown: commands.JobRecord, depth: int) -> commands.FlowTree:
-        self._left -= 1
-        below = self._children(number)
-        found: list[commands.FlowTree] = []
-        for child in below[: self._query.max_children] if depth > 1 else ():
-            if not self._left:
+    def _subtree(self, number: int, root: commands.JobRecord, depth: int) -> commands.FlowTree:
+        self._remaining -= 1
+        child_numbers = self._children(number)
+        subtrees: list[commands.FlowTree] = []
+        for child in child_numbers[: self._query.max_children] if depth > 1 else ():
+            if not self._remaining:
                 break
             record = self._record(child)
             if queue_scope.allowed(record.queue, self._query.allowed):
-                found.append(self._put(child, record, depth - 1))
-        return commands.FlowTree(shown, found, len(found) < len(below))
+                subtrees.append(self._subtree(child, record, depth - 1))
+        return commands.FlowTree(root, subtrees, len(subtrees) < len(child_numbers))
 
 
 def fill_page(children: Iterable[commands.Child], limit: int) -> commands.ChildPage:
-    """As many as one page takes."""
+    """Collect children until the page reaches `limit` or PAGE_BYTES."""
     page: list[commands.Child] = []
     size = 0
     for child in children:
@@ -227,8 +232,10 @@ def fill_page(children: Iterable[commands.Child], limit: int) -> commands.ChildP
     return commands.ChildPage(page)
 
 
-def _sentence(child: job.Job, key: str) -> str:
-    what = "was cancelled" if child.state is State.CANCELLED else "failed"
-    why = f": {child.finish_message}" if child.finish_message else ""
-    told = f"child {key!r} ({child.queue}, {child.name}, {ids.encode(child.created_ms, child.number)}) {what}{why}"
-    return job.truncate_message(told)
+def _failure_message(child: job.Job, key: str) -> str:
+    outcome = "was cancelled" if child.state is State.CANCELLED else "failed"
+    detail = f": {child.finish_message}" if child.finish_message else ""
+    message = (
+        f"child {key!r} ({child.queue}, {child.name}, {ids.encode(child.created_ms, child.number)}) {outcome}{detail}"
+    )
+    return job.truncate_message(message)

@@ -87,7 +87,9 @@ def render(text: str, values: Values, budget: Budget | None = None) -> str:
         SubstitutionError: A placeholder is unknown, or its value is an object or an array.
         BudgetExceeded: The inserted values exceed `budget`.
     """
-    return _PLACEHOLDER.sub(partial(_replacement, values=values, budget=budget), text) if has_placeholder(text) else text
+    return (
+        _PLACEHOLDER.sub(partial(_replacement, values=values, budget=budget), text) if has_placeholder(text) else text
+    )
 
 
 def render_json(data: bytes, values: Values, budget: Budget | None = None) -> bytes:

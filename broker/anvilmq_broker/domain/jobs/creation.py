@@ -1,7 +1,4 @@
-"""A job's hot state and every decision about it: pure functions from (job, what happened, moment) to a Change.
-
-The stores load a Job, ask here, and save the Change; what a rule means stands once, in this file.
-"""
+"""Build the initial state of new jobs."""
 
 from __future__ import annotations
 
@@ -22,19 +19,19 @@ from anvilmq_broker.domain.jobs.job import (
 from anvilmq_broker.domain.state import State
 
 
-def start_in_order(news: Sequence[commands.NewJob]) -> bool:
-    """Whether jobs that are added together may take idle workers as they come [1.3].
+def start_in_order(jobs: Sequence[commands.NewJob]) -> bool:
+    """Return whether a batch is already in priority order, so that its jobs can go straight to idle workers.
 
-    If one belongs before an earlier one, all of them join the line, and the claim that follows finds the first.
+    Otherwise the whole batch must be queued first, so that the most urgent job starts first (rule 1.3).
     """
-    return all(later.priority >= earlier.priority and not later.lifo for earlier, later in pairwise(news))
+    return all(later.priority >= earlier.priority and not later.lifo for earlier, later in pairwise(jobs))
 
 
 def create(
-    new: commands.NewJob, number: int, policy: commands.Policy, moment: Context, origin: Origin | None = None
+    new: commands.NewJob, number: int, policy: commands.Policy, context: Context, origin: Origin | None = None
 ) -> Job:
-    """The job that an add, or a definition, makes: waiting, or delayed until its own due time [1.3]."""
-    now = moment.now_ms
+    """Create a waiting job, or a delayed job if it is due in the future (rule 1.3)."""
+    now = context.now_ms
     run_at = max(new.run_at_ms, now + new.delay_ms)
     expires = new.expires_at_ms or (now + new.expires_after_ms if new.expires_after_ms else 0)
     return Job(
@@ -46,7 +43,7 @@ def create(
         priority=new.priority,
         run_at_ms=run_at,
         ready_at_ms=FRONT_READY_AT if new.lifo else run_at,
-        ready_seq=moment.front() if new.lifo else number,
+        ready_seq=context.front() if new.lifo else number,
         policy=policy,
         expires_at_ms=expires,
         key=new.key,
@@ -60,15 +57,15 @@ def create_node(
     new: commands.NewJob,
     number: int,
     policy: commands.Policy,
-    moment: Context,
-    place: FlowPosition,
+    context: Context,
+    position: FlowPosition,
     origin: Origin | None = None,
 ) -> Job:
-    """The job of a flow: as by itself when it has no children, else it waits for them [5.1]."""
-    if not place.children:
-        alone = create(new, number, policy, moment, origin)
-        return replace(alone, flow=place.flow, level=place.level)
-    now = moment.now_ms
+    """Create a job in a flow. A job with children starts out waiting for them (rule 5.1)."""
+    if not position.children:
+        leaf = create(new, number, policy, context, origin)
+        return replace(leaf, flow=position.flow, level=position.level)
+    now = context.now_ms
     gate = Gate(new.delay_ms, new.expires_after_ms, new.lifo)
     return Job(
         number=number,
@@ -85,9 +82,9 @@ def create_node(
         key=new.key,
         singleton=new.singleton,
         origin=origin,
-        flow=place.flow,
-        level=place.level,
-        pending=place.children,
+        flow=position.flow,
+        level=position.level,
+        pending=position.children,
         gate=None if gate == Gate() else gate,
         dated=bool(new.run_at_ms or new.expires_at_ms),
     )

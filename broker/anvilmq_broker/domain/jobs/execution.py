@@ -1,7 +1,4 @@
-"""A job's hot state and every decision about it: pure functions from (job, what happened, moment) to a Change.
-
-The stores load a Job, ask here, and save the Change; what a rule means stands once, in this file.
-"""
+"""Transitions that start and end an attempt."""
 
 from __future__ import annotations
 
@@ -15,21 +12,21 @@ from anvilmq_broker.domain.jobs.job import (
     truncate_message,
 )
 from anvilmq_broker.domain.jobs.transitions import (
-    _attempt_ended,
-    _cancel_reason,
-    _end,
-    _move,
-    _park,
-    _to_due,
-    _to_front,
+    cancel_reason,
+    end_attempt,
+    finish,
+    park,
+    requeue,
+    requeue_at_front,
+    transition,
 )
 from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, SettleOutcome, State
 
 
 def start(job: Job, token: str, worker_id: str, claim_id: str, now_ms: int) -> Job:
-    """The job after a claim: active, the attempt counted, out of the line, with a fresh lease token [1.4]."""
+    """Make a claimed job active, count the attempt and record the lease (rule 1.4)."""
     timeout = job.policy.attempt_timeout_ms
-    return _move(
+    return transition(
         job,
         State.ACTIVE,
         ready_at_ms=None,
@@ -44,73 +41,77 @@ def start(job: Job, token: str, worker_id: str, claim_id: str, now_ms: int) -> J
     )
 
 
-def settle(job: Job, item: commands.Settlement, moment: Context) -> Change:
-    """The end of the attempt whose token the caller has checked [1.6, 1.7, 1.9]. A cancelled job ends whatever is said."""
+def settle(job: Job, item: commands.Settlement, context: Context) -> Change:
+    """End an attempt with the outcome that its worker reported (rules 1.6, 1.7 and 1.9).
+
+    The caller must check the lease token first. If cancellation was requested, the job is cancelled regardless of the
+    outcome.
+    """
+    if job.cancel_requested:
+        return _settled_as_cancelled(job, item, context)
     match item.outcome:
         case SettleOutcome.COMPLETE:
-            return _complete(job, item, moment)
+            return _complete(job, item, context)
         case SettleOutcome.FAIL:
-            return _fail(job, item, moment)
+            return _fail(job, item, context)
         case SettleOutcome.AWAIT_CHILDREN:
-            return _await_children(job, item, moment)
+            return _await_children(job, item, context)
         case _:
-            return _release(job, item, moment)
+            return _release(job, item, context)
 
 
 def must_await(job: Job, item: commands.Settlement) -> bool:
-    """Whether a settlement comes too early: children of the attempt are pending, so the job cannot be complete [5.5]."""
+    """Return whether a completion must be rejected because the job has unfinished children (rule 5.5)."""
     return job.pending > 0 and item.outcome == SettleOutcome.COMPLETE and not job.cancel_requested
 
 
 def replayed_state(job: Job, item: commands.Settlement) -> int | None:
-    """The state first answered to this token and kind of outcome, or None: the lease is lost [1.4, 9.3]."""
+    """If this repeats the job's latest settlement, return the state that was reported for it (rules 1.4 and 9.3)."""
     if job.last_token == item.token and job.last_outcome == item.outcome:
         return job.last_state
     return None
 
 
-def stall(job: Job, moment: Context) -> Change:
-    """The lease ran out: back to the head of its class, the attempt given back, unless it stalls too often [1.5]."""
-    given_back = replace(job, attempt=job.attempt - 1, stalled=job.stalled + 1)
+def stall(job: Job, context: Context) -> Change:
+    """Handle an expired lease. Requeue the job without using an attempt, unless it stalled too often (rule 1.5)."""
+    refunded = replace(job, attempt=job.attempt - 1, stalled=job.stalled + 1)
     if job.cancel_requested:
-        after = _end(given_back, State.CANCELLED, _cancel_reason(job), moment.now_ms)
-    elif given_back.stalled > job.policy.max_stalled:
-        after = _end(given_back, State.FAILED, FinishReason.STALLED, moment.now_ms)
-    elif job.used_up:
-        after = _wear_out(given_back, "stalled", moment)
+        after = finish(refunded, State.CANCELLED, cancel_reason(job), context.now_ms)
+    elif refunded.stalled > job.policy.max_stalled:
+        after = finish(refunded, State.FAILED, FinishReason.STALLED, context.now_ms)
+    elif job.starts_exhausted:
+        after = _fail_max_starts(refunded, "stalled", context)
     else:
-        after = _to_front(given_back, moment)
-    event = events.Kind.STALLED if not after.terminal else _event_of_end(after)
-    return _attempt_ended(job, after, event, AttemptOutcome.STALLED, moment)
+        after = requeue_at_front(refunded, context)
+    event = events.Kind.STALLED if not after.terminal else _terminal_event(after)
+    return end_attempt(job, after, event, AttemptOutcome.STALLED, context)
 
 
-def time_out(job: Job, moment: Context) -> Change:
-    """The attempt ran longer than attempt_timeout: a failed try, however alive its worker is [1.4]."""
+def time_out(job: Job, context: Context) -> Change:
+    """Fail an attempt that exceeded its timeout, even if the worker is still renewing the lease (rule 1.4)."""
     if job.cancel_requested:
-        after = _end(job, State.CANCELLED, _cancel_reason(job), moment.now_ms)
+        after = finish(job, State.CANCELLED, cancel_reason(job), context.now_ms)
     elif job.attempt >= job.policy.max_attempts:
-        after = _end(job, State.FAILED, FinishReason.ATTEMPT_TIMEOUT, moment.now_ms)
-    elif job.used_up:
-        after = _wear_out(job, "timed out", moment)
+        after = finish(job, State.FAILED, FinishReason.ATTEMPT_TIMEOUT, context.now_ms)
+    elif job.starts_exhausted:
+        after = _fail_max_starts(job, "timed out", context)
     else:
-        after = _to_due(job, _backoff_ms(job, moment), moment)
-    event = events.Kind.RETRYING if not after.terminal else _event_of_end(after)
-    return _attempt_ended(job, after, event, AttemptOutcome.TIMED_OUT, moment)
+        after = requeue(job, _backoff_ms(job, context), context)
+    event = events.Kind.RETRYING if not after.terminal else _terminal_event(after)
+    return end_attempt(job, after, event, AttemptOutcome.TIMED_OUT, context)
 
 
-def undeliver(job: Job, moment: Context) -> Change:
-    """The claim never reached its worker: as if it had not been made, at the head of the class [api 3.4]."""
+def undeliver(job: Job, context: Context) -> Change:
+    """Undo a claim that never reached its worker, and return the job to the front of its priority."""
     before = replace(job, attempt=job.attempt - 1, starts=job.starts - 1)
     if job.cancel_requested:
-        after = _end(before, State.CANCELLED, _cancel_reason(job), moment.now_ms)
+        after = finish(before, State.CANCELLED, cancel_reason(job), context.now_ms)
         return Change(job, after, events.Kind.CANCELLED)
-    return Change(job, _to_front(before, moment), events.Kind.RELEASED)
+    return Change(job, requeue_at_front(before, context), events.Kind.RELEASED)
 
 
-def _complete(job: Job, item: commands.Settlement, moment: Context) -> Change:
-    if job.cancel_requested:
-        return _settled_as_cancelled(job, item, moment)
-    after = _end(_settled(job, item), State.COMPLETED, FinishReason.COMPLETED, moment.now_ms)
+def _complete(job: Job, item: commands.Settlement, context: Context) -> Change:
+    after = finish(_record_settlement(job, item), State.COMPLETED, FinishReason.COMPLETED, context.now_ms)
     return Change(
         job,
         replace(after, last_state=after.state),
@@ -121,74 +122,68 @@ def _complete(job: Job, item: commands.Settlement, moment: Context) -> Change:
     )
 
 
-def _fail(job: Job, item: commands.Settlement, moment: Context) -> Change:
-    if job.cancel_requested:
-        return _settled_as_cancelled(job, item, moment)
-    settled = _settled(job, item)
+def _fail(job: Job, item: commands.Settlement, context: Context) -> Change:
+    settled = _record_settlement(job, item)
     if item.non_retryable:
-        after = _end(settled, State.FAILED, FinishReason.NON_RETRYABLE, moment.now_ms)
+        after = finish(settled, State.FAILED, FinishReason.NON_RETRYABLE, context.now_ms)
     elif job.attempt >= job.policy.max_attempts:
-        after = _end(settled, State.FAILED, FinishReason.ATTEMPTS_EXHAUSTED, moment.now_ms)
-    elif job.used_up:
-        after = _end(settled, State.FAILED, FinishReason.MAX_STARTS, moment.now_ms)
+        after = finish(settled, State.FAILED, FinishReason.ATTEMPTS_EXHAUSTED, context.now_ms)
+    elif job.starts_exhausted:
+        after = finish(settled, State.FAILED, FinishReason.MAX_STARTS, context.now_ms)
     else:
-        delay = item.retry_after_ms if item.retry_after_ms is not None else _backoff_ms(job, moment)
-        after = _to_due(settled, delay, moment)
+        delay = item.retry_after_ms if item.retry_after_ms is not None else _backoff_ms(job, context)
+        after = requeue(settled, delay, context)
     if not after.terminal:
-        return _attempt_ended(job, after, events.Kind.RETRYING, AttemptOutcome.FAILED, moment, item)
-    told = replace(after, finish_message=truncate_message(_error_text(item)))
-    return _attempt_ended(job, told, events.Kind.FAILED, AttemptOutcome.FAILED, moment, item)
+        return end_attempt(job, after, events.Kind.RETRYING, AttemptOutcome.FAILED, context, item)
+    failed = replace(after, finish_message=truncate_message(_error_text(item)))
+    return end_attempt(job, failed, events.Kind.FAILED, AttemptOutcome.FAILED, context, item)
 
 
-def _release(job: Job, item: commands.Settlement, moment: Context) -> Change:
-    if job.cancel_requested:
-        return _settled_as_cancelled(job, item, moment)
-    given_back = replace(_settled(job, item), attempt=job.attempt - 1)
-    if job.used_up:
+def _release(job: Job, item: commands.Settlement, context: Context) -> Change:
+    refunded = replace(_record_settlement(job, item), attempt=job.attempt - 1)
+    if job.starts_exhausted:
         reason = _error_text(item)
-        after = _wear_out(given_back, f"was released{': ' if reason else ''}{reason}", moment)
+        after = _fail_max_starts(refunded, f"was released{': ' if reason else ''}{reason}", context)
     elif item.delay_ms:
-        after = _park(given_back, moment.now_ms + item.delay_ms)
+        after = park(refunded, context.now_ms + item.delay_ms)
     else:
-        after = _to_front(given_back, moment)
+        after = requeue_at_front(refunded, context)
     event = events.Kind.RELEASED if not after.terminal else events.Kind.FAILED
-    return _attempt_ended(job, after, event, AttemptOutcome.RELEASED, moment, item)
+    return end_attempt(job, after, event, AttemptOutcome.RELEASED, context, item)
 
 
-def _await_children(job: Job, item: commands.Settlement, moment: Context) -> Change:
-    if job.cancel_requested:
-        return _settled_as_cancelled(job, item, moment)
-    given_back = replace(_settled(job, item), attempt=job.attempt - 1)
-    if job.used_up:
-        after = _wear_out(given_back, "raised AwaitChildren instead of returning", moment)
+def _await_children(job: Job, item: commands.Settlement, context: Context) -> Change:
+    refunded = replace(_record_settlement(job, item), attempt=job.attempt - 1)
+    if job.starts_exhausted:
+        after = _fail_max_starts(refunded, "raised AwaitChildren instead of returning", context)
     else:
-        after = _to_due(given_back, 0, moment)
+        after = requeue(refunded, 0, context)
     event = events.Kind.AWAITS_CHILDREN if not after.terminal else events.Kind.FAILED
-    return _attempt_ended(job, after, event, AttemptOutcome.AWAITS_CHILDREN, moment, item)
+    return end_attempt(job, after, event, AttemptOutcome.AWAITS_CHILDREN, context, item)
 
 
-def _settled_as_cancelled(job: Job, item: commands.Settlement, moment: Context) -> Change:
-    after = _end(_settled(job, item), State.CANCELLED, _cancel_reason(job), moment.now_ms)
-    return _attempt_ended(job, after, events.Kind.CANCELLED, AttemptOutcome.CANCELLED, moment, item)
+def _settled_as_cancelled(job: Job, item: commands.Settlement, context: Context) -> Change:
+    after = finish(_record_settlement(job, item), State.CANCELLED, cancel_reason(job), context.now_ms)
+    return end_attempt(job, after, events.Kind.CANCELLED, AttemptOutcome.CANCELLED, context, item)
 
 
-def _settled(job: Job, item: commands.Settlement) -> Job:
+def _record_settlement(job: Job, item: commands.Settlement) -> Job:
     return replace(job, last_token=item.token, last_outcome=item.outcome)
 
 
-def _backoff_ms(job: Job, moment: Context) -> int:
-    return backoff.next_delay_ms(job.policy.backoff, job.attempt, moment.spread())
+def _backoff_ms(job: Job, context: Context) -> int:
+    return backoff.next_delay_ms(job.policy.backoff, job.attempt, context.spread())
 
 
-def _event_of_end(job: Job) -> events.Kind:
+def _terminal_event(job: Job) -> events.Kind:
     return events.Kind.CANCELLED if job.state is State.CANCELLED else events.Kind.FAILED
 
 
-def _wear_out(job: Job, last: str, moment: Context) -> Job:
-    """Failed for its starts. last: what came of the last one, which the reason alone does not tell."""
-    after = _end(job, State.FAILED, FinishReason.MAX_STARTS, moment.now_ms)
-    told = f"the job reached its limit of {job.policy.max_starts} starts; the last attempt {last}"
-    return replace(after, finish_message=truncate_message(told))
+def _fail_max_starts(job: Job, last: str, context: Context) -> Job:
+    """Fail a job that reached `max_starts`. `last` describes how its final attempt ended."""
+    after = finish(job, State.FAILED, FinishReason.MAX_STARTS, context.now_ms)
+    message = f"the job reached its limit of {job.policy.max_starts} starts; the last attempt {last}"
+    return replace(after, finish_message=truncate_message(message))
 
 
 def _error_text(item: commands.Settlement) -> str:

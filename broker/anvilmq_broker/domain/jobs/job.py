@@ -1,7 +1,4 @@
-"""A job's hot state and every decision about it: pure functions from (job, what happened, moment) to a Change.
-
-The stores load a Job, ask here, and save the Change; what a rule means stands once, in this file.
-"""
+"""The job model. A store loads a `Job`, passes it to a rule in this package, and saves the resulting `Change`."""
 
 from __future__ import annotations
 
@@ -14,11 +11,17 @@ from anvilmq_broker.domain import commands, events
 from anvilmq_broker.domain.state import State
 
 FRONT_READY_AT: Final = 0
-"""`ready_at_ms` of a job at the front of its class; its `ready_seq` then falls with each such placement."""
+"""The `ready_at_ms` of jobs at the front of their priority. A decreasing `ready_seq` puts the newest first."""
 
 
 class Context(msgspec.Struct, frozen=True):
-    """What a decision may draw on: the batch's time in ms, jitter in [0, 1), the next falling number for the front."""
+    """The outside inputs to a state transition.
+
+    Attributes:
+        now_ms: The time of the transaction.
+        spread: Returns a random number in [0, 1) for jitter.
+        front: Returns the next `ready_seq` for a job that goes to the front of the ready queue.
+    """
 
     now_ms: int
     spread: Callable[[], float]
@@ -26,7 +29,7 @@ class Context(msgspec.Struct, frozen=True):
 
 
 class Origin(msgspec.Struct, frozen=True):
-    """The definition whose tick or trigger made a job. number: the store's own, never used again."""
+    """The scheduler and tick that created a job. `number` is the scheduler's row ID, which is never reused."""
 
     number: int
     scheduler: str
@@ -34,7 +37,7 @@ class Origin(msgspec.Struct, frozen=True):
 
 
 class FlowPosition(msgspec.Struct, frozen=True):
-    """Where a new job stands in its flow. level: the root's is 1. children: its own."""
+    """The position of a new job in its flow. The root is at level 1, and `children` counts direct children."""
 
     flow: commands.JobRef
     level: int
@@ -42,7 +45,7 @@ class FlowPosition(msgspec.Struct, frozen=True):
 
 
 class Gate(msgspec.Struct, frozen=True):
-    """What a node with children asked for and what counts from its first release, once [9.18]."""
+    """Options of a parent job that apply once, when it first stops waiting for children (rule 9.18)."""
 
     delay_ms: int = 0
     expires_after_ms: int = 0
@@ -50,15 +53,19 @@ class Gate(msgspec.Struct, frozen=True):
 
 
 class Job(msgspec.Struct, frozen=True):
-    """The narrow row of a job.
+    """The state of a job, without its payload or result. Unset times are 0.
 
-    run_at_ms: due or arrival time. ready_at_ms, ready_seq: place in the queue's line, None = out of it (active,
-    terminal, parked). token: set exactly while active. last_*: the settlement that ended the last settled attempt, for
-    its replay. expires_at_ms, timeout_at_ms, started_at_ms, finished_at_ms, finish_reason: 0 = none. caused_by: the run
-    that took the place of this one, or the child by which it failed.
-
-    flow: the root of the flow it is part of. level: the root's is 1. pending: children it waits for, only while it is
-    active or waiting_children. past_starts: those before its last retry by hand. dated: it was given a time of day.
+    Attributes:
+        run_at_ms: When the job is due, or when it was queued if it has no delay.
+        ready_at_ms: Together with `ready_seq`, the job's position in the ready queue. None if it is not queued.
+        token: The lease token, which is set only while the job is active.
+        last_token: Together with `last_outcome` and `last_state`, the latest settlement, which is kept for replay.
+        caused_by: The scheduled run that replaced this job, or the child that caused it to fail.
+        flow: The root job of the flow that contains this job.
+        level: Depth in the flow, where the root is 1.
+        pending: Number of children that the job is waiting for.
+        past_starts: Number of starts before the last manual retry.
+        dated: Whether the producer gave an absolute start or expiry time.
     """
 
     number: int
@@ -101,32 +108,35 @@ class Job(msgspec.Struct, frozen=True):
 
     @property
     def scheduler(self) -> str:
-        """Name of the definition that made it, "" when none did."""
+        """The name of the scheduler that created the job, or an empty string."""
         return self.origin.scheduler if self.origin else ""
 
     @property
-    def used_up(self) -> bool:
-        """Whether it may not start again, however its attempts ended [1.7]."""
+    def starts_exhausted(self) -> bool:
+        """Whether the job has reached `max_starts` (rule 1.7)."""
         return self.starts - self.past_starts >= self.policy.max_starts
 
     @property
     def terminal(self) -> bool:
-        """Whether the job has ended."""
+        """Whether the job has finished."""
         return self.state >= State.COMPLETED
 
     @property
     def due_at_ms(self) -> int:
-        """The job's own due time, 0 when it has none."""
+        """When the job is due, or 0 if it has never been delayed or requeued."""
         return self.run_at_ms if self.state is State.DELAYED or self.run_at_ms > self.created_ms else 0
 
     @property
     def ref(self) -> commands.JobRef:
-        """Its name inside the broker."""
         return commands.JobRef(self.number, self.created_ms)
 
 
 class AttemptEnd(msgspec.Struct, frozen=True):
-    """An attempt that ended other than by completion. settle_outcome: 0 when no worker settled it."""
+    """An attempt that ended without completing the job.
+
+    `settle_outcome` and `answer_state` hold the worker's settlement and the response to it, for replay. Both are 0 if
+    the worker did not settle the attempt.
+    """
 
     record: commands.AttemptRecord
     token: str
@@ -135,7 +145,7 @@ class AttemptEnd(msgspec.Struct, frozen=True):
 
 
 class Change(msgspec.Struct, frozen=True):
-    """What a decision came to: the job afterwards, the attempt that ended with it, the event to log."""
+    """The result of a transition: the job before and after, the event to log, and any attempt that ended."""
 
     before: Job
     job: Job
@@ -147,7 +157,7 @@ class Change(msgspec.Struct, frozen=True):
 
     @property
     def ended(self) -> bool:
-        """Whether the job became terminal by it."""
+        """Whether this change moved the job to a terminal state."""
         return self.job.terminal and not self.before.terminal
 
     def log_event(self, log: events.Log) -> None:
@@ -170,14 +180,14 @@ class Change(msgspec.Struct, frozen=True):
         )
 
 
-def log_removal(it: Job, log: events.Log) -> None:
-    """Append the removal of a job to the log."""
+def log_removal(job: Job, log: events.Log) -> None:
+    """Append a REMOVED event to the transaction's log."""
     log.add(
-        events.Kind.REMOVED, it.queue, it.name, it.state, it.state, it.number, it.created_ms, it.attempt,
-        it.worker_id if it.token else "",
+        events.Kind.REMOVED, job.queue, job.name, job.state, job.state, job.number, job.created_ms, job.attempt,
+        job.worker_id if job.token else "",
     )  # fmt: skip
 
 
 def truncate_message(message: str) -> str:
-    """At most 1 000 characters of an error, for lists and for parents; the whole of it stands with its attempt."""
+    """Shorten an error to 1,000 characters for `finish_message`. The attempt record keeps the full text."""
     return message if len(message) <= 1_000 else f"{message[:999]}…"

@@ -1,4 +1,4 @@
-"""The options in effect for a job: retries, backoff, leases, what is kept."""
+"""Resolve a job's retry, lease and retention options."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ DEFAULT: Final = commands.Policy()
 
 
 def merge(patch: commands.PolicyPatch | None, queue: commands.PolicyPatch | None) -> commands.Policy:
-    """The job's own options, else the queue's, else the broker's defaults [1.6, 9.23].
+    """Apply the job's options over the queue's options and the broker's defaults (rules 1.6 and 9.23).
 
-    max_starts is raised to max_attempts unless the job sets it (it is then checked at the border).
+    `max_starts` is raised to `max_attempts` if necessary. The gateway rejects an explicit value that is too low.
     """
     if patch is None and queue is None:
         return DEFAULT

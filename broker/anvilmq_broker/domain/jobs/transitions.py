@@ -1,7 +1,4 @@
-"""A job's hot state and every decision about it: pure functions from (job, what happened, moment) to a Change.
-
-The stores load a Job, ask here, and save the Change; what a rule means stands once, in this file.
-"""
+"""State changes that are shared by the execution and lifecycle rules."""
 
 from __future__ import annotations
 
@@ -18,12 +15,12 @@ from anvilmq_broker.domain.jobs.job import (
 from anvilmq_broker.domain.state import TRANSITIONS, AttemptOutcome, FinishReason, SettleOutcome, State
 
 
-def _attempt_ended(
+def end_attempt(
     before: Job,
     after: Job,
     event: events.Kind,
     outcome: AttemptOutcome,
-    moment: Context,
+    context: Context,
     item: commands.Settlement | None = None,
 ) -> Change:
     record = commands.AttemptRecord(
@@ -31,7 +28,7 @@ def _attempt_ended(
         before.starts,
         before.worker_id,
         before.started_at_ms,
-        moment.now_ms,
+        context.now_ms,
         outcome,
         _error_of(item),
     )
@@ -49,46 +46,49 @@ def _error_of(item: commands.Settlement | None) -> commands.ErrorInfo | None:
     return item.error
 
 
-def _cancel_reason(job: Job) -> FinishReason:
+def cancel_reason(job: Job) -> FinishReason:
     return FinishReason.CANCEL_REQUESTED if job.caused_by is None else FinishReason.REPLACED
 
 
-def _to_due(job: Job, delay_ms: int, moment: Context) -> Job:
-    due = moment.now_ms + delay_ms
+def requeue(job: Job, delay_ms: int, context: Context) -> Job:
+    due = context.now_ms + delay_ms
     if job.pending:
-        return _to_children(job, due)
+        return _wait_for_children(job, due)
     state = State.DELAYED if delay_ms else State.WAITING
-    return _leave(job, state, run_at_ms=due, ready_at_ms=due, ready_seq=job.number)
+    return _drop_lease(job, state, run_at_ms=due, ready_at_ms=due, ready_seq=job.number)
 
 
-def _to_front(job: Job, moment: Context) -> Job:
+def requeue_at_front(job: Job, context: Context) -> Job:
     if job.pending:
-        return _to_children(job, moment.now_ms)
-    return _leave(job, State.WAITING, run_at_ms=moment.now_ms, ready_at_ms=FRONT_READY_AT, ready_seq=moment.front())
+        return _wait_for_children(job, context.now_ms)
+    return _drop_lease(
+        job, State.WAITING, run_at_ms=context.now_ms, ready_at_ms=FRONT_READY_AT, ready_seq=context.front()
+    )
 
 
-def _to_children(job: Job, due_ms: int) -> Job:
-    """Out of the line until the children that an attempt added have ended; not before its own due time then."""
-    return _leave(job, State.WAITING_CHILDREN, run_at_ms=due_ms, ready_at_ms=None, ready_seq=None)
+def _wait_for_children(job: Job, due_ms: int) -> Job:
+    """Keep the job out of the ready queue until its children finish and `due_ms` has passed."""
+    return _drop_lease(job, State.WAITING_CHILDREN, run_at_ms=due_ms, ready_at_ms=None, ready_seq=None)
 
 
-def _park(job: Job, until_ms: int) -> Job:
+def park(job: Job, until_ms: int) -> Job:
+    """Hold a released job outside the ready queue. A timer moves it to the front at `until_ms`."""
     if job.pending:
-        return _to_children(job, until_ms)
-    return _leave(job, State.DELAYED, run_at_ms=until_ms, ready_at_ms=None, ready_seq=None)
+        return _wait_for_children(job, until_ms)
+    return _drop_lease(job, State.DELAYED, run_at_ms=until_ms, ready_at_ms=None, ready_seq=None)
 
 
-def _end(job: Job, state: State, reason: FinishReason, now_ms: int) -> Job:
-    return _leave(
+def finish(job: Job, state: State, reason: FinishReason, now_ms: int) -> Job:
+    return _drop_lease(
         job, state, ready_at_ms=None, ready_seq=None, finished_at_ms=now_ms, finish_reason=int(reason), pending=0
     )
 
 
-def _leave(job: Job, state: State, **changes: object) -> Job:
-    """Away from whatever attempt was running: the token dies with it."""
-    return _move(job, state, token=None, claim_id="", timeout_at_ms=0, **changes)
+def _drop_lease(job: Job, state: State, **changes: object) -> Job:
+    """Change the state and revoke any lease."""
+    return transition(job, state, token=None, claim_id="", timeout_at_ms=0, **changes)
 
 
-def _move(job: Job, state: State, **changes: object) -> Job:
+def transition(job: Job, state: State, **changes: object) -> Job:
     assert state is job.state or state in TRANSITIONS[job.state], (job.state, state)
     return replace(job, state=state, **changes)

@@ -1,4 +1,4 @@
-"""What readers see of a job: pure functions that every store shares."""
+"""Convert stored jobs to query results and deliveries."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from anvilmq_broker.domain.state import State, WaitReason
 
 _ROW_BYTES: Final = 512
 MAX_JOBS_AHEAD: Final = 1_000
-"""Where counting `jobs_ahead` stops."""
+"""The value at which `jobs_ahead` is capped."""
 
 
 class Listed(Protocol):
-    """As much of a job as filters look at."""
+    """The fields of a job that filters need."""
 
     @property
     def number(self) -> int: ...
@@ -46,7 +46,7 @@ class Listed(Protocol):
 
 
 class Body(msgspec.Struct, frozen=True):
-    """What a job carries beside its hot state. content_type "" = application/json; an empty result has no type."""
+    """A job's payload, metadata and result. An empty `content_type` means application/json."""
 
     data: bytes = b""
     content_type: str = ""
@@ -58,17 +58,17 @@ class Body(msgspec.Struct, frozen=True):
 
 
 def reported_state(job: Listed, now_ms: int) -> State:
-    """The state told to readers: stored `delayed` is `waiting` once the due time has passed [9.22]."""
+    """Return the state that clients see. A delayed job is reported as waiting once it is due (rule 9.22)."""
     return effective_state(job.state, job.run_at_ms, now_ms)
 
 
 def effective_state(state: State, run_at_ms: int, now_ms: int) -> State:
-    """The same from a state and a due time."""
+    """Return the state that clients see, given a stored state and a due time."""
     return State.WAITING if state is State.DELAYED and run_at_ms <= now_ms else state
 
 
 def record(job: Job, body: Body, node: commands.Node | None = None) -> commands.JobRecord:
-    """The job as lists show it. node: of one in a flow."""
+    """Build the basic view of a job, as used in lists."""
     return commands.JobRecord(
         number=job.number,
         created_ms=job.created_ms,
@@ -100,12 +100,14 @@ def record(job: Job, body: Body, node: commands.Node | None = None) -> commands.
 
 
 def size(record: commands.JobRecord) -> int:
-    """Bytes, as good as, of a record in an answer; lists are cut by it."""
+    """Estimate the size of a record in bytes, for limiting the size of a page."""
     errors = [attempt.error for attempt in record.attempts if attempt.error is not None]
     return (
         _ROW_BYTES
         + sum(map(len, (record.data, record.result, record.progress_json, record.finish_message)))
-        + sum(len(key) + len(text) for texts in (record.headers, record.labels) for key, text in (texts or {}).items())
+        + sum(
+            len(key) + len(text) for mapping in (record.headers, record.labels) for key, text in (mapping or {}).items()
+        )
         + sum(len(error.message) + len(error.stack) + len(error.details_json) for error in errors)
     )
 
@@ -113,11 +115,11 @@ def size(record: commands.JobRecord) -> int:
 def full_record(
     job: Job,
     body: Body,
-    ended: Sequence[commands.AttemptRecord],
+    past_attempts: Sequence[commands.AttemptRecord],
     wait: commands.Wait | None = None,
     node: commands.Node | None = None,
 ) -> commands.JobRecord:
-    """The job with all that belongs to it. ended: the kept attempts, oldest first; a running one is put after them."""
+    """Build the full view of a job. `past_attempts` must be ordered oldest first."""
     return msgspec.structs.replace(
         record(job, body, node),
         data=body.data,
@@ -127,30 +129,32 @@ def full_record(
         result=body.result,
         result_content_type=body.result_content_type,
         progress_json=body.progress_json,
-        attempts=[*ended, *running(job)],
+        attempts=[*past_attempts, *running(job)],
         wait=wait,
     )
 
 
 def running(job: Job) -> list[commands.AttemptRecord]:
-    """The attempt that runs, if one does."""
+    """Return a list containing the running attempt, or an empty list."""
     if job.token is None:
         return []
     return [commands.AttemptRecord(job.attempt, job.starts, job.worker_id, job.started_at_ms, 0, 0)]
 
 
 def wait(
-    job: Job, ended: Sequence[commands.AttemptRecord], ahead: int, now_ms: int, child: Job | None = None
+    job: Job, past_attempts: Sequence[commands.AttemptRecord], ahead: int, now_ms: int, child: Job | None = None
 ) -> commands.Wait | None:
-    """Why the job does not run, None when it does or has ended [1.1]. ahead: claimable jobs before it in the line.
+    """Explain why a job is not running, or return None if it is active or finished (rule 1.1).
 
-    child: one of those that it waits for; one that blocks it, if there is one.
+    Only the engine knows about workers, so it changes NEXT to NO_WORKER where that applies.
 
-    NEXT stands for NO_WORKER too, which the engine alone knows.
+    Args:
+        ahead: Number of claimable jobs before this one in the ready queue.
+        child: A child that the job is waiting for, preferably a failed one that blocks it.
     """
     if job.terminal or job.state is State.ACTIVE:
         return None
-    since = ended[-1].ended_at_ms if ended else job.created_ms
+    since = past_attempts[-1].ended_at_ms if past_attempts else job.created_ms
     if job.state is State.WAITING_CHILDREN:
         return commands.Wait(
             WaitReason.CHILDREN,
@@ -165,7 +169,7 @@ def wait(
 
 
 def delivery(job: Job, body: Body, node: commands.Node | None = None) -> commands.Delivery:
-    """What the worker of a started job is sent. node: of one in a flow."""
+    """Build the message that sends a started job to its worker."""
     return commands.Delivery(
         number=job.number,
         created_ms=job.created_ms,
@@ -191,11 +195,8 @@ def delivery(job: Job, body: Body, node: commands.Node | None = None) -> command
     )
 
 
-def child(key: str, job: Job, body: Body, ended: Sequence[commands.AttemptRecord]) -> commands.Child:
-    """A child as its parent sees it [5.4].
-
-    key: its name there. ended: its kept attempts, of which the last one's error is told.
-    """
+def child(key: str, job: Job, body: Body, past_attempts: Sequence[commands.AttemptRecord]) -> commands.Child:
+    """Build a parent's view of a child, with its result or the error from its last attempt (rule 5.4)."""
     failed = job.state in (State.FAILED, State.CANCELLED)
     return commands.Child(
         key=key,
@@ -207,5 +208,5 @@ def child(key: str, job: Job, body: Body, ended: Sequence[commands.AttemptRecord
         value_content_type=body.result_content_type if job.state is State.COMPLETED else "",
         finish_reason=job.finish_reason,
         finish_message=job.finish_message,
-        error=ended[-1].error if failed and ended else None,
+        error=past_attempts[-1].error if failed and past_attempts else None,
     )

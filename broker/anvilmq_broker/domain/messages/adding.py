@@ -1,12 +1,4 @@
-"""Every command, query and notice of the broker, with its answer; the same over a socket, in a test's log, in the model.
-
-Commands are batch-first, atomic, fail alone, and are safe to repeat by what they carry: a receipt, a producer's
-seq, a lease token, a claim id. A refusal is the value `errors.Rejection`. Instants are Unix ms, durations ms, both
-below 2^53. A job is named by (number, created_ms); text ids exist only at the gateway. The file is long because
-the whole vocabulary of the broker stands in this one place.
-
-Structs are arrays on the wire: fields are only added at the end, and the link refuses a peer of another build.
-"""
+"""Messages for adding jobs."""
 
 from __future__ import annotations
 
@@ -18,7 +10,7 @@ from anvilmq_broker.domain.messages.common import JobRef, Value
 
 
 class PolicyPatch(Value, frozen=True):
-    """Options of a job as sent; None takes the queue's value, then the broker's (types.proto JobPolicy)."""
+    """Job options as the producer sent them. None falls back to the queue's value, then to the broker's default."""
 
     max_attempts: int | None = None
     backoff: Backoff | None = None
@@ -32,11 +24,15 @@ class PolicyPatch(Value, frozen=True):
 
 
 class NewJob(Value, frozen=True):
-    """A job to be added, already validated alone (api sections 6 and 9).
+    """A job to add, which the gateway has already validated.
 
-    delay_ms and run_at_ms exclude each other, expires_after_ms and expires_at_ms too; 0 = none.
-    key: idempotency key, "" = none. singleton: mode RELEASE_ON_FINISH. digest: SHA-256 of the request, empty without
-    a key or in singleton mode. content_type "" = application/json.
+    Attributes:
+        content_type: An empty string means application/json.
+        delay_ms: Mutually exclusive with `run_at_ms`.
+        expires_after_ms: Mutually exclusive with `expires_at_ms`.
+        key: The idempotency key.
+        singleton: Whether the key is released as soon as the job finishes.
+        digest: SHA-256 of the request. It is empty for a singleton or a job without a key.
     """
 
     queue: str
@@ -60,7 +56,12 @@ class NewJob(Value, frozen=True):
 
 
 class Earlier(Value, frozen=True):
-    """Item `index` met an earlier job; no job was made. matched_by: 1 receipt, 2 deduplication."""
+    """Reports that item `index` matched an existing job, so no job was created for it.
+
+    Attributes:
+        state: State of the existing job, which is unset if it has been removed.
+        matched_by: 1 for an idempotency receipt, or 2 for deduplication.
+    """
 
     index: int
     ref: JobRef
@@ -69,11 +70,12 @@ class Earlier(Value, frozen=True):
 
 
 class AddJobs(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Add 1..1000 jobs in one transaction [1.10].
+    """Add 1 to 1,000 jobs in one transaction (rule 1.10). Returns AddedJobs.
 
-    atomic: one refused item refuses all, and the Rejection has its index. producer_id and seq ("" and 0 = none): the
-    answer to the highest seq of a producer is kept; the same seq again gets it and writes nothing.
-    Answer: AddedJobs, or Rejection for the whole (nothing written, no seq used up).
+    Attributes:
+        atomic: Whether one invalid item rejects the whole batch.
+        seq: The producer's sequence number. Repeating the latest one returns the stored result and writes nothing. A
+            rejected batch does not consume its number.
     """
 
     jobs: list[NewJob]
@@ -83,10 +85,11 @@ class AddJobs(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class AddedJobs(msgspec.Struct, frozen=True, array_like=True, tag=101):
-    """New jobs have the numbers first_number, +1, … in item order, leaving out the items in earlier and refused.
+    """The result of AddJobs.
 
-    created_ms is common to them. states: the state after the commit of each *new* job, one byte each; empty in a kept
-    answer.
+    Attributes:
+        first_number: New jobs are numbered consecutively from here, skipping duplicate and rejected items.
+        states: The state of each new job, one byte per job. It is empty in a replayed result.
     """
 
     first_number: int

@@ -1,12 +1,4 @@
-"""Every command, query and notice of the broker, with its answer; the same over a socket, in a test's log, in the model.
-
-Commands are batch-first, atomic, fail alone, and are safe to repeat by what they carry: a receipt, a producer's
-seq, a lease token, a claim id. A refusal is the value `errors.Rejection`. Instants are Unix ms, durations ms, both
-below 2^53. A job is named by (number, created_ms); text ids exist only at the gateway. The file is long because
-the whole vocabulary of the broker stands in this one place.
-
-Structs are arrays on the wire: fields are only added at the end, and the link refuses a peer of another build.
-"""
+"""Messages for claiming jobs, renewing leases and reporting on attempts."""
 
 from __future__ import annotations
 
@@ -17,7 +9,7 @@ from anvilmq_broker.domain.messages.common import LeaseRef, Node, Value
 
 
 class WorkerIdentity(Value, frozen=True):
-    """Who works; worker_id is new at each start of a process and kept over its reconnects."""
+    """Describes a worker. `worker_id` changes when the process restarts, but not when it reconnects."""
 
     worker_id: str
     name: str = ""
@@ -28,9 +20,13 @@ class WorkerIdentity(Value, frozen=True):
 
 
 class Delivery(Value, frozen=True):
-    """One started attempt. pool: set by the engine for sessions. progress_json: of an earlier attempt.
+    """A started attempt, as it is sent to a worker.
 
-    scheduler, tick_at_ms: of a run: the name of its definition and its tick without jitter, or the time of the call.
+    Attributes:
+        progress_json: The last progress that a previous attempt reported.
+        pool: The session pool that receives the job. The engine sets this.
+        scheduler: Name of the scheduler that created the job.
+        tick_at_ms: The scheduled time before jitter, or the time of a manual trigger.
     """
 
     number: int
@@ -60,11 +56,11 @@ class Delivery(Value, frozen=True):
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """Start up to max_jobs (1..256) jobs of the queues for a caller without a session [1.4].
+    """Start up to `max_jobs` jobs (1 to 256) for a worker that has no session (rule 1.4). Returns Claimed.
 
-    The engine turns wait_ms into a session of one grant. claim_id ("" = none): the same one from the same worker
-    returns the same jobs while one of their leases lives.
-    Answer: Claimed, possibly empty.
+    Attributes:
+        wait_ms: How long the engine waits for a job to become available.
+        claim_id: Repeating an ID returns the same jobs to the same worker while any of their leases is valid.
     """
 
     worker: WorkerIdentity
@@ -75,13 +71,13 @@ class Claim(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class Claimed(msgspec.Struct, frozen=True, array_like=True, tag=102):
-    """The started attempts."""
+    """The attempts that a claim started. The list can be empty."""
 
     deliveries: list[Delivery]
 
 
 class ErrorInfo(Value, frozen=True):
-    """What a failed attempt reports, already cut to its limits."""
+    """The error from a failed attempt, already truncated to the size limits."""
 
     type: str = ""
     message: str = ""
@@ -90,7 +86,7 @@ class ErrorInfo(Value, frozen=True):
 
 
 class Settlement(Value, frozen=True):
-    """The end of one attempt. outcome: state.SettleOutcome. retry_after_ms: None = by policy."""
+    """A worker's report of how an attempt ended. If `retry_after_ms` is None, the backoff policy applies."""
 
     number: int
     created_ms: int
@@ -106,9 +102,12 @@ class Settlement(Value, frozen=True):
 
 
 class Settle(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """Settle 1..1000 attempts, each for itself. Answer: Settled. Same token, same outcome: the first answer again.
+    """Settle 1 to 1,000 attempts independently. Returns Settled.
 
-    patient: its caller goes on without the answer, so that it may wait some ms for others to share its commit.
+    Repeating a token with the same outcome returns the original result.
+
+    Attributes:
+        patient: Whether the engine can delay the commit briefly to batch it, because the caller is not waiting.
     """
 
     items: list[Settlement]
@@ -116,21 +115,21 @@ class Settle(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 class Settled(msgspec.Struct, frozen=True, array_like=True, tag=103):
-    """states[i]: job's state after items[i], 0 where refused has i (reason LEASE_LOST, CHILDREN_PENDING)."""
+    """The state of each job after settlement, one byte per item. Rejected items have state 0."""
 
     states: bytes
     refused: list[Rejection] = []
 
 
 class Renew(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """Extend each lease to its own lease_ms from now; held in the engine's memory, nothing is written. Answer: Renewed."""
+    """Extend each lease by its full duration from now. This changes only the engine's memory. Returns Renewed."""
 
     leases: list[LeaseRef]
     worker_id: str = ""
 
 
 class Interrupt(Value, frozen=True):
-    """Tells the holder of a lease to stop. cause: state.InterruptCause."""
+    """Instructs the holder of a lease to stop its attempt."""
 
     number: int
     created_ms: int
@@ -140,13 +139,13 @@ class Interrupt(Value, frozen=True):
 
 
 class Renewed(msgspec.Struct, frozen=True, array_like=True, tag=104):
-    """Only what is lost or cancelled is named; CANCEL_REQUESTED is renewed too."""
+    """Lists the leases that were lost or whose jobs are being cancelled. The latter are still renewed."""
 
     interrupts: list[Interrupt]
 
 
 class LogLine(Value, frozen=True):
-    """One line of a job's log. attempt is set by the store."""
+    """One line of a job's log. The store sets `attempt`."""
 
     at_ms: int
     level: str
@@ -155,7 +154,10 @@ class LogLine(Value, frozen=True):
 
 
 class Report(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """Progress (None = leave) and log lines (at most 100) of a running attempt. Answer: Done, or Rejection LEASE_LOST."""
+    """Save progress and up to 100 log lines for a running attempt. Returns Done, or rejects with LEASE_LOST.
+
+    If `progress_json` is None, the stored progress is unchanged.
+    """
 
     lease: LeaseRef
     progress_json: str | None = None

@@ -1,12 +1,4 @@
-"""Every command, query and notice of the broker, with its answer; the same over a socket, in a test's log, in the model.
-
-Commands are batch-first, atomic, fail alone, and are safe to repeat by what they carry: a receipt, a producer's
-seq, a lease token, a claim id. A refusal is the value `errors.Rejection`. Instants are Unix ms, durations ms, both
-below 2^53. A job is named by (number, created_ms); text ids exist only at the gateway. The file is long because
-the whole vocabulary of the broker stands in this one place.
-
-Structs are arrays on the wire: fields are only added at the end, and the link refuses a peer of another build.
-"""
+"""Messages for creating, changing and inspecting flows."""
 
 from __future__ import annotations
 
@@ -23,10 +15,12 @@ from anvilmq_broker.domain.messages.jobs import (
 
 
 class NewNode(Value, frozen=True):
-    """A job of a flow to be added. parent: place in the list of nodes, always before its own; -1: none of them.
+    """A job to add to a flow.
 
-    key: its name among its siblings, unique there. on_failure: state.ChildFailure. job.digest: of the whole request, also
-    in singleton mode.
+    Attributes:
+        job: The job. Its digest covers the whole request, even for a singleton.
+        parent: Index of the parent, which must come earlier in the list, or -1 for a top-level node.
+        key: A name that is unique among the node's siblings.
     """
 
     job: NewJob
@@ -36,24 +30,24 @@ class NewNode(Value, frozen=True):
 
 
 class AddFlows(msgspec.Struct, frozen=True, array_like=True, tag=18):
-    """Add trees, all or none [5.1, 5.5]; nodes of each in the order root, first child, its first child, ….
+    """Add flows atomically, each given as a list of nodes in depth-first order (rules 5.1 and 5.5).
 
-    Answer: AddedFlows, or Rejection with the tree's index: IDEMPOTENCY_KEY_REUSED, FLOW_TOO_DEEP, FLOW_TOO_LARGE,
-    QUEUE_FULL. Fields of refusals begin with "root".
+    Returns AddedFlows, or rejects with IDEMPOTENCY_KEY_REUSED, FLOW_TOO_DEEP, FLOW_TOO_LARGE or QUEUE_FULL. A rejection
+    has the flow's index and a field path that starts with "root".
     """
 
     flows: list[list[NewNode]]
 
 
 class AddedFlows(msgspec.Struct, frozen=True, array_like=True, tag=115):
-    """The nodes of tree i have the numbers first_numbers[i], +1, … in the order of the command."""
+    """The result of AddFlows. The nodes of flow `i` are numbered consecutively from `first_numbers[i]`."""
 
     first_numbers: list[int]
     created_ms: int
 
 
 class FlowKey(Value, frozen=True):
-    """A job by its idempotency key."""
+    """Identifies a job by its idempotency key."""
 
     queue: str
     name: str
@@ -61,10 +55,10 @@ class FlowKey(Value, frozen=True):
 
 
 class MergeFlow(msgspec.Struct, frozen=True, array_like=True, tag=19):
-    """Attach subtrees (those of parent -1) under a node named by its key, or by the lease that runs it [5.5].
+    """Attach subtrees to an existing job, which is identified by its key or its lease (rule 5.5).
 
-    Answer: MergedFlow, or Rejection: FLOW_TARGET_NOT_FOUND, _TERMINAL, _ACTIVE, LEASE_LOST, FLOW_CHILD_EXISTS, and those of
-    AddFlows. Fields of refusals begin with "children[…]".
+    Returns MergedFlow. In addition to the errors of AddFlows, it rejects with FLOW_TARGET_NOT_FOUND,
+    FLOW_TARGET_TERMINAL, FLOW_TARGET_ACTIVE, LEASE_LOST or FLOW_CHILD_EXISTS. Field paths start with "children".
     """
 
     nodes: list[NewNode]
@@ -73,7 +67,12 @@ class MergeFlow(msgspec.Struct, frozen=True, array_like=True, tag=19):
 
 
 class MergedFlow(msgspec.Struct, frozen=True, array_like=True, tag=116):
-    """nodes: one for each of the command, in its order; None where a replay finds none. existing: a replay."""
+    """The result of MergeFlow.
+
+    Attributes:
+        nodes: The job for each node in the command, or None if a repeated merge did not find it.
+        existing: Whether the command repeated an earlier merge.
+    """
 
     flow: JobRef
     target: JobRef
@@ -83,10 +82,9 @@ class MergedFlow(msgspec.Struct, frozen=True, array_like=True, tag=116):
 
 
 class CancelFlow(msgspec.Struct, frozen=True, array_like=True, tag=20):
-    """Cancel every node that has not ended; what their failure means for parents does not count [9.18].
+    """Cancel every unfinished job in a flow, without applying child failure policies (rule 9.18).
 
-    allowed: queue patterns of the token (reach.allowed), None = all; a node outside them refuses the command.
-    Answer: CancelledFlow, or Rejection FLOW_NOT_FOUND, SCOPE_MISSING with the queue.
+    Returns CancelledFlow, or rejects with FLOW_NOT_FOUND or SCOPE_MISSING.
     """
 
     flow: JobRef
@@ -95,16 +93,16 @@ class CancelFlow(msgspec.Struct, frozen=True, array_like=True, tag=20):
 
 
 class CancelledFlow(msgspec.Struct, frozen=True, array_like=True, tag=117):
-    """signalled: active nodes, whose workers are told."""
+    """The number of jobs that were cancelled, and the number of active jobs whose workers were asked to stop."""
 
     cancelled: int
     signalled: int
 
 
 class RetryFlow(msgspec.Struct, frozen=True, array_like=True, tag=22):
-    """Retry every failed or cancelled node, children first, all or none. allowed: as in CancelFlow.
+    """Atomically retry every failed or cancelled job in a flow, children first.
 
-    Answer: RetriedFlow, or Rejection FLOW_NOT_FOUND, KEY_HELD, SCOPE_MISSING.
+    Returns RetriedFlow, or rejects with FLOW_NOT_FOUND, KEY_HELD or SCOPE_MISSING.
     """
 
     flow: JobRef
@@ -113,17 +111,16 @@ class RetryFlow(msgspec.Struct, frozen=True, array_like=True, tag=22):
 
 
 class RetriedFlow(msgspec.Struct, frozen=True, array_like=True, tag=119):
-    """Nodes retried."""
+    """The number of jobs that were retried."""
 
     count: int
 
 
 class GetFlow(msgspec.Struct, frozen=True, array_like=True, tag=61):
-    """A node with what is below it, at most `depth` levels, of each node the first max_children children.
+    """Get the subtree under a job, or its whole flow if `from_root` is set, up to 1,000 nodes.
 
-    from_root: that of the node's flow. At most 1 000 nodes are shown. allowed: queue patterns of the token; a node
-    outside them is left out with what is below it, the top is shown. Answer: FlowFound, or Rejection JOB_NOT_FOUND,
-    FLOW_NOT_FOUND (the job is part of none).
+    Descendants in unauthorized queues are omitted along with their subtrees. Returns FlowFound, or rejects with
+    JOB_NOT_FOUND or FLOW_NOT_FOUND.
     """
 
     ref: JobRef
@@ -134,7 +131,7 @@ class GetFlow(msgspec.Struct, frozen=True, array_like=True, tag=61):
 
 
 class FlowTree(Value, frozen=True):
-    """truncated: children, or levels, were left out."""
+    """A job and its descendants. `truncated` is true if any of its children were omitted."""
 
     job: JobRecord
     children: list[FlowTree] = []
@@ -142,20 +139,20 @@ class FlowTree(Value, frozen=True):
 
 
 class FlowFound(msgspec.Struct, frozen=True, array_like=True, tag=161):
-    """counts: nodes of the whole flow by reported state."""
+    """The result of GetFlow. `counts` is the number of jobs in each state across the whole flow."""
 
     root: FlowTree
     counts: dict[int, int]
 
 
 class GetFlows(msgspec.Struct, frozen=True, array_like=True, tag=62):
-    """At most 500 flows by their roots. Answer: FlowsFound, without those that are not there."""
+    """Summarize up to 500 flows, identified by their root jobs. Returns FlowsFound."""
 
     flows: list[JobRef]
 
 
 class FlowSummary(Value, frozen=True):
-    """root: view BASIC. started_at_ms: first start of any node that is still there, 0 = none."""
+    """A flow's root job and its counts by state. `started_at_ms` is the earliest start among its remaining jobs."""
 
     root: JobRecord
     started_at_ms: int
@@ -163,16 +160,13 @@ class FlowSummary(Value, frozen=True):
 
 
 class FlowsFound(msgspec.Struct, frozen=True, array_like=True, tag=162):
-    """In the order asked for."""
+    """Flow summaries in the requested order. Missing flows are omitted."""
 
     flows: list[FlowSummary]
 
 
 class GetChildren(msgspec.Struct, frozen=True, array_like=True, tag=63):
-    """Values of a job's direct children by number, after `after`. Answer: ChildPage, or Rejection JOB_NOT_FOUND.
-
-    A page ends after `limit` (1..1000) children, or before the first whose value would take it above 4 MiB.
-    """
+    """List a job's direct children with up to 4 MiB of results. Returns ChildPage, or rejects with JOB_NOT_FOUND."""
 
     ref: JobRef
     limit: int = 100
@@ -180,7 +174,7 @@ class GetChildren(msgspec.Struct, frozen=True, array_like=True, tag=63):
 
 
 class Child(Value, frozen=True):
-    """A direct child. value: of a completed one. error: of the last attempt of one that failed."""
+    """A direct child. `value` is its result if it completed, and `error` is its last error if it failed."""
 
     key: str
     ref: JobRef
@@ -195,16 +189,16 @@ class Child(Value, frozen=True):
 
 
 class ChildPage(msgspec.Struct, frozen=True, array_like=True, tag=163):
-    """next: `after` of the next page, None at the end."""
+    """A page of children."""
 
     children: list[Child]
     next: int | None = None
 
 
 class ListFlows(msgspec.Struct, frozen=True, array_like=True, tag=64):
-    """One keyset page of roots, newest first, before number `after`; walks at most 10 000. Answer: JobPage without total.
+    """List root jobs, newest first, scanning at most 10,000 rows. Returns JobPage without a total.
 
-    queue: of the root. template: the one the flow was made from. states: reported ones of the root.
+    The `queue` and `states` filters apply to the root job.
     """
 
     queue: str = ""

@@ -1,12 +1,4 @@
-"""Every command, query and notice of the broker, with its answer; the same over a socket, in a test's log, in the model.
-
-Commands are batch-first, atomic, fail alone, and are safe to repeat by what they carry: a receipt, a producer's
-seq, a lease token, a claim id. A refusal is the value `errors.Rejection`. Instants are Unix ms, durations ms, both
-below 2^53. A job is named by (number, created_ms); text ids exist only at the gateway. The file is long because
-the whole vocabulary of the broker stands in this one place.
-
-Structs are arrays on the wire: fields are only added at the end, and the link refuses a peer of another build.
-"""
+"""Messages for inspecting, cancelling, retrying and deleting jobs."""
 
 from __future__ import annotations
 
@@ -21,9 +13,9 @@ from anvilmq_broker.domain.messages.common import JobRef, Node, Value
 
 
 class CancelJob(msgspec.Struct, frozen=True, array_like=True, tag=8):
-    """Cancel from any state [1.9]; a terminal job is left as it is. allowed: as in CancelFlow.
+    """Cancel a job unless it has already finished (rule 1.9).
 
-    Answer: CancelledJob, or Rejection JOB_NOT_FOUND, SCOPE_MISSING.
+    Returns CancelledJob, or rejects with JOB_NOT_FOUND or SCOPE_MISSING.
     """
 
     ref: JobRef
@@ -33,7 +25,12 @@ class CancelJob(msgspec.Struct, frozen=True, array_like=True, tag=8):
 
 
 class CancelledJob(msgspec.Struct, frozen=True, array_like=True, tag=108):
-    """State after the commit. signalled: it is active, and its worker is told. ended_before: it was terminal already."""
+    """The job's state after CancelJob.
+
+    Attributes:
+        signalled: Whether the job is active and its worker was asked to stop.
+        ended_before: Whether the job had already finished.
+    """
 
     state: int
     signalled: bool
@@ -41,10 +38,12 @@ class CancelledJob(msgspec.Struct, frozen=True, array_like=True, tag=108):
 
 
 class RetryJob(msgspec.Struct, frozen=True, array_like=True, tag=21):
-    """Run a job that has ended once more [1.5]; with at least one attempt. reset_attempts: from attempt 1.
+    """Run a finished job again, with at least one attempt (rule 1.5).
 
-    It waits for its children that have not ended, and its parent, as far as that waits for children, for it [5.7].
-    Answer: RetriedJob, or Rejection JOB_NOT_FOUND, JOB_STATE, KEY_HELD.
+    The job waits for its unfinished children. If its parent is still waiting for children, the parent also waits for
+    this job (rule 5.7).
+
+    Returns RetriedJob, or rejects with JOB_NOT_FOUND, JOB_STATE or KEY_HELD.
     """
 
     ref: JobRef
@@ -52,16 +51,15 @@ class RetryJob(msgspec.Struct, frozen=True, array_like=True, tag=21):
 
 
 class RetriedJob(msgspec.Struct, frozen=True, array_like=True, tag=118):
-    """State after the commit."""
+    """The job's state after RetryJob."""
 
     state: int
 
 
 class DeleteJob(msgspec.Struct, frozen=True, array_like=True, tag=23):
-    """Remove a job and its descendants, or nothing when one of them is active, unless forced [5.7].
+    """Delete a job and its descendants. Unless `force` is set, none of them can be active (rule 5.7).
 
-    allowed: as in CancelFlow. Answer: DeletedJobs, or Rejection JOB_ACTIVE, JOB_NOT_FOUND (unless allow_missing),
-    SCOPE_MISSING.
+    Returns DeletedJobs, or rejects with JOB_ACTIVE, JOB_NOT_FOUND or SCOPE_MISSING.
     """
 
     ref: JobRef
@@ -71,15 +69,15 @@ class DeleteJob(msgspec.Struct, frozen=True, array_like=True, tag=23):
 
 
 class DeletedJobs(msgspec.Struct, frozen=True, array_like=True, tag=120):
-    """Jobs removed."""
+    """The number of jobs that were deleted."""
 
     count: int
 
 
 class Policy(Value, frozen=True):
-    """Options of a job in effect: job, queue and defaults merged at the add [9.23].
+    """A job's effective options, resolved when it was added (rule 9.23).
 
-    retain_*_ms: None = the queue's retention, live.
+    If a retention field is None, the queue's current retention applies.
     """
 
     max_attempts: int = 3
@@ -94,7 +92,7 @@ class Policy(Value, frozen=True):
 
 
 class AttemptRecord(Value, frozen=True):
-    """One ended attempt. outcome: state.AttemptOutcome, 0 = still running. start: the job's start counter then."""
+    """One attempt in a job's history. `start` is the job's start count when the attempt began."""
 
     number: int
     start: int
@@ -106,9 +104,9 @@ class AttemptRecord(Value, frozen=True):
 
 
 class Wait(Value, frozen=True):
-    """Why a job that is neither active nor terminal does not run. reason: state.WaitReason.
+    """Explains why an unfinished job is not running.
 
-    holder_state: of a child that has ended and blocks the job; 0 for any other holder.
+    `holder` is the job that it is waiting for. `holder_state` is set only if that is a finished child that blocks it.
     """
 
     reason: int
@@ -123,12 +121,15 @@ class Wait(Value, frozen=True):
 
 
 class JobRecord(Value, frozen=True):
-    """A job as the store shows it. `state` is the stored one; a due delayed job is reported as waiting by the reader.
+    """A job as returned by queries.
 
-    full-only fields are empty in lists: data, content_type, headers, policy, result*, progress_json, attempts, wait.
-    lease_expires_at_ms is filled in by the engine. scheduler, tick_at_ms: as in Delivery, in lists too.
-    caused_by: of a run that REPLACE cancelled, the run that took its place; of a parent that failed by it, the child.
-    node: of a job in a flow.
+    The payload, headers, policy, result, progress and attempts are included only in the full view.
+
+    Attributes:
+        state: The stored state. The reader must report a delayed job as waiting once it is due.
+        lease_expires_at_ms: When the lease expires. The engine sets this.
+        caused_by: The scheduled run that replaced this job, or the child that caused it to fail.
+        node: The job's position in its flow, if it is part of one.
     """
 
     number: int
@@ -172,7 +173,12 @@ class JobRecord(Value, frozen=True):
 
 
 class GetJob(msgspec.Struct, frozen=True, array_like=True, tag=50):
-    """Answer: JobFound or Rejection JOB_NOT_FOUND. full: with data, result, attempts, policy. wait: with the wait reason."""
+    """Get a job. Returns JobFound, or rejects with JOB_NOT_FOUND.
+
+    Attributes:
+        full: Whether to include the payload, result, attempts and policy.
+        wait: Whether to include the reason that the job is not running.
+    """
 
     ref: JobRef
     full: bool = True
@@ -180,13 +186,13 @@ class GetJob(msgspec.Struct, frozen=True, array_like=True, tag=50):
 
 
 class JobFound(msgspec.Struct, frozen=True, array_like=True, tag=150):
-    """The job."""
+    """The result of GetJob or WaitJob."""
 
     job: JobRecord
 
 
 class WaitJob(msgspec.Struct, frozen=True, array_like=True, tag=51):
-    """Answered with JobFound when the job is terminal or after wait_ms (0..60000), whichever comes first."""
+    """Return JobFound when the job finishes or after `wait_ms` (at most 60,000), whichever comes first."""
 
     ref: JobRef
     wait_ms: int
@@ -194,10 +200,12 @@ class WaitJob(msgspec.Struct, frozen=True, array_like=True, tag=51):
 
 
 class JobFilter(Value, frozen=True):
-    """Joined by AND; empty matches all. states: reported states. allowed: queue patterns of the token, None = all.
+    """Conditions that a job must all meet. An empty field matches every job.
 
-    search: substring of the text id, the name or the key. scheduler: name of the definition that made the job,
-    exact; jobs of an earlier definition of that name match too.
+    Attributes:
+        states: States as reported to clients, so a delayed job that is due counts as waiting.
+        search: A substring of the job's ID, name or idempotency key.
+        scheduler: The exact scheduler name. Jobs from a deleted scheduler with that name also match.
     """
 
     queue: str = ""
@@ -216,10 +224,7 @@ class JobFilter(Value, frozen=True):
 
 
 class ListJobs(msgspec.Struct, frozen=True, array_like=True, tag=52):
-    """One keyset page of at most `limit` (1..1000) jobs by number; walks at most 10 000 rows. Answer: JobPage.
-
-    after: number of the last row looked at, None = first page, which also counts the matches up to 10 000.
-    """
+    """List up to `limit` jobs by number, scanning at most 10,000 rows. Returns JobPage."""
 
     filter: JobFilter
     limit: int = 100
@@ -229,7 +234,7 @@ class ListJobs(msgspec.Struct, frozen=True, array_like=True, tag=52):
 
 
 class JobPage(msgspec.Struct, frozen=True, array_like=True, tag=152):
-    """next: `after` of the next page, None at the end. total: of the first page, else 0."""
+    """A page of jobs. `total` is set only on the first page and is capped at 10,000."""
 
     jobs: list[JobRecord]
     next: int | None
@@ -238,7 +243,7 @@ class JobPage(msgspec.Struct, frozen=True, array_like=True, tag=152):
 
 
 class ListJobLogs(msgspec.Struct, frozen=True, array_like=True, tag=53):
-    """Lines oldest first, after line number `after` (0 = from the start). Answer: LogPage or Rejection JOB_NOT_FOUND."""
+    """List a job's log lines, oldest first. Returns LogPage, or rejects with JOB_NOT_FOUND."""
 
     ref: JobRef
     limit: int = 100
@@ -246,7 +251,7 @@ class ListJobLogs(msgspec.Struct, frozen=True, array_like=True, tag=53):
 
 
 class LogPage(msgspec.Struct, frozen=True, array_like=True, tag=153):
-    """next: `after` of the next page, None at the end."""
+    """A page of log lines."""
 
     lines: list[LogLine]
     next: int | None

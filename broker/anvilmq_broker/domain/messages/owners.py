@@ -1,12 +1,4 @@
-"""Every command, query and notice of the broker, with its answer; the same over a socket, in a test's log, in the model.
-
-Commands are batch-first, atomic, fail alone, and are safe to repeat by what they carry: a receipt, a producer's
-seq, a lease token, a claim id. A refusal is the value `errors.Rejection`. Instants are Unix ms, durations ms, both
-below 2^53. A job is named by (number, created_ms); text ids exist only at the gateway. The file is long because
-the whole vocabulary of the broker stands in this one place.
-
-Structs are arrays on the wire: fields are only added at the end, and the link refuses a peer of another build.
-"""
+"""Messages about definitions (schedulers and flow templates) that custom resources manage."""
 
 from __future__ import annotations
 
@@ -16,7 +8,7 @@ from anvilmq_broker.domain.messages.common import JobRef, Value
 
 
 class Owner(Value, frozen=True):
-    """The custom resource that owns a definition; generation is compared within one uid."""
+    """The custom resource that manages a definition. Generations are comparable only for the same uid."""
 
     kind: str
     namespace: str
@@ -29,10 +21,7 @@ class Owner(Value, frozen=True):
 
 
 class ReleaseDefinition(msgspec.Struct, frozen=True, array_like=True, tag=17):
-    """Take the owner off; the definition goes on. Another uid changes nothing. Answer: ReleasedDefinition.
-
-    kind: the type of a DefinitionRecord.
-    """
+    """Remove a definition's owner if the uid matches, and keep the definition. Returns ReleasedDefinition."""
 
     name: str
     owner: Owner
@@ -40,16 +29,13 @@ class ReleaseDefinition(msgspec.Struct, frozen=True, array_like=True, tag=17):
 
 
 class ReleasedDefinition(msgspec.Struct, frozen=True, array_like=True, tag=114):
-    """Whether the owner was taken off."""
+    """Whether the owner was removed."""
 
     released: bool
 
 
 class DefinitionRecord(Value, frozen=True):
-    """A definition that has an owner, without its content. type: 1 scheduler, 2 flow template.
-
-    Times, last_run, problem_*: as in SchedulerRecord.
-    """
+    """The owner and status of a definition, without its spec."""
 
     type: int
     name: str
@@ -63,11 +49,10 @@ class DefinitionRecord(Value, frozen=True):
 
 
 class ListDefinitions(msgspec.Struct, frozen=True, array_like=True, tag=60):
-    """One keyset page of at most `limit` (1..1000) definitions that have an owner. Answer: DefinitionPage.
+    """List owned definitions, so that the operator can compare them with their resources. Returns DefinitionPage.
 
-    By (owner's kind, namespace, name, type, definition's name), in order of code points, after that tuple (None = from
-    the start); one owner may have several definitions. namespace, kind, manager: exact, "" = every one. Owners are
-    answered as stored, with uid, generation, spec_hash, manager, retain: an operator compares them after a restart.
+    Results are ordered by the owner's kind, namespace and name, and then by the definition's type and name. Filters
+    match exactly.
     """
 
     namespace: str = ""
@@ -78,7 +63,7 @@ class ListDefinitions(msgspec.Struct, frozen=True, array_like=True, tag=60):
 
 
 class DefinitionPage(msgspec.Struct, frozen=True, array_like=True, tag=160):
-    """next: `after` of the next page, None at the end."""
+    """A page of owned definitions."""
 
     definitions: list[DefinitionRecord]
     next: tuple[str, str, str, int, str] | None = None

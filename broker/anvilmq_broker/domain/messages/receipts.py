@@ -1,12 +1,4 @@
-"""Every command, query and notice of the broker, with its answer; the same over a socket, in a test's log, in the model.
-
-Commands are batch-first, atomic, fail alone, and are safe to repeat by what they carry: a receipt, a producer's
-seq, a lease token, a claim id. A refusal is the value `errors.Rejection`. Instants are Unix ms, durations ms, both
-below 2^53. A job is named by (number, created_ms); text ids exist only at the gateway. The file is long because
-the whole vocabulary of the broker stands in this one place.
-
-Structs are arrays on the wire: fields are only added at the end, and the link refuses a peer of another build.
-"""
+"""Messages for inspecting and releasing idempotency keys."""
 
 from __future__ import annotations
 
@@ -16,7 +8,7 @@ from anvilmq_broker.domain.messages.common import JobRef, Value
 
 
 class ReleaseReceipt(msgspec.Struct, frozen=True, array_like=True, tag=9):
-    """Free the key if the job `expected` has it; absent or another job's: released=False. Answer: FreedReceipt."""
+    """Release a key only if the job `expected` holds it. Returns FreedReceipt."""
 
     queue: str
     name: str
@@ -25,7 +17,7 @@ class ReleaseReceipt(msgspec.Struct, frozen=True, array_like=True, tag=9):
 
 
 class DeleteReceipt(msgspec.Struct, frozen=True, array_like=True, tag=10):
-    """Free the key whoever has it; a missing one is no error. Answer: FreedReceipt."""
+    """Release a key regardless of which job holds it. A missing key is not an error. Returns FreedReceipt."""
 
     queue: str
     name: str
@@ -33,14 +25,14 @@ class DeleteReceipt(msgspec.Struct, frozen=True, array_like=True, tag=10):
 
 
 class FreedReceipt(msgspec.Struct, frozen=True, array_like=True, tag=109):
-    """holder: who had it; for a release that found another holder, that one. None: nobody."""
+    """Whether the key was released. `holder` is the job that held it when the command ran, if any."""
 
     freed: bool
     holder: JobRef | None = None
 
 
 class ReceiptRecord(Value, frozen=True):
-    """A receipt. job_state: 0 when the job is removed. expires_at_ms: 0 while the job is not terminal."""
+    """A receipt. `job_state` is unset if the job was removed, and `expires_at_ms` is 0 until the job finishes."""
 
     queue: str
     name: str
@@ -55,7 +47,7 @@ class ReceiptRecord(Value, frozen=True):
 
 
 class GetReceipt(msgspec.Struct, frozen=True, array_like=True, tag=54):
-    """Answer: ReceiptFound or Rejection RECEIPT_NOT_FOUND."""
+    """Get the receipt for a key. Returns ReceiptFound, or rejects with RECEIPT_NOT_FOUND."""
 
     queue: str
     name: str
@@ -63,13 +55,13 @@ class GetReceipt(msgspec.Struct, frozen=True, array_like=True, tag=54):
 
 
 class ReceiptFound(msgspec.Struct, frozen=True, array_like=True, tag=154):
-    """The receipt."""
+    """The result of GetReceipt."""
 
     receipt: ReceiptRecord
 
 
 class ListReceipts(msgspec.Struct, frozen=True, array_like=True, tag=55):
-    """By (name, key), after that pair (None = from the start). name "" = every name. Answer: ReceiptPage."""
+    """List a queue's receipts, ordered by job name and key. Returns ReceiptPage."""
 
     queue: str
     name: str = ""
@@ -79,7 +71,7 @@ class ListReceipts(msgspec.Struct, frozen=True, array_like=True, tag=55):
 
 
 class ReceiptPage(msgspec.Struct, frozen=True, array_like=True, tag=155):
-    """next: `after` of the next page, None at the end."""
+    """A page of receipts."""
 
     receipts: list[ReceiptRecord]
     next: tuple[str, str] | None

@@ -1,12 +1,4 @@
-"""Every command, query and notice of the broker, with its answer; the same over a socket, in a test's log, in the model.
-
-Commands are batch-first, atomic, fail alone, and are safe to repeat by what they carry: a receipt, a producer's
-seq, a lease token, a claim id. A refusal is the value `errors.Rejection`. Instants are Unix ms, durations ms, both
-below 2^53. A job is named by (number, created_ms); text ids exist only at the gateway. The file is long because
-the whole vocabulary of the broker stands in this one place.
-
-Structs are arrays on the wire: fields are only added at the end, and the link refuses a peer of another build.
-"""
+"""Messages for managing and firing schedulers."""
 
 from __future__ import annotations
 
@@ -20,17 +12,17 @@ from anvilmq_broker.domain.messages.owners import (
 
 
 class FlowTarget(Value, frozen=True):
-    """The template that a tick runs. parameters_json: a JSON object, "" = {}; may hold `$(run.…)`."""
+    """The flow template that a scheduler runs. `parameters_json` can contain `$(run.*)` placeholders."""
 
     template: str
     parameters_json: str = ""
 
 
 class SchedulerSpec(Value, frozen=True):
-    """A recurring definition, already checked alone. Either cron (with time_zone) or every_ms (with offset_ms).
+    """A scheduler's specification, which the gateway has already validated.
 
-    job: None when a flow template is the target. policies: state.Concurrency, state.CatchUp.
-    starting_deadline_ms, limit, start_at_ms, end_at_ms: 0 = none. suspended: None leaves the stored value.
+    It has either `cron` with `time_zone`, or `every_ms` with `offset_ms`. It runs either `job` or `flow`. If
+    `suspended` is None, an upsert keeps the stored value.
     """
 
     cron: str = ""
@@ -52,9 +44,11 @@ class SchedulerSpec(Value, frozen=True):
 
 
 class SchedulerRecord(Value, frozen=True):
-    """A definition as readers see it; 0 and "" where there is none. last_state: of the last run, 0 when it is gone.
+    """A scheduler as returned by queries.
 
-    last_is_flow: last_run is the root of a flow.
+    Attributes:
+        last_state: State of the last run, which is unset if that job was removed.
+        last_is_flow: Whether `last_run` is the root of a flow.
     """
 
     name: str
@@ -77,10 +71,13 @@ class SchedulerRecord(Value, frozen=True):
 
 
 class UpsertScheduler(msgspec.Struct, frozen=True, array_like=True, tag=11):
-    """Make or change a definition, idempotent by content [6.7]. Answer: UpsertedScheduler.
+    """Create or update a scheduler idempotently (rule 6.7).
 
-    Rejection: OWNED_BY_CRD (owned, and no owner sent), NAME_CONFLICT (an owner, of a definition that is not its own).
-    adopt: an owner takes over one that has none. dry_run: check and answer as if done.
+    Returns UpsertedScheduler, or rejects with OWNED_BY_CRD or NAME_CONFLICT.
+
+    Attributes:
+        dry_run: Whether to return the result without writing anything.
+        adopt: Whether `owner` can take over a scheduler that has no owner.
     """
 
     name: str
@@ -91,16 +88,16 @@ class UpsertScheduler(msgspec.Struct, frozen=True, array_like=True, tag=11):
 
 
 class UpsertedScheduler(msgspec.Struct, frozen=True, array_like=True, tag=110):
-    """outcome: 1 created, 2 updated, 3 unchanged, 4 stale generation (ignored; the stored definition is answered)."""
+    """The scheduler after an upsert. A request from a stale generation returns it unchanged."""
 
     scheduler: SchedulerRecord
     outcome: int
 
 
 class DeleteScheduler(msgspec.Struct, frozen=True, array_like=True, tag=12):
-    """Its jobs go on. An owned one needs its owner; another uid than the stored one deletes nothing.
+    """Delete a scheduler and keep its jobs. An owned scheduler is deleted only if the owner's uid matches.
 
-    Answer: DeletedScheduler, or Rejection SCHEDULER_NOT_FOUND unless allow_missing.
+    Returns DeletedScheduler, or rejects with SCHEDULER_NOT_FOUND or OWNED_BY_CRD.
     """
 
     name: str
@@ -109,15 +106,15 @@ class DeleteScheduler(msgspec.Struct, frozen=True, array_like=True, tag=12):
 
 
 class DeletedScheduler(msgspec.Struct, frozen=True, array_like=True, tag=111):
-    """Whether a definition was deleted."""
+    """Whether a scheduler was deleted."""
 
     deleted: bool
 
 
 class SuspendScheduler(msgspec.Struct, frozen=True, array_like=True, tag=13):
-    """Suspend or resume; suspended time is never caught up [6.5]. Already so: nothing is written.
+    """Suspend or resume a scheduler. Ticks during a suspension are never caught up (rule 6.5).
 
-    Answer: SchedulerFound, with the definition after the commit, or Rejection SCHEDULER_NOT_FOUND, OWNED_BY_CRD.
+    Returns SchedulerFound, or rejects with SCHEDULER_NOT_FOUND or OWNED_BY_CRD.
     """
 
     name: str
@@ -125,9 +122,10 @@ class SuspendScheduler(msgspec.Struct, frozen=True, array_like=True, tag=13):
 
 
 class TriggerScheduler(msgspec.Struct, frozen=True, array_like=True, tag=14):
-    """One run now, whatever suspended, limit and policy say; run_key: the same key within 24 h, the same run.
+    """Start a run now, ignoring suspension, the run limit and the concurrency policy.
 
-    Answer: TriggeredScheduler, or Rejection SCHEDULER_NOT_FOUND, or what refuses an add, such as QUEUE_FULL.
+    Repeating a `run_key` within 24 hours returns the same run. Returns TriggeredScheduler, or rejects with
+    SCHEDULER_NOT_FOUND or an error from adding the job, such as QUEUE_FULL.
     """
 
     name: str
@@ -135,7 +133,7 @@ class TriggerScheduler(msgspec.Struct, frozen=True, array_like=True, tag=14):
 
 
 class TriggeredScheduler(msgspec.Struct, frozen=True, array_like=True, tag=112):
-    """The run; existing: made by an earlier call with the same key. is_flow: it is the root of a flow."""
+    """The triggered run. `existing` is true if an earlier call with the same key created it."""
 
     run: JobRef
     existing: bool = False
@@ -143,9 +141,9 @@ class TriggeredScheduler(msgspec.Struct, frozen=True, array_like=True, tag=112):
 
 
 class FireDue(msgspec.Struct, frozen=True, array_like=True, tag=15):
-    """From the engine's timers: fire the due ticks of these definitions (uids) [6.2]. Answer: Done.
+    """Fire the due ticks of these schedulers, ignoring any that are missing or not due (rule 6.2). Returns Done.
 
-    serving_since_ms: ticks due before it fell into downtime. A definition that is gone or not due changes nothing.
+    Ticks that were due before `serving_since_ms` follow the catch-up policy.
     """
 
     uids: list[str]
@@ -153,40 +151,35 @@ class FireDue(msgspec.Struct, frozen=True, array_like=True, tag=15):
 
 
 class ReanchorSchedulers(msgspec.Struct, frozen=True, array_like=True, tag=16):
-    """After a long step back of the clock: count the next tick of up to `limit` definitions, after uid `after`, from now
-    where it lies later than it should [6.4]. Answer: Reanchored."""
+    """Recalculate next ticks for one page of schedulers after a backward clock step (rule 6.4). Returns Reanchored."""
 
     after: str = ""
     limit: int = 500
 
 
 class Reanchored(msgspec.Struct, frozen=True, array_like=True, tag=113):
-    """next: `after` of the next call, "" at the end."""
+    """The uid to continue after, or an empty string if every scheduler has been processed."""
 
     next: str = ""
 
 
 class SchedulerFound(msgspec.Struct, frozen=True, array_like=True, tag=158):
-    """The definition; also the outcome of SuspendScheduler."""
+    """The result of GetScheduler or SuspendScheduler."""
 
     scheduler: SchedulerRecord
 
 
 class GetScheduler(msgspec.Struct, frozen=True, array_like=True, tag=58):
-    """Answer: SchedulerFound or Rejection SCHEDULER_NOT_FOUND. suspended in the record's spec is the stored value, not None;
-    last_state is the reported one (a due delayed run is waiting)."""
+    """Get a scheduler. Returns SchedulerFound, or rejects with SCHEDULER_NOT_FOUND."""
 
     name: str
 
 
 class ListSchedulers(msgspec.Struct, frozen=True, array_like=True, tag=59):
-    """One keyset page of definitions by name, in order of code points, after name `after`. Answer: SchedulerPage.
+    """List the schedulers that match every filter, in code point order of their names. Returns SchedulerPage.
 
-    The filters are joined by AND, empty ones match all. name_prefix: compared byte for byte, `_` and `%` are letters of
-    it. queue: of the job template, exact. flow_template: name of the target template, exact; a definition with a job
-    never matches. allowed: queue patterns of the token for the queue of the job template (reach.allowed), None = all.
-    The page ends after `limit` (1..1000) definitions, after 10 000 looked at, or before the first whose job data would
-    take the page above 3 MiB (one definition always fits), whichever comes first; it may so be empty with a `next`.
+    `name_prefix` is literal, and the other filters match exactly. A page ends at `limit` results, 10,000 scanned rows
+    or 3 MiB of job data, so it can be empty even when more pages follow.
     """
 
     name_prefix: str = ""
@@ -198,7 +191,7 @@ class ListSchedulers(msgspec.Struct, frozen=True, array_like=True, tag=59):
 
 
 class SchedulerPage(msgspec.Struct, frozen=True, array_like=True, tag=159):
-    """Records as GetScheduler answers them. next: `after` of the next page, the last name looked at; "" at the end."""
+    """A page of schedulers."""
 
     schedulers: list[SchedulerRecord]
     next: str = ""

@@ -1,12 +1,4 @@
-"""Every command, query and notice of the broker, with its answer; the same over a socket, in a test's log, in the model.
-
-Commands are batch-first, atomic, fail alone, and are safe to repeat by what they carry: a receipt, a producer's
-seq, a lease token, a claim id. A refusal is the value `errors.Rejection`. Instants are Unix ms, durations ms, both
-below 2^53. A job is named by (number, created_ms); text ids exist only at the gateway. The file is long because
-the whole vocabulary of the broker stands in this one place.
-
-Structs are arrays on the wire: fields are only added at the end, and the link refuses a peer of another build.
-"""
+"""Messages for managing and running flow templates."""
 
 from __future__ import annotations
 
@@ -23,7 +15,7 @@ from anvilmq_broker.domain.messages.owners import (
 
 
 class TemplateSpec(Value, frozen=True):
-    """A stored tree. nodes: as in AddFlows, with `$(…)` in texts and JSON values where the contract allows it."""
+    """A template's specification. The nodes are ordered as in AddFlows and can contain placeholders."""
 
     nodes: list[NewNode]
     parameters: list[Parameter] = []
@@ -31,7 +23,7 @@ class TemplateSpec(Value, frozen=True):
 
 
 class TemplateRecord(Value, frozen=True):
-    """A template as readers see it. spec: without nodes in lists. node_count: of them."""
+    """A template as returned by queries. Lists omit the nodes but still report `node_count`."""
 
     name: str
     spec: TemplateSpec
@@ -43,8 +35,10 @@ class TemplateRecord(Value, frozen=True):
 
 
 class UpsertTemplate(msgspec.Struct, frozen=True, array_like=True, tag=24):
-    """Make or change a template, idempotent by content. Answer: UpsertedTemplate, or Rejection TEMPLATE_INVALID,
-    FLOW_TOO_DEEP, FLOW_TOO_LARGE, and about owners as UpsertScheduler."""
+    """Create or update a template idempotently, with the same ownership rules as UpsertScheduler.
+
+    Returns UpsertedTemplate, or rejects with TEMPLATE_INVALID, FLOW_TOO_DEEP or FLOW_TOO_LARGE.
+    """
 
     name: str
     spec: TemplateSpec
@@ -54,15 +48,17 @@ class UpsertTemplate(msgspec.Struct, frozen=True, array_like=True, tag=24):
 
 
 class UpsertedTemplate(msgspec.Struct, frozen=True, array_like=True, tag=121):
-    """outcome: as in UpsertedScheduler."""
+    """The template after an upsert."""
 
     template: TemplateRecord
     outcome: int
 
 
 class DeleteTemplate(msgspec.Struct, frozen=True, array_like=True, tag=25):
-    """Its flows go on. force: although schedulers name it. Answer: DeletedTemplate, or Rejection TEMPLATE_IN_USE,
-    TEMPLATE_NOT_FOUND (unless allow_missing), OWNED_BY_CRD."""
+    """Delete a template and keep its flows. Set `force` to delete one that a scheduler uses.
+
+    Returns DeletedTemplate, or rejects with TEMPLATE_IN_USE, TEMPLATE_NOT_FOUND or OWNED_BY_CRD.
+    """
 
     name: str
     owner: Owner | None = None
@@ -77,11 +73,16 @@ class DeletedTemplate(msgspec.Struct, frozen=True, array_like=True, tag=122):
 
 
 class RunTemplate(msgspec.Struct, frozen=True, array_like=True, tag=26):
-    """Render a template and add its flow. run_key: same key and parameters, the same flow, whatever was edited since.
+    """Render a template and add the resulting flow.
 
-    headers: for every node, whose own win. expected_spec_hash: of its owner, "" = any. dry_run: render and check only.
-    Answer: RanTemplate, or Rejection TEMPLATE_NOT_FOUND, PARAMETER_INVALID, REVISION_MISMATCH, IDEMPOTENCY_KEY_REUSED, and
-    as AddFlows.
+    Returns RanTemplate. In addition to the errors of AddFlows, it rejects with TEMPLATE_NOT_FOUND, PARAMETER_INVALID or
+    REVISION_MISMATCH.
+
+    Attributes:
+        run_key: Repeating a key with the same parameters returns the same flow, even if the template has changed.
+        headers: Headers for every node. A node's own headers take precedence.
+        dry_run: Whether to render and validate without adding the flow.
+        expected_spec_hash: If set, the template's owner must have this spec hash.
     """
 
     name: str
@@ -93,7 +94,7 @@ class RunTemplate(msgspec.Struct, frozen=True, array_like=True, tag=26):
 
 
 class RanTemplate(msgspec.Struct, frozen=True, array_like=True, tag=123):
-    """content_hash: of the template that the flow was made from. flow: None, and nodes as rendered, of a dry run."""
+    """The flow and the hash of the template that produced it. A dry run returns `nodes` instead of `flow`."""
 
     flow: JobRef | None
     content_hash: str
@@ -102,22 +103,21 @@ class RanTemplate(msgspec.Struct, frozen=True, array_like=True, tag=123):
 
 
 class GetTemplate(msgspec.Struct, frozen=True, array_like=True, tag=65):
-    """Answer: TemplateFound or Rejection TEMPLATE_NOT_FOUND."""
+    """Get a template. Returns TemplateFound, or rejects with TEMPLATE_NOT_FOUND."""
 
     name: str
 
 
 class TemplateFound(msgspec.Struct, frozen=True, array_like=True, tag=165):
-    """The template."""
+    """The result of GetTemplate."""
 
     template: TemplateRecord
 
 
 class ListTemplates(msgspec.Struct, frozen=True, array_like=True, tag=66):
-    """One keyset page of at most `limit` templates by name, after `after`, of those that begin with name_prefix.
+    """List templates by name, scanning at most 10,000 rows. Returns TemplatePage.
 
-    allowed: queue patterns of the token; a template with a node of another queue is left out. Walks at most 10 000.
-    Answer: TemplatePage.
+    A template is omitted if any of its nodes is in an unauthorized queue.
     """
 
     name_prefix: str = ""
@@ -127,7 +127,7 @@ class ListTemplates(msgspec.Struct, frozen=True, array_like=True, tag=66):
 
 
 class TemplatePage(msgspec.Struct, frozen=True, array_like=True, tag=166):
-    """Without nodes. next: `after` of the next page, "" at the end."""
+    """A page of templates, without their nodes."""
 
     templates: list[TemplateRecord]
     next: str = ""

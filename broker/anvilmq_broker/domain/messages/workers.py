@@ -1,12 +1,4 @@
-"""Every command, query and notice of the broker, with its answer; the same over a socket, in a test's log, in the model.
-
-Commands are batch-first, atomic, fail alone, and are safe to repeat by what they carry: a receipt, a producer's
-seq, a lease token, a claim id. A refusal is the value `errors.Rejection`. Instants are Unix ms, durations ms, both
-below 2^53. A job is named by (number, created_ms); text ids exist only at the gateway. The file is long because
-the whole vocabulary of the broker stands in this one place.
-
-Structs are arrays on the wire: fields are only added at the end, and the link refuses a peer of another build.
-"""
+"""Messages for worker sessions, and the notices that the engine sends to them."""
 
 from __future__ import annotations
 
@@ -21,7 +13,7 @@ from anvilmq_broker.domain.messages.common import LeaseRef, Value
 
 
 class ListWorkers(msgspec.Struct, frozen=True, array_like=True, tag=56):
-    """Sessions and recent callers of Claim, by worker_id after `after`. Answer: WorkerPage."""
+    """List connected workers and recent callers of Claim, ordered by worker ID. Returns WorkerPage."""
 
     queue: str = ""
     limit: int = 100
@@ -30,7 +22,7 @@ class ListWorkers(msgspec.Struct, frozen=True, array_like=True, tag=56):
 
 
 class Pool(Value, frozen=True):
-    """Slots that serve queues; id from 1."""
+    """A group of worker slots that serve the same queues. Pool IDs start at 1."""
 
     id: int
     queues: list[str]
@@ -38,7 +30,7 @@ class Pool(Value, frozen=True):
 
 
 class WorkerRecord(Value, frozen=True):
-    """One worker as the engine sees it. session: False for callers of Claim."""
+    """The engine's view of a worker. `session` is false for a worker that polls with Claim."""
 
     identity: WorkerIdentity
     pools: list[Pool]
@@ -51,17 +43,18 @@ class WorkerRecord(Value, frozen=True):
 
 
 class WorkerPage(msgspec.Struct, frozen=True, array_like=True, tag=156):
-    """next: `after` of the next page, "" at the end."""
+    """A page of workers."""
 
     workers: list[WorkerRecord]
     next: str = ""
 
 
 class OpenSession(msgspec.Struct, frozen=True, array_like=True, tag=70):
-    """First word of a worker's stream. session: number unique in the gateway's connection. Answered by Opened.
+    """Start a worker session. The engine responds with Opened, and ends any older session of the same worker.
 
-    resume: every lease the worker still holds; its other session leases go back as undelivered. A second session of
-    one worker_id replaces the first, which gets SessionEnded SESSION_REPLACED.
+    Attributes:
+        session: A number that is unique within the gateway's connection.
+        resume: The leases that the worker still holds. Its other session leases are treated as undelivered.
     """
 
     session: int
@@ -71,75 +64,75 @@ class OpenSession(msgspec.Struct, frozen=True, array_like=True, tag=70):
 
 
 class AddCredit(msgspec.Struct, frozen=True, array_like=True, tag=71):
-    """Credit as (pool, jobs) pairs, added to what is left, at most 1000 open a pool. No answer."""
+    """Allow more deliveries, given as (pool, jobs) pairs. A pool can have at most 1,000 unused credits."""
 
     session: int
     credits: list[tuple[int, int]]
 
 
 class DrainSession(msgspec.Struct, frozen=True, array_like=True, tag=72):
-    """Take the credit of these pools back (empty: all, and list the worker as draining). Answered by Drained."""
+    """Withdraw the credit of these pools, or drain the whole worker if none are listed. The response is Drained."""
 
     session: int
     pools: list[int] = []
 
 
 class CloseSession(msgspec.Struct, frozen=True, array_like=True, tag=73):
-    """The stream is gone: its credit goes, its leases stay for resumption. No answer."""
+    """Report that a stream has closed. Its credit is dropped, but its leases are kept so that it can resume."""
 
     session: int
 
 
 class Undeliver(msgspec.Struct, frozen=True, array_like=True, tag=74):
-    """These deliveries could not be written to the stream; the engine puts them back uncounted. No answer."""
+    """Report deliveries that could not be written to the stream. They are requeued without counting an attempt."""
 
     session: int
     leases: list[LeaseRef]
 
 
 class SessionSeen(msgspec.Struct, frozen=True, array_like=True, tag=75):
-    """The gateway heard from this session (at most once a ping interval); feeds last_seen. No answer."""
+    """Update a session's last-seen time. The gateway sends this at most once per ping interval."""
 
     session: int
 
 
 class DrainWorker(msgspec.Struct, frozen=True, array_like=True, tag=76):
-    """Ask the worker, wherever it is connected, to finish and leave. Answer: Done or Rejection WORKER_NOT_FOUND."""
+    """Ask a worker to finish its jobs and exit. Returns Done, or rejects with WORKER_NOT_FOUND."""
 
     worker_id: str
     reason: str = ""
 
 
 class Opened(msgspec.Struct, frozen=True, array_like=True, tag=170):
-    """The session stands. interrupts: those of `resume` that are lost or cancelled."""
+    """Confirms a session. `interrupts` lists the resumed leases that were lost or cancelled."""
 
     session: int
     interrupts: list[Interrupt]
 
 
 class Deliveries(msgspec.Struct, frozen=True, array_like=True, tag=171):
-    """Started attempts for a session; their leases run from the handing over of this frame."""
+    """Attempts that were started for a session. Their leases begin when this notice is sent."""
 
     session: int
     deliveries: list[Delivery]
 
 
 class Interrupts(msgspec.Struct, frozen=True, array_like=True, tag=172):
-    """Attempts of a session that must stop."""
+    """Attempts that a session must stop."""
 
     session: int
     interrupts: list[Interrupt]
 
 
 class Drained(msgspec.Struct, frozen=True, array_like=True, tag=173):
-    """No delivery against the credit of these pools follows."""
+    """Confirms that no more jobs will be delivered against the withdrawn credit."""
 
     session: int
     pools: list[int]
 
 
 class GoAway(msgspec.Struct, frozen=True, array_like=True, tag=174):
-    """Ask the worker to leave this stream; drain: to finish and exit."""
+    """Asks a worker to close its stream. If `drain` is set, it should also finish its jobs and exit."""
 
     session: int
     reason: str
@@ -147,7 +140,7 @@ class GoAway(msgspec.Struct, frozen=True, array_like=True, tag=174):
 
 
 class SessionEnded(msgspec.Struct, frozen=True, array_like=True, tag=175):
-    """The engine ended the session. reason: SESSION_REPLACED."""
+    """Reports that the engine ended a session, with a reason such as SESSION_REPLACED."""
 
     session: int
     reason: str

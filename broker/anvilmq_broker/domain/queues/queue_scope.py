@@ -1,4 +1,4 @@
-"""Which queues a token reaches: what it does not is left out of what is shown, and refuses what is done."""
+"""Check queue names against the patterns that a token is authorized for."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from anvilmq_broker.domain.jobs.job import Job
 
 
 def allowed(queue: str, patterns: Sequence[str] | None) -> bool:
-    """Whether one of a token's queue patterns fits, `*` standing for any text; None allows all."""
+    """Return whether the queue matches one of the glob patterns. None allows every queue."""
     return patterns is None or any(fnmatchcase(queue, pattern) for pattern in patterns)
 
 
 def check(jobs: Iterable[Job], patterns: Sequence[str] | None) -> Rejection | None:
-    """Why nothing is done to these jobs, all of which a command concerns: the queue of one is outside the patterns."""
-    outside = (it.queue for it in jobs if not allowed(it.queue, patterns))
-    return next(map(rejections.queue_not_authorized, outside), None)
+    """Return a rejection if any of the jobs is in a queue that the patterns do not allow."""
+    unauthorized = (job.queue for job in jobs if not allowed(job.queue, patterns))
+    return next(map(rejections.queue_not_authorized, unauthorized), None)

@@ -1,4 +1,4 @@
-"""How long what has ended is kept (semantics 1.12). A row goes when it is older than its age."""
+"""How long finished jobs and related records are kept (rule 1.12)."""
 
 from __future__ import annotations
 
@@ -12,24 +12,25 @@ _MINUTE: Final = 60_000
 _DAY: Final = 24 * 60 * _MINUTE
 
 PRODUCER_IDLE_MS: Final = 10 * _MINUTE
-"""Since a producer's last answered frame."""
+"""How long a producer's last response is kept for replay."""
 EVENTS_MAX_AGE_MS: Final = _DAY
 EVENTS_MAX: Final = 1_000_000
-"""Transitions that the log keeps, the newest; a commit's row goes when its first transition is too old a number."""
+"""Maximum number of events to keep. A commit's events are removed together once its first is over the limit."""
 TICKS_MS: Final = 8 * _DAY
-"""Since a tick and since its firing, so that a clock set back does not fire it again [6.2]."""
+"""How long a tick is remembered after both its scheduled and actual time, so that it cannot fire twice (rule 6.2)."""
 TRIGGERS_MS: Final = _DAY
-"""How long a run_key stands for its run."""
+"""How long a manual trigger's `run_key` is remembered."""
 ATTEMPTS_KEPT: Final = 10
-"""Ended attempts that a job keeps, the newest."""
+"""Number of recent attempts kept per job."""
 LOG_LINES_KEPT: Final = 1_000
-"""Log lines that a job keeps, the newest."""
+"""Number of recent log lines kept per job."""
 
 
 class QueueRules(msgspec.Struct, frozen=True):
-    """What a queue keeps of jobs without a retention of their own.
+    """A queue's retention for jobs that do not set their own.
 
-    max_*: the newest so many of each terminal state, 0 = no bound. *_ms: age since the end. failed: cancelled too.
+    Counts apply to each terminal state, and 0 means no limit. Ages are measured from when the job finished. The
+    settings for failed jobs also apply to cancelled jobs.
     """
 
     max_completed: int = 10_000
@@ -38,11 +39,11 @@ class QueueRules(msgspec.Struct, frozen=True):
     failed_ms: int = 7 * _DAY
 
     def age_ms(self, state: int) -> int:
-        """How long a job that ended in `state` is kept."""
+        """Return how long a job that finished in `state` is kept."""
         return self.completed_ms if state == State.COMPLETED else self.failed_ms
 
     def max_count(self, state: int) -> int:
-        """How many jobs that ended in `state` are kept; 0 = no bound."""
+        """Return how many jobs in `state` are kept, or 0 if there is no limit."""
         return self.max_completed if state == State.COMPLETED else self.max_failed
 
 

@@ -245,7 +245,7 @@ def _nth_weekdays(items: list[str]) -> dict[int, tuple[int, ...]]:
                 nth = croniter.expand(f"* * * * {item}")[1][weekday] if "#" in item else {-1}
             except ValueError:
                 raise _WEEKDAY.invalid(item, "must have 1 to 5 after the #") from None
-            occurrences.setdefault(weekday, set()).update(nth)
+            occurrences.setdefault(weekday, set()).update(map(int, nth))
     return {weekday: tuple(sorted(nth)) for weekday, nth in sorted(occurrences.items())}
 
 
