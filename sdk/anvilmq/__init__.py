@@ -1,4 +1,4 @@
-"""The client library of AnvilMQ: add jobs, and work on them.
+"""The AnvilMQ client library, for adding and running jobs.
 
     from anvilmq import Anvil, Job
 
@@ -10,7 +10,7 @@
     handle = await resize.add(Resize(url))
     thumb = await handle.result(timeout="60s")
 
-Names are loaded when they are first used, so importing the package costs nothing.
+Names are imported on first use to keep `import anvilmq` fast.
 """
 
 from importlib import import_module

@@ -1,24 +1,19 @@
-"""One attempt as the worker sees it, from its delivery to its settlement."""
+"""The state of one job attempt, shared by the worker and the `Job` object that its handler receives."""
 
 from __future__ import annotations
 
 import asyncio
 import enum
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Final, Protocol
 
 import msgspec
 
+from anvilmq._protocols import RunnableJob
 from anvilmq_proto.v1 import worker_service_pb2 as wire
-
-if TYPE_CHECKING:
-    from anvilmq._worker.pools import Slots
-    from anvilmq.jobs import JobDef
-
-    AnyJobDef = JobDef[Any, Any]
 
 
 class Cause(enum.StrEnum):
-    """Why an attempt is interrupted."""
+    """The reason why an attempt was interrupted."""
 
     CANCEL_REQUESTED = "cancel_requested"
     SHUTDOWN = "shutdown"
@@ -29,29 +24,40 @@ class Cause(enum.StrEnum):
 
     @property
     def lease_is_dead(self) -> bool:
-        """Nothing can be settled any more: the job is another's, or ended."""
+        """Whether the lease is gone, in which case the worker must not report an outcome."""
         return self not in (Cause.CANCEL_REQUESTED, Cause.SHUTDOWN)
 
 
 class Reports(Protocol):
-    """Where an attempt's progress and log lines go. May be called from any thread; never waits."""
+    """Receives progress updates and log lines. Methods are thread-safe and never block."""
 
     def report_progress(self, attempt: Attempt, progress_json: str) -> None: ...
 
     def append_log(self, attempt: Attempt, level: str, line: str) -> None: ...
 
 
-class Attempt(msgspec.Struct, eq=False):
-    """A delivery with what becomes of it.
+class SlotPool(Protocol):
+    """The pool of concurrency slots that an attempt runs in."""
 
-    `cause` is written by the I/O thread and read by the handler's; a late reader does no harm, since the lease table
-    decides whether a settlement leaves. `received_at`, `started_at`: monotonic seconds, 0.0 = it waits for a slot.
-    `deadline_ms`: Unix time at which attempt_timeout ends it, 0 = never.
+    def free(self, attempt: Attempt, run_s: float | None) -> Attempt | None: ...
+
+    def withdraw(self, attempt: Attempt) -> bool: ...
+
+
+class Attempt(msgspec.Struct, eq=False):
+    """A delivered job and its execution state.
+
+    Attributes:
+        received_at: Monotonic time of delivery.
+        deadline_ms: Unix time at which the attempt times out, or 0 for no limit.
+        started_at: Monotonic time at which the handler started, or 0 if it has not.
+        cause: Set by the I/O thread and read by the handler. A stale read is harmless, because the lease table decides
+            whether a settlement is sent.
     """
 
     delivery: wire.Delivery
-    definition: AnyJobDef
-    slots: Slots
+    definition: RunnableJob
+    slots: SlotPool
     reports: Reports
     job_id: str
     token: str
@@ -63,17 +69,21 @@ class Attempt(msgspec.Struct, eq=False):
     task: asyncio.Task[None] | None = None
 
     def interrupt(self, cause: Cause, text: str) -> bool:
-        """Note the cause; False when nothing is new. The first one stays, unless a later one says the lease is dead."""
+        """Record the cause and return whether it changed. Only the loss of the lease overrides an earlier cause."""
         if self.cause is not None and (self.cause.lease_is_dead or not cause.lease_is_dead):
             return False
         self.cause, self.cause_text = cause, text
         return True
 
 
-class Ending(msgspec.Struct, frozen=True, eq=False):
-    """How an attempt ended. settlement: None when its lease is dead, so that nothing is to be said.
+class AttemptResult(msgspec.Struct, frozen=True, eq=False):
+    """The outcome of an attempt.
 
-    size: bytes of the settlement's payload. error: what the handler raised, if it raised. is_final: no attempt follows.
+    Attributes:
+        settlement: The message to send to the broker, or None if the lease was lost.
+        size: Size of the settlement's payload in bytes.
+        error: The exception that the handler raised, if any.
+        is_final: Whether the job will not run again.
     """
 
     settlement: wire.Settlement | None
@@ -83,10 +93,9 @@ class Ending(msgspec.Struct, frozen=True, eq=False):
 
 
 COMPLETED: Final = wire.Settlement(outcome=wire.SETTLE_OUTCOME_COMPLETE)
-"""The most frequent settlement, shared by all attempts without a result: told by identity, and never to be changed.
+"""Shared by all attempts that complete without a result. Do not modify it.
 
-The outbox puts the ids in; all other settlements have them.
+The outbox recognizes it by identity and fills in the job ID and lease token.
 """
 
-DONE: Final = Ending(COMPLETED, is_final=True)
-"""The end of those attempts."""
+DONE: Final = AttemptResult(COMPLETED, is_final=True)

@@ -1,115 +1,94 @@
-"""The calls about flows, on the I/O loop: built, and made again when that is safe. What is read of them: flows.py."""
+"""Builds and sends flow requests. The coroutines run on the I/O loop."""
 
 from __future__ import annotations
 
 import secrets
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, cast
 
 import msgspec
+from google.protobuf.internal.containers import RepeatedCompositeFieldContainer
 
 from anvilmq import _words, errors
-from anvilmq._transport import method
+from anvilmq._producer.client import Client
+from anvilmq._specs import JobRef, Spec, not_a_spec_error, require_children
+from anvilmq.admin import Admin
 from anvilmq.handles import get_job
-from anvilmq.jobs import Spec, no_spec, require_children
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1 import flow_template_service_pb2 as templates
 from anvilmq_proto.v1 import receipt_service_pb2, types_pb2
 
-if TYPE_CHECKING:
-    from google.protobuf.internal.containers import RepeatedCompositeFieldContainer
-
-    from anvilmq._producer.client import Client
-    from anvilmq.jobs import JobRef
-
-FLOW_S: Final = 30.0
-MAX_TREES: Final = 100
-_OWN_KEY: Final = "anvilmq:"
-"""Begins the key of a root that was given none: with a key an add can be repeated over a break."""
-_OWN_KEY_TTL_MS: Final = 600_000
-
-_ADD: Final = method("FlowService", "AddFlow", pb.AddFlowRequest, pb.AddFlowResponse)
-_ADD_BULK: Final = method("FlowService", "AddFlowBulk", pb.AddFlowBulkRequest, pb.AddFlowBulkResponse)
-_MERGE: Final = method("FlowService", "AddFlowMerge", pb.AddFlowMergeRequest, pb.AddFlowMergeResponse)
-_GET: Final = method("FlowService", "GetFlow", pb.GetFlowRequest, pb.GetFlowResponse)
-_CHILDREN: Final = method("FlowService", "GetChildrenValues", pb.GetChildrenValuesRequest, pb.GetChildrenValuesResponse)
-_RETRY: Final = method("FlowService", "RetryFlow", pb.RetryFlowRequest, pb.RetryFlowResponse)
-_CANCEL: Final = method("FlowService", "CancelFlow", pb.CancelFlowRequest, pb.CancelFlowResponse)
-_RUN: Final = method(
-    "FlowTemplateService", "RunFlowTemplate", templates.RunFlowTemplateRequest, templates.RunFlowTemplateResponse
-)
-_GET_RECEIPT: Final = method(
-    "ReceiptService", "GetReceipt", receipt_service_pb2.GetReceiptRequest, receipt_service_pb2.GetReceiptResponse
-)
+FLOW_TIMEOUT_S: Final = 30.0
+_GENERATED_KEY_PREFIX: Final = "anvilmq:"
+"""Prefix of the idempotency keys that the SDK generates so that it can retry a request safely."""
+_GENERATED_KEY_TTL_MS: Final = 600_000
 
 
 class AddedFlow(NamedTuple):
-    """A flow that was added, or met."""
-
     flow_id: str
     existing: bool
 
 
-# --------------------------------------------------------------------------------------------------------- adding
-
-
 async def add(client: Client, request: pb.AddFlowRequest, timeout_s: float) -> AddedFlow:
-    """Add one tree. Over breaks of the connection, for its root has a key."""
-    is_own = _give_key(request.root.job)
+    """Add a flow, retrying on connection errors."""
+    key_generated = _ensure_key(request.root.job)
     try:
-        answer = await client.call(_ADD, request, timeout_s=timeout_s)
+        response = await client.call(pb.AddFlowResponse, request, timeout_s=timeout_s)
     except errors.IdempotencyKeyReused as error:
         if error.metadata.get("same_request") != "true":
             raise
-        # With a key of our own only this call can have added it, in a try whose answer was lost.
-        return AddedFlow(error.metadata["flow_id"], not is_own)
-    return AddedFlow(answer.flow_id, False)
+        # A generated key can only match this call's own earlier request, whose response was lost.
+        return AddedFlow(error.metadata["flow_id"], not key_generated)
+    return AddedFlow(response.flow_id, False)
 
 
 async def add_bulk(client: Client, request: pb.AddFlowBulkRequest, timeout_s: float) -> list[AddedFlow]:
-    """Add many trees, all or none."""
-    are_own = [_give_key(root.job) for root in request.roots]
+    """Add several flows atomically, retrying on connection errors."""
+    keys_generated = [_ensure_key(root.job) for root in request.roots]
     try:
-        answer = await client.call(_ADD_BULK, request, timeout_s=timeout_s)
+        response = await client.call(pb.AddFlowBulkResponse, request, timeout_s=timeout_s)
     except errors.IdempotencyKeyReused as error:
         if error.metadata.get("same_request") != "true":
             raise
-        found = [await _find(client, root.job) for root in request.roots]
-        if "" in found:
-            # Another call added some of them: this one added none.
+        results = [await _find_flow_id(client, root.job) for root in request.roots]
+        if "" in results:
+            # Only some of the flows exist, so another call added them and this one added nothing.
             raise
-        return [AddedFlow(flow_id, not is_own) for flow_id, is_own in zip(found, are_own, strict=True)]
-    return [AddedFlow(flow.flow_id, False) for flow in answer.flows]
+        return [
+            AddedFlow(flow_id, not key_generated)
+            for flow_id, key_generated in zip(results, keys_generated, strict=True)
+        ]
+    return [AddedFlow(flow.flow_id, False) for flow in response.flows]
 
 
-async def merge(client: Client, request: pb.AddFlowMergeRequest, timeout_s: float = FLOW_S) -> pb.AddFlowMergeResponse:
-    """Add trees under a job. The keys of the children make it safe to repeat."""
-    return await client.call(_MERGE, request, timeout_s=timeout_s)
+async def merge(
+    client: Client, request: pb.AddFlowMergeRequest, timeout_s: float = FLOW_TIMEOUT_S
+) -> pb.AddFlowMergeResponse:
+    """Add children to a job. The child keys make the request idempotent."""
+    return await client.call(pb.AddFlowMergeResponse, request, timeout_s=timeout_s)
 
 
 async def run_template(
     client: Client, name: str, parameters: Mapping[str, Any], run_key: str | None, headers: Mapping[str, str] | None
 ) -> tuple[types_pb2.Job, bool]:
-    """Run a template: the root, and whether an earlier call added the flow."""
+    """Run a template. Return the root job and whether the flow already existed."""
     request = templates.RunFlowTemplateRequest(
         template=name,
         parameters_json=msgspec.json.encode(dict(parameters)).decode(),
-        run_key=run_key or f"{_OWN_KEY}{secrets.token_hex(16)}",
+        run_key=run_key or f"{_GENERATED_KEY_PREFIX}{secrets.token_hex(16)}",
         headers=headers or {},
     )
-    answer = await client.call(_RUN, request, timeout_s=FLOW_S)
-    return await get_job(client, answer.flow_id), answer.existing and run_key is not None
+    response = await client.call(templates.RunFlowTemplateResponse, request, timeout_s=FLOW_TIMEOUT_S)
+    return await get_job(client, response.flow_id), response.existing and run_key is not None
 
 
-def flow_of(spec: Spec[Any]) -> pb.AddFlowRequest:
-    """The request for a tree. TypeError for what is no spec, ValueError for a policy that is none."""
+def flow_request(spec: Spec[Any]) -> pb.AddFlowRequest:
     request = pb.AddFlowRequest()
     _put_root(request.root, spec)
     return request
 
 
-def flows_of(specs: Iterable[Spec[Any]]) -> pb.AddFlowBulkRequest:
-    """The request for many trees. Raises as `flow_of`."""
+def bulk_flow_request(specs: Iterable[Spec[Any]]) -> pb.AddFlowBulkRequest:
     request = pb.AddFlowBulkRequest()
     for spec in specs:
         _put_root(request.roots.add(), spec)
@@ -117,13 +96,13 @@ def flows_of(specs: Iterable[Spec[Any]]) -> pb.AddFlowBulkRequest:
 
 
 def merge_by_key(under: JobRef[Any, Any], key: str, children: Mapping[str, Spec[Any]]) -> pb.AddFlowMergeRequest:
-    """A merge under the job of that definition and key. TypeError for what are no specs, ValueError as `flow_of`."""
+    """Build a merge request that identifies the parent by its idempotency key."""
     target = pb.AddFlowMergeRequest.KeyTarget(queue=under.queue, name=under.name, idempotency_key=key)
     return _merge(pb.AddFlowMergeRequest(key=target), children)
 
 
 def merge_under(lease: types_pb2.Lease, children: Mapping[str, Spec[Any]]) -> pb.AddFlowMergeRequest:
-    """A merge under the job whose lease that is. Raises as `merge_by_key`."""
+    """Build a merge request that identifies the parent by its lease."""
     return _merge(pb.AddFlowMergeRequest(lease=lease), children)
 
 
@@ -133,12 +112,12 @@ def _merge(request: pb.AddFlowMergeRequest, children: Mapping[str, Spec[Any]]) -
     return request
 
 
-# Each node is filled where it stays: one that is finished first is copied at each level above it, payload and all.
+# Nodes are filled in place. Building the tree bottom-up would copy each payload once per level.
 
 
 def _put_root(node: types_pb2.FlowNode, spec: Spec[Any]) -> None:
     if not isinstance(spec, Spec):
-        raise no_spec(spec, "add_flow takes a spec")
+        raise not_a_spec_error(spec, "add_flow requires a Spec")
     _put(node, spec)
 
 
@@ -149,7 +128,7 @@ def _put(node: types_pb2.FlowNode, spec: Spec[Any]) -> None:
     if spec.on_failure is not None:
         known = _words.words(types_pb2.ChildFailurePolicy)
         if spec.on_failure not in known:
-            raise ValueError(f"on_failure: is one of {', '.join(known)}, not {spec.on_failure!r}")
+            raise ValueError(f"on_failure: must be one of {', '.join(known)}, got {spec.on_failure!r}")
         node.on_failure = cast("types_pb2.ChildFailurePolicy", known[spec.on_failure])
     if spec.children:
         _put_children(node.children, spec.children)
@@ -164,54 +143,52 @@ def _put_children(
         _put(node, spec)
 
 
-def _give_key(job: types_pb2.JobSpec) -> bool:
+def _ensure_key(job: types_pb2.JobSpec) -> bool:
     if job.idempotency_key:
         return False
-    job.idempotency_key = f"{_OWN_KEY}{secrets.token_hex(16)}"
+    job.idempotency_key = f"{_GENERATED_KEY_PREFIX}{secrets.token_hex(16)}"
     if not job.policy.HasField("receipt_ttl_ms"):
-        job.policy.receipt_ttl_ms = _OWN_KEY_TTL_MS
+        job.policy.receipt_ttl_ms = _GENERATED_KEY_TTL_MS
     return True
 
 
-async def _find(client: Client, job: types_pb2.JobSpec) -> str:
+async def _find_flow_id(client: Client, job: types_pb2.JobSpec) -> str:
     request = receipt_service_pb2.GetReceiptRequest(queue=job.queue, name=job.name, idempotency_key=job.idempotency_key)
     try:
-        return (await client.call(_GET_RECEIPT, request)).receipt.job_id
+        return (await client.call(receipt_service_pb2.GetReceiptResponse, request)).receipt.job_id
     except errors.ReceiptNotFound:
         return ""
 
 
-# -------------------------------------------------------------------------------------------------------- reading
-
-
 async def get_tree(client: Client, flow_id: str, depth: int | None, max_children: int | None) -> pb.GetFlowResponse:
-    """The tree of a flow as it is."""
     request = pb.GetFlowRequest(job_id=flow_id, from_root=True, depth=depth or 0, max_children=max_children or 0)
-    return await client.call(_GET, request, timeout_s=FLOW_S)
+    return await client.call(pb.GetFlowResponse, request, timeout_s=FLOW_TIMEOUT_S)
 
 
 async def get_children(client: Client, job_id: str) -> list[pb.ChildValue]:
-    """The direct children of a job, in the order of adding."""
+    """Return all direct children of a job in the order they were added."""
     request = pb.GetChildrenValuesRequest(job_id=job_id, page_size=1_000)
-    found: list[pb.ChildValue] = []
+    results: list[pb.ChildValue] = []
     while True:
-        page = await client.call(_CHILDREN, request, timeout_s=FLOW_S)
-        found += page.children
+        page = await client.call(pb.GetChildrenValuesResponse, request, timeout_s=FLOW_TIMEOUT_S)
+        results += page.children
         if not page.next_page_token:
-            return found
+            return results
         request.page_token = page.next_page_token
 
 
 async def cancel(client: Client, flow_id: str, reason: str) -> int:
-    """Cancel a flow; how many nodes that concerned."""
-    answer = await client.call(_CANCEL, pb.CancelFlowRequest(flow_id=flow_id, reason=reason), timeout_s=FLOW_S)
-    return answer.cancelled_count + answer.signalled_count
+    """Cancel a flow and return the number of affected jobs."""
+    response = await client.call(
+        pb.CancelFlowResponse, pb.CancelFlowRequest(flow_id=flow_id, reason=reason), timeout_s=FLOW_TIMEOUT_S
+    )
+    return response.cancelled_count + response.signalled_count
 
 
 async def retry(client: Client, flow_id: str, *, reset_attempts: bool) -> int:
-    """Retry what failed in a flow; how many nodes that were.
+    """Retry a flow's failed jobs and return their number.
 
-    One try: the second would find what the first one started, and answer another number.
+    The request is sent only once, because a repeat would report a different count.
     """
     request = pb.RetryFlowRequest(flow_id=flow_id, reset_attempts=reset_attempts)
-    return (await client.transport().unary(_RETRY, request, timeout_s=FLOW_S)).retried_count
+    return (await Admin(client.transport()).retry_flow(request)).retried_count

@@ -1,4 +1,4 @@
-"""Why a job is where it is, in one sentence: what holds it, since when, until when."""
+"""One-sentence explanations of a job's state, for error messages and the CLI."""
 
 from __future__ import annotations
 
@@ -12,23 +12,23 @@ from anvilmq_proto.v1 import types_pb2 as types
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
 
-ASK_S: Final = 1.0
-"""How long the broker may take to say it: who asks has waited enough."""
+LOOKUP_TIMEOUT_S: Final = 1.0
+"""The lookup is brief because the caller's own timeout has already expired."""
 
 
 async def ask(admin: Admin, job_id: str, now_ms: int) -> str:
-    """The sentence about a job that was waited for; "" when the broker does not answer."""
+    """Fetch a job and explain its state. Return an empty string if the lookup fails."""
     request = job_service_pb2.GetJobRequest(job_id=job_id, view=types.JOB_VIEW_FULL)
     with contextlib.suppress(errors.AnvilError):
-        return sentence((await admin.get_job(request, timeout_s=ASK_S)).job, now_ms)
+        return sentence((await admin.get_job(request, timeout_s=LOOKUP_TIMEOUT_S)).job, now_ms)
     return ""
 
 
 def sentence(job: types.Job, now_ms: int) -> str:
-    """The state of the job, and why it is in it."""
+    """Return the job's state followed by the reason for it."""
     state = _words.shown(types.JobState, job.state)
     if job.state == types.JOB_STATE_ACTIVE:
-        return f"active on worker {job.worker_id}, its lease ends {_when(job.lease_expires_at_ms, now_ms)}"
+        return f"active on worker {job.worker_id}, lease expires {_when(job.lease_expires_at_ms, now_ms)}"
     if job.finished_at_ms:
         reason = _words.shown(types.FinishReason, job.finish_reason)
         because = f" ({reason})" if reason and reason != state else ""
@@ -38,11 +38,11 @@ def sentence(job: types.Job, now_ms: int) -> str:
 
 
 def of_wait(job: types.Job, now_ms: int) -> str:
-    """Why a job waits, without its state."""
+    """Explain why a job is waiting."""
     wait = job.wait
     if wait.reason == types.WAIT_REASON_CHILDREN and wait.holder_state:
         return _blocked(wait)
-    filled = _TEXTS.get(wait.reason, _words.shown(types.WaitReason, wait.reason) or "nothing is known").format(
+    message = _WAIT_MESSAGES.get(wait.reason, _words.shown(types.WaitReason, wait.reason) or "reason unknown").format(
         job=wait.holder_job_id or "another job",
         worker=wait.holder_worker_id or "another worker",
         ahead=_ahead(wait.jobs_ahead),
@@ -51,27 +51,27 @@ def of_wait(job: types.Job, now_ms: int) -> str:
     )
     until = f" until {_times.relative(wait.until_at_ms, now_ms)}" if wait.until_at_ms else ""
     since = f", since {_times.relative(wait.since_at_ms, now_ms)}" if wait.since_at_ms else ""
-    return f"{filled}{until}{since}{_handed_back(job)}"
+    return f"{message}{until}{since}{_last_release(job)}"
 
 
 def _blocked(wait: types.WaitInfo) -> str:
-    # Without a time: that from which the job waits is not that of the failure.
+    # Omit the timestamp. It records when the parent began to wait, not when the child failed.
     ended = "was cancelled" if wait.holder_state == types.JOB_STATE_CANCELLED else "failed"
-    others = f"; {wait.pending_children - 1} more of its children hold it" if wait.pending_children > 1 else ""
-    remedy = "retry that child with `anvilmq job retry`, or remove it with `anvilmq job rm`"
-    return f"its child {wait.holder_job_id} {ended} and blocks it: {remedy}{others}"
+    others = f"; {wait.pending_children - 1} more children are pending" if wait.pending_children > 1 else ""
+    remedy = "Retry the child with `anvilmq job retry`, or remove it with `anvilmq job rm`"
+    return f"blocked because child {wait.holder_job_id} {ended}. {remedy}{others}"
 
 
-def _handed_back(job: types.Job) -> str:
-    # A worker that does not know a job hands it back with a delay: the wait alone would hide the cause.
+def _last_release(job: types.Job) -> str:
+    # A worker releases a job with a delay if it has no handler for it. Reporting only the delay would hide that.
     last = job.attempts[-1] if job.attempts else types.Attempt()
     reason = _words.error_text(last.error) if last.outcome == types.ATTEMPT_OUTCOME_RELEASED else ""
-    return f"; last handed back: {reason}" if reason else ""
+    return f"; last released: {reason}" if reason else ""
 
 
 def _when(at_ms: int, now_ms: int) -> str:
     if not at_ms:
-        return "at a time that is not known"
+        return "at an unknown time"
     return f"in {_times.short(at_ms - now_ms)}" if at_ms > now_ms else f"{_times.short(now_ms - at_ms)} ago"
 
 
@@ -79,16 +79,16 @@ def _ahead(jobs: int) -> str:
     return "1 job is" if jobs == 1 else f"{jobs if jobs < 1_000 else '1000 or more'} jobs are"
 
 
-_TEXTS: Final[dict[int, str]] = {
+_WAIT_MESSAGES: Final[dict[int, str]] = {
     types.WAIT_REASON_QUEUE_PAUSED: "the queue is paused",
-    types.WAIT_REASON_GROUP_BUSY: "job {job} of its group runs on {worker}",
-    types.WAIT_REASON_GROUP_BACKOFF: "job {job} is before it in its group, and waits",
+    types.WAIT_REASON_GROUP_BUSY: "job {job} from the same group is running on {worker}",
+    types.WAIT_REASON_GROUP_BACKOFF: "job {job} is waiting ahead of it in the same group",
     types.WAIT_REASON_GROUP_PAUSED: "its group is paused, or halted by job {job}",
-    types.WAIT_REASON_RATE_LIMITED: "{whose} rate limit is used up",
-    types.WAIT_REASON_CONCURRENCY: "the queue runs as many jobs as it may",
-    types.WAIT_REASON_DELAY: "it is not due",
-    types.WAIT_REASON_CHILDREN: "{children} of its children have not ended, such as {job}",
+    types.WAIT_REASON_RATE_LIMITED: "{whose} rate limit has been reached",
+    types.WAIT_REASON_CONCURRENCY: "the queue's concurrency limit has been reached",
+    types.WAIT_REASON_DELAY: "not due",
+    types.WAIT_REASON_CHILDREN: "{children} of its children have not finished, including {job}",
     types.WAIT_REASON_NO_WORKER: "no worker serves this queue (start one for it)",
-    types.WAIT_REASON_NEXT: "nothing holds it, {ahead} before it; it starts when a worker has a free slot",
-    types.WAIT_REASON_DEDUPLICATION: "job {job} with its deduplication id is active",
+    types.WAIT_REASON_NEXT: "ready to run when a worker has a free slot ({ahead} ahead of it)",
+    types.WAIT_REASON_DEDUPLICATION: "job {job} with the same deduplication ID is active",
 }

@@ -1,4 +1,4 @@
-"""What the environment says about the connection: the only reader of it in the SDK, at first use and not before."""
+"""Connection settings. This is the only SDK module that reads environment variables."""
 
 from __future__ import annotations
 
@@ -17,11 +17,14 @@ DEFAULT_GRACE: Final = "25s"
 
 
 class Settings(msgspec.Struct, frozen=True):
-    """Where the broker is, and who we are there.
+    """The broker address and the client's credentials.
 
-    address: host:port, with an IPv6 host in brackets. ca_file: the only root of TLS, None = those of the system; None
-    without TLS. token: "" = none. token_file: read at the first call, and again when its token is refused.
-    grace_s: how long a worker may take to leave after SIGTERM.
+    Attributes:
+        address: The broker's `host:port`. An IPv6 host is enclosed in brackets.
+        token: The bearer token, or an empty string for none.
+        token_file: A token file, read on first use and again when the broker rejects the token.
+        ca_file: The CA certificates to trust, or None to use the default roots.
+        grace_s: A worker's shutdown grace period in seconds.
     """
 
     address: str
@@ -47,10 +50,10 @@ def read(
     ca_file: str | os.PathLike[str] | None = None,
     environ: Mapping[str, str] | None = None,
 ) -> Settings:
-    """The settings given, the rest from `environ`, by default the process's. An empty variable counts as not set.
+    """Build settings from the arguments, falling back to environment variables.
 
-    A token or token file that is given keeps both variables out. The variable of a CA file may be set where a broker
-    without TLS is named, an argument not. SettingInvalid names the variable at fault.
+    Empty variables count as unset. Passing `token` or `token_file` overrides both token variables. Without TLS,
+    ANVILMQ_CA_FILE is ignored, but passing `ca_file` is an error.
     """
     env = os.environ if environ is None else environ
     if token is None and token_file is None:
@@ -58,7 +61,7 @@ def read(
     address, tls = _parse_url(url or env.get("ANVILMQ_URL") or DEFAULT_URL)
     if ca_file and not tls:
         raise errors.SettingInvalid(
-            "ANVILMQ_CA_FILE", f"{address} is reached without TLS; name it anvilmqs://{address}"
+            "ANVILMQ_CA_FILE", f"a CA file requires TLS. Change the URL to anvilmqs://{address}"
         )
     return Settings(
         address=address,
@@ -70,12 +73,11 @@ def read(
     )
 
 
-def calm_grpc() -> None:
-    """Set what gRPC reads from the environment when it is loaded, unless it is set there.
+def configure_grpc() -> None:
+    """Set defaults for the environment variables that gRPC reads on import.
 
-    Its handlers for forks are off: they crash now and then in a child of a process that has a channel, also when the
-    child wants nothing of gRPC. Its own log, which goes past `logging`, is silent: what it tells of TLS is in our
-    errors.
+    Fork support is disabled because it occasionally crashes child processes, even those that do not use gRPC. The gRPC
+    log is disabled because it bypasses `logging`, and the SDK's exceptions already describe TLS failures.
     """
     os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
@@ -84,12 +86,14 @@ def calm_grpc() -> None:
 def _parse_url(url: str) -> tuple[str, bool]:
     scheme, separator, rest = url.strip().rpartition("://")
     if separator and scheme not in {"anvilmq", "anvilmqs"}:
-        raise errors.SettingInvalid("ANVILMQ_URL", f"{url!r} starts with neither anvilmq:// nor anvilmqs://")
+        raise errors.SettingInvalid("ANVILMQ_URL", f"the scheme must be anvilmq:// or anvilmqs://, got {url!r}")
     host, port = _split_port(rest.rstrip("/"))
     if not host or not host.isascii() or set(host) & set("/@?# "):
-        raise errors.SettingInvalid("ANVILMQ_URL", f"{url!r} is not host:port, anvilmq://host:port or anvilmqs://…")
+        raise errors.SettingInvalid(
+            "ANVILMQ_URL", f"must be host:port, anvilmq://host:port or anvilmqs://host:port, got {url!r}"
+        )
     if not port.isdecimal() or not 0 < int(port) < 2**16:
-        raise errors.SettingInvalid("ANVILMQ_URL", f"{url!r} has no valid port")
+        raise errors.SettingInvalid("ANVILMQ_URL", f"the port must be between 1 and 65535, got {url!r}")
     return f"{host}:{port}", scheme == "anvilmqs"
 
 
@@ -105,8 +109,8 @@ def _ca_file(name: str | os.PathLike[str] | None) -> Path | None:
         return None
     path = Path(name)
     if not path.is_file():
-        # Falling back to the system's roots would trust more than was asked for.
-        raise errors.SettingInvalid("ANVILMQ_CA_FILE", f"there is no file {path}")
+        # Falling back to the default roots would trust more certificates than the user intended.
+        raise errors.SettingInvalid("ANVILMQ_CA_FILE", f"file not found: {path}")
     return path
 
 

@@ -1,4 +1,4 @@
-"""The inside of `Job.stub`: an attempt without a worker, which keeps what a handler says of it."""
+"""Support for `Job.stub`, which lets tests call a handler without a worker or broker."""
 
 from __future__ import annotations
 
@@ -10,42 +10,32 @@ from typing import Any, cast
 
 from anvilmq import _codec
 from anvilmq._attempts import Attempt, Cause
-from anvilmq._worker.pools import Slots
-from anvilmq.context import Job
 from anvilmq_proto.v1 import flow_service_pb2 as flow
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as work
 
 
 class Reports:
-    """What a handler said about a stub: `progress`, the values; `lines`, the log."""
+    """The progress updates and log lines that a handler reported to a stub job.
+
+    Attributes:
+        progress: The values passed to `Job.progress`, in order.
+        lines: The lines passed to `Job.log`, in order.
+    """
 
     def __init__(self) -> None:
         self.progress: list[Any] = []
         self.lines: list[str] = []
 
     def report_progress(self, attempt: Attempt, progress_json: str) -> None:
-        """See _attempts.Reports."""
         self.progress.append(json.loads(progress_json))
 
     def append_log(self, attempt: Attempt, level: str, line: str) -> None:
-        """See _attempts.Reports."""
         self.lines.append(line)
 
 
-def reports(job: Job) -> Reports:
-    """What a handler said about a job made by `Job.stub`."""
-    found = job._attempt.reports  # noqa: SLF001 - of the same package
-    if not isinstance(found, Reports):
-        raise TypeError(f"{job!r} is no stub")
-    return found
-
-
 class _StubApp:
-    """What a stub has in place of an app and its connection: it answers what a handler asks about children.
-
-    children: by key what each returned, or the exception that it failed with.
-    """
+    """Replaces the app, client and I/O loop so that a handler can read and add children."""
 
     codec = None
 
@@ -54,20 +44,18 @@ class _StubApp:
         self.client = self.io = self
 
     def run(self, work: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
-        """See Io."""
-        return _Now(work)
+        return _InlineReply(work)
 
-    async def call(self, _method: object, request: Any, *, timeout_s: float) -> Any:
-        """See Client."""
+    async def call(self, _response_type: object, request: Any, *, timeout_s: float) -> Any:
         if isinstance(request, flow.AddFlowMergeRequest):
             return flow.AddFlowMergeResponse(
-                children=[flow.AddedNode(key=it.key, job_id=f"stub-{it.key}") for it in request.children]
+                children=[flow.AddedNode(key=child.key, job_id=f"stub-{child.key}") for child in request.children]
             )
-        return flow.GetChildrenValuesResponse(children=[_child(key, it) for key, it in self._children.items()])
+        return flow.GetChildrenValuesResponse(children=[_child(key, child) for key, child in self._children.items()])
 
 
-class _Now:
-    """See Reply: here, when it is awaited."""
+class _InlineReply:
+    """A `Reply` that runs its coroutine in the calling thread."""
 
     def __init__(self, work: Callable[[], Coroutine[Any, Any, Any]]) -> None:
         self._work = work
@@ -76,18 +64,17 @@ class _Now:
         return self._work().__await__()
 
     def result(self) -> Any:
-        """See Reply."""
         return asyncio.run(self._work())
 
 
-def _child(key: str, ended: object) -> flow.ChildValue:
+def _child(key: str, outcome: object) -> flow.ChildValue:
     child = flow.ChildValue(key=key, job_id=f"stub-{key}", queue="stub", name="stub")
-    if isinstance(ended, Exception):
+    if isinstance(outcome, Exception):
         child.state, child.finish_reason = types.JOB_STATE_FAILED, types.FINISH_REASON_NON_RETRYABLE
-        child.error.CopyFrom(types.JobError(type=type(ended).__name__, message=str(ended)))
+        child.error.CopyFrom(types.JobError(type=type(outcome).__name__, message=str(outcome)))
     else:
         child.state = types.JOB_STATE_COMPLETED
-        child.value, child.value_content_type = _codec.encode(ended)
+        child.value, child.value_content_type = _codec.encode(outcome)
     return child
 
 
@@ -99,22 +86,21 @@ def stub_attempt(
     children: Mapping[str, Any] | None = None,
     **fields: Any,
 ) -> Attempt:
-    """The inside of `Job.stub`. cause: the job is to stop. fields: those of the wire's Delivery."""
     attempt_number = fields.get("attempt", 1)
-    usual = {
+    defaults = {
         "queue": "stub",
         "name": "stub",
         "attempt": 1,
         "max_attempts": max(3, attempt_number),
         "starts": attempt_number,
     }
-    delivery = work.Delivery(**cast("Any", usual | fields), job_id=id, lease_token="stub")
+    delivery = work.Delivery(**cast("Any", defaults | fields), job_id=id, lease_token="stub")
     if last_progress is not None:
         delivery.progress_json = json.dumps(last_progress)
     return Attempt(
         delivery=delivery,
         definition=cast("Any", SimpleNamespace(name=delivery.name, is_async=True, app=_StubApp(children or {}))),
-        slots=Slots(1, [delivery.queue], 1),
+        slots=cast("Any", None),
         reports=Reports(),
         job_id=id,
         token="stub",

@@ -1,4 +1,4 @@
-"""Instants and lengths of time as people read them. Instants are Unix milliseconds, shown in UTC."""
+"""Formats timestamps (Unix milliseconds) and durations for display."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ _STEPS: Final = ((86_400, "d"), (3_600, "h"), (60, "m"), (1, "s"))
 
 
 def iso(at_ms: int) -> str:
-    """An instant for people and programs, in UTC; "" for 0, which means none."""
+    """Format a timestamp as ISO 8601 in UTC. Return an empty string for 0, which means unset."""
     if not at_ms:
         return ""
     seconds, ms = divmod(at_ms, 1_000)
@@ -17,7 +17,7 @@ def iso(at_ms: int) -> str:
 
 
 def short(ms: int) -> str:
-    """A length of time in its two largest units: 2d3h, 4m10s, 850ms."""
+    """Format a duration in its two largest units, such as 2d3h, 4m10s or 850ms."""
     if ms < 1_000:
         return f"{max(ms, 0)}ms"
     left = ms // 1_000
@@ -32,7 +32,7 @@ def short(ms: int) -> str:
 
 
 def exact(ms: int) -> str:
-    """A length of time as it is typed, with nothing left out: 1m30s, 1s500ms; "0" for none."""
+    """Format a duration without rounding, such as 1m30s or 1s500ms."""
     parts: list[str] = []
     for size, unit in ((86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s"), (1, "ms")):
         count, ms = divmod(ms, size)
@@ -42,12 +42,12 @@ def exact(ms: int) -> str:
 
 
 def age(at_ms: int, now: int) -> str:
-    """How long ago an instant was; "" for 0."""
+    """Format the time elapsed since a timestamp, or return an empty string if it is unset."""
     return short(now - at_ms) if at_ms else ""
 
 
 def relative(at_ms: int, now: int) -> str:
-    """An instant beside how far off it is: "2030-01-31T09:30:00.000Z (in 4m10s)"; "" for 0."""
+    """Format a timestamp with its offset from now, such as "2030-01-31T09:30:00.000Z (in 4m10s)"."""
     if not at_ms:
         return ""
     return f"{iso(at_ms)} ({'in ' + short(at_ms - now) if at_ms > now else short(now - at_ms) + ' ago'})"

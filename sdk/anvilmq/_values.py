@@ -1,75 +1,82 @@
-"""Values that users give as options, checked on their way into a message. What is raised tells the value, not the option."""
+"""Validators for option values. They raise TypeError or ValueError, and `option_error` adds the option's name."""
 
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
-from anvilmq import durations
+from anvilmq import _words, durations
 
 _QUEUE: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}")
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 
 
 def is_queue_name(text: str) -> bool:
-    """Whether a broker takes it as the name of a queue, a schedule or a template."""
+    """Return whether a string is a valid name for a queue, scheduler or template."""
     return _QUEUE.fullmatch(text) is not None
 
 
 def is_job_name(text: str) -> bool:
-    """Whether a broker takes it as the name of a job."""
     return 1 <= len(text.encode()) <= 128 and _CONTROL.search(text) is None
 
 
 def text(value: object) -> str:
-    """TypeError for what is no text."""
     if not isinstance(value, str):
-        raise TypeError(f"is a text, not {value!r}")
+        raise TypeError(f"must be a string, got {value!r}")
     return value
 
 
-def whole(value: object) -> int:
-    """TypeError for what is no whole number; True and False are none."""
+def integer(value: object) -> int:
     if not isinstance(value, int) or isinstance(value, bool):
-        raise TypeError(f"is a whole number, not {value!r}")
+        raise TypeError(f"must be an integer, got {value!r}")
     return value
 
 
 def at_least_one(value: object) -> int:
-    """TypeError for what is no whole number, ValueError for one below 1; 0 would go unseen until a broker has it."""
-    if whole(value) < 1:
-        raise ValueError(f"is at least 1, not {value!r}; leave it out for the default")
-    return whole(value)
+    if integer(value) < 1:
+        raise ValueError(f"must be at least 1, got {value!r}. Omit it to use the default.")
+    return integer(value)
 
 
 def flag(value: object) -> bool:
-    """TypeError for what is neither True nor False."""
     if not isinstance(value, bool):
-        raise TypeError(f"is True or False, not {value!r}")
+        raise TypeError(f"must be True or False, got {value!r}")
     return value
 
 
 def instant_ms(value: object) -> int:
-    """Unix milliseconds of a datetime with a time zone. TypeError, ValueError."""
+    """Convert a timezone-aware datetime to Unix milliseconds."""
     if not isinstance(value, datetime):
-        raise TypeError(f"is a datetime, not {value!r}")
+        raise TypeError(f"must be a datetime, got {value!r}")
     if value.tzinfo is None:
-        raise ValueError("needs a time zone, such as datetime.now(UTC)")
+        raise ValueError("must have a time zone, such as datetime.now(UTC)")
     return (value - datetime(1970, 1, 1, tzinfo=UTC)) // timedelta(milliseconds=1)
 
 
-def some_ms(value: Any) -> int:
-    """Milliseconds of a duration that is not 0, which a broker would read as none. TypeError, ValueError."""
+def positive_ms(value: Any) -> int:
+    """Convert a duration to milliseconds. Reject 0, which the broker would treat as unset."""
     if not (ms := durations.parse_ms(value)):
-        raise ValueError("is 0, which would be never; give a longer time, or leave it out")
+        raise ValueError("must be greater than 0. Omit it for no limit.")
     return ms
 
 
-def fault(option: str, error: TypeError | ValueError) -> TypeError | ValueError:
-    """The same error with the option at fault before it.
+def one_of(enum: Any) -> Callable[[object], int]:
+    known = _words.words(enum)
 
-    A text with half of a surrogate pair makes an error of ValueError's family that cannot be made from a message.
+    def number(word: object) -> int:
+        if not isinstance(word, str) or word not in known:
+            raise ValueError(f"must be one of {', '.join(known)}, got {word!r}")
+        return known[word]
+
+    return number
+
+
+def option_error(option: str, error: TypeError | ValueError) -> TypeError | ValueError:
+    """Prefix an error message with the option's name.
+
+    The result uses the base class, because subclasses such as UnicodeEncodeError cannot be built from a message.
     """
     kind = TypeError if isinstance(error, TypeError) else ValueError
     return kind(f"{option}: {error}")

@@ -1,4 +1,4 @@
-"""Values of the contract as programs and people read them: enums as words, instants as datetimes."""
+"""Converts protobuf enums, timestamps and errors to Python values."""
 
 from __future__ import annotations
 
@@ -10,32 +10,32 @@ if TYPE_CHECKING:
 
 
 def word(enum: Any, number: int) -> str:
-    """The word for a value of an enum, such as "waiting". One that a newer broker has reads as "unspecified"."""
+    """Return an enum value's short name, such as "waiting". Unknown values become "unspecified"."""
     names = enum.DESCRIPTOR.values_by_number
     name: str = names.get(number, names[0]).name
     return name.removeprefix(_prefix(enum)).lower()
 
 
 def shown(enum: Any, number: int) -> str:
-    """The same for people: "" for the unspecified value, the number for one that a newer broker has."""
+    """Format an enum value for display. Unspecified values are blank, and unknown values appear as numbers."""
     if number == 0:
         return ""
     return word(enum, number) if number in enum.DESCRIPTOR.values_by_number else str(number)
 
 
 def words(enum: Any) -> dict[str, int]:
-    """The words of an enum with their numbers, without the unspecified one."""
+    """Map an enum's short names to their numbers, excluding the unspecified value."""
     prefix = _prefix(enum)
     return {value.name.removeprefix(prefix).lower(): value.number for value in enum.DESCRIPTOR.values if value.number}
 
 
 def instant(at_ms: int) -> datetime | None:
-    """An instant in UTC; None for 0."""
+    """Convert Unix milliseconds to a UTC datetime, or to None if the value is 0."""
     return datetime.fromtimestamp(at_ms / 1_000, UTC) if at_ms else None
 
 
 def error_text(error: types_pb2.JobError) -> str:
-    """Type and message of what an attempt ended with; "" for no error."""
+    """Format an error as "type: message", omitting empty parts."""
     return ": ".join(part for part in (error.type, error.message) if part)
 
 

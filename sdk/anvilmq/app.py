@@ -1,4 +1,4 @@
-"""Anvil: the jobs of a program, and its connection to a broker. Its calls about flows and schedules: `_app_*`."""
+"""The `Anvil` application object."""
 
 from __future__ import annotations
 
@@ -6,52 +6,57 @@ import functools
 import inspect
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, cast, overload
+from typing import Any, ParamSpec, TypeVar, Unpack, cast, overload
 
 from anvilmq import bulk, durations
 from anvilmq._app.flows import FlowCalls
 from anvilmq._app.schedules import ScheduleCalls
 from anvilmq._codec import Codec
-from anvilmq._producer.bulks import TRY_S
+from anvilmq._producer.bulks import BATCH_TIMEOUT_S
 from anvilmq._transport.iothread import forbid_on_loop
+from anvilmq._worker.runner import Observer
 from anvilmq.bulk import BulkResult, Progress
+from anvilmq.context import Job
 from anvilmq.durations import Duration
 from anvilmq.jobs import AsyncJob, Decorator, ForeignJob, JobDef, JobRef, PlainJob, Registry, Spec
 from anvilmq.options import JobOptions
-
-if TYPE_CHECKING:
-    from anvilmq._worker.runner import Observer
-    from anvilmq.context import Job
-    from anvilmq.worker import Pool, Worker
-    from anvilmq_proto.v1 import types_pb2
+from anvilmq.worker import Pool, Worker
+from anvilmq_proto.v1 import types_pb2
 
 A = TypeVar("A")
 R = TypeVar("R")
 P = ParamSpec("P")
 
 
-def _named_queue(job: Callable[P, R]) -> Callable[P, R]:
-    """Tell who writes `@app.job` or `@app.job("orders")` what to write. Type checkers see `job` as it is."""
+def _require_queue_keyword(job: Callable[P, R]) -> Callable[P, R]:
+    """Raise a helpful error for `@app.job` and `@app.job("orders")` without changing the method's signature."""
 
     @functools.wraps(job)
     def checked(*args: P.args, **options: P.kwargs) -> R:
         if len(args) > 1:
-            given = args[1]
-            queue = "…" if callable(given) else given
-            raise TypeError(f"a job's queue is given by name: write @app.job(queue={queue!r})")
+            argument = args[1]
+            queue = "..." if callable(argument) else argument
+            raise TypeError(f"queue must be a keyword argument. Use @app.job(queue={queue!r})")
         return job(*args, **options)
 
     return checked
 
 
 class Anvil(ScheduleCalls, FlowCalls):
-    """The jobs of a program, and its connection to a broker. Making one does no I/O and starts no thread.
+    """An application's job definitions and its connection to a broker.
 
-    What is not given comes from the environment at first use: ANVILMQ_URL ("localhost:50051", "anvilmq://host:port";
-    "anvilmqs://…" with TLS), ANVILMQ_TOKEN or ANVILMQ_TOKEN_FILE, ANVILMQ_CA_FILE.
-    codec: changes payloads and results on their way, for encryption.
+    The app reads the environment and connects on first use, so you can create it at import time. It is safe to use from
+    any thread or event loop. Use `async with` or `with` to close it automatically.
 
-    Use it from any loop and any thread. `async with`, or `with` in a program without a loop, closes it at the end.
+    Args:
+        url: The broker address, as `host:port`, `anvilmq://host:port` or, for TLS, `anvilmqs://host:port`. Defaults to
+            `ANVILMQ_URL`, or `localhost:50051` if that is unset.
+        token: A bearer token. Defaults to `ANVILMQ_TOKEN`.
+        token_file: A file that contains the token. It is reloaded when the broker rejects the token. Defaults to
+            `ANVILMQ_TOKEN_FILE`.
+        ca_file: A PEM file of CA certificates to trust. Defaults to `ANVILMQ_CA_FILE`.
+        codec: An object that transforms payloads and results, for example to encrypt them. Its `encode` and `decode`
+            methods each take and return the data and its content type.
     """
 
     def __init__(
@@ -67,9 +72,7 @@ class Anvil(ScheduleCalls, FlowCalls):
         self.registry = Registry()
         self.codec = codec
 
-    # ------------------------------------------------------------------------------------------------ definitions
-
-    @_named_queue
+    @_require_queue_keyword
     def job(
         self,
         *,
@@ -78,19 +81,31 @@ class Anvil(ScheduleCalls, FlowCalls):
         no_retry_on: Sequence[type[BaseException]] = (),
         **options: Unpack[JobOptions],
     ) -> Decorator:
-        """Define a job by its handler, `(job, args)`; a plain `def` runs in a thread of the worker.
+        """Register a function as a job handler.
 
-        The annotation of `args` is the type of the payload, by default at most 1 MiB, the return annotation that of the
-        result, at most 256 KiB: a larger one fails the job for good. name: by default the function's. no_retry_on:
-        exceptions after which it is not tried again. Options: see anvilmq.options.JobOptions. ValueError when the app
-        has a job of that queue and name.
+        The handler takes `(job, args)`. The annotation of `args` sets the payload type, and the return annotation sets
+        the result type. A result larger than 256 KiB fails the job permanently. Async handlers run on the worker's
+        event loop, and sync handlers run in threads.
+
+        Args:
+            queue: The queue that the job is added to.
+            name: The job name. Defaults to the function's name.
+            no_retry_on: Exception types that fail the job without a retry.
+            **options: Default options for this job. See `JobOptions`.
+
+        Returns:
+            A decorator that turns the handler into a `JobDef`.
+
+        Raises:
+            ValueError: A name or option is invalid, or the app already has a job with this queue and name.
+            TypeError: The handler does not accept `(job, args)`, or an option has the wrong type.
         """
 
         def define(fn: Callable[[Job, Any], Any], /) -> JobDef[Any, Any]:
             kind: type[JobDef[Any, Any]] = AsyncJob if inspect.iscoroutinefunction(fn) else PlainJob
-            defined = kind(self, queue, name or fn.__name__, options, fn, tuple(no_retry_on))
-            self.registry.add(defined)
-            return defined
+            definition = kind(self, queue, name or fn.__name__, options, fn, tuple(no_retry_on))
+            self.registry.add(definition)
+            return definition
 
         return cast("Decorator", define)
 
@@ -105,17 +120,22 @@ class Anvil(ScheduleCalls, FlowCalls):
     def ref(
         self, queue: str, name: str, payload: Any = Any, result: Any = Any, **options: Unpack[JobOptions]
     ) -> JobRef[Any, Any]:
-        """A job whose handler is in another program: to add it there, with the types that were agreed on.
+        """Refer to a job whose handler is defined in another program.
 
-        None stands for the type of None.
+        Args:
+            queue: The queue name.
+            name: The job name.
+            payload: The payload type.
+            result: The result type.
+            **options: Default options for this job. See `JobOptions`.
+
+        Returns:
+            A reference that can add jobs and read their results.
         """
         return ForeignJob(self, queue, name, cast("Mapping[str, Any]", options), payload, result)
 
     def _ref_of(self, job: types_pb2.Job) -> JobRef[Any, Any]:
-        """See AppConnection."""
         return self.registry.find(job.queue, job.name) or self.ref(job.queue, job.name)
-
-    # ------------------------------------------------------------------------------------------------------- bulk
 
     async def add_bulk(
         self,
@@ -125,11 +145,21 @@ class Anvil(ScheduleCalls, FlowCalls):
         timeout: Duration | None = None,
         on_progress: Progress | None = None,
     ) -> BulkResult[R]:
-        """Add many jobs, in batches of up to 1 000; each item has its own answer, and none is added twice.
+        """Add many jobs in batches of up to 1,000. A lost connection never adds a job twice.
 
-        specs: made by `job.spec(…)`, taken one batch at a time. atomic: all or nothing, in one batch at most; the
-        error's `index` names the item that was refused. timeout: for each batch, by default 30 s.
-        BulkStopped when a batch as a whole does not come through: it has the answers so far.
+        Args:
+            specs: Jobs created with `JobRef.spec`. The iterable is consumed one batch at a time.
+            atomic: Add all jobs or none. If a job is rejected, its error is raised with `index` set to its position.
+            timeout: Time limit per batch. Defaults to 30 seconds.
+            on_progress: Called after each batch with the number of jobs processed and the total, which is None if
+                unknown.
+
+        Returns:
+            A handle or an error for each job.
+
+        Raises:
+            BulkStopped: An entire batch failed. The error contains the results of earlier batches.
+            ValueError: `atomic` is set and the jobs do not fit in one batch.
         """
         return await bulk.drive(self._bulk(specs, atomic, timeout, on_progress))
 
@@ -141,17 +171,15 @@ class Anvil(ScheduleCalls, FlowCalls):
         timeout: Duration | None = None,
         on_progress: Progress | None = None,
     ) -> BulkResult[R]:
-        """The same in a thread without a loop."""
-        forbid_on_loop("add_bulk_sync()", "await add_bulk()")
+        """Blocking version of `add_bulk`, for code that is not running in an event loop."""
+        forbid_on_loop("add_bulk")
         return bulk.drive_sync(self._bulk(specs, atomic, timeout, on_progress))
 
     def _bulk(
         self, specs: Iterable[Spec[R]], atomic: bool, timeout: Duration | None, on_progress: Progress | None
     ) -> bulk.Steps[R]:
-        timeout_s = TRY_S if timeout is None else durations.parse_s(timeout)
+        timeout_s = BATCH_TIMEOUT_S if timeout is None else durations.parse_s(timeout)
         return bulk.steps(self.client, specs, atomic=atomic, timeout_s=timeout_s, on_progress=on_progress)
-
-    # ------------------------------------------------------------------------------------------------------- work
 
     def worker(
         self,
@@ -165,9 +193,11 @@ class Anvil(ScheduleCalls, FlowCalls):
         http: str | None = None,
         observers: Sequence[Observer] = (),
     ) -> Worker:
-        """A worker for the jobs of this app, to be run with `async with`, or by `run()`. See Worker."""
-        from anvilmq.worker import Worker
+        """Create a worker for this app's jobs. See `Worker` for the arguments.
 
+        Returns:
+            A worker that you start with `async with` or `Worker.run`.
+        """
         return Worker(
             self,
             queues=queues,

@@ -1,4 +1,4 @@
-"""What a handler knows of the job it runs, and what it can say about it."""
+"""The `Job` object that handlers receive."""
 
 from __future__ import annotations
 
@@ -6,18 +6,17 @@ import asyncio
 from collections.abc import Mapping
 from contextvars import ContextVar
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
+from typing import Any, Final, TypeVar, overload
 
 import msgspec
 
 from anvilmq import _flow_calls, _words, flows
 from anvilmq._attempts import Attempt, Cause
+from anvilmq._specs import Spec
+from anvilmq._stubs import stub_attempt
 from anvilmq._transport.iothread import Reply, forbid_on_loop
+from anvilmq.flows import Child
 from anvilmq_proto.v1 import types_pb2
-
-if TYPE_CHECKING:
-    from anvilmq.flows import Child
-    from anvilmq.jobs import Spec
 
 V = TypeVar("V")
 
@@ -28,9 +27,12 @@ _current: ContextVar[Job] = ContextVar("anvilmq_job")
 
 
 class Interrupted(asyncio.CancelledError):
-    """The attempt is to stop: raised by `Job.check`. In an async handler the await raises its base, CancelledError.
+    """Raised by `Job.check` when the handler should stop.
 
-    cause: cancel_requested, shutdown, lease_lost, attempt_timeout, child_failed or removed.
+    An async handler receives the base class, `asyncio.CancelledError`, at its current `await`.
+
+    Attributes:
+        cause: The reason for the interrupt. See `Job.cause`.
     """
 
     def __init__(self, cause: Cause, text: str = "") -> None:
@@ -39,9 +41,9 @@ class Interrupted(asyncio.CancelledError):
 
 
 class Job:
-    """One attempt of a job, as its handler sees it. All methods may be called from any thread.
+    """The running job, passed to a handler as its first argument.
 
-    None waits but those about children, which ask the broker.
+    All methods are thread-safe. Only the methods that read or add children wait for the broker.
     """
 
     __slots__ = ("_attempt",)
@@ -51,117 +53,130 @@ class Job:
 
     @property
     def id(self) -> str:
-        """Issued by the broker; sorts by creation."""
+        """The job ID. IDs sort by creation time."""
         return self._attempt.job_id
 
     @property
     def name(self) -> str:
-        """The name of the handler's definition."""
+        """The job name."""
         return self._attempt.delivery.name
 
     @property
     def queue(self) -> str:
-        """The queue it came from."""
+        """The queue name."""
         return self._attempt.delivery.queue
 
     @property
     def attempt(self) -> int:
-        """Which try this is, from 1. Stalls and releases do not count."""
+        """The attempt number, starting at 1. Expired leases and releases do not increase it."""
         return self._attempt.delivery.attempt
 
     @property
     def max_attempts(self) -> int:
-        """All tries the job has."""
+        """The maximum number of attempts, including the first."""
         return self._attempt.delivery.max_attempts
 
     @property
     def is_last(self) -> bool:
-        """No try is left after this one."""
+        """Whether this is the last attempt."""
         return self.attempt >= self.max_attempts
 
     @property
     def starts(self) -> int:
-        """Starts of any cause, this one included."""
+        """The number of times the job has started for any reason, including this time."""
         return self._attempt.delivery.starts
 
     @property
     def stalled_count(self) -> int:
-        """Earlier starts that ended without a word from their worker."""
+        """The number of earlier runs whose lease expired, for example because the worker crashed."""
         return self._attempt.delivery.stalled_count
 
     @property
     def group_id(self) -> str | None:
-        """Its group, if it has one."""
+        """The group ID, if the job has one."""
         return self._attempt.delivery.group_id or None
 
     @property
     def flow_id(self) -> str | None:
-        """The root's id when the job is part of a flow."""
+        """The ID of the flow's root job, or None if the job is not in a flow."""
         return self._attempt.delivery.flow_id or None
 
     @property
     def node_key(self) -> str | None:
-        """Its name among its siblings in a flow."""
+        """The job's key among its parent's children, if it has a parent."""
         return self._attempt.delivery.node_key or None
 
     @property
     def idempotency_key(self) -> str | None:
-        """The producer's key, if it gave one."""
+        """The idempotency key that the job was added with, if any."""
         return self._attempt.delivery.idempotency_key or None
 
     @property
     def priority(self) -> int:
-        """0 is first."""
+        """The priority. Lower numbers run first."""
         return self._attempt.delivery.priority
 
     @property
     def labels(self) -> Mapping[str, str]:
-        """As given by the producer."""
+        """The labels that the job was added with."""
         return self._attempt.delivery.labels
 
     @property
     def headers(self) -> Mapping[str, str]:
-        """As given by the producer, trace context included."""
+        """The headers that the job was added with, including any trace context."""
         return self._attempt.delivery.headers
 
     @property
     def created_at(self) -> datetime:
-        """When it was added, UTC."""
+        """The time at which the job was added, in UTC."""
         return datetime.fromtimestamp(self._attempt.delivery.created_at_ms / 1_000, UTC)
 
     @property
     def scheduler(self) -> str | None:
-        """The scheduler whose tick made it."""
+        """The name of the scheduler that added the job, if any."""
         return self._attempt.delivery.scheduler or None
 
     @property
     def tick_at(self) -> datetime | None:
-        """The tick that made it, UTC."""
+        """The scheduled fire time in UTC, if a scheduler added the job."""
         return _words.instant(self._attempt.delivery.tick_at_ms)
 
     @property
     def deadline(self) -> datetime | None:
-        """When `attempt_timeout` ends this attempt, UTC, as near as this machine's clock knows; None without one."""
+        """The approximate UTC time at which `attempt_timeout` expires, or None if there is no timeout."""
         return _words.instant(self._attempt.deadline_ms)
 
     @property
     def last_progress(self) -> Any:
-        """What an earlier attempt reported last, as a checkpoint; None if it reported nothing."""
+        """The last progress value from an earlier attempt, or None. Use it to resume from a checkpoint."""
         progress_json = self._attempt.delivery.progress_json
         return msgspec.json.decode(progress_json) if progress_json else None
 
     def progress(self, value: object) -> None:
-        """Report how far it is, in any JSON; the last value is kept, and the next attempt finds it.
+        """Report the job's progress.
 
-        ValueError above 64 KiB, TypeError for what is no JSON. Nothing happens when the lease is lost.
+        The broker keeps the latest value and passes it to the next attempt as `last_progress`. The call has no effect
+        if the lease has been lost.
+
+        Args:
+            value: Any JSON-serializable value.
+
+        Raises:
+            ValueError: The encoded value exceeds 64 KiB.
+            TypeError: The value is not JSON serializable.
         """
         encoded = msgspec.json.encode(value)
         if len(encoded) > MAX_PROGRESS_BYTES:
-            raise ValueError(f"progress of {len(encoded)} bytes; at most {MAX_PROGRESS_BYTES} are kept")
+            raise ValueError(f"progress must be at most {MAX_PROGRESS_BYTES} bytes of JSON, got {len(encoded)}")
         self._attempt.reports.report_progress(self._attempt, encoded.decode())
 
     def log(self, line: str, *, level: str = "info") -> None:
-        """Add a line to the job's log at the broker (the last 1 000 are kept). Cut at 4 KiB."""
+        """Append a line to the job's log. The broker keeps the last 1,000 lines.
+
+        Args:
+            line: The message, which is truncated to 4 KiB.
+            level: The log level.
+        """
         encoded = line.encode(errors="replace")
         if len(encoded) > MAX_LINE_BYTES:
             line = encoded[:MAX_LINE_BYTES].decode(errors="ignore")
@@ -169,22 +184,31 @@ class Job:
 
     @property
     def cancelled(self) -> bool:
-        """The attempt is to stop, for whatever cause: a cancel, a lost lease, a timeout, the end of this worker."""
+        """Whether the handler should stop. `cause` gives the reason."""
         return self._attempt.cause is not None
 
     @property
     def cause(self) -> Cause | None:
-        """Why it is to stop; None while it may go on."""
+        """The reason why the handler should stop, or None.
+
+        The value is "cancel_requested", "shutdown", "lease_lost", "attempt_timeout", "child_failed" or "removed".
+        """
         return self._attempt.cause
 
     def check(self) -> None:
-        """Raise `Interrupted` if the attempt is to stop. For plain handlers, which nothing else can interrupt."""
+        """Stop the handler if the attempt has been interrupted.
+
+        Call this regularly in long sync handlers, because threads cannot be cancelled.
+
+        Raises:
+            Interrupted: The handler should stop.
+        """
         if (cause := self._attempt.cause) is not None:
             raise Interrupted(cause, self._attempt.cause_text)
 
     @property
     def failed_children(self) -> int:
-        """How many of its direct children failed or were cancelled, as it was delivered."""
+        """The number of direct children that had failed or been cancelled when this job was delivered."""
         return self._attempt.delivery.failed_children
 
     @overload
@@ -192,10 +216,17 @@ class Job:
     @overload
     async def children(self, value_type: type[V]) -> dict[str, Child[V]]: ...
     async def children(self, value_type: Any = Any) -> dict[str, Child[Any]]:
-        """Its direct children by key, in the order of adding, each with its state, its value or its error.
+        """Fetch this job's direct children.
 
-        value_type: of the values, by default whatever JSON holds. Asks the broker. Raises PayloadInvalid naming the
-        child, Unavailable after 30 s.
+        Args:
+            value_type: The type to decode each child's result to.
+
+        Returns:
+            The children by key, in the order they were added.
+
+        Raises:
+            PayloadInvalid: A child's result does not match `value_type`.
+            Unavailable: The broker could not be reached within 30 seconds.
         """
         return await self._children(value_type)
 
@@ -204,54 +235,68 @@ class Job:
     @overload
     def children_sync(self, value_type: type[V]) -> dict[str, Child[V]]: ...
     def children_sync(self, value_type: Any = Any) -> dict[str, Child[Any]]:
-        """The same in a plain handler."""
-        forbid_on_loop("children_sync()", "await children()")
+        """Blocking version of `children`, for code that is not running in an event loop."""
+        forbid_on_loop("children")
         return self._children(value_type).result()
 
     async def add_children(self, children: Mapping[str, Spec[Any]]) -> dict[str, str]:
-        """Add jobs, or trees of them, below this one; their ids by key. Raise AwaitChildren to wait for them.
+        """Add children to this job.
 
-        A handler that returns while some have not ended fails for good. When it runs again the same keys add nothing,
-        so the call may be the first line. Raises FlowChildExists when only some of them are there, FlowTooDeep,
-        FlowTooLarge, LeaseLost, Unavailable after 30 s.
+        Raise `AwaitChildren` afterwards to wait for them. If the handler returns while children are unfinished, the job
+        fails permanently. Repeating the call with the same keys adds nothing, so it is safe when the handler runs
+        again.
+
+        Args:
+            children: The jobs or subtrees to add, by key.
+
+        Returns:
+            The children's job IDs, by key.
+
+        Raises:
+            FlowChildExists: Some, but not all, of the keys already exist.
+            FlowTooDeep: The flow would have too many levels.
+            FlowTooLarge: The flow would have too many jobs.
+            LeaseLost: This worker no longer holds the job.
+            Unavailable: The broker could not be reached within 30 seconds.
         """
         return await self._add_children(children)
 
     def add_children_sync(self, children: Mapping[str, Spec[Any]]) -> dict[str, str]:
-        """The same in a plain handler."""
-        forbid_on_loop("add_children_sync()", "await add_children()")
+        """Blocking version of `add_children`, for code that is not running in an event loop."""
+        forbid_on_loop("add_children")
         return self._add_children(children).result()
 
     def _children(self, value_type: Any) -> Reply[dict[str, Child[Any]]]:
         app, job_id = self._attempt.definition.app, self.id
         client = app.client
 
-        async def asked() -> dict[str, Child[Any]]:
+        async def fetch() -> dict[str, Child[Any]]:
             return flows.read_children(await _flow_calls.get_children(client, job_id), value_type, app.codec)
 
-        return client.io.run(asked)
+        return client.io.run(fetch)
 
     def _add_children(self, children: Mapping[str, Spec[Any]]) -> Reply[dict[str, str]]:
         lease = types_pb2.Lease(job_id=self.id, lease_token=self._attempt.token)
         client, request = self._attempt.definition.app.client, _flow_calls.merge_under(lease, children)
 
-        async def added() -> dict[str, str]:
-            answer = await _flow_calls.merge(client, request)
-            return {child.key: child.job_id for child in answer.children}
+        async def send() -> dict[str, str]:
+            response = await _flow_calls.merge(client, request)
+            return {child.key: child.job_id for child in response.children}
 
-        return client.io.run(added)
+        return client.io.run(send)
 
     @classmethod
     def stub(cls, **fields: Any) -> Job:
-        """A job for calling a handler directly in a test, such as `Job.stub(attempt=2)`.
+        """Create a job for calling a handler directly in a test, such as `Job.stub(attempt=2)`.
 
-        fields: id, queue, name, attempt, max_attempts, starts, labels, headers and what else the wire's Delivery has;
-        last_progress: any JSON; cause: why it is to stop, such as "cancel_requested"; children: by key what each of
-        them returned, or the exception it failed with.
-        What the handler reports is in `anvilmq.testing.reports(job)`.
+        Args:
+            **fields: Values for `id`, `last_progress`, `cause` or any field of the `Delivery` message, such as `queue`,
+                `attempt` and `labels`. `children` maps each child's key to its result, or to the exception that it
+                failed with.
+
+        Returns:
+            A job that records progress and log lines. Read them with `anvilmq.testing.reports`.
         """
-        from anvilmq._stubs import stub_attempt
-
         return cls(stub_attempt(**fields))
 
     def __repr__(self) -> str:
@@ -259,13 +304,17 @@ class Job:
 
 
 def current_job() -> Job:
-    """The job whose handler is running here; LookupError outside of one."""
+    """Return the job that the calling code is handling.
+
+    Raises:
+        LookupError: The function was called outside a handler.
+    """
     try:
         return _current.get()
     except LookupError:
-        raise LookupError("no job is running here: current_job() is for handlers and what they call") from None
+        raise LookupError("current_job() was called outside a job handler") from None
 
 
 def enter(job: Job) -> None:
-    """Make it the current job of this context. The runner's alone: every attempt has a context of its own."""
+    """Set the current job. The worker calls this in each attempt's own context."""
     _current.set(job)

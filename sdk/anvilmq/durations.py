@@ -1,4 +1,4 @@
-"""Durations as users write them: a text such as "1h30m", or a timedelta. Never a bare number: its unit is a guess."""
+"""Durations, given as a string such as "1h30m" or as a timedelta. Numbers are rejected because they have no unit."""
 
 from __future__ import annotations
 
@@ -14,25 +14,32 @@ _LONGEST_MS: Final = 2**53 - 1
 
 
 def parse_ms(duration: Duration) -> int:
-    """Whole milliseconds of a duration.
+    """Convert a duration to milliseconds.
 
-    A text is one or more numbers with a unit each (ms, s, m, h, d, w), such as "250ms", "1.5s" or "1h 30m"; "0" needs
-    no unit. What is finer than a millisecond is rounded to the nearest one.
-    TypeError for anything but text and timedelta; ValueError for another text, less than 0, or 2^53 ms and more.
+    Args:
+        duration: A timedelta, or a string such as "250ms", "1.5s" or "1h 30m". The units are ms, s, m, h, d and w. "0"
+            needs no unit.
+
+    Returns:
+        The duration, rounded to the nearest millisecond.
+
+    Raises:
+        TypeError: The value is neither a string nor a timedelta.
+        ValueError: The duration is malformed, negative, or at least 2^53 milliseconds.
     """
     if isinstance(duration, timedelta):
         ms = round(duration / timedelta(milliseconds=1))
     elif isinstance(duration, str):
         ms = _parse_text(duration)
     else:
-        raise TypeError(f'a duration is a text with a unit, such as "30s", or a timedelta, not {duration!r}')
+        raise TypeError(f'a duration must be a string with a unit, such as "30s", or a timedelta, got {duration!r}')
     if not 0 <= ms <= _LONGEST_MS:
-        raise ValueError(f"a duration is at least 0 and less than 2^53 ms, not {duration!r}")
+        raise ValueError(f"a duration must be at least 0 and less than 2^53 ms, got {duration!r}")
     return ms
 
 
 def parse_s(duration: Duration) -> float:
-    """The same in seconds."""
+    """Convert a duration to seconds. See `parse_ms` for the accepted values."""
     return parse_ms(duration) / 1_000
 
 
@@ -43,5 +50,5 @@ def _parse_text(text: str) -> int:
     sign = -1 if compact.startswith("-") else 1
     compact = compact.removeprefix("-")
     if not re.fullmatch(f"(?:{_PART})+", compact, re.ASCII):
-        raise ValueError(f'a duration is written with a unit (ms, s, m, h, d, w), such as "1h30m", not {text!r}')
+        raise ValueError(f'a duration must have a unit (ms, s, m, h, d, w), such as "1h30m", got {text!r}')
     return sign * round(sum(float(number) * _UNITS_MS[unit] for number, unit in re.findall(_PART, compact)))

@@ -1,28 +1,9 @@
-"""Everything that the SDK raises on its own.
+"""Exceptions raised by the SDK.
 
-    AnvilError
-    ├─ CallError                    a call was refused, or did not come through; one class for each gRPC code:
-    │   ├─ InvalidArgument          PayloadTooLarge, BatchTooLarge, ScheduleInvalid, TimeZoneUnknown, TemplateInvalid,
-    │   │                           ParameterInvalid
-    │   ├─ NotFound                 JobNotFound, QueueNotFound, ReceiptNotFound, SchedulerNotFound, WorkerNotFound,
-    │   │                           FlowNotFound, FlowTargetNotFound, TemplateNotFound
-    │   ├─ AlreadyExists            IdempotencyKeyReused, FlowChildExists, NameConflict
-    │   ├─ FailedPrecondition       LeaseLost, JobStateConflict, KeyHeld, OwnedByCrd, SequenceStale, ChildrenPending,
-    │   │                           FlowTargetTerminal, FlowTargetActive, FlowTooDeep, FlowTooLarge, TemplateInUse
-    │   ├─ Aborted                  RevisionMismatch, SessionReplaced
-    │   ├─ ResourceExhausted        QueueFull, Overloaded, StorageFull
-    │   ├─ Unavailable              Draining, Unreachable
-    │   ├─ Unimplemented            FeatureNotBuilt
-    │   └─ Cancelled, Unknown, DeadlineExceeded, PermissionDenied, OutOfRange, Internal, DataLoss, Unauthenticated
-    ├─ JobFailed, JobCancelled      how a job ended whose result was waited for
-    ├─ WaitTimeout                  it has not ended yet
-    ├─ PayloadInvalid               a value that cannot be encoded, or bytes that do not decode
-    ├─ BulkStopped                  a bulk ended early
-    ├─ SettingInvalid               a setting of the connection is wrong
-    ├─ Closed                       the app was closed meanwhile
-    └─ UsedAfterFork                the app was used before this process forked
+All of them derive from `AnvilError`. A failed RPC raises a `CallError`, which has one subclass per gRPC status code.
+Common reasons have a more specific subclass. For example, `JobNotFound` derives from `NotFound`.
 
-A reason that has no class here gives the class of its code. Catch by class or by `reason`, never by message.
+Identify an error by its class or its `reason`. Messages can change between releases.
 """
 
 from __future__ import annotations
@@ -35,35 +16,37 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal
 if TYPE_CHECKING:
     from google.rpc.status_pb2 import Status
 
-    from anvilmq.bulk import BulkResult
     from anvilmq_proto.v1 import types_pb2
 
 Outcome = Literal["not_sent", "unknown"]
-"""What is known of a write that failed: nothing was written, or it may have been."""
+"""Whether a failed write was definitely not applied ("not_sent") or may have been applied ("unknown")."""
 
 
 class AnvilError(Exception):
-    """Something went wrong between this program and the broker."""
+    """Base class for all AnvilMQ errors."""
 
     def __init__(self, message: str = "") -> None:
         super().__init__(message or inspect.cleandoc(type(self).__doc__ or "").partition("\n")[0])
 
     @property
     def message(self) -> str:
-        """What happened, to what, and what to do."""
+        """The human-readable error message."""
         return str(self.args[0])
 
     def __reduce__(self) -> tuple[Any, ...]:
-        # The default calls the class with `args` alone, which leaves out what some of them need.
+        # The default implementation passes only `args` to the constructor, and some subclasses require more.
         return _remade, (type(self), *self.args), vars(self)
 
 
 class CallError(AnvilError):
-    """The call was refused, or did not come through.
+    """The broker rejected a call, or the call did not reach the broker.
 
-    code: number of the gRPC code. reason: the stable name that the contract lists, "" when the refusal has none.
-    metadata: what the contract lists for the reason. fields: path in the request → what is wrong with it.
-    retry_after: when another try makes sense; None when nothing was said. index: the item of a batch, or None.
+    Attributes:
+        code: The numeric gRPC status code.
+        reason: A stable identifier such as "JOB_NOT_FOUND", or an empty string.
+        metadata: Details that depend on the reason.
+        fields: A description of each invalid request field, by field path.
+        retry_after: How long to wait before retrying, if the broker specified a delay.
     """
 
     code: ClassVar[int] = 2
@@ -87,7 +70,7 @@ class CallError(AnvilError):
 
     @property
     def index(self) -> int | None:
-        """The item of the batch that this is about."""
+        """The position of the rejected item in a batch, if the error concerns one item."""
         index = self.metadata.get("index", "")
         return int(index) if index.isdecimal() else None
 
@@ -102,81 +85,82 @@ class Cancelled(CallError):
 
 
 class Unknown(CallError):
-    """The call failed for a reason that nobody gave."""
+    """The call failed for an unknown reason."""
 
     code = 2
 
 
 class InvalidArgument(CallError):
-    """The request is not valid."""
+    """The request is invalid."""
 
     code = 3
 
 
 class DeadlineExceeded(CallError):
-    """No answer came in time. A write may have gone through."""
+    """The broker did not respond in time. A write may still have been applied."""
 
     code = 4
 
 
 class NotFound(CallError):
-    """There is no such thing."""
+    """The requested resource does not exist."""
 
     code = 5
 
 
 class AlreadyExists(CallError):
-    """There is such a thing already."""
+    """The resource already exists."""
 
     code = 6
 
 
 class PermissionDenied(CallError):
-    """The token lacks a scope."""
+    """The token is not authorized for this call."""
 
     code = 7
 
 
 class ResourceExhausted(CallError):
-    """A limit is reached."""
+    """A limit has been reached."""
 
     code = 8
 
 
 class FailedPrecondition(CallError):
-    """The state of things does not allow it."""
+    """The operation is not allowed in the resource's current state."""
 
     code = 9
 
 
 class Aborted(CallError):
-    """Another write came first."""
+    """The operation conflicted with a concurrent change."""
 
     code = 10
 
 
 class OutOfRange(CallError):
-    """The request reaches beyond what there is."""
+    """A value in the request is outside the available range."""
 
     code = 11
 
 
 class Unimplemented(CallError):
-    """The broker does not offer this."""
+    """The broker does not support this call."""
 
     code = 12
 
 
 class Internal(CallError):
-    """The broker made a mistake, or the connection did."""
+    """An internal error occurred in the broker or the connection."""
 
     code = 13
 
 
 class Unavailable(CallError):
-    """The broker cannot be reached, or does not serve now.
+    """The broker is unreachable or temporarily unable to serve requests.
 
-    outcome, of a write: "not_sent" when nothing was written, "unknown" when it may have been.
+    Attributes:
+        outcome: For a write, "not_sent" if it was not applied, or "unknown" if it may have been.
     """
 
     code = 14
@@ -196,205 +180,205 @@ class Unavailable(CallError):
 
 
 class DataLoss(CallError):
-    """Data is lost or corrupt."""
+    """Stored data is missing or corrupt."""
 
     code = 15
 
 
 class Unauthenticated(CallError):
-    """The token is missing or not valid."""
+    """The token is missing or invalid."""
 
     code = 16
 
 
 class PayloadTooLarge(InvalidArgument):
-    """The payload is larger than the broker takes."""
+    """The payload exceeds the broker's size limit."""
 
     reason = "PAYLOAD_TOO_LARGE"
 
 
 class BatchTooLarge(InvalidArgument):
-    """The request holds more items, or more bytes, than the broker takes."""
+    """The batch exceeds the broker's item or size limit."""
 
     reason = "BATCH_TOO_LARGE"
 
 
 class ScheduleInvalid(InvalidArgument):
-    """The schedule cannot be: a wrong cron expression, interval or bound, or one that never comes."""
+    """The schedule has an invalid cron expression, interval or time range, or it never fires."""
 
     reason = "SCHEDULE_INVALID"
 
 
 class TimeZoneUnknown(InvalidArgument):
-    """There is no time zone of that name."""
+    """The time zone does not exist."""
 
     reason = "TIME_ZONE_UNKNOWN"
 
 
 class TemplateInvalid(InvalidArgument):
-    """The flow template cannot be: an unknown placeholder, a wrong parameter, a tree that is none."""
+    """The flow template has an unknown placeholder, an invalid parameter or a malformed tree."""
 
     reason = "TEMPLATE_INVALID"
 
 
 class ParameterInvalid(InvalidArgument):
-    """A parameter of the template is missing, not known, or of another type. `metadata["parameter"]` names it."""
+    """A template parameter is missing, unknown or of the wrong type. `metadata["parameter"]` is its name."""
 
     reason = "PARAMETER_INVALID"
 
 
 class JobNotFound(NotFound):
-    """There is no such job, or no more."""
+    """The job does not exist or has been deleted."""
 
     reason = "JOB_NOT_FOUND"
 
 
 class QueueNotFound(NotFound):
-    """There is no such queue."""
+    """The queue does not exist."""
 
     reason = "QUEUE_NOT_FOUND"
 
 
 class ReceiptNotFound(NotFound):
-    """There is no receipt of that key."""
+    """No receipt exists for the idempotency key."""
 
     reason = "RECEIPT_NOT_FOUND"
 
 
 class SchedulerNotFound(NotFound):
-    """There is no recurring definition of that name."""
+    """The scheduler does not exist."""
 
     reason = "SCHEDULER_NOT_FOUND"
 
 
 class WorkerNotFound(NotFound):
-    """There is no such worker."""
+    """The worker does not exist."""
 
     reason = "WORKER_NOT_FOUND"
 
 
 class FlowNotFound(NotFound):
-    """There is no such flow, or the job is part of none."""
+    """The flow does not exist, or the job is not part of a flow."""
 
     reason = "FLOW_NOT_FOUND"
 
 
 class FlowTargetNotFound(NotFound):
-    """There is no job of that queue, name and key to add under."""
+    """No parent job matches the queue, name and idempotency key."""
 
     reason = "FLOW_TARGET_NOT_FOUND"
 
 
 class TemplateNotFound(NotFound):
-    """There is no flow template of that name."""
+    """The flow template does not exist."""
 
     reason = "TEMPLATE_NOT_FOUND"
 
 
 class IdempotencyKeyReused(AlreadyExists):
-    """The idempotency key was used before, with another request."""
+    """The idempotency key was already used with a different request."""
 
     reason = "IDEMPOTENCY_KEY_REUSED"
 
 
 class FlowChildExists(AlreadyExists):
-    """Some of the children are under that job already, some are not: `metadata["key"]` is one that is."""
+    """Some, but not all, of the children already exist. `metadata["key"]` identifies one that does."""
 
     reason = "FLOW_CHILD_EXISTS"
 
 
 class NameConflict(AlreadyExists):
-    """Something of that name belongs to another owner."""
+    """A definition with this name belongs to a different owner."""
 
     reason = "NAME_CONFLICT"
 
 
 class LeaseLost(FailedPrecondition):
-    """The lease is no longer held: it ran out, or the job was cancelled or removed."""
+    """The lease is no longer held, because it expired or the job was cancelled or deleted."""
 
     reason = "LEASE_LOST"
 
 
 class JobStateConflict(FailedPrecondition):
-    """The job is in a state that does not allow it."""
+    """The operation is not allowed in the job's current state."""
 
     reason = "JOB_STATE"
 
 
 class KeyHeld(FailedPrecondition):
-    """Another job has the idempotency key now."""
+    """Another job now holds the idempotency key."""
 
     reason = "KEY_HELD"
 
 
 class SequenceStale(FailedPrecondition):
-    """A later request of this producer was answered already."""
+    """The broker has already processed a later request from this producer."""
 
     reason = "SEQUENCE_STALE"
 
 
 class OwnedByCrd(FailedPrecondition):
-    """A custom resource owns this; change the resource."""
+    """A Kubernetes resource manages this definition. Edit that resource instead."""
 
     reason = "OWNED_BY_CRD"
 
 
 class ChildrenPending(FailedPrecondition):
-    """The handler returned before the children of its job had ended: `raise AwaitChildren()` waits for them."""
+    """The handler returned before the job's children finished. Use `raise AwaitChildren()` to wait for them."""
 
     reason = "CHILDREN_PENDING"
 
 
 class FlowTargetTerminal(FailedPrecondition):
-    """The job to add under has ended."""
+    """Children cannot be added because the parent job has finished."""
 
     reason = "FLOW_TARGET_TERMINAL"
 
 
 class FlowTargetActive(FailedPrecondition):
-    """The job to add under is running: only its own handler can add below it, with `job.add_children`."""
+    """The parent job is running, so only its handler can add children, with `job.add_children`."""
 
     reason = "FLOW_TARGET_ACTIVE"
 
 
 class FlowTooDeep(FailedPrecondition):
-    """The flow would have more levels than the broker allows: `metadata["limit"]`."""
+    """The flow exceeds the maximum depth, which is given in `metadata["limit"]`."""
 
     reason = "FLOW_TOO_DEEP"
 
 
 class FlowTooLarge(FailedPrecondition):
-    """The flow would have more nodes than the broker allows: `metadata["limit"]`."""
+    """The flow exceeds the maximum number of jobs, which is given in `metadata["limit"]`."""
 
     reason = "FLOW_TOO_LARGE"
 
 
 class TemplateInUse(FailedPrecondition):
-    """A scheduler names the template: `metadata["scheduler"]`."""
+    """The template is used by the scheduler named in `metadata["scheduler"]`."""
 
     reason = "TEMPLATE_IN_USE"
 
 
 class RevisionMismatch(Aborted):
-    """The job was changed meanwhile."""
+    """The job has changed since it was read."""
 
     reason = "REVISION_MISMATCH"
 
 
 class SessionReplaced(Aborted):
-    """Another process opened a session under the same worker id."""
+    """Another process opened a session with the same worker ID."""
 
     reason = "SESSION_REPLACED"
 
 
 class QueueFull(ResourceExhausted):
-    """The queue holds as many jobs as it may."""
+    """The queue has reached its size limit."""
 
     reason = "QUEUE_FULL"
 
 
 class Overloaded(ResourceExhausted):
-    """The broker has more to do than it can keep up with."""
+    """The broker is overloaded. Retry later."""
 
     reason = "OVERLOADED"
 
@@ -406,30 +390,40 @@ class StorageFull(ResourceExhausted):
 
 
 class Draining(Unavailable):
-    """This broker process is going away; another takes over."""
+    """The broker process is shutting down. Retry to reach its replacement."""
 
     reason = "DRAINING"
 
 
 class Unreachable(Unavailable):
-    """No broker answers at `address`. cause: what the connection met there, such as "Connection refused"."""
+    """The SDK could not connect to the broker.
+
+    Attributes:
+        address: The broker's `host:port`.
+        cause: The underlying error, such as "Connection refused".
+    """
 
     def __init__(self, address: str, cause: str) -> None:
-        super().__init__(f"{address}: no broker answers there (ANVILMQ_URL names the address): {cause}")
+        super().__init__(
+            f"cannot connect to a broker at {address} ({cause}). Check that it is running and that ANVILMQ_URL is correct."
+        )
         self.address = address
         self.cause = cause
 
 
 class FeatureNotBuilt(Unimplemented):
-    """This version of the broker does not have that yet."""
+    """This version of the broker does not implement the feature."""
 
     reason = "FEATURE_NOT_BUILT"
 
 
 class JobEnded(AnvilError):
-    """The job ended without a result. Base of JobFailed and JobCancelled.
+    """The job finished without a result. This is the base class of `JobFailed` and `JobCancelled`.
 
-    finish_reason: in lower case, such as "attempts_exhausted". attempts: how many it took.
+    Attributes:
+        job_id: The job ID.
+        finish_reason: Why the job finished, such as "attempts_exhausted".
+        attempts: The number of attempts made.
     """
 
     def __init__(self, message: str, *, job_id: str, finish_reason: str, attempts: int) -> None:
@@ -440,7 +434,13 @@ class JobEnded(AnvilError):
 
 
 class JobFailed(JobEnded):
-    """The job failed for good. error_type and error_message are those of its last failed attempt, "" without one."""
+    """The job failed and will not be retried.
+
+    Attributes:
+        error_type: The exception type of the last failed attempt, or an empty string if there was none.
+        error_message: That exception's message.
+        error_stack: That exception's traceback.
+    """
 
     def __init__(
         self,
@@ -464,11 +464,15 @@ class JobCancelled(JobEnded):
 
 
 class WaitTimeout(AnvilError, TimeoutError):
-    """The job has not ended yet."""
+    """The job did not finish before the timeout."""
 
 
 class PayloadInvalid(AnvilError):
-    """A value cannot be encoded, or bytes do not decode. path: where, from `$`, such as `$.width`."""
+    """A payload or result could not be encoded or decoded.
+
+    Attributes:
+        path: The location of the problem, such as `$.width`.
+    """
 
     def __init__(self, path: str, message: str) -> None:
         super().__init__(message)
@@ -479,20 +483,28 @@ class PayloadInvalid(AnvilError):
 
 
 class BulkStopped(AnvilError):
-    """A bulk ended early: a batch was refused as a whole, or did not come through.
+    """A bulk add stopped because an entire batch failed.
 
-    error: why. done: the answers of the batches before; items from `len(done)` on were not added, but for those of
-    the failed batch, up to 1 000, when `error` is Unavailable with the outcome "unknown".
+    Jobs from index `len(done)` onward were not added, with one exception. If `error` is `Unavailable` with the outcome
+    "unknown", the failed batch of up to 1,000 jobs may have been added.
+
+    Attributes:
+        error: The error that stopped the bulk add.
+        done: A `BulkResult` for the earlier batches.
     """
 
-    def __init__(self, error: CallError, done: BulkResult[Any]) -> None:
-        super().__init__(f"after {len(done)} jobs: {error}")
+    def __init__(self, error: CallError, done: Any) -> None:
+        super().__init__(f"bulk add stopped after {len(done)} jobs: {error}")
         self.error = error
         self.done = done
 
 
 class SettingInvalid(AnvilError, ValueError):
-    """A setting of the connection is wrong. variable: the name it has in the environment."""
+    """A connection setting is invalid.
+
+    Attributes:
+        variable: The name of the setting's environment variable.
+    """
 
     def __init__(self, variable: str, message: str) -> None:
         super().__init__(f"{variable}: {message}")
@@ -500,37 +512,17 @@ class SettingInvalid(AnvilError, ValueError):
 
 
 class Closed(AnvilError):
-    """The app was closed before there was an answer. Its next use connects anew."""
+    """The app was closed before the call finished. It reconnects on next use."""
 
 
 class UsedAfterFork(AnvilError):
-    """This process is a fork of one that had used AnvilMQ: the thread and the connection stayed there. Make the app
-    anew in the child, or start processes by spawn.
-    """
+    """The app was used before this process forked. Create a new app in the child, or use the spawn start method."""
 
 
-_BY_CODE: Final[dict[int, type[CallError]]] = {
-    found.code: found
-    for found in (
-        Cancelled, Unknown, InvalidArgument, DeadlineExceeded, NotFound, AlreadyExists, PermissionDenied,
-        ResourceExhausted, FailedPrecondition, Aborted, OutOfRange, Unimplemented, Internal, Unavailable, DataLoss,
-        Unauthenticated,
-    )
-}  # fmt: skip
-_BY_REASON: Final[dict[str, type[CallError]]] = {
-    found.reason: found
-    for found in (
-        PayloadTooLarge, BatchTooLarge, ScheduleInvalid, TimeZoneUnknown, TemplateInvalid, ParameterInvalid,
-        JobNotFound, QueueNotFound, ReceiptNotFound, SchedulerNotFound, WorkerNotFound, FlowNotFound,
-        FlowTargetNotFound, TemplateNotFound, IdempotencyKeyReused, FlowChildExists, NameConflict, LeaseLost,
-        JobStateConflict, KeyHeld, SequenceStale, OwnedByCrd, ChildrenPending, FlowTargetTerminal, FlowTargetActive,
-        FlowTooDeep, FlowTooLarge, TemplateInUse,
-        RevisionMismatch, SessionReplaced, QueueFull, Overloaded, StorageFull, Draining, FeatureNotBuilt,
-    )
-}  # fmt: skip
-
-_TEXTS: Final = {"TOKEN_MISSING": "the broker wants a token; set ANVILMQ_TOKEN or ANVILMQ_TOKEN_FILE"}
-"""In place of what the broker says, which speaks to those who write a client."""
+_BY_CODE: Final = {cls.code: cls for cls in CallError.__subclasses__()}
+_BY_REASON: Final = {cls.reason: cls for base in _BY_CODE.values() for cls in base.__subclasses__() if cls.reason}
+_MESSAGE_OVERRIDES: Final = {"TOKEN_MISSING": "the broker requires a token. Set ANVILMQ_TOKEN or ANVILMQ_TOKEN_FILE"}
+"""Replacements for broker messages that are written for users of the raw gRPC API."""
 
 
 def from_code(
@@ -542,35 +534,35 @@ def from_code(
     fields: Mapping[str, str] | None = None,
     retry_after: timedelta | None = None,
 ) -> CallError:
-    """The error of a gRPC code and a reason, "" when there is none."""
-    found = _BY_CODE.get(code, Unknown)
-    named = _BY_REASON.get(reason, found)
-    # A known reason under another code: the code decides, since it says what may be repeated.
-    kind = named if issubclass(named, found) else found
-    text = _TEXTS.get(reason, message)
+    """Create the most specific exception for a gRPC status code and reason."""
+    by_code = _BY_CODE.get(code, Unknown)
+    by_reason = _BY_REASON.get(reason, by_code)
+    # If the reason and code disagree, use the code, because it determines whether a retry is safe.
+    kind = by_reason if issubclass(by_reason, by_code) else by_code
+    text = _MESSAGE_OVERRIDES.get(reason, message)
     return kind(text, reason=reason, metadata=metadata, fields=fields, retry_after=retry_after)
 
 
 def from_status(status: Status) -> CallError:
-    """The error that a google.rpc.Status tells of, with what its details add."""
+    """Convert a `google.rpc.Status` and its details to an exception."""
     from google.rpc import error_details_pb2
 
     info = error_details_pb2.ErrorInfo()
-    bad = error_details_pb2.BadRequest()
+    bad_request = error_details_pb2.BadRequest()
     retry = error_details_pb2.RetryInfo()
-    found = {type(known) for known in (info, bad, retry) for detail in status.details if detail.Unpack(known)}
+    present = {type(known) for known in (info, bad_request, retry) for detail in status.details if detail.Unpack(known)}
     return from_code(
         status.code,
         status.message,
         reason=info.reason,
         metadata=dict(info.metadata),
-        fields={violation.field: violation.description for violation in bad.field_violations},
-        retry_after=retry.retry_delay.ToTimedelta() if type(retry) in found else None,
+        fields={violation.field: violation.description for violation in bad_request.field_violations},
+        retry_after=retry.retry_delay.ToTimedelta() if type(retry) in present else None,
     )
 
 
 def from_item_error(item: types_pb2.ItemError) -> CallError:
-    """The error of one item of a batch. Its `fields` are relative to the item."""
+    """Convert the error of one batch item to an exception. Its field paths are relative to that item."""
     return from_code(
         item.code,
         item.message,

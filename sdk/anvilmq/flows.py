@@ -1,17 +1,14 @@
-"""Trees of jobs: what `app.add_flow` and its like return, and what a handler sees of its children.
-
-One path for async and sync: each method starts a call on the I/O loop, and awaits it or waits for it. The calls:
-_flow_calls.py.
-"""
+"""Handles and result types for flows, which are trees of dependent jobs."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
 
 import msgspec
 
 from anvilmq import _codec, _flow_calls, _words, errors
+from anvilmq._protocols import JobType
 from anvilmq._transport.iothread import Reply, forbid_on_loop
 from anvilmq.durations import Duration
 from anvilmq.handles import Handle, State, Wait, state_of
@@ -19,18 +16,25 @@ from anvilmq.options import OnFailure
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
-if TYPE_CHECKING:
-    from anvilmq.jobs import JobRef
-
 R = TypeVar("R")
 
 
 class Node(msgspec.Struct, frozen=True):
-    """A job of a flow.
+    """A job in a flow tree.
 
-    key: its name among its siblings, "" for the root. on_failure: see OnFailure. finish_reason: in lower case, "" while
-    it goes on; finish_message: in words. pending_children: those it waits for. child_count: all there are; more than
-    `children` holds when some, or the levels below, were left out.
+    Attributes:
+        key: The job's key among its siblings. It is empty for the root.
+        id: The job ID.
+        queue: The queue name.
+        name: The job name.
+        state: The job's state.
+        on_failure: How a failure of this job affects its parent.
+        attempt: The attempt number.
+        finish_reason: Why the job finished, or an empty string if it has not.
+        finish_message: A human-readable explanation of `finish_reason`.
+        pending_children: The number of children that the job is waiting for.
+        child_count: The total number of direct children.
+        children: The child nodes. The list is shorter than `child_count` if the tree was truncated.
     """
 
     key: str
@@ -47,28 +51,37 @@ class Node(msgspec.Struct, frozen=True):
     children: list[Node]
 
     def walk(self) -> Iterator[Node]:
-        """This node and all below it, a parent before its children."""
+        """Yield this node and its descendants, with each parent before its children."""
         yield self
         for child in self.children:
             yield from child.walk()
 
 
 class FlowTree(msgspec.Struct, frozen=True):
-    """A flow as it is now. counts: nodes of the whole flow by state, those that are left out too; no zeros."""
+    """A snapshot of a flow.
+
+    Attributes:
+        root: The root job.
+        counts: The number of jobs per state in the entire flow, even if the tree was truncated. States without jobs are
+            omitted.
+    """
 
     root: Node
     counts: Mapping[str, int]
 
 
 class FlowHandle(Generic[R]):
-    """A flow. `existing`: the add met an earlier one of the same key and content. Any loop, any thread.
+    """A reference to a flow. It is safe to use from any thread or event loop.
 
-    id: of the flow, and of its root. root: the job that runs last, with the type of its result.
+    Attributes:
+        id: The flow ID, which is also the root job's ID.
+        root: A handle to the root job.
+        existing: Whether the call matched an existing flow instead of adding a new one.
     """
 
     __slots__ = ("_ref", "existing", "id", "root")
 
-    def __init__(self, ref: JobRef[Any, R], flow_id: str, *, existing: bool = False) -> None:
+    def __init__(self, ref: JobType[R], flow_id: str, *, existing: bool = False) -> None:
         self._ref = ref
         self.id = flow_id
         self.root = Handle(ref, flow_id, existing=existing)
@@ -78,79 +91,111 @@ class FlowHandle(Generic[R]):
         return f"<flow {self._ref.queue}/{self._ref.name} {self.id}{' existing' if self.existing else ''}>"
 
     async def result(self, *, timeout: Duration | None = None) -> R:
-        """Wait until the root ends, and return what its handler returned. timeout: None = as long as it takes.
+        """Wait for the root job to finish and return its result.
 
-        Raises as `Handle.result`; JobFailed with the finish_reason "child_failed" when a child failed that the root
-        could not do without.
+        Args:
+            timeout: Maximum time to wait, or None for no limit. The flow keeps running after a timeout.
+
+        Raises:
+            JobFailed: The root failed. If a child caused the failure, `finish_reason` is "child_failed".
+            JobCancelled: The root was cancelled.
+            WaitTimeout: The flow did not finish in time.
+            PayloadInvalid: The result does not match the declared type.
+            JobNotFound: The flow does not exist.
         """
         return await self.root.result(timeout=timeout)
 
     def result_sync(self, *, timeout: Duration | None = None) -> R:
-        """The same in a thread without a loop."""
+        """Blocking version of `result`, for code that is not running in an event loop."""
         return self.root.result_sync(timeout=timeout)
 
     async def state(self) -> State:
-        """The state of the root now. JobNotFound."""
+        """Return the root job's current state.
+
+        Raises:
+            JobNotFound: The flow does not exist.
+        """
         return await self.root.state()
 
     def state_sync(self) -> State:
-        """The same in a thread without a loop."""
+        """Blocking version of `state`, for code that is not running in an event loop."""
         return self.root.state_sync()
 
     async def why(self) -> Wait | None:
-        """Why the root does not run now; None when it runs or has ended. JobNotFound."""
+        """Return the reason why the root job is waiting, or None if it is running or finished.
+
+        Raises:
+            JobNotFound: The flow does not exist.
+        """
         return await self.root.why()
 
     def why_sync(self) -> Wait | None:
-        """The same in a thread without a loop."""
+        """Blocking version of `why`, for code that is not running in an event loop."""
         return self.root.why_sync()
 
     async def tree(self, *, depth: int | None = None, max_children: int | None = None) -> FlowTree:
-        """The whole tree as it is now. depth: levels, by default 10. max_children: of each node, by default 100.
+        """Return a snapshot of the flow's jobs.
 
-        FlowNotFound.
+        Args:
+            depth: Maximum number of levels to include. Defaults to 10.
+            max_children: Maximum number of children to include per job. Defaults to 100.
+
+        Raises:
+            FlowNotFound: The flow does not exist.
         """
         return await self._tree(depth, max_children)
 
     def tree_sync(self, *, depth: int | None = None, max_children: int | None = None) -> FlowTree:
-        """The same in a thread without a loop."""
-        forbid_on_loop("tree_sync()", "await tree()")
+        """Blocking version of `tree`, for code that is not running in an event loop."""
+        forbid_on_loop("tree")
         return self._tree(depth, max_children).result()
 
     async def cancel(self, reason: str = "") -> int:
-        """Cancel every node that has not ended; how many that were, active ones whose worker is told included.
+        """Cancel every unfinished job in the flow, without applying `on_failure` policies.
 
-        Policies of children do nothing then. What a first try cancelled whose answer was lost is not counted. reason:
-        at most 1 KiB. FlowNotFound.
+        Args:
+            reason: A message of up to 1 KiB to store with the jobs.
+
+        Returns:
+            The number of jobs cancelled or asked to stop. It can be too low if the request had to be retried.
+
+        Raises:
+            FlowNotFound: The flow does not exist.
         """
         return await self._cancel(reason)
 
     def cancel_sync(self, reason: str = "") -> int:
-        """The same in a thread without a loop."""
-        forbid_on_loop("cancel_sync()", "await cancel()")
+        """Blocking version of `cancel`, for code that is not running in an event loop."""
+        forbid_on_loop("cancel")
         return self._cancel(reason).result()
 
     async def retry(self, *, reset_attempts: bool = False) -> int:
-        """Retry every node that failed or was cancelled, children first; how many. FlowNotFound, KeyHeld.
+        """Retry every failed or cancelled job in the flow, children first.
 
-        reset_attempts: with all its attempts again, not one more.
+        Args:
+            reset_attempts: Restore each job's full number of attempts instead of granting one more.
+
+        Returns:
+            The number of jobs retried.
+
+        Raises:
+            FlowNotFound: The flow does not exist.
+            KeyHeld: Another job now holds one of the idempotency keys.
         """
         return await self._retry(reset_attempts)
 
     def retry_sync(self, *, reset_attempts: bool = False) -> int:
-        """The same in a thread without a loop."""
-        forbid_on_loop("retry_sync()", "await retry()")
+        """Blocking version of `retry`, for code that is not running in an event loop."""
+        forbid_on_loop("retry")
         return self._retry(reset_attempts).result()
-
-    # ------------------------------------------------------------------------------------------- one path for both
 
     def _tree(self, depth: int | None, max_children: int | None) -> Reply[FlowTree]:
         client = self._ref.app.client
 
-        async def asked() -> FlowTree:
+        async def fetch() -> FlowTree:
             return read_tree(await _flow_calls.get_tree(client, self.id, depth, max_children))
 
-        return client.io.run(asked)
+        return client.io.run(fetch)
 
     def _cancel(self, reason: str) -> Reply[int]:
         client = self._ref.app.client
@@ -162,10 +207,15 @@ class FlowHandle(Generic[R]):
 
 
 class Merged(msgspec.Struct, frozen=True):
-    """What `app.add_flow_merge` did. existing: all of it was there already, nothing was added: by an earlier call, or
-    by a first try of this one whose answer was lost.
+    """The result of `Anvil.add_flow_merge`.
 
-    target: the job under which the children are; state: of the target then. children: by key.
+    Attributes:
+        flow_id: The flow ID.
+        target: A handle to the parent job.
+        state: The parent's state after the merge.
+        children: Handles to the children, by key.
+        existing: Whether all of the children already existed. This is also true if a response was lost and the request
+            was retried.
     """
 
     flow_id: str
@@ -176,10 +226,16 @@ class Merged(msgspec.Struct, frozen=True):
 
 
 class Child(msgspec.Struct, Generic[R], frozen=True):
-    """A direct child as its parent sees it.
+    """A direct child of a job, as returned by `Job.children`.
 
-    value: what its handler returned, None unless it completed. error: JobFailed or JobCancelled when that is how it
-    ended, else None.
+    Attributes:
+        key: The child's key.
+        id: The job ID.
+        queue: The queue name.
+        name: The job name.
+        state: The child's state.
+        value: The result if the child completed, otherwise None.
+        error: A `JobFailed` or `JobCancelled` if the child finished without a result, otherwise None.
     """
 
     key: str
@@ -191,7 +247,13 @@ class Child(msgspec.Struct, Generic[R], frozen=True):
     error: errors.JobEnded | None = None
 
     def result(self) -> R:
-        """The value of a child that completed. Raises its error; LookupError when it has not ended."""
+        """Return the child's result.
+
+        Raises:
+            JobFailed: The child failed.
+            JobCancelled: The child was cancelled.
+            LookupError: The child has not finished.
+        """
         if self.error is not None:
             raise self.error
         if self.state != "completed":
@@ -199,17 +261,14 @@ class Child(msgspec.Struct, Generic[R], frozen=True):
         return cast("R", self.value)
 
 
-# ----------------------------------------------------------------------------------------------------- conversions
-
-
-def read_tree(answer: pb.GetFlowResponse) -> FlowTree:
-    """A tree as the broker answered it."""
-    counts = {field.name: count for field, count in answer.counts.ListFields()}
-    return FlowTree(root=_node(answer.root), counts=counts)
+def read_tree(response: pb.GetFlowResponse) -> FlowTree:
+    """Convert a GetFlow response to a `FlowTree`."""
+    counts = {field.name: count for field, count in response.counts.ListFields()}
+    return FlowTree(root=_node(response.root), counts=counts)
 
 
 def read_children(children: Iterable[pb.ChildValue], type_: Any, codec: _codec.Codec | None) -> dict[str, Child[Any]]:
-    """The children of a job by key. PayloadInvalid names the child."""
+    """Decode children and index them by key."""
     return {child.key: _child(child, type_, codec) for child in children}
 
 
@@ -254,12 +313,12 @@ def _child(child: pb.ChildValue, type_: Any, codec: _codec.Codec | None) -> Chil
 
 def _error(child: pb.ChildValue) -> errors.JobEnded:
     reason = _words.word(types_pb2.FinishReason, child.finish_reason)
-    what = _words.error_text(child.error)
+    detail = _words.error_text(child.error)
     if child.state == types_pb2.JOB_STATE_CANCELLED:
-        text = f"child {child.key!r} was cancelled: {what or reason}"
+        text = f"child {child.key!r} was cancelled: {detail or reason}"
         return errors.JobCancelled(text, job_id=child.job_id, finish_reason=reason, attempts=0)
     return errors.JobFailed(
-        f"child {child.key!r} failed ({reason}){': ' if what else ''}{what}",
+        f"child {child.key!r} failed ({reason}){': ' if detail else ''}{detail}",
         job_id=child.job_id,
         finish_reason=reason,
         attempts=0,

@@ -1,44 +1,49 @@
-"""A job that was added, or that is known by its id: its state, its result, why it waits, and its end."""
+"""Handles for inspecting, awaiting, cancelling and retrying jobs."""
 
 from __future__ import annotations
 
 import math
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeVar, cast
+from typing import Final, Generic, Literal, TypeVar, cast
 
 import msgspec
 
 from anvilmq import _codec, _reasons, _words, durations, errors
-from anvilmq._transport import method, retry
+from anvilmq._producer.client import Client
+from anvilmq._protocols import JobType
+from anvilmq._transport import retry
 from anvilmq._transport.iothread import Reply, forbid_on_loop
 from anvilmq.admin import Admin
 from anvilmq.durations import Duration
 from anvilmq_proto.v1 import job_service_pb2, types_pb2
 
-if TYPE_CHECKING:
-    from anvilmq._producer.client import Client
-    from anvilmq.jobs import JobRef
-
 R = TypeVar("R")
 
 State = Literal["waiting", "delayed", "active", "waiting_children", "completed", "failed", "cancelled", "unspecified"]
-"""The last one is what a newer broker has and this version does not know."""
+"""A job's state. "unspecified" represents a state from a newer broker that this SDK does not recognize."""
 MatchedBy = Literal["receipt", "deduplication"]
 
 POLL_S: Final = 60.0
-"""How long one call of WaitJob waits, at most."""
-_GET: Final = method("JobService", "GetJob", job_service_pb2.GetJobRequest, job_service_pb2.GetJobResponse)
-_CANCEL: Final = method("JobService", "CancelJob", job_service_pb2.CancelJobRequest, job_service_pb2.CancelJobResponse)
-MATCHED_BY: Final[dict[int, MatchedBy]] = {1: "receipt", 2: "deduplication"}
+"""Maximum duration of one WaitJob long poll."""
+MATCHED_BY: Final[dict[int, MatchedBy]] = {
+    types_pb2.MATCHED_BY_RECEIPT: "receipt",
+    types_pb2.MATCHED_BY_DEDUPLICATION: "deduplication",
+}
 
 
 class Wait(msgspec.Struct, frozen=True):
-    """Why a job does not run now.
+    """The reason why a job is not running.
 
-    reason: such as "delay", "no_worker" or "next". holder_job_id, holder_worker_id: what holds it, "" when nothing
-    does. until: when that ends, if known. jobs_ahead: counted up to 1 000. pending_children: those it waits for.
-    holder_state: "failed" or "cancelled" when the holder is a child that ended so and blocks the job (`block_parent`):
-    retry that child, or remove it.
+    Attributes:
+        reason: An identifier such as "delay", "no_worker" or "next".
+        holder_job_id: The job that blocks this one, or an empty string.
+        holder_worker_id: The worker that is running the blocking job, or an empty string.
+        since: When the wait began.
+        until: When the wait ends, if known.
+        jobs_ahead: The number of jobs ahead in the queue, capped at 1,000.
+        pending_children: The number of children that the job is waiting for.
+        holder_state: "failed" or "cancelled" if a child with the "block_parent" policy blocks the job. Retry or delete
+            that child to continue.
     """
 
     reason: str
@@ -52,13 +57,20 @@ class Wait(msgspec.Struct, frozen=True):
 
 
 class Handle(Generic[R]):
-    """One job. `existing`: the add met an earlier job, this one, by what `matched_by` says. Any loop, any thread."""
+    """A reference to a job. It is safe to use from any thread or event loop.
+
+    Attributes:
+        id: The job ID.
+        existing: Whether the add matched an existing job instead of creating one.
+        matched_by: How the existing job was matched. "receipt" means by idempotency key.
+        replaced_job_id: The ID of the job that this one replaced, or an empty string.
+    """
 
     __slots__ = ("_ref", "existing", "id", "matched_by", "replaced_job_id")
 
     def __init__(
         self,
-        ref: JobRef[Any, R],
+        ref: JobType[R],
         job_id: str,
         *,
         existing: bool = False,
@@ -75,151 +87,180 @@ class Handle(Generic[R]):
         return f"<{self._ref.queue}/{self._ref.name} {self.id}{' existing' if self.existing else ''}>"
 
     async def state(self) -> State:
-        """Its state now. JobNotFound."""
+        """Return the job's current state.
+
+        Raises:
+            JobNotFound: The job does not exist.
+        """
         return await self._state()
 
     def state_sync(self) -> State:
-        """The same in a thread without a loop."""
-        forbid_on_loop("state_sync()", "await state()")
+        """Blocking version of `state`, for code that is not running in an event loop."""
+        forbid_on_loop("state")
         return self._state().result()
 
     async def why(self) -> Wait | None:
-        """Why it does not run now; None when it runs or has ended. JobNotFound."""
+        """Return the reason why the job is waiting, or None if it is running or finished.
+
+        Raises:
+            JobNotFound: The job does not exist.
+        """
         return await self._why()
 
     def why_sync(self) -> Wait | None:
-        """The same in a thread without a loop."""
-        forbid_on_loop("why_sync()", "await why()")
+        """Blocking version of `why`, for code that is not running in an event loop."""
+        forbid_on_loop("why")
         return self._why().result()
 
     async def cancel(self, reason: str = "") -> State:
-        """Cancel it, and return its state then: still "active" when its worker was told. reason: at most 1 KiB.
+        """Cancel the job. A finished job is left unchanged.
 
-        A job that has ended is left as it is. JobNotFound.
+        Args:
+            reason: A message of up to 1 KiB to store with the job.
+
+        Returns:
+            The job's state after the call. A running job stays "active" until its worker stops it.
+
+        Raises:
+            JobNotFound: The job does not exist.
         """
         return await self._cancel(reason)
 
     def cancel_sync(self, reason: str = "") -> State:
-        """The same in a thread without a loop."""
-        forbid_on_loop("cancel_sync()", "await cancel()")
+        """Blocking version of `cancel`, for code that is not running in an event loop."""
+        forbid_on_loop("cancel")
         return self._cancel(reason).result()
 
     async def retry(self, *, reset_attempts: bool = False) -> State:
-        """Run it once more, now that it has ended, and return its state then. reset_attempts: with all its attempts again.
+        """Run a finished job again.
 
-        JobNotFound; JobStateConflict when it has not ended; KeyHeld when another job has its key.
+        Args:
+            reset_attempts: Restore the job's full number of attempts instead of granting one more.
+
+        Returns:
+            The job's new state.
+
+        Raises:
+            JobNotFound: The job does not exist.
+            JobStateConflict: The job has not finished.
+            KeyHeld: Another job now holds its idempotency key.
         """
         return await self._retry(reset_attempts)
 
     def retry_sync(self, *, reset_attempts: bool = False) -> State:
-        """The same in a thread without a loop."""
-        forbid_on_loop("retry_sync()", "await retry()")
+        """Blocking version of `retry`, for code that is not running in an event loop."""
+        forbid_on_loop("retry")
         return self._retry(reset_attempts).result()
 
     async def result(self, *, timeout: Duration | None = None) -> R:
-        """Wait until it ends, and return what its handler returned. timeout: None = as long as it takes.
+        """Wait for the job to finish. The wait continues through broker outages.
 
-        Raises JobFailed, JobCancelled, WaitTimeout; PayloadInvalid when the result is not of the declared type;
-        JobNotFound, also when it ended and its retention is over: a completed job is kept for 24 h, and among the
-        newest 10 000 of its queue, one that failed or was cancelled for 7 days, unless its options retain_completed and
-        retain_failed say otherwise. A broker that is away for a while is waited for.
+        Args:
+            timeout: Maximum time to wait, such as "30s", or None for no limit. The job keeps running after a timeout.
+
+        Returns:
+            The value that the handler returned.
+
+        Raises:
+            JobFailed: The job failed and will not be retried.
+            JobCancelled: The job was cancelled or expired.
+            WaitTimeout: The job did not finish in time.
+            PayloadInvalid: The result does not match the declared type.
+            JobNotFound: The job does not exist, or was deleted after its retention period. See `retain_completed` and
+                `retain_failed` in `JobOptions`.
         """
         return await self._result(timeout)
 
     def result_sync(self, *, timeout: Duration | None = None) -> R:
-        """The same in a thread without a loop."""
-        forbid_on_loop("result_sync()", "await result()")
+        """Blocking version of `result`, for code that is not running in an event loop."""
+        forbid_on_loop("result")
         return self._result(timeout).result()
-
-    # ------------------------------------------------------------------------------------------- one path for both
 
     def _state(self) -> Reply[State]:
         client = self._ref.app.client
 
-        async def asked() -> State:
+        async def send() -> State:
             return state_of((await get_job(client, self.id)).state)
 
-        return client.io.run(asked)
+        return client.io.run(send)
 
     def _why(self) -> Reply[Wait | None]:
         client = self._ref.app.client
 
-        async def asked() -> Wait | None:
+        async def send() -> Wait | None:
             job = await get_job(client, self.id)
             return _read_wait(job.wait) if job.HasField("wait") else None
 
-        return client.io.run(asked)
+        return client.io.run(send)
 
     def _cancel(self, reason: str) -> Reply[State]:
         client = self._ref.app.client
 
-        async def asked() -> State:
-            return state_of(await _send_cancel(client, self.id, reason))
+        async def send() -> State:
+            request = job_service_pb2.CancelJobRequest(job_id=self.id, reason=reason)
+            return state_of((await client.call(job_service_pb2.CancelJobResponse, request)).state)
 
-        return client.io.run(asked)
+        return client.io.run(send)
 
     def _retry(self, reset_attempts: bool) -> Reply[State]:
         client = self._ref.app.client
         request = job_service_pb2.RetryJobRequest(job_id=self.id, reset_attempts=reset_attempts)
 
-        async def asked() -> State:
-            # One try: the second would find the job that the first one started, and be refused.
+        async def send() -> State:
+            # Send this only once. A repeat would be rejected if the first request had restarted the job.
             return state_of((await Admin(client.transport()).retry_job(request)).state)
 
-        return client.io.run(asked)
+        return client.io.run(send)
 
     def _result(self, timeout: Duration | None) -> Reply[R]:
         client = self._ref.app.client
         timeout_s = None if timeout is None else durations.parse_s(timeout)
 
-        async def waited() -> R:
+        async def wait() -> R:
             job = await _wait(client, self.id, timeout_s)
             return _read_result(job, self._ref)
 
-        return client.io.run(waited)
+        return client.io.run(wait)
 
 
 async def get_job(client: Client, job_id: str) -> types_pb2.Job:
-    """The job as it is now, in the basic view. On the I/O loop. JobNotFound."""
-    answer = await client.call(_GET, job_service_pb2.GetJobRequest(job_id=job_id, view=types_pb2.JOB_VIEW_BASIC))
-    return answer.job
-
-
-async def _send_cancel(client: Client, job_id: str, reason: str) -> types_pb2.JobState:
-    answer = await client.call(_CANCEL, job_service_pb2.CancelJobRequest(job_id=job_id, reason=reason))
-    return answer.state
+    """Fetch the basic view of a job."""
+    response = await client.call(
+        job_service_pb2.GetJobResponse, job_service_pb2.GetJobRequest(job_id=job_id, view=types_pb2.JOB_VIEW_BASIC)
+    )
+    return response.job
 
 
 async def _wait(client: Client, job_id: str, timeout_s: float | None) -> types_pb2.Job:
-    """The job once it is terminal. Long polls, one after the other, also over breaks of the connection."""
+    """Long-poll until the job finishes, retrying transient errors."""
     until = math.inf if timeout_s is None else client.clock.monotonic() + timeout_s
-    away_since: float | None = None
+    outage_started_at: float | None = None
     while True:
         wait_s = min(POLL_S, max(0.0, until - client.clock.monotonic()))
         request = job_service_pb2.WaitJobRequest(
             job_id=job_id, wait_ms=math.ceil(wait_s * 1_000), view=types_pb2.JOB_VIEW_FULL
         )
         try:
-            answer = await Admin(client.transport()).wait_job(request)
+            response = await Admin(client.transport()).wait_job(request)
         except errors.CallError as error:
             now = client.clock.monotonic()
-            away_since = now if away_since is None else away_since
-            pause_s = retry.delay_s(now - away_since, client.chance(), error)
+            outage_started_at = now if outage_started_at is None else outage_started_at
+            pause_s = retry.delay_s(now - outage_started_at, client.rng(), error)
             if not retry.is_transient(error):
                 raise
             if now + pause_s >= until:
                 raise errors.WaitTimeout(f"job {job_id}: {error}") from error
             await retry.pause(pause_s, client.clock, client.transport())
             continue
-        away_since = None
-        if answer.finished:
-            return answer.job
+        outage_started_at = None
+        if response.finished:
+            return response.job
         if client.clock.monotonic() >= until:
             why = await _reasons.ask(Admin(client.transport()), job_id, client.clock.now_ms())
-            raise errors.WaitTimeout(f"job {job_id} is {why or state_of(answer.job.state)}")
+            raise errors.WaitTimeout(f"job {job_id} is {why or state_of(response.job.state)}")
 
 
-def _read_result(job: types_pb2.Job, ref: JobRef[Any, R]) -> R:
+def _read_result(job: types_pb2.Job, ref: JobType[R]) -> R:
     if job.state == types_pb2.JOB_STATE_COMPLETED:
         try:
             return _codec.decode(job.result, job.result_content_type, ref.result_type, ref.app.codec)
@@ -232,9 +273,9 @@ def _read_result(job: types_pb2.Job, ref: JobRef[Any, R]) -> R:
         raise errors.JobCancelled(text, job_id=job.job_id, finish_reason=reason, attempts=job.attempt)
     failed = [attempt.error for attempt in job.attempts if attempt.HasField("error")]
     last = failed[-1] if failed else types_pb2.JobError()
-    what = _words.error_text(last) or job.finish_message
+    detail = _words.error_text(last) or job.finish_message
     raise errors.JobFailed(
-        f"job {job.job_id} failed ({reason}){': ' if what else ''}{what}",
+        f"job {job.job_id} failed ({reason}){': ' if detail else ''}{detail}",
         job_id=job.job_id,
         finish_reason=reason,
         attempts=job.attempt,
@@ -258,5 +299,5 @@ def _read_wait(wait: types_pb2.WaitInfo) -> Wait:
 
 
 def state_of(state: int) -> State:
-    """The word for a state."""
+    """Convert a protobuf job state to its name."""
     return cast("State", _words.word(types_pb2.JobState, state))

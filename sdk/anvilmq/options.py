@@ -1,35 +1,34 @@
-"""The options of a job, as keywords: each is a field of the contract's JobSpec or JobPolicy, named without its unit.
+"""Keyword options for jobs.
 
-Durations are texts such as "1h30m", or a timedelta. None, and an option that is not given, mean the queue's value; for
-what a queue does not set, that there is none.
+Each option corresponds to a field of the `JobSpec` or `JobPolicy` message. A duration is a timedelta or a string such
+as "1h30m".
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, Literal, TypedDict, cast
+from typing import Any, Final, Literal, TypedDict, cast
 
 import msgspec
 
 from anvilmq import _values, durations
 from anvilmq.durations import Duration
-
-if TYPE_CHECKING:
-    from anvilmq_proto.v1 import types_pb2
+from anvilmq_proto.v1 import types_pb2
 
 IdempotencyMode = Literal["retain", "release_on_finish"]
 OnFailure = Literal["ignore", "fail_parent", "continue_parent", "block_parent"]
-"""What the final failure of a child means for its parent.
+"""How the permanent failure of a child affects its parent.
 
-ignore: nothing, the parent runs when all children have ended, and sees it (the default). fail_parent: the parent fails
-at once, and so on upwards through parents that say the same. continue_parent: the parent runs at once, the other
-children go on. block_parent: the parent waits until the child is retried to success, or removed.
+- "ignore" (default): The parent runs when all of its children have finished.
+- "fail_parent": The parent fails immediately, and its own policy then applies.
+- "continue_parent": The parent starts immediately while the other children continue.
+- "block_parent": The parent waits until the child is retried successfully or deleted.
 """
 
 
 class Backoff(msgspec.Struct, frozen=True):
-    """How long a job waits before it is tried again. Made by `fixed` and `exponential`."""
+    """A retry delay policy. Create one with `fixed` or `exponential`."""
 
     exponential: bool
     delay_ms: int
@@ -38,17 +37,28 @@ class Backoff(msgspec.Struct, frozen=True):
 
 
 def fixed(delay: Duration, *, jitter: float | None = None) -> Backoff:
-    """The same delay before each try, 0 to 7 days.
+    """Return a backoff policy with the same delay before every retry.
 
-    jitter: 0 to 1, by default 0.25: the delay is drawn from [delay x (1 - jitter), delay].
+    Args:
+        delay: The delay, from 0 to 7 days.
+        jitter: The largest fraction by which a delay is randomly shortened, from 0 to 1. Defaults to 0.25.
+
+    Raises:
+        ValueError: The delay is malformed or the jitter is out of range.
     """
     return Backoff(exponential=False, delay_ms=durations.parse_ms(delay), jitter=_fraction(jitter))
 
 
 def exponential(delay: Duration, *, max: Duration | None = None, jitter: float | None = None) -> Backoff:
-    """`delay` before the second try, twice that before the third, and so on, up to `max`, by default 5 minutes.
+    """Return a backoff policy that doubles the delay after every retry.
 
-    jitter: 0 to 1, by default 0.25: the delay is drawn from [d x (1 - jitter), d].
+    Args:
+        delay: The delay before the first retry.
+        max: The longest delay. Defaults to 5 minutes.
+        jitter: The largest fraction by which a delay is randomly shortened, from 0 to 1. Defaults to 0.25.
+
+    Raises:
+        ValueError: A duration is malformed or the jitter is out of range.
     """
     return Backoff(
         exponential=True,
@@ -59,17 +69,29 @@ def exponential(delay: Duration, *, max: Duration | None = None, jitter: float |
 
 
 class JobOptions(TypedDict, total=False):
-    """What a definition can set for all its jobs, and an add for one.
+    """Options that can be set on a job definition and overridden for a single job.
 
-    It travels with each job that the app adds; a job that others add, such as `anvilmq add`, has what they say.
+    The app sends these options with each job, so they do not apply to jobs added by other clients such as the CLI. Pass
+    None to use the queue's default.
 
-    priority: 0 (first, the default) to 2 097 151. headers: keys in lower case. labels: to find jobs by.
-    idempotency_mode: "retain" (default): a key stays taken after its job ended; "release_on_finish": until it ends.
-    max_attempts: all tries, 1 to 1 000. backoff: made by `fixed` or `exponential`. lease: 1 s to 1 h, renewed while
-    the handler runs. attempt_timeout: longest time of one attempt, "0" = no limit. max_stalled: lost workers the job
-    survives, 0 to 100. max_starts: starts of any cause, up to 10 000. retain_completed, retain_failed: age at which
-    the ended job is removed, "0" = at once; by default 24 h (and the newest 10 000 of a queue) and 7 days.
-    receipt_ttl: how long a key outlives its job. expires_after: cancelled if not started that long after the add.
+    Attributes:
+        priority: A number from 0 (the default) to 2,097,151. Lower numbers run first.
+        headers: Metadata for the handler. Keys must be lowercase.
+        labels: Key-value pairs for filtering jobs.
+        idempotency_mode: "retain" (the default) keeps the idempotency key reserved after the job finishes.
+            "release_on_finish" frees it.
+        expires_after: Cancel the job if it has not started this long after it was added.
+        max_attempts: The maximum number of attempts, including the first, from 1 to 1,000.
+        backoff: The delay between attempts. Use `fixed` or `exponential`.
+        lease: How long the broker waits for an unresponsive worker before it redelivers the job, from 1 second to 1
+            hour. The worker renews the lease while the handler runs.
+        attempt_timeout: Time limit per attempt. Use "0" for no limit.
+        max_stalled: How many expired leases the job survives, from 0 to 100.
+        max_starts: How many times the job can start for any reason, up to 10,000.
+        retain_completed: How long to keep the job after it completes. Use "0" to delete it immediately. By default,
+            each queue keeps its newest 10,000 completed jobs for 24 hours.
+        retain_failed: How long to keep the job after it fails or is cancelled. Defaults to 7 days.
+        receipt_ttl: How long the idempotency key stays reserved after the job finishes. Defaults to 24 hours.
     """
 
     priority: int | None
@@ -89,13 +111,16 @@ class JobOptions(TypedDict, total=False):
 
 
 class SpecOptions(JobOptions, total=False):
-    """What one job can have beyond its definition.
+    """Options for a single job, in addition to `JobOptions`.
 
-    delay: from now; run_at: an instant with a time zone; not both. lifo: in front of its priority.
-    idempotency_key: another add of this definition with the same key gives the job of the first; not empty.
-    group_id, order_key: for groups, which brokers of this version refuse: jobs of one group will run one after the
-    other, order_key (Unix milliseconds or an instant) being the place there.
-    expires_at: cancelled if not started by then; excludes expires_after.
+    Attributes:
+        delay: How long to wait before the job can run. It cannot be combined with `run_at`.
+        run_at: The earliest time at which the job can run, as a timezone-aware datetime.
+        lifo: Put the job ahead of other jobs with the same priority.
+        idempotency_key: A non-empty key. Adding the same job with the same key again returns the existing job.
+        group_id: Reserved for ordered groups. This version of the broker rejects it.
+        order_key: Reserved for the job's position in a group, as a datetime or Unix milliseconds.
+        expires_at: Cancel the job if it has not started by this time. It cannot be combined with `expires_after`.
     """
 
     delay: Duration | None
@@ -108,16 +133,17 @@ class SpecOptions(JobOptions, total=False):
 
 
 class AddOptions(SpecOptions, total=False):
-    """What a call of `add` takes.
+    """Options for `JobRef.add`, in addition to `SpecOptions`.
 
-    timeout: for all of it, by default 30 s; then Unavailable tells in `outcome` whether the job may have been added.
+    Attributes:
+        timeout: Time limit for the call, including retries. Defaults to 30 seconds.
     """
 
     timeout: Duration
 
 
 def apply(spec: types_pb2.JobSpec, options: Mapping[str, Any]) -> None:
-    """Write options into a spec; None clears what a definition had set. TypeError, ValueError name the option."""
+    """Validate options and write them to `spec`. A value of None clears the field."""
     for name, value in options.items():
         field = _SPEC_FIELDS.get(name)
         target = spec
@@ -125,20 +151,20 @@ def apply(spec: types_pb2.JobSpec, options: Mapping[str, Any]) -> None:
             field = _POLICY_FIELDS.get(name)
             target = cast("types_pb2.JobSpec", spec.policy)
         if field is None:
-            raise TypeError(f"a job has no option {name!r}")
+            raise TypeError(f"unknown job option {name!r}")
         try:
             _write(target, *field, value)
         except (TypeError, ValueError) as error:
-            raise _values.fault(name, error) from error
+            raise _values.option_error(name, error) from error
 
 
 def check_run_key(key: object) -> None:
-    """TypeError, ValueError for what is no key of a run; None is none."""
+    """Raise TypeError or ValueError unless `key` is None or a non-empty string."""
     if key is not None:
         try:
             _key(key)
         except (TypeError, ValueError) as error:
-            raise _values.fault("run_key", error) from error
+            raise _values.option_error("run_key", error) from error
 
 
 def _write(target: Any, name: str, convert: Callable[[Any], Any], value: object) -> None:
@@ -161,30 +187,24 @@ def _fill(message: Any, values: Mapping[str, object]) -> None:
 
 def _backoff(backoff: object) -> dict[str, object]:
     if not isinstance(backoff, Backoff):
-        raise TypeError('is made by fixed("5s") or exponential("1s", max="5m")')
-    fields = {"kind": 2 if backoff.exponential else 1, "delay_ms": backoff.delay_ms}
+        raise TypeError('must be created with fixed("5s") or exponential("1s", max="5m")')
+    kind = types_pb2.BACKOFF_KIND_EXPONENTIAL if backoff.exponential else types_pb2.BACKOFF_KIND_FIXED
+    fields = {"kind": kind, "delay_ms": backoff.delay_ms}
     rest = {"max_delay_ms": backoff.max_delay_ms, "jitter": backoff.jitter}
     return fields | {name: value for name, value in rest.items() if value is not None}
 
 
-def _mode(mode: object) -> int:
-    modes: dict[object, int] = {"retain": 1, "release_on_finish": 2}
-    if mode not in modes:
-        raise ValueError(f'is "retain" or "release_on_finish", not {mode!r}')
-    return modes[mode]
-
-
 def _key(key: object) -> str:
-    # On the wire "" is no key: a key that was made of nothing would make repeats unsafe without a word.
+    # The broker treats an empty string as no key, which would silently disable idempotency.
     if not _values.text(key):
-        raise ValueError("is empty, which nothing is known again by; give a text, or None for no key")
+        raise ValueError("must not be empty. Use None for no key.")
     return _values.text(key)
 
 
-def _texts(texts: object) -> dict[str, object]:
-    if not isinstance(texts, Mapping) or not all(isinstance(text, str) for pair in texts.items() for text in pair):
-        raise TypeError(f"is a mapping of texts to texts, not {texts!r}")
-    return dict(texts)
+def _string_map(value: object) -> dict[str, object]:
+    if not isinstance(value, Mapping) or not all(isinstance(text, str) for pair in value.items() for text in pair):
+        raise TypeError(f"must be a mapping of strings to strings, got {value!r}")
+    return dict(value)
 
 
 def _order_key(key: object) -> int:
@@ -193,32 +213,32 @@ def _order_key(key: object) -> int:
 
 def _fraction(jitter: float | None) -> float | None:
     if jitter is not None and not 0 <= jitter <= 1:
-        raise ValueError(f"jitter is at least 0 and at most 1, not {jitter!r}")
+        raise ValueError(f"jitter must be between 0 and 1, got {jitter!r}")
     return jitter
 
 
 _Field = tuple[str, Callable[[Any], Any]]
 
 _SPEC_FIELDS: Final[dict[str, _Field]] = {
-    "priority": ("priority", _values.whole),
-    "headers": ("headers", _texts),
-    "labels": ("labels", _texts),
+    "priority": ("priority", _values.integer),
+    "headers": ("headers", _string_map),
+    "labels": ("labels", _string_map),
     "idempotency_key": ("idempotency_key", _key),
-    "idempotency_mode": ("idempotency_mode", _mode),
+    "idempotency_mode": ("idempotency_mode", _values.one_of(types_pb2.IdempotencyMode)),
     "delay": ("delay_ms", durations.parse_ms),
     "run_at": ("run_at_ms", _values.instant_ms),
     "lifo": ("lifo", _values.flag),
     "group_id": ("group_id", _values.text),
     "order_key": ("order_key", _order_key),
     "expires_at": ("expires_at_ms", _values.instant_ms),
-    "expires_after": ("expires_after_ms", _values.some_ms),
+    "expires_after": ("expires_after_ms", _values.positive_ms),
 }
 _POLICY_FIELDS: Final[dict[str, _Field]] = {
     "max_attempts": ("max_attempts", _values.at_least_one),
     "backoff": ("backoff", _backoff),
     "lease": ("lease_ms", durations.parse_ms),
     "attempt_timeout": ("attempt_timeout_ms", durations.parse_ms),
-    "max_stalled": ("max_stalled", _values.whole),
+    "max_stalled": ("max_stalled", _values.integer),
     "max_starts": ("max_starts", _values.at_least_one),
     "retain_completed": ("retain_completed_ms", durations.parse_ms),
     "retain_failed": ("retain_failed_ms", durations.parse_ms),

@@ -1,7 +1,4 @@
-"""How a handler ends an attempt other than by returning: raise one of these.
-
-Durations are texts such as `"1h30m"`, or a `timedelta`.
-"""
+"""Exceptions that a handler raises to control what happens to its job."""
 
 from __future__ import annotations
 
@@ -10,7 +7,11 @@ from anvilmq.durations import Duration
 
 
 class Outcome(Exception):
-    """Base of all: no error of the handler, but its decision. `reason` is kept with the attempt."""
+    """Base class for handler outcomes.
+
+    Args:
+        reason: A message to store with the attempt.
+    """
 
     def __init__(self, reason: str = "") -> None:
         super().__init__(reason)
@@ -18,9 +19,15 @@ class Outcome(Exception):
 
 
 class Retry(Outcome):
-    """The attempt failed; the next one, if one is left, starts after this delay in place of the computed backoff.
+    """Fail this attempt and retry after a specific delay, if the job has attempts left.
 
-    after: 0 to 7 days. TypeError for a bare number, ValueError for a text that is no duration.
+    Args:
+        reason: A message to store with the attempt.
+        after: The delay to use instead of the job's backoff, from 0 to 7 days.
+
+    Raises:
+        TypeError: `after` is neither a string nor a timedelta.
+        ValueError: `after` is not a valid duration.
     """
 
     def __init__(self, reason: str = "", *, after: Duration) -> None:
@@ -29,13 +36,17 @@ class Retry(Outcome):
 
 
 class Fail(Outcome):
-    """The job failed for good, whatever attempts are left."""
+    """Fail the job permanently, even if it has attempts left."""
 
 
 class Release(Outcome):
-    """Hand the job back: no attempt is consumed, and it is claimable again after `delay`, at the head of its class.
+    """Return the job to its queue without using an attempt.
 
-    Releases are bounded by the job's `max_starts`.
+    The job goes ahead of other jobs with the same priority. Its `max_starts` limits how often it can be released.
+
+    Args:
+        reason: A message to store with the attempt.
+        delay: How long to wait before the job can run again.
     """
 
     def __init__(self, reason: str = "", *, delay: Duration | None = None) -> None:
@@ -44,8 +55,8 @@ class Release(Outcome):
 
 
 class AwaitChildren(Outcome):
-    """Park the job until all its children have ended; then it runs again, from its first line, and finds them.
+    """Suspend the job until its children have finished, without using an attempt.
 
-    No attempt is consumed. Raised after `job.add_children`: `if not await job.children(): …; raise AwaitChildren`.
-    A job whose children have all ended runs again at once, up to its `max_starts`.
+    Raise this after `Job.add_children`. The handler later runs again from the beginning and can read the results with
+    `Job.children`. If the children have already finished, it runs again immediately, up to `max_starts` times.
     """

@@ -1,48 +1,41 @@
-"""Recurring definitions: the broker makes a job at each tick. What `app.schedule` and its like send and return.
-
-One path for async and sync: the calls run on the I/O loop, and the app awaits them or waits for them.
-"""
+"""Options, result types and requests for schedulers, which add jobs on a recurring schedule."""
 
 from __future__ import annotations
 
 import secrets
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final, Literal, TypedDict, cast
+from typing import Any, Final, Literal, TypedDict, cast
 
 import msgspec
 
 from anvilmq import _values, _words, durations
-from anvilmq._transport import method
+from anvilmq._producer.client import Client
+from anvilmq._specs import Spec, not_a_spec_error
 from anvilmq.durations import Duration
 from anvilmq.handles import get_job
-from anvilmq.jobs import Spec, no_spec
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
-
-if TYPE_CHECKING:
-    from anvilmq._producer.client import Client
 
 ConcurrencyPolicy = Literal["allow", "forbid", "replace"]
 CatchUp = Literal["latest", "none", "all"]
 UpsertOutcome = Literal["created", "updated", "unchanged", "stale_generation", "unspecified"]
 
-_UPSERT: Final = method("SchedulerService", "UpsertScheduler", pb.UpsertSchedulerRequest, pb.UpsertSchedulerResponse)
-_LIST: Final = method("SchedulerService", "ListSchedulers", pb.ListSchedulersRequest, pb.ListSchedulersResponse)
-_DELETE: Final = method("SchedulerService", "DeleteScheduler", pb.DeleteSchedulerRequest, pb.DeleteSchedulerResponse)
-_TRIGGER: Final = method(
-    "SchedulerService", "TriggerScheduler", pb.TriggerSchedulerRequest, pb.TriggerSchedulerResponse
-)
-_PREVIEW: Final = method("SchedulerService", "PreviewSchedule", pb.PreviewScheduleRequest, pb.PreviewScheduleResponse)
-_PAGE: Final = 1_000
+_PAGE_SIZE: Final = 1_000
 
 
 class TimingOptions(TypedDict, total=False):
-    """When a schedule is due. Either cron or every.
+    """Options that determine when a schedule fires. Set exactly one of `cron` and `every`.
 
-    cron: 5 fields, or 6 with seconds first, or @daily and the like. time_zone: an IANA name, with cron only, by default
-    Etc/UTC. every: at least 100 ms, counted in UTC from 1970; offset: shifts that. start, end: instants with a time
-    zone, no tick lies outside. limit: ticks in all. jitter: a tick is late by up to that much.
+    Attributes:
+        cron: A cron expression with five fields, or six with seconds first, or a macro such as `@daily`.
+        every: An interval of at least 100 ms, aligned to the Unix epoch.
+        offset: How far to shift the alignment of `every`.
+        time_zone: The IANA time zone for `cron`. Defaults to `Etc/UTC`.
+        start: A timezone-aware datetime before which the schedule does not fire.
+        end: A timezone-aware datetime after which the schedule does not fire.
+        limit: The maximum total number of runs.
+        jitter: The longest random delay to add to each run.
     """
 
     cron: str | None
@@ -56,13 +49,19 @@ class TimingOptions(TypedDict, total=False):
 
 
 class ScheduleOptions(TimingOptions, total=False):
-    """What a recurring definition can have beside its job.
+    """Options for `Anvil.schedule`, in addition to `TimingOptions`.
 
-    concurrency_policy, when the run before has not ended: "allow" both (default), "forbid": skip the tick, "replace":
-    cancel the run before. catch_up, of ticks missed while the broker was down: "latest" one of them (default), "none",
-    "all" up to max_catch_up_runs (1 to 1 000, by default 100). starting_deadline: ticks older than that are dropped.
-    suspended: None leaves what is stored, so that a deploy does not wake what an operator has stopped.
-    description: at most 1 KiB. dry_run: check only, and return what would be.
+    Attributes:
+        concurrency_policy: What to do if the previous run has not finished. "allow" (the default) starts another run,
+            "forbid" skips the new run, and "replace" cancels the previous run.
+        catch_up: Which runs to start after they were missed during broker downtime: "latest" (the default), "none" or
+            "all".
+        max_catch_up_runs: The most runs that `catch_up="all"` starts, from 1 to 1,000. Defaults to 100.
+        starting_deadline: Skip runs that are overdue by more than this duration.
+        suspended: Whether the scheduler is paused. None keeps the stored value, so a deployment does not resume a
+            scheduler that was paused manually.
+        description: A description of up to 1 KiB.
+        dry_run: Validate and return the scheduler without storing it.
     """
 
     concurrency_policy: ConcurrencyPolicy | None
@@ -75,14 +74,19 @@ class ScheduleOptions(TimingOptions, total=False):
 
 
 class PreviewOptions(TimingOptions, total=False):
-    """What `preview` takes. after: ticks later than that, by default now. count: how many, 1 to 100, by default 5."""
+    """Options for `Anvil.preview`, in addition to `TimingOptions`.
+
+    Attributes:
+        after: List fire times after this time. Defaults to now.
+        count: The number of fire times, from 1 to 100. Defaults to 5.
+    """
 
     after: datetime | None
     count: int | None
 
 
 class Owner(msgspec.Struct, frozen=True):
-    """The custom resource that a definition is kept by: it is changed there."""
+    """The Kubernetes resource that manages a scheduler."""
 
     kind: str
     namespace: str
@@ -90,14 +94,29 @@ class Owner(msgspec.Struct, frozen=True):
 
 
 class Scheduler(msgspec.Struct, frozen=True):
-    """A recurring definition as the broker has it.
+    """A stored scheduler and its status.
 
-    template: the flow template that it runs; queue and job_name are "" then, and last_flow_id is what last_job_id is
-    for a job. cron or every: "" and None where the other is set. outcome: what `schedule` came to, None in lists; when
-    the answer to a first try was lost it is that to the second, "unchanged". next_tick_at: without jitter; None when it
-    is suspended, has ended, reached its limit or has a problem. run_count: ticks that made a run; skipped_count: those
-    that did not, by the policy or a refusal; missed_count: those dropped after a downtime. problem_reason,
-    problem_message: why it cannot tick, "" when it can. Instants are UTC.
+    It also has an attribute for each stored setting in `ScheduleOptions`. Times are in UTC.
+
+    Attributes:
+        name: The scheduler name.
+        queue: The job's queue. It is empty if the scheduler starts a flow.
+        job_name: The job's name. It is empty if the scheduler starts a flow.
+        template: The flow template's name. It is empty if the scheduler adds a single job.
+        owner: The Kubernetes resource that manages the scheduler, if any.
+        next_tick_at: The next fire time, without jitter. It is None if the scheduler is suspended, past its end time or
+            limit, or has a problem.
+        last_tick_at: The most recent fire time.
+        last_job_id: The ID of the most recent job.
+        last_flow_id: The ID of the most recent flow.
+        last_state: The state of the most recent run.
+        run_count: The number of scheduled runs started.
+        skipped_count: The number of runs that the concurrency policy skipped or the broker rejected.
+        missed_count: The number of runs dropped after downtime.
+        problem_reason: Why the scheduler cannot fire, or an empty string.
+        problem_message: A human-readable explanation of `problem_reason`.
+        outcome: What `Anvil.schedule` did, such as "created". It is "unchanged" if a response was lost and the request
+            was retried, and None in listings.
     """
 
     name: str
@@ -136,9 +155,12 @@ class Scheduler(msgspec.Struct, frozen=True):
 
 
 class SchedulePreview(msgspec.Struct, frozen=True):
-    """What a schedule comes to. ticks: in its time zone, without jitter. description: the expression in words.
+    """The result of `Anvil.preview`.
 
-    warnings: what changes of the clocks do to these ticks.
+    Attributes:
+        ticks: The fire times in the schedule's time zone, without jitter.
+        description: The schedule in plain English.
+        warnings: How daylight saving transitions affect these fire times.
     """
 
     ticks: list[datetime]
@@ -146,65 +168,60 @@ class SchedulePreview(msgspec.Struct, frozen=True):
     warnings: list[str]
 
 
-# ------------------------------------------------------------------------------------------------- the calls
-
-
 async def upsert(client: Client, name: str, spec: Spec[Any], options: ScheduleOptions) -> Scheduler:
-    """Make or change a definition. On the I/O loop."""
+    """Create or update a scheduler."""
     dry_run = options.get("dry_run", False)
     request = pb.UpsertSchedulerRequest(
         scheduler=pb.Scheduler(name=name, spec=build_spec(spec, options)), dry_run=dry_run
     )
-    answer = await client.call(_UPSERT, request)
-    outcome = cast("UpsertOutcome", _words.word(types_pb2.UpsertOutcome, answer.outcome))
-    return read(answer.scheduler, outcome)
+    response = await client.call(pb.UpsertSchedulerResponse, request)
+    outcome = cast("UpsertOutcome", _words.word(types_pb2.UpsertOutcome, response.outcome))
+    return read(response.scheduler, outcome)
 
 
 async def list_all(client: Client, prefix: str, queue: str) -> list[Scheduler]:
-    """All definitions, by name. On the I/O loop."""
-    request = pb.ListSchedulersRequest(name_prefix=prefix, queue=queue, page_size=_PAGE)
-    found: list[Scheduler] = []
+    """Fetch every page of matching schedulers."""
+    request = pb.ListSchedulersRequest(name_prefix=prefix, queue=queue, page_size=_PAGE_SIZE)
+    schedulers: list[Scheduler] = []
     while True:
-        page = await client.call(_LIST, request)
-        found += [read(each) for each in page.schedulers]
+        page = await client.call(pb.ListSchedulersResponse, request)
+        schedulers += [read(message) for message in page.schedulers]
         if not page.next_page_token:
-            return found
+            return schedulers
         request.page_token = page.next_page_token
 
 
 async def delete(client: Client, name: str) -> bool:
-    """Delete a definition; whether it was there. On the I/O loop."""
-    return (await client.call(_DELETE, pb.DeleteSchedulerRequest(name=name, allow_missing=True))).deleted
+    """Delete a scheduler and return whether it existed."""
+    return (
+        await client.call(pb.DeleteSchedulerResponse, pb.DeleteSchedulerRequest(name=name, allow_missing=True))
+    ).deleted
 
 
 async def trigger(client: Client, name: str, run_key: str | None) -> tuple[types_pb2.Job, bool]:
-    """Run it now: the job (its id, queue and name), and whether an earlier call made it. On the I/O loop."""
-    # With a key of its own the call can be repeated over a break, and still makes one run.
+    """Run a scheduler now. Return the job and whether the run already existed."""
+    # Generate a key if there is none, so that a retry cannot start a second run.
     request = pb.TriggerSchedulerRequest(name=name, run_key=run_key or secrets.token_hex(16))
-    answer = await client.call(_TRIGGER, request)
-    # A flow is known by its root.
-    # With a key of our own only this call can have made it, in a try whose answer was lost.
-    return await get_job(client, answer.job_id or answer.flow_id), answer.existing and run_key is not None
+    response = await client.call(pb.TriggerSchedulerResponse, request)
+    # A generated key can only match this call's own earlier request, which does not count as an existing run.
+    return await get_job(client, response.job_id or response.flow_id), response.existing and run_key is not None
 
 
 async def preview(client: Client, options: PreviewOptions) -> SchedulePreview:
-    """The next ticks. On the I/O loop."""
+    """Fetch a schedule's next fire times."""
     _check_known(options, PreviewOptions)
     request = pb.PreviewScheduleRequest(schedule=build_schedule(options))
     _write(request, options, _PREVIEW_FIELDS)
-    answer = await client.call(_PREVIEW, request)
-    ticks = [_local(tick) for tick in answer.ticks]
-    return SchedulePreview(ticks, answer.description, list(answer.warnings))
-
-
-# ------------------------------------------------------------------------------------------------ conversions
+    response = await client.call(pb.PreviewScheduleResponse, request)
+    ticks = [_local(tick) for tick in response.ticks]
+    return SchedulePreview(ticks, response.description, list(response.warnings))
 
 
 def build_spec(spec: Spec[Any], options: ScheduleOptions) -> pb.SchedulerSpec:
-    """The content of a definition. TypeError, ValueError name the option that cannot be right."""
+    """Validate a job and options, and convert them to a `SchedulerSpec` message."""
     _check_known(options, ScheduleOptions)
     if not isinstance(spec, Spec):
-        raise no_spec(spec, "schedule takes a spec")
+        raise not_a_spec_error(spec, "schedule requires a Spec")
     spec.require_single("schedule")
     message = pb.SchedulerSpec(schedule=build_schedule(options), job=spec.wire)
     _write(message, options, _SPEC_FIELDS)
@@ -212,19 +229,19 @@ def build_spec(spec: Spec[Any], options: ScheduleOptions) -> pb.SchedulerSpec:
 
 
 def build_schedule(options: TimingOptions) -> pb.Schedule:
-    """When it is due. TypeError, ValueError name the option that cannot be right."""
+    """Validate timing options and convert them to a `Schedule` message."""
     cron, every = options.get("cron"), options.get("every")
     if cron is None and every is None:
         raise TypeError('a schedule needs either cron, such as cron="0 2 * * *", or every, such as every="5m"')
     if cron is not None and every is not None:
-        raise TypeError(f"a schedule has either cron or every, not both: {cron=} and {every=} were given")
+        raise TypeError(f"set only one of cron and every, got {cron=} and {every=}")
     message = pb.Schedule()
     _write(message, options, _TIMING_FIELDS)
     return message
 
 
 def read(message: pb.Scheduler, outcome: UpsertOutcome | None = None) -> Scheduler:
-    """A definition as the broker answered it."""
+    """Convert a protobuf scheduler to a `Scheduler`."""
     spec, schedule = message.spec, message.spec.schedule
     owner = message.owner
     return Scheduler(
@@ -271,28 +288,16 @@ def _local(tick: pb.SchedulePreviewTick) -> datetime:
 
 def _check_known(options: Mapping[str, Any], kind: Any) -> None:
     if unknown := sorted(options.keys() - kind.__optional_keys__):
-        raise TypeError(f"a schedule has no option {unknown[0]!r}")
+        raise TypeError(f"unknown schedule option {unknown[0]!r}")
 
 
 def _write(message: Any, options: Mapping[str, Any], fields: Mapping[str, _Field]) -> None:
-    """Put the options that are given into their fields. TypeError, ValueError name the option."""
     for option, (field, convert) in fields.items():
         if (value := options.get(option)) is not None:
             try:
                 setattr(message, field, convert(value))
             except (TypeError, ValueError) as error:
-                raise _values.fault(option, error) from error
-
-
-def _one_of(enum: Any) -> Callable[[object], int]:
-    known = _words.words(enum)
-
-    def number(word: object) -> int:
-        if not isinstance(word, str) or word not in known:
-            raise ValueError(f"is one of {', '.join(known)}, not {word!r}")
-        return known[word]
-
-    return number
+                raise _values.option_error(option, error) from error
 
 
 _Field = tuple[str, Callable[[Any], Any]]
@@ -308,14 +313,14 @@ _TIMING_FIELDS: Final[dict[str, _Field]] = {
     "jitter": ("jitter_ms", durations.parse_ms),
 }
 _SPEC_FIELDS: Final[dict[str, _Field]] = {
-    "concurrency_policy": ("concurrency_policy", _one_of(pb.ConcurrencyPolicy)),
-    "catch_up": ("catch_up", _one_of(pb.CatchUpPolicy)),
-    "max_catch_up_runs": ("max_catch_up_runs", _values.whole),
-    "starting_deadline": ("starting_deadline_ms", _values.some_ms),
+    "concurrency_policy": ("concurrency_policy", _values.one_of(pb.ConcurrencyPolicy)),
+    "catch_up": ("catch_up", _values.one_of(pb.CatchUpPolicy)),
+    "max_catch_up_runs": ("max_catch_up_runs", _values.integer),
+    "starting_deadline": ("starting_deadline_ms", _values.positive_ms),
     "suspended": ("suspended", _values.flag),
     "description": ("description", _values.text),
 }
 _PREVIEW_FIELDS: Final[dict[str, _Field]] = {
     "after": ("after_at_ms", _values.instant_ms),
-    "count": ("count", _values.whole),
+    "count": ("count", _values.integer),
 }

@@ -1,16 +1,13 @@
-"""Tests of handlers and of what they add: with the broker's real engine, in the test's own process and loop.
+"""Test handlers against a real in-memory broker with a manual clock.
 
-    async def test_an_image_survives_a_lost_worker():
-        async with testing.env(app) as env:  # memory for a store, a clock that stands, no sockets
+    async def test_resize_survives_a_worker_crash():
+        async with testing.env(app) as env:
+            env.crash_worker(on=resize)
             handle = await resize.add(Resize("u"))
-            env.crash_worker(on=resize)  # it dies inside; the lease runs out
-            await env.advance("31s")  # fires what falls due, in order
+            await env.advance("31s")  # The lease expires and the job runs again.
             assert await handle.result() == ...
 
-A wait for the result of a job that is not due, with or without a timeout, raises RuntimeError after a second in which
-nothing happens: time has to be let pass first.
-
-Needs AnvilMQ with its extra `broker`. For a handler alone: `Job.stub(attempt=2)`.
+The environment requires the `broker` extra. To call a handler without a broker, use `Job.stub`.
 """
 
 from __future__ import annotations
@@ -22,52 +19,74 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Literal, Self, cast
+from typing import Any, Final, Literal, Self, cast
 
 from anvilmq import _words, durations
-from anvilmq._attempts import Attempt
+from anvilmq._attempts import Attempt, AttemptResult
 from anvilmq._clock import ManualClock
 from anvilmq._producer.client import Client
 from anvilmq._settings import Settings
-from anvilmq._stubs import Reports, reports
+from anvilmq._stubs import Reports
 from anvilmq._transport import Method, Req, Resp
 from anvilmq._transport.iothread import InlineIo
 from anvilmq._transport.loopback import InprocBroker, Loopback
 from anvilmq.admin import Admin
+from anvilmq.app import Anvil
 from anvilmq.context import Job
 from anvilmq.durations import Duration
 from anvilmq.handles import State
+from anvilmq.jobs import JobDef
 from anvilmq.worker import Worker
 from anvilmq_proto.v1 import job_service_pb2 as wire
 from anvilmq_proto.v1 import types_pb2 as types
 
-if TYPE_CHECKING:
-    from anvilmq._attempts import Ending
-    from anvilmq.app import Anvil
-    from anvilmq.jobs import JobDef
-
 __all__ = ["Env", "Reports", "env", "reports"]
 
 START_MS: Final = 1_800_000_000_000
-"""The time of day at which every environment begins: 15 January 2027, 08:00 UTC."""
-PATIENCE_S: Final = 1.0
-"""Real seconds that plain handlers, which run in threads, get to end before the test goes on."""
-MOST_TURNS: Final = 200_000
-MOST_RUNS: Final = 10_000
-_QUIET_TURNS: Final = 3
+"""Every environment starts at 2027-01-15 08:00 UTC."""
+REAL_WAIT_S: Final = 1.0
+"""Real time to wait for sync handlers to finish, and before reporting a deadlock."""
+MAX_ITERATIONS: Final = 200_000
+MAX_RUNS: Final = 10_000
+_IDLE_ITERATIONS: Final = 3
 
 
 def env(app: Anvil, *, concurrency: int = 8, work: bool = True, seed: int = 0) -> Env:
-    """An environment for one test: `async with testing.env(app) as env`. Until its end the app talks to it.
+    """Create a test environment with an in-memory broker and a worker.
 
-    concurrency: slots of its worker, which serves all queues of the app; work=False: no worker, jobs only wait.
-    seed: of all chance, so that a test repeats itself.
+    Args:
+        app: The app to connect to the test broker.
+        concurrency: The number of jobs that the worker runs at once, across all of the app's queues.
+        work: Whether to start a worker. If false, jobs stay queued.
+        seed: The random seed, which makes jitter reproducible.
+
+    Returns:
+        An async context manager. The app's previous connection is restored on exit.
     """
     return Env(app, concurrency=concurrency, work=work, seed=seed)
 
 
+def reports(job: Job) -> Reports:
+    """Return the progress updates and log lines that a handler reported.
+
+    Args:
+        job: A job created by `Job.stub`.
+
+    Raises:
+        TypeError: The job is not a stub.
+    """
+    recorded = job._attempt.reports  # noqa: SLF001
+    if not isinstance(recorded, Reports):
+        raise TypeError(f"{job!r} was not created by Job.stub()")
+    return recorded
+
+
 class Env:
-    """A broker and a worker, both on this loop. Made by `env`."""
+    """A broker and worker that run on the test's event loop. Create one with `env`.
+
+    Time passes only when you call `advance`. Waiting for the result of a job that is not yet due raises RuntimeError
+    after one idle second instead of hanging.
+    """
 
     def __init__(self, app: Anvil, *, concurrency: int, work: bool, seed: int) -> None:
         self.app = app
@@ -88,15 +107,15 @@ class Env:
             _EngineClock(self._clock), self._clock, draw=random.Random(self._seed).randbytes
         )
         await self._broker.start()
-        self._loopback = _Wire(self._broker, self._may_go_on)
-        # No chance in the waits of the SDK: it connects again at once, so that no test has to let time pass for it.
+        self._loopback = _DeadlockDetector(self._broker, self._progress_marker)
+        # Zero jitter makes the SDK reconnect immediately, without the test having to advance the clock.
         self._client = Client(
-            Settings(address="testing:1"), InlineIo(self._clock), lambda: self._loopback, chance=lambda: 0.0
+            Settings(address="testing:1"), InlineIo(self._clock), lambda: self._loopback, rng=lambda: 0.0
         )
-        self._before = self.app.use_client(self._client)
+        self._previous_client = self.app.use_client(self._client)
         if self._work:
             await self._start_worker()
-        await self._settle()
+        await self._wait_idle()
         return self
 
     async def __aexit__(
@@ -105,75 +124,89 @@ class Env:
         self._runs.clear()
         await asyncio.gather(*self._crashes)
         try:
-            await self._drive(self._end())
+            await self._drive(self._shut_down())
         finally:
-            self.app.use_client(self._before)
+            self.app.use_client(self._previous_client)
             await self._broker.stop()
-
-    # -------------------------------------------------------------------------------------------------------- time
 
     @property
     def now(self) -> datetime:
-        """What the broker takes for the time, UTC."""
+        """The current simulated time, in UTC."""
         return datetime.fromtimestamp(self._clock.now_ms() / 1_000, UTC)
 
     async def advance(self, duration: Duration) -> None:
-        """Let time pass, and whatever falls due on the way happen at its moment, in order. Nothing sleeps.
+        """Advance the clock without sleeping, running jobs and timers in order as they become due.
 
-        Before, between and after, all runs that can run, as `run_until_idle` says.
+        Args:
+            duration: How far to advance, such as "5m".
         """
         end_ms = self._now_ms() + durations.parse_ms(duration)
-        await self._settle()
+        await self._wait_idle()
         while (left_ms := end_ms - self._now_ms()) > 0:
             due_at = self._clock.next_due_at()
             until_due_ms = left_ms if due_at is None else math.ceil(due_at * 1_000 - 1e-6) - self._now_ms()
             await self._engine.advance(max(1, min(left_ms, until_due_ms)))
-            await self._settle()
+            await self._wait_idle()
 
     async def run_until_idle(self) -> None:
-        """Return when nothing can happen any more without time passing.
+        """Run jobs until nothing more can happen without advancing the clock.
 
-        An async handler that waits for something outside (a socket, `asyncio.sleep`, an event that the test sets) is
-        left waiting: await what it waits for, or the job's result. Plain handlers get a second of real time to end.
-        RuntimeError, naming the job, when handlers go on and on, such as one that adds itself.
+        This does not wait for an async handler that is blocked on something external, such as a socket or
+        `asyncio.sleep`. Await that job's result instead. Sync handlers get one second of real time to finish.
+
+        Raises:
+            RuntimeError: Jobs never stop running, for example because a handler keeps adding its own job.
         """
         self._runs.clear()
-        await self._settle()
-
-    # ------------------------------------------------------------------------------------------------------ faults
+        await self._wait_idle()
 
     def crash_worker(self, *, on: JobDef[Any, Any], at: Literal["start", "end"] = "start") -> None:
-        """Kill the worker inside the next attempt of that job; another one starts at once, as in a Deployment.
+        """Crash the worker during a job's next attempt and start a replacement.
 
-        at: before the first line of the handler, or after its last, when all is done but nothing said.
-        The job runs again when its lease has run out. Other handlers of that worker are cancelled, unsettled.
+        The job runs again after its lease expires. The worker's other handlers are cancelled without reporting a
+        result.
+
+        Args:
+            on: The job that triggers the crash.
+            at: "start" crashes before the handler runs. "end" crashes after it returns but before the result is
+                reported.
         """
         handler = on.fn
 
-        async def dying(job: Job, args: object) -> None:
+        async def crash_async(job: Job, args: object) -> None:
             on.fn = handler
             if at == "end":
                 await handler(job, args)
             self._crash()
             await asyncio.Event().wait()
 
-        def dying_plain(job: Job, args: object) -> None:
+        def crash_sync(job: Job, args: object) -> None:
             on.fn = handler
             if at == "end":
                 handler(job, args)
             asyncio.run_coroutine_threadsafe(self._crash_now(), self._loop).result()
             job.check()
 
-        on.fn = dying if on.is_async else dying_plain
+        on.fn = crash_async if on.is_async else crash_sync
 
     def lose_answer(self, method: str) -> None:
-        """Break the next call of that method, such as "AddJobStream" or "Work", after the broker has acted."""
+        """Simulate a connection failure after the broker has processed a request.
+
+        Args:
+            method: The RPC whose next response is dropped, such as "AddJobStream" or "Work".
+        """
         self._loopback.lose_answer(method)
 
-    # ------------------------------------------------------------------------------------------------ what there is
-
     async def jobs(self, of: JobDef[Any, Any] | str | None = None, *, state: State | None = None) -> list[types.Job]:
-        """All jobs of a definition or of a queue, or all there are; in that state only. Oldest first, with payloads."""
+        """List the jobs stored in the broker.
+
+        Args:
+            of: A job definition or queue name to filter by.
+            state: A state to filter by.
+
+        Returns:
+            Protobuf `Job` messages with their payloads, oldest first.
+        """
         filter_ = wire.JobFilter()
         if isinstance(of, str):
             filter_.queue = of
@@ -182,76 +215,76 @@ class Env:
         if state is not None:
             filter_.states.append(cast("types.JobState", types.JobState.Value(f"JOB_STATE_{state.upper()}")))
         request = wire.ListJobsRequest(filter=filter_, oldest_first=True, view=types.JOB_VIEW_FULL)
-        found: list[types.Job] = []
+        jobs: list[types.Job] = []
         while True:
             page = await Admin(self._loopback).list_jobs(request)
-            found.extend(page.jobs)
+            jobs.extend(page.jobs)
             if not page.next_page_token:
-                return found
+                return jobs
             request.page_token = page.next_page_token
 
-    def ended(self, attempt: Attempt, ending: Ending, run_s: float | None) -> None:
-        """The worker's observer: not for tests."""
+    def ended(self, attempt: Attempt, ending: AttemptResult, run_s: float | None) -> None:
         self._runs[f"{attempt.delivery.queue}/{attempt.delivery.name}"] += 1
-        self._loop.call_soon_threadsafe(self._hear)
-
-    # ------------------------------------------------------------------------------------------------------ inside
+        self._loop.call_soon_threadsafe(self._flush_settlements)
 
     def _now_ms(self) -> int:
         return round(self._clock.monotonic() * 1_000)
 
     async def _start_worker(self) -> None:
-        # Without prefetch every lease that is held has a slot, which `_runs_in_thread` relies on.
+        # `_runs_in_thread` assumes that every leased job has a slot, so disable prefetching.
         self._worker = Worker(self.app, concurrency=self._concurrency, prefetch=0, observers=[self])
         await self._worker.start()
 
-    async def _settle(self) -> None:
-        await self._take_turns()
-        end_at = self._loop.time() + PATIENCE_S
+    async def _wait_idle(self) -> None:
+        await self._run_ready_callbacks()
+        end_at = self._loop.time() + REAL_WAIT_S
         while self._runs_in_thread() and (left_s := end_at - self._loop.time()) > 0:
             self._ended.clear()
             await asyncio.wait([asyncio.ensure_future(self._ended.wait())], timeout=left_s)
-            await self._take_turns()
+            await self._run_ready_callbacks()
 
-    async def _take_turns(self) -> None:
-        """Until the loop has nothing to call but at a later time."""
-        # The only exact sign; a loop without this list, such as uvloop's, is given a number of turns instead.
+    async def _run_ready_callbacks(self) -> None:
+        """Yield to the event loop until it has no ready callbacks."""
+        # asyncio's ready queue is the only exact indicator. Other loops, such as uvloop, get a fixed number of
+        # iterations.
         ready: Sequence[object] | None = vars(self._loop).get("_ready")
-        quiet = 0
-        for _ in range(MOST_TURNS):
+        idle = 0
+        for _ in range(MAX_ITERATIONS):
             await asyncio.sleep(0)
-            quiet = 0 if ready else quiet + 1
-            if quiet > (_QUIET_TURNS if ready is not None else 10 * _QUIET_TURNS):
+            idle = 0 if ready else idle + 1
+            if idle > (_IDLE_ITERATIONS if ready is not None else 10 * _IDLE_ITERATIONS):
                 return
-            self._check_circles()
-        raise RuntimeError(f"something on this loop never comes to rest; ran so far: {dict(self._runs)}")
+            self._check_runaway()
+        raise RuntimeError(f"the event loop never became idle. Handler runs so far: {dict(self._runs)}")
 
-    def _check_circles(self) -> None:
+    def _check_runaway(self) -> None:
         for name, runs in self._runs.most_common(1):
-            if runs > MOST_RUNS:
-                raise RuntimeError(f"{name} ran {runs} times without time passing: does it add or release itself?")
+            if runs > MAX_RUNS:
+                raise RuntimeError(
+                    f"{name} ran {runs} times without time passing. Check whether it adds or releases itself."
+                )
 
-    def _may_go_on(self) -> object:
-        """What differs after a while if something happens here; None while a handler runs, which may take its time."""
-        crew = None if self._worker is None else self._worker.crew
-        if crew is not None and any(crew.dispatcher.running()):
+    def _progress_marker(self) -> object:
+        """Return a value that changes when the test makes progress, or None while a handler is running."""
+        runtime = None if self._worker is None else self._worker.runtime
+        if runtime is not None and any(runtime.dispatcher.running()):
             return None
         return self._clock.now_ms(), self._runs.total()
 
-    def _hear(self) -> None:
-        """An attempt has ended. Its thread may take a while to wake the session, so that is done here."""
-        if self._worker is not None and self._worker.crew is not None:
-            self._worker.crew.session.summon()
+    def _flush_settlements(self) -> None:
+        """Send settlements now, because a handler's thread can be slow to request the flush."""
+        if self._worker is not None and self._worker.runtime is not None:
+            self._worker.runtime.session.schedule_flush()
         self._ended.set()
 
     def _runs_in_thread(self) -> bool:
-        """Whether a plain handler runs, or has ended and the session has not heard how."""
-        crew = None if self._worker is None else self._worker.crew
-        if crew is None:
+        """Return whether a sync handler is running or its result has yet to reach the session."""
+        runtime = None if self._worker is None else self._worker.runtime
+        if runtime is None:
             return False
-        # A slot is free before the settlement is said: only the lease tells that one is still to come.
-        unheard = (lease.owner for lease in crew.session.leases.held() if not lease.settling)
-        return any(not it.definition.is_async for it in (*crew.dispatcher.running(), *unheard))
+        # A slot is freed before its settlement is queued, so check the leases too.
+        unsettled = (lease.owner for lease in runtime.session.leases.held() if not lease.settling)
+        return any(not attempt.definition.is_async for attempt in (*runtime.dispatcher.running(), *unsettled))
 
     def _crash(self) -> None:
         crash = self._loop.create_task(self._crash_now())
@@ -260,60 +293,56 @@ class Env:
 
     async def _crash_now(self) -> None:
         worker, self._worker = self._worker, None
-        if worker is not None and worker.crew is not None:
-            await worker.crew.dispatcher.vanish()
+        if worker is not None and worker.runtime is not None:
+            await worker.runtime.dispatcher.kill()
             await self._start_worker()
 
-    async def _end(self) -> None:
+    async def _shut_down(self) -> None:
         if self._worker is not None:
             await self._worker.stop(grace="0")
         await self._client.close()
 
     async def _drive(self, work: Any) -> None:
-        """Do something that may wait for time to pass, and let it pass."""
+        """Run a coroutine, advancing the clock until it finishes."""
         task = asyncio.ensure_future(work)
         while not task.done():
             await asyncio.wait([task], timeout=0)
-            await self._take_turns()
+            await self._run_ready_callbacks()
             if not task.done():
                 await self._engine.advance(1_000)
         await task
 
 
-class _Wire(Loopback):
-    """The loopback of an environment. Waiting for a job that only time can end would be for ever: it is told instead.
+class _DeadlockDetector(Loopback):
+    """A transport that raises if a test waits for a job that cannot finish until the clock advances."""
 
-    look: see Env._may_go_on.
-    """
-
-    def __init__(self, broker: InprocBroker, look: Callable[[], object]) -> None:
+    def __init__(self, broker: InprocBroker, progress_marker: Callable[[], object]) -> None:
         super().__init__(broker)
-        self._look = look
+        self._progress_marker = progress_marker
 
     async def unary(self, method: Method[Req, Resp], request: Req, *, timeout_s: float) -> Resp:
-        """See Transport."""
         call = asyncio.ensure_future(super().unary(method, request, timeout_s=timeout_s))
         try:
             while isinstance(request, wire.WaitJobRequest) and not call.done():
-                before = self._look()
-                await asyncio.wait([call], timeout=PATIENCE_S)
-                if not call.done() and before is not None and before == self._look():
-                    raise RuntimeError(await self._told(request.job_id))
+                before = self._progress_marker()
+                await asyncio.wait([call], timeout=REAL_WAIT_S)
+                if not call.done() and before is not None and before == self._progress_marker():
+                    raise RuntimeError(await self._describe_deadlock(request.job_id))
             return await call
         finally:
             call.cancel()
 
-    async def _told(self, job_id: str) -> str:
+    async def _describe_deadlock(self, job_id: str) -> str:
         job = (await Admin(self).get_job(wire.GetJobRequest(job_id=job_id))).job
         due = f" until {datetime.fromtimestamp(job.due_at_ms / 1_000, UTC):%H:%M:%S}" if job.due_at_ms else ""
         return (
-            f"{job.queue}/{job.name} {job_id} is {_words.word(types.JobState, job.state)}{due}, nothing runs, and no"
-            ' time passes here by itself: let it pass with `await env.advance("…")` before you wait for the result'
+            f"{job.queue}/{job.name} {job_id} is {_words.word(types.JobState, job.state)}{due} and no handler is running."
+            ' The test clock is frozen, so call `await env.advance("...")` before waiting for the result.'
         )
 
 
 class _EngineClock:
-    """The engine's clock: both of a machine, and the SDK's moves along."""
+    """Adapts the SDK's manual clock to the broker's clock interface."""
 
     def __init__(self, clock: ManualClock) -> None:
         self._clock = clock

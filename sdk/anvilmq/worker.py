@@ -1,4 +1,4 @@
-"""A worker: runs the handlers of an app. What it does inside: DESIGN.md."""
+"""The worker that runs an app's job handlers."""
 
 from __future__ import annotations
 
@@ -13,34 +13,38 @@ import threading
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from types import FrameType, TracebackType
-from typing import TYPE_CHECKING, Final, Self
+from typing import Final, Protocol, Self
 
 import msgspec
 
 from anvilmq import durations
+from anvilmq._protocols import App
 from anvilmq._version import __version__
 from anvilmq._worker.pools import Slots
 from anvilmq._worker.runner import Observer
-from anvilmq._worker.runtime import Crew
+from anvilmq._worker.runtime import WorkerRuntime
 from anvilmq.durations import Duration
+from anvilmq.jobs import Registry
 from anvilmq_proto.v1 import worker_service_pb2 as wire
-
-if TYPE_CHECKING:
-    from anvilmq.app import Anvil
-    from anvilmq.jobs import Registry
 
 _log = logging.getLogger("anvilmq.worker")
 
 MAX_POOLS: Final = 32
 MAX_QUEUES: Final = 64
 EXIT_AFTER_S: Final = 1.0
-"""A handler that blocks its loop must not keep a process from ending that has handed everything back."""
+"""Time after shutdown before `Worker.run` forces the process to exit, in case a handler is blocking the loop."""
+
+
+class _WorkerApp(App, contextlib.AbstractAsyncContextManager[object], Protocol):
+    registry: Registry
 
 
 class Pool(msgspec.Struct, frozen=True):
-    """Slots that serve some queues; the least recently served queue goes first.
+    """A concurrency limit shared by a set of queues. The least recently served queue goes first.
 
-    concurrency: jobs that run at once, from 1. At most 64 queues, each in one pool only.
+    Attributes:
+        queues: From 1 to 64 queue names. A queue can belong to only one pool.
+        concurrency: The maximum number of jobs that run at once.
     """
 
     queues: tuple[str, ...]
@@ -48,28 +52,40 @@ class Pool(msgspec.Struct, frozen=True):
 
     def __post_init__(self) -> None:
         if self.concurrency < 1:
-            raise ValueError(f"a pool needs at least one slot, not {self.concurrency}")
+            raise ValueError(f"concurrency must be at least 1, got {self.concurrency}")
         if not 1 <= len(self.queues) <= MAX_QUEUES:
-            raise ValueError(f"a pool serves 1 to {MAX_QUEUES} queues, not {len(self.queues)}")
+            raise ValueError(f"a pool must have 1 to {MAX_QUEUES} queues, got {len(self.queues)}")
 
 
 class Worker:
-    """Runs handlers: `async with app.worker(queues=["images"], concurrency=8)` in a service, `run()` as a program.
+    """Receives jobs from the broker and runs their handlers.
 
-    Async handlers run on the loop that starts the worker, so that they can use what the program has there; plain ones
-    in threads. Leases are renewed elsewhere: code that blocks loses none. At the end of the block the worker leaves as
-    after SIGTERM.
+    Use `async with app.worker()` inside an existing service, or `run` in a dedicated process. Leaving the block shuts
+    the worker down gracefully.
 
-    queues: share `concurrency` slots. pools: slots apart for some queues, `{"pdf": 2}` or Pools; those queues leave the
-    common pool. Without any, all queues of the app. prefetch: most jobs held beyond the free slots; None = as measured,
-    0 = none. name: shown by `anvilmq worker list`. grace: time to leave, by default ANVILMQ_GRACE, else 25 s;
-    see `stop`. http: "host:port" for `/healthz`, `/readyz`, `/metrics`; off by default. observers: told of each
-    attempt's end.
+    Async handlers run on the event loop that starts the worker, and sync handlers run in threads. A separate thread
+    renews leases, so a blocking handler does not lose its job.
+
+    Args:
+        app: The app whose handlers to run.
+        queues: The queues that share the `concurrency` limit. If neither `queues` nor `pools` is set, the worker serves
+            all of the app's queues.
+        concurrency: The maximum number of jobs from `queues` that run at once.
+        pools: Separate limits for specific queues, as a mapping such as `{"pdf": 2}` or a list of `Pool` objects.
+        prefetch: The maximum number of extra jobs to buffer per pool. None adapts to the workload, and 0 disables
+            prefetching.
+        name: The name shown by `anvilmq worker list`.
+        grace: The shutdown grace period. Defaults to `ANVILMQ_GRACE`, or 25 seconds if that is unset.
+        http: The `host:port` on which to serve `/healthz`, `/readyz` and `/metrics`. Disabled by default.
+        observers: Objects whose `ended` method is called after each attempt.
+
+    Raises:
+        ValueError: There are no queues to serve, or a limit is out of range.
     """
 
     def __init__(
         self,
-        app: Anvil,
+        app: _WorkerApp,
         *,
         queues: Sequence[str] = (),
         concurrency: int = 8,
@@ -81,7 +97,7 @@ class Worker:
         observers: Sequence[Observer] = (),
     ) -> None:
         if prefetch is not None and prefetch < 0:
-            raise ValueError(f"prefetch is at least 0, not {prefetch}")
+            raise ValueError(f"prefetch must be at least 0, got {prefetch}")
         self.id = uuid.uuid4().hex
         self.pools = _pools(queues or ([] if pools else [job.queue for job in app.registry]), concurrency, pools)
         self._app = app
@@ -90,24 +106,26 @@ class Worker:
         self._grace_s = None if grace is None else durations.parse_s(grace)
         self._http = http
         self._observers = tuple(observers)
-        self.crew: Crew | None = None
-        """What it consists of once it is started; for tests."""
+        self.runtime: WorkerRuntime | None = None
 
     async def start(self) -> None:
-        """Connect and take jobs. Does not wait for the broker: a worker may start before it.
+        """Start the worker. It connects in the background, so the broker does not need to be running yet.
 
-        RuntimeError when it was started before; ValueError when no job of the app is in any of its queues, such as when
-        their module is not imported; TypeError when a handler's annotations have no meaning; SettingInvalid.
+        Raises:
+            RuntimeError: The worker has already been started.
+            ValueError: The app has no handler for any of the worker's queues.
+            TypeError: A handler's type annotations cannot be resolved.
+            SettingInvalid: A connection setting or the `http` address is invalid.
         """
-        if self.crew is not None:
-            raise RuntimeError("this worker was started before; make a new one")
+        if self.runtime is not None:
+            raise RuntimeError("this worker has already been started. Create a new worker.")
         served = dict.fromkeys(queue for pool in self.pools for queue in pool.queues)
         self._check_queues(served)
         for job in self._app.registry:
             if job.queue in served:
-                _ = job.payload_type  # else every attempt would fail
+                _ = job.payload_type  # Report unresolvable annotations now instead of on every attempt.
         client = self._app.client
-        self.crew = Crew(
+        self.runtime = WorkerRuntime(
             client=client,
             registry=self._app.registry,
             codec=self._app.codec,
@@ -121,49 +139,60 @@ class Worker:
             observers=self._observers,
         )
         try:
-            await self.crew.start()
+            await self.runtime.start()
         except BaseException:
-            self.crew = None
+            self.runtime = None
             raise
 
     def _check_queues(self, served: Iterable[str]) -> None:
-        # Not when it is made: the module with the handlers may be imported after that.
-        idle, told = find_strange_queues(self._app.registry, served)
-        if idle:
-            raise ValueError(told)
-        if told:
-            _log.warning(told)
+        # This check runs at start, because handlers can be imported after the worker is created.
+        all_unknown, message = find_strange_queues(self._app.registry, served)
+        if all_unknown:
+            raise ValueError(message)
+        if message:
+            _log.warning(message)
 
     async def stop(self, *, grace: Duration | None = None) -> None:
-        """Leave: take no more jobs, let running ones end within the grace, hand back the rest. May be called twice.
+        """Shut down gracefully. It is safe to call this more than once.
 
-        For its last fifth, at most 5 s, handlers that still run are cancelled and may clean up: of 25 s they have 20
-        to end by themselves, of 5 s they have 4. At its end the jobs of those that go on are handed back. The broker's
-        answers may take up to 4 s more.
+        The worker stops accepting jobs and lets running handlers finish. It cancels the remaining handlers when a fifth
+        of the grace period, or at most 5 seconds, is left. When the period ends, it returns unfinished jobs to the
+        queue and waits up to 4 more seconds for the broker to confirm.
+
+        Args:
+            grace: The grace period. Defaults to the worker's `grace` setting.
         """
-        if self.crew is not None:
-            await self.crew.leave(None if grace is None else durations.parse_s(grace))
+        if self.runtime is not None:
+            await self.runtime.shut_down(None if grace is None else durations.parse_s(grace))
 
     async def wait(self) -> None:
-        """Until the worker has left, because it was asked to. Raises what keeps it from ever working."""
-        if self.crew is None:
-            raise RuntimeError("this worker is not started")
-        await asyncio.wrap_future(self.crew.dispatcher.finished)
+        """Wait until the worker has shut down.
+
+        Raises:
+            RuntimeError: The worker has not been started.
+            AnvilError: The worker stopped because of an unrecoverable error, such as an invalid token.
+        """
+        if self.runtime is None:
+            raise RuntimeError("this worker has not been started")
+        await asyncio.wrap_future(self.runtime.dispatcher.finished)
 
     def drain(self) -> None:
-        """Begin to leave, as at the first SIGTERM; at the second call hand back at once what still runs. Any thread."""
-        if self.crew is not None:
-            self.crew.drain()
+        """Start a graceful shutdown without waiting for it. This method is thread-safe.
+
+        A second call returns all running jobs to the queue immediately.
+        """
+        if self.runtime is not None:
+            self.runtime.drain()
 
     @property
     def ready(self) -> bool:
-        """It has a session and takes jobs."""
-        return self.crew is not None and self.crew.session.ready
+        """Whether the worker is connected and accepting jobs."""
+        return self.runtime is not None and self.runtime.session.ready
 
     @property
     def http_address(self) -> str | None:
-        """Where the probes are served, with the port that was chosen; None if they are not."""
-        server = self.crew and self.crew.http
+        """The address that the health and metrics server is bound to, or None if it is disabled."""
+        server = self.runtime and self.runtime.http
         return server.address if server else None
 
     async def __aenter__(self) -> Self:
@@ -176,27 +205,27 @@ class Worker:
         await self.stop()
 
     def run(self) -> None:
-        """Work on a loop of its own until SIGTERM, SIGINT or the broker says to leave; then close the app.
+        """Run the worker on a new event loop until it shuts down, then close the app.
 
-        For a program whose purpose this is. In a thread other than the main one signals are left alone. If handlers
-        block their loop, the process ends here one second after everything was handed back, with exit code 0.
+        SIGTERM, SIGINT or a drain request from the broker starts the shutdown. Signals are handled only if you call
+        this in the main thread. If a handler is still blocking the loop one second after shutdown, the process exits
+        with code 0.
         """
         loop = asyncio.new_event_loop()
         try:
             asyncio.set_event_loop(loop)
             loop.run_until_complete(self._serve())
         finally:
-            _end(loop)
+            _close_loop(loop)
             asyncio.set_event_loop(None)
 
     async def _serve(self) -> None:
         with _signals(self):
             async with self._app, self:
-                await self._until_left()
+                await self._wait_and_ensure_exit()
 
-    async def _until_left(self) -> None:
-        """`wait`, and see to it that the process ends."""
-        assert self.crew is not None
+    async def _wait_and_ensure_exit(self) -> None:
+        assert self.runtime is not None
         client, ended = self._app.client, threading.Event()
 
         def end_process() -> None:
@@ -204,10 +233,10 @@ class Worker:
                 client.exit()
                 os._exit(0)
 
-        def left(_: object) -> None:
+        def on_stopped(_: object) -> None:
             threading.Thread(target=end_process, name="anvilmq-exit", daemon=True).start()
 
-        self.crew.dispatcher.finished.add_done_callback(left)
+        self.runtime.dispatcher.finished.add_done_callback(on_stopped)
         try:
             await self.wait()
         finally:
@@ -215,56 +244,57 @@ class Worker:
 
 
 def find_strange_queues(jobs: Registry, asked: Iterable[str], app: str = "the app") -> tuple[bool, str]:
-    """Queues that no job of the app is in: whether it is all that were asked for, and what to tell, "" without any.
+    """Check for requested queues that the app has no handlers for.
 
-    Their jobs would wait for ever, or be handed back again and again.
+    Returns:
+        Whether that applies to every queue, and a message for the user. The message is empty if there are none.
     """
     asked, known = dict.fromkeys(asked), dict.fromkeys(job.queue for job in jobs)
     if not known:
-        return True, f"{app} has no jobs yet: import the modules that define them before its worker starts"
-    strange = [queue for queue in asked if queue not in known]
-    if not strange:
+        return True, f"{app} has no jobs. Import the modules that define them before starting the worker."
+    unknown = [queue for queue in asked if queue not in known]
+    if not unknown:
         return False, ""
-    return len(strange) == len(asked), f"no job of {app} is in {', '.join(strange)}; its queues: {', '.join(known)}"
+    return len(unknown) == len(
+        asked
+    ), f"{app} has no handlers for queue {', '.join(unknown)}. Known queues: {', '.join(known)}"
 
 
 def _identity(worker_id: str, name: str) -> wire.WorkerIdentity:
-    # In a pod the host's name is the pod's.
+    # In Kubernetes, the host name is the pod name.
     return wire.WorkerIdentity(
         worker_id=worker_id, name=name, pod=platform.node()[:128], sdk="python", sdk_version=__version__
     )
 
 
-def _pools(queues: Sequence[str], concurrency: int, apart: Mapping[str, int] | Sequence[Pool]) -> tuple[Pool, ...]:
-    """The common pool, if a queue is left for it, and those apart. ValueError for what the broker would refuse."""
-    if isinstance(apart, Mapping):
-        apart = [Pool((queue,), slots) for queue, slots in apart.items()]
-    named = [queue for pool in apart for queue in pool.queues]
+def _pools(queues: Sequence[str], concurrency: int, dedicated: Mapping[str, int] | Sequence[Pool]) -> tuple[Pool, ...]:
+    """Build and validate the pools. Queues without a dedicated pool share the first one."""
+    if isinstance(dedicated, Mapping):
+        dedicated = [Pool((queue,), slots) for queue, slots in dedicated.items()]
+    named = [queue for pool in dedicated for queue in pool.queues]
     common = [queue for queue in dict.fromkeys(queues) if queue not in set(named)]
-    pools = (Pool(tuple(common), concurrency), *apart) if common else tuple(apart)
+    pools = (Pool(tuple(common), concurrency), *dedicated) if common else tuple(dedicated)
     if len(named) != len(set(named)):
-        raise ValueError(f"a queue stands in one pool only: {', '.join(sorted(named))}")
+        raise ValueError(f"each queue can belong to only one pool, got {', '.join(sorted(named))}")
     if not pools:
-        raise ValueError(
-            "no queue to work on: the app has no jobs yet; import the modules that define them first, or name queues"
-        )
+        raise ValueError("the app has no jobs. Import the modules that define them first, or pass queues=.")
     if len(pools) > MAX_POOLS:
-        raise ValueError(f"a worker has at most {MAX_POOLS} pools, not {len(pools)}")
+        raise ValueError(f"a worker can have at most {MAX_POOLS} pools, got {len(pools)}")
     return pools
 
 
 @contextlib.contextmanager
 def _signals(worker: Worker) -> Iterator[None]:
-    """SIGTERM and SIGINT begin to drain the worker, and at the second time make it hurry."""
+    """Call `worker.drain` on each SIGTERM or SIGINT."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return
 
     def ignore(_number: int, _frame: FrameType | None) -> None:
-        """A handler that exists is what makes the interpreter write the signal's number."""
+        """Do nothing. Python writes to the wakeup socket only for signals that have a handler."""
 
-    # Neither the loop's own handlers nor Python's: both wait for the main thread, which a handler may be blocking, and
-    # the kernel may give a signal to another thread, which then does not interrupt that block.
+    # Python and asyncio signal handlers run in the main thread, which a job may be blocking. Read signals from the
+    # wakeup socket in a separate thread instead.
     reader, writer = socket.socketpair()
     writer.setblocking(False)
     before = {number: signal.signal(number, ignore) for number in (signal.SIGTERM, signal.SIGINT)}
@@ -282,17 +312,16 @@ def _signals(worker: Worker) -> Iterator[None]:
         listener.join()
 
 
-def _listen(reader: socket.socket, numbers: frozenset[int], heard: Callable[[], None]) -> None:
-    """Tell of each signal until the other end is closed."""
+def _listen(reader: socket.socket, numbers: frozenset[int], on_signal: Callable[[], None]) -> None:
     with reader:
         while data := reader.recv(64):
             for number in data:
                 if number in numbers:
-                    heard()
+                    on_signal()
 
 
-def _end(loop: asyncio.AbstractEventLoop) -> None:
-    """Close the loop. Handlers that still run are cancelled once more, and left behind after a second."""
+def _close_loop(loop: asyncio.AbstractEventLoop) -> None:
+    """Cancel the remaining tasks, wait briefly for them, and close the loop."""
     if tasks := asyncio.all_tasks(loop):
         for task in tasks:
             task.cancel()

@@ -1,4 +1,4 @@
-"""The connection of an app: made at first use, shared by all that the app calls, ended by `close`."""
+"""Connection lifecycle of `Anvil`."""
 
 from __future__ import annotations
 
@@ -6,19 +6,17 @@ import os
 import threading
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 from anvilmq import _settings
 from anvilmq._producer.client import Client
 from anvilmq._transport.iothread import forbid_on_loop
-
-if TYPE_CHECKING:
-    from anvilmq.jobs import JobRef
-    from anvilmq_proto.v1 import types_pb2
+from anvilmq.jobs import JobRef
+from anvilmq_proto.v1 import types_pb2
 
 
 class AppConnection:
-    """See the module. What is not given comes from the environment at first use."""
+    """Owns the app's client, which is created on first use and shared by all calls."""
 
     def __init__(
         self,
@@ -32,43 +30,55 @@ class AppConnection:
         self._client: Client | None = None
 
     def _ref_of(self, job: types_pb2.Job) -> JobRef[Any, Any]:
-        """The definition of a job that the broker has answered: the app's own, or one without types."""
+        """Return the app's definition of a job, or an untyped reference if it has none."""
         raise NotImplementedError
 
     @property
     def client(self) -> Client:
-        """The connection, made at first use. SettingInvalid."""
+        """The internal client, created on first use.
+
+        Raises:
+            SettingInvalid: A connection setting is invalid.
+        """
         return self._client or self._open()
 
     def use_client(self, client: Client | None) -> Client | None:
-        """Use that client from now on, None: make a new one at the next use. The one until now, which is not closed."""
+        """Replace the internal client. `anvilmq.testing` uses this to connect the app to its broker.
+
+        Args:
+            client: The new client, or None to create one on next use.
+
+        Returns:
+            The previous client, which is left open.
+        """
         with self._lock:
-            before, self._client = self._client, client
-        return before
+            previous, self._client = self._client, client
+        return previous
 
     async def flush(self) -> None:
-        """Return when all jobs whose `add` was called before are answered."""
+        """Wait until every `add` call made so far has succeeded or failed."""
         if (client := self._client) is not None:
             await client.io.run(client.adds.flush)
 
     def flush_sync(self) -> None:
-        """The same in a thread without a loop."""
-        forbid_on_loop("flush_sync()", "await flush()")
+        """Blocking version of `flush`, for code that is not running in an event loop."""
+        forbid_on_loop("flush")
         if (client := self._client) is not None:
             client.io.run(client.adds.flush).result()
 
     async def close(self) -> None:
-        """Wait for the answers of all adds, and end the connection. The app can be used again: it connects anew.
+        """Wait for pending adds, then close the connection.
 
-        An add that gets no answer ends at its own timeout. Who cannot wait so long cancels this, such as by
-        `asyncio.timeout`: the connection ends then as well, and adds without an answer fail as Unavailable.
+        Each pending add waits for up to its own timeout. To close sooner, wrap this call in `asyncio.timeout`. The
+        connection then closes anyway, and unacknowledged adds raise `Unavailable`. The app reconnects if you use it
+        again.
         """
         if (client := self.use_client(None)) is not None:
             await client.close()
 
     def close_sync(self) -> None:
-        """The same in a thread without a loop."""
-        forbid_on_loop("close_sync()", "await close()")
+        """Blocking version of `close`, for code that is not running in an event loop."""
+        forbid_on_loop("close")
         if (client := self.use_client(None)) is not None:
             client.close_sync()
 

@@ -1,9 +1,9 @@
-"""The calls of an app about flows, async and plain alike. How they are built and repeated: `_flow_calls`."""
+"""Flow methods of `Anvil`."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from anvilmq import _flow_calls, durations, options
 from anvilmq._app.connection import AppConnection
@@ -13,47 +13,67 @@ from anvilmq.durations import Duration
 from anvilmq.flows import FlowHandle, Merged
 from anvilmq.handles import Handle, state_of
 from anvilmq.jobs import JobRef, Spec
-
-if TYPE_CHECKING:
-    from anvilmq_proto.v1 import flow_service_pb2, types_pb2
+from anvilmq_proto.v1 import flow_service_pb2, types_pb2
 
 R = TypeVar("R")
 
 
 class FlowCalls(AppConnection):
-    """See the module."""
-
     async def add_flow(self, spec: Spec[R], *, timeout: Duration | None = None) -> FlowHandle[R]:
-        """Add a tree of jobs in one transaction: `add_flow(album.spec(…, children={"cover": resize.spec(…)}))`.
+        """Add a tree of jobs in one transaction.
 
-        Leaves start at once, each other job when all its children have ended; the last one is the spec itself, the
-        root. An idempotency_key on it makes the call safe to repeat from another process: the same tree again gives
-        the flow of the first, `existing` then. A connection that breaks adds nothing twice, with or without. timeout:
-        by default 30 s. Raises FlowTooDeep, FlowTooLarge, IdempotencyKeyReused, PayloadTooLarge, InvalidArgument with
-        the path of the node (`root.children[2].job.priority`), PermissionDenied, Unavailable.
+        Leaf jobs can start immediately. Every other job starts when its children have finished, so the root runs last.
+        A lost connection never adds the flow twice. To repeat the call safely from another process, give the root an
+        `idempotency_key`.
+
+        Args:
+            spec: The root job, such as `album.spec(args, children={"cover": resize.spec(image)})`.
+            timeout: Time limit, including retries. Defaults to 30 seconds.
+
+        Returns:
+            A handle to the flow. Its `existing` attribute is true if the same key and tree were added before.
+
+        Raises:
+            FlowTooDeep: The tree has too many levels.
+            FlowTooLarge: The tree has too many jobs.
+            IdempotencyKeyReused: The key was used with a different tree.
+            PayloadTooLarge: A payload exceeds the broker's limit.
+            InvalidArgument: A job is invalid. The error gives its path, such as `root.children[2].job.priority`.
+            PermissionDenied: The token is not authorized for one of the queues.
+            Unavailable: The broker could not be reached in time.
         """
-        return self._flow_of(spec, await self._add_flow(spec, timeout))
+        return self._flow_handle(spec, await self._add_flow(spec, timeout))
 
     def add_flow_sync(self, spec: Spec[R], *, timeout: Duration | None = None) -> FlowHandle[R]:
-        """The same in a thread without a loop."""
-        forbid_on_loop("add_flow_sync()", "await add_flow()")
-        return self._flow_of(spec, self._add_flow(spec, timeout).result())
+        """Blocking version of `add_flow`, for code that is not running in an event loop."""
+        forbid_on_loop("add_flow")
+        return self._flow_handle(spec, self._add_flow(spec, timeout).result())
 
     async def add_flow_bulk(self, specs: Iterable[Spec[R]], *, timeout: Duration | None = None) -> list[FlowHandle[R]]:
-        """Add many trees in one transaction, all or none: at most 100, 16 MiB. Raises as add_flow, BatchTooLarge.
+        """Add several flows atomically.
 
-        The error's `index` names the tree that was refused.
+        This method raises the same errors as `add_flow`. The error's `index` identifies the rejected flow.
+
+        Args:
+            specs: The root job of each flow.
+            timeout: Time limit, including retries. Defaults to 30 seconds.
+
+        Returns:
+            One handle per flow, in input order.
+
+        Raises:
+            BatchTooLarge: The request exceeds 100 flows or 16 MiB.
         """
         trees = list(specs)
-        answers = await self._add_flow_bulk(trees, timeout)
-        return [self._flow_of(spec, added) for spec, added in zip(trees, answers, strict=True)]
+        responses = await self._add_flow_bulk(trees, timeout)
+        return [self._flow_handle(spec, added) for spec, added in zip(trees, responses, strict=True)]
 
     def add_flow_bulk_sync(self, specs: Iterable[Spec[R]], *, timeout: Duration | None = None) -> list[FlowHandle[R]]:
-        """The same in a thread without a loop."""
-        forbid_on_loop("add_flow_bulk_sync()", "await add_flow_bulk()")
+        """Blocking version of `add_flow_bulk`, for code that is not running in an event loop."""
+        forbid_on_loop("add_flow_bulk")
         trees = list(specs)
-        answers = self._add_flow_bulk(trees, timeout).result()
-        return [self._flow_of(spec, added) for spec, added in zip(trees, answers, strict=True)]
+        responses = self._add_flow_bulk(trees, timeout).result()
+        return [self._flow_handle(spec, added) for spec, added in zip(trees, responses, strict=True)]
 
     async def add_flow_merge(
         self,
@@ -63,13 +83,29 @@ class FlowCalls(AppConnection):
         *,
         timeout: Duration | None = None,
     ) -> Merged:
-        """Add trees under a job that waits, found by its definition and key; it then waits for them as well.
+        """Add children to an existing job that is waiting to run.
 
-        children: by key, which also tell a repeat: `existing` then. A handler adds below its own job with
-        `job.add_children`. Raises FlowTargetNotFound, FlowTargetTerminal, FlowTargetActive, FlowChildExists when some
-        of them are there already, and what add_flow raises.
+        The parent then waits for the new children too. Repeating the call with the same child keys adds nothing. Inside
+        the parent's handler, use `Job.add_children` instead. The errors of `add_flow` also apply.
+
+        Args:
+            under: The parent's job definition.
+            idempotency_key: The key that the parent was added with.
+            children: The jobs or subtrees to add, by child key.
+            timeout: Time limit, including retries. Defaults to 30 seconds.
+
+        Returns:
+            Handles to the parent and the children.
+
+        Raises:
+            FlowTargetNotFound: No job matches the definition and key.
+            FlowTargetTerminal: The parent has already finished.
+            FlowTargetActive: The parent is running.
+            FlowChildExists: Some, but not all, of the child keys already exist.
         """
-        return self._merged_of(under, children, await self._add_flow_merge(under, idempotency_key, children, timeout))
+        return self._merge_result(
+            under, children, await self._add_flow_merge(under, idempotency_key, children, timeout)
+        )
 
     def add_flow_merge_sync(
         self,
@@ -79,10 +115,10 @@ class FlowCalls(AppConnection):
         *,
         timeout: Duration | None = None,
     ) -> Merged:
-        """The same in a thread without a loop."""
-        forbid_on_loop("add_flow_merge_sync()", "await add_flow_merge()")
-        answer = self._add_flow_merge(under, idempotency_key, children, timeout).result()
-        return self._merged_of(under, children, answer)
+        """Blocking version of `add_flow_merge`, for code that is not running in an event loop."""
+        forbid_on_loop("add_flow_merge")
+        response = self._add_flow_merge(under, idempotency_key, children, timeout).result()
+        return self._merge_result(under, children, response)
 
     async def run_template(
         self,
@@ -92,13 +128,26 @@ class FlowCalls(AppConnection):
         run_key: str | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> FlowHandle[Any]:
-        """Add the flow that a stored template makes with these parameters.
+        """Start a flow from a stored template.
 
-        run_key: the same template, parameters and key again give the same flow, `existing` then; at most 120 bytes.
-        headers: put on every node. Raises TemplateNotFound, ParameterInvalid, IdempotencyKeyReused for other
-        parameters, and what add_flow raises.
+        The errors of `add_flow` also apply.
+
+        Args:
+            name: The template name.
+            parameters: Values for the template's parameters.
+            run_key: An idempotency key of up to 120 bytes. Repeating the call with the same key and parameters returns
+                the existing flow.
+            headers: Headers to set on every job in the flow.
+
+        Returns:
+            A handle to the flow.
+
+        Raises:
+            TemplateNotFound: The template does not exist.
+            ParameterInvalid: A parameter is missing, unknown or of the wrong type.
+            IdempotencyKeyReused: The run key was used with different parameters.
         """
-        return self._run_of(*await self._run_template(name, parameters, run_key, headers))
+        return self._run_handle(*await self._run_template(name, parameters, run_key, headers))
 
     def run_template_sync(
         self,
@@ -108,26 +157,31 @@ class FlowCalls(AppConnection):
         run_key: str | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> FlowHandle[Any]:
-        """The same in a thread without a loop."""
-        forbid_on_loop("run_template_sync()", "await run_template()")
-        return self._run_of(*self._run_template(name, parameters, run_key, headers).result())
+        """Blocking version of `run_template`, for code that is not running in an event loop."""
+        forbid_on_loop("run_template")
+        return self._run_handle(*self._run_template(name, parameters, run_key, headers).result())
 
     def flow(self, root: JobRef[Any, R], flow_id: str) -> FlowHandle[R]:
-        """The handle of a flow that was added earlier, by the definition of its root. Asks nobody."""
+        """Return a handle to an existing flow without contacting the broker.
+
+        Args:
+            root: The root job's definition, which determines the result type.
+            flow_id: The flow ID.
+        """
         return FlowHandle(root, flow_id)
 
     def _add_flow(self, spec: Spec[Any], timeout: Duration | None) -> Reply[AddedFlow]:
-        client, request, timeout_s = self.client, _flow_calls.flow_of(spec), _flow_s(timeout)
+        client, request, timeout_s = self.client, _flow_calls.flow_request(spec), _timeout_s(timeout)
         return client.io.run(lambda: _flow_calls.add(client, request, timeout_s))
 
     def _add_flow_bulk(self, specs: Sequence[Spec[Any]], timeout: Duration | None) -> Reply[list[AddedFlow]]:
-        client, request, timeout_s = self.client, _flow_calls.flows_of(specs), _flow_s(timeout)
+        client, request, timeout_s = self.client, _flow_calls.bulk_flow_request(specs), _timeout_s(timeout)
         return client.io.run(lambda: _flow_calls.add_bulk(client, request, timeout_s))
 
     def _add_flow_merge(
         self, under: JobRef[Any, Any], key: str, children: Mapping[str, Spec[Any]], timeout: Duration | None
     ) -> Reply[flow_service_pb2.AddFlowMergeResponse]:
-        client, timeout_s = self.client, _flow_s(timeout)
+        client, timeout_s = self.client, _timeout_s(timeout)
         request = _flow_calls.merge_by_key(under, key, children)
         return client.io.run(lambda: _flow_calls.merge(client, request, timeout_s))
 
@@ -142,26 +196,26 @@ class FlowCalls(AppConnection):
         client = self.client
         return client.io.run(lambda: _flow_calls.run_template(client, name, parameters or {}, run_key, headers))
 
-    def _flow_of(self, spec: Spec[R], added: AddedFlow) -> FlowHandle[R]:
+    def _flow_handle(self, spec: Spec[R], added: AddedFlow) -> FlowHandle[R]:
         return FlowHandle(spec.ref, added.flow_id, existing=added.existing)
 
-    def _run_of(self, root: types_pb2.Job, existing: bool) -> FlowHandle[Any]:
+    def _run_handle(self, root: types_pb2.Job, existing: bool) -> FlowHandle[Any]:
         return FlowHandle(self._ref_of(root), root.job_id, existing=existing)
 
-    def _merged_of(
+    def _merge_result(
         self,
         under: JobRef[Any, Any],
         children: Mapping[str, Spec[Any]],
-        answer: flow_service_pb2.AddFlowMergeResponse,
+        response: flow_service_pb2.AddFlowMergeResponse,
     ) -> Merged:
         return Merged(
-            flow_id=answer.flow_id,
-            target=Handle(under, answer.target_job_id),
-            state=state_of(answer.target_state),
-            children={it.key: Handle(children[it.key].ref, it.job_id) for it in answer.children},
-            existing=answer.existing,
+            flow_id=response.flow_id,
+            target=Handle(under, response.target_job_id),
+            state=state_of(response.target_state),
+            children={child.key: Handle(children[child.key].ref, child.job_id) for child in response.children},
+            existing=response.existing,
         )
 
 
-def _flow_s(timeout: Duration | None) -> float:
-    return _flow_calls.FLOW_S if timeout is None else durations.parse_s(timeout)
+def _timeout_s(timeout: Duration | None) -> float:
+    return _flow_calls.FLOW_TIMEOUT_S if timeout is None else durations.parse_s(timeout)

@@ -1,8 +1,8 @@
-"""The calls of an app about recurring definitions, async and plain alike. What they send and return: `schedules`."""
+"""Schedule methods of `Anvil`."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Unpack
+from typing import Any, Unpack
 
 from anvilmq import options, schedules
 from anvilmq._app.connection import AppConnection
@@ -10,74 +10,117 @@ from anvilmq._transport.iothread import Reply, forbid_on_loop
 from anvilmq.handles import Handle
 from anvilmq.jobs import Spec
 from anvilmq.schedules import PreviewOptions, ScheduleOptions, SchedulePreview, Scheduler
-
-if TYPE_CHECKING:
-    from anvilmq_proto.v1 import types_pb2
+from anvilmq_proto.v1 import types_pb2
 
 
 class ScheduleCalls(AppConnection):
-    """See the module."""
-
     async def schedule(self, name: str, spec: Spec[Any], **options: Unpack[ScheduleOptions]) -> Scheduler:
-        """Have the broker add a job at each tick: `schedule("nightly", job.spec(…), cron="0 2 * * *")`.
+        """Create or update a scheduler, which adds a job on a recurring schedule.
 
-        Makes the definition, or changes it to this; the same content changes nothing, so call it at every start. A
-        changed schedule, zone or interval counts from now. name: 1 to 128 of A-Z a-z 0-9 _ . : -. Options: see
-        ScheduleOptions. spec: without idempotency key, run_at and expires_at: the tick is the key of its job.
-        Raises ScheduleInvalid, TimeZoneUnknown; OwnedByCrd when a custom resource keeps it; InvalidArgument,
-        PermissionDenied, Unavailable; TypeError or ValueError for an option that cannot be right.
+        Repeating the call with the same arguments changes nothing, so you can call it on every startup. A new cron
+        expression, time zone or interval takes effect from the current time.
+
+        Args:
+            name: The scheduler name, 1 to 128 characters from `A-Z a-z 0-9 _ . : -`.
+            spec: The job to add. It cannot set `idempotency_key`, `run_at` or `expires_at`.
+            **options: The schedule and its policies, such as `cron="0 2 * * *"`. See `ScheduleOptions`.
+
+        Returns:
+            The stored scheduler.
+
+        Raises:
+            ScheduleInvalid: The schedule is malformed or never fires.
+            TimeZoneUnknown: The time zone does not exist.
+            OwnedByCrd: A Kubernetes resource manages this scheduler.
+            InvalidArgument: The broker rejected the name or the job.
+            PermissionDenied: The token is not authorized for this call.
+            Unavailable: The broker could not be reached in time.
+            TypeError: An option is unknown or has the wrong type.
+            ValueError: An option has an invalid value.
         """
         return await self._schedule(name, spec, options)
 
     def schedule_sync(self, name: str, spec: Spec[Any], **options: Unpack[ScheduleOptions]) -> Scheduler:
-        """The same in a thread without a loop."""
-        forbid_on_loop("schedule_sync()", "await schedule()")
+        """Blocking version of `schedule`, for code that is not running in an event loop."""
+        forbid_on_loop("schedule")
         return self._schedule(name, spec, options).result()
 
     async def unschedule(self, name: str) -> bool:
-        """Delete a recurring definition; the jobs it made go on. Whether it was there. OwnedByCrd.
+        """Delete a scheduler. Jobs that it already added are not affected.
 
-        False also when a first try deleted it whose answer was lost.
+        Args:
+            name: The scheduler name.
+
+        Returns:
+            Whether the scheduler existed. This can be false if a response was lost and the request was retried.
+
+        Raises:
+            OwnedByCrd: A Kubernetes resource manages this scheduler.
         """
         return await self._unschedule(name)
 
     def unschedule_sync(self, name: str) -> bool:
-        """The same in a thread without a loop."""
-        forbid_on_loop("unschedule_sync()", "await unschedule()")
+        """Blocking version of `unschedule`, for code that is not running in an event loop."""
+        forbid_on_loop("unschedule")
         return self._unschedule(name).result()
 
     async def schedules(self, *, prefix: str = "", queue: str = "") -> list[Scheduler]:
-        """The recurring definitions, by name. prefix: of their names. queue: of their jobs. "" = all."""
+        """List schedulers.
+
+        Args:
+            prefix: Include only names that start with this prefix.
+            queue: Include only schedulers that add jobs to this queue.
+
+        Returns:
+            The matching schedulers, sorted by name.
+        """
         return await self._schedules(prefix, queue)
 
     def schedules_sync(self, *, prefix: str = "", queue: str = "") -> list[Scheduler]:
-        """The same in a thread without a loop."""
-        forbid_on_loop("schedules_sync()", "await schedules()")
+        """Blocking version of `schedules`, for code that is not running in an event loop."""
+        forbid_on_loop("schedules")
         return self._schedules(prefix, queue).result()
 
     async def trigger(self, name: str, *, run_key: str | None = None) -> Handle[Any]:
-        """Run a recurring definition once, now, also when it is suspended or ended; its ticks stay as they are.
+        """Run a scheduler once now, without changing its schedule.
 
-        run_key: the same key again within 24 h gives the same run, `existing` then; at most 120 bytes.
-        SchedulerNotFound.
+        This works even if the scheduler is suspended or past its end time.
+
+        Args:
+            name: The scheduler name.
+            run_key: An idempotency key of up to 120 bytes. Reusing it within 24 hours returns the existing run.
+
+        Returns:
+            A handle to the job, or to the root job if the scheduler starts a flow.
+
+        Raises:
+            SchedulerNotFound: The scheduler does not exist.
         """
         return self._handle_of(*await self._trigger(name, run_key))
 
     def trigger_sync(self, name: str, *, run_key: str | None = None) -> Handle[Any]:
-        """The same in a thread without a loop."""
-        forbid_on_loop("trigger_sync()", "await trigger()")
+        """Blocking version of `trigger`, for code that is not running in an event loop."""
+        forbid_on_loop("trigger")
         return self._handle_of(*self._trigger(name, run_key).result())
 
     async def preview(self, **options: Unpack[PreviewOptions]) -> SchedulePreview:
-        """The next ticks of a schedule, the expression in words, and what changes of the clocks do; stores nothing.
+        """Compute the next fire times of a schedule without storing it.
 
-        Options: see anvilmq.schedules.PreviewOptions. ScheduleInvalid, TimeZoneUnknown.
+        Args:
+            **options: The schedule to evaluate. See `PreviewOptions`.
+
+        Returns:
+            The fire times, a description of the schedule and any daylight saving warnings.
+
+        Raises:
+            ScheduleInvalid: The schedule is malformed or never fires.
+            TimeZoneUnknown: The time zone does not exist.
         """
         return await self._preview(options)
 
     def preview_sync(self, **options: Unpack[PreviewOptions]) -> SchedulePreview:
-        """The same in a thread without a loop."""
-        forbid_on_loop("preview_sync()", "await preview()")
+        """Blocking version of `preview`, for code that is not running in an event loop."""
+        forbid_on_loop("preview")
         return self._preview(options).result()
 
     def _schedule(self, name: str, spec: Spec[Any], options: ScheduleOptions) -> Reply[Scheduler]:

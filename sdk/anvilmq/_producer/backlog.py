@@ -1,8 +1,7 @@
-"""Adds that wait for their frame: bounded, in call order, filled from any thread. Hot: one lock, held for a few lines.
+"""A bounded, thread-safe FIFO queue of jobs that are waiting to be sent.
 
-At most MAX_JOBS jobs and MAX_BYTES are held. Who comes when it is full waits for room before it encodes its payload,
-with a ticket, and goes on in turn. The bytes of those let in are not known yet, so they are guessed from what left;
-the bound can be passed by about a frame.
+When the queue is full, a caller takes a ticket and waits before it encodes its payload. The size of a waiting payload
+is unknown and is estimated from recent jobs, so the byte limit can be exceeded by about one frame.
 """
 
 from __future__ import annotations
@@ -23,35 +22,34 @@ FRAME_BYTES: Final = 1 << 20
 
 
 class Backlog:
-    """See the module. "Held" are the entries put in and not yet `finished`, those in a frame included."""
+    """Counts an entry against the limits from `put` until `finished`, including while it is in flight."""
 
     def __init__(self) -> None:
         self.next_deadline = math.inf
-        """No entry and no ticket runs out before that."""
+        """A lower bound on the deadlines of all entries and tickets."""
         self._lock = threading.Lock()
         self._waiting: deque[Entry] = deque()
         self._tickets: deque[Entry] = deque()
         self._jobs = 0
         self._bytes = 0
-        self._typical = 0
+        self._mean_size = 0
         self._serial = 0
-        self._told = False
+        self._notified = False
         self._closed = False
 
-    # ------------------------------------------------------------------------------------------- from any thread
+    # Thread-safe methods
 
     @property
     def full(self) -> bool:
-        """Whether to ask for a ticket. Those who hold one go first."""
+        """Whether a new caller must take a ticket. Callers that already have one go first."""
         return self._jobs >= MAX_JOBS or self._bytes >= MAX_BYTES or bool(self._tickets)
 
     @property
     def jobs(self) -> int:
-        """How many are held."""
         return self._jobs
 
     def put(self, entry: Entry) -> bool:
-        """Add to the end. True: the I/O loop has to be told, which then goes with `tell`. Closed."""
+        """Append an entry and return whether the caller must wake the I/O loop."""
         with self._lock:
             if self._closed:
                 raise errors.Closed
@@ -60,107 +58,106 @@ class Backlog:
             self._waiting.append(entry)
             self._jobs += 1
             self._bytes += entry.size
-            return self._note(entry.deadline) if entry.deadline < self.next_deadline else not self._told
+            return self._track_deadline(entry.deadline) if entry.deadline < self.next_deadline else not self._notified
 
     def queue(self, ticket: Entry) -> bool:
-        """Wait for room. `ticket.future` is resolved when there is some. True: as in `put`. Closed."""
+        """Append a ticket, which resolves when there is capacity. Return whether to wake the I/O loop."""
         with self._lock:
             if self._closed:
                 raise errors.Closed
             self._tickets.append(ticket)
-            return self._note(ticket.deadline)
+            return self._track_deadline(ticket.deadline)
 
-    def tell(self) -> None:
-        """The I/O loop is about to be told. It finds all that is here now, and what comes while it has a frame out."""
-        self._told = True
+    def mark_notified(self) -> None:
+        """Record that the I/O loop is being woken, so that later callers can skip the wakeup."""
+        self._notified = True
 
-    def _note(self, deadline: float) -> bool:
+    def _track_deadline(self, deadline: float) -> bool:
         if deadline < self.next_deadline:
             self.next_deadline = deadline
             return True
-        return not self._told
+        return not self._notified
 
-    # ------------------------------------------------------------------------------------------- on the I/O loop
+    # Methods that run on the I/O loop
 
-    def waits(self) -> bool:
-        """Whether there is something to `take`. If not, the next `put` tells."""
+    def has_waiting(self) -> bool:
+        """Return whether any entry is queued. If none is, the next `put` requests a wakeup."""
         with self._lock:
-            self._told = bool(self._waiting)
-            return self._told
+            self._notified = bool(self._waiting)
+            return self._notified
 
     def take(self) -> list[Entry]:
-        """The entries of the next frame, without those whose callers went away. None: the next `put` tells."""
+        """Remove and return the entries for the next frame, skipping cancelled ones."""
         taken: list[Entry] = []
         size = 0
         with self._lock:
             while self._waiting and len(taken) < FRAME_JOBS:
                 entry = self._waiting[0]
                 if entry.future.cancelled():
-                    self._let_go((entry,))
+                    self._release((entry,))
                 elif taken and size + entry.size > FRAME_BYTES:
                     break
                 else:
                     taken.append(entry)
                     size += entry.size
                 self._waiting.popleft()
-            self._told = bool(taken)
+            self._notified = bool(taken)
         return taken
 
     def finished(self, entries: Sequence[Entry]) -> None:
-        """These were answered, in one way or another: they are held no longer."""
+        """Free the capacity used by entries that have succeeded or failed."""
         with self._lock:
-            self._let_go(entries)
+            self._release(entries)
 
     def admit(self) -> list[Entry]:
-        """The tickets that there is room for now, in turn. Ask whenever something left."""
+        """Remove and return the tickets that now fit. Call this whenever capacity is freed."""
         if not self._tickets:
             return []
         with self._lock:
-            room = min(MAX_JOBS - self._jobs, math.ceil((MAX_BYTES - self._bytes) / max(self._typical, 1)))
+            capacity = min(MAX_JOBS - self._jobs, math.ceil((MAX_BYTES - self._bytes) / max(self._mean_size, 1)))
             admitted: list[Entry] = []
-            while self._tickets and len(admitted) < room:
+            while self._tickets and len(admitted) < capacity:
                 ticket = self._tickets.popleft()
-                if not ticket.gone:
+                if not ticket.abandoned:
                     admitted.append(ticket)
             return admitted
 
     def expire(self, now: float, framed: Iterable[Entry] = ()) -> tuple[list[Entry], list[Entry]]:
-        """Take out what ran out by `now`: entries, tickets. Sets `next_deadline`, with that of the `framed` ones."""
+        """Remove and return the expired entries and tickets. The `framed` entries count toward `next_deadline`."""
         with self._lock:
-            entries = _sift(self._waiting, now)
-            tickets = _sift(self._tickets, now)
-            self._let_go(entries)
-            rest = (*self._waiting, *self._tickets, *(entry for entry in framed if not entry.over))
+            entries = _remove_expired(self._waiting, now)
+            tickets = _remove_expired(self._tickets, now)
+            self._release(entries)
+            rest = (*self._waiting, *self._tickets, *(entry for entry in framed if not entry.resolved))
             self.next_deadline = min((entry.deadline for entry in rest), default=math.inf)
         return entries, tickets
 
     def oldest(self) -> int | None:
-        """The serial of the first that waits; None without any."""
+        """Return the serial number of the first queued entry, if any."""
         with self._lock:
             return self._waiting[0].serial if self._waiting else None
 
     def newest(self) -> int:
-        """The serial of the last that was put in, 0 before the first."""
+        """Return the most recent serial number, or 0 if nothing has been queued."""
         return self._serial
 
     def close(self) -> list[Entry]:
-        """Refuse what comes from now on. The tickets, whose holders are to be told."""
+        """Reject further entries and return the outstanding tickets."""
         with self._lock:
             self._closed = True
             tickets = list(self._tickets)
             self._tickets.clear()
             return tickets
 
-    def _let_go(self, entries: Sequence[Entry]) -> None:
+    def _release(self, entries: Sequence[Entry]) -> None:
         if entries:
             size = sum([entry.size for entry in entries])
             self._jobs -= len(entries)
             self._bytes -= size
-            self._typical = size // len(entries)
+            self._mean_size = size // len(entries)
 
 
-def _sift(entries: deque[Entry], now: float) -> list[Entry]:
-    """Take out those whose deadline has come, in place."""
+def _remove_expired(entries: deque[Entry], now: float) -> list[Entry]:
     if all(entry.deadline > now for entry in entries):
         return []
     expired = [entry for entry in entries if entry.deadline <= now]

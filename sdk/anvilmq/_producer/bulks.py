@@ -1,6 +1,6 @@
-"""Bulks on their way: batches by unary calls, in lanes. A lane is a producer for the broker: one batch at a time.
+"""Sends the batches of a bulk add as unary calls.
 
-A batch whose answer got lost goes again under the same `seq`, and the broker answers what it answered before.
+If a response is lost, the batch is resent with the same sequence number and the broker replays its response.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ ADD_BULK: Final = method(
 )
 BATCH_JOBS: Final = 1_000
 BATCH_BYTES: Final = 8 << 20
-"""Half of what the broker takes, since sizes are estimates and one job can be large."""
-TRY_S: Final = 30.0
+"""Half of the broker's limit, because sizes are estimates and a single job can be large."""
+BATCH_TIMEOUT_S: Final = 30.0
 
 
 class Lane:
-    """One producer. seq: of the last batch that was sent."""
+    """A producer ID and its last sequence number. A lane carries one batch at a time."""
 
     __slots__ = ("producer_id", "seq")
 
@@ -35,32 +35,28 @@ class Lane:
 
 
 class Lanes:
-    """The lanes of an app: as many as bulks ran at one time. Each bulk has its own, so its batches keep order."""
+    """A thread-safe pool of lanes. Each bulk add uses its own lane, which keeps its batches in order."""
 
-    def __init__(self, clock: Clock, transport: Callable[[], Transport], *, chance: Callable[[], float]) -> None:
+    def __init__(self, clock: Clock, transport: Callable[[], Transport], *, rng: Callable[[], float]) -> None:
         self._clock = clock
         self._transport = transport
-        self._chance = chance
+        self._rng = rng
         self._free: list[Lane] = []
 
     def take(self) -> Lane:
-        """A lane that nobody uses. From any thread."""
         try:
             return self._free.pop()
         except IndexError:
             return Lane()
 
-    def give_back(self, lane: Lane) -> None:
-        """Give back a lane without a batch on its way. From any thread."""
+    def release(self, lane: Lane) -> None:
+        """Return a lane to the pool. It must not have a batch in flight."""
         self._free.append(lane)
 
     async def send(
         self, lane: Lane, batch: Sequence[EncodedJob], timeout_s: float, *, atomic: bool
     ) -> job_service_pb2.AddJobBulkResponse:
-        """Send a batch until it is answered. On the I/O loop. Unavailable when the time is over; else as refused.
-
-        atomic: one refused job refuses the batch, and the error's `index` names it.
-        """
+        """Send a batch from the I/O loop, retrying until the timeout."""
         lane.seq += 1
         request = job_service_pb2.AddJobBulkRequest(
             atomic=job_service_pb2.ATOMICITY_ALL_OR_NOTHING if atomic else job_service_pb2.ATOMICITY_PER_ITEM,
@@ -71,7 +67,7 @@ class Lanes:
         deadline = self._clock.monotonic() + timeout_s
         try:
             return await retry.call_until(
-                deadline, self._transport, self._clock, self._chance, ADD_BULK, request, try_s=TRY_S
+                deadline, self._transport, self._clock, self._rng, ADD_BULK, request, try_s=BATCH_TIMEOUT_S
             )
         except (errors.DeadlineExceeded, errors.Cancelled) as error:
             raise errors.Unavailable(error.message) from error

@@ -1,4 +1,4 @@
-"""What an app has once it is used: the I/O, the connection, the adds on their way. One an app, until it is closed."""
+"""The client that holds an app's I/O loop, transport and pending adds."""
 
 from __future__ import annotations
 
@@ -8,24 +8,29 @@ import contextlib
 import os
 import random
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
+
+from google.protobuf.message import Message
 
 from anvilmq import errors
-from anvilmq._producer.adds import Adds
+from anvilmq._producer.adds import AddBatcher
 from anvilmq._producer.bulks import Lanes
 from anvilmq._settings import Settings
-from anvilmq._transport import Method, Req, Resp, Transport, retry
+from anvilmq._transport import Method, Resp, Transport, method_returning, retry
 from anvilmq._transport.iothread import SHARED, Io, Reply
 from anvilmq.admin import CALL_S
 
-EXIT_S: Final = 5.0
-"""How long the end of a program may take to send what is on its way."""
+EXIT_FLUSH_TIMEOUT_S: Final = 5.0
+"""Maximum time to spend sending pending adds when the interpreter exits."""
 
 
 class Client:
-    """See the module. connect: makes the transport, called on the I/O loop. release: gives the I/O back.
+    """An app's connection to a broker.
 
-    For tests: `Client(settings, InlineIo(clock), lambda: Loopback(...))`, handed to `Anvil.use_client`.
+    Args:
+        connect: Creates the transport. It is called on the I/O loop.
+        release: Releases `io` when the client closes.
+        rng: Returns a random number in [0, 1) for retry jitter.
     """
 
     def __init__(
@@ -35,24 +40,24 @@ class Client:
         connect: Callable[[], Transport],
         *,
         release: Callable[[Io], None] = lambda io: io.stop(),
-        chance: Callable[[], float] = random.random,
+        rng: Callable[[], float] = random.random,
     ) -> None:
         self.settings = settings
         self.io = io
         self.clock = io.clock
-        self.adds = Adds(io, self.transport, chance=chance)
-        self.lanes = Lanes(io.clock, self.transport, chance=chance)
-        self._make_transport = connect
+        self.adds = AddBatcher(io, self.transport, rng=rng)
+        self.lanes = Lanes(io.clock, self.transport, rng=rng)
+        self._create_transport = connect
         self._release = release
-        self.chance = chance
+        self.rng = rng
         self._transport: Transport | None = None
         self._pid = os.getpid()
         self._closed = False
-        self._given_back = False
+        self._io_released = False
 
     @classmethod
     def over_grpc(cls, settings: Settings) -> Client:
-        """The client of a program: I/O in the thread of this process, gRPC to the broker of the settings."""
+        """Create a gRPC client that uses the shared I/O thread."""
 
         def connect() -> Transport:
             from anvilmq._transport.channel import Channel
@@ -64,72 +69,72 @@ class Client:
         return client
 
     def transport(self) -> Transport:
-        """The connection, made at first use. Only on the I/O loop. SettingInvalid, Closed."""
+        """Return the transport, creating it on first use. Call this only on the I/O loop."""
         if self._closed:
             raise errors.Closed
         if self._transport is None:
-            self._transport = self._make_transport()
+            self._transport = self._create_transport()
         return self._transport
 
     async def connect(self) -> Transport:
-        """The same, for those who await it."""
         return self.transport()
 
-    def call(self, method: Method[Req, Resp], request: Req, *, timeout_s: float = CALL_S) -> Reply[Resp]:
-        """Make a unary call that is safe to repeat, again until it is answered or the time is over."""
+    def call(self, response_type: type[Resp], request: Message, *, timeout_s: float = CALL_S) -> Reply[Resp]:
+        """Call the idempotent RPC that returns `response_type`, retrying transient errors until the timeout."""
+        method: Method[Any, Resp] = method_returning(response_type)
 
-        async def made() -> Resp:
+        async def send() -> Resp:
             deadline = self.clock.monotonic() + timeout_s
             return await retry.call_until(
-                deadline, self.transport, self.clock, self.chance, method, request, try_s=timeout_s
+                deadline, self.transport, self.clock, self.rng, method, request, try_s=timeout_s
             )
 
-        return self.io.run(made)
+        return self.io.run(send)
 
     async def close(self) -> None:
-        """Wait for the answers of all adds, then end: also when the wait is cancelled."""
+        """Flush pending adds and close. The client closes even if the flush is cancelled."""
         if self._may_close():
             try:
                 await self.io.run(self.adds.flush)
             finally:
-                await self.io.run(self._end)
-                self._give_back()
+                await self.io.run(self._shut_down)
+                self._release_io()
 
     def close_sync(self) -> None:
-        """The same in a thread without a loop."""
+        """Blocking version of `close`, for code that is not running in an event loop."""
         if self._may_close():
             try:
                 self.io.run(self.adds.flush).result()
             finally:
-                self.io.run(self._end).result()
-                self._give_back()
+                self.io.run(self._shut_down).result()
+                self._release_io()
 
     def exit(self) -> None:
-        """The program ends: send what is on its way, but for no longer than EXIT_S."""
+        """Flush pending adds with a time limit, then close. This runs at interpreter exit."""
         if self._closed or os.getpid() != self._pid:
             return
         with contextlib.suppress(errors.AnvilError, RuntimeError):
             self.io.run(self._exit).result()
-            self._give_back()
+            self._release_io()
 
     def _may_close(self) -> bool:
         self.io.check()
         atexit.unregister(self.exit)
         return not self._closed
 
-    def _give_back(self) -> None:
-        # Once: others in this process may use the same I/O.
-        if not self._given_back:
-            self._given_back = True
+    def _release_io(self) -> None:
+        # The I/O thread is reference counted, so release it only once.
+        if not self._io_released:
+            self._io_released = True
             self._release(self.io)
 
     async def _exit(self) -> None:
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(EXIT_S):
+            async with asyncio.timeout(EXIT_FLUSH_TIMEOUT_S):
                 await self.adds.flush()
-        await self._end()
+        await self._shut_down()
 
-    async def _end(self) -> None:
+    async def _shut_down(self) -> None:
         self._closed = True
         await self.adds.close()
         transport, self._transport = self._transport, None

@@ -1,31 +1,26 @@
-"""Adds on their way: what waits for an answer, and how the answers of a frame get back to their callers.
-
-Hot: one Entry an add, and a frame's answers leave in one callback a loop.
-"""
+"""Pending adds, the frames that carry them, and the delivery of results to their callers."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Sequence
 from concurrent import futures
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
+from google.protobuf.internal.containers import RepeatedCompositeFieldContainer
 
 from anvilmq import errors
 from anvilmq._transport import method
 from anvilmq_proto.v1 import job_service_pb2, types_pb2
-
-if TYPE_CHECKING:
-    from google.protobuf.internal.containers import RepeatedCompositeFieldContainer
 
 ADD_STREAM: Final = method(
     "JobService", "AddJobStream", job_service_pb2.AddJobStreamRequest, job_service_pb2.AddJobStreamResponse
 )
 
 
-class Earlier(NamedTuple):
-    """The answer to an add that met an earlier job, or took the place of one."""
+class Duplicate(NamedTuple):
+    """The result of an add that matched or replaced an existing job."""
 
     job_id: str
     existing: bool
@@ -33,14 +28,14 @@ class Earlier(NamedTuple):
     replaced_job_id: str
 
 
-Added = str | Earlier
-"""The answer to an add: the id of the new job, or Earlier."""
+Added = str | Duplicate
+"""The result of a successful add. A string is the ID of a new job."""
 
 
 class EncodedJob(NamedTuple):
-    """A job on its way: its JobSpec without the payload, encoded, and the payload.
+    """A serialized `JobSpec` and its separate payload.
 
-    A message for each job would be built, copied into the message of its frame, and thrown away.
+    Keeping them apart lets jobs of one definition share a spec and avoids an extra copy of each payload.
     """
 
     spec: bytes
@@ -48,7 +43,7 @@ class EncodedJob(NamedTuple):
 
 
 def put_jobs(jobs: RepeatedCompositeFieldContainer[types_pb2.JobSpec], encoded: Iterable[EncodedJob]) -> None:
-    """Write jobs into the field of a request."""
+    """Append jobs to a request's repeated field."""
     add = jobs.add
     for spec, data in encoded:
         job = add()
@@ -57,10 +52,13 @@ def put_jobs(jobs: RepeatedCompositeFieldContainer[types_pb2.JobSpec], encoded: 
 
 
 class Entry(msgspec.Struct, eq=False):
-    """One add. The future belongs to `loop`, or to a thread when that is None. deadline: monotonic seconds.
+    """A pending add, or a ticket that waits for backlog capacity.
 
-    job: None in a ticket. over: the caller has been told, or will be as soon as its loop turns; written on the I/O
-    loop only.
+    Attributes:
+        job: The job to send, or None for a ticket.
+        deadline: Monotonic time at which the caller times out.
+        loop: The event loop that owns `future`, or None for a blocking caller.
+        resolved: Whether the result has been dispatched to the caller. Only the I/O loop sets this.
     """
 
     job: EncodedJob | None
@@ -69,18 +67,18 @@ class Entry(msgspec.Struct, eq=False):
     future: asyncio.Future[Added] | futures.Future[Added]
     loop: asyncio.AbstractEventLoop | None
     serial: int = 0
-    over: bool = False
+    resolved: bool = False
 
     @property
-    def gone(self) -> bool:
-        """Nobody waits for it any more."""
-        return self.over or self.future.cancelled()
+    def abandoned(self) -> bool:
+        """Whether the caller has stopped waiting."""
+        return self.resolved or self.future.cancelled()
 
 
 class Frame:
-    """Entries that go, or went, to the broker together under one `seq`.
+    """Entries that are sent together under one sequence number.
 
-    first_sent_at: when it was first handed to a stream; None while it is certain that the broker has not taken it.
+    `first_sent_at` is None as long as it is certain that the broker has not stored the frame.
     """
 
     __slots__ = ("entries", "first_sent_at", "message", "seq", "size")
@@ -97,54 +95,56 @@ class Frame:
 
     @property
     def outcome(self) -> errors.Outcome:
-        """What a caller is told who waits no longer."""
+        """The outcome to report to a caller that times out."""
         return "not_sent" if self.first_sent_at is None else "unknown"
 
     @property
-    def gone(self) -> bool:
-        """Nobody waits for any of it."""
-        return all(entry.gone for entry in self.entries)
+    def abandoned(self) -> bool:
+        """Whether every caller has stopped waiting."""
+        return all(entry.abandoned for entry in self.entries)
 
 
-def read_answers(
-    count: int, answer: job_service_pb2.AddJobStreamResponse | job_service_pb2.AddJobBulkResponse
+def read_outcomes(
+    count: int, response: job_service_pb2.AddJobStreamResponse | job_service_pb2.AddJobBulkResponse
 ) -> list[Added | Exception]:
-    """The answer to each of `count` items. Internal for all of them when the broker's do not fit."""
-    outcomes: list[Added | Exception] = list(answer.job_ids)
+    """Return a result or error for each of the `count` jobs in a request."""
+    outcomes: list[Added | Exception] = list(response.job_ids)
     if len(outcomes) != count:
-        return [errors.Internal(f"the broker answered {len(outcomes)} of {count} jobs") for _ in range(count)]
-    for earlier in answer.earlier:
-        outcomes[earlier.index] = Earlier(
-            job_id=answer.job_ids[earlier.index],
+        return [errors.Internal(f"the broker returned {len(outcomes)} results for {count} jobs") for _ in range(count)]
+    for earlier in response.earlier:
+        outcomes[earlier.index] = Duplicate(
+            job_id=response.job_ids[earlier.index],
             existing=earlier.existing,
             matched_by=earlier.matched_by,
             replaced_job_id=earlier.replaced_job_id,
         )
-    for error in answer.errors:
+    for error in response.errors:
         outcomes[error.index] = errors.from_item_error(error)
     return outcomes
 
 
-def deliver(here: asyncio.AbstractEventLoop, entries: Sequence[Entry], outcomes: Sequence[Added | Exception]) -> None:
-    """Tell the callers, each on its loop, with one call for each loop. `here` is the loop this runs on."""
-    told: dict[asyncio.AbstractEventLoop | None, tuple[list[object], list[Added | Exception]]] = {}
+def deliver(
+    io_loop: asyncio.AbstractEventLoop, entries: Sequence[Entry], outcomes: Sequence[Added | Exception]
+) -> None:
+    """Resolve each entry's future on its own event loop, using one callback per loop."""
+    by_loop: dict[asyncio.AbstractEventLoop | None, tuple[list[object], list[Added | Exception]]] = {}
     for entry, outcome in zip(entries, outcomes, strict=True):
-        if entry.over:
+        if entry.resolved:
             continue
-        entry.over = True
-        theirs = told.get(entry.loop)
-        if theirs is None:
-            theirs = told[entry.loop] = ([], [])
-        theirs[0].append(entry.future)
-        theirs[1].append(outcome)
-    for loop, theirs in told.items():
-        if loop is None or loop is here:
-            _resolve(*theirs)
+        entry.resolved = True
+        batch = by_loop.get(entry.loop)
+        if batch is None:
+            batch = by_loop[entry.loop] = ([], [])
+        batch[0].append(entry.future)
+        batch[1].append(outcome)
+    for loop, batch in by_loop.items():
+        if loop is None or loop is io_loop:
+            _resolve(*batch)
             continue
         try:
-            loop.call_soon_threadsafe(_resolve, *theirs)
+            loop.call_soon_threadsafe(_resolve, *batch)
         except RuntimeError:
-            # Its loop is closed: nobody waits there.
+            # The caller's loop has closed, so nothing is waiting for these results.
             continue
 
 

@@ -1,26 +1,24 @@
-"""The seam below everything that talks to a broker: calls by method, over gRPC or within the process.
+"""The interface through which the SDK calls a broker.
 
-A method is looked up in the descriptors, which say its name on the wire and whether it streams:
-
-    ADD_JOB = method("JobService", "AddJob", job_service_pb2.AddJobRequest, job_service_pb2.AddJobResponse)
-
-Two classes implement Transport: `_channel.Channel` (grpc.aio) and `_loopback.Loopback` (a broker in this process).
+`channel.Channel` implements it over gRPC, and `loopback.Loopback` implements it for an in-process broker.
 """
 
 from __future__ import annotations
 
+import functools
 from collections.abc import AsyncGenerator, AsyncIterator
-from typing import Generic, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 import msgspec
 from google.protobuf.message import Message
+from google.protobuf.message_factory import GetMessageClass
 
 Req = TypeVar("Req", bound=Message)
 Resp = TypeVar("Resp", bound=Message)
 
 
 class Method(msgspec.Struct, Generic[Req, Resp], frozen=True):
-    """One RPC. `path` is its full name on the wire, such as "/anvilmq.v1.JobService/AddJob"."""
+    """An RPC. `path` is its full name, such as "/anvilmq.v1.JobService/AddJob"."""
 
     path: str
     request: type[Req]
@@ -30,13 +28,17 @@ class Method(msgspec.Struct, Generic[Req, Resp], frozen=True):
 
 
 def method(service: str, name: str, request: type[Req], response: type[Resp]) -> Method[Req, Resp]:
-    """The RPC `name` of the service, which is declared in the file of its request.
+    """Look up an RPC in the protobuf descriptors.
 
-    KeyError when there is no such service or method, TypeError when its messages are others than these two.
+    Raises:
+        KeyError: The service or method does not exist.
+        TypeError: The RPC uses different message types.
     """
     descriptor = request.DESCRIPTOR.file.services_by_name[service].methods_by_name[name]
     if descriptor.input_type is not request.DESCRIPTOR or descriptor.output_type is not response.DESCRIPTOR:
-        raise TypeError(f"{service}.{name} takes {descriptor.input_type.name}, answers {descriptor.output_type.name}")
+        raise TypeError(
+            f"{service}.{name} takes {descriptor.input_type.name} and returns {descriptor.output_type.name}"
+        )
     return Method(
         path=f"/{descriptor.containing_service.full_name}/{name}",
         request=request,
@@ -46,29 +48,36 @@ def method(service: str, name: str, request: type[Req], response: type[Resp]) ->
     )
 
 
-class Transport(Protocol):
-    """Calls to one broker. Lives on ONE loop, that of the I/O: all of it is to be called there.
+@functools.cache
+def method_returning(response: type[Message]) -> Method[Any, Any]:
+    """Look up an RPC by its response type. Every RPC has its own, named after the RPC."""
+    (service,) = response.DESCRIPTOR.file.services_by_name.values()
+    rpc = service.methods_by_name[response.DESCRIPTOR.name.removesuffix("Response")]
+    return method(service.name, rpc.name, GetMessageClass(rpc.input_type), response)
 
-    Failures are raised as subclasses of `anvilmq.errors.AnvilError` and nothing else. On UNAUTHENTICATED the transport
-    has read the token file again when it raises: a stream may be opened once more, a unary call was repeated already.
+
+class Transport(Protocol):
+    """A connection to one broker. Call all methods on the I/O loop.
+
+    Failures are raised as `AnvilError` subclasses. The transport reloads the token file before it raises
+    Unauthenticated. It retries unary calls with the new token itself, but callers must reopen streams.
     """
 
     async def unary(self, method: Method[Req, Resp], request: Req, *, timeout_s: float) -> Resp:
-        """Call, and wait for the answer at most that long. Nothing else is retried here."""
+        """Send a request and wait up to `timeout_s` for the response."""
 
     def stream(self, method: Method[Req, Resp], requests: AsyncIterator[Req]) -> AsyncGenerator[Resp, None]:
-        """The answers of a streaming call, also of one that takes a single request.
+        """Start a streaming call and yield its responses.
 
-        `requests` is asked for the first message once there is a connection, for the next when the one before is
-        written; its end half-closes the call, which then ends when the broker has answered. `aclose()` on the answers
-        cancels the call, and the reading of `requests` with it.
+        Requests are read one at a time, and only once a connection exists. When `requests` ends, the call is
+        half-closed. Closing the returned generator cancels the call.
         """
 
     async def wait_back(self) -> None:
-        """Return when the broker, which could not be reached, can be again. Never, while no connection has failed.
+        """Wait until an unreachable broker becomes reachable.
 
-        May raise once the transport is closed.
+        This never returns if the connection has not failed. It may raise after the transport is closed.
         """
 
     async def close(self) -> None:
-        """End every call and free the connection. May be called twice."""
+        """Cancel all calls and close the connection. This method is idempotent."""

@@ -1,4 +1,4 @@
-"""Transport over gRPC: the only import of grpc in the SDK. Import it where a connection is made: grpc is heavy."""
+"""The gRPC transport. Import this module only when connecting, because grpc is slow to import."""
 
 from __future__ import annotations
 
@@ -12,38 +12,38 @@ from google.protobuf.message import DecodeError, Message
 from google.rpc import status_pb2
 
 from anvilmq import errors
-from anvilmq._settings import Settings, calm_grpc
+from anvilmq._settings import Settings, configure_grpc
 from anvilmq._transport import Method, Req, Resp
 from anvilmq._version import __version__
 
-# Work at import, for once: gRPC reads the environment when it is loaded, which is below.
-calm_grpc()
+# gRPC reads the environment on import, so configure it first.
+configure_grpc()
 
 import grpc  # noqa: E402
 from grpc import aio  # noqa: E402
 
 MAX_MESSAGE_BYTES: Final = 20 << 20
-_STATUS_TURN_S: Final = 0.002
-_STATUS_TURNS: Final = 50
+_STATUS_POLL_S: Final = 0.002
+_STATUS_POLLS: Final = 50
 _DETAILS: Final = "grpc-status-details-bin"
 _OPTIONS: Final = (
     ("grpc.max_send_message_length", MAX_MESSAGE_BYTES),
     ("grpc.max_receive_message_length", MAX_MESSAGE_BYTES),
-    # Without pings a node that vanished is noticed only when the kernel gives its packets up, after many minutes.
+    # Without keepalive pings, it takes TCP many minutes to detect a lost node.
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.keepalive_timeout_ms", 3_000),
     ("grpc.http2.max_pings_without_data", 0),
-    # A killed broker listens again within a second or so; what waits for it follows as soon as there is a connection.
+    # A broker restarts in about a second, so keep the reconnect backoff short.
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.min_reconnect_backoff_ms", 1_000),
     ("grpc.max_reconnect_backoff_ms", 1_000),
-    # What may be repeated is decided above; a retry by gRPC would not know.
+    # The SDK handles retries, because gRPC does not know which calls are safe to repeat.
     ("grpc.enable_retries", 0),
 )
 
 
 class Channel:
-    """See Transport. Connects at the first call. Make it on the loop that will use it."""
+    """A gRPC `Transport` that connects on first use. Create it on the event loop that will use it."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
@@ -51,7 +51,7 @@ class Channel:
         self._client = f"python/{__version__}"
         self._token = settings.token or _read_token(settings)
         self._closed = False
-        self._back: asyncio.Task[None] | None = None
+        self._reconnect_watch: asyncio.Task[None] | None = None
         if settings.tls:
             credentials = grpc.ssl_channel_credentials(root_certificates=_read_roots(settings))
             self._channel = aio.secure_channel(settings.address, credentials, options=_OPTIONS)
@@ -59,30 +59,28 @@ class Channel:
             self._channel = aio.insecure_channel(settings.address, options=_OPTIONS)
 
     async def unary(self, method: Method[Req, Resp], request: Req, *, timeout_s: float) -> Resp:
-        """See Transport."""
         token = self._token
         try:
             return await self._unary_once(method, request, timeout_s)
         except errors.Unauthenticated:
-            # It writes nothing, so it may be repeated; with the same token that would be of no use.
+            # An unauthenticated call has no effect, so it is safe to retry if the token has changed.
             if self._token == token:
                 raise
         return await self._unary_once(method, request, timeout_s)
 
     async def stream(self, method: Method[Req, Resp], requests: AsyncIterator[Req]) -> AsyncGenerator[Resp, None]:
-        """See Transport."""
         call = await self._start(method, requests)
         writer = asyncio.create_task(_write(call, requests)) if method.client_streaming else None
         try:
-            while (answer := await call.read()) is not aio.EOF:
-                yield cast("Resp", answer)
+            while (response := await call.read()) is not aio.EOF:
+                yield cast("Resp", response)
         except aio.AioRpcError as error:
-            raise self._failure(await _true_status(call, error)) from error
+            raise self._failure(await _final_status(call, error)) from error
         except asyncio.CancelledError:
-            # Also what read() raises after the writer cancelled the call because `requests` failed.
+            # read() also raises this when the writer cancels the call because `requests` failed.
             if writer is not None and writer.done() and not writer.cancelled() and (failed := writer.exception()):
                 raise failed from None
-            self._tell_close()
+            self._raise_if_closed()
             raise
         finally:
             call.cancel()
@@ -93,35 +91,34 @@ class Channel:
                 await requests.aclose()
 
     async def wait_back(self) -> None:
-        """See Transport. gRPC goes on trying to connect, also without a call."""
         failing = grpc.ChannelConnectivity.TRANSIENT_FAILURE
         if self._channel.get_state() is not failing:
             await asyncio.Event().wait()
-        if self._back is None or self._back.done():
-            # One for all who wait: gRPC cannot be told to stop watching, so each would stay until the broker is back.
-            self._back = asyncio.create_task(self._channel.wait_for_state_change(failing))
-        await asyncio.shield(self._back)
+        if self._reconnect_watch is None or self._reconnect_watch.done():
+            # Share one watch between all waiters. gRPC cannot cancel a watch, so they would accumulate during an
+            # outage.
+            self._reconnect_watch = asyncio.create_task(self._channel.wait_for_state_change(failing))
+        await asyncio.shield(self._reconnect_watch)
 
     async def close(self) -> None:
-        """See Transport."""
         if not self._closed:
             self._closed = True
-            if self._back is not None:
-                self._back.cancel()
+            if self._reconnect_watch is not None:
+                self._reconnect_watch.cancel()
             await self._channel.close()
 
     async def _unary_once(self, method: Method[Req, Resp], request: Req, timeout_s: float) -> Resp:
         try:
-            answer = await self._callable(method)(request, timeout=timeout_s, metadata=self._metadata())
+            response = await self._callable(method)(request, timeout=timeout_s, metadata=self._metadata())
         except aio.AioRpcError as error:
             raise self._failure(error) from error
         except asyncio.CancelledError:
-            self._tell_close()
+            self._raise_if_closed()
             raise
-        return cast("Resp", answer)
+        return cast("Resp", response)
 
-    def _tell_close(self) -> None:
-        """Closed, when that is what ended a call: gRPC then raises as if somebody had cancelled the task."""
+    def _raise_if_closed(self) -> None:
+        """Raise Closed if the call was cancelled because the channel closed."""
         task = asyncio.current_task()
         if self._closed and task is not None and not task.cancelling():
             raise errors.Closed from None
@@ -135,28 +132,28 @@ class Channel:
     def _callable(self, method: Method[Req, Resp]) -> Any:
         if self._closed:
             raise errors.Closed
-        found = self._callables.get(method.path)
-        if found is None:
-            make: Any = {
+        stub = self._callables.get(method.path)
+        if stub is None:
+            factory: Any = {
                 (False, False): self._channel.unary_unary,
                 (False, True): self._channel.unary_stream,
                 (True, True): self._channel.stream_stream,
             }[method.client_streaming, method.server_streaming]
-            found = self._callables[method.path] = make(
+            stub = self._callables[method.path] = factory(
                 method.path,
                 request_serializer=method.request.SerializeToString,
                 response_deserializer=method.response.FromString,
             )
-        return found
+        return stub
 
     def _metadata(self) -> tuple[tuple[str, str], ...]:
-        sent = ("anvilmq-client", self._client)
-        return (("authorization", f"Bearer {self._token}"), sent) if self._token else (sent,)
+        client_header = ("anvilmq-client", self._client)
+        return (("authorization", f"Bearer {self._token}"), client_header) if self._token else (client_header,)
 
     def _failure(self, error: aio.AioRpcError) -> errors.CallError:
         failure = _read_failure(error, self._settings.address)
         if isinstance(failure, errors.Unauthenticated) and not self._settings.token:
-            # A file follows a rotated token. When it cannot be read now, the refusal is what the caller should see.
+            # The token may have been rotated. If the file is unreadable, report the original authentication error.
             with contextlib.suppress(errors.SettingInvalid):
                 self._token = _read_token(self._settings)
         return failure
@@ -164,27 +161,29 @@ class Channel:
 
 async def _write(call: Any, requests: AsyncIterator[Message]) -> None:
     try:
-        # Only then: who hands over a write wants to know for sure that one which found no broker was not sent.
+        # Connect before reading a request, so that callers know nothing was sent if the broker is unreachable.
         await call.wait_for_connection()
         async for request in requests:
             await call.write(request)
         await call.done_writing()
     except (aio.AioRpcError, asyncio.InvalidStateError):
-        # The call has ended; whoever reads learns why.
+        # The call has ended, and the reader reports the error.
         return
     except Exception:
         call.cancel()
         raise
 
 
-async def _true_status(call: Any, error: aio.AioRpcError) -> aio.AioRpcError:
-    """A write that comes just after the other end has ended the call puts this text in place of the status, which
-    follows within a millisecond or so. Without it nobody would learn that, say, the token was refused.
+async def _final_status(call: Any, error: aio.AioRpcError) -> aio.AioRpcError:
+    """Recover the real status of a failed stream.
+
+    If a write races with the server ending the call, gRPC first reports a generic internal error. The real status, such
+    as a rejected token, arrives about a millisecond later.
     """
     if error.details() != "Internal error from Core":
         return error
-    for _ in range(_STATUS_TURNS):
-        await asyncio.sleep(_STATUS_TURN_S)
+    for _ in range(_STATUS_POLLS):
+        await asyncio.sleep(_STATUS_POLL_S)
         if await call.code() is not grpc.StatusCode.INTERNAL:
             break
     return aio.AioRpcError(
@@ -197,30 +196,30 @@ def _read_failure(error: aio.AioRpcError, address: str) -> errors.CallError:
         if key == _DETAILS:
             with contextlib.suppress(DecodeError):
                 return errors.from_status(status_pb2.Status.FromString(cast("bytes", value)))
-    # No word of the broker: gRPC itself gave up, or something else answered.
+    # There are no status details, so the error came from gRPC itself or from a server that is not a broker.
     code, details = error.code(), error.details() or ""
     if code is grpc.StatusCode.UNIMPLEMENTED:
-        details = f"what serves there does not know this call ({details}): no broker, or one of another version"
-    if fault := _tls_fault(details):
+        details = f"unknown RPC ({details}). The server is not an AnvilMQ broker, or runs a different version"
+    if fault := _describe_tls_error(details):
         return errors.from_code(code.value[0], f"{address}: {fault}")
     if code is grpc.StatusCode.UNAVAILABLE:
-        # gRPC tells the history, of which the end is the cause.
+        # gRPC reports a chain of errors that ends with the root cause.
         cause = details.removesuffix(": OK").rstrip("]").rpartition(": ")[2] or "unavailable"
         return errors.Unreachable(address, cause)
     return errors.from_code(code.value[0], f"{address}: {details}")
 
 
-def _tls_fault(details: str) -> str:
-    """What is wrong with TLS and the remedy, of which gRPC names functions of its library; "" when nothing is."""
+def _describe_tls_error(details: str) -> str:
+    """Translate a gRPC TLS error into a message with a remedy. Return an empty string for other errors."""
     cause = details.removesuffix(": OK").rpartition(": ")[2]
     if "CERTIFICATE_VERIFY_FAILED" in details:
-        return f"the certificate is not trusted ({cause}); name its authority as ANVILMQ_CA_FILE"
+        return f"the certificate is not trusted ({cause}). Set ANVILMQ_CA_FILE to the CA certificate that signed it"
     if "Hostname Verification Check failed" in details:
-        return "the certificate is for another host name; connect by one that stands in it"
+        return "the certificate does not match the host name. Connect with a name listed in the certificate"
     if "WRONG_VERSION_NUMBER" in details:
-        return "does not speak TLS; write anvilmq:// in place of anvilmqs://"
+        return "the server does not use TLS. Use anvilmq:// instead of anvilmqs://"
     if cause == "Socket closed":
-        return "closed the connection; if it speaks TLS, write anvilmqs://"
+        return "the server closed the connection. If it requires TLS, use anvilmqs://"
     return ""
 
 
@@ -229,10 +228,12 @@ def _read_roots(settings: Settings) -> bytes | None:
         return None
     try:
         roots = settings.ca_file.read_bytes()
-        # gRPC would take anything, and fail at each connection without saying why.
+        # gRPC accepts an invalid file and then fails every connection without explanation, so validate it here.
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=roots.decode("ascii", "replace"))
     except ssl.SSLError as error:
-        raise errors.SettingInvalid("ANVILMQ_CA_FILE", f"{settings.ca_file} holds no PEM certificate") from error
+        raise errors.SettingInvalid(
+            "ANVILMQ_CA_FILE", f"{settings.ca_file} does not contain a PEM certificate"
+        ) from error
     except OSError as error:
         raise errors.SettingInvalid("ANVILMQ_CA_FILE", f"cannot be read: {error}") from error
     return roots

@@ -1,7 +1,7 @@
-"""The loop that all I/O runs on, and the ways onto it from other loops and threads.
+"""The event loop that runs the SDK's network I/O.
 
-In a program this is the loop of one thread a process, started at first use (IoThread): gRPC for asyncio wants one
-loop, and code of handlers that blocks must not stop renewals. In `testing.env` it is the loop of the test (InlineIo).
+Each process has one I/O thread, because grpc.aio requires a single loop and a blocking handler must not delay lease
+renewals. `anvilmq.testing` uses the test's own loop instead.
 """
 
 from __future__ import annotations
@@ -21,10 +21,9 @@ T = TypeVar("T")
 
 
 class Mailbox:
-    """Calls to be made on one loop, from any thread, in the order given: a deque, and one wake-up a burst.
+    """Schedules callbacks on an event loop from any thread, in order.
 
-    Waking a loop costs a system call and a fight over the interpreter; calls that come while the wake-up is under way
-    ride along.
+    Waking a loop costs a system call and contention for the GIL, so a burst of callbacks shares one wakeup.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -33,27 +32,27 @@ class Mailbox:
         self._woken = False
 
     def post(self, call: Callable[[], object]) -> None:
-        """Make the call on the loop, soon. RuntimeError when that loop is closed."""
+        """Schedule a callback. Raise RuntimeError if the loop is closed."""
         self._calls.append(call)
         if not self._woken:
             self._woken = True
             self.loop.call_soon_threadsafe(self._drain)
 
     def _drain(self) -> None:
-        # Clear the flag before draining: a post in between wakes us once for nothing; the other order loses it.
+        # Clear the flag first. A concurrent post then causes a spurious wakeup instead of a lost one.
         self._woken = False
         for _ in range(len(self._calls)):
             call = self._calls.popleft()
             try:
                 call()
-            except Exception as error:  # noqa: BLE001 - one bad call must not take the others with it
-                self.loop.call_exception_handler({"message": f"failed: {call!r}", "exception": error})
+            except Exception as error:  # noqa: BLE001 - the remaining callbacks must still run
+                self.loop.call_exception_handler({"message": f"exception in callback {call!r}", "exception": error})
 
 
 class Reply(Generic[T]):
-    """What a coroutine on the I/O loop will return: to be awaited on any loop, or waited for in a thread without one.
+    """The pending result of a coroutine on the I/O loop.
 
-    Cancelling the await cancels the coroutine.
+    It can be awaited on any event loop. Cancelling the await cancels the coroutine.
     """
 
     __slots__ = ("_future",)
@@ -65,17 +64,15 @@ class Reply(Generic[T]):
         return asyncio.wrap_future(self._future).__await__()
 
     def result(self) -> T:
-        """Block until it is there. RuntimeError on an event loop, which this would stop."""
-        forbid_on_loop("this", "await it")
+        """Block until the result is available. Call `forbid_on_loop` before starting the work."""
         return self._future.result()
 
     def cancel(self) -> None:
-        """Cancel the coroutine."""
         self._future.cancel()
 
 
 class Io:
-    """A loop, a clock, and the ways onto the loop. The base of IoThread and InlineIo."""
+    """An event loop and clock that accept work from any thread."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, clock: Clock) -> None:
         self.loop = loop
@@ -85,15 +82,14 @@ class Io:
         self._stopping = False
 
     def check(self) -> None:
-        """Raise UsedAfterFork when this process is a fork of the one that started the I/O."""
+        """Raise UsedAfterFork if the loop was started in a parent process."""
         if os.getpid() != self._pid:
             raise errors.UsedAfterFork
 
     def call_soon(self, call: Callable[[], object]) -> None:
-        """Make a plain call on the I/O loop, from any thread; calls are made in order. It must not block or raise.
+        """Schedule a callback on the I/O loop. It must not block or raise.
 
-        Nothing happens when that loop is closed: the thread of a handler may outlive its worker and the app, and
-        whoever waits for an add was told before.
+        The callback is dropped if the loop is closed, because a handler thread can outlive its worker and app.
         """
         try:
             self._inbox.post(call)
@@ -101,50 +97,46 @@ class Io:
             return
 
     def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> Reply[T]:
-        """Start a coroutine on the I/O loop, from any loop or thread. `work` makes it, and is called there.
-
-        UsedAfterFork; Closed when the loop is, or ends before the coroutine does.
-        """
+        """Run `work()` on the I/O loop. It fails with Closed if the loop stops before it finishes."""
         self.check()
-        made = self._made_by(work)
+        coroutine = self._run_work(work)
         try:
-            return Reply(asyncio.run_coroutine_threadsafe(made, self.loop))
+            return Reply(asyncio.run_coroutine_threadsafe(coroutine, self.loop))
         except RuntimeError as error:
-            made.close()
+            coroutine.close()
             raise errors.Closed from error
 
     def stop(self) -> None:
-        """Give the loop back. Blocks until its thread has ended, if it has one. May be called twice."""
+        """Stop the I/O thread, if there is one, and wait for it to exit. This method is idempotent."""
 
-    async def _made_by(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    async def _run_work(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         try:
             return await work()
         except asyncio.CancelledError:
             if self._stopping:
-                # Not by who waits for it: he must not take it for a cancel of his own.
+                # The caller was not cancelled, so it must not receive CancelledError.
                 raise errors.Closed from None
             raise
 
 
 class InlineIo(Io):
-    """I/O on the loop that is running, without a thread: for tests of one loop and a fake clock."""
+    """Runs I/O on the current event loop, for tests."""
 
     def __init__(self, clock: Clock) -> None:
         super().__init__(asyncio.get_running_loop(), clock)
 
 
 class IoThread(Io):
-    """I/O on a loop in a thread of its own, which starts here and ends with `stop`, or with the process."""
+    """Runs I/O in a dedicated thread."""
 
     def __init__(self, clock: Clock | None = None) -> None:
-        made: futures.Future[asyncio.AbstractEventLoop] = futures.Future()
-        # A daemon, so that a program that forgets to close us can end; what it still has to send is sent at exit.
-        self._thread = threading.Thread(target=_serve, args=(made,), name="anvilmq-io", daemon=True)
+        loop_ready: futures.Future[asyncio.AbstractEventLoop] = futures.Future()
+        # A daemon thread lets a program exit without closing the app. An atexit hook flushes pending adds.
+        self._thread = threading.Thread(target=_serve, args=(loop_ready,), name="anvilmq-io", daemon=True)
         self._thread.start()
-        super().__init__(made.result(), clock or SystemClock())
+        super().__init__(loop_ready.result(), clock or SystemClock())
 
     def stop(self) -> None:
-        """See Io. Coroutines that still run are cancelled; who waits for them is told Closed."""
         if os.getpid() != self._pid or not self._thread.is_alive():
             return
         self._stopping = True
@@ -154,7 +146,7 @@ class IoThread(Io):
 
 
 class SharedIo:
-    """The one I/O thread of a process: started for its first user, ended with its last."""
+    """A reference-counted I/O thread."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -163,16 +155,15 @@ class SharedIo:
         self._pid = 0
 
     def acquire(self) -> IoThread:
-        """The I/O of this process, which the caller holds until it calls `release`."""
+        """Return the I/O thread, starting it if necessary. Pair each call with `release`."""
         with self._lock:
             if self._io is None or self._pid != os.getpid():
-                # After a fork the thread is gone: a child that has not used us yet gets its own.
+                # Threads do not survive a fork, so a child process starts its own.
                 self._io, self._users, self._pid = IoThread(), 0, os.getpid()
             self._users += 1
             return self._io
 
     def release(self, io: Io) -> None:
-        """Give up what `acquire` returned."""
         with self._lock:
             if io is not self._io or self._pid != os.getpid():
                 return
@@ -184,34 +175,34 @@ class SharedIo:
 
 
 SHARED = SharedIo()
-"""Process-wide by purpose, and empty until it is used: two I/O threads in one process would hinder each other."""
+"""All apps share one I/O thread, because several would contend for the GIL."""
 
 
-def forbid_on_loop(blocking: str, instead: str) -> None:
-    """Raise RuntimeError when this thread runs an event loop, which `blocking` would stop; say what to do `instead`."""
+def forbid_on_loop(name: str) -> None:
+    """Raise RuntimeError if the blocking version of the method `name` is called inside an event loop."""
     try:
         asyncio.get_running_loop()
     except RuntimeError:
         return
-    raise RuntimeError(f"{blocking} blocks, and would stop the event loop of this thread: {instead}")
+    raise RuntimeError(f"{name}_sync() blocks the running event loop. Use `await {name}()` instead.")
 
 
-def _serve(made: futures.Future[asyncio.AbstractEventLoop]) -> None:
-    """Make a loop, hand it over, and run it until it is stopped.
+def _serve(loop_ready: futures.Future[asyncio.AbstractEventLoop]) -> None:
+    """Create the I/O loop and run it until it is stopped.
 
-    It is made here since the kernel interrupts, when uvloop's ends, the thread that has made it: in that of the user a
-    long line of output would be cut.
+    The loop must be created in this thread. Closing a uvloop loop interrupts system calls in the thread that created
+    it, which could truncate a large write in the user's thread.
     """
     try:
         loop = _new_loop()
-    except BaseException as error:  # noqa: BLE001 - such as too many open files: for whoever waits for the loop
-        made.set_exception(error)
+    except BaseException as error:  # noqa: BLE001 - raised again in the starting thread
+        loop_ready.set_exception(error)
         return
     asyncio.set_event_loop(loop)
-    made.set_result(loop)
+    loop_ready.set_result(loop)
     try:
         loop.run_forever()
-        loop.run_until_complete(_end_tasks())
+        loop.run_until_complete(_cancel_tasks())
     finally:
         loop.close()
 
@@ -224,7 +215,7 @@ def _new_loop() -> asyncio.AbstractEventLoop:
     return uvloop.new_event_loop()
 
 
-async def _end_tasks() -> None:
+async def _cancel_tasks() -> None:
     tasks = asyncio.all_tasks() - {asyncio.current_task()}
     for task in tasks:
         task.cancel()

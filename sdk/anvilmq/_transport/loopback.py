@@ -1,4 +1,4 @@
-"""The transport to a broker in this process: no gRPC, no socket. For `anvilmq.testing` and `anvilmq dev`."""
+"""A transport to an in-process broker that uses neither gRPC nor sockets."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from anvilmq._version import __version__
 
 
 class InprocBroker(Protocol):
-    """What `anvilmq_broker.app.inproc.Inproc` offers. A failure is an exception with a google.rpc.Status, `status`."""
+    """The interface of the in-process broker. Its errors have a `status` attribute of type `google.rpc.Status`."""
 
     async def unary(
         self,
@@ -24,64 +24,58 @@ class InprocBroker(Protocol):
         *,
         metadata: Mapping[str, str] | None = None,
         timeout_s: float | None = None,
-    ) -> Message:
-        """One call."""
+    ) -> Message: ...
 
     def stream(
         self, method: str, requests: AsyncIterator[Message], *, metadata: Mapping[str, str] | None = None
-    ) -> AsyncGenerator[Message, None]:
-        """The answers of a streaming call."""
+    ) -> AsyncGenerator[Message, None]: ...
 
 
 class Loopback:
-    """See Transport. `lose_answer` makes it fail as a network does: the broker has acted, and nobody hears of it."""
+    """A `Transport` that calls the broker directly. Closing it does not stop the broker."""
 
     def __init__(self, broker: InprocBroker) -> None:
         self._broker = broker
         self._metadata = {"anvilmq-client": f"python/{__version__}"}
-        self._to_lose: list[str] = []
+        self._responses_to_drop: list[str] = []
 
     def lose_answer(self, method: str) -> None:
-        """The next answer of that method, named as in "AddJob", is lost, and its call breaks."""
-        self._to_lose.append(method)
+        """Drop the next response of an RPC, such as "AddJob", after the broker has processed the request."""
+        self._responses_to_drop.append(method)
 
     async def unary(self, method: Method[Req, Resp], request: Req, *, timeout_s: float) -> Resp:
-        """See Transport."""
         try:
-            answer = await self._broker.unary(method.path, request, metadata=self._metadata, timeout_s=timeout_s)
+            response = await self._broker.unary(method.path, request, metadata=self._metadata, timeout_s=timeout_s)
         except Exception as error:
-            raise _translated(error) from error
-        self._lose(method)
-        return cast("Resp", answer)
+            raise _translate_error(error) from error
+        self._maybe_drop(method)
+        return cast("Resp", response)
 
     async def stream(self, method: Method[Req, Resp], requests: AsyncIterator[Req]) -> AsyncGenerator[Resp, None]:
-        """See Transport."""
-        answers = self._broker.stream(method.path, requests, metadata=self._metadata)
-        async with aclosing(answers):
+        responses = self._broker.stream(method.path, requests, metadata=self._metadata)
+        async with aclosing(responses):
             try:
-                async for answer in answers:
-                    self._lose(method)
-                    yield cast("Resp", answer)
+                async for response in responses:
+                    self._maybe_drop(method)
+                    yield cast("Resp", response)
             except errors.AnvilError:
                 raise
             except Exception as error:
-                raise _translated(error) from error
+                raise _translate_error(error) from error
 
     async def wait_back(self) -> None:
-        """See Transport. No connection fails here."""
         await asyncio.Event().wait()
 
-    async def close(self) -> None:
-        """See Transport. The broker is not this one's to stop."""
+    async def close(self) -> None: ...
 
-    def _lose(self, method: Method[Any, Any]) -> None:
+    def _maybe_drop(self, method: Method[Any, Any]) -> None:
         name = method.path.rpartition("/")[2]
-        if name in self._to_lose:
-            self._to_lose.remove(name)
-            raise errors.Unavailable(f"the answer of {name} was lost, as the test asked")
+        if name in self._responses_to_drop:
+            self._responses_to_drop.remove(name)
+            raise errors.Unavailable(f"the {name} response was dropped by lose_answer()")
 
 
-def _translated(error: Exception) -> Exception:
-    """The SDK's error for what the broker raised; what is no refusal of its is a bug, and stays as it is."""
+def _translate_error(error: Exception) -> Exception:
+    """Convert a broker rejection to an SDK error. Any other exception is a bug and is returned unchanged."""
     status = getattr(error, "status", None)
     return error if status is None else errors.from_status(status)

@@ -1,6 +1,6 @@
-"""Between the session and the handlers: takes deliveries in, passes interrupts on, leaves in order.
+"""Routes deliveries and interrupts from the session to handlers, and coordinates graceful shutdown.
 
-On the I/O loop, but for `ended`, which is called where handlers end. Hot: `received` and `ended`.
+Every method except `ended` runs on the I/O loop.
 """
 
 from __future__ import annotations
@@ -9,49 +9,41 @@ import asyncio
 import logging
 from collections.abc import Sequence
 from concurrent import futures
-from typing import TYPE_CHECKING, Final, Protocol, cast
+from typing import Final, cast
 
 from anvilmq import errors
-from anvilmq._attempts import Attempt, Cause, Ending
+from anvilmq._attempts import Attempt, AttemptResult, Cause
 from anvilmq._clock import Timer
+from anvilmq._protocols import RunnableJob
 from anvilmq._transport.iothread import Io
 from anvilmq._worker import runner
 from anvilmq._worker.handlers import Handlers
-from anvilmq._worker.outbox import Said
+from anvilmq._worker.outbox import PendingSettlement
 from anvilmq._worker.pools import Slots
 from anvilmq._worker.runner import Runner
 from anvilmq._worker.session import Session
 from anvilmq._worker.watchdog import Watchdog
+from anvilmq.jobs import Registry
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
-
-if TYPE_CHECKING:
-    from anvilmq._attempts import AnyJobDef
 
 _log = logging.getLogger("anvilmq.worker")
 
 CHECK_EVERY_S: Final = 1.0
 UNKNOWN_DELAY_MS: Final = 5_000
-"""A job this program does not know waits so long: in a rollout another worker may know it."""
-PREFETCHED_AT_MOST_S: Final = 1.0
-"""A prefetched job that waits longer goes back: its slots are busy, another worker's may be free."""
+"""Delay before a job without a handler is redelivered. During a rollout, another worker may have the handler."""
+MAX_PREFETCH_WAIT_S: Final = 1.0
+"""A prefetched job is released after waiting this long, because another worker may have a free slot."""
 CLEANUP_S: Final = 5.0
-CLEANUP_SHARE: Final = 1 / 5
-"""The last part of the grace, whichever is shorter: handlers are cancelled, and may clean up."""
-LEAVING: Final = "its worker is leaving"
-ANSWERS_WITHIN_S: Final = 4.0
-"""After the grace, for the last settlements to be answered."""
-
-
-class Registry(Protocol):
-    """The handlers this program has."""
-
-    def find(self, queue: str, name: str) -> AnyJobDef | None:
-        """None for a job that is not known."""
+CLEANUP_FRACTION: Final = 1 / 5
+"""Cancelled handlers get this fraction of the grace period to clean up, capped at CLEANUP_S."""
+SHUTDOWN_REASON: Final = "the worker is shutting down"
+FINAL_ACK_TIMEOUT_S: Final = 4.0
+"""Time after the grace period for the broker to acknowledge the last settlements."""
 
 
 class Dispatcher:
-    """See the module. `finished` is done when the worker has left, or failed with the error it holds."""
+    """Handles session events. The `finished` future resolves when the worker stops or fails."""
 
     def __init__(self, *, io: Io, registry: Registry, pools: Sequence[Slots]) -> None:
         self.finished: futures.Future[None] = futures.Future()
@@ -61,9 +53,9 @@ class Dispatcher:
         self._registry = registry
         self._pools = {slots.pool_id: slots for slots in pools}
         self._unknown: set[tuple[str, str]] = set()
-        self._leaving: asyncio.Task[None] | None = None
-        self._stirred = asyncio.Event()
-        self._hurried = False
+        self._shutdown: asyncio.Task[None] | None = None
+        self._wakeup = asyncio.Event()
+        self._forced = False
         self._timer: Timer | None = None
         self._session: Session
         self._runner: Runner
@@ -71,34 +63,32 @@ class Dispatcher:
         self._grace_s = 0.0
 
     def start(self, session: Session, runner: Runner, handlers: Handlers, grace_s: float) -> None:
-        """Open the session. grace_s: for leaving when the broker asks for it."""
+        """Open the session. `grace_s` applies if the broker requests a shutdown."""
         self._session, self._runner, self._handlers, self._grace_s = session, runner, handlers, grace_s
         self.watchdog = Watchdog(handlers.post, handlers.stack)
         session.start()
 
-    # ---------------------------------------------------------------------------------------------------- listener
-
-    def received(self, deliveries: Sequence[wire.Delivery], now: float) -> None:
-        """Start what has a slot, keep the rest for the next free one."""
+    def on_deliveries(self, deliveries: Sequence[wire.Delivery], now: float) -> None:
+        """Start as many jobs as there are free slots, and queue the rest."""
         find, pools = self._registry.find, self._pools
         offered: dict[Slots, list[Attempt]] = {slots: [] for slots in pools.values()}
         for delivery in deliveries:
             slots = pools.get(delivery.pool)
             definition = find(delivery.queue, delivery.name)
             if definition is None or slots is None:
-                self._turn_down(delivery, now)
-            elif self._leaving is None:
-                offered[slots].append(self._take_in(delivery, definition, slots, now))
+                self._release_unknown(delivery, now)
+            elif self._shutdown is None:
+                offered[slots].append(self._create_attempt(delivery, definition, slots, now))
             else:
-                self._hand_back(self._take_in(delivery, definition, slots, now), LEAVING)
+                self._release(self._create_attempt(delivery, definition, slots, now), SHUTDOWN_REASON)
         for slots, attempts in offered.items():
             if attempts and (started := slots.offer(attempts)):
                 self._handlers.start(started)
         if self._timer is None:
             self._timer = self._clock.call_later(CHECK_EVERY_S, self._check)
 
-    def interrupted(self, attempt: Attempt, cause: Cause, text: str) -> None:
-        """Stop the handler; one that has not started ends here."""
+    def on_interrupt(self, attempt: Attempt, cause: Cause, text: str) -> None:
+        """Interrupt the handler, or finish the attempt directly if it has not started."""
         if not attempt.interrupt(cause, text):
             return
         if attempt.slots.withdraw(attempt):
@@ -106,147 +96,139 @@ class Dispatcher:
         else:
             self._handlers.interrupt(attempt)
 
-    def refused(self, said: Said, error: types.ItemError) -> tuple[wire.Settlement, int] | None:
-        """A failure in place of a refused result."""
-        return runner.refused(said, error)
+    def on_settlement_rejected(
+        self, pending: PendingSettlement, error: types.ItemError
+    ) -> tuple[wire.Settlement, int] | None:
+        return runner.replace_rejected(pending, error)
 
-    def drain_asked(self, reason: str) -> None:
-        """Leave, as after SIGTERM."""
+    def on_drain_requested(self, reason: str) -> None:
         _log.info("drain_asked: %s", reason)
-        self.leave(self._grace_s)
+        self.shut_down(self._grace_s)
 
-    def failed(self, error: Exception) -> None:
-        """No session any more: nothing that runs can be settled."""
+    def on_fatal_error(self, error: Exception) -> None:
+        """Interrupt all handlers, because their results can no longer be reported."""
         _log.error("worker_stopped: %s", error)
         try:
             for slots in self._pools.values():
                 slots.withdraw_all()
                 for attempt in slots.attempts():
-                    self.interrupted(attempt, Cause.LEASE_LOST, "this worker has no session any more")
+                    self.on_interrupt(attempt, Cause.LEASE_LOST, "the worker lost its session")
         finally:
-            # Also when the handler loop is closed already, and cannot be told.
+            # Interrupting raises if the handler loop has closed, but the worker must still finish.
             self._finish(error)
 
-    # ------------------------------------------------------------------------------------------------- from anywhere
-
     def ended(self) -> None:
-        """Attempts ended, and the session holds what is to be said of them; their slots are free. In any thread."""
-        self._session.summon()
-        if self._leaving is not None:
-            self._io.call_soon(self._stirred.set)
+        """Send the settlements of attempts that have finished. This method is thread-safe."""
+        self._session.schedule_flush()
+        if self._shutdown is not None:
+            self._io.call_soon(self._wakeup.set)
 
-    # ------------------------------------------------------------------------------------------------------ leaving
+    def shut_down(self, grace_s: float) -> asyncio.Task[None]:
+        """Start a graceful shutdown, or return the one in progress."""
+        if self._shutdown is None:
+            self._shutdown = asyncio.create_task(self._shut_down(grace_s), name="anvilmq-leave")
+        return self._shutdown
 
-    def leave(self, grace_s: float) -> asyncio.Task[None]:
-        """Finish what runs and go: in four steps, bounded by the grace. A second call joins the first."""
-        if self._leaving is None:
-            self._leaving = asyncio.create_task(self._leave(grace_s), name="anvilmq-leave")
-        return self._leaving
-
-    def hurry(self) -> None:
-        """Go to the last step: hand back at once what still runs."""
-        self._hurried = True
-        self._stirred.set()
+    def force_shutdown(self) -> None:
+        """Skip the rest of the grace period and release all running jobs."""
+        self._forced = True
+        self._wakeup.set()
 
     @property
-    def is_leaving(self) -> bool:
-        """It takes no jobs any more."""
-        return self._leaving is not None
+    def is_shutting_down(self) -> bool:
+        return self._shutdown is not None
 
-    async def vanish(self) -> None:
-        """End as a process that is killed: nothing is said any more, and what runs is interrupted. For tests."""
+    async def kill(self) -> None:
+        """Simulate a crash for tests by stopping without settling any job."""
         await self._session.close()
-        self.failed(errors.Cancelled("the worker was killed"))
+        self.on_fatal_error(errors.Cancelled("the worker was killed"))
 
-    async def _leave(self, grace_s: float) -> None:
+    async def _shut_down(self, grace_s: float) -> None:
         if self.finished.done():
             return
         end_at = self._clock.monotonic() + grace_s
-        # 1: no more jobs; those that wait for a slot go back at once.
+        # Stop accepting jobs and release the prefetched ones.
         self._session.drain()
         for slots in self._pools.values():
             for attempt in slots.withdraw_all():
-                self._hand_back(attempt, LEAVING)
-        # 2: what runs goes on.
-        await self._wait_quiet(end_at - min(CLEANUP_S, grace_s * CLEANUP_SHARE))
-        # 3: what still runs is cancelled, and may clean up.
+                self._release(attempt, SHUTDOWN_REASON)
+        # Give running handlers time to finish.
+        await self._wait_idle(end_at - min(CLEANUP_S, grace_s * CLEANUP_FRACTION))
+        # Cancel the remaining handlers and give them time to clean up.
         for attempt in self.running():
-            self.interrupted(attempt, Cause.SHUTDOWN, LEAVING)
-        await self._wait_quiet(end_at)
-        # 4: the rest is handed back. What its handlers say later finds no lease and is dropped.
+            self.on_interrupt(attempt, Cause.SHUTDOWN, SHUTDOWN_REASON)
+        await self._wait_idle(end_at)
+        # Release the jobs of handlers that ignored cancellation. Their eventual results are discarded.
         for attempt in self.running():
-            self._session.end(attempt, runner.release(attempt, "its worker left before its handler ended"))
-        self._session.summon()
-        await self._wait_answers()
+            self._session.end(attempt, runner.release(attempt, "the worker shut down before the handler finished"))
+        self._session.schedule_flush()
+        await self._wait_acknowledged()
         await self._session.close()
         self._finish(None)
 
     def running(self) -> list[Attempt]:
-        """The attempts that have a slot."""
         return [attempt for slots in self._pools.values() for attempt in slots.attempts()]
 
-    async def _wait_quiet(self, until: float) -> None:
-        """Until nothing runs, or that moment, or `hurry`."""
-        timer = self._clock.call_later(until - self._clock.monotonic(), self._stirred.set)
-        while self.running() and not self._hurried and self._clock.monotonic() < until:
-            self._stirred.clear()
-            await self._stirred.wait()
+    async def _wait_idle(self, until: float) -> None:
+        """Wait until no handler is running, the deadline passes or shutdown is forced."""
+        timer = self._clock.call_later(until - self._clock.monotonic(), self._wakeup.set)
+        while self.running() and not self._forced and self._clock.monotonic() < until:
+            self._wakeup.clear()
+            await self._wakeup.wait()
         timer.cancel()
 
-    async def _wait_answers(self) -> None:
-        """Until the broker has answered every settlement and sends no more jobs, within bounds."""
+    async def _wait_acknowledged(self) -> None:
+        """Wait briefly for the broker to acknowledge the drain request and all settlements."""
 
-        async def answered() -> None:
+        async def acknowledged() -> None:
             await self._session.wait_drained()
             await self._session.wait_settled()
 
-        waiting = asyncio.create_task(answered())
-        timer = self._clock.call_later(ANSWERS_WITHIN_S, waiting.cancel)
+        waiting = asyncio.create_task(acknowledged())
+        timer = self._clock.call_later(FINAL_ACK_TIMEOUT_S, waiting.cancel)
         await asyncio.wait([waiting])
         timer.cancel()
 
-    # -------------------------------------------------------------------------------------------------------- inside
-
-    def _take_in(self, delivery: wire.Delivery, definition: AnyJobDef, slots: Slots, now: float) -> Attempt:
+    def _create_attempt(self, delivery: wire.Delivery, definition: RunnableJob, slots: Slots, now: float) -> Attempt:
         timeout_ms = delivery.attempt_timeout_ms
         deadline_ms = self._clock.now_ms() + timeout_ms if timeout_ms else 0
         session = self._session
-        # By position: by name it costs twice as much.
+        # Positional arguments are twice as fast as keywords here.
         attempt = Attempt(delivery, definition, slots, session, delivery.job_id, delivery.lease_token, now, deadline_ms)
         session.leases.add(attempt.job_id, attempt.token, delivery.lease_ms, timeout_ms, attempt, now)
         return attempt
 
-    def _hand_back(self, attempt: Attempt, reason: str, *, delay_ms: int = 0) -> None:
+    def _release(self, attempt: Attempt, reason: str, *, delay_ms: int = 0) -> None:
         self._end_unstarted(attempt, runner.release(attempt, reason, delay_ms=delay_ms))
 
-    def _end_unstarted(self, attempt: Attempt, ending: Ending) -> None:
+    def _end_unstarted(self, attempt: Attempt, ending: AttemptResult) -> None:
         self._runner.end_unstarted(attempt, ending)
         self.ended()
 
-    def _turn_down(self, delivery: wire.Delivery, now: float) -> None:
-        """A job that this program does not know; told once for each name."""
-        slots = next(iter(self._pools.values()))  # it takes none of them
-        attempt = self._take_in(delivery, cast("AnyJobDef", None), slots, now)
-        self._hand_back(attempt, "its worker does not know this job", delay_ms=UNKNOWN_DELAY_MS)
+    def _release_unknown(self, delivery: wire.Delivery, now: float) -> None:
+        """Release a job that has no handler, logging once per job name."""
+        slots = next(iter(self._pools.values()))  # Any pool will do, because the job never takes a slot.
+        attempt = self._create_attempt(delivery, cast("RunnableJob", None), slots, now)
+        self._release(attempt, "the worker has no handler for this job", delay_ms=UNKNOWN_DELAY_MS)
         name = (delivery.queue, delivery.name)
         if name not in self._unknown:
             self._unknown.add(name)
-            _log.warning("job_not_known: %s/%s: handed back", *name)
+            _log.warning("job_not_known: no handler for %s/%s, returning the job to the queue", *name)
 
     def _check(self) -> None:
-        """Once a second while anything runs: is the handler loop alive, does a prefetched job wait too long?"""
+        """Check for a blocked handler loop and stale prefetched jobs. This runs periodically while jobs are active."""
         self._timer = None
         if not self.running():
             return
         now = self._clock.monotonic()
-        # A handler that blocks its loop delays the end of the turn, but not what others have to say.
-        self._session.summon()
+        # A handler that blocks the loop must not delay the settlements of jobs that have already finished.
+        self._session.schedule_flush()
         if self._handlers.loop is not self._io.loop:
             self.watchdog.check(now)
         for slots in self._pools.values():
             if slots.waiting:
-                for attempt in slots.withdraw_older(now - PREFETCHED_AT_MOST_S):
-                    self._hand_back(attempt, "it waited for a slot of its worker")
+                for attempt in slots.withdraw_older(now - MAX_PREFETCH_WAIT_S):
+                    self._release(attempt, "the worker had no free slot for this prefetched job")
         self._timer = self._clock.call_later(CHECK_EVERY_S, self._check)
 
     def _finish(self, error: Exception | None) -> None:

@@ -1,11 +1,8 @@
-"""Where handlers run: the async ones on one loop, plain ones in threads.
+"""Runs async handlers on an event loop and sync handlers in threads.
 
-Hot. Jobs come from the I/O thread in bursts, one wake-up for each burst. Whoever ends an attempt starts the one that
-gets its slot. Threads are daemons: a handler that never returns must not keep the process from ending.
-
-A task costs more than a short handler. So one task runs all attempts of a burst, one after the other and each in a
-context of its own, until one of them has to wait: that one keeps the task, and those behind it get a task each. So
-does, from the start, every attempt of a definition whose handler waited the last time.
+Creating a task costs more than running a short handler. One task therefore runs a batch of attempts in sequence, each
+in its own `contextvars` context. The first handler that suspends keeps that task, and the remaining attempts get their
+own. A handler that suspended on its previous run gets its own task from the start.
 """
 
 from __future__ import annotations
@@ -19,38 +16,36 @@ import traceback
 import types
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Iterator, Sequence
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from anvilmq._attempts import Attempt
+from anvilmq._protocols import RunnableJob
 from anvilmq._transport.iothread import Mailbox
 from anvilmq._worker.runner import Runner
 
-if TYPE_CHECKING:
-    from anvilmq._attempts import AnyJobDef
-
 
 class Handlers:
-    """Starts and interrupts attempts. Made on the loop that async handlers are to run on; started from any thread.
+    """Starts and interrupts attempts from any thread. Create it on the loop that runs async handlers.
 
-    ended: called after attempts ended, in any thread. Once for what ends in one turn of the loop: waking the I/O
-    thread for each would have the two threads fight over the interpreter all the time.
+    `notify_finished` is called once for all attempts that finish in the same loop iteration. Waking the I/O thread for
+    each one would cause constant contention for the GIL.
     """
 
-    def __init__(self, runner: Runner, ended: Callable[[], None]) -> None:
+    def __init__(self, runner: Runner, notify_finished: Callable[[], None]) -> None:
         self.loop = asyncio.get_running_loop()
         self._runner = runner
-        self._ended = ended
+        self._notify_finished = notify_finished
         self._mailbox = Mailbox(self.loop)
-        self._threads = _Threads(self._run_plain)
+        self._threads = _Threads(self._run_sync)
         self._thread_id = threading.get_ident()
-        self._waited: set[AnyJobDef] = set()
-        self._following: list[Attempt] = []
-        self._turn_ends = False
-        # What handlers see of the context in which the worker was started; each attempt gets a copy of its own.
+        self._suspending: set[RunnableJob] = set()
+        self._next_attempts: list[Attempt] = []
+        self._flush_scheduled = False
+        # Each attempt runs in a copy of the context in which the worker was started.
         self._context = contextvars.copy_context()
 
     def start(self, attempts: Sequence[Attempt]) -> None:
-        """Start these attempts, which have their slots."""
+        """Start attempts that have been assigned slots."""
         on_loop = [attempt for attempt in attempts if attempt.definition.is_async]
         if on_loop:
             self._mailbox.post(functools.partial(self._start, on_loop))
@@ -58,124 +53,120 @@ class Handlers:
             self._start_in_threads(attempts)
 
     def interrupt(self, attempt: Attempt) -> None:
-        """Cancel what runs the attempt, which knows the cause. A plain handler sees it when it asks."""
+        """Cancel an async handler. A sync handler must poll `Job.check` instead."""
         if attempt.definition.is_async:
             self._mailbox.post(functools.partial(self._cancel, attempt))
 
     def post(self, call: Callable[[], None]) -> None:
-        """Make a call on the handler loop."""
+        """Schedule a callback on the handler loop."""
         self._mailbox.post(call)
 
     def stack(self) -> str:
-        """Where the handler loop's thread is now."""
-        frame = sys._current_frames().get(self._thread_id)  # noqa: SLF001 - documented, for debuggers such as this
-        return "".join(traceback.format_stack(frame)) if frame else "its thread has ended\n"
+        """Return the current stack trace of the handler loop's thread."""
+        frame = sys._current_frames().get(self._thread_id)  # noqa: SLF001 - a documented API
+        return "".join(traceback.format_stack(frame)) if frame else "the handler thread has exited\n"
 
     def stop(self) -> None:
-        """Let the threads go that have nothing to run; the rest ends after its run, or with the process."""
+        """Stop idle threads. Busy threads exit when their handler returns."""
         self._threads.stop()
 
-    # ------------------------------------------------------------------------------------------- on the handler loop
+    # Methods that run on the handler loop
 
     def _start(self, attempts: Sequence[Attempt]) -> None:
-        """Start these attempts of async handlers."""
-        waited = self._waited
-        if waited and (apart := [attempt for attempt in attempts if attempt.definition in waited]):
-            self._start_apart(apart)
-            attempts = [attempt for attempt in attempts if attempt.definition not in waited]
+        suspending = self._suspending
+        if suspending and (separate := [attempt for attempt in attempts if attempt.definition in suspending]):
+            self._start_separately(separate)
+            attempts = [attempt for attempt in attempts if attempt.definition not in suspending]
         if attempts:
-            self.loop.create_task(self._run(attempts, together=True), context=self._context)
+            self.loop.create_task(self._run(attempts, shared_task=True), context=self._context)
 
-    def _start_apart(self, attempts: Iterable[Attempt]) -> None:
+    def _start_separately(self, attempts: Iterable[Attempt]) -> None:
         for attempt in attempts:
-            self.loop.create_task(self._run((attempt,), together=False), context=self._context)
+            self.loop.create_task(self._run((attempt,), shared_task=False), context=self._context)
 
     def _start_in_threads(self, attempts: Iterable[Attempt]) -> None:
         for attempt in attempts:
             if not attempt.definition.is_async:
                 self._threads.start(attempt)
 
-    async def _run(self, attempts: Sequence[Attempt], *, together: bool) -> None:
-        """What a task does."""
+    async def _run(self, attempts: Sequence[Attempt], *, shared_task: bool) -> None:
         task = cast("asyncio.Task[None]", asyncio.current_task())
-        waiting = self._run_till_one_waits(iter(attempts), task, together=together)
+        waiting = self._run_until_suspended(iter(attempts), task, shared_task=shared_task)
         if waiting is not None:
-            self._over(await waiting)
+            self._on_finished(await waiting)
 
-    def _run_till_one_waits(
-        self, attempts: Iterator[Attempt], task: asyncio.Task[None], *, together: bool
+    def _run_until_suspended(
+        self, attempts: Iterator[Attempt], task: asyncio.Task[None], *, shared_task: bool
     ) -> Awaitable[Attempt | None] | None:
-        """Returns the rest of an attempt that waits."""
+        """Run attempts until one suspends, and return an awaitable that resumes it."""
         run, new_context = self._runner.run, self._context.copy
-        # What ends here is told at the end of this call, which spares the loop a turn.
-        tells = together and not self._turn_ends
-        self._turn_ends |= tells
-        any_ended = False
+        # Flushing at the end of this call saves a loop iteration.
+        owns_flush = shared_task and not self._flush_scheduled
+        self._flush_scheduled |= owns_flush
+        any_finished = False
         try:
             for attempt in attempts:
                 coroutine, context = run(attempt), new_context()
                 try:
                     waits_for = context.run(coroutine.send, None)
                 except StopIteration as end:
-                    any_ended = True
-                    self._over(end.value)
-                    if not together:
-                        self._waited.discard(attempt.definition)
+                    any_finished = True
+                    self._on_finished(end.value)
+                    if not shared_task:
+                        self._suspending.discard(attempt.definition)
                     if task.cancelling():
-                        # The handler cancelled the task that it ran in: that must not hit those behind it.
+                        # The handler cancelled the shared task, so move the remaining attempts to new tasks.
                         break
                     continue
-                self._waited.add(attempt.definition)
-                # The loop knows its tasks weakly only: the attempt keeps this one, and the pool keeps the attempt.
+                self._suspending.add(attempt.definition)
+                # The loop holds only weak references to tasks, so the attempt keeps this one alive.
                 attempt.task = task
-                return _rest(context, coroutine, waits_for)
+                return _resume(context, coroutine, waits_for)
             return None
         finally:
-            self._start_apart(attempts)
-            if tells:
-                self._turn_ends = False
-                if any_ended:
-                    self._end_turn()
+            self._start_separately(attempts)
+            if owns_flush:
+                self._flush_scheduled = False
+                if any_finished:
+                    self._flush()
 
-    def _over(self, following: Attempt | None) -> None:
-        """An attempt ended; `following` has its slot now."""
-        if following is not None:
-            self._following.append(following)
-        if not self._turn_ends:
-            # After all that this turn of the loop has still to run.
-            self._turn_ends = True
-            self.loop.call_soon(self._end_turn)
+    def _on_finished(self, successor: Attempt | None) -> None:
+        """Schedule a flush, and queue the attempt that took over the freed slot."""
+        if successor is not None:
+            self._next_attempts.append(successor)
+        if not self._flush_scheduled:
+            # Defer the flush so that it covers every attempt that finishes in this iteration.
+            self._flush_scheduled = True
+            self.loop.call_soon(self._flush)
 
-    def _end_turn(self) -> None:
-        self._turn_ends = False
-        self._ended()
-        if self._following:
-            following, self._following = self._following, []
-            self._start_in_threads(following)
-            self._start([attempt for attempt in following if attempt.definition.is_async])
+    def _flush(self) -> None:
+        self._flush_scheduled = False
+        self._notify_finished()
+        if self._next_attempts:
+            attempts, self._next_attempts = self._next_attempts, []
+            self._start_in_threads(attempts)
+            self._start([attempt for attempt in attempts if attempt.definition.is_async])
 
     def _cancel(self, attempt: Attempt) -> None:
-        # One that has no task has not begun, and sees the cause itself.
+        # An attempt without a task has not started yet, and checks for an interrupt when it does.
         if attempt.task is not None and not attempt.task.done():
             attempt.task.cancel(attempt.cause_text or attempt.cause)
 
-    # ------------------------------------------------------------------------------------------------- in a thread
-
-    def _run_plain(self, attempt: Attempt) -> Attempt | None:
-        """Returns the next one for this thread."""
-        following = self._context.copy().run(self._runner.run_plain, attempt)
-        self._ended()
-        if following is None or not following.definition.is_async:
-            return following
-        self._mailbox.post(functools.partial(self._start, (following,)))
+    def _run_sync(self, attempt: Attempt) -> Attempt | None:
+        """Run a sync handler and return the next attempt for this thread, if any."""
+        successor = self._context.copy().run(self._runner.run_sync, attempt)
+        self._notify_finished()
+        if successor is None or not successor.definition.is_async:
+            return successor
+        self._mailbox.post(functools.partial(self._start, (successor,)))
         return None
 
 
 @types.coroutine
-def _rest(
+def _resume(
     context: contextvars.Context, coroutine: Coroutine[Any, Any, Attempt | None], waits_for: object
 ) -> Generator[Any, Any, Attempt | None]:
-    """Drive a coroutine in its context from where it waits on, as a task would."""
+    """Drive a suspended coroutine to completion in its own context, as a task would."""
     try:
         while True:
             try:
@@ -183,7 +174,7 @@ def _rest(
             except GeneratorExit:
                 context.run(coroutine.close)
                 raise
-            except BaseException as error:  # noqa: BLE001 - all of it is for the handler
+            except BaseException as error:  # noqa: BLE001 - forwarded to the handler
                 waits_for = context.run(coroutine.throw, error)
             else:
                 waits_for = context.run(coroutine.send, sent)
@@ -192,7 +183,7 @@ def _rest(
 
 
 class _Threads:
-    """As many threads as plain handlers have ever run at once."""
+    """A thread pool that grows on demand. It uses daemon threads so that a stuck handler cannot block exit."""
 
     def __init__(self, run: Callable[[Attempt], Attempt | None]) -> None:
         self._run = run
@@ -217,8 +208,8 @@ class _Threads:
 
     def _serve(self) -> None:
         while (attempt := self._queue.get()) is not None:
-            following: Attempt | None = attempt
-            while following is not None:
-                following = self._run(following)
+            successor: Attempt | None = attempt
+            while successor is not None:
+                successor = self._run(successor)
             with self._lock:
                 self._busy -= 1

@@ -1,8 +1,7 @@
-"""The leases this process holds: when to renew them, when to give them up. Pure: no I/O, the time is handed in.
+"""Tracks when a worker's leases expire and need renewal. All times are monotonic seconds.
 
-All times are seconds of one monotonic clock. A table holds at most a few thousand leases for seconds to minutes,
-while thousands come and go each second. So nothing is sorted: `next_at` is a lower bound that an added lease can only
-bring nearer, and `due` walks all leases once when that bound is reached.
+Most leases are settled long before they need renewal, so the table is not sorted. It keeps a lower bound on the next
+due time and scans all leases when that time arrives.
 """
 
 from __future__ import annotations
@@ -15,20 +14,21 @@ import msgspec
 Owner = TypeVar("Owner")
 
 RENEW_AT = 1 / 3
-"""The share of a lease after which it is renewed."""
+"""Fraction of the lease duration after which the lease is renewed."""
 
 MARGIN = 0.1
-"""The share of a new lease that may have gone by before its delivery was read here."""
+"""Fraction of a new lease that is assumed to have elapsed before the delivery arrived."""
 
 SLACK = 1 / 12
-"""The share of a lease by which a renewal may come early, to go in the message of another."""
+"""Fraction of the lease duration by which a renewal can be sent early to join a batch."""
 
 
 class Lease(msgspec.Struct, Generic[Owner], eq=False):
-    """The right to one attempt, and who runs it.
+    """The exclusive right to run one attempt.
 
-    `settling`: a settlement is under way, so it is neither renewed nor given up; the answer decides.
-    `times_out_at`: when the attempt has lasted too long; infinite without a limit.
+    Attributes:
+        times_out_at: When the attempt timeout expires, or infinity if there is none.
+        settling: Whether a settlement is pending. Such a lease is neither renewed nor expired locally.
     """
 
     job_id: str
@@ -42,7 +42,7 @@ class Lease(msgspec.Struct, Generic[Owner], eq=False):
 
 
 class Due(msgspec.Struct, Generic[Owner], frozen=True):
-    """What `LeaseTable.due` found. The expired and the timed out have left the table."""
+    """Leases that need action. Expired and timed-out leases have already been removed from the table."""
 
     renew: list[Lease[Owner]]
     expired: list[Lease[Owner]]
@@ -50,11 +50,11 @@ class Due(msgspec.Struct, Generic[Owner], frozen=True):
 
 
 class LeaseTable(Generic[Owner]):
-    """Every lease this process holds, by token."""
+    """A worker's leases, indexed by token."""
 
     def __init__(self) -> None:
         self.next_at = math.inf
-        """Nothing falls due before this moment."""
+        """No lease needs action before this time."""
         self._leases: dict[str, Lease[Owner]] = {}
         self._renewals: dict[int, tuple[float, list[Lease[Owner]]]] = {}
 
@@ -62,11 +62,11 @@ class LeaseTable(Generic[Owner]):
         return len(self._leases)
 
     def add(self, job_id: str, token: str, lease_ms: int, timeout_ms: int, owner: Owner, now: float) -> Lease[Owner]:
-        """Take in a delivery read at `now`. timeout_ms: longest time of the attempt, 0 = no limit."""
+        """Track a lease received at `now`. A `timeout_ms` of 0 means no attempt timeout."""
         lease_s = lease_ms / 1000
         renew_at = now + lease_s * RENEW_AT
         times_out_at = now + timeout_ms / 1000 if timeout_ms else math.inf
-        # By position, and no min(): both cost more than the rest.
+        # This runs for every job, so it avoids the cost of keyword arguments and min().
         lease = Lease(job_id, token, lease_s, owner, now + lease_s * (1 - MARGIN), renew_at, times_out_at)
         self._leases[token] = lease
         if renew_at < self.next_at:
@@ -76,11 +76,10 @@ class LeaseTable(Generic[Owner]):
         return lease
 
     def find(self, token: str) -> Lease[Owner] | None:
-        """The lease with that token, settling or not; None when it is not, or no longer, held."""
         return self._leases.get(token)
 
     def settle(self, token: str) -> Lease[Owner] | None:
-        """Mark that the settlement is under way. None: the lease is gone, or it is being settled already."""
+        """Mark a lease as settling. Return None if it is missing or already settling."""
         lease = self._leases.get(token)
         if lease is None or lease.settling:
             return None
@@ -88,15 +87,14 @@ class LeaseTable(Generic[Owner]):
         return lease
 
     def drop(self, token: str) -> Lease[Owner] | None:
-        """Forget a lease that was settled or lost. None when it was not held."""
         return self._leases.pop(token, None)
 
     def held(self) -> list[Lease[Owner]]:
-        """All leases, those being settled included: what a new session has to name, lest the broker takes them back."""
+        """Return all leases, including settling ones. The broker reclaims any that a new session does not list."""
         return list(self._leases.values())
 
     def due(self, now: float, *, connected: bool) -> Due[Owner]:
-        """Give up what ran out by `now`, and say what is to be renewed. Without a connection nothing is renewed."""
+        """Remove expired leases and, if connected, select the leases to renew."""
         due: Due[Owner] = Due(renew=[], expired=[], timed_out=[])
         if now < self.next_at:
             return due
@@ -112,29 +110,29 @@ class LeaseTable(Generic[Owner]):
         for lease in (*due.expired, *due.timed_out):
             del self._leases[lease.token]
         for lease in due.renew:
-            # Also the next try, should this one stay unanswered.
+            # This also schedules a retry in case the renewal is not acknowledged.
             lease.renew_at = now + lease.lease_s * RENEW_AT
         self.next_at = self._soonest(connected=connected)
         return due
 
     def renewing(self, seq: int, leases: list[Lease[Owner]], now: float) -> None:
-        """Record that the renewal `seq` of these leases leaves at `now`."""
+        """Record that renewal `seq` was sent at `now`."""
         self._renewals[seq] = (now, leases)
 
     def renewed(self, seq: int, lost: set[str]) -> None:
-        """The renewal `seq` was answered; `lost` are the tokens it did not renew. An unknown `seq` means nothing."""
+        """Extend the leases in renewal `seq`, except for the `lost` tokens."""
         sent_at, leases = self._renewals.pop(seq, (0.0, []))
         for lease in leases:
             if lease.token not in lost:
-                # The broker counted from a moment after the sending: this errs on the safe side.
+                # The broker extends the lease from a later time than `sent_at`, so this estimate is safe.
                 lease.expires_at = max(lease.expires_at, sent_at + lease.lease_s)
 
     def disconnected(self) -> None:
-        """The session broke: what it has not answered, it never will."""
+        """Discard unacknowledged renewals."""
         self._renewals.clear()
 
     def connected(self, now: float) -> None:
-        """A session is open: renew everything at once, for nobody did so meanwhile."""
+        """Make every lease due for renewal, because none was renewed while disconnected."""
         for lease in self._leases.values():
             lease.renew_at = now
         self.next_at = min(self.next_at, now) if self._leases else self.next_at

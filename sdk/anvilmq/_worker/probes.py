@@ -1,4 +1,4 @@
-"""`/healthz`, `/readyz` and `/metrics` of a worker: answered on the I/O loop, so no answer means that it hangs."""
+"""Serves a worker's `/healthz`, `/readyz` and `/metrics` from the I/O loop, so probes fail if that loop hangs."""
 
 from __future__ import annotations
 
@@ -11,17 +11,14 @@ from typing import Final
 from anvilmq import errors
 
 MAX_REQUEST_BYTES: Final = 8 << 10
-REQUEST_WITHIN_S: Final = 5.0
+REQUEST_TIMEOUT_S: Final = 5.0
 
 _PLAIN: Final = "text/plain; charset=utf-8"
 _METRICS: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 
 class HttpServer:
-    """Serves GET and HEAD at "host:port"; port 0 is any, and `address` says which.
-
-    ready: takes this worker jobs? metrics: the text of `/metrics`.
-    """
+    """A minimal HTTP server. After `start`, `address` contains the port that was bound."""
 
     def __init__(self, address: str, *, ready: Callable[[], bool], metrics: Callable[[], bytes]) -> None:
         self.address = address
@@ -31,7 +28,7 @@ class HttpServer:
         self._server: asyncio.Server | None = None
 
     async def start(self) -> None:
-        """Listen. SettingInvalid when the address cannot be had."""
+        """Start listening, or raise SettingInvalid if the address cannot be bound."""
         try:
             self._server = await self._listen()
         except OSError as error:
@@ -41,41 +38,40 @@ class HttpServer:
     async def _listen(self) -> asyncio.Server:
         if ":" not in self._host:
             return await asyncio.start_server(self._serve, self._host, self._port, limit=MAX_REQUEST_BYTES)
-        # [::] serves IPv4 too; asyncio by itself would not, and kubelets ask the pod's IPv4 address.
+        # asyncio binds [::] for IPv6 only, but the kubelet may probe the pod's IPv4 address.
         listener = socket.create_server((self._host, self._port), family=socket.AF_INET6, dualstack_ipv6=True)
         return await asyncio.start_server(self._serve, sock=listener, limit=MAX_REQUEST_BYTES)
 
     def stop(self) -> None:
-        """Listen no more. May be called unstarted, and twice."""
         if self._server is not None:
             self._server.close()
             self._server = None
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(TimeoutError, OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
-            async with asyncio.timeout(REQUEST_WITHIN_S):
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 head = await reader.readuntil(b"\r\n\r\n")
-                writer.write(self._answer(head))
+                writer.write(self._handle_request(head))
                 await writer.drain()
         writer.close()
 
-    def _answer(self, head: bytes) -> bytes:
+    def _handle_request(self, head: bytes) -> bytes:
         method, _, rest = head.partition(b" ")
         path = rest.split(b" ", 1)[0].split(b"?", 1)[0]
         if method not in {b"GET", b"HEAD"}:
             return _response("405 Method Not Allowed", b"GET and HEAD only\n")
         match path:
             case b"/healthz":
-                answer = _response("200 OK", b"ok\n")
+                response = _response("200 OK", b"ok\n")
             case b"/readyz" if self._ready():
-                answer = _response("200 OK", b"ok\n")
+                response = _response("200 OK", b"ok\n")
             case b"/readyz":
-                answer = _response("503 Service Unavailable", b"no session, or draining\n")
+                response = _response("503 Service Unavailable", b"not connected to the broker, or shutting down\n")
             case b"/metrics":
-                answer = _response("200 OK", self._metrics(), _METRICS)
+                response = _response("200 OK", self._metrics(), _METRICS)
             case _:
-                answer = _response("404 Not Found", b"/healthz, /readyz, /metrics\n")
-        return answer.partition(b"\r\n\r\n")[0] + b"\r\n\r\n" if method == b"HEAD" else answer
+                response = _response("404 Not Found", b"/healthz, /readyz, /metrics\n")
+        return response.partition(b"\r\n\r\n")[0] + b"\r\n\r\n" if method == b"HEAD" else response
 
 
 def _response(status: str, body: bytes, content_type: str = _PLAIN) -> bytes:
@@ -88,5 +84,5 @@ def _response(status: str, body: bytes, content_type: str = _PLAIN) -> bytes:
 def _split(address: str) -> tuple[str, int]:
     host, separator, port = address.rpartition(":")
     if not separator or not port.isdecimal() or int(port) >= 2**16:
-        raise errors.SettingInvalid("http", f"{address!r} is not host:port, such as 0.0.0.0:8081")
-    return host.strip("[]") or "0.0.0.0", int(port)  # noqa: S104 - ":8081" means every interface, as elsewhere
+        raise errors.SettingInvalid("http", f"must be host:port, such as 0.0.0.0:8081, got {address!r}")
+    return host.strip("[]") or "0.0.0.0", int(port)  # noqa: S104 - ":8081" means all interfaces

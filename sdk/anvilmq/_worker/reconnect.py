@@ -1,4 +1,4 @@
-"""When a worker tries again after its session broke, and when that is of no use. Pure."""
+"""Decides whether and when a worker reconnects after losing its session."""
 
 from __future__ import annotations
 
@@ -12,45 +12,46 @@ _log = logging.getLogger("anvilmq.session")
 
 
 class Reconnect:
-    """The tries since the session was last open. chance: in [0, 1)."""
+    """Tracks the failures since the last successful connection."""
 
-    def __init__(self, chance: Callable[[], float]) -> None:
+    def __init__(self, rng: Callable[[], float]) -> None:
         self.reconnects = 0
-        """Sessions that broke or could not be opened, ever."""
-        self._chance = chance
+        """Total number of sessions that were lost or failed to open."""
+        self._rng = rng
         self._broken_since: float | None = None
-        self._refused_tokens = 0
+        self._auth_failures = 0
         self._opened_once = False
 
     def opened(self, now: float) -> None:
-        """A session is open. Told in one line when one was broken. now: monotonic seconds."""
+        """Reset the backoff after a session opens."""
         if self._broken_since is not None:
-            _log.info("session_back: after %.1f s", now - self._broken_since)
-        self._broken_since, self._refused_tokens, self._opened_once = None, 0, True
+            _log.info("session_back: reconnected after %.1f s", now - self._broken_since)
+        self._broken_since, self._auth_failures, self._opened_once = None, 0, True
 
-    def moved_s(self) -> float:
-        """Seconds to wait after `go_away`: many workers are told at once, and should not all come at once."""
-        return self._chance() * retry.FIRST_S
+    def go_away_delay_s(self) -> float:
+        """Return a random delay, so that workers asked to reconnect do not all do so at once."""
+        return self._rng() * retry.MIN_WINDOW_S
 
     def delay_s(self, error: errors.CallError, now: float) -> float:
-        """Seconds to wait after this failure, as `_retry` says. Raises it when trying again cannot help."""
-        if self._is_final(error):
+        """Return the delay before reconnecting, or raise `error` if it is fatal."""
+        if self._is_fatal(error):
             raise error
         if self._broken_since is None:
             self._broken_since = now
             _log.warning("session_broken: %s", error, extra={"reason": error.reason})
         self.reconnects += 1
         if isinstance(error, errors.Unauthenticated):
-            self._refused_tokens += 1
-        return retry.delay_s(now - self._broken_since, self._chance(), error)
+            self._auth_failures += 1
+        return retry.delay_s(now - self._broken_since, self._rng(), error)
 
-    def _is_final(self, error: errors.CallError) -> bool:
-        """A token or right that was good once may be so again; one that never was is to be told, not tried for ever.
+    def _is_fatal(self, error: errors.CallError) -> bool:
+        """Return whether reconnecting cannot help.
 
-        The transport has read the token file again when it says Unauthenticated, so the second time counts.
+        Authentication and authorization errors are fatal only if the worker has never connected, because otherwise a
+        token rotation may be in progress. A rejected token gets one retry after the token file is reloaded.
         """
         if isinstance(error, errors.Unauthenticated):
-            return not self._opened_once and self._refused_tokens > 0
+            return not self._opened_once and self._auth_failures > 0
         if isinstance(error, errors.PermissionDenied):
             return not self._opened_once
         return isinstance(error, (errors.Unimplemented, errors.InvalidArgument))

@@ -1,8 +1,4 @@
-"""One attempt, in named steps: record start, decode, run, classify, settle, tell observers.
-
-Hot: once a job, on the handler loop or in the thread of a plain handler. Nothing that user code does raises out of
-here. What each end of a handler becomes is the table of `Runner._raised`.
-"""
+"""Runs one attempt and converts the handler's return value or exception into a settlement."""
 
 from __future__ import annotations
 
@@ -11,18 +7,16 @@ import inspect
 import logging
 import traceback
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final, Protocol, cast
+from typing import Final, Protocol, cast
 
 from anvilmq import _codec, context, errors, outcomes
-from anvilmq._attempts import DONE, Attempt, Ending
+from anvilmq._attempts import DONE, Attempt, AttemptResult
+from anvilmq._protocols import RunnableJob
 from anvilmq._worker import logs
+from anvilmq._worker.outbox import PendingSettlement
 from anvilmq.context import Job
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
-
-if TYPE_CHECKING:
-    from anvilmq._attempts import AnyJobDef
-    from anvilmq._worker.outbox import Said
 
 _log = logging.getLogger("anvilmq.worker")
 
@@ -33,24 +27,28 @@ MAX_REASON_BYTES: Final = 1 << 10
 
 
 class Observer(Protocol):
-    """Is told how every attempt ended: for logs, metrics, tests."""
+    """Receives a notification when each attempt finishes."""
 
-    def ended(self, attempt: Attempt, ending: Ending, run_s: float | None) -> None:
-        """run_s: how long the handler ran; None when it never started. In the thread of the handler; must not raise."""
+    def ended(self, attempt: Attempt, ending: AttemptResult, run_s: float | None) -> None:
+        """Handle a finished attempt.
+
+        This runs in the handler's thread and must not raise. `run_s` is the handler's run time in seconds, or None if
+        it never started.
+        """
 
 
 class _Undecodable(Exception):
-    """The payload does not fit the handler. Told apart from the same error raised by the handler itself."""
+    """Distinguishes a payload that failed to decode from a PayloadInvalid raised by the handler."""
 
 
 class Runner:
-    """Runs attempts. settle: takes what is to be said to the broker. monotonic: seconds."""
+    """Calls handlers and passes each outcome to `settle` and the observers."""
 
     def __init__(
         self,
         *,
         codec: _codec.Codec | None,
-        settle: Callable[[Attempt, Ending], None],
+        settle: Callable[[Attempt, AttemptResult], None],
         observers: Sequence[Observer],
         monotonic: Callable[[], float],
     ) -> None:
@@ -60,7 +58,7 @@ class Runner:
         self._monotonic = monotonic
 
     async def run(self, attempt: Attempt) -> Attempt | None:
-        """One attempt of an async handler, to its settlement; returns the attempt that has its slot now."""
+        """Run an async handler and return the attempt that takes over its slot, if any."""
         job = self._begin(attempt)
         if job is None:
             return self._end(attempt, interrupted(attempt))
@@ -68,32 +66,30 @@ class Runner:
             args = self._decode(attempt)
             ending = self._returned(attempt, await attempt.definition.fn(job, args))
         except GeneratorExit:
-            # The loop is being torn down: nobody is left to settle.
+            # The event loop is being destroyed, so no settlement can be sent.
             raise
-        except BaseException as error:  # noqa: BLE001 - whatever user code raises is an outcome
+        except BaseException as error:  # noqa: BLE001 - every handler exception is an outcome
             ending = self._raised(attempt, error)
         return self._end(attempt, ending)
 
-    def run_plain(self, attempt: Attempt) -> Attempt | None:
-        """The same for a plain handler, in a thread of its own."""
+    def run_sync(self, attempt: Attempt) -> Attempt | None:
+        """Run a sync handler and return the attempt that takes over its slot, if any."""
         job = self._begin(attempt)
         if job is None:
             return self._end(attempt, interrupted(attempt))
         try:
             args = self._decode(attempt)
             ending = self._returned(attempt, attempt.definition.fn(job, args))
-        except BaseException as error:  # noqa: BLE001 - whatever user code raises is an outcome
+        except BaseException as error:  # noqa: BLE001 - every handler exception is an outcome
             ending = self._raised(attempt, error)
         return self._end(attempt, ending)
 
-    def end_unstarted(self, attempt: Attempt, ending: Ending) -> None:
-        """End an attempt that never had a slot."""
-        self._tell(attempt, ending, None)
-
-    # ------------------------------------------------------------------------------------------------------- steps
+    def end_unstarted(self, attempt: Attempt, ending: AttemptResult) -> None:
+        """Finish an attempt that never received a slot."""
+        self._report(attempt, ending, None)
 
     def _begin(self, attempt: Attempt) -> Job | None:
-        """Record the start; None when it was interrupted before."""
+        """Record the start time and set the current job. Return None if the attempt is already interrupted."""
         if attempt.cause is not None:
             return None
         attempt.started_at = self._monotonic()
@@ -111,14 +107,14 @@ class Runner:
             raise _Undecodable(str(error)) from error
         return value
 
-    def _returned(self, attempt: Attempt, value: object) -> Ending:
+    def _returned(self, attempt: Attempt, value: object) -> AttemptResult:
         if (cause := attempt.cause) is not None and cause.lease_is_dead:
-            return Ending(None)
+            return AttemptResult(None)
         if value is None:
             return DONE
         if inspect.iscoroutine(value):
             value.close()
-            raise TypeError(_unawaited(attempt.definition))
+            raise TypeError(_unawaited_message(attempt.definition))
         try:
             result, content_type = _codec.encode(value, self._codec)
         except errors.PayloadInvalid as error:
@@ -130,13 +126,13 @@ class Runner:
             result=result,
             result_content_type=content_type,
         )
-        return Ending(settlement, size=len(result), is_final=True)
+        return AttemptResult(settlement, size=len(result), is_final=True)
 
-    def _raised(self, attempt: Attempt, error: BaseException) -> Ending:
-        """The table of outcomes. The order matters: a dead lease first, then our own exceptions, then the rest."""
+    def _raised(self, attempt: Attempt, error: BaseException) -> AttemptResult:
+        """Map an exception to an outcome. A lost lease takes precedence over any exception."""
         cause = attempt.cause
         if cause is not None and cause.lease_is_dead:
-            return Ending(None, error=error)
+            return AttemptResult(None, error=error)
         if isinstance(error, asyncio.CancelledError) and cause is not None:
             return interrupted(attempt, error)
         if isinstance(error, outcomes.Retry):
@@ -150,56 +146,47 @@ class Runner:
         final = isinstance(error, (outcomes.Fail, *attempt.definition.no_retry_on))
         return fail(attempt, error, non_retryable=final)
 
-    def _end(self, attempt: Attempt, ending: Ending) -> Attempt | None:
+    def _end(self, attempt: Attempt, ending: AttemptResult) -> Attempt | None:
         run_s = self._monotonic() - attempt.started_at if attempt.started_at else None
-        # Before the settlement is said: its frame takes the credit for the free slot along.
-        following = attempt.slots.free(attempt, run_s)
-        self._tell(attempt, ending, run_s)
-        return following
+        # Free the slot first, so that the frame with the settlement also requests the next job.
+        successor = attempt.slots.free(attempt, run_s)
+        self._report(attempt, ending, run_s)
+        return successor
 
-    def _tell(self, attempt: Attempt, ending: Ending, run_s: float | None) -> None:
+    def _report(self, attempt: Attempt, ending: AttemptResult, run_s: float | None) -> None:
         self._settle(attempt, ending)
         for observer in self._observers:
             observer.ended(attempt, ending, run_s)
 
 
-# --------------------------------------------------------------------------------------------------------- settlements
-
-
-def interrupted(attempt: Attempt, error: BaseException | None = None) -> Ending:
-    """The end of an attempt that was stopped: handed back while its lease is good, otherwise nothing to be said.
-
-    A cancelled job ends cancelled whatever is settled.
-    """
+def interrupted(attempt: Attempt, error: BaseException | None = None) -> AttemptResult:
+    """Release an interrupted job if its lease is still valid. The broker keeps a cancelled job cancelled."""
     if attempt.cause is None or attempt.cause.lease_is_dead:
-        return Ending(None, error=error)
+        return AttemptResult(None, error=error)
     return release(attempt, attempt.cause_text or str(attempt.cause), error=error)
 
 
-def release(attempt: Attempt, reason: str, *, delay_ms: int = 0, error: BaseException | None = None) -> Ending:
-    """Hand the job back."""
+def release(attempt: Attempt, reason: str, *, delay_ms: int = 0, error: BaseException | None = None) -> AttemptResult:
     settlement = wire.Settlement(
         job_id=attempt.job_id,
         lease_token=attempt.token,
         outcome=wire.SETTLE_OUTCOME_RELEASE,
         delay_ms=delay_ms,
-        reason=_cut(reason, MAX_REASON_BYTES),
+        reason=_truncate(reason, MAX_REASON_BYTES),
     )
-    return Ending(settlement, size=MAX_REASON_BYTES, error=error)
+    return AttemptResult(settlement, size=MAX_REASON_BYTES, error=error)
 
 
-def await_children(attempt: Attempt, error: BaseException) -> Ending:
-    """Park the job until its children have ended."""
+def await_children(attempt: Attempt, error: BaseException) -> AttemptResult:
     settlement = wire.Settlement(
         job_id=attempt.job_id, lease_token=attempt.token, outcome=wire.SETTLE_OUTCOME_AWAIT_CHILDREN
     )
-    return Ending(settlement, error=error)
+    return AttemptResult(settlement, error=error)
 
 
 def fail(
     attempt: Attempt, error: BaseException, *, non_retryable: bool = False, retry_after_ms: int | None = None
-) -> Ending:
-    """The attempt failed. retry_after_ms: in place of the computed backoff."""
+) -> AttemptResult:
     described = describe(error)
     settlement = wire.Settlement(
         job_id=attempt.job_id,
@@ -210,67 +197,67 @@ def fail(
         retry_after_ms=retry_after_ms,
     )
     is_final = non_retryable or attempt.delivery.attempt >= attempt.delivery.max_attempts
-    return Ending(settlement, size=described.ByteSize(), error=error, is_final=is_final)
+    return AttemptResult(settlement, size=described.ByteSize(), error=error, is_final=is_final)
 
 
-def refused(said: Said, error: types.ItemError) -> tuple[wire.Settlement, int] | None:
-    """What to settle in place of what the broker refused, with its size: a failure that says why. None: it was one.
+def replace_rejected(rejected: PendingSettlement, error: types.ItemError) -> tuple[wire.Settlement, int] | None:
+    """Return a permanent failure, and its size, to send in place of a rejected settlement.
 
-    Its lease is good, so that without another settlement the job would stall.
+    The lease is still valid, so the job would otherwise stall. Return None if the rejected settlement was itself a
+    failure.
     """
-    if said.settlement.outcome == wire.SETTLE_OUTCOME_FAIL:
-        _log.error("failure_refused: %s: %s", error.reason, error.message, extra={"job_id": said.lease.job_id})
+    if rejected.settlement.outcome == wire.SETTLE_OUTCOME_FAIL:
+        _log.error("failure_refused: %s: %s", error.reason, error.message, extra={"job_id": rejected.lease.job_id})
         return None
-    # The broker names the settlement that would do; to a handler it is an exception, as our own text says.
+    # The broker's message refers to the gRPC API. The SDK's default message gives the remedy in Python.
     pending = error.reason == errors.ChildrenPending.reason
     ending = fail(
-        said.lease.owner, errors.ChildrenPending() if pending else errors.from_item_error(error), non_retryable=True
+        rejected.lease.owner, errors.ChildrenPending() if pending else errors.from_item_error(error), non_retryable=True
     )
     settlement = cast("wire.Settlement", ending.settlement)
-    # Its observers were told of another end, and are not told twice.
-    logs.tell_failure(said.lease.owner, ending, settlement.error)
+    # Observers have already been notified of this attempt, so log the failure directly.
+    logs.log_failure(rejected.lease.owner, ending, settlement.error)
     return settlement, ending.size
 
 
 def describe(error: BaseException) -> types.JobError:
-    """An exception as the broker keeps it: class, message and the end of the stack, cut to its limits."""
+    """Convert an exception to a `JobError`, truncated to the broker's limits."""
     kind = type(error)
     name = kind.__qualname__ if kind.__module__ in {"builtins", "anvilmq.outcomes"} else _full_name(kind)
-    # The first frame is the runner's own.
+    # Skip the runner's own stack frame.
     stack = error.__traceback__ and error.__traceback__.tb_next
     text = "".join(traceback.format_exception(kind, error, stack))
     return types.JobError(
-        type=_cut(name, MAX_TYPE_BYTES),
-        message=_cut(_text(error), MAX_MESSAGE_BYTES),
-        stack=_clean(text).encode()[-MAX_STACK_BYTES:].decode(errors="ignore"),
+        type=_truncate(name, MAX_TYPE_BYTES),
+        message=_truncate(_safe_str(error), MAX_MESSAGE_BYTES),
+        stack=_sanitize(text).encode()[-MAX_STACK_BYTES:].decode(errors="ignore"),
     )
 
 
-def _unawaited(definition: AnyJobDef) -> str:
-    """What to tell of a handler that returned a coroutine."""
+def _unawaited_message(definition: RunnableJob) -> str:
     if definition.is_async:
-        return f"{definition.name} returned a coroutine that nobody awaited: write `return await …`"
+        return f"{definition.name} returned a coroutine that was never awaited. Use `return await ...`."
     return (
-        f"{definition.name} is a plain function, but returned a coroutine that nobody awaited: make it an `async def`"
-        " that awaits it, or call what blocks instead, such as `add_sync` for `add`"
+        f"{definition.name} is a sync handler but returned a coroutine. Define it with `async def` and await"
+        " the call, or use a blocking method such as `add_sync`."
     )
 
 
-def _text(error: BaseException) -> str:
+def _safe_str(error: BaseException) -> str:
     try:
         return str(error)
-    except Exception:  # noqa: BLE001 - an exception that cannot say what it is must still end its attempt
-        return "<its message could not be made>"
+    except Exception:  # noqa: BLE001 - a broken __str__ must not prevent the settlement
+        return "<exception str() failed>"
 
 
 def _full_name(kind: type) -> str:
     return f"{kind.__module__}.{kind.__qualname__}"
 
 
-def _cut(text: str, size: int) -> str:
-    return _clean(text).encode()[:size].decode(errors="ignore")
+def _truncate(text: str, size: int) -> str:
+    return _sanitize(text).encode()[:size].decode(errors="ignore")
 
 
-def _clean(text: str) -> str:
-    # The broker refuses U+0000, UTF-8 a lone surrogate: a strange message must not make the failure unsayable.
+def _sanitize(text: str) -> str:
+    # The broker rejects NUL characters, and UTF-8 cannot encode lone surrogates.
     return text.replace("\0", "\ufffd").encode(errors="replace").decode()

@@ -1,12 +1,13 @@
-"""What a started worker consists of, put together: session, runner, handlers, dispatcher, probes."""
+"""Creates and connects the components of a running worker."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
-from anvilmq._worker.dispatcher import Dispatcher, Registry
+from anvilmq._codec import Codec
+from anvilmq._producer.client import Client
+from anvilmq._worker.dispatcher import Dispatcher
 from anvilmq._worker.handlers import Handlers
 from anvilmq._worker.logs import AttemptLog
 from anvilmq._worker.metrics import Metrics
@@ -14,15 +15,12 @@ from anvilmq._worker.pools import Slots
 from anvilmq._worker.probes import HttpServer
 from anvilmq._worker.runner import Observer, Runner
 from anvilmq._worker.session import Session
+from anvilmq.jobs import Registry
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
-if TYPE_CHECKING:
-    from anvilmq._codec import Codec
-    from anvilmq._producer.client import Client
 
-
-class Crew:
-    """Made on the loop that async handlers are to run on. grace_s: for leaving, unless `leave` says otherwise."""
+class WorkerRuntime:
+    """A running worker. Create it on the event loop that runs async handlers."""
 
     def __init__(
         self,
@@ -45,7 +43,7 @@ class Crew:
             identity=identity,
             pools=pools,
             listener=self.dispatcher,
-            chance=client.chance,
+            rng=client.rng,
         )
         self.metrics = Metrics(
             loop_stalls=lambda: self.dispatcher.watchdog.stalls,
@@ -63,15 +61,14 @@ class Crew:
         self.http = HttpServer(http, ready=self._is_ready, metrics=self.metrics.text) if http else None
 
     async def start(self) -> None:
-        """Serve the probes, open the session."""
         await self._io.run(self._start)
 
-    async def leave(self, grace_s: float | None) -> None:
-        """Until the worker has left. Joins a leave that is under way."""
-        await self._io.run(lambda: self._leave(self._grace_s if grace_s is None else grace_s))
+    async def shut_down(self, grace_s: float | None) -> None:
+        """Start a graceful shutdown if none is in progress, and wait for it to finish."""
+        await self._io.run(lambda: self._shut_down(self._grace_s if grace_s is None else grace_s))
 
     def drain(self) -> None:
-        """Begin to leave; hurry, if that was begun before. Any thread, and signal handlers."""
+        """Start a graceful shutdown, or force one that is in progress. This is safe in any thread or signal handler."""
         self._io.call_soon(self._drain)
 
     async def _start(self) -> None:
@@ -79,18 +76,18 @@ class Crew:
             await self.http.start()
         self.dispatcher.start(self.session, self._runner, self._handlers, self._grace_s)
 
-    async def _leave(self, grace_s: float) -> None:
-        leaving = self.dispatcher.leave(grace_s)
+    async def _shut_down(self, grace_s: float) -> None:
+        shutdown = self.dispatcher.shut_down(grace_s)
         if (http := self.http) is not None:
-            leaving.add_done_callback(lambda _: http.stop())
-        # Who stops waiting does not stop the worker from leaving, and it is asked how it does until it has left.
-        await asyncio.shield(leaving)
+            shutdown.add_done_callback(lambda _: http.stop())
+        # If the caller is cancelled, shutdown continues and the probes stay available until it finishes.
+        await asyncio.shield(shutdown)
 
     def _drain(self) -> None:
-        if self.dispatcher.is_leaving:
-            self.dispatcher.hurry()
+        if self.dispatcher.is_shutting_down:
+            self.dispatcher.force_shutdown()
         else:
-            self.dispatcher.leave(self._grace_s)
+            self.dispatcher.shut_down(self._grace_s)
 
     def _is_ready(self) -> bool:
-        return self.session.ready and not self.dispatcher.is_leaving
+        return self.session.ready and not self.dispatcher.is_shutting_down

@@ -1,8 +1,4 @@
-"""The worker's one stream to the broker: opened, kept alive, opened again; what is said and heard on it.
-
-Lives on the I/O loop; only `end`, `report_progress` and `append_log` may be called from any thread. Hot: its parts
-run once a turn of the loop or a frame, `hold` and `end` once a job. DESIGN.md has the state diagram.
-"""
+"""Maintains a worker's bidirectional stream to the broker. DESIGN.md describes its states."""
 
 from __future__ import annotations
 
@@ -18,12 +14,12 @@ from typing import Final, Protocol, cast
 import msgspec
 
 from anvilmq import errors
-from anvilmq._attempts import Attempt, Cause, Ending
+from anvilmq._attempts import Attempt, AttemptResult, Cause
 from anvilmq._clock import Timer
 from anvilmq._transport import Transport, method, retry
 from anvilmq._transport.iothread import Io
 from anvilmq._worker.leases import Lease, LeaseTable
-from anvilmq._worker.outbox import Outbox, Said
+from anvilmq._worker.outbox import Outbox, PendingSettlement
 from anvilmq._worker.pools import Slots
 from anvilmq._worker.reconnect import Reconnect
 from anvilmq_proto.v1 import types_pb2 as types
@@ -33,10 +29,10 @@ _log = logging.getLogger("anvilmq.session")
 
 WORK: Final = method("WorkerService", "Work", wire.WorkRequest, wire.WorkResponse)
 
-OPEN_WITHIN_S: Final = 10.0
-"""How long `opened` may take."""
+OPEN_TIMEOUT_S: Final = 10.0
+"""Time allowed for the broker to accept a new session."""
 PING_EVERY_S: Final = 10.0
-"""Until `opened` says otherwise."""
+"""Ping interval to use if the broker does not specify one."""
 MISSED_PINGS: Final = 3
 MAX_FRAME_BYTES: Final = 4 << 20
 _ROUND_TRIP_WEIGHT: Final = 1 / 8
@@ -50,44 +46,43 @@ _CAUSES: Final = {
 
 
 class Listener(Protocol):
-    """Who works on what the session brings. Called on the I/O loop; must not wait."""
+    """Receives session events on the I/O loop. Methods must not block."""
 
-    def received(self, deliveries: Sequence[wire.Delivery], now: float) -> None:
-        """New attempts; each is to be put into `Session.leases` at once."""
+    def on_deliveries(self, deliveries: Sequence[wire.Delivery], now: float) -> None:
+        """Accept new jobs. Each lease must be added to `Session.leases` before this returns."""
 
-    def interrupted(self, attempt: Attempt, cause: Cause, text: str) -> None:
-        """Stop the attempt. Unless the cause says that the lease is dead, it is still to be settled."""
+    def on_interrupt(self, attempt: Attempt, cause: Cause, text: str) -> None:
+        """Stop an attempt. It must still be settled unless `cause.lease_is_dead` is true."""
 
-    def refused(self, said: Said, error: types.ItemError) -> tuple[wire.Settlement, int] | None:
-        """The broker refused a settlement for good; what to settle instead, with its size, if the lease is good."""
+    def on_settlement_rejected(
+        self, pending: PendingSettlement, error: types.ItemError
+    ) -> tuple[wire.Settlement, int] | None:
+        """Return a replacement for a permanently rejected settlement and its size, or None to drop the lease."""
 
-    def drain_asked(self, reason: str) -> None:
-        """The broker wants this worker to finish what it runs and leave."""
+    def on_drain_requested(self, reason: str) -> None:
+        """Begin a graceful shutdown at the broker's request."""
 
-    def failed(self, error: Exception) -> None:
-        """There will be no session any more: trying again cannot help."""
+    def on_fatal_error(self, error: Exception) -> None:
+        """Handle an error that reconnecting cannot fix."""
 
 
-class _Link(msgspec.Struct, eq=False):
-    """One stream of the session. All times are monotonic seconds."""
+class _StreamState(msgspec.Struct, eq=False):
+    """The state of one stream. Times are monotonic seconds."""
 
     wake: asyncio.Event
-    last_heard: float
+    last_received_at: float
     ping_at: float
     ping_every_s: float = PING_EVERY_S
     opened: bool = False
     ended: bool = False
-    moved: bool = False
+    go_away_received: bool = False
     reader: asyncio.Task[None] | None = None
-    broken: str = ""
-    """Why this end gave the stream up."""
+    abort_reason: str = ""
+    """Why the worker closed the stream, if it did."""
 
 
 class Session:
-    """See the module. connect: gives the transport of a new stream, awaited on the I/O loop.
-
-    chance: in [0, 1), for the backoff.
-    """
+    """Receives jobs, renews leases and sends settlements, reconnecting as needed."""
 
     def __init__(
         self,
@@ -97,14 +92,13 @@ class Session:
         identity: wire.WorkerIdentity,
         pools: Sequence[Slots],
         listener: Listener,
-        chance: Callable[[], float] = random.random,
+        rng: Callable[[], float] = random.random,
     ) -> None:
-        self.reconnect = Reconnect(chance)
+        self.reconnect = Reconnect(rng)
         self.leases_lost = 0
         self.leases: LeaseTable[Attempt] = LeaseTable()
-        """Kept until they are settled or lost."""
         self.round_trip_s = 0.0
-        """Mean time from a settlement to its answer; 0 until known."""
+        """Moving average of the time to acknowledge a settlement, or 0 before the first measurement."""
         self._io = io
         self._clock = io.clock
         self._connect = connect
@@ -112,9 +106,9 @@ class Session:
         self._pools = {slots.pool_id: slots for slots in pools}
         self._listener = listener
         self._outbox = Outbox()
-        self._link: _Link | None = None
-        self._said: deque[Callable[[], None] | tuple[Attempt, Ending]] = deque()
-        self._summoned = False
+        self._stream: _StreamState | None = None
+        self._inbox: deque[Callable[[], None] | tuple[Attempt, AttemptResult]] = deque()
+        self._flush_scheduled = False
         self._to_renew: list[Lease[Attempt]] = []
         self._postponed: set[Timer] = set()
         self._timer: Timer | None = None
@@ -123,139 +117,132 @@ class Session:
         self._drained = asyncio.Event()
         self._all_settled = asyncio.Event()
 
-    # ------------------------------------------------------------------------------------------- from any thread
+    # Thread-safe methods
 
-    def end(self, attempt: Attempt, ending: Ending) -> None:
-        """The attempt is over, its slot free: what is to be settled is sent after the next `summon`, which is to follow.
+    def end(self, attempt: Attempt, ending: AttemptResult) -> None:
+        """Queue an attempt's settlement for the next `schedule_flush`. It is dropped if the lease has been lost."""
+        self._inbox.append((attempt, ending))
 
-        When the lease is no longer held, nothing is sent.
-        """
-        self._said.append((attempt, ending))
-
-    def summon(self) -> None:
-        """Have the I/O loop take what was said, and send it."""
-        if not self._summoned:
-            self._summoned = True
-            self._io.call_soon(self._listen_to_handlers)
+    def schedule_flush(self) -> None:
+        """Ask the I/O loop to send the queued settlements and reports."""
+        if not self._flush_scheduled:
+            self._flush_scheduled = True
+            self._io.call_soon(self._flush)
 
     def report_progress(self, attempt: Attempt, progress_json: str) -> None:
-        """Replace the progress of a running attempt."""
-        self._say(lambda: self._put_progress(attempt, progress_json))
+        self._post(lambda: self._put_progress(attempt, progress_json))
 
     def append_log(self, attempt: Attempt, level: str, line: str) -> None:
-        """Add a line to the log of a running attempt."""
         entry = types.JobLogLine(at_ms=self._clock.now_ms(), level=level, line=line)
-        self._say(lambda: self._put_log(attempt, entry))
+        self._post(lambda: self._put_log(attempt, entry))
 
-    def _say(self, item: Callable[[], None]) -> None:
-        self._said.append(item)
-        self.summon()
+    def _post(self, item: Callable[[], None]) -> None:
+        self._inbox.append(item)
+        self.schedule_flush()
 
-    # --------------------------------------------------------------------------------------------- on the I/O loop
+    # Methods that run on the I/O loop
 
     @property
     def ready(self) -> bool:
-        """The session is open and takes jobs."""
-        return self._link is not None and self._link.opened and not self._outbox.draining
+        """Whether the session is open and accepting jobs."""
+        return self._stream is not None and self._stream.opened and not self._outbox.draining
 
     @property
     def unsettled(self) -> int:
-        """Settlements the broker has not answered."""
-        return self._outbox.unsettled + len(self._postponed) + len(self._said)
+        """The number of unacknowledged settlements."""
+        return self._outbox.unsettled + len(self._postponed) + len(self._inbox)
 
     def wake(self) -> None:
-        """Something may have become sayable, such as credit."""
-        if self._link is not None and self._link.opened:
-            self._link.wake.set()
+        """Wake the writer to check for messages to send."""
+        if self._stream is not None and self._stream.opened:
+            self._stream.wake.set()
 
     def drain(self) -> None:
-        """Take no more jobs. Leases are renewed and settlements sent as before."""
+        """Stop requesting jobs. Renewals and settlements continue."""
         if not self._outbox.draining:
             self._outbox.drain()
             self.wake()
 
     async def wait_drained(self) -> None:
-        """Until no delivery can follow; at once without a session, for it would ask for none."""
-        if self._link is not None and self._link.opened:
+        """Wait until no more jobs can be delivered. Return immediately if disconnected."""
+        if self._stream is not None and self._stream.opened:
             await self._drained.wait()
 
     async def wait_settled(self) -> None:
-        """Until every settlement is answered."""
+        """Wait until every settlement has been acknowledged."""
         while self.unsettled:
             self._all_settled.clear()
             await self._all_settled.wait()
 
     def start(self) -> None:
-        """Open a session and hold it until `close`, however often the broker goes away meanwhile."""
-        self._task = asyncio.create_task(self._hold(), name="anvilmq-session")
+        """Connect in the background, and keep reconnecting until `close` is called."""
+        self._task = asyncio.create_task(self._run(), name="anvilmq-session")
 
     async def close(self) -> None:
-        """End it. Leases still held are left to the broker. May be called unstarted, and twice."""
-        if (link := self._link) is not None:
-            link.ended = True
+        """Close the stream and leave any remaining leases to expire. This method is idempotent."""
+        if (stream := self._stream) is not None:
+            stream.ended = True
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait([self._task])
 
-    async def _hold(self) -> None:
+    async def _run(self) -> None:
         try:
             while True:
-                seconds = await self._one_session()
+                seconds = await self._run_stream()
                 await retry.pause(seconds, self._clock, await self._connect())
-        except Exception as error:  # noqa: BLE001 - whatever it is, the worker must learn that its session is gone
-            self._listener.failed(error)
+        except Exception as error:  # noqa: BLE001 - the worker must be notified of any failure
+            self._listener.on_fatal_error(error)
         finally:
             self._stop_timers()
 
-    # ------------------------------------------------------------------------------------------------- one session
-
-    async def _one_session(self) -> float:
-        """Open a stream and serve it to its end; returns after how many seconds to open the next."""
+    async def _run_stream(self) -> float:
+        """Run one stream until it ends, and return the delay before reconnecting."""
         now = self._clock.monotonic()
-        link = self._link = _Link(wake=asyncio.Event(), last_heard=now, ping_at=now + OPEN_WITHIN_S)
-        link.reader = asyncio.create_task(self._read(link))
+        stream = self._stream = _StreamState(wake=asyncio.Event(), last_received_at=now, ping_at=now + OPEN_TIMEOUT_S)
+        stream.reader = asyncio.create_task(self._read(stream))
         try:
-            await asyncio.wait([link.reader])
+            await asyncio.wait([stream.reader])
         finally:
-            link.reader.cancel()
-            ended = await asyncio.gather(link.reader, return_exceptions=True)
-            self._disconnected(link)
+            stream.reader.cancel()
+            ended = await asyncio.gather(stream.reader, return_exceptions=True)
+            self._disconnected(stream)
         return (
-            self.reconnect.moved_s()
-            if link.moved
-            else self.reconnect.delay_s(_failure(link, ended[0]), self._clock.monotonic())
+            self.reconnect.go_away_delay_s()
+            if stream.go_away_received
+            else self.reconnect.delay_s(_failure(stream, ended[0]), self._clock.monotonic())
         )
 
-    async def _read(self, link: _Link) -> None:
+    async def _read(self, stream: _StreamState) -> None:
         transport = await self._connect()
-        self._arm()
-        async with aclosing(transport.stream(WORK, self._write(link))) as answers:
-            async for response in answers:
-                self._heard(link, response)
-                if link.moved:
+        self._schedule_timer()
+        async with aclosing(transport.stream(WORK, self._write(stream))) as responses:
+            async for response in responses:
+                self._on_response(stream, response)
+                if stream.go_away_received:
                     return
 
-    async def _write(self, link: _Link) -> AsyncIterator[wire.WorkRequest]:
-        yield self._opening()
+    async def _write(self, stream: _StreamState) -> AsyncIterator[wire.WorkRequest]:
+        yield self._open_frame()
         while True:
-            await link.wake.wait()
-            link.wake.clear()
-            self._take_said()
+            await stream.wake.wait()
+            stream.wake.clear()
+            self._drain_inbox()
             now = self._clock.monotonic()
-            self._sweep(link, now)
+            self._sweep(stream, now)
             renew, self._to_renew = self._to_renew, []
             for frame, (seq, leases) in self._outbox.frames(now, self._credits(), renew):
-                if link.ended:
+                if stream.ended:
                     return
                 if leases:
                     self.leases.renewing(seq, list(leases), now)
                 yield frame
-            if link.ended:
+            if stream.ended:
                 return
-            self._arm()
+            self._schedule_timer()
 
-    def _opening(self) -> wire.WorkRequest:
-        self._take_said()
+    def _open_frame(self) -> wire.WorkRequest:
+        self._drain_inbox()
         frame = wire.WorkRequest()
         frame.open.worker.CopyFrom(self._identity)
         frame.open.max_frame_bytes = MAX_FRAME_BYTES
@@ -269,26 +256,26 @@ class Session:
     def _credits(self) -> list[wire.Credit]:
         if self._outbox.draining:
             return []
-        given = []
+        grants = []
         for slots in self._pools.values():
             if missing := slots.missing_credit(self.round_trip_s):
                 slots.open_credit += missing
-                given.append(wire.Credit(pool=slots.pool_id, jobs=missing))
-        return given
+                grants.append(wire.Credit(pool=slots.pool_id, jobs=missing))
+        return grants
 
-    # ------------------------------------------------------------------------------------------- what is heard
-
-    def _heard(self, link: _Link, response: wire.WorkResponse) -> None:
-        """One frame; its parts in the order of their fields."""
-        now = link.last_heard = self._clock.monotonic()
-        if not link.opened:
-            self._on_opened(link, response.opened, now)
-        for answer in response.settled:
-            self._on_settled(answer, now)
+    def _on_response(self, stream: _StreamState, response: wire.WorkResponse) -> None:
+        """Process the parts of a frame in field order, as the protocol requires."""
+        now = stream.last_received_at = self._clock.monotonic()
+        if not stream.opened:
+            self._on_opened(stream, response.opened, now)
+        for result in response.settled:
+            self._on_settled(result, now)
         if response.deliveries:
             self._on_deliveries(response.deliveries, now)
         if response.HasField("renewed"):
-            lost = {it.lease_token for it in response.renewed.interrupts if _cause(it).lease_is_dead}
+            lost = {
+                interrupt.lease_token for interrupt in response.renewed.interrupts if _cause(interrupt).lease_is_dead
+            }
             self.leases.renewed(response.renewed.seq, lost)
             self._on_interrupts(response.renewed.interrupts)
         if response.interrupts:
@@ -296,18 +283,18 @@ class Session:
         if response.HasField("drained") and self._outbox.draining:
             self._drained.set()
         if response.HasField("go_away"):
-            self._on_go_away(link, response.go_away)
+            self._on_go_away(stream, response.go_away)
 
-    def _on_opened(self, link: _Link, opened: wire.WorkResponse.Opened, now: float) -> None:
-        link.opened = True
-        link.ping_every_s = opened.ping_every_ms / 1000 or PING_EVERY_S
-        link.ping_at = now + link.ping_every_s
+    def _on_opened(self, stream: _StreamState, opened: wire.WorkResponse.Opened, now: float) -> None:
+        stream.opened = True
+        stream.ping_every_s = opened.ping_every_ms / 1000 or PING_EVERY_S
+        stream.ping_at = now + stream.ping_every_s
         self._outbox.frame_bytes = opened.max_frame_bytes or MAX_FRAME_BYTES
         self.leases.connected(now)
         self._on_interrupts(opened.interrupts)
         self.reconnect.opened(now)
-        self._arm()
-        link.wake.set()
+        self._schedule_timer()
+        stream.wake.set()
 
     def _on_deliveries(self, deliveries: Sequence[wire.Delivery], now: float) -> None:
         pools = self._pools
@@ -316,45 +303,49 @@ class Session:
             slots.open_credit = max(0, slots.open_credit - len(deliveries))
         else:
             for delivery in deliveries:
-                if (found := pools.get(delivery.pool)) is not None and found.open_credit:
-                    found.open_credit -= 1
-        self._listener.received(deliveries, now)
-        self._arm()
+                if (pool := pools.get(delivery.pool)) is not None and pool.open_credit:
+                    pool.open_credit -= 1
+        self._listener.on_deliveries(deliveries, now)
+        self._schedule_timer()
 
-    def _on_settled(self, answer: wire.SettleJobsResponse, now: float) -> None:
-        entry = self._outbox.answered(answer.seq)
+    def _on_settled(self, result: wire.SettleJobsResponse, now: float) -> None:
+        entry = self._outbox.acknowledge(result.seq)
         if entry is None:
             return
         sent_at, settled = entry
         trip_s = now - sent_at
         self.round_trip_s += (trip_s - self.round_trip_s) * (_ROUND_TRIP_WEIGHT if self.round_trip_s else 1)
-        refusals = {error.index: error for error in answer.errors} if answer.errors else {}
+        rejections = {error.index: error for error in result.errors} if result.errors else {}
         drop = self.leases.drop
-        for index, said in enumerate(settled):
-            if index in refusals:
-                self._on_refused(said, refusals[index])
+        for index, pending in enumerate(settled):
+            if index in rejections:
+                self._on_rejected(pending, rejections[index])
             else:
-                drop(said.lease.token)
+                drop(pending.lease.token)
         if not self.unsettled:
             self._all_settled.set()
 
-    def _on_refused(self, said: Said, error: types.ItemError) -> None:
+    def _on_rejected(self, pending: PendingSettlement, error: types.ItemError) -> None:
         if error.retry_after_ms:
-            self._settle_later(said, error.retry_after_ms / 1000)
+            self._settle_later(pending, error.retry_after_ms / 1000)
             return
         if error.reason == errors.LeaseLost.reason:
             self.leases_lost += 1
-            _log.warning("settlement_came_too_late: job %s", said.lease.job_id, extra={"job_id": said.lease.job_id})
-        elif replacement := self._listener.refused(said, error):
-            self._outbox.settle(Said(said.lease, *replacement))
+            _log.warning(
+                "settlement_came_too_late: the lease on job %s was already lost",
+                pending.lease.job_id,
+                extra={"job_id": pending.lease.job_id},
+            )
+        elif replacement := self._listener.on_settlement_rejected(pending, error):
+            self._outbox.settle(PendingSettlement(pending.lease, *replacement))
             self.wake()
             return
-        self.leases.drop(said.lease.token)
+        self.leases.drop(pending.lease.token)
 
-    def _settle_later(self, said: Said, delay_s: float) -> None:
+    def _settle_later(self, pending: PendingSettlement, delay_s: float) -> None:
         def settle() -> None:
             self._postponed.discard(timer)
-            self._outbox.settle(said)
+            self._outbox.settle(pending)
             self.wake()
 
         timer = self._clock.call_later(delay_s, settle)
@@ -363,7 +354,8 @@ class Session:
     def _on_interrupts(self, interrupts: Sequence[wire.Interrupt]) -> None:
         for interrupt in interrupts:
             lease = self.leases.find(interrupt.lease_token)
-            # What is being settled has its answer to come, which says more: it may have been settled before a break.
+            # A settling lease may be gone because its settlement succeeded before a reconnect. The response to the
+            # resent settlement decides.
             if lease is not None and not lease.settling:
                 self._interrupt(lease, _cause(interrupt), interrupt.reason)
 
@@ -372,55 +364,51 @@ class Session:
             self.leases.drop(lease.token)
             self._outbox.forget(lease.token)
             self.leases_lost += cause is Cause.LEASE_LOST
-        self._listener.interrupted(lease.owner, cause, text)
+        self._listener.on_interrupt(lease.owner, cause, text)
 
-    def _on_go_away(self, link: _Link, go_away: wire.WorkResponse.GoAway) -> None:
+    def _on_go_away(self, stream: _StreamState, go_away: wire.WorkResponse.GoAway) -> None:
         if go_away.drain:
-            self._listener.drain_asked(go_away.reason)
+            self._listener.on_drain_requested(go_away.reason)
         else:
-            link.moved = True
+            stream.go_away_received = True
 
-    # ------------------------------------------------------------------------------------------ what handlers say
-
-    def _listen_to_handlers(self) -> None:
-        # Clear the flag before taking: what is said in between summons once for nothing; the other order loses it.
-        self._summoned = False
-        self._take_said()
+    def _flush(self) -> None:
+        # Clear the flag first. A concurrent message then causes a spurious flush instead of a lost one.
+        self._flush_scheduled = False
+        self._drain_inbox()
         self.wake()
 
-    def _take_said(self) -> None:
-        said, begin, settle = self._said, self.leases.settle, self._outbox.settle
-        while said:
-            item = said.popleft()
+    def _drain_inbox(self) -> None:
+        pending, begin, settle = self._inbox, self.leases.settle, self._outbox.settle
+        while pending:
+            item = pending.popleft()
             if not isinstance(item, tuple):
                 item()
                 continue
             attempt, ending = item
             settlement = ending.settlement
             if settlement is not None and (lease := begin(attempt.token)) is not None:
-                settle(Said(lease, settlement, ending.size))
+                settle(PendingSettlement(lease, settlement, ending.size))
 
     def _put_progress(self, attempt: Attempt, progress_json: str) -> None:
-        if self._runs(attempt):
+        if self._is_running(attempt):
             self._outbox.report_progress(attempt.job_id, attempt.token, progress_json)
 
     def _put_log(self, attempt: Attempt, line: types.JobLogLine) -> None:
-        if self._runs(attempt):
+        if self._is_running(attempt):
             self._outbox.append_log(attempt.job_id, attempt.token, line)
 
-    def _runs(self, attempt: Attempt) -> bool:
+    def _is_running(self, attempt: Attempt) -> bool:
         lease = self.leases.find(attempt.token)
         return lease is not None and not lease.settling
 
-    # ------------------------------------------------------------------------------------------------------- time
-
-    def _arm(self) -> None:
-        """See to it that `_tick` runs when the next thing falls due; one timer for all of them."""
+    def _schedule_timer(self) -> None:
+        """Set a single timer for the next lease deadline, ping or report."""
         at = self.leases.next_at
-        if (link := self._link) is not None:
-            if link.ping_at < at:
-                at = link.ping_at
-            if link.opened and (report_at := self._outbox.next_report_at()) is not None and report_at < at:
+        if (stream := self._stream) is not None:
+            if stream.ping_at < at:
+                at = stream.ping_at
+            if stream.opened and (report_at := self._outbox.next_report_at()) is not None and report_at < at:
                 at = report_at
         if self._timer is not None and self._timer_at <= at:
             return
@@ -434,52 +422,50 @@ class Session:
 
     def _tick(self) -> None:
         self._timer = None
-        self._take_said()
+        self._drain_inbox()
         now = self._clock.monotonic()
-        link = self._link
-        self._sweep(link, now)
-        if link is not None and now >= link.ping_at:
-            self._ping(link, now)
+        stream = self._stream
+        self._sweep(stream, now)
+        if stream is not None and now >= stream.ping_at:
+            self._ping(stream, now)
         self.wake()
-        if link is None or not link.opened:
-            self._arm()
+        if stream is None or not stream.opened:
+            self._schedule_timer()
 
-    def _sweep(self, link: _Link | None, now: float) -> None:
-        """Give up the leases that ran out; collect those to be renewed."""
+    def _sweep(self, stream: _StreamState | None, now: float) -> None:
+        """Interrupt attempts whose lease or timeout has expired, and queue the renewals that are due."""
         if now < self.leases.next_at:
             return
-        due = self.leases.due(now, connected=link is not None and link.opened)
+        due = self.leases.due(now, connected=stream is not None and stream.opened)
         self._to_renew += due.renew
         for lease in due.expired:
-            self._interrupt(lease, Cause.LEASE_LOST, "the lease ran out before the broker could be asked to renew it")
+            self._interrupt(lease, Cause.LEASE_LOST, "the lease expired before it could be renewed")
         for lease in due.timed_out:
             self._interrupt(lease, Cause.ATTEMPT_TIMEOUT, "the attempt took longer than its attempt_timeout")
 
-    def _ping(self, link: _Link, now: float) -> None:
-        if not link.opened:
-            self._give_up(f"the broker did not answer within {OPEN_WITHIN_S:g} s")
-        elif now - link.last_heard > link.ping_every_s * MISSED_PINGS:
-            self._give_up(f"nothing heard from the broker for {now - link.last_heard:.0f} s")
+    def _ping(self, stream: _StreamState, now: float) -> None:
+        if not stream.opened:
+            self._abort_stream(f"the broker did not respond within {OPEN_TIMEOUT_S:g} s")
+        elif now - stream.last_received_at > stream.ping_every_s * MISSED_PINGS:
+            self._abort_stream(f"no response from the broker for {now - stream.last_received_at:.0f} s")
         else:
             self._outbox.ping(self._clock.now_ms())
-        link.ping_at = now + link.ping_every_s
+        stream.ping_at = now + stream.ping_every_s
 
-    # ------------------------------------------------------------------------------------------------ ends, retries
+    def _abort_stream(self, reason: str) -> None:
+        if (stream := self._stream) is not None and stream.reader is not None:
+            stream.abort_reason = stream.abort_reason or reason
+            stream.reader.cancel()
 
-    def _give_up(self, why: str) -> None:
-        if (link := self._link) is not None and link.reader is not None:
-            link.broken = link.broken or why
-            link.reader.cancel()
-
-    def _disconnected(self, link: _Link) -> None:
-        link.ended = True
-        link.wake.set()
-        self._link = None
+    def _disconnected(self, stream: _StreamState) -> None:
+        stream.ended = True
+        stream.wake.set()
+        self._stream = None
         self._to_renew.clear()
         self._outbox.disconnected()
         self.leases.disconnected()
         self._drained.set()
-        self._arm()
+        self._schedule_timer()
 
     def _stop_timers(self) -> None:
         for timer in (self._timer, *self._postponed):
@@ -489,15 +475,15 @@ class Session:
         self._postponed.clear()
 
 
-def _failure(link: _Link, ended: object) -> errors.CallError:
-    """Why the stream ended: `ended` is what its reader returned or raised. What is no such error is a bug, and raised."""
-    if link.broken or ended is None:
-        return errors.Unavailable(link.broken or "the broker ended the session")
+def _failure(stream: _StreamState, ended: object) -> errors.CallError:
+    """Convert the reader's result to a CallError. Raise any other exception."""
+    if stream.abort_reason or ended is None:
+        return errors.Unavailable(stream.abort_reason or "the broker closed the session")
     if isinstance(ended, BaseException) and not isinstance(ended, errors.CallError):
         raise ended
     return cast("errors.CallError", ended)
 
 
 def _cause(interrupt: wire.Interrupt) -> Cause:
-    # What a newer broker may name is a lost lease to this one: stop, settle nothing.
+    # Treat an unknown cause from a newer broker as a lost lease.
     return _CAUSES.get(interrupt.cause, Cause.LEASE_LOST)

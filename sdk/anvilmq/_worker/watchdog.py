@@ -1,4 +1,4 @@
-"""Notices a handler loop that does not turn: code in an async handler blocks it, and with it every other handler."""
+"""Detects an async handler that blocks the event loop."""
 
 from __future__ import annotations
 
@@ -8,33 +8,33 @@ from typing import Final
 
 _log = logging.getLogger("anvilmq.worker")
 
-SILENT_AFTER_S: Final = 5.0
+BLOCKED_AFTER_S: Final = 5.0
 
 
 class Watchdog:
-    """Asks the loop for a sign of life at each check. post: makes a call there. stack: where its thread is now."""
+    """Pings the handler loop through `post`, and logs its `stack` if it does not respond."""
 
     def __init__(self, post: Callable[[Callable[[], None]], None], stack: Callable[[], str]) -> None:
         self.stalls = 0
-        """How often the loop was silent for 5 s."""
+        """Number of times the loop has been blocked."""
         self._post = post
         self._stack = stack
-        self._asked_at: float | None = None
+        self._pinged_at: float | None = None
         self._reported = False
 
     def check(self, now: float) -> None:
-        """To be called each second or so; a silence is reported once. now: monotonic seconds."""
-        if self._asked_at is None:
-            self._asked_at = now
-            self._post(self._answer)
-        elif now - self._asked_at >= SILENT_AFTER_S and not self._reported:
+        """Check the loop. Call this about once per second. Each blockage is logged once."""
+        if self._pinged_at is None:
+            self._pinged_at = now
+            self._post(self._pong)
+        elif now - self._pinged_at >= BLOCKED_AFTER_S and not self._reported:
             self._reported = True
             self.stalls += 1
             _log.error(
-                "handler_loop_blocked: nothing async ran for %.0f s; leases are kept. It is here:\n%s",
-                now - self._asked_at,
+                "handler_loop_blocked: the event loop has been blocked for %.0f s. Leases are still renewed. Stack:\n%s",
+                now - self._pinged_at,
                 self._stack(),
             )
 
-    def _answer(self) -> None:
-        self._asked_at, self._reported = None, False
+    def _pong(self) -> None:
+        self._pinged_at, self._reported = None, False

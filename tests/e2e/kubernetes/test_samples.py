@@ -96,7 +96,7 @@ def test_a_producer_and_a_worker_meet_over_tls(kubectl: Kubectl) -> None:
 
 @pytest.mark.parametrize(
     ("wrong", "said"),
-    [("ANVILMQ_URL=anvilmq://anvilmq:50051", "if it speaks TLS"), ("ANVILMQ_CA_FILE=", "is not trusted")],
+    [("ANVILMQ_URL=anvilmq://anvilmq:50051", "If it requires TLS"), ("ANVILMQ_CA_FILE=", "is not trusted")],
     ids=["without TLS", "by another authority"],
 )
 def test_who_does_not_ask_for_tls_or_trusts_others_alone_is_told_so(kubectl: Kubectl, wrong: str, said: str) -> None:

@@ -223,9 +223,9 @@ class World(msgspec.Struct, frozen=True):
         await self.turns()
 
 
-def make_world(chance: float = 0.5) -> World:
+def make_world(rng: float = 0.5) -> World:
     """On the running loop. chance: for all backoffs."""
     clock, broker, app = ManualClock(), FakeBroker(), Anvil()
-    client = Client(Settings(address="fake:1"), InlineIo(clock), lambda: broker, chance=lambda: chance)
+    client = Client(Settings(address="fake:1"), InlineIo(clock), lambda: broker, rng=lambda: rng)
     app.use_client(client)
     return World(app=app, broker=broker, clock=clock, client=client)

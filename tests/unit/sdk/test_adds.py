@@ -122,7 +122,7 @@ async def test_an_add_that_found_no_broker_ends_not_sent_at_its_timeout(world: W
     failure = await failure_of(adding)
     assert isinstance(failure, errors.Unavailable)
     assert failure.outcome == "not_sent"
-    assert str(failure) == "it could not be sent in time; no connection"
+    assert str(failure) == "timed out before the job was sent; no connection"
 
 
 async def test_an_add_goes_as_soon_as_a_broker_that_was_away_for_long_can_be_reached(world: World) -> None:

@@ -174,14 +174,14 @@ async def test_without_a_broker_a_call_is_unavailable_and_says_where_none_answer
         with pytest.raises(errors.Unreachable) as caught:
             await get(channel)
     assert (caught.value.address, caught.value.cause) == (url, "Connection refused")
-    assert str(caught.value) == f"{url}: no broker answers there (ANVILMQ_URL names the address): Connection refused"
+    assert str(caught.value).startswith(f"cannot connect to a broker at {url} (Connection refused). Check")
     assert f"no broker answers at {url} (Connection refused); start one" in describe_error(caught.value)
 
 
 def test_of_the_history_that_grpc_tells_only_the_cause_is_left() -> None:
     history = "errors resolving b:1: [field:hostname lookup error:address lookup failed for b:1: Domain name not found]"
     error = aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, aio.Metadata(), aio.Metadata(), history)
-    assert str(_read_failure(error, "b:1")).endswith("(ANVILMQ_URL names the address): Domain name not found")
+    assert "b:1 (Domain name not found)." in str(_read_failure(error, "b:1"))
 
 
 async def test_without_a_broker_a_stream_takes_nothing_to_send() -> None:
@@ -202,7 +202,7 @@ async def test_what_serves_no_such_call_is_told_as_no_broker() -> None:
         yield event_service_pb2.WatchEventsRequest()
 
     async with serving() as url, connected(url) as channel, aclosing(channel.stream(WATCH, never())) as got:
-        with pytest.raises(errors.Unimplemented, match="no broker, or one of another version"):
+        with pytest.raises(errors.Unimplemented, match="not an AnvilMQ broker, or runs a different version"):
             await anext(got)
 
 
@@ -406,7 +406,7 @@ async def test_tls_trusts_the_given_root_and_no_other(tmp_path: Path) -> None:
         async with connected(there, ca_file=mine) as channel:
             assert await get(channel) == "1"
         async with connected(there, ca_file=other) as channel:
-            with pytest.raises(errors.Unavailable, match=r"is not trusted \(self signed.*\); name its authority as"):
+            with pytest.raises(errors.Unavailable, match=r"is not trusted \(self signed.*\)\. Set ANVILMQ_CA_FILE"):
                 await get(channel)
 
 
@@ -417,17 +417,17 @@ async def test_a_certificate_for_another_host_name_is_told_as_that(tmp_path: Pat
         serving(credentials=grpc.ssl_server_credentials([(key, chain)])) as url,
         connected(f"anvilmqs://{url}", ca_file=tmp_path / "ca.crt") as channel,
     ):
-        with pytest.raises(errors.Unavailable, match="is for another host name; connect by one that stands in it"):
+        with pytest.raises(errors.Unavailable, match="does not match the host name"):
             await get(channel)
 
 
 async def test_two_ends_of_which_one_speaks_tls_are_told_so() -> None:
     async with serving() as url, connected(f"anvilmqs://localhost:{url.rpartition(':')[2]}") as channel:
-        with pytest.raises(errors.Unavailable, match="does not speak TLS; write anvilmq://"):
+        with pytest.raises(errors.Unavailable, match=r"does not use TLS\. Use anvilmq://"):
             await get(channel)
     credentials = grpc.ssl_server_credentials([certificates.self_signed("localhost", "localhost")])
     async with serving(credentials=credentials) as url, connected(f"localhost:{url.rpartition(':')[2]}") as channel:
-        with pytest.raises(errors.Unavailable, match="if it speaks TLS, write anvilmqs://"):
+        with pytest.raises(errors.Unavailable, match="If it requires TLS, use anvilmqs://"):
             await get(channel)
 
 
@@ -440,13 +440,13 @@ async def test_what_is_wrong_with_tls_is_one_line_and_no_log_of_grpc_beside_it()
         _, said = await asyncio.wait_for(program.communicate(), 60)
     assert program.returncode == 5
     (line,) = said.decode().splitlines()
-    assert line.endswith("does not speak TLS; write anvilmq:// in place of anvilmqs://")
+    assert line.endswith("does not use TLS. Use anvilmq:// instead of anvilmqs://")
 
 
 def test_a_file_without_certificates_is_told_before_a_connection(tmp_path: Path) -> None:
     empty = tmp_path / "empty.crt"
     empty.write_text("no certificate")
-    with pytest.raises(errors.SettingInvalid, match=r"ANVILMQ_CA_FILE: .*empty.crt holds no PEM certificate"):
+    with pytest.raises(errors.SettingInvalid, match=r"ANVILMQ_CA_FILE: .*empty.crt does not contain a PEM certificate"):
         Channel(_settings.read(url="anvilmqs://localhost:1", ca_file=empty, environ={}))
 
 

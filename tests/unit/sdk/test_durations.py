@@ -31,7 +31,7 @@ def test_a_duration_is_whole_milliseconds(written: durations.Duration, ms: int) 
 
 @pytest.mark.parametrize("number", [5, 5.0, True, None])
 def test_a_bare_number_is_a_type_error(number: Any) -> None:
-    with pytest.raises(TypeError, match="a text with a unit"):
+    with pytest.raises(TypeError, match="a string with a unit"):
         durations.parse_ms(number)
 
 

@@ -207,7 +207,7 @@ async def test_a_result_that_the_broker_refuses_fails_its_job_with_a_line_in_the
             await handle.result()
     [line] = [record for record in caplog.records if "attempt_failed" in record.msg]
     assert line.levelname == "ERROR"
-    assert "(images/large), attempt 1 of 3, not tried again: anvilmq.errors.PayloadTooLarge" in line.getMessage()
+    assert "(images/large), attempt 1 of 3, will not be retried: anvilmq.errors.PayloadTooLarge" in line.getMessage()
 
 
 @rule("2.1")
@@ -270,7 +270,7 @@ async def test_a_job_that_circles_stops_at_max_starts(shop: Shop) -> None:
 
 
 async def test_a_job_that_adds_itself_for_ever_is_named(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(testing, "MOST_RUNS", 50)
+    monkeypatch.setattr(testing, "MAX_RUNS", 50)
 
     @shop.app.job(queue="images")
     async def breeding(job: Job, args: None) -> None:
@@ -372,11 +372,14 @@ def test_a_stub_can_be_one_that_is_to_stop() -> None:
 async def test_waiting_for_a_job_that_only_time_can_end_is_told_with_the_remedy(
     shop: Shop, monkeypatch: pytest.MonkeyPatch, timeout: str | None
 ) -> None:
-    monkeypatch.setattr(testing, "PATIENCE_S", 0.01)
+    monkeypatch.setattr(testing, "REAL_WAIT_S", 0.01)
     async with testing.env(shop.app) as env:
         handle = await shop.resize.add(Resize("u"), delay="5m")
-        with pytest.raises(RuntimeError, match=r"is delayed until 08:05:00, nothing runs.*await env\.advance"):
+        with pytest.raises(
+            RuntimeError, match=r"is delayed until 08:05:00 and no handler is running.*await env\.advance"
+        ):
             await handle.result(timeout=timeout)
+        monkeypatch.undo()
         waiting = asyncio.create_task(handle.result(timeout=timeout))
         await env.advance("5m")
         assert await waiting == "u at 800"

@@ -109,4 +109,4 @@ def test_errors_survive_a_copy_and_another_process(error: errors.AnvilError) -> 
 def test_a_missing_token_is_told_with_the_settings_that_give_one() -> None:
     error = errors.from_status(status(16, "TOKEN_MISSING"))
     assert isinstance(error, errors.Unauthenticated)
-    assert str(error) == "TOKEN_MISSING: the broker wants a token; set ANVILMQ_TOKEN or ANVILMQ_TOKEN_FILE"
+    assert str(error) == "TOKEN_MISSING: the broker requires a token. Set ANVILMQ_TOKEN or ANVILMQ_TOKEN_FILE"

@@ -10,7 +10,7 @@ import pytest
 
 from anvilmq import Anvil, Job, errors
 from anvilmq._attempts import Attempt
-from anvilmq._flow_calls import flow_of
+from anvilmq._flow_calls import flow_request
 from anvilmq._stubs import stub_attempt
 from anvilmq.jobs import Spec
 from anvilmq_proto.v1 import flow_service_pb2 as pb
@@ -72,7 +72,7 @@ def reused(same: bool, **metadata: str) -> errors.IdempotencyKeyReused:
 
 
 def test_a_tree_goes_out_with_keys_policies_and_the_options_of_each_job(world: World) -> None:
-    root = flow_of(tree(world.app, labels={"a": "b"})).root
+    root = flow_request(tree(world.app, labels={"a": "b"})).root
     assert (root.key, root.job.queue, dict(root.job.labels), root.job.data) == ("", "albums", {"a": "b"}, b'"a"')
     cover, back = root.children
     assert (cover.key, cover.on_failure, cover.job.policy.max_attempts) == ("cover", 2, 5)
@@ -82,43 +82,45 @@ def test_a_tree_goes_out_with_keys_policies_and_the_options_of_each_job(world: W
 
 def test_a_policy_that_is_none_is_refused_with_those_there_are(world: World) -> None:
     _, resize = jobs_of(world.app)
-    with pytest.raises(ValueError, match="is one of ignore, fail_parent, continue_parent, block_parent, not 'explode'"):
-        flow_of(resize.spec(1, on_failure="explode"))
+    with pytest.raises(
+        ValueError, match="must be one of ignore, fail_parent, continue_parent, block_parent, got 'explode'"
+    ):
+        flow_request(resize.spec(1, on_failure="explode"))
 
 
 async def test_a_tree_is_refused_where_single_jobs_are_added(world: World) -> None:
-    with pytest.raises(TypeError, match="add_bulk takes no flows"):
+    with pytest.raises(TypeError, match="add_bulk does not accept flows"):
         await world.app.add_bulk([tree(world.app)])
     _, resize = jobs_of(world.app)
-    with pytest.raises(TypeError, match="schedule takes no flows"):
+    with pytest.raises(TypeError, match="schedule does not accept flows"):
         await world.app.schedule("nightly", resize.spec(1, on_failure="ignore"), every="1h")
 
 
 async def test_a_job_in_place_of_its_spec_is_refused_with_what_to_write(world: World) -> None:
     album, resize = jobs_of(world.app)
     wrong: Any = resize
-    with pytest.raises(TypeError, match=r"^add_flow takes a spec: write resize\.spec\(…\)$"):
+    with pytest.raises(TypeError, match=r"^add_flow requires a Spec\. Use resize\.spec\(\.\.\.\)\.$"):
         await world.app.add_flow(wrong)
-    with pytest.raises(TypeError, match=r"^add_flow takes a spec: write resize\.spec\(…\)$"):
+    with pytest.raises(TypeError, match=r"^add_flow requires a Spec\. Use resize\.spec\(\.\.\.\)\.$"):
         await world.app.add_flow_bulk([wrong])
-    with pytest.raises(TypeError, match=r"^add_bulk takes specs: write resize\.spec\(…\)$"):
+    with pytest.raises(TypeError, match=r"^each add_bulk item must be a Spec\. Use resize\.spec\(\.\.\.\)\.$"):
         await world.app.add_bulk([wrong])
-    with pytest.raises(TypeError, match=r"^schedule takes a spec: write resize\.spec\(…\)$"):
+    with pytest.raises(TypeError, match=r"^schedule requires a Spec\. Use resize\.spec\(\.\.\.\)\.$"):
         await world.app.schedule("nightly", wrong, every="1h")
-    with pytest.raises(TypeError, match=r"^a child is a spec: write resize\.spec\(…\)$"):
+    with pytest.raises(TypeError, match=r"^each child must be a Spec\. Use resize\.spec\(\.\.\.\)\.$"):
         album.spec("a", children={"cover": wrong})
-    with pytest.raises(TypeError, match=r"^a child is a spec: write resize\.spec\(…\)$"):
+    with pytest.raises(TypeError, match=r"^each child must be a Spec\. Use resize\.spec\(\.\.\.\)\.$"):
         await world.app.add_flow_merge(album, "album-7", {"cover": wrong})
-    with pytest.raises(TypeError, match=r"^add_flow takes a spec, made by the spec\(…\) of a job, not a str$"):
+    with pytest.raises(TypeError, match=r"^add_flow requires a Spec, got str\. Create one"):
         await world.app.add_flow("resize")  # type: ignore[arg-type]
 
 
 async def test_children_without_keys_are_refused_with_what_is_wanted(world: World) -> None:
     album, resize = jobs_of(world.app)
     wrong: Any = [resize.spec(1)]
-    with pytest.raises(TypeError, match=r"^children is a mapping of key to spec, not a list$"):
+    with pytest.raises(TypeError, match=r"^children must be a mapping of keys to specs, got list$"):
         album.spec("a", children=wrong)
-    with pytest.raises(TypeError, match=r"^children is a mapping of key to spec, not a list$"):
+    with pytest.raises(TypeError, match=r"^children must be a mapping of keys to specs, got list$"):
         await world.app.add_flow_merge(album, "album-7", wrong)
 
 
@@ -184,9 +186,9 @@ async def test_trees_are_added_under_a_job_found_by_its_key(world: World) -> Non
 
 @pytest.mark.parametrize("key", ["", 7])
 async def test_what_is_no_run_key_is_refused_and_not_taken_for_none(world: World, key: Any) -> None:
-    with pytest.raises((TypeError, ValueError), match="run_key: is"):
+    with pytest.raises((TypeError, ValueError), match="run_key: must"):
         await world.app.run_template("import", run_key=key)
-    with pytest.raises((TypeError, ValueError), match="run_key: is"):
+    with pytest.raises((TypeError, ValueError), match="run_key: must"):
         await world.app.trigger("nightly", run_key=key)
 
 

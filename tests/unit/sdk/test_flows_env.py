@@ -181,7 +181,7 @@ async def test_a_handler_that_returns_while_its_children_go_on_fails_for_good_an
         assert told.value.error_type == "anvilmq.errors.ChildrenPending"
         assert "raise AwaitChildren()" in told.value.error_message
         [line] = [record.getMessage() for record in caplog.records if "attempt_failed" in record.msg]
-        assert "(books/hasty), attempt 1 of 3, not tried again: anvilmq.errors.ChildrenPending" in line
+        assert "(books/hasty), attempt 1 of 3, will not be retried: anvilmq.errors.ChildrenPending" in line
 
 
 async def test_trees_are_merged_under_a_job_that_waits_and_a_repeat_adds_nothing(shop: Shop) -> None:

@@ -11,7 +11,7 @@ import pytest
 import pytest_asyncio
 
 from anvilmq import Anvil
-from anvilmq._attempts import Attempt, Cause, Ending
+from anvilmq._attempts import Attempt, AttemptResult, Cause
 from anvilmq._worker.handlers import Handlers
 from anvilmq._worker.pools import Slots
 from anvilmq._worker.runner import Runner
@@ -33,7 +33,7 @@ class Bench:
         self.handlers = Handlers(self.runner, lambda: self.told.append(list(self.outcomes)))
         self._app = Anvil()
 
-    def _settle(self, attempt: Attempt, ending: Ending) -> None:
+    def _settle(self, attempt: Attempt, ending: AttemptResult) -> None:
         assert ending.settlement is not None
         self.outcomes[attempt.token] = ending.settlement.outcome
 
@@ -191,7 +191,7 @@ async def test_a_handler_that_is_torn_down_cleans_up_in_its_context(bench: Bench
 @pytest.mark.parametrize("waits", [False, True])
 async def test_an_observer_that_fails_costs_no_other_attempt_its_start(bench: Bench, waits: bool) -> None:
     class Broken:
-        def ended(self, attempt: Attempt, ending: Ending, run_s: float | None) -> None:
+        def ended(self, attempt: Attempt, ending: AttemptResult, run_s: float | None) -> None:
             if attempt.token == "a":
                 raise ValueError("broken")
 

@@ -66,18 +66,18 @@ def test_a_second_definition_of_a_name_is_refused_where_it_is_made() -> None:
 
 
 def test_a_function_that_takes_something_else_is_no_handler() -> None:
-    with pytest.raises(TypeError, match="is no handler"):
+    with pytest.raises(TypeError, match="must accept"):
         Anvil().job(queue="images")(cast("Any", lambda job: None))
-    with pytest.raises(TypeError, match="is no handler"):
+    with pytest.raises(TypeError, match="must accept"):
         Anvil().job(queue="images")(cast("Any", lambda job, args, more: None))
     Anvil().job(queue="images", name="one")(cast("Any", lambda job, args, more=1: None))
 
 
 def test_a_decorator_without_the_name_of_its_option_is_told_what_to_write() -> None:
     job = cast("Any", Anvil().job)
-    with pytest.raises(TypeError, match=r"write @app\.job\(queue='orders'\)"):
+    with pytest.raises(TypeError, match=r"Use @app\.job\(queue='orders'\)"):
         job("orders")
-    with pytest.raises(TypeError, match=r"write @app\.job\(queue='…'\)"):
+    with pytest.raises(TypeError, match=r"Use @app\.job\(queue='\.\.\.'\)"):
         job(resize)
 
 
@@ -106,13 +106,13 @@ class Later(msgspec.Struct):
 
 @pytest.mark.parametrize("queue", ["", "-a", "a b", "ä", "a" * 129, "a/b"])
 def test_a_name_that_no_queue_can_have_is_refused(queue: str) -> None:
-    with pytest.raises(ValueError, match="queue's name"):
+    with pytest.raises(ValueError, match="queue name"):
         Anvil().ref(queue, "job")
 
 
 @pytest.mark.parametrize("name", ["", "a\n", "ä" * 65])
 def test_a_name_that_no_job_can_have_is_refused(name: str) -> None:
-    with pytest.raises(ValueError, match="job's name"):
+    with pytest.raises(ValueError, match="job name"):
         Anvil().ref("queue", name)
 
 
@@ -172,25 +172,25 @@ def test_every_field_of_a_job_has_its_option() -> None:
 @pytest.mark.parametrize(
     ("given", "kind", "text"),
     [
-        ({"delay": 5}, TypeError, "delay: a duration is a text with a unit"),
-        ({"delay": "5"}, ValueError, "delay: a duration is written with a unit"),
-        ({"dealy": "5s"}, TypeError, "a job has no option 'dealy'"),
-        ({"run_at": datetime(2030, 1, 1)}, ValueError, "run_at: needs a time zone"),  # noqa: DTZ001
-        ({"run_at": "tomorrow"}, TypeError, "run_at: is a datetime"),
-        ({"priority": "high"}, TypeError, "priority: is a whole number, not 'high'"),
+        ({"delay": 5}, TypeError, "delay: a duration must be a string with a unit"),
+        ({"delay": "5"}, ValueError, "delay: a duration must have a unit"),
+        ({"dealy": "5s"}, TypeError, "unknown job option 'dealy'"),
+        ({"run_at": datetime(2030, 1, 1)}, ValueError, "run_at: must have a time zone"),  # noqa: DTZ001
+        ({"run_at": "tomorrow"}, TypeError, "run_at: must be a datetime"),
+        ({"priority": "high"}, TypeError, "priority: must be an integer, got 'high'"),
         ({"priority": 2**40}, ValueError, "priority: "),
-        ({"max_attempts": "3"}, TypeError, "max_attempts: is a whole number, not '3'"),
-        ({"priority": True}, TypeError, "priority: is a whole number, not True"),
-        ({"max_attempts": 0}, ValueError, "max_attempts: is at least 1, not 0"),
+        ({"max_attempts": "3"}, TypeError, "max_attempts: must be an integer, got '3'"),
+        ({"priority": True}, TypeError, "priority: must be an integer, got True"),
+        ({"max_attempts": 0}, ValueError, "max_attempts: must be at least 1, got 0"),
         ({"group_id": "\ud800"}, ValueError, "group_id: .* surrogates not allowed"),
-        ({"lifo": "yes"}, TypeError, "lifo: is True or False, not 'yes'"),
-        ({"labels": {"a": 1}}, TypeError, "labels: is a mapping of texts to texts"),
-        ({"headers": "a=b"}, TypeError, "headers: is a mapping of texts to texts"),
-        ({"idempotency_key": 42}, TypeError, "idempotency_key: is a text, not 42"),
-        ({"idempotency_key": ""}, ValueError, "idempotency_key: is empty"),
-        ({"expires_after": "0"}, ValueError, "expires_after: is 0, which would be never"),
-        ({"backoff": "5s"}, TypeError, "backoff: is made by"),
-        ({"idempotency_mode": "always"}, ValueError, "idempotency_mode: is "),
+        ({"lifo": "yes"}, TypeError, "lifo: must be True or False, got 'yes'"),
+        ({"labels": {"a": 1}}, TypeError, "labels: must be a mapping of strings to strings"),
+        ({"headers": "a=b"}, TypeError, "headers: must be a mapping of strings to strings"),
+        ({"idempotency_key": 42}, TypeError, "idempotency_key: must be a string, got 42"),
+        ({"idempotency_key": ""}, ValueError, "idempotency_key: must not be empty"),
+        ({"expires_after": "0"}, ValueError, "expires_after: must be greater than 0"),
+        ({"backoff": "5s"}, TypeError, "backoff: must be created with"),
+        ({"idempotency_mode": "always"}, ValueError, "idempotency_mode: must be "),
     ],
 )
 def test_an_option_that_cannot_be_right_is_named(given: dict[str, Any], kind: type[Exception], text: str) -> None:

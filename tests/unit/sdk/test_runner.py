@@ -12,10 +12,10 @@ import msgspec
 import pytest
 
 from anvilmq import outcomes
-from anvilmq._attempts import Attempt, Cause, Ending
-from anvilmq._worker.outbox import Said
+from anvilmq._attempts import Attempt, AttemptResult, Cause
+from anvilmq._worker.outbox import PendingSettlement
 from anvilmq._worker.pools import Slots
-from anvilmq._worker.runner import Runner, refused
+from anvilmq._worker.runner import Runner, replace_rejected
 from anvilmq.context import Interrupted, Job, current_job
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
@@ -35,7 +35,7 @@ class Bench:
     """A runner that keeps what it settles."""
 
     def __init__(self) -> None:
-        self.endings: list[Ending] = []
+        self.endings: list[AttemptResult] = []
         self.seen: list[tuple[str, float | None]] = []
         self.slots = Slots(1, ["images"], 1)
         self.ticks = iter(range(1, 1_000))
@@ -46,7 +46,7 @@ class Bench:
             monotonic=lambda: float(next(self.ticks)),
         )
 
-    def ended(self, attempt: Attempt, ending: Ending, run_s: float | None) -> None:
+    def ended(self, attempt: Attempt, ending: AttemptResult, run_s: float | None) -> None:
         self.seen.append((attempt.token, run_s))
 
     def attempt(self, fn: Callable[..., Any], payload_type: Any = None, **fields: Any) -> Attempt:
@@ -70,16 +70,16 @@ class Bench:
         self.slots.offer([attempt])
         return attempt
 
-    async def run(self, attempt: Attempt) -> Ending:
+    async def run(self, attempt: Attempt) -> AttemptResult:
         await self.runner.run(attempt)
         return self.endings[-1]
 
-    def run_plain(self, attempt: Attempt) -> Ending:
-        contextvars.copy_context().run(self.runner.run_plain, attempt)
+    def run_sync(self, attempt: Attempt) -> AttemptResult:
+        contextvars.copy_context().run(self.runner.run_sync, attempt)
         return self.endings[-1]
 
 
-def settlement(ending: Ending) -> wire.Settlement:
+def settlement(ending: AttemptResult) -> wire.Settlement:
     assert ending.settlement is not None
     return ending.settlement
 
@@ -110,7 +110,7 @@ async def test_what_the_handler_returns_is_the_result(bench: Bench) -> None:
 
 @rule("1.8")
 def test_a_plain_handler_completes_alike(bench: Bench) -> None:
-    it = settlement(bench.run_plain(bench.attempt(lambda job, args: args.width, Args, data=b'{"width": 3}')))
+    it = settlement(bench.run_sync(bench.attempt(lambda job, args: args.width, Args, data=b'{"width": 3}')))
     assert (it.outcome, it.result) == (wire.SETTLE_OUTCOME_COMPLETE, b"3")
 
 
@@ -136,14 +136,18 @@ async def test_a_result_the_broker_finds_too_large_fails_for_good(bench: Bench) 
 
     attempt = bench.attempt(handler)
     ending = await bench.run(attempt)
-    said = Said(cast("Any", SimpleNamespace(owner=attempt, job_id=attempt.job_id)), settlement(ending), ending.size)
-    replacement = refused(said, types.ItemError(code=3, reason="PAYLOAD_TOO_LARGE", message="result of 300000 bytes"))
+    said = PendingSettlement(
+        cast("Any", SimpleNamespace(owner=attempt, job_id=attempt.job_id)), settlement(ending), ending.size
+    )
+    replacement = replace_rejected(
+        said, types.ItemError(code=3, reason="PAYLOAD_TOO_LARGE", message="result of 300000 bytes")
+    )
     assert replacement is not None
     it, _ = replacement
     assert (it.outcome, it.non_retryable) == (wire.SETTLE_OUTCOME_FAIL, True)
     assert "result of 300000 bytes" in it.error.message
-    again = Said(said.lease, it, 0)
-    assert refused(again, types.ItemError(code=3, reason="INVALID_FIELD")) is None
+    again = PendingSettlement(said.lease, it, 0)
+    assert replace_rejected(again, types.ItemError(code=3, reason="INVALID_FIELD")) is None
 
 
 @rule("1.6")
@@ -231,7 +235,7 @@ def test_a_plain_handler_is_cancelled_where_it_asks(bench: Bench) -> None:
         job.check()
 
     attempt = bench.attempt(handler)
-    it = settlement(bench.run_plain(attempt))
+    it = settlement(bench.run_sync(attempt))
     assert (it.outcome, it.reason) == (wire.SETTLE_OUTCOME_RELEASE, "shutdown")
 
 
@@ -247,7 +251,7 @@ def test_once_the_lease_is_dead_nothing_is_settled_however_the_handler_ends(
         return "too late"
 
     attempt = bench.attempt(handler)
-    assert bench.run_plain(attempt).settlement is None
+    assert bench.run_sync(attempt).settlement is None
 
 
 def test_check_tells_the_cause(bench: Bench) -> None:
@@ -263,7 +267,7 @@ def test_check_tells_the_cause(bench: Bench) -> None:
             raise
 
     attempt = bench.attempt(handler)
-    bench.run_plain(attempt)
+    bench.run_sync(attempt)
     assert causes == [Cause.LEASE_LOST]
 
 
@@ -337,8 +341,8 @@ async def test_the_last_attempt_is_final_and_earlier_ones_are_not(bench: Bench) 
 def test_a_plain_function_that_returns_a_coroutine_is_told_to_be_async(bench: Bench) -> None:
     async def inner() -> None: ...
 
-    it = settlement(bench.run_plain(bench.attempt(lambda job, args: inner())))
-    assert it.error.message.startswith("f is a plain function, but returned a coroutine that nobody awaited: make it")
+    it = settlement(bench.run_sync(bench.attempt(lambda job, args: inner())))
+    assert it.error.message.startswith("f is a sync handler but returned a coroutine. Define it")
 
 
 async def test_an_async_function_that_returns_a_coroutine_is_told_to_await_it(bench: Bench) -> None:
@@ -348,4 +352,4 @@ async def test_an_async_function_that_returns_a_coroutine_is_told_to_await_it(be
         return inner()
 
     it = settlement(await bench.run(bench.attempt(forgetful)))
-    assert it.error.message == "f returned a coroutine that nobody awaited: write `return await …`"
+    assert it.error.message == "f returned a coroutine that was never awaited. Use `return await ...`."

@@ -120,21 +120,21 @@ async def test_what_is_not_said_is_left_to_the_broker(world: World) -> None:
     ("options", "told"),
     [
         ({}, "needs either cron"),
-        ({"cron": "@daily", "every": "5m"}, "not both: cron='@daily' and every='5m' were given"),
+        ({"cron": "@daily", "every": "5m"}, "only one of cron and every, got cron='@daily' and every='5m'"),
         ({"every": 5}, "every: a duration"),
         ({"every": "5"}, "every: a duration"),
         ({"cron": "@daily", "jitter": "x"}, "jitter: "),
-        ({"cron": "@daily", "start": AT.replace(tzinfo=None)}, "start: needs a time zone"),
-        ({"cron": "@daily", "end": "tomorrow"}, "end: is a datetime"),
-        ({"cron": "@daily", "concurrency_policy": "deny"}, "concurrency_policy: is one of allow, forbid, replace"),
-        ({"cron": "@daily", "catch_up": "some"}, "catch_up: is one of latest, none, all"),
+        ({"cron": "@daily", "start": AT.replace(tzinfo=None)}, "start: must have a time zone"),
+        ({"cron": "@daily", "end": "tomorrow"}, "end: must be a datetime"),
+        ({"cron": "@daily", "concurrency_policy": "deny"}, "concurrency_policy: must be one of allow, forbid, replace"),
+        ({"cron": "@daily", "catch_up": "some"}, "catch_up: must be one of latest, none, all"),
         ({"cron": "@daily", "starting_deadline": 3}, "starting_deadline: a duration"),
-        ({"cron": "@daily", "starting_deadline": "0s"}, "starting_deadline: is 0, which would be never"),
-        ({"cron": "@daily", "timezone": "Etc/UTC"}, "no option 'timezone'"),
-        ({"cron": "@daily", "limit": "3"}, "limit: is a whole number, not '3'"),
-        ({"cron": "@daily", "limit": 0}, "limit: is at least 1, not 0"),
-        ({"cron": "@daily", "time_zone": UTC}, "time_zone: is a text"),
-        ({"cron": "@daily", "suspended": "no"}, "suspended: is True or False, not 'no'"),
+        ({"cron": "@daily", "starting_deadline": "0s"}, "starting_deadline: must be greater than 0"),
+        ({"cron": "@daily", "timezone": "Etc/UTC"}, "unknown schedule option 'timezone'"),
+        ({"cron": "@daily", "limit": "3"}, "limit: must be an integer, got '3'"),
+        ({"cron": "@daily", "limit": 0}, "limit: must be at least 1, got 0"),
+        ({"cron": "@daily", "time_zone": UTC}, "time_zone: must be a string"),
+        ({"cron": "@daily", "suspended": "no"}, "suspended: must be True or False, got 'no'"),
     ],
 )
 async def test_an_option_that_cannot_be_right_is_named(world: World, options: dict[str, Any], told: str) -> None:
@@ -289,9 +289,9 @@ async def test_a_preview_has_ticks_in_the_zone_of_the_schedule(world: World) -> 
 
 
 async def test_a_preview_names_an_option_that_it_does_not_have_or_that_cannot_be_right(world: World) -> None:
-    with pytest.raises(TypeError, match="no option 'cuont'"):
+    with pytest.raises(TypeError, match="unknown schedule option 'cuont'"):
         await world.app.preview(every="5m", cuont=3)  # type: ignore[call-arg]
-    with pytest.raises(TypeError, match="count: is a whole number"):
+    with pytest.raises(TypeError, match="count: must be an integer"):
         await world.app.preview(every="5m", count="3")  # type: ignore[arg-type]
 
 

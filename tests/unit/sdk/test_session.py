@@ -10,10 +10,10 @@ import pytest
 import pytest_asyncio
 
 from anvilmq import errors
-from anvilmq._attempts import Attempt, Cause, Ending
+from anvilmq._attempts import Attempt, AttemptResult, Cause
 from anvilmq._clock import ManualClock
 from anvilmq._transport.iothread import InlineIo
-from anvilmq._worker.outbox import Said
+from anvilmq._worker.outbox import PendingSettlement
 from anvilmq._worker.pools import Slots
 from anvilmq._worker.session import Session
 from anvilmq_proto.v1 import types_pb2 as types
@@ -34,7 +34,7 @@ class Recorder:
         self.session: Session
         self.slots: Slots
 
-    def received(self, deliveries: Sequence[wire.Delivery], now: float) -> None:
+    def on_deliveries(self, deliveries: Sequence[wire.Delivery], now: float) -> None:
         for it in deliveries:
             attempt = Attempt(
                 delivery=it,
@@ -49,19 +49,21 @@ class Recorder:
             self.session.leases.add(it.job_id, it.lease_token, it.lease_ms, it.attempt_timeout_ms, attempt, now)
             self.slots.offer([attempt])
 
-    def interrupted(self, attempt: Attempt, cause: Cause, text: str) -> None:
+    def on_interrupt(self, attempt: Attempt, cause: Cause, text: str) -> None:
         self.interrupts.append((attempt.token, cause))
 
-    def refused(self, said: Said, error: types.ItemError) -> tuple[wire.Settlement, int] | None:
+    def on_settlement_rejected(
+        self, said: PendingSettlement, error: types.ItemError
+    ) -> tuple[wire.Settlement, int] | None:
         self.refusals.append(error.reason)
         if said.settlement.outcome == wire.SETTLE_OUTCOME_FAIL:
             return None
         return wire.Settlement(lease_token=said.lease.token, outcome=wire.SETTLE_OUTCOME_FAIL), 0
 
-    def drain_asked(self, reason: str) -> None:
+    def on_drain_requested(self, reason: str) -> None:
         self.drains.append(reason)
 
-    def failed(self, error: Exception) -> None:
+    def on_fatal_error(self, error: Exception) -> None:
         self.failures.append(error)
 
 
@@ -83,7 +85,7 @@ class Bench:
             identity=wire.WorkerIdentity(worker_id="w1"),
             pools=[self.slots],
             listener=self.listener,
-            chance=lambda: 0.5,
+            rng=lambda: 0.5,
         )
 
     @property
@@ -112,8 +114,8 @@ class Bench:
         attempt = self.listener.attempts[token]
         self.slots.free(attempt, 0.001)
         settlement = wire.Settlement(job_id=attempt.job_id, lease_token=token, outcome=outcome)
-        self.session.end(attempt, Ending(settlement, size))
-        self.session.summon()
+        self.session.end(attempt, AttemptResult(settlement, size))
+        self.session.schedule_flush()
 
 
 @pytest_asyncio.fixture

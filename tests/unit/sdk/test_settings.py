@@ -49,13 +49,13 @@ def test_a_token_goes_before_a_token_file() -> None:
 def test_the_ca_file_is_looked_at_only_with_tls(tmp_path: Path) -> None:
     missing = str(tmp_path / "ca.crt")
     assert _settings.read(environ={"ANVILMQ_URL": "a:1", "ANVILMQ_CA_FILE": missing}).ca_file is None
-    with pytest.raises(errors.SettingInvalid, match=r"^ANVILMQ_CA_FILE: there is no file"):
+    with pytest.raises(errors.SettingInvalid, match=r"^ANVILMQ_CA_FILE: file not found"):
         _settings.read(environ={"ANVILMQ_URL": "anvilmqs://a:1", "ANVILMQ_CA_FILE": missing})
 
 
 def test_a_ca_file_that_is_given_for_a_broker_without_tls_is_refused(tmp_path: Path) -> None:
     with pytest.raises(
-        errors.SettingInvalid, match=r"^ANVILMQ_CA_FILE: a:1 is reached without TLS; name it anvilmqs://a:1$"
+        errors.SettingInvalid, match=r"^ANVILMQ_CA_FILE: a CA file requires TLS\. Change the URL to anvilmqs://a:1$"
     ):
         _settings.read(url="a:1", ca_file=tmp_path, environ={})
 
@@ -68,7 +68,7 @@ def test_the_grace_is_a_duration() -> None:
 
 
 def test_a_token_is_never_printed() -> None:
-    assert "geheim" not in repr(_settings.read(token="geheim", environ={}))
+    assert "secret" not in repr(_settings.read(token="secret", environ={}))
 
 
 def test_nothing_is_read_before_the_first_use(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import contextvars
 import logging
+import socket
 import threading
 from collections.abc import AsyncIterator
 from typing import Any
@@ -157,7 +158,7 @@ async def test_a_job_that_nobody_knows_is_handed_back_for_five_seconds_and_told_
         (wire.SETTLE_OUTCOME_RELEASE, 5_000),
     ]
     assert [record.getMessage() for record in caplog.records if "job_not_known" in record.msg] == [
-        "job_not_known: images/unknown: handed back"
+        "job_not_known: no handler for images/unknown, returning the job to the queue"
     ]
 
 
@@ -255,7 +256,7 @@ async def test_the_line_of_a_failure_says_when_the_job_is_not_tried_again(
     await bench.deliver("b", name="failing", attempt=1, labels={"final": "1"})
     lines = [record.getMessage() for record in caplog.records if "attempt_failed" in record.msg]
     assert "attempt 1 of 3: ValueError: nope" in lines[0]
-    assert "attempt 1 of 3, not tried again: Fail: no such order" in lines[1]
+    assert "attempt 1 of 3, will not be retried: Fail: no such order" in lines[1]
 
 
 async def test_a_handler_that_awaits_its_children_parks_the_job_and_consumes_no_attempt(
@@ -418,9 +419,10 @@ async def test_a_worker_answers_probes_until_it_has_left_whoever_stops_waiting_f
 
 
 async def test_a_worker_that_could_not_start_can_be_left(bench: Bench) -> None:
-    worker = bench.made(http="192.0.2.1:1")  # an address of nobody
-    with pytest.raises(errors.SettingInvalid):
-        await worker.start()
+    with socket.create_server(("127.0.0.1", 0)) as occupied:
+        worker = bench.made(http=f"127.0.0.1:{occupied.getsockname()[1]}")
+        with pytest.raises(errors.SettingInvalid):
+            await worker.start()
     await worker.stop()
 
 
@@ -445,9 +447,9 @@ async def test_outcomes_take_durations_with_a_unit_only() -> None:
 
 async def test_a_worker_whose_queues_hold_no_job_of_the_app_is_refused_before_it_connects(bench: Bench) -> None:
     worker = bench.made(queues=["imags"], pools={"pdf": 1})
-    with pytest.raises(ValueError, match=r"no job of the app is in imags, pdf; its queues: images$"):
+    with pytest.raises(ValueError, match=r"the app has no handlers for queue imags, pdf. Known queues: images$"):
         await worker.start()
-    assert worker.crew is None
+    assert worker.runtime is None
     assert bench.broker.streams == []
 
 
@@ -456,14 +458,14 @@ async def test_a_worker_of_which_some_queues_hold_no_job_starts_and_warns(
 ) -> None:
     bench.worker = bench.made(queues=["images", "imags"])
     await bench.start()
-    assert "no job of the app is in imags; its queues: images" in caplog.messages
+    assert "the app has no handlers for queue imags. Known queues: images" in caplog.messages
 
 
 async def test_a_worker_of_an_app_without_jobs_is_refused_with_the_remedy(bench: Bench) -> None:
     bench.app.registry = Registry()
-    with pytest.raises(ValueError, match="the app has no jobs yet: import the modules that define them before"):
+    with pytest.raises(ValueError, match=r"the app has no jobs\. Import the modules that define them before"):
         await bench.made().start()
-    with pytest.raises(ValueError, match="the app has no jobs yet; import the modules that define them first"):
+    with pytest.raises(ValueError, match=r"the app has no jobs\. Import the modules that define them first"):
         bench.made(queues=[])
     assert bench.broker.streams == []
 

@@ -7,7 +7,7 @@ from typing import Any, cast
 import pytest
 
 from anvilmq._attempts import Attempt
-from anvilmq._worker.pools import QUIET_RUNS, Slots, prefetch
+from anvilmq._worker.pools import COOLDOWN_RUNS, Slots, prefetch
 from anvilmq.worker import Pool, _pools
 from tests.unit.sdk.scripted import delivery
 
@@ -69,7 +69,7 @@ def test_a_run_of_more_than_a_second_stops_the_prefetch_until_many_short_ones_fo
     slots = Slots(1, ["q"], 4)
     slots.free(attempt(slots), 0.001)
     slots.free(attempt(slots), 1.1)
-    for _ in range(QUIET_RUNS - 1):
+    for _ in range(COOLDOWN_RUNS - 1):
         slots.free(attempt(slots), 0.001)
         assert slots.missing_credit(0.1) == 4
     slots.free(attempt(slots), 0.001)

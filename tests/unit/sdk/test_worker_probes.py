@@ -10,7 +10,7 @@ from typing import Any, cast
 import pytest
 
 from anvilmq import errors
-from anvilmq._attempts import Attempt, Ending
+from anvilmq._attempts import Attempt, AttemptResult
 from anvilmq._worker.logs import JobFields
 from anvilmq._worker.metrics import Metrics
 from anvilmq._worker.pools import Slots
@@ -35,7 +35,7 @@ async def ask(server: HttpServer, request: str) -> tuple[str, str]:
     ("request_line", "status", "body"),
     [
         ("GET /healthz", "200 OK", "ok\n"),
-        ("GET /readyz?verbose", "503 Service Unavailable", "no session, or draining\n"),
+        ("GET /readyz?verbose", "503 Service Unavailable", "not connected to the broker, or shutting down\n"),
         ("GET /metrics", "200 OK", "some 1\n"),
         ("HEAD /healthz", "200 OK", ""),
         ("GET /", "404 Not Found", "/healthz, /readyz, /metrics\n"),
@@ -95,7 +95,7 @@ def an_attempt() -> Attempt:
 def test_metrics_count_runs_by_queue_and_bucket() -> None:
     metrics = Metrics(loop_stalls=lambda: 1, reconnects=lambda: 2, leases_lost=lambda: 3, adds_pending=lambda: 4)
     for run_s in (0.0005, 0.002, 0.002, 7_200.0, None):
-        metrics.ended(an_attempt(), Ending(None), run_s)
+        metrics.ended(an_attempt(), AttemptResult(None), run_s)
     text = metrics.text().decode()
     for line in (
         'anvilmq_worker_run_seconds_bucket{le="0.001",queue="images"} 1.0',

@@ -1,0 +1,42 @@
+"""Structural types that let lower layers refer to an app or a job definition without importing it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Protocol, TypeVar
+
+from anvilmq._codec import Codec
+from anvilmq._producer.client import Client
+
+R_co = TypeVar("R_co", covariant=True)
+
+
+class App(Protocol):
+    """The connection and codec of an `Anvil`."""
+
+    codec: Codec | None
+
+    @property
+    def client(self) -> Client: ...
+
+
+class JobType(Protocol[R_co]):
+    """The part of a `JobRef` that handles use."""
+
+    app: App
+    queue: str
+    name: str
+
+    @property
+    def result_type(self) -> type[R_co]: ...
+
+
+class RunnableJob(JobType[Any], Protocol):
+    """The part of a `JobDef` that workers use."""
+
+    fn: Callable[[Any, Any], Any]
+    is_async: bool
+    no_retry_on: tuple[type[BaseException], ...]
+
+    @property
+    def payload_type(self) -> type[Any]: ...

@@ -1,0 +1,230 @@
+"""`JobRef` and `Spec`, which `anvilmq.jobs` exports. They are separate because `anvilmq.context` depends on them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final, Generic, TypeVar, Unpack, cast
+
+import msgspec
+
+from anvilmq import _codec, _values, durations, errors, options
+from anvilmq._producer.entries import Added, EncodedJob
+from anvilmq._protocols import App
+from anvilmq._transport.iothread import forbid_on_loop
+from anvilmq.handles import MATCHED_BY, Handle
+from anvilmq.options import AddOptions, OnFailure, SpecOptions
+from anvilmq_proto.v1 import types_pb2
+
+A = TypeVar("A")
+R = TypeVar("R")
+
+ADD_TIMEOUT_S: Final = 30.0
+MAX_PAYLOAD_BYTES: Final = 15 << 20
+"""A larger payload does not fit in a request, regardless of the broker's settings."""
+_FRAMING_BYTES: Final = 16
+"""Approximate protobuf overhead per job."""
+
+
+class Spec(msgspec.Struct, Generic[R], frozen=True):
+    """A job or tree of jobs that has not been added yet.
+
+    Create one with `JobRef.spec` and pass it to `Anvil.add_bulk`, `Anvil.add_flow` or `Anvil.schedule`.
+
+    Attributes:
+        ref: The job's definition.
+        size: Approximate encoded size in bytes.
+        children: The jobs that must finish before this one starts, by key.
+        on_failure: How a failure of this job affects its parent. None means "ignore".
+    """
+
+    ref: JobRef[Any, R]
+    job: EncodedJob
+    size: int
+    children: Mapping[str, Spec[Any]] = {}
+    on_failure: OnFailure | None = None
+
+    def require_single(self, call: str) -> None:
+        """Check that this spec is not part of a flow.
+
+        Args:
+            call: The calling method's name, for the error message.
+
+        Raises:
+            TypeError: The spec sets `children` or `on_failure`.
+        """
+        if self.children or self.on_failure is not None:
+            raise TypeError(f"{call} does not accept flows, but {self.ref!r} has children or on_failure. Use add_flow.")
+
+    @property
+    def wire(self) -> types_pb2.JobSpec:
+        """The job as a protobuf message, without its children."""
+        message = types_pb2.JobSpec.FromString(self.job.spec)
+        message.data = self.job.data
+        return message
+
+
+def not_a_spec_error(value: object, requirement: str) -> TypeError:
+    if not isinstance(value, JobRef):
+        return TypeError(f"{requirement}, got {type(value).__name__}. Create one with the job's spec() method.")
+    name = getattr(getattr(value, "fn", None), "__name__", "job")
+    return TypeError(f"{requirement}. Use {name}.spec(...).")
+
+
+def require_children(value: Mapping[str, Spec[Any]]) -> None:
+    if not isinstance(value, Mapping):
+        raise TypeError(f"children must be a mapping of keys to specs, got {type(value).__name__}")
+    for child in value.values():
+        if not isinstance(child, Spec):
+            raise not_a_spec_error(child, "each child must be a Spec")
+
+
+class JobRef(Generic[A, R]):
+    """A job type, identified by queue and name, with a typed payload and result.
+
+    Create one with `Anvil.ref`. The `Anvil.job` decorator returns the subclass `JobDef`.
+    """
+
+    def __init__(self, app: App, queue: str, name: str, defaults: Mapping[str, Any]) -> None:
+        if not _values.is_queue_name(queue):
+            raise ValueError(
+                f"queue name must be 1 to 128 characters from A-Z a-z 0-9 _ . : - and not start with . : or -, got {queue!r}"
+            )
+        if not _values.is_job_name(name):
+            raise ValueError(f"job name must be 1 to 128 bytes without control characters, got {name!r}")
+        self.app = app
+        self.queue = queue
+        self.name = name
+        self.options = dict(defaults)
+        self._defaults = types_pb2.JobSpec(queue=queue, name=name)
+        options.apply(self._defaults, self.options)
+        self._encoded_defaults = self._defaults.SerializeToString()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.queue}/{self.name}>"
+
+    @property
+    def payload_type(self) -> type[A]:
+        """The type that payloads are decoded to."""
+        raise NotImplementedError
+
+    @property
+    def result_type(self) -> type[R]:
+        """The type that results are decoded to."""
+        raise NotImplementedError
+
+    async def add(self, args: A, **options: Unpack[AddOptions]) -> Handle[R]:
+        """Add a job and wait until the broker has stored it.
+
+        Concurrent calls are batched automatically, and a lost connection never adds a job twice. If you cancel the
+        call, the job is added only if it was already sent.
+
+        Args:
+            args: The payload, limited to 1 MiB by default. Bytes are sent unchanged and other values as JSON. The
+                worker checks the payload's type and fails the job permanently if it does not match.
+            **options: Options for this job. See `AddOptions`.
+
+        Returns:
+            A handle to the job.
+
+        Raises:
+            Unavailable: The timeout expired. The error's `outcome` shows whether the job may have been added.
+            PayloadInvalid: The payload cannot be encoded, or contains a pydantic secret that would be masked.
+            PayloadTooLarge: The payload exceeds the broker's limit.
+            QueueFull: The queue has reached its size limit.
+            IdempotencyKeyReused: The key was used with a different request.
+            InvalidArgument: The broker rejected an option.
+            PermissionDenied: The token is not authorized for the queue.
+            Closed: The app was closed during the call.
+            TypeError: An option is unknown or has the wrong type.
+            ValueError: An option has an invalid value.
+        """
+        client = self.app.client
+        adds = client.adds
+        deadline = client.clock.monotonic() + (_timeout_s(options) if options else ADD_TIMEOUT_S)
+        if adds.full:
+            # Wait before encoding, so that blocked callers do not hold encoded payloads in memory.
+            await adds.wait_for_capacity(deadline)
+        job, size = self._build(args, options)
+        return self._handle_for(await adds.add(job, size, deadline))
+
+    def add_sync(self, args: A, **options: Unpack[AddOptions]) -> Handle[R]:
+        """Blocking version of `add`, for code that is not running in an event loop."""
+        forbid_on_loop("add")
+        client = self.app.client
+        adds = client.adds
+        deadline = client.clock.monotonic() + (_timeout_s(options) if options else ADD_TIMEOUT_S)
+        if adds.full:
+            adds.wait_for_capacity_sync(deadline)
+        job, size = self._build(args, options)
+        return self._handle_for(adds.add_sync(job, size, deadline))
+
+    def spec(
+        self,
+        args: A,
+        *,
+        children: Mapping[str, Spec[Any]] | None = None,
+        on_failure: OnFailure | None = None,
+        **options: Unpack[SpecOptions],
+    ) -> Spec[R]:
+        """Encode a job for use in a bulk add, flow or schedule.
+
+        Args:
+            args: The payload.
+            children: The jobs that must finish before this one starts, by keys of 1 to 128 bytes. This job's `delay`
+                and `expires_after` count from the time they finish.
+            on_failure: How a permanent failure of this job affects its parent. With "ignore" (the default), the parent
+                runs when all children finish. "fail_parent" fails the parent, "continue_parent" starts it immediately,
+                and "block_parent" holds it until this job succeeds or is deleted.
+            **options: Options for this job. See `SpecOptions`.
+
+        Returns:
+            The encoded job. Nothing is sent to the broker.
+
+        Raises:
+            PayloadInvalid: The payload cannot be encoded.
+            PayloadTooLarge: The payload exceeds 15 MiB.
+            TypeError: An option is unknown or has the wrong type.
+            ValueError: An option has an invalid value.
+        """
+        if children:
+            require_children(children)
+        return Spec(self, *self._build(args, options), dict(children or {}), on_failure)
+
+    def handle(self, job_id: str) -> Handle[R]:
+        """Return a handle to an existing job without contacting the broker.
+
+        Args:
+            job_id: The job ID.
+        """
+        return Handle(self, job_id)
+
+    def _build(self, args: A, overrides: SpecOptions | AddOptions) -> tuple[EncodedJob, int]:
+        data, content_type = _codec.encode(args, self.app.codec)
+        if len(data) > MAX_PAYLOAD_BYTES:
+            text = f"the payload is {len(data)} bytes, which exceeds the protocol limit of {MAX_PAYLOAD_BYTES}"
+            raise errors.PayloadTooLarge(text, metadata={"field": "data"})
+        encoded = self._encoded_defaults
+        if overrides or content_type != _codec.JSON:
+            spec = types_pb2.JobSpec()
+            spec.MergeFrom(self._defaults)
+            if content_type != _codec.JSON:
+                spec.content_type = content_type
+            options.apply(spec, cast("Mapping[str, Any]", overrides))
+            encoded = spec.SerializeToString()
+        return EncodedJob(encoded, data), len(encoded) + len(data) + _FRAMING_BYTES
+
+    def _handle_for(self, added: Added) -> Handle[R]:
+        if isinstance(added, str):
+            return Handle(self, added)
+        return Handle(
+            self,
+            added.job_id,
+            existing=added.existing,
+            matched_by=MATCHED_BY.get(added.matched_by),
+            replaced_job_id=added.replaced_job_id,
+        )
+
+
+def _timeout_s(add_options: AddOptions) -> float:
+    timeout = add_options.pop("timeout", None)
+    return ADD_TIMEOUT_S if timeout is None else durations.parse_s(timeout)
