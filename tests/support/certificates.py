@@ -1,4 +1,4 @@
-"""Certificates for tests of TLS."""
+"""Certificates for TLS tests."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from cryptography.x509.oid import NameOID
 
 
 class Pair(NamedTuple):
-    """A key and its certificate, as PEM."""
+    """A private key and its certificate in PEM format."""
 
     key: bytes
     certificate: bytes
 
 
 def self_signed(subject: str, *hosts: str) -> Pair:
-    """A certificate that is its own authority, for these hosts, from yesterday to tomorrow."""
+    """Create a self-signed certificate for the hosts, valid from yesterday until tomorrow."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, subject)])
     now = dt.datetime.now(dt.UTC)
@@ -35,8 +35,8 @@ def self_signed(subject: str, *hosts: str) -> Pair:
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         .sign(key, hashes.SHA256())
     )
-    shape, secrecy = serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    key_format, encryption = serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     return Pair(
-        key.private_bytes(serialization.Encoding.PEM, shape, secrecy),
+        key.private_bytes(serialization.Encoding.PEM, key_format, encryption),
         certificate.public_bytes(serialization.Encoding.PEM),
     )

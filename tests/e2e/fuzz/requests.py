@@ -1,4 +1,4 @@
-"""Requests made at random from the descriptors: good values, values at the edges, values that are wrong."""
+"""Generates random requests from the protobuf descriptors, mixing valid, boundary and invalid values."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, Final
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
-TEXTS: Final = (
+STRINGS: Final = (
     "",
     "q",
     "n",
@@ -27,7 +27,7 @@ TEXTS: Final = (
 )
 INTEGERS: Final = (0, 1, -1, 2, 5, 99, 1_000, 1_001, 2**31 - 1, -(2**31), 2**53 - 1, 2**53, 2**63 - 1, -(2**63))
 DOUBLES: Final = (0.0, 1.0, 0.5, -1.0, float("nan"), float("inf"))
-GOOD: Final = {
+VALID_STRINGS: Final = {
     "queue": "q",
     "queues": "q",
     "name": "n",
@@ -40,11 +40,11 @@ GOOD: Final = {
     "namespace": "shop",
     "uid": "u",
 }
-_DEEPEST: Final = 4
+_MAX_DEPTH: Final = 4
 
 
 class Requests:
-    """Makes requests. What the broker has answered is used in later ones, so that some of them hit something."""
+    """A seeded request generator. It reuses IDs from earlier responses so that some requests refer to real jobs."""
 
     def __init__(self, seed: int) -> None:
         self._random = Random(seed)
@@ -52,7 +52,7 @@ class Requests:
         self._tokens: list[str] = []
 
     def make(self, kind: type[Message]) -> Message:
-        """One request, with so many of its fields set at random."""
+        """Return a request with a random subset of its fields set."""
         request = kind()
         self._fill(request, 0, self._random.choice((0.2, 0.5, 0.9)))
         if hasattr(request, "wait_ms"):
@@ -60,13 +60,13 @@ class Requests:
         return request
 
     def bytes(self) -> bytes:
-        """What may or may not be a message."""
+        """Return random bytes, which may happen to be a valid message."""
         return self._random.randbytes(self._random.choice((0, 1, 2, 5, 40)))
 
-    def learn(self, answer: Any) -> None:
-        """Remember ids and tokens of an answer."""
-        self._job_ids += [*getattr(answer, "job_ids", ()), *filter(None, [getattr(answer, "job_id", "")])]
-        for delivery in getattr(answer, "deliveries", ()):
+    def learn(self, response: Any) -> None:
+        """Remember the job IDs and lease tokens in a response."""
+        self._job_ids += [*getattr(response, "job_ids", ()), *filter(None, [getattr(response, "job_id", "")])]
+        for delivery in getattr(response, "deliveries", ()):
             self._job_ids.append(delivery.job_id)
             self._tokens.append(delivery.lease_token)
         del self._job_ids[:-20], self._tokens[:-20]
@@ -77,7 +77,7 @@ class Requests:
                 continue
             if field.message_type is None:
                 self._put_scalar(message, field)
-            elif depth < _DEEPEST:
+            elif depth < _MAX_DEPTH:
                 self._put_message(message, field, depth, density)
 
     def _put_scalar(self, message: Any, field: FieldDescriptor) -> None:
@@ -87,16 +87,16 @@ class Requests:
             setattr(message, field.name, self._value(field))
 
     def _put_message(self, message: Any, field: FieldDescriptor, depth: int, density: float) -> None:
-        held = getattr(message, field.name)
+        current = getattr(message, field.name)
         if not field.is_repeated:
-            held.SetInParent()
-            self._fill(held, depth + 1, density)
+            current.SetInParent()
+            self._fill(current, depth + 1, density)
         elif field.message_type is not None and field.message_type.GetOptions().map_entry:
             for _ in range(self._random.choice((1, 2, 33))):
-                held[self._random.choice(TEXTS)] = self._random.choice(TEXTS)
+                current[self._random.choice(STRINGS)] = self._random.choice(STRINGS)
         else:
             for _ in range(self._random.choice((1, 1, 3))):
-                self._fill(held.add(), depth + 1, density)
+                self._fill(current.add(), depth + 1, density)
 
     def _value(self, field: FieldDescriptor) -> Any:
         choose = self._random.choice
@@ -124,6 +124,6 @@ class Requests:
         known = {"job_id": self._job_ids, "expected_job_id": self._job_ids, "lease_token": self._tokens}.get(name)
         if known and self._random.random() < 0.7:
             return self._random.choice(known)
-        if name in GOOD and self._random.random() < 0.7:
-            return GOOD[name]
-        return self._random.choice(TEXTS)
+        if name in VALID_STRINGS and self._random.random() < 0.7:
+            return VALID_STRINGS[name]
+        return self._random.choice(STRINGS)

@@ -1,4 +1,4 @@
-"""No request, however made, gives INTERNAL or UNKNOWN, and a refused one writes nothing (semantics 7)."""
+"""No request causes INTERNAL or UNKNOWN, and a rejected request writes nothing."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ from tests.support.rules import rule
 
 SEEDS: Final = (1, 2, 3, 4)
 ROUNDS: Final = 25
-"""Calls of each RPC for a seed."""
+"""Number of calls to each RPC per seed."""
 EXPECTED: Final = frozenset({3, 5, 6, 7, 8, 9, 10, 12, 14, 16})
-"""Codes of the contract that a request may be refused with."""
+"""The status codes that the API documents."""
 
 
 class Fuzzed:
-    """A broker that is sent requests, and its store."""
+    """An in-process broker that receives random requests."""
 
     def __init__(self, seed: int) -> None:
         self.requests = Requests(seed)
@@ -37,14 +37,14 @@ class Fuzzed:
         self.broker = Inproc(InprocEngine(self._store, SystemClock()))
 
     async def define(self) -> None:
-        """Have a recurring definition of the name that good requests ask for; a random one is hardly ever right."""
+        """Create the scheduler that generated requests refer to, because random upserts are rarely valid."""
         schedule, job = scheduler_pb.Schedule(cron="@yearly"), types_pb2.JobSpec(queue="q", name="n")
         spec = scheduler_pb.SchedulerSpec(schedule=schedule, job=job)
         request = scheduler_pb.UpsertSchedulerRequest(scheduler=scheduler_pb.Scheduler(name="n", spec=spec))
         await self.broker.unary("/anvilmq.v1.SchedulerService/UpsertScheduler", request, timeout_s=20)
 
     async def code(self, method: Method) -> int:
-        """Call; the code it is refused with, 0 when it is not. A refused unary call must have written nothing."""
+        """Make a random call and return its status code. Assert that a rejected unary call wrote nothing."""
         if method.streams:
             return await code_of(self._stream(method))
         before = self._written()
@@ -53,16 +53,16 @@ class Fuzzed:
         return code
 
     def _written(self) -> dict[str, Any]:
-        # The engine's own row keeps the time, which a refusal moves too.
+        # The engine table stores the current time, which advances even when a request is rejected.
         return {table: rows for table, rows in self._store.export().items() if table != "engine"}
 
     async def _unary(self, method: Method) -> None:
         self.requests.learn(await self.broker.unary(method.path, self.requests.make(method.request), timeout_s=20))
 
     async def _stream(self, method: Method) -> None:
-        async with aclosing(self.broker.stream(method.path, self._frames(method))) as answers:
-            async for answer in answers:
-                self.requests.learn(answer)
+        async with aclosing(self.broker.stream(method.path, self._frames(method))) as responses:
+            async for response in responses:
+                self.requests.learn(response)
 
     async def _frames(self, method: Method) -> AsyncIterator[Message]:
         if method.request is pb.WorkRequest:
@@ -78,7 +78,7 @@ class Fuzzed:
 
 @rule("7")
 @pytest.mark.parametrize("seed", SEEDS)
-async def test_random_requests_get_an_answer_or_a_code_of_the_contract_and_write_nothing_when_refused(
+async def test_random_requests_return_documented_codes_and_write_nothing_when_rejected(
     seed: int,
 ) -> None:
     fuzzed = Fuzzed(seed)
@@ -91,12 +91,12 @@ async def test_random_requests_get_an_answer_or_a_code_of_the_contract_and_write
     finally:
         await fuzzed.broker.stop()
     assert set(codes) <= EXPECTED | {0}
-    assert {0, 3, 5, 12} <= set(codes), "some requests are good, some hit nothing, some are wrong"
+    assert {0, 3, 5, 12} <= set(codes), "the generator should produce both valid and invalid requests"
 
 
 @rule("7")
 @pytest.mark.parametrize("seed", SEEDS)
-async def test_random_bytes_get_a_code_of_the_contract(seed: int) -> None:
+async def test_random_bytes_return_documented_codes(seed: int) -> None:
     fuzzed = Fuzzed(seed)
     await fuzzed.broker.start()
     try:
@@ -112,7 +112,7 @@ async def test_random_bytes_get_a_code_of_the_contract(seed: int) -> None:
 
 
 async def code_of(call: Coroutine[Any, Any, Any]) -> int:
-    """The gRPC code that a call ends with."""
+    """Await a call and return its gRPC status code."""
     try:
         await call
     except Failure as failure:

@@ -1,4 +1,4 @@
-"""A gateway that listens on a port of this machine, over an engine in this process."""
+"""Serves an in-process broker over gRPC on a loopback port."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ TIMEOUT_S = 20.0
 
 
 class Serving:
-    """A server, and how to reach it."""
+    """A running server and its address."""
 
     def __init__(self, broker: Inproc, server: Server, port: int) -> None:
         self.broker = broker
@@ -31,8 +31,8 @@ class Serving:
         self.address = f"localhost:{port}"
 
     def channel(self, credentials: grpc.ChannelCredentials | None = None) -> grpc.aio.Channel:
-        """A connection; a context manager."""
-        # A channel of its own each time: connections are not shared between tests or certificates.
+        """Open a new channel. Use it as an async context manager."""
+        # A local subchannel pool prevents connections from being shared between tests or certificates.
         options = [("grpc.use_local_subchannel_pool", 1)]
         if credentials is None:
             return grpc.aio.insecure_channel(self.address, options=options)
@@ -41,7 +41,7 @@ class Serving:
 
 @asynccontextmanager
 async def serving(files: TlsFiles | None = None, **options: Any) -> AsyncIterator[Serving]:
-    """A broker with a memory store behind a port of its own."""
+    """Run a broker with an in-memory store on a free port."""
     broker = Inproc(InprocEngine(MemoryStore(rng=SystemRandomSource()), SystemClock()), **options)
     await broker.start()
     server = Server(broker.gateway, Binding("127.0.0.1", 0, files))
@@ -55,16 +55,16 @@ async def serving(files: TlsFiles | None = None, **options: Any) -> AsyncIterato
 
 
 async def call(channel: grpc.aio.Channel, name: str, request: Message | bytes, **options: Any) -> Any:
-    """A unary call, named "JobService/AddJob"; bytes are sent as they are."""
+    """Make a unary call such as "JobService/AddJob". A bytes request is sent unchanged."""
     path = f"/anvilmq.v1.{name}"
     data = request if isinstance(request, bytes) else request.SerializeToString()
     calling: Any = channel.unary_unary(path)
-    answer = await calling(data, **{"timeout": TIMEOUT_S, **options})
-    return METHODS[path].response.FromString(answer)
+    response = await calling(data, **{"timeout": TIMEOUT_S, **options})
+    return METHODS[path].response.FromString(response)
 
 
 def stream(channel: grpc.aio.Channel, name: str, **options: Any) -> Any:
-    """A stream in both directions."""
+    """Open a bidirectional stream."""
     method = METHODS[f"/anvilmq.v1.{name}"]
     return channel.stream_stream(
         method.path,
@@ -74,7 +74,7 @@ def stream(channel: grpc.aio.Channel, name: str, **options: Any) -> Any:
 
 
 def reason_of(error: grpc.aio.AioRpcError) -> str:
-    """The reason in the details of a failed call."""
+    """Return the reason from the error details of a failed call."""
     details = dict(error.trailing_metadata())["grpc-status-details-bin"]
     assert isinstance(details, bytes)
     status = status_pb2.Status.FromString(details)

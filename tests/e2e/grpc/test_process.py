@@ -1,4 +1,4 @@
-"""The gateway's process without its engine: it serves what it can, says that it is not ready, and leaves when told."""
+"""Startup and shutdown of a gateway process that has no engine."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from tests.support.broker_process import free_ports
 
 
 class RecordingReporter:
-    """The line to a supervisor that listens and never speaks."""
+    """Records the status updates that the gateway sends to its supervisor."""
 
     def __init__(self) -> None:
         self._ours, self._theirs = socket.socketpair()
-        self.said: list[object] = []
+        self.updates: list[object] = []
         self.handler: Handler | None = None
 
     @property
@@ -46,10 +46,10 @@ class RecordingReporter:
         pass
 
     def ready(self, *, serving: bool = True, facts: dict[str, str] | None = None) -> None:
-        self.said.append(serving)
+        self.updates.append(serving)
 
     def stopping(self) -> None:
-        self.said.append("stopping")
+        self.updates.append("stopping")
 
     def lose_supervisor(self) -> None:
         self._theirs.close()
@@ -59,11 +59,11 @@ class RecordingReporter:
         self._theirs.close()
 
 
-def config(folder: Path, port: int = 0, tokens_file: Path | None = None) -> Config:
-    return Config(0, folder / "no-engine", Binding("127.0.0.1", port), Identity("1"), tokens_file=tokens_file)
+def config(directory: Path, port: int = 0, tokens_file: Path | None = None) -> Config:
+    return Config(0, directory / "no-engine", Binding("127.0.0.1", port), Identity("1"), tokens_file=tokens_file)
 
 
-async def test_without_an_engine_calls_are_not_ready_and_the_process_leaves_in_good_order(tmp_path: Path) -> None:
+async def test_process_without_engine_reports_not_ready_and_exits_cleanly(tmp_path: Path) -> None:
     reporter, port = RecordingReporter(), free_ports(1)[0]
     process = Process(config(tmp_path, port), reporter, SystemClock())
     running = asyncio.ensure_future(process.run())
@@ -75,11 +75,11 @@ async def test_without_an_engine_calls_are_not_ready_and_the_process_leaves_in_g
     assert any(family.name == "anvilmq_rpc_requests_total" for family in process.snapshot())
     process.stop(1_000)
     assert await running == 0
-    assert reporter.said == ["stopping"]
+    assert reporter.updates == ["stopping"]
     reporter.close()
 
 
-async def test_a_process_whose_supervisor_is_gone_leaves(tmp_path: Path) -> None:
+async def test_process_exits_when_supervisor_disconnects(tmp_path: Path) -> None:
     reporter = RecordingReporter()
     running = asyncio.ensure_future(Process(config(tmp_path), reporter, SystemClock()).run())
     reporter.lose_supervisor()
@@ -87,7 +87,7 @@ async def test_a_process_whose_supervisor_is_gone_leaves(tmp_path: Path) -> None
     reporter.close()
 
 
-def test_a_process_does_not_start_with_a_tokens_file_that_is_wrong(tmp_path: Path) -> None:
+def test_invalid_tokens_file_prevents_startup(tmp_path: Path) -> None:
     path = tmp_path / "tokens.yaml"
     path.write_text("- {name: a}")
     reporter = RecordingReporter()

@@ -1,8 +1,10 @@
-"""What clients see of the server: bytes that are wrong, sizes, health, streams that break, leaving."""
+"""The gRPC server: malformed requests, size limits, health checks, streams and shutdown."""
 
 from __future__ import annotations
 
 import asyncio
+import socket
+from contextlib import closing
 from typing import Any
 
 import grpc
@@ -10,6 +12,7 @@ import msgspec
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
+from anvilmq_broker.gateway import server
 from anvilmq_broker.gateway.methods import METHODS, SERVICES, Method
 from anvilmq_broker.gateway.server import BindFailed, Binding, Server
 from anvilmq_proto.v1 import job_service_pb2, types_pb2
@@ -29,7 +32,7 @@ def opening(worker_id: str = "w") -> pb.WorkRequest:
 
 
 @rule("7")
-async def test_bytes_that_are_no_message_get_a_code_and_a_reason_from_every_call() -> None:
+async def test_every_rpc_rejects_malformed_protobuf() -> None:
     async with serving() as broker, broker.channel() as channel:
         for path, method in METHODS.items():
             with pytest.raises(grpc.aio.AioRpcError) as caught:
@@ -39,17 +42,17 @@ async def test_bytes_that_are_no_message_get_a_code_and_a_reason_from_every_call
 
 @rule("7")
 @pytest.mark.parametrize("method", ["Check", "Watch"])
-async def test_bytes_that_are_no_question_after_health_get_a_code_and_a_reason(method: str) -> None:
+async def test_health_service_rejects_malformed_protobuf(method: str) -> None:
     async with serving() as broker, broker.channel() as channel:
-        asked: Any = channel.unary_stream(f"/grpc.health.v1.Health/{method}")
+        rpc: Any = channel.unary_stream(f"/grpc.health.v1.Health/{method}")
         with pytest.raises(grpc.aio.AioRpcError) as caught:
-            await asked(b"\xff\xff", timeout=20).read()
+            await rpc(b"\xff\xff", timeout=20).read()
         assert caught.value.code() is grpc.StatusCode.INVALID_ARGUMENT
         assert reason_of(caught.value) == "MALFORMED_MESSAGE"
 
 
 async def send_garbage(channel: Any, method: Method) -> None:
-    """Call the method with bytes that are no message of it."""
+    """Call the method with bytes that are not valid protobuf."""
     if method.client_streaming:
         streaming = channel.stream_stream(method.path)(timeout=20)
         await streaming.write(b"\xff\xff")
@@ -60,14 +63,14 @@ async def send_garbage(channel: Any, method: Method) -> None:
         await channel.unary_unary(method.path)(b"\xff\xff", timeout=20)
 
 
-async def test_a_call_outside_the_contract_is_unimplemented() -> None:
+async def test_unknown_method_is_unimplemented() -> None:
     async with serving() as broker, broker.channel() as channel:
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await send_garbage(channel, NO_SUCH_CALL)
         assert caught.value.code() is grpc.StatusCode.UNIMPLEMENTED
 
 
-async def test_a_refusal_may_speak_of_any_text() -> None:
+async def test_error_message_preserves_unicode_and_newlines() -> None:
     async with serving() as broker, broker.channel() as channel:
         request = job_service_pb2.AddJobRequest(job=types_pb2.JobSpec(queue="q", name="n", headers={"Ü\n": ""}))
         with pytest.raises(grpc.aio.AioRpcError) as caught:
@@ -77,7 +80,7 @@ async def test_a_refusal_may_speak_of_any_text() -> None:
 
 
 @rule("1.10")
-async def test_a_message_above_20_mib_is_refused_and_the_connection_lives() -> None:
+async def test_message_over_20_mib_is_rejected_and_channel_stays_usable() -> None:
     async with serving() as broker, broker.channel() as channel:
         request = job_service_pb2.AddJobBulkRequest(jobs=[types_pb2.JobSpec(data=b"x" * MIB)] * 21)
         with pytest.raises(grpc.aio.AioRpcError) as caught:
@@ -86,7 +89,7 @@ async def test_a_message_above_20_mib_is_refused_and_the_connection_lives() -> N
         assert (await call(channel, "JobService/AddJob", ADD)).job_id
 
 
-async def test_health_tells_that_the_broker_lives_and_whether_its_services_are_ready() -> None:
+async def test_health_service_reports_liveness_and_readiness() -> None:
     async with serving() as broker, broker.channel() as channel:
         stub: Any = health_pb2_grpc.HealthStub(channel)
 
@@ -101,7 +104,7 @@ async def test_health_tells_that_the_broker_lives_and_whether_its_services_are_r
             assert await check("") == health_pb2.HealthCheckResponse.SERVING
 
 
-async def test_a_job_goes_through_both_streams() -> None:
+async def test_jobs_are_added_and_completed_over_streams() -> None:
     async with serving() as broker, broker.channel() as channel:
         adds, work = stream(channel, "JobService/AddJobStream"), stream(channel, "WorkerService/Work")
         await work.write(opening())
@@ -125,7 +128,7 @@ async def test_a_job_goes_through_both_streams() -> None:
 
 
 @rule("1.4")
-async def test_a_worker_whose_stream_breaks_finds_its_lease_when_it_resumes() -> None:
+async def test_worker_resumes_lease_after_reconnecting() -> None:
     async with serving() as broker, broker.channel() as channel:
         work = stream(channel, "WorkerService/Work")
         await work.write(opening())
@@ -147,7 +150,7 @@ async def test_a_worker_whose_stream_breaks_finds_its_lease_when_it_resumes() ->
         again.cancel()
 
 
-async def test_a_second_session_of_a_worker_ends_the_first() -> None:
+async def test_new_session_replaces_previous_session_of_same_worker() -> None:
     async with serving() as broker, broker.channel() as channel:
         first, second = stream(channel, "WorkerService/Work"), stream(channel, "WorkerService/Work")
         for each in (first, second):
@@ -160,7 +163,7 @@ async def test_a_second_session_of_a_worker_ends_the_first() -> None:
         second.cancel()
 
 
-async def test_a_server_that_stops_ends_its_streams_and_long_polls_and_closes_its_port() -> None:
+async def test_shutdown_ends_streams_and_long_polls_and_closes_port() -> None:
     async with serving() as broker, broker.channel() as channel:
         work, adds = stream(channel, "WorkerService/Work"), stream(channel, "JobService/AddJobStream")
         await work.write(opening())
@@ -184,7 +187,7 @@ async def test_a_server_that_stops_ends_its_streams_and_long_polls_and_closes_it
 
 
 async def _until_claimed(channel: grpc.aio.Channel) -> None:
-    """Until the caller of ClaimJobs is listed: its claim has reached the engine."""
+    """Wait until the polling worker is listed, which shows that its claim has reached the engine."""
     workers = 1
     while workers < 2:
         workers = len((await call(channel, "WorkerService/ListWorkers", pb.ListWorkersRequest())).workers)
@@ -198,21 +201,41 @@ async def test_two_servers_share_a_port() -> None:
         await other.stop(0)
 
 
-async def test_an_address_of_another_machine_cannot_be_listened_on() -> None:
+async def test_bind_failure_names_the_address() -> None:
     async with serving() as broker:
-        with pytest.raises(BindFailed, match=r"203\.0\.113\.1:1"):
-            await Server(broker.broker.gateway, Binding("203.0.113.1", 1)).start()
+        with socket.create_server(("127.0.0.1", 0)) as occupied:
+            binding = Binding(*occupied.getsockname())
+            with pytest.raises(BindFailed, match=binding.address):
+                await Server(broker.broker.gateway, binding).start()
 
 
-def test_an_ipv6_host_is_put_in_brackets() -> None:
+def test_ipv6_host_is_bracketed() -> None:
     assert Binding("::", 5).address == "[::]:5"
     assert Binding("[::1]", 5).address == "[::1]:5"
     assert Binding("127.0.0.1", 5).address == "127.0.0.1:5"
 
 
-async def test_thousands_of_calls_at_once_are_all_answered() -> None:
+async def test_thousands_of_concurrent_calls_all_get_responses() -> None:
     request = job_service_pb2.GetJobRequest(job_id="01MCC5RM000000000000000001")
     async with serving() as served, served.channel() as channel:
         calls = [call(channel, "JobService/GetJob", request) for _ in range(4_000)]
         failures = await asyncio.gather(*calls, return_exceptions=True)
     assert {it.code() for it in failures if isinstance(it, grpc.aio.AioRpcError)} == {grpc.StatusCode.NOT_FOUND}
+
+
+async def test_connection_is_closed_when_client_stops_answering_pings(monkeypatch) -> None:
+    faster = tuple((name, value // 20 if name.endswith("_ms") else value) for name, value in server.OPTIONS)
+    monkeypatch.setattr(server, "OPTIONS", faster)
+    preface, settings, settings_ack = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", b"\0\0\0\4\0\0\0\0\0", b"\0\0\0\4\1\0\0\0\0"
+    ping_header = b"\0\0\x08\6\0\0\0\0\0"
+    # gRPC's default ping timeout of one minute would exceed this deadline.
+    async with serving() as broker, asyncio.timeout(30):
+        reader, writer = await asyncio.open_connection("127.0.0.1", broker.address.rpartition(":")[2])
+        with closing(writer):
+            writer.write(preface + settings)
+            await reader.readexactly(1)
+            writer.write(settings_ack)
+
+            received_until_closed = await reader.read()
+
+    assert ping_header in received_until_closed

@@ -1,1 +1,1 @@
-"""Tests of the gateway: one process, a broker that records, no sockets."""
+"""Tests of the gateway against an in-process engine, without sockets."""

@@ -1,15 +1,16 @@
-"""Each RPC, item and list is checked against the caller's scopes; an RPC without a rule does not pass."""
+"""Authorization of RPCs, batch items and listings."""
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
+from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
 from google.protobuf.message import Message
 
-from anvilmq_broker.domain import commands, rejections
+from anvilmq_broker.domain import commands
 from anvilmq_broker.gateway.auth import access
 from anvilmq_broker.gateway.auth.access import RULES, QueueCheck, Rule
 from anvilmq_broker.gateway.auth.tokens import SCOPES, Caller, Tokens
@@ -26,8 +27,8 @@ from anvilmq_proto.v1 import (
     worker_service_pb2,
 )
 from tests.support.rules import rule
-from tests.unit.gateway.bundle import JOB_ID, TOKEN, Bundle, Streaming, record, scheduler, spec, template, turns
-from tests.unit.gateway.definitions_made import OWNER_MESSAGE, upsert
+from tests.unit.gateway.harness import Streaming, run_loop
+from tests.unit.gateway.samples import JOB_ID, OWNER_MESSAGE, TOKEN, node, spec, upsert
 
 LEASE = types_pb2.Lease(job_id=JOB_ID, lease_token=TOKEN)
 RECEIPT = {"queue": "q", "name": "n", "idempotency_key": "k"}
@@ -35,6 +36,7 @@ WORKER = worker_service_pb2.WorkerIdentity(worker_id="w")
 
 CHILD = types_pb2.FlowNode(job=spec(), key="c")
 TREE = types_pb2.FlowNode(job=spec(), children=[CHILD])
+TWO_QUEUES = node(node(job=spec(queue="r")))
 
 IN_QUEUE_Q: dict[str, Message] = {
     "JobService/AddJob": job_service_pb2.AddJobRequest(job=spec()),
@@ -43,7 +45,7 @@ IN_QUEUE_Q: dict[str, Message] = {
     "JobService/WaitJob": job_service_pb2.WaitJobRequest(job_id=JOB_ID),
     "JobService/ListJobs": job_service_pb2.ListJobsRequest(filter=job_service_pb2.JobFilter(queue="q")),
     "JobService/ListJobLogs": job_service_pb2.ListJobLogsRequest(job_id=JOB_ID),
-    "JobService/CancelJob": job_service_pb2.CancelJobRequest(job_id=JOB_ID),
+    "JobService/CancelJob": job_service_pb2.CancelJobRequest(job_id=JOB_ID, cascade=True),
     "JobService/RetryJob": job_service_pb2.RetryJobRequest(job_id=JOB_ID),
     "JobService/DeleteJob": job_service_pb2.DeleteJobRequest(job_id=JOB_ID),
     "FlowService/AddFlow": flow_service_pb2.AddFlowRequest(root=TREE),
@@ -77,7 +79,7 @@ IN_QUEUE_Q: dict[str, Message] = {
     "SchedulerService/SetSchedulerSuspended": scheduler_service_pb2.SetSchedulerSuspendedRequest(name="nightly"),
     "SchedulerService/TriggerScheduler": scheduler_service_pb2.TriggerSchedulerRequest(name="nightly"),
 }
-"""Requests about queue q, for every built call that concerns a queue."""
+"""A request on queue q for each implemented RPC that involves a queue."""
 
 BY_LEASE: dict[str, Message] = {
     "WorkerService/SettleJobs": worker_service_pb2.SettleJobsRequest(
@@ -91,7 +93,7 @@ BY_LEASE: dict[str, Message] = {
         job_id=JOB_ID, lease_token=TOKEN, lines=[types_pb2.JobLogLine(line="x")]
     ),
 }
-"""Requests whose right to their job is a lease token."""
+"""Requests that are authorized by a lease token."""
 
 ANYWHERE: dict[str, Message] = {
     "SchedulerService/PreviewSchedule": scheduler_service_pb2.PreviewScheduleRequest(
@@ -103,30 +105,42 @@ ANYWHERE: dict[str, Message] = {
         type=system_service_pb2.DEFINITION_TYPE_SCHEDULER, name="nightly", owner=OWNER_MESSAGE
     ),
 }
-"""Requests that concern no queue."""
+"""Requests that do not involve a queue."""
 
 
-def bundle_of(**grants: list[str]) -> Bundle:
-    """A gateway that knows one token, `x`, with these scopes."""
+@pytest.fixture
+def with_scopes(start):
+    """Return a function that starts a gateway whose only token, `x`, has the given scopes."""
     digest = hashlib.sha256(b"x").digest()
-    bundle = Bundle(authenticator=Tokens({digest: Caller("shop", digest, grants)}))
-    worker = commands.WorkerRecord(commands.WorkerIdentity("w"), [commands.Pool(1, ["q"])], 0, 0, 0, 0, False, True)
-    bundle.broker.answers[commands.ListWorkers] = commands.WorkerPage([worker])
-    return bundle
+    return lambda **grants: start(authenticator=Tokens({digest: Caller("shop", digest, grants)}))
 
 
-X = {"authorization": "Bearer x"}
+@asynccontextmanager
+async def populated(harness, method):
+    """Create the flow, receipt, template, scheduler and worker that the requests in IN_QUEUE_Q refer to."""
+    await harness.admin.call("AddFlow", root=node(node(), job=spec(idempotency_key="k")))
+    for name in ("FlowTemplateService/UpsertFlowTemplate", "SchedulerService/UpsertScheduler"):
+        await harness.admin.call(name, IN_QUEUE_Q[name])
+    if "Retry" in method:
+        await harness.admin.call("CancelFlow", flow_id=JOB_ID)
+    async with Streaming(harness.admin, "WorkerService/Work") as stream:
+        stream.wire.send(worker_service_pb2.WorkRequest(open={"worker": WORKER, "pools": [{"id": 1, "queues": ["q"]}]}))
+        await stream.wire.receive()
+        yield
+
+
+BEARER = {"authorization": "Bearer x"}
 
 
 def rule_of(method: str) -> Rule:
     return RULES[f"/anvilmq.v1.{method}"]
 
 
-def test_every_call_has_a_rule_and_no_rule_is_left_over() -> None:
+def test_rules_match_the_rpcs_exactly() -> None:
     assert set(RULES) == set(METHODS)
 
 
-def test_every_built_call_is_tried_below() -> None:
+def test_every_implemented_rpc_has_a_sample_request() -> None:
     assert {f"/anvilmq.v1.{name}" for name in (*IN_QUEUE_Q, *BY_LEASE, *ANYWHERE)} == set(HANDLERS) - {
         "/anvilmq.v1.SystemService/GetServerInfo"
     }
@@ -134,17 +148,16 @@ def test_every_built_call_is_tried_below() -> None:
 
 @pytest.mark.parametrize(
     ("name", "request_"),
-    [each for each in (IN_QUEUE_Q | BY_LEASE | ANYWHERE).items() if each[0] != "SchedulerService/PreviewSchedule"],
+    [item for item in (IN_QUEUE_Q | BY_LEASE | ANYWHERE).items() if item[0] != "SchedulerService/PreviewSchedule"],
 )
-async def test_a_gateway_that_listens_before_its_engine_is_there_asks_to_be_tried_again(
-    name: str, request_: Message
-) -> None:
-    refused = await Bundle(has_engine=False).refusal(name, request_)
-    assert (refused.code, refused.reason, refused.retry_ms > 0) == (14, "NOT_READY", True)
+async def test_calls_are_retryable_before_engine_connects(start, name: str, request_: Message) -> None:
+    harness = await start(connected=False)
+    error = await harness.rejection(name, request_)
+    assert (error.code, error.reason, error.retry_ms > 0) == (14, "NOT_READY", True)
 
 
 @pytest.mark.parametrize("path", METHODS)
-def test_a_rule_names_scopes_and_fields_that_exist(path: str) -> None:
+def test_rules_refer_to_existing_scopes_and_fields(path: str) -> None:
     rule = RULES[path]
     assert set(rule.scopes) <= set(SCOPES)
     assert rule.scopes or rule.queue_check is QueueCheck.TOKEN
@@ -165,7 +178,7 @@ def test_a_rule_names_scopes_and_fields_that_exist(path: str) -> None:
         ("FlowService/AddFlowMerge", {"lease": {}}),
     ],
 )
-def test_an_owner_or_a_lease_asks_for_other_scopes(path: str, fields: dict[str, Any]) -> None:
+def test_owner_or_lease_overrides_required_scopes(path: str, fields: dict[str, Any]) -> None:
     rule = rule_of(path)
     request = METHODS[f"/anvilmq.v1.{path}"].request(**fields)
     assert rule.override is not None
@@ -174,62 +187,69 @@ def test_an_owner_or_a_lease_asks_for_other_scopes(path: str, fields: dict[str, 
 
 @rule("7")
 @pytest.mark.parametrize("path", METHODS)
-async def test_without_a_token_every_call_is_refused(path: str) -> None:
-    bundle = bundle_of(**{scope: ["*"] for scope in SCOPES})
+async def test_every_rpc_requires_a_valid_token(with_scopes, path: str) -> None:
+    harness = await with_scopes(**{scope: ["*"] for scope in SCOPES})
     name = path.removeprefix("/anvilmq.v1.")
     for metadata, reason in (({}, "TOKEN_MISSING"), ({"authorization": "Bearer y"}, "TOKEN_INVALID")):
         if METHODS[path].streams:
-            async with Streaming(bundle, name, metadata) as stream:
-                assert (await stream.refusal()).reason == reason
+            async with Streaming(harness, name, metadata) as stream:
+                assert (await stream.rejection()).reason == reason
         else:
-            assert (await bundle.refusal(name, METHODS[path].request(), metadata=metadata)).reason == reason
-    assert bundle.broker.asked == []
+            assert (await harness.rejection(name, METHODS[path].request(), metadata=metadata)).reason == reason
+    assert harness.link.sent == []
 
 
 @rule("7")
 @pytest.mark.parametrize("path", [path for path, rule in RULES.items() if rule.queue_check is not QueueCheck.TOKEN])
-async def test_a_token_with_every_other_scope_is_refused(path: str) -> None:
+async def test_token_without_required_scope_is_rejected(with_scopes, path: str) -> None:
     rule = RULES[path]
-    bundle = bundle_of(**{scope: ["*"] for scope in SCOPES if scope not in rule.scopes})
+    harness = await with_scopes(**{scope: ["*"] for scope in SCOPES if scope not in rule.scopes})
     name = path.removeprefix("/anvilmq.v1.")
     request = {**IN_QUEUE_Q, **BY_LEASE, **ANYWHERE}.get(name, METHODS[path].request())
     if METHODS[path].streams:
-        async with Streaming(bundle, name, X) as stream:
+        async with Streaming(harness, name, BEARER) as stream:
             stream.wire.send(request)
-            refused = await stream.refusal()
+            error = await stream.rejection()
     else:
-        refused = await bundle.refusal(name, request, metadata=X)
-    assert (refused.code, refused.reason) == (7, "SCOPE_MISSING")
-    assert refused.metadata["scope"] == " or ".join(rule.scopes)
-    assert bundle.broker.asked == []
+        error = await harness.rejection(name, request, metadata=BEARER)
+    assert (error.code, error.reason) == (7, "SCOPE_MISSING")
+    assert error.metadata["scope"] == " or ".join(rule.scopes)
+    assert harness.link.sent == []
 
 
 @pytest.mark.parametrize("name", IN_QUEUE_Q)
-async def test_a_scope_for_another_queue_is_refused_and_nothing_written(name: str) -> None:
-    bundle = bundle_of(**{scope: ["other", "qq*"] for scope in rule_of(name).scopes})
-    refused = await bundle.refusal(name, IN_QUEUE_Q[name], metadata=X)
-    assert (refused.reason, refused.metadata["queue"]) == ("SCOPE_MISSING", "q")
-    looked_up = (
-        commands.GetJob | commands.ListWorkers | commands.GetScheduler | commands.GetFlows | commands.GetTemplate
-    )
-    assert all(isinstance(each, looked_up) for each in bundle.broker.asked)
+async def test_scope_for_another_queue_is_rejected_without_writing(with_scopes, name: str) -> None:
+    harness = await with_scopes(**{scope: ["other", "qq*"] for scope in rule_of(name).scopes})
+    async with populated(harness, name):
+        error = await harness.rejection(name, IN_QUEUE_Q[name], metadata=BEARER)
+    assert (error.reason, error.metadata["queue"]) == ("SCOPE_MISSING", "q")
+    assert harness.link.sent == harness.link.of(commands.Query)
 
 
 @pytest.mark.parametrize("name", IN_QUEUE_Q)
-async def test_each_of_the_scopes_for_the_queue_is_enough(name: str) -> None:
+async def test_any_accepted_scope_authorizes_the_call(with_scopes, name: str) -> None:
     for scope in rule_of(name).scopes:
-        await bundle_of(**{scope: ["q*"]}).call(name, IN_QUEUE_Q[name], metadata=X)
+        harness = await with_scopes(**{scope: ["q*"]})
+        async with populated(harness, name):
+            await harness.call(name, IN_QUEUE_Q[name], metadata=BEARER)
+        assert harness.link.sent
 
 
 @pytest.mark.parametrize("name", BY_LEASE)
-async def test_a_lease_token_is_right_enough_for_its_job(name: str) -> None:
-    await bundle_of(work=["other"]).call(name, BY_LEASE[name], metadata=X)
+async def test_lease_token_authorizes_its_job_in_any_queue(with_scopes, name: str) -> None:
+    harness = await with_scopes(work=["other"])
+    await harness.start_jobs()
+    response = await harness.call(name, BY_LEASE[name], metadata=BEARER)
+    assert not {field.name for field, _ in response.ListFields()} & {"errors", "interrupts"}
 
 
 @pytest.mark.parametrize("name", ANYWHERE)
-async def test_a_call_that_concerns_no_queue_takes_the_scope_for_any(name: str) -> None:
+async def test_call_without_a_queue_accepts_scope_for_any_queue(with_scopes, name: str) -> None:
     for scope in rule_of(name).scopes:
-        await bundle_of(**{scope: ["other"]}).call(name, ANYWHERE[name], metadata=X)
+        harness = await with_scopes(**{scope: ["other"]})
+        assert await harness.call(name, ANYWHERE[name], metadata=BEARER) == await harness.admin.call(
+            name, ANYWHERE[name]
+        )
 
 
 @rule("6.7")
@@ -240,72 +260,69 @@ async def test_a_call_that_concerns_no_queue_takes_the_scope_for_any(name: str) 
         ("SchedulerService/DeleteScheduler", scheduler_service_pb2.DeleteSchedulerRequest(name="nightly")),
     ],
 )
-async def test_what_comes_from_a_custom_resource_needs_operate_and_nothing_else(name: str, request_: Any) -> None:
+async def test_request_with_owner_requires_only_operate_scope(with_scopes, name: str, request_: Any) -> None:
     request = type(request_)()
     request.CopyFrom(request_)
     (request.scheduler if "Upsert" in name else request).owner.CopyFrom(OWNER_MESSAGE)
-    everything_else = {scope: ["*"] for scope in SCOPES if scope != "operate"}
-    refused = await bundle_of(**everything_else).refusal(name, request, metadata=X)
-    assert (refused.reason, refused.metadata["scope"]) == ("SCOPE_MISSING", "operate")
-    refused = await bundle_of(operate=["other"]).refusal(name, request, metadata=X)
-    assert refused.metadata == {"scope": "operate", "queue": "q"}
-    await bundle_of(operate=["q"]).call(name, request, metadata=X)
+    other_scopes = await with_scopes(**{scope: ["*"] for scope in SCOPES if scope != "operate"})
+    other_queue, authorized = await with_scopes(operate=["other"]), await with_scopes(operate=["q"])
+    for gateway in (other_queue, authorized):
+        await gateway.admin.call("UpsertScheduler", upsert({"cron": "@daily"}, owner=OWNER_MESSAGE))
+
+    error = await other_scopes.rejection(name, request, metadata=BEARER)
+    assert (error.reason, error.metadata["scope"]) == ("SCOPE_MISSING", "operate")
+    error = await other_queue.rejection(name, request, metadata=BEARER)
+    assert error.metadata == {"scope": "operate", "queue": "q"}
+    await authorized.call(name, request, metadata=BEARER)
 
 
 @rule("6.7")
-async def test_a_definition_of_another_queue_cannot_be_taken_over() -> None:
-    bundle = bundle_of(produce=["q"])
-    theirs = scheduler(spec=commands.SchedulerSpec(cron="@daily", job=commands.NewJob("r", "n")))
-    bundle.broker.answers[commands.GetScheduler] = commands.SchedulerFound(theirs)
-    refused = await bundle.refusal("SchedulerService/UpsertScheduler", upsert({"cron": "@daily"}), metadata=X)
-    assert refused.metadata == {"scope": "produce", "queue": "r"}
-    assert not bundle.broker.of(commands.UpsertScheduler)
+async def test_scheduler_of_unauthorized_queue_cannot_be_overwritten(with_scopes) -> None:
+    harness = await with_scopes(produce=["q"])
+    await harness.admin.call("UpsertScheduler", upsert({"cron": "@daily"}, job=spec(queue="r")))
+    error = await harness.rejection("UpsertScheduler", upsert({"cron": "@daily"}), metadata=BEARER)
+    assert error.metadata == {"scope": "produce", "queue": "r"}
+    assert not harness.link.of(commands.UpsertScheduler)
 
 
 @rule("5.9")
-async def test_a_definition_that_runs_a_template_needs_the_scope_for_each_of_its_queues() -> None:
-    bundle = bundle_of(produce=["q"])
-    nodes = [commands.NewNode(commands.NewJob("q", "n")), commands.NewNode(commands.NewJob("r", "n"), 0, "c")]
-    bundle.broker.answers[commands.GetTemplate] = commands.TemplateFound(template(spec=commands.TemplateSpec(nodes)))
-    flow = scheduler_service_pb2.FlowTarget(template="report")
-    refused = await bundle.refusal(
-        "SchedulerService/UpsertScheduler", upsert({"cron": "@daily"}, flow=flow), metadata=X
-    )
-    assert refused.metadata == {"scope": "produce", "queue": "r"}
-    stored = scheduler(spec=commands.SchedulerSpec(cron="@daily", flow=commands.FlowTarget("report")))
-    bundle.broker.answers[commands.GetScheduler] = commands.SchedulerFound(stored)
-    request = scheduler_service_pb2.TriggerSchedulerRequest(name="nightly")
-    refused = await bundle.refusal("SchedulerService/TriggerScheduler", request, metadata=X)
-    assert refused.metadata["queue"] == "r"
-    assert not bundle.broker.of(commands.TriggerScheduler)
+async def test_flow_scheduler_requires_scope_for_every_template_queue(with_scopes) -> None:
+    harness = await with_scopes(produce=["q"])
+    await harness.admin.call("UpsertFlowTemplate", template={"name": "report", "root": TWO_QUEUES})
+    request = upsert({"cron": "@daily"}, flow={"template": "report"})
+    error = await harness.rejection("UpsertScheduler", request, metadata=BEARER)
+    assert error.metadata == {"scope": "produce", "queue": "r"}
+
+    await harness.admin.call("UpsertScheduler", request)
+    error = await harness.rejection("TriggerScheduler", name="nightly", metadata=BEARER)
+    assert error.metadata["queue"] == "r"
+    assert not harness.link.of(commands.TriggerScheduler)
 
 
 @rule("6.7")
-async def test_a_definition_that_is_not_there_is_made_or_told_whatever_the_scopes_reach() -> None:
-    bundle = bundle_of(produce=["q"], admin=["q"])
-    bundle.broker.answers[commands.GetScheduler] = rejections.scheduler_not_found("nightly")
-    bundle.broker.answers[commands.DeleteScheduler] = commands.DeletedScheduler(False)
-    await bundle.call("SchedulerService/UpsertScheduler", upsert({"cron": "@daily"}), metadata=X)
-    request = scheduler_service_pb2.DeleteSchedulerRequest(name="nightly", allow_missing=True)
-    assert not (await bundle.call("SchedulerService/DeleteScheduler", request, metadata=X)).deleted
+async def test_missing_scheduler_does_not_fail_authorization(with_scopes) -> None:
+    harness = await with_scopes(produce=["q"], admin=["q"])
+    assert not (await harness.call("DeleteScheduler", name="nightly", allow_missing=True, metadata=BEARER)).deleted
+    response = await harness.call("UpsertScheduler", upsert({"cron": "@daily"}), metadata=BEARER)
+    assert response.outcome == types_pb2.UPSERT_OUTCOME_CREATED
 
 
 @pytest.mark.parametrize("scope", SCOPES)
-async def test_any_token_may_ask_what_the_broker_is(scope: str) -> None:
-    bundle = bundle_of(**{scope: ["q"]})
-    info = await bundle.call("SystemService/GetServerInfo", system_service_pb2.GetServerInfoRequest(), metadata=X)
-    assert (info.version, info.namespace, info.instance_id) == ("1.2.3", "shop", "instance")
+async def test_any_token_can_get_server_info(with_scopes, scope: str) -> None:
+    harness = await with_scopes(**{scope: ["q"]})
+    info = await harness.call("SystemService/GetServerInfo", system_service_pb2.GetServerInfoRequest(), metadata=BEARER)
+    assert (info.version, info.namespace, info.instance_id) == ("1.2.3", "shop", harness.link.hello.instance_id)
 
 
-async def test_in_a_batch_an_item_of_another_queue_is_refused_alone_or_names_itself() -> None:
-    bundle = bundle_of(produce=["q"])
+async def test_unauthorized_batch_item_is_reported_by_index(with_scopes) -> None:
+    harness = await with_scopes(produce=["q"])
     request = job_service_pb2.AddJobBulkRequest(jobs=[spec(), spec(queue="r")], atomic="ATOMICITY_PER_ITEM")
-    response = await bundle.call("JobService/AddJobBulk", request, metadata=X)
+    response = await harness.call("JobService/AddJobBulk", request, metadata=BEARER)
     assert [bool(job_id) for job_id in response.job_ids] == [True, False]
     assert [(error.index, error.reason, error.code) for error in response.errors] == [(1, "SCOPE_MISSING", 7)]
     request.atomic = job_service_pb2.ATOMICITY_ALL_OR_NOTHING
-    refused = await bundle.refusal("JobService/AddJobBulk", request, metadata=X)
-    assert (refused.reason, refused.metadata["index"], refused.metadata["queue"]) == ("SCOPE_MISSING", "1", "r")
+    error = await harness.rejection("JobService/AddJobBulk", request, metadata=BEARER)
+    assert (error.reason, error.metadata["index"], error.metadata["queue"]) == ("SCOPE_MISSING", "1", "r")
 
 
 @rule("5.1")
@@ -317,68 +334,63 @@ async def test_in_a_batch_an_item_of_another_queue_is_refused_alone_or_names_its
         ("AddFlowMerge", {"lease": LEASE, "children": [types_pb2.FlowNode(job=spec(queue="r"), key="c")]}, 0),
     ],
 )
-async def test_every_node_of_a_flow_needs_the_scope_for_its_queue(name: str, request_: Any, field: int) -> None:
-    bundle = bundle_of(produce=["q"], work=["q"])
+async def test_adding_a_flow_requires_scope_for_every_node(with_scopes, name: str, request_: Any, field: int) -> None:
+    harness = await with_scopes(produce=["q"], work=["q"])
     request = METHODS[f"/anvilmq.v1.FlowService/{name}"].request(**request_)
-    refused = await bundle.refusal(f"FlowService/{name}", request, metadata=X)
-    assert (refused.reason, refused.metadata["queue"]) == ("SCOPE_MISSING", "r")
-    assert bundle.broker.asked == []
-
-
-BELOW: dict[str, type[commands.CancelJob | commands.DeleteJob | commands.RetryFlow | commands.CancelFlow]] = {
-    "JobService/CancelJob": commands.CancelJob,
-    "JobService/DeleteJob": commands.DeleteJob,
-    "FlowService/RetryFlow": commands.RetryFlow,
-    "FlowService/CancelFlow": commands.CancelFlow,
-}
-"""What calls about a job and all that is below it send."""
+    error = await harness.rejection(f"FlowService/{name}", request, metadata=BEARER)
+    assert (error.reason, error.metadata["queue"]) == ("SCOPE_MISSING", "r")
+    assert harness.link.sent == []
 
 
 @rule("5.1")
-@pytest.mark.parametrize("name", BELOW)
-async def test_what_is_done_to_nodes_needs_the_scope_for_each_of_their_queues(name: str) -> None:
+@pytest.mark.parametrize(
+    "name", ["JobService/CancelJob", "JobService/DeleteJob", "FlowService/RetryFlow", "FlowService/CancelFlow"]
+)
+async def test_changing_a_flow_requires_scope_for_every_node(with_scopes, name: str) -> None:
     scope = rule_of(name).scopes[0]
-    bundle = bundle_of(**{scope: ["q", "a*"]})
-    bundle.broker.answers[BELOW[name]] = rejections.queue_not_authorized("r")
-    refused = await bundle.refusal(name, IN_QUEUE_Q[name], metadata=X)
-    assert (refused.code, refused.reason, refused.metadata) == (7, "SCOPE_MISSING", {"scope": scope, "queue": "r"})
-    assert "token 'shop'" in refused.message
-    assert bundle.broker.one(BELOW[name]).allowed == ["a*", "q"]
+    harness = await with_scopes(**{scope: ["q", "a*"]})
+    await harness.admin.call("AddFlow", root=TWO_QUEUES)
+    if name == "FlowService/RetryFlow":
+        await harness.admin.call("CancelFlow", flow_id=JOB_ID)
+    error = await harness.rejection(name, IN_QUEUE_Q[name], metadata=BEARER)
+    assert (error.code, error.reason, error.metadata) == (7, "SCOPE_MISSING", {"scope": scope, "queue": "r"})
+    assert "token 'shop'" in error.message
 
 
 @rule("5.1")
-async def test_a_flow_is_shown_as_far_as_the_patterns_match() -> None:
-    bundle = bundle_of(read=["a*", "q"])
-    await bundle.call("FlowService/GetFlow", IN_QUEUE_Q["FlowService/GetFlow"], metadata=X)
-    assert bundle.broker.one(commands.GetFlow).allowed == ["a*", "q"]
-    bundle = bundle_of(read=["*"])
-    await bundle.call("FlowService/GetFlow", IN_QUEUE_Q["FlowService/GetFlow"], metadata=X)
-    assert bundle.broker.one(commands.GetFlow).allowed is None
+async def test_get_flow_omits_unauthorized_nodes(with_scopes) -> None:
+    for patterns, children in ((["a*", "q"], 0), (["*"], 1)):
+        harness = await with_scopes(read=patterns)
+        await harness.admin.call("AddFlow", root=TWO_QUEUES)
+        assert len((await harness.call("GetFlow", job_id=JOB_ID, metadata=BEARER)).root.children) == children
 
 
-async def test_a_list_without_a_queue_shows_only_what_the_patterns_match() -> None:
-    bundle = bundle_of(read=["a*", "b"], work=["c"])
-    await bundle.call("JobService/ListJobs", job_service_pb2.ListJobsRequest(), metadata=X)
-    assert bundle.broker.one(commands.ListJobs).filter.allowed == ["a*", "b"]
-    await bundle.call("WorkerService/ListWorkers", worker_service_pb2.ListWorkersRequest(), metadata=X)
-    assert bundle.broker.one(commands.ListWorkers).allowed == ["a*", "b", "c"]
-    await bundle.call("SchedulerService/ListSchedulers", scheduler_service_pb2.ListSchedulersRequest(), metadata=X)
-    assert bundle.broker.one(commands.ListSchedulers).allowed == ["a*", "b"]
-    await bundle.call("FlowService/ListFlows", flow_service_pb2.ListFlowsRequest(), metadata=X)
-    assert bundle.broker.one(commands.ListFlows).allowed == ["a*", "b"]
+async def test_unfiltered_listing_is_limited_to_authorized_queues(with_scopes) -> None:
+    harness = await with_scopes(read=["a*", "b"], work=["c"])
+    await harness.call("JobService/ListJobs", job_service_pb2.ListJobsRequest(), metadata=BEARER)
+    assert harness.link.one(commands.ListJobs).filter.allowed == ["a*", "b"]
+    await harness.call("WorkerService/ListWorkers", worker_service_pb2.ListWorkersRequest(), metadata=BEARER)
+    assert harness.link.one(commands.ListWorkers).allowed == ["a*", "b", "c"]
+    await harness.call(
+        "SchedulerService/ListSchedulers", scheduler_service_pb2.ListSchedulersRequest(), metadata=BEARER
+    )
+    assert harness.link.one(commands.ListSchedulers).allowed == ["a*", "b"]
+    await harness.call("FlowService/ListFlows", flow_service_pb2.ListFlowsRequest(), metadata=BEARER)
+    assert harness.link.one(commands.ListFlows).allowed == ["a*", "b"]
 
 
-async def test_a_caller_of_every_queue_is_not_looked_up_first() -> None:
-    bundle = bundle_of(produce=["*"])
-    await bundle.call("JobService/CancelJob", job_service_pb2.CancelJobRequest(job_id=JOB_ID), metadata=X)
-    assert [type(each) for each in bundle.broker.asked] == [commands.CancelJob]
+async def test_unrestricted_caller_skips_authorization_lookup(with_scopes) -> None:
+    harness = await with_scopes(produce=["*"])
+    await harness.add()
+    await harness.call("CancelJob", job_id=JOB_ID, metadata=BEARER)
+    assert [type(message) for message in harness.link.sent] == [commands.CancelJob]
 
 
-async def test_a_job_of_another_queue_cannot_be_read() -> None:
-    bundle = bundle_of(read=["q"])
-    bundle.broker.answers[commands.GetJob] = commands.JobFound(record(queue="r"))
-    refused = await bundle.refusal("JobService/GetJob", job_service_pb2.GetJobRequest(job_id=JOB_ID), metadata=X)
-    assert refused.metadata == {"scope": "produce or read", "queue": "r"}
+async def test_job_in_unauthorized_queue_cannot_be_read(with_scopes) -> None:
+    harness = await with_scopes(read=["q"])
+    await harness.add(queue="r")
+    error = await harness.rejection("JobService/GetJob", job_service_pb2.GetJobRequest(job_id=JOB_ID), metadata=BEARER)
+    assert error.metadata == {"scope": "produce or read", "queue": "r"}
 
 
 OPENING = worker_service_pb2.WorkRequest(
@@ -386,18 +398,18 @@ OPENING = worker_service_pb2.WorkRequest(
 )
 
 
-async def test_a_session_needs_the_scope_for_each_of_its_queues() -> None:
-    for queues, refused in ((["q"], True), (["q", "r"], False)):
-        async with Streaming(bundle_of(work=queues), "WorkerService/Work", X) as stream:
+async def test_session_requires_scope_for_every_queue(with_scopes) -> None:
+    for queues, error in ((["q"], True), (["q", "r"], False)):
+        async with Streaming(await with_scopes(work=queues), "WorkerService/Work", BEARER) as stream:
             stream.wire.send(OPENING)
-            if refused:
-                assert (await stream.refusal()).metadata["queue"] == "r"
+            if error:
+                assert (await stream.rejection()).metadata["queue"] == "r"
             else:
-                assert (await stream.wire.answer()).HasField("opened")
+                assert (await stream.wire.receive()).HasField("opened")
 
 
-class Changing:
-    """Tokens that a test changes."""
+class MutableTokens:
+    """An authenticator whose caller can be replaced or revoked by a test."""
 
     def __init__(self, **grants: list[str]) -> None:
         self.caller: Caller | None = Caller("shop", b"", grants)
@@ -411,42 +423,43 @@ class Changing:
 
 
 @pytest.mark.parametrize("path", sorted(STREAMS))
-async def test_a_stream_ends_when_its_token_does(path: str) -> None:
-    tokens = Changing(work=["*"], produce=["*"])
-    bundle = Bundle(authenticator=tokens)
-    async with Streaming(bundle, path.removeprefix("/anvilmq.v1.")) as stream:
-        await turns()
-        bundle.gateway.reauthorize()
-        await turns()
+async def test_revoking_token_ends_its_streams(start, path: str) -> None:
+    tokens = MutableTokens(work=["*"], produce=["*"])
+    harness = await start(authenticator=tokens)
+    async with Streaming(harness, path.removeprefix("/anvilmq.v1.")) as stream:
+        await run_loop()
+        harness.gateway.reauthorize()
+        await run_loop()
         assert not stream.task.done()
         tokens.caller = None
-        bundle.gateway.reauthorize()
-        assert (await stream.refusal()).reason == "TOKEN_INVALID"
+        harness.gateway.reauthorize()
+        assert (await stream.rejection()).reason == "TOKEN_INVALID"
 
 
-async def test_open_streams_go_on_with_the_rights_of_now() -> None:
-    tokens = Changing(work=["*"], produce=["q"])
-    bundle = Bundle(authenticator=tokens)
-    async with Streaming(bundle, "JobService/AddJobStream") as adds, Streaming(bundle, "WorkerService/Work") as work:
+async def test_open_streams_use_reloaded_permissions(start) -> None:
+    tokens = MutableTokens(work=["*"], produce=["q"])
+    harness = await start(authenticator=tokens)
+    async with Streaming(harness, "JobService/AddJobStream") as adds, Streaming(harness, "WorkerService/Work") as work:
         work.wire.send(OPENING)
-        await work.wire.answer()
+        await work.wire.receive()
         adds.wire.send(job_service_pb2.AddJobStreamRequest(jobs=[spec()]))
-        assert len((await adds.wire.answer()).job_ids) == 1
+        assert len((await adds.wire.receive()).job_ids) == 1
         tokens.caller = Caller("shop", b"", {"produce": ["r"], "work": ["q"]})
-        bundle.gateway.reauthorize()
+        harness.gateway.reauthorize()
         adds.wire.send(job_service_pb2.AddJobStreamRequest(jobs=[spec()]))
-        assert (await adds.wire.answer()).refused.reason == "SCOPE_MISSING"
-        assert (await work.refusal()).metadata == {"scope": "work", "queue": "r"}
+        assert (await adds.wire.receive()).refused.reason == "SCOPE_MISSING"
+        assert (await work.rejection()).metadata == {"scope": "work", "queue": "r"}
 
 
-async def test_a_cancelled_call_of_a_caller_that_was_checked_raises_no_failure() -> None:
-    bundle = bundle_of(produce=["q"])
-    bundle.broker.answers[commands.GetJob] = asyncio.get_running_loop().create_future()
+async def test_call_cancelled_during_authorization_sends_no_command(with_scopes) -> None:
+    harness = await with_scopes(produce=["q"])
+    await harness.add()
+    harness.link.hold()
     call = asyncio.ensure_future(
-        bundle.call("JobService/CancelJob", job_service_pb2.CancelJobRequest(job_id=JOB_ID), metadata=X)
+        harness.call("JobService/CancelJob", job_service_pb2.CancelJobRequest(job_id=JOB_ID), metadata=BEARER)
     )
-    await turns()
+    await run_loop()
     call.cancel()
     with pytest.raises(asyncio.CancelledError):
         await call
-    assert not bundle.broker.of(commands.CancelJob)
+    assert not harness.link.of(commands.CancelJob)

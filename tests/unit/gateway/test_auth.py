@@ -1,4 +1,4 @@
-"""Tokens, their scopes and patterns, and the file they stand in."""
+"""Token authentication, queue patterns and the tokens file."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def bearer(token: str) -> dict[str, str]:
     return {"authorization": f"Bearer {token}"}
 
 
-def test_a_token_is_found_in_the_clear_and_by_its_hash() -> None:
+def test_plain_and_hashed_tokens_authenticate() -> None:
     tokens = Tokens(parse_tokens(FILE))
     assert tokens.authenticate(bearer("s3cret")).name == "shop"
     assert tokens.authenticate({"authorization": "bearer other"}).name == "hashed"
@@ -44,18 +44,18 @@ def test_a_token_is_found_in_the_clear_and_by_its_hash() -> None:
         ({"authorization": "Bearer ü\0"}, "TOKEN_INVALID"),
     ],
 )
-def test_without_a_good_token_nobody_is_let_in(metadata: dict[str, str], reason: str) -> None:
+def test_missing_or_invalid_token_is_rejected(metadata: dict[str, str], reason: str) -> None:
     with pytest.raises(Rejected) as caught:
         Tokens(parse_tokens(FILE)).authenticate(metadata)
     assert caught.value.rejection.reason == reason
     assert "s3cret" not in caught.value.rejection.message
 
 
-def test_a_scope_reaches_the_queues_of_its_patterns_and_no_others() -> None:
+def test_scope_covers_only_matching_queues() -> None:
     shop = Tokens(parse_tokens(FILE)).authenticate(bearer("s3cret"))
     for queue, expected in (("images", True), ("mail-", True), ("mail-a.b", True), ("imagesx", False), ("mail", False)):
         assert shop.allows(("produce",), queue) is expected
-        assert shop.allows(("produce",), queue) is expected, "remembered"
+        assert shop.allows(("produce",), queue) is expected, "cached result"
     assert shop.allows(("work",), "anything")
     assert not shop.allows(("admin",), "images")
     assert shop.allows(("admin", "work"), "images")
@@ -63,11 +63,11 @@ def test_a_scope_reaches_the_queues_of_its_patterns_and_no_others() -> None:
 
 @pytest.mark.parametrize("pattern", ["*", "a*", "*a", "a*b*c", "**", "a.b", "a*.b", "a"])
 @pytest.mark.parametrize("queue", ["a", "ab", "abc", "axbxc", "a.b", "axb", "b", "ca"])
-def test_the_gateway_and_the_stores_read_patterns_alike(pattern: str, queue: str) -> None:
+def test_gateway_and_store_match_patterns_identically(pattern: str, queue: str) -> None:
     assert Caller("c", b"", {"read": [pattern]}).allows(("read",), queue) is queue_scope.allowed(queue, [pattern])
 
 
-def test_lists_are_narrowed_to_the_patterns_of_all_scopes_that_would_do() -> None:
+def test_patterns_are_combined_across_scopes() -> None:
     caller = Caller("c", b"", {"read": ["b", "a*"], "work": ["c"], "admin": ["*"]})
     assert caller.patterns(("read",)) == ["a*", "b"]
     assert caller.patterns(("read", "work")) == ["a*", "b", "c"]
@@ -75,21 +75,21 @@ def test_lists_are_narrowed_to_the_patterns_of_all_scopes_that_would_do() -> Non
     assert caller.patterns(("produce",)) == []
 
 
-def test_a_missing_scope_is_named_with_its_queue() -> None:
+def test_authorization_error_names_token_scope_and_queue() -> None:
     with pytest.raises(Rejected) as caught:
         Caller("shop", b"", {"read": ["a"]}).require(("produce", "read"), "b")
     assert caught.value.rejection.metadata == {"scope": "produce or read", "queue": "b"}
     assert "shop" in caught.value.rejection.message
 
 
-def test_without_authentication_everyone_may_do_everything() -> None:
+def test_disabled_authentication_grants_every_scope() -> None:
     caller = Open().authenticate({})
     assert all(caller.allows((scope,), "q") for scope in ("produce", "work", "read", "operate", "admin"))
     assert caller.patterns(("admin",)) is None
 
 
 @pytest.mark.parametrize(
-    ("text", "says"),
+    ("text", "expected"),
     [
         ("{", "invalid YAML at line"),
         ("- {name: 2026-13-45}", "invalid YAML value"),
@@ -107,25 +107,25 @@ def test_without_authentication_everyone_may_do_everything() -> None:
         ("- {name: a, token: 5, scopes: []}", "Expected `str`"),
     ],
 )
-def test_a_tokens_file_that_is_wrong_says_where(text: str, says: str) -> None:
+def test_invalid_tokens_file_error_describes_problem(text: str, expected: str) -> None:
     with pytest.raises(TokensInvalid, match=r".+") as caught:
         parse_tokens(text)
-    assert says in str(caught.value)
+    assert expected in str(caught.value)
 
 
-def test_a_missing_file_names_the_setting(tmp_path: Path) -> None:
+def test_missing_file_error_names_setting(tmp_path: Path) -> None:
     with pytest.raises(TokensInvalid, match="ANVILMQ_TOKENS_FILE"):
         TokensFile(tmp_path / "none")
 
 
 def write(path: Path, token: str) -> None:
-    """As a mounted Secret changes: a new file under the same name."""
+    """Replace the file atomically, as Kubernetes does for a mounted Secret."""
     fresh = path.with_suffix(".new")
     fresh.write_text(f"- {{name: a, token: {token}, scopes: [{{scope: read}}]}}")
     fresh.replace(path)
 
 
-def test_a_changed_file_is_read_again_and_says_so_once(tmp_path: Path) -> None:
+def test_changed_file_is_reloaded_once(tmp_path: Path) -> None:
     path = tmp_path / "tokens.yaml"
     write(path, "one")
     tokens, changes = TokensFile(path), []
@@ -140,7 +140,7 @@ def test_a_changed_file_is_read_again_and_says_so_once(tmp_path: Path) -> None:
     assert tokens.current(caller) is None
 
 
-def test_a_file_that_has_become_unusable_leaves_the_old_tokens_in_force(tmp_path: Path) -> None:
+def test_invalid_file_keeps_previous_tokens(tmp_path: Path) -> None:
     path = tmp_path / "tokens.yaml"
     write(path, "one")
     tokens = TokensFile(path)

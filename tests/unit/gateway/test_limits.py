@@ -1,4 +1,4 @@
-"""Each limit of a job, settlement or list passes at n and is refused at n + 1, with the path of its field."""
+"""Boundary tests for request limits."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from anvilmq_broker.gateway.errors import Rejected
 from anvilmq_broker.gateway.limits import KIB, MIB, Limits
 from anvilmq_proto.v1 import job_service_pb2, types_pb2, worker_service_pb2
 from tests.support.rules import rule
-from tests.unit.gateway.bundle import JOB_ID, TOKEN, Bundle, spec
+from tests.unit.gateway.samples import JOB_ID, TOKEN, spec
 
 YEARS_100 = 100 * 365 * 86_400_000
 LAST_INSTANT = 253_402_300_799_999
@@ -93,16 +93,14 @@ POLICIES: list[tuple[str, types_pb2.JobPolicy, types_pb2.JobPolicy]] = [
     ("field", "good", "bad"),
     [*JOB, *((f"policy.{field}", spec(policy=good), spec(policy=bad)) for field, good, bad in POLICIES)],
 )
-def test_a_job_at_its_limit_is_taken_and_one_beyond_names_the_field(
-    field: str, good: types_pb2.JobSpec, bad: types_pb2.JobSpec
-) -> None:
+def test_job_field_limits(field: str, good: types_pb2.JobSpec, bad: types_pb2.JobSpec) -> None:
     parse_job_spec(good, Limits())
     with pytest.raises(Rejected) as caught:
         parse_job_spec(bad, Limits())
     assert caught.value.rejection.field == field
 
 
-def test_a_payload_counts_bytes_and_says_size_and_limit() -> None:
+def test_payload_error_reports_size_and_limit_in_bytes() -> None:
     bounds = Limits(max_payload_bytes=4)
     parse_job_spec(spec(data="€x".encode()), bounds)
     with pytest.raises(Rejected) as caught:
@@ -137,7 +135,7 @@ SETTLEMENTS: list[tuple[str, worker_service_pb2.Settlement, worker_service_pb2.S
 
 @rule("1.8")
 @pytest.mark.parametrize(("field", "good", "bad"), SETTLEMENTS)
-def test_a_settlement_at_its_limit_is_taken_and_one_beyond_names_the_field(
+def test_settlement_field_limits(
     field: str, good: worker_service_pb2.Settlement, bad: worker_service_pb2.Settlement
 ) -> None:
     SettlementParser().parse(good)
@@ -147,7 +145,7 @@ def test_a_settlement_at_its_limit_is_taken_and_one_beyond_names_the_field(
 
 
 @rule("1.8")
-def test_texts_of_an_error_are_cut_at_whole_characters_and_a_stack_keeps_its_end() -> None:
+def test_error_strings_are_truncated_on_character_boundaries() -> None:
     mapped = SettlementParser().parse(error(type="ä" * 200, message="€" * 4_096, stack="a" + "€" * 20_000)).error
     assert mapped is not None
     assert mapped.type == "ä" * 127
@@ -156,7 +154,7 @@ def test_texts_of_an_error_are_cut_at_whole_characters_and_a_stack_keeps_its_end
 
 
 @rule("1.8")
-def test_progress_is_one_json_text_of_at_most_64_kib() -> None:
+def test_progress_must_be_json_of_at_most_64_kib() -> None:
     def report(text: str) -> worker_service_pb2.ReportProgressRequest:
         return worker_service_pb2.ReportProgressRequest(job_id=JOB_ID, lease_token=TOKEN, progress_json=text)
 
@@ -168,7 +166,7 @@ def test_progress_is_one_json_text_of_at_most_64_kib() -> None:
 
 
 @rule("1.8")
-def test_a_log_line_is_cut_at_4_kib_and_a_call_has_at_most_100() -> None:
+def test_log_line_limits() -> None:
     def lines(count: int, **fields: Any) -> worker_service_pb2.AppendJobLogsRequest:
         line = types_pb2.JobLogLine(**{"line": "x", **fields})
         return worker_service_pb2.AppendJobLogsRequest(job_id=JOB_ID, lease_token=TOKEN, lines=[line] * count)
@@ -181,28 +179,26 @@ def test_a_log_line_is_cut_at_4_kib_and_a_call_has_at_most_100() -> None:
             parse_log_lines(bad)
 
 
-async def test_a_bulk_of_1000_jobs_is_taken_and_one_of_1001_or_none_is_not() -> None:
-    bundle = Bundle()
+async def test_bulk_must_have_1_to_1000_jobs(harness) -> None:
     request = job_service_pb2.AddJobBulkRequest(jobs=[spec()] * 1_000)
-    assert len((await bundle.call("JobService/AddJobBulk", request)).job_ids) == 1_000
+    assert len((await harness.call("JobService/AddJobBulk", request)).job_ids) == 1_000
     request.jobs.append(spec())
-    refused = await bundle.refusal("JobService/AddJobBulk", request)
+    refused = await harness.rejection("JobService/AddJobBulk", request)
     assert (refused.reason, refused.metadata["unit"], refused.metadata["limit"]) == ("BATCH_TOO_LARGE", "items", "1000")
-    refused = await bundle.refusal("JobService/AddJobBulk", job_service_pb2.AddJobBulkRequest())
+    refused = await harness.rejection("JobService/AddJobBulk", job_service_pb2.AddJobBulkRequest())
     assert (refused.reason, refused.field) == ("INVALID_FIELD", "jobs")
 
 
-async def test_a_bulk_of_16_mib_is_taken_and_one_byte_more_is_not() -> None:
+async def test_bulk_is_limited_to_16_mib(harness) -> None:
     def bulk(last: int) -> job_service_pb2.AddJobBulkRequest:
         jobs = [spec(data=b"x" * MIB) for _ in range(15)]
         return job_service_pb2.AddJobBulkRequest(jobs=[*jobs, spec(data=b"x" * last)])
 
-    bundle = Bundle()
     room = 16 * MIB - bulk(MIB // 2).ByteSize()
     request = bulk(MIB // 2 + room)
     assert request.ByteSize() == 16 * MIB
-    await bundle.call("JobService/AddJobBulk", request)
-    refused = await bundle.refusal("JobService/AddJobBulk", bulk(MIB // 2 + room + 1))
+    await harness.call("JobService/AddJobBulk", request)
+    refused = await harness.rejection("JobService/AddJobBulk", bulk(MIB // 2 + room + 1))
     assert (refused.reason, refused.metadata["unit"]) == ("BATCH_TOO_LARGE", "bytes")
 
 
@@ -210,14 +206,13 @@ async def test_a_bulk_of_16_mib_is_taken_and_one_byte_more_is_not() -> None:
     ("producer_id", "seq", "field"),
     [("p" * 64, 1, ""), ("p" * 65, 1, "producer_id"), ("p", 0, "seq"), ("", 1, "producer_id"), ("p", 1 << 53, "seq")],
 )
-async def test_producer_and_seq_come_together_and_within_their_ranges(producer_id: str, seq: int, field: str) -> None:
-    bundle = Bundle()
+async def test_producer_id_and_seq_are_validated_together(harness, producer_id: str, seq: int, field: str) -> None:
     request = job_service_pb2.AddJobBulkRequest(jobs=[spec()], producer_id=producer_id, seq=seq)
     if not field:
-        await bundle.call("JobService/AddJobBulk", request)
+        await harness.call("JobService/AddJobBulk", request)
         return
-    assert (await bundle.refusal("JobService/AddJobBulk", request)).field == field
-    assert bundle.broker.asked == []
+    assert (await harness.rejection("JobService/AddJobBulk", request)).field == field
+    assert harness.link.sent == []
 
 
 BATCHES: list[tuple[str, str, Callable[[int], Any]]] = [
@@ -237,22 +232,20 @@ BATCHES: list[tuple[str, str, Callable[[int], Any]]] = [
 
 
 @pytest.mark.parametrize(("method", "field", "request_of"), BATCHES)
-async def test_settlements_and_renewals_come_by_the_thousand(
-    method: str, field: str, request_of: Callable[[int], Any]
+async def test_settle_and_renew_batches_must_have_1_to_1000_items(
+    harness, method: str, field: str, request_of: Callable[[int], Any]
 ) -> None:
-    bundle = Bundle()
-    await bundle.call(method, request_of(1_000))
-    assert (await bundle.refusal(method, request_of(1_001))).reason == "BATCH_TOO_LARGE"
-    assert (await bundle.refusal(method, request_of(0))).field == field
+    await harness.call(method, request_of(1_000))
+    assert (await harness.rejection(method, request_of(1_001))).reason == "BATCH_TOO_LARGE"
+    assert (await harness.rejection(method, request_of(0))).field == field
 
 
-async def test_a_page_is_cut_to_1000_entries_and_defaults_to_100() -> None:
-    bundle = Bundle()
+async def test_page_size_defaults_to_100_and_is_capped_at_1000(harness) -> None:
     for asked, expected in ((0, 100), (1_000, 1_000), (1_001, 1_000), (2**31 - 1, 1_000)):
-        await bundle.call("JobService/ListJobs", job_service_pb2.ListJobsRequest(page_size=asked))
-        query = bundle.broker.asked[-1]
+        await harness.call("JobService/ListJobs", job_service_pb2.ListJobsRequest(page_size=asked))
+        query = harness.link.sent[-1]
         assert query.limit == expected
-    refused = await bundle.refusal("JobService/ListJobs", job_service_pb2.ListJobsRequest(page_size=-1))
+    refused = await harness.rejection("JobService/ListJobs", job_service_pb2.ListJobsRequest(page_size=-1))
     assert refused.field == "page_size"
 
 
@@ -275,37 +268,31 @@ CLAIM: dict[str, Any] = {"worker": worker_service_pb2.WorkerIdentity(worker_id="
         ),
     ],
 )
-async def test_a_claim_keeps_to_its_ranges(field: str, good: dict[str, Any], bad: dict[str, Any]) -> None:
-    bundle = Bundle()
-    await bundle.call("WorkerService/ClaimJobs", worker_service_pb2.ClaimJobsRequest(**{**CLAIM, **good}))
+async def test_claim_field_limits(harness, field: str, good: dict[str, Any], bad: dict[str, Any]) -> None:
+    await harness.add()
+    await harness.call("WorkerService/ClaimJobs", worker_service_pb2.ClaimJobsRequest(**{**CLAIM, **good}))
     request = worker_service_pb2.ClaimJobsRequest(**{**CLAIM, **bad})
-    assert (await bundle.refusal("WorkerService/ClaimJobs", request)).field == field
+    assert (await harness.rejection("WorkerService/ClaimJobs", request)).field == field
 
 
-async def test_a_wait_is_at_most_60_s_and_a_reason_1_kib() -> None:
-    bundle = Bundle()
-    await bundle.call("JobService/WaitJob", job_service_pb2.WaitJobRequest(job_id=JOB_ID, wait_ms=60_000))
+async def test_wait_time_and_cancel_reason_limits(harness) -> None:
+    await harness.settle(*await harness.start_jobs())
+    await harness.call("JobService/WaitJob", job_service_pb2.WaitJobRequest(job_id=JOB_ID, wait_ms=60_000))
     request = job_service_pb2.WaitJobRequest(job_id=JOB_ID, wait_ms=60_001)
-    assert (await bundle.refusal("JobService/WaitJob", request)).field == "wait_ms"
-    await bundle.call("JobService/CancelJob", job_service_pb2.CancelJobRequest(job_id=JOB_ID, reason="r" * KIB))
+    assert (await harness.rejection("JobService/WaitJob", request)).field == "wait_ms"
+    await harness.call("JobService/CancelJob", job_service_pb2.CancelJobRequest(job_id=JOB_ID, reason="r" * KIB))
     cancel = job_service_pb2.CancelJobRequest(job_id=JOB_ID, reason="r" * (KIB + 1))
-    assert (await bundle.refusal("JobService/CancelJob", cancel)).field == "reason"
+    assert (await harness.rejection("JobService/CancelJob", cancel)).field == "reason"
 
 
-async def test_the_limits_that_the_broker_tells_are_those_it_keeps() -> None:
-    bundle = Bundle(limits=Limits(max_payload_bytes=2_048, max_flow_depth=3))
-    told = (await bundle.call("SystemService/GetServerInfo", _info())).limits
-    assert told.max_payload_bytes == 2_048
-    assert told.max_flow_depth == 3
-    assert told.max_bulk_jobs == limits.MAX_BULK_JOBS
-    assert all(value for _, value in told.ListFields())
-    assert len(told.ListFields()) == len(told.DESCRIPTOR.fields)
-
-
-def _info() -> Any:
-    from anvilmq_proto.v1 import system_service_pb2
-
-    return system_service_pb2.GetServerInfoRequest()
+async def test_server_info_reports_all_limits(start) -> None:
+    harness = await start(limits=Limits(max_payload_bytes=2_048, max_flow_depth=3))
+    reported = (await harness.call("SystemService/GetServerInfo")).limits
+    assert reported.max_payload_bytes == 2_048
+    assert reported.max_flow_depth == 3
+    assert reported.max_bulk_jobs == limits.MAX_BULK_JOBS
+    assert all(value for _, value in reported.ListFields())
+    assert len(reported.ListFields()) == len(reported.DESCRIPTOR.fields)
 
 
 @pytest.mark.parametrize("field", ["labels", "headers"])

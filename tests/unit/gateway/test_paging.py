@@ -1,4 +1,4 @@
-"""Page tokens: opaque, signed, bound to their list and filter."""
+"""Page tokens and pagination."""
 
 from __future__ import annotations
 
@@ -7,11 +7,10 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.gateway.errors import Rejected
 from anvilmq_broker.gateway.paging import Pages
 from anvilmq_proto.v1 import job_service_pb2, receipt_service_pb2
-from tests.unit.gateway.bundle import JOB_ID, Bundle, receipt, record
+from tests.unit.gateway.samples import JOB_ID, TOKEN
 
 KEY = b"k" * 32
 
@@ -24,19 +23,19 @@ def in_queue(queue: str) -> job_service_pb2.JobFilter:
     return job_service_pb2.JobFilter(queue=queue)
 
 
-def test_a_token_brings_its_position_back_whatever_the_page_size() -> None:
+def test_token_round_trips_with_any_page_size() -> None:
     pages = Pages(KEY)
     token = pages.token(jobs(filter=in_queue("q"), page_size=10), 4_711)
     assert pages.position(jobs(filter=in_queue("q"), page_size=50, page_token=token), int) == 4_711
     assert Pages(KEY).position(jobs(filter=in_queue("q"), page_token=token), int) == 4_711
 
 
-def test_there_is_no_token_at_the_end_and_none_for_the_first_page() -> None:
+def test_empty_token_marks_first_and_last_page() -> None:
     assert Pages(KEY).token(jobs(), None) == ""
     assert Pages(KEY).position(jobs(), int) is None
 
 
-def test_a_token_of_another_filter_list_broker_or_hand_is_refused() -> None:
+def test_mismatched_or_tampered_token_is_rejected() -> None:
     pages = Pages(KEY)
     token = pages.token(jobs(filter=in_queue("q")), 1)
     forged = base64.urlsafe_b64encode(base64.urlsafe_b64decode(token)[:-1] + b"\x02").decode()
@@ -56,24 +55,21 @@ def test_a_token_of_another_filter_list_broker_or_hand_is_refused() -> None:
         assert caught.value.rejection.reason == "PAGE_TOKEN_INVALID"
 
 
-async def test_lists_go_on_where_the_page_ended() -> None:
-    bundle = Bundle()
-    bundle.broker.answers[commands.ListJobs] = commands.JobPage([record()], 7, 12, True)
-    page = await bundle.call("JobService/ListJobs", jobs(filter=in_queue("q")))
-    assert (page.jobs[0].job_id, page.total, page.total_is_capped) == (JOB_ID, 12, True)
-    await bundle.call("JobService/ListJobs", jobs(filter=in_queue("q"), page_token=page.next_page_token))
-    assert [query.after for query in bundle.broker.of(commands.ListJobs)] == [None, 7]
+async def test_listings_continue_across_pages_and_report_totals(harness) -> None:
+    await harness.start_jobs(idempotency_key="a")
+    (second,) = await harness.add(idempotency_key="b")
+    await harness.call("AppendJobLogs", job_id=JOB_ID, lease_token=TOKEN, lines=[{"line": "x"}, {"line": "y"}])
 
-    bundle.broker.answers[commands.ListReceipts] = commands.ReceiptPage([receipt()], ("n", "k"))
-    request = receipt_service_pb2.ListReceiptsRequest(queue="q")
-    request.page_token = (await bundle.call("ReceiptService/ListReceipts", request)).next_page_token
-    await bundle.call("ReceiptService/ListReceipts", request)
-    assert bundle.broker.of(commands.ListReceipts)[1].after == ("n", "k")
+    pages = await harness.pages("ListJobs", filter=in_queue("q"))
+    assert [job.job_id for page in pages for job in page.jobs] == [second, JOB_ID]
+    assert (pages[0].total, pages[0].total_is_capped) == (2, False)
+    pages = await harness.pages("ListReceipts", queue="q")
+    assert [item.idempotency_key for page in pages for item in page.receipts] == ["a", "b"]
+    pages = await harness.pages("ListJobLogs", job_id=JOB_ID)
+    assert [(line.line, line.attempt) for page in pages for line in page.lines] == [("x", 1), ("y", 1)]
 
-    bundle.broker.answers[commands.ListJobLogs] = commands.LogPage([commands.LogLine(1, "info", "x", 2)], 9)
-    logs = job_service_pb2.ListJobLogsRequest(job_id=JOB_ID)
-    page = await bundle.call("JobService/ListJobLogs", logs)
-    assert (page.lines[0].line, page.lines[0].attempt) == ("x", 2)
-    logs.page_token = page.next_page_token
-    await bundle.call("JobService/ListJobLogs", logs)
-    assert bundle.broker.of(commands.ListJobLogs)[1].after == 9
+
+async def test_total_is_capped_for_large_listings(harness) -> None:
+    for _ in range(11):
+        await harness.add(1_000)
+    assert (await harness.call("ListJobs", filter={"name": "n"}, page_size=1)).total_is_capped

@@ -1,4 +1,4 @@
-"""Progress and logs on a stream: above ten a second for a job only the newest are kept."""
+"""Rate limiting of progress and log reports on a worker stream."""
 
 from __future__ import annotations
 
@@ -9,71 +9,68 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.gateway.streams.reports import Reports
 from tests.support.clock import START_MS
 from tests.support.rules import rule
-from tests.unit.gateway.bundle import Bundle, turns
+from tests.unit.gateway.harness import Harness, run_loop
 
 
 def report(text: str | None = None, *, token: str = "t", lines: list[str] | None = None) -> commands.Report:
-    made = [commands.LogLine(1, "info", line) for line in lines or []]
-    return commands.Report(commands.LeaseRef(7, START_MS, token), text, made)
+    created = [commands.LogLine(1, "info", line) for line in lines or []]
+    return commands.Report(commands.LeaseRef(1, START_MS, token), text, created)
 
 
-def reports(bundle: Bundle, lost: list[Any]) -> Reports:
-    return Reports(bundle.context, lost.append)
+def reports(harness: Harness, lost: list[Any]) -> Reports:
+    return Reports(harness.context, lost.append)
 
 
 @rule("1.8")
-async def test_the_newest_progress_of_a_busy_job_is_sent_when_the_second_is_over() -> None:
-    bundle, lost = Bundle(), []  # type: ignore[var-annotated]
-    sender = reports(bundle, lost)
+async def test_latest_throttled_progress_is_sent_in_next_window(harness) -> None:
+    lost = []
+    sender = reports(harness, lost)
     for number in range(25):
         sender.put(report(str(number)))
     sender.put(report("other", token="u"))
-    await turns()
-    assert [each.progress_json for each in bundle.broker.asked] == [*map(str, range(10)), "other"]
-    bundle.timers.advance(1_000)
-    await turns()
-    assert bundle.broker.asked[-1].progress_json == "24"
-    bundle.timers.advance(5_000)
-    await turns()
-    assert len(bundle.broker.asked) == 12
+    await run_loop()
+    assert [item.progress_json for item in harness.link.sent] == [*map(str, range(10)), "other"]
+    harness.timers.advance(1_000)
+    await run_loop()
+    assert harness.link.sent[-1].progress_json == "24"
+    harness.timers.advance(5_000)
+    await run_loop()
+    assert len(harness.link.sent) == 12
     await sender.close()
 
 
-async def test_progress_and_the_newest_lines_are_held_together() -> None:
-    bundle = Bundle()
-    sender = reports(bundle, [])
+async def test_throttled_progress_and_log_lines_are_merged(harness) -> None:
+    sender = reports(harness, [])
     for _ in range(10):
         sender.put(report("0"))
     sender.put(report("1"))
     sender.put(report(lines=[f"line {number}" for number in range(60)]))
     sender.put(report(lines=[f"line {number}" for number in range(60, 120)]))
     await sender.close()
-    held = bundle.broker.asked[-1]
-    assert held.progress_json == "1"
-    assert [line.line for line in held.lines] == [f"line {number}" for number in range(20, 120)]
+    current = harness.link.sent[-1]
+    assert current.progress_json == "1"
+    assert [line.line for line in current.lines] == [f"line {number}" for number in range(20, 120)]
 
 
-async def test_what_is_held_of_an_attempt_goes_before_its_settlement() -> None:
-    bundle = Bundle()
-    sender = reports(bundle, [])
+async def test_buffered_report_is_flushed_before_settlement(harness) -> None:
+    sender = reports(harness, [])
     for number in range(12):
         sender.put(report(str(number)))
         sender.put(report(str(number), token="u"))
-    sender.settling([commands.Settlement(7, START_MS, "t", 1)])
-    await turns()
-    assert [each.progress_json for each in bundle.broker.asked if each.lease.token == "t"][-1] == "11"
-    assert [each.progress_json for each in bundle.broker.asked if each.lease.token == "u"][-1] == "9"
+    sender.settling([commands.Settlement(1, START_MS, "t", 1)])
+    await run_loop()
+    assert [item.progress_json for item in harness.link.sent if item.lease.token == "t"][-1] == "11"
+    assert [item.progress_json for item in harness.link.sent if item.lease.token == "u"][-1] == "9"
     await sender.close()
 
 
-async def test_a_dead_token_comes_back_as_an_interrupt() -> None:
-    bundle, lost = Bundle(), []  # type: ignore[var-annotated]
-    bundle.broker.answers[commands.Report] = Rejection("LEASE_LOST", "gone")
-    sender = reports(bundle, lost)
+async def test_only_lost_lease_causes_interrupt(harness) -> None:
+    lost = []
+    sender = reports(harness, lost)
     sender.put(report("1"))
-    await turns()
-    assert lost == [commands.Interrupt(7, START_MS, "t", 2)]
-    bundle.broker.answers[commands.Report] = Rejection("STORAGE_FULL", "full")
+    await run_loop()
+    assert lost == [commands.Interrupt(1, START_MS, "t", 2)]
+    harness.link.fault = Rejection("STORAGE_FULL", "full")
     sender.put(report("1"))
     await sender.close()
     assert len(lost) == 1

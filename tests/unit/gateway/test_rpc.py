@@ -1,4 +1,4 @@
-"""The one place where calls come in: bad bytes, calls and fields that are not built, errors, counting."""
+"""RPC dispatch: malformed requests, unsupported features, error translation, metrics and shutdown."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import pytest
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import CODES, Rejection
 from anvilmq_broker.gateway import features, status
 from anvilmq_broker.gateway.methods import METHODS
@@ -18,11 +17,11 @@ from anvilmq_broker.gateway.rpc import HANDLERS, STREAMS
 from anvilmq_broker.gateway.status import Failure
 from anvilmq_proto.v1 import job_service_pb2, system_service_pb2, types_pb2, worker_service_pb2
 from tests.support.rules import rule
-from tests.unit.gateway.bundle import JOB_ID, LOST, Bundle, Refusal, Streaming, spec, turns
-from tests.unit.gateway.definitions_made import upsert
+from tests.unit.gateway.harness import ErrorDetails, Harness, Streaming, run_loop
+from tests.unit.gateway.samples import JOB_ID, spec, upsert
 
 UNARY = [path for path, method in METHODS.items() if not method.streams]
-NOT_BUILT = [path for path in METHODS if path not in HANDLERS and path not in STREAMS]
+UNIMPLEMENTED = [path for path in METHODS if path not in HANDLERS and path not in STREAMS]
 
 
 def name(path: str) -> str:
@@ -31,45 +30,43 @@ def name(path: str) -> str:
 
 @rule("7")
 @pytest.mark.parametrize("path", UNARY)
-async def test_bytes_that_are_no_request_are_refused_as_malformed(path: str) -> None:
-    bundle = Bundle()
+async def test_malformed_protobuf_is_rejected(harness, path: str) -> None:
     for data in (b"\xff\xff\xff", b"\x0a", b"\x00"):
         with pytest.raises(Failure) as caught:
-            await bundle.gateway.unary(path, data, {}, None)
-        assert Refusal.of(caught.value).reason == "MALFORMED_MESSAGE"
-    assert bundle.broker.asked == []
+            await harness.gateway.unary(path, data, {}, None)
+        assert ErrorDetails.of(caught.value).reason == "MALFORMED_MESSAGE"
+    assert harness.link.sent == []
 
 
-@pytest.mark.parametrize("path", NOT_BUILT)
-async def test_a_call_that_is_not_built_says_so(path: str) -> None:
-    bundle = Bundle()
+@pytest.mark.parametrize("path", UNIMPLEMENTED)
+async def test_unimplemented_rpc_returns_feature_not_built(harness, path: str) -> None:
     if METHODS[path].streams:
-        async with Streaming(bundle, name(path)) as stream:
+        async with Streaming(harness, name(path)) as stream:
             stream.wire.send(METHODS[path].request())
-            refused = await stream.refusal()
+            error = await stream.rejection()
     else:
-        refused = await bundle.refusal(name(path), METHODS[path].request())
-    assert (refused.code, refused.reason) == (12, "FEATURE_NOT_BUILT")
+        error = await harness.rejection(name(path), METHODS[path].request())
+    assert (error.code, error.reason) == (12, "FEATURE_NOT_BUILT")
 
 
-def test_the_calls_for_jobs_are_built() -> None:
-    assert {path for path in NOT_BUILT if "/anvilmq.v1.JobService/" in path} == {
+def test_expected_rpcs_are_implemented() -> None:
+    assert {path for path in UNIMPLEMENTED if "/anvilmq.v1.JobService/" in path} == {
         f"/anvilmq.v1.JobService/{verb}"
         for verb in (
             *("UpdateJob", "PromoteJob"),
             *("RetryJobs", "PromoteJobs", "CancelJobs", "DeleteJobs"),
         )
     }
-    whole = ("WorkerService", "ReceiptService", "SchedulerService", "/anvilmq.v1.FlowService/", "FlowTemplateService")
-    assert not [path for path in NOT_BUILT if any(service in path for service in whole)]
+    values = ("WorkerService", "ReceiptService", "SchedulerService", "/anvilmq.v1.FlowService/", "FlowTemplateService")
+    assert not [path for path in UNIMPLEMENTED if any(service in path for service in values)]
 
 
-async def test_what_is_whole_is_told_as_a_feature() -> None:
-    info = await Bundle().call("SystemService/GetServerInfo", system_service_pb2.GetServerInfoRequest())
+async def test_server_info_lists_supported_features(harness) -> None:
+    info = await harness.call("SystemService/GetServerInfo", system_service_pb2.GetServerInfoRequest())
     assert list(info.features) == ["schedulers", "flows", "flow_merge", "templates"]
 
 
-UNBUILT_FIELDS: dict[tuple[str, str], dict[str, Any]] = {
+UNSUPPORTED_FIELDS: dict[tuple[str, str], dict[str, Any]] = {
     ("anvilmq.v1.JobSpec", "group_id"): {"group_id": "g"},
     ("anvilmq.v1.JobSpec", "order_key"): {"order_key": 0},
     ("anvilmq.v1.JobSpec", "deduplication"): {"deduplication": types_pb2.Deduplication(id="d")},
@@ -77,29 +74,26 @@ UNBUILT_FIELDS: dict[tuple[str, str], dict[str, Any]] = {
 }
 
 
-def test_every_field_that_is_not_built_is_tried_below() -> None:
+def test_every_unsupported_field_has_a_test_case() -> None:
     listed = {(message, field) for message, fields in features.UNSUPPORTED_FIELDS.items() for field in fields}
-    assert listed == set(UNBUILT_FIELDS)
+    assert listed == set(UNSUPPORTED_FIELDS)
 
 
-@pytest.mark.parametrize(("place", "fields"), UNBUILT_FIELDS.items(), ids=str)
-async def test_a_set_field_of_a_feature_that_is_not_built_is_refused_and_nothing_written(
-    place: tuple[str, str], fields: dict[str, Any]
+@pytest.mark.parametrize(("place", "fields"), UNSUPPORTED_FIELDS.items(), ids=str)
+async def test_unsupported_field_is_rejected_without_writing(
+    harness, place: tuple[str, str], fields: dict[str, Any]
 ) -> None:
-    bundle = Bundle()
     message, field = place
     if message == "anvilmq.v1.JobSpec":
-        refused = await bundle.refusal("JobService/AddJob", job_service_pb2.AddJobRequest(job=spec(**fields)))
-        assert refused.metadata["field"] == f"job.{field}"
+        error = await harness.rejection("JobService/AddJob", job_service_pb2.AddJobRequest(job=spec(**fields)))
+        assert error.metadata["field"] == f"job.{field}"
     else:
         request = job_service_pb2.ListJobsRequest(filter=job_service_pb2.JobFilter(**fields))
-        refused = await bundle.refusal("JobService/ListJobs", request)
-        assert refused.metadata["field"] == f"filter.{field}"
-    assert refused.reason == "FEATURE_NOT_BUILT"
-    assert bundle.broker.asked == []
+        error = await harness.rejection("JobService/ListJobs", request)
+        assert error.metadata["field"] == f"filter.{field}"
+    assert error.reason == "FEATURE_NOT_BUILT"
+    assert harness.link.sent == []
 
-
-# -------------------------------------------------------------------------- U+0000 and integers from 2^53
 
 VALID: dict[str, Message] = {
     "JobService/AddJob": job_service_pb2.AddJobRequest(job=spec()),
@@ -110,14 +104,14 @@ VALID: dict[str, Message] = {
     ),
     "SchedulerService/UpsertScheduler": upsert({"cron": "@daily"}),
 }
-NOT_SPOKEN_OF_HERE = frozenset({"group_id", "order_key", "deduplication"})
+UNSUPPORTED = frozenset({"group_id", "order_key", "deduplication"})
 WIDE = frozenset({FieldDescriptor.TYPE_INT64, FieldDescriptor.TYPE_UINT64})
 
 
 def leaves(descriptor: Any, path: tuple[FieldDescriptor, ...] = ()) -> Iterator[tuple[FieldDescriptor, ...]]:
-    """Every text and every 64-bit integer of a request, by its path; of a tree, the root and its first child."""
+    """Yield the path of every string and 64-bit integer field. Recursive messages are expanded once."""
     for field in descriptor.fields:
-        if field.name in NOT_SPOKEN_OF_HERE or path[:-1].count(field):
+        if field.name in UNSUPPORTED or path[:-1].count(field):
             continue
         here = (*path, field)
         if field.message_type is not None:
@@ -127,21 +121,21 @@ def leaves(descriptor: Any, path: tuple[FieldDescriptor, ...] = ()) -> Iterator[
 
 
 def put(message: Any, path: tuple[FieldDescriptor, ...], value: object) -> None:
-    """Set the field at the path, in the first entry of what is repeated."""
+    """Set the field at a path, using the first element of repeated fields."""
     field, *rest = path
-    held = getattr(message, field.name)
+    current = getattr(message, field.name)
     if not field.is_repeated:
         if rest:
-            held.SetInParent()
-            put(held, tuple(rest), value)
+            current.SetInParent()
+            put(current, tuple(rest), value)
         else:
             setattr(message, field.name, value)
     elif field.message_type is not None and field.message_type.GetOptions().map_entry:
-        held.update({str(value): "v"} if rest[0].name == "key" else {"k": str(value)})
+        current.update({str(value): "v"} if rest[0].name == "key" else {"k": str(value)})
     elif rest:
-        put(held[0] if len(held) else held.add(), tuple(rest), value)
+        put(current[0] if len(current) else current.add(), tuple(rest), value)
     else:
-        held.append(value)
+        current.append(value)
 
 
 def cases(kinds: frozenset[int]) -> list[tuple[str, tuple[FieldDescriptor, ...]]]:
@@ -157,14 +151,13 @@ def shown(value: object) -> str | None:
     return ".".join(field.name for field in value) if isinstance(value, tuple) else None
 
 
-async def refused_with(method: str, leaf: tuple[FieldDescriptor, ...], value: object) -> bool:
-    """Whether the request is refused, as a whole or for its item, with nothing handed to the engine that has the value."""
-    bundle = Bundle()
+async def is_rejected(harness, method: str, leaf: tuple[FieldDescriptor, ...], value: object) -> bool:
+    """Return whether a request with this value is rejected, either as a whole or for the affected item."""
     request = METHODS[f"/anvilmq.v1.{method}"].request()
     request.MergeFrom(VALID.get(method, request))
     put(request, leaf, value)
     try:
-        response = await bundle.call(method, request)
+        response = await harness.call(method, request)
     except Failure as failure:
         return failure.code == 3
     if method == "WorkerService/RenewLeases":
@@ -174,110 +167,99 @@ async def refused_with(method: str, leaf: tuple[FieldDescriptor, ...], value: ob
 
 @rule("7")
 @pytest.mark.parametrize(("method", "leaf"), cases(frozenset({FieldDescriptor.TYPE_STRING})), ids=shown)
-async def test_a_text_with_u0000_is_refused_wherever_it_stands(method: str, leaf: tuple[FieldDescriptor, ...]) -> None:
-    assert await refused_with(method, leaf, "a\0b")
+async def test_nul_character_is_rejected_in_every_string_field(
+    harness, method: str, leaf: tuple[FieldDescriptor, ...]
+) -> None:
+    assert await is_rejected(harness, method, leaf, "a\0b")
 
 
 @rule("7")
 @pytest.mark.parametrize(("method", "leaf"), cases(WIDE), ids=shown)
-async def test_an_integer_from_2_53_is_refused_wherever_it_stands(
-    method: str, leaf: tuple[FieldDescriptor, ...]
+async def test_unsafe_integer_is_rejected_in_every_int64_field(
+    harness, method: str, leaf: tuple[FieldDescriptor, ...]
 ) -> None:
-    assert await refused_with(method, leaf, 1 << 53)
-
-
-# ------------------------------------------------------------------------------------------------- errors
+    assert await is_rejected(harness, method, leaf, 1 << 53)
 
 
 @pytest.mark.parametrize(("reason", "code"), CODES.items())
-def test_every_reason_becomes_its_code_with_error_info(reason: str, code: int) -> None:
-    found = Refusal.of(status.failure(Rejection(reason, "why", "a.b", {"k": "v"})))
-    assert (found.code, found.reason, found.message) == (code, reason, "why")
-    assert found.metadata["k"] == "v"
-    assert found.fields == (["a.b"] if code == 3 else [])
-    assert (found.retry_ms > 0) == (code in (8, 14))
+def test_every_reason_maps_to_status_code_and_details(reason: str, code: int) -> None:
+    result = ErrorDetails.of(status.failure(Rejection(reason, "why", "a.b", {"k": "v"})))
+    assert (result.code, result.reason, result.message) == (code, reason, "why")
+    assert result.metadata["k"] == "v"
+    assert result.fields == (["a.b"] if code == 3 else [])
+    assert (result.retry_ms > 0) == (code in (8, 14))
 
 
-def test_a_refusal_says_when_to_come_back() -> None:
-    assert Refusal.of(status.failure(Rejection("OVERLOADED", "", retry_after_ms=250))).retry_ms == 250
+def test_status_includes_retry_delay() -> None:
+    assert ErrorDetails.of(status.failure(Rejection("OVERLOADED", "", retry_after_ms=250))).retry_ms == 250
 
 
-async def test_a_lost_engine_is_unavailable_and_told_to_be_tried_again() -> None:
-    bundle = Bundle()
-    bundle.broker.answers[commands.AddJobs] = LOST
-    refused = await bundle.refusal("JobService/AddJob", job_service_pb2.AddJobRequest(job=spec()))
-    assert (refused.code, refused.reason, refused.retry_ms > 0) == (14, "NOT_READY", True)
-    bundle.context.disconnected()
-    refused = await bundle.refusal("JobService/GetJob", job_service_pb2.GetJobRequest(job_id=JOB_ID))
-    assert refused.reason == "NOT_READY"
+async def test_lost_engine_returns_retryable_unavailable(harness) -> None:
+    await harness.engine.stop()
+    error = await harness.rejection("JobService/AddJob", job_service_pb2.AddJobRequest(job=spec()))
+    assert (error.code, error.reason, error.retry_ms > 0) == (14, "NOT_READY", True)
+    harness.context.disconnected()
+    error = await harness.rejection("JobService/GetJob", job_service_pb2.GetJobRequest(job_id=JOB_ID))
+    assert error.reason == "NOT_READY"
 
 
-async def test_a_fault_of_the_broker_itself_is_internal_and_tells_nothing() -> None:
-    bundle = Bundle()
-    bundle.broker.answers[commands.AddJobs] = RuntimeError("secret")
+async def test_unexpected_exception_returns_internal_without_details(harness) -> None:
+    harness.link.fault = RuntimeError("secret")
     with pytest.raises(Failure) as caught:
-        await bundle.call("JobService/AddJob", job_service_pb2.AddJobRequest(job=spec()))
+        await harness.call("JobService/AddJob", job_service_pb2.AddJobRequest(job=spec()))
     assert caught.value.code == 13
     assert "secret" not in caught.value.status.message
 
 
-# ----------------------------------------------------------------------------------------------- counting
-
-
-def counted(bundle: Bundle, metric: str) -> dict[tuple[str, ...], float]:
-    (family,) = [family for family in bundle.telemetry.snapshot() if family.name == metric]
+def counted(harness: Harness, metric: str) -> dict[tuple[str, ...], float]:
+    (family,) = [family for family in harness.telemetry.snapshot() if family.name == metric]
     return {tuple(sample.labels): sample.value or sum(sample.buckets) for sample in family.samples}
 
 
-async def test_calls_are_counted_by_method_and_code() -> None:
-    bundle = Bundle()
-    await bundle.call("JobService/AddJob", job_service_pb2.AddJobRequest(job=spec()))
-    await bundle.refusal("JobService/AddJob", job_service_pb2.AddJobRequest())
-    assert counted(bundle, "anvilmq_rpc_requests_total") == {
+async def test_calls_are_counted_by_method_and_code(harness) -> None:
+    await harness.call("JobService/AddJob", job_service_pb2.AddJobRequest(job=spec()))
+    await harness.rejection("JobService/AddJob", job_service_pb2.AddJobRequest())
+    assert counted(harness, "anvilmq_rpc_requests_total") == {
         ("JobService/AddJob", "ok", "0"): 1,
         ("JobService/AddJob", "invalid_argument", "0"): 1,
     }
-    assert counted(bundle, "anvilmq_rpc_seconds") == {("JobService/AddJob", "0"): 2}
+    assert counted(harness, "anvilmq_rpc_seconds") == {("JobService/AddJob", "0"): 2}
 
 
-async def test_open_streams_are_counted_while_they_are_open() -> None:
-    bundle = Bundle()
-    async with Streaming(bundle, "JobService/AddJobStream") as stream:
-        await turns()
-        assert counted(bundle, "anvilmq_rpc_streams") == {("JobService/AddJobStream", "0"): 1}
+async def test_gauge_tracks_open_streams(harness) -> None:
+    async with Streaming(harness, "JobService/AddJobStream") as stream:
+        await run_loop()
+        assert counted(harness, "anvilmq_rpc_streams") == {("JobService/AddJobStream", "0"): 1}
         stream.wire.close()
-        await stream.ends()
-    assert counted(bundle, "anvilmq_rpc_streams") == {("JobService/AddJobStream", "0"): 0}
-    assert counted(bundle, "anvilmq_rpc_requests_total") == {("JobService/AddJobStream", "ok", "0"): 1}
+        await stream.finished()
+    assert counted(harness, "anvilmq_rpc_streams") == {("JobService/AddJobStream", "0"): 0}
+    assert counted(harness, "anvilmq_rpc_requests_total") == {("JobService/AddJobStream", "ok", "0"): 1}
 
 
-# ------------------------------------------------------------------------------------------------ leaving
-
-
-async def test_a_broker_that_leaves_refuses_new_calls_and_gives_up_long_polls() -> None:
-    bundle = Bundle()
-    bundle.broker.answers[commands.WaitJob] = asyncio.get_running_loop().create_future()
+async def test_shutdown_rejects_new_calls_and_ends_long_polls(harness) -> None:
+    await harness.add()
     request = job_service_pb2.WaitJobRequest(job_id=JOB_ID, wait_ms=60_000)
-    waiting = asyncio.ensure_future(bundle.refusal("JobService/WaitJob", request))
-    await turns()
-    await bundle.gateway.drain(0)
+    waiting = asyncio.ensure_future(harness.rejection("JobService/WaitJob", request))
+    await run_loop()
+    await harness.gateway.drain(0)
     assert (await waiting).reason == "DRAINING"
-    assert (await bundle.refusal("JobService/WaitJob", request)).reason == "DRAINING"
+    assert (await harness.rejection("JobService/WaitJob", request)).reason == "DRAINING"
 
 
-async def test_a_cancelled_long_poll_stays_cancelled() -> None:
-    bundle = Bundle()
-    bundle.broker.answers[commands.WaitJob] = asyncio.get_running_loop().create_future()
+async def test_long_poll_propagates_cancellation(harness) -> None:
+    await harness.add()
     request = job_service_pb2.WaitJobRequest(job_id=JOB_ID, wait_ms=60_000)
-    waiting = asyncio.ensure_future(bundle.call("JobService/WaitJob", request))
-    await turns()
+    waiting = asyncio.ensure_future(harness.call("JobService/WaitJob", request))
+    await run_loop()
     waiting.cancel()
     with pytest.raises(asyncio.CancelledError):
         await waiting
 
 
-async def test_a_long_poll_leaves_time_to_answer_before_its_deadline() -> None:
-    bundle = Bundle()
-    request = job_service_pb2.WaitJobRequest(job_id=JOB_ID, wait_ms=60_000)
-    await bundle.call("JobService/WaitJob", request, timeout_s=5)
-    assert bundle.broker.one(commands.WaitJob).wait_ms == 4_750
+async def test_long_poll_returns_before_deadline(harness) -> None:
+    await harness.add()
+    waiting = asyncio.ensure_future(harness.call("WaitJob", job_id=JOB_ID, wait_ms=60_000, timeout_s=5))
+    await harness.engine.advance(4_749)
+    assert not waiting.done()
+    await harness.engine.advance(1)
+    assert not waiting.result().finished

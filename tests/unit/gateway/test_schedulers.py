@@ -1,4 +1,4 @@
-"""Recurring definitions: what the engine is handed, what callers are told, and every way to be refused."""
+"""SchedulerService requests, responses and validation, and ownership by Kubernetes resources."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import backoff, commands, rejections
+from anvilmq_broker.domain import backoff, commands, ids
 from anvilmq_broker.gateway.convert.deliveries import append_deliveries
 from anvilmq_broker.gateway.convert.jobs import job_message
 from anvilmq_broker.gateway.convert.owners import parse_owner
@@ -17,22 +17,20 @@ from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import system_service_pb2, types_pb2, worker_service_pb2
 from tests.support.clock import START_MS
 from tests.support.rules import rule
-from tests.unit.gateway.bundle import FLOW, JOB_ID, Bundle, delivery, record, scheduler, spec
-from tests.unit.gateway.definitions_made import OWNER, OWNER_MESSAGE, definition, upsert
+from tests.unit.gateway.samples import JOB_ID, OWNER, OWNER_MESSAGE, delivery, node, record, scheduler, spec, upsert
 
 UPSERT = "SchedulerService/UpsertScheduler"
 YEARS_100 = 100 * 365 * 86_400_000
 LAST_INSTANT = 253_402_300_799_999
 
 
-async def handed_over(request: pb.UpsertSchedulerRequest) -> commands.UpsertScheduler:
-    bundle = Bundle()
-    await bundle.call(UPSERT, request)
-    return bundle.broker.one(commands.UpsertScheduler)
+async def sent_command(harness, request: pb.UpsertSchedulerRequest) -> commands.UpsertScheduler:
+    await harness.call(UPSERT, request)
+    return harness.link.of(commands.UpsertScheduler)[-1]
 
 
 @rule("6.1")
-async def test_every_field_of_a_definition_arrives_unchanged() -> None:
+async def test_scheduler_fields_are_preserved(harness) -> None:
     policy = types_pb2.JobPolicy(max_attempts=5, backoff=types_pb2.Backoff(delay_ms=10_000, jitter=0.5))
     request = pb.UpsertSchedulerRequest(
         scheduler=pb.Scheduler(
@@ -59,7 +57,7 @@ async def test_every_field_of_a_definition_arrives_unchanged() -> None:
         dry_run=True,
         adopt=True,
     )
-    assert await handed_over(request) == commands.UpsertScheduler(
+    assert await sent_command(harness, request) == commands.UpsertScheduler(
         name="nightly",
         spec=commands.SchedulerSpec(
             cron="0 2 * * MON",
@@ -94,25 +92,26 @@ async def test_every_field_of_a_definition_arrives_unchanged() -> None:
 
 
 @rule("6.7")
-async def test_what_is_left_out_gets_its_default_so_that_contents_can_be_compared() -> None:
-    cron = (await handed_over(upsert({"cron": "@daily"}))).spec
-    assert cron == (await handed_over(upsert({"cron": "@daily", "time_zone": "Etc/UTC"}, max_catch_up_runs=100))).spec
+async def test_unset_fields_get_defaults(harness) -> None:
+    cron = (await sent_command(harness, upsert({"cron": "@daily"}))).spec
+    assert (
+        cron
+        == (await sent_command(harness, upsert({"cron": "@daily", "time_zone": "Etc/UTC"}, max_catch_up_runs=100))).spec
+    )
     assert (cron.time_zone, cron.concurrency_policy, cron.catch_up, cron.max_catch_up_runs) == ("Etc/UTC", 1, 1, 100)
-    every = (await handed_over(upsert({"every_ms": 100, "offset_ms": 99}))).spec
+    every = (await sent_command(harness, upsert({"every_ms": 100, "offset_ms": 99}))).spec
     assert (every.cron, every.time_zone, every.every_ms, every.offset_ms) == ("", "", 100, 99)
 
 
-async def test_a_policy_of_a_later_contract_reads_as_the_default() -> None:
-    found = (await handed_over(upsert({"cron": "@daily"}, concurrency_policy=99, catch_up=99))).spec
-    assert (found.concurrency_policy, found.catch_up) == (1, 1)
+async def test_unknown_policy_uses_default(harness) -> None:
+    result = (await sent_command(harness, upsert({"cron": "@daily"}, concurrency_policy=99, catch_up=99))).spec
+    assert (result.concurrency_policy, result.catch_up) == (1, 1)
 
 
-async def test_suspended_is_left_to_the_stored_value_when_it_is_not_sent() -> None:
-    assert (await handed_over(upsert({"cron": "@daily"}))).spec.suspended is None
-    assert (await handed_over(upsert({"cron": "@daily"}, suspended=False))).spec.suspended is False
+async def test_suspended_distinguishes_unset_from_false(harness) -> None:
+    assert (await sent_command(harness, upsert({"cron": "@daily"}))).spec.suspended is None
+    assert (await sent_command(harness, upsert({"cron": "@daily"}, suspended=False))).spec.suspended is False
 
-
-# ---------------------------------------------------------------------------------------------- refusals
 
 INVALID, SCHEDULE, ZONE = "INVALID_FIELD", "SCHEDULE_INVALID", "TIME_ZONE_UNKNOWN"
 DAILY = {"cron": "@daily"}
@@ -150,19 +149,18 @@ TIMINGS: list[tuple[str, str, dict[str, Any], str]] = [
 
 @rule("6.1")
 @pytest.mark.parametrize(("reason", "field", "timing", "remedy"), TIMINGS)
-async def test_a_wrong_schedule_is_refused_alike_by_upsert_and_preview_with_its_path_and_remedy(
-    reason: str, field: str, timing: dict[str, Any], remedy: str
+async def test_upsert_and_preview_reject_invalid_schedule_with_path_and_remedy(
+    harness, reason: str, field: str, timing: dict[str, Any], remedy: str
 ) -> None:
-    bundle = Bundle()
     below = f".{field}" if field else ""
-    refused = await bundle.refusal(UPSERT, upsert(timing))
-    assert (refused.code, refused.reason, refused.field) == (3, reason, f"scheduler.spec.schedule{below}")
-    assert remedy in refused.message
+    error = await harness.rejection(UPSERT, upsert(timing))
+    assert (error.code, error.reason, error.field) == (3, reason, f"scheduler.spec.schedule{below}")
+    assert remedy in error.message
     preview = pb.PreviewScheduleRequest(schedule=pb.Schedule(**timing))
-    refused = await bundle.refusal("SchedulerService/PreviewSchedule", preview)
-    assert (refused.code, refused.reason, refused.field) == (3, reason, f"schedule{below}")
-    assert remedy in refused.message
-    assert bundle.broker.asked == []
+    error = await harness.rejection("SchedulerService/PreviewSchedule", preview)
+    assert (error.code, error.reason, error.field) == (3, reason, f"schedule{below}")
+    assert remedy in error.message
+    assert harness.link.sent == []
 
 
 TEMPLATES: list[tuple[str, str, dict[str, Any]]] = [
@@ -180,18 +178,18 @@ TEMPLATES: list[tuple[str, str, dict[str, Any]]] = [
 
 @rule("6.1")
 @pytest.mark.parametrize(("reason", "field", "job"), TEMPLATES)
-async def test_a_job_that_cannot_be_made_at_every_tick_is_refused(reason: str, field: str, job: dict[str, Any]) -> None:
-    bundle = Bundle(limits=Limits(max_payload_bytes=KIB))
-    refused = await bundle.refusal(UPSERT, upsert(DAILY, job=spec(**job)))
-    assert (refused.code, refused.reason, refused.field) == (3, reason, f"scheduler.spec.{field}")
-    assert ": " in refused.message
-    assert bundle.broker.asked == []
+async def test_invalid_scheduled_job_is_rejected(start, reason: str, field: str, job: dict[str, Any]) -> None:
+    harness = await start(limits=Limits(max_payload_bytes=KIB))
+    error = await harness.rejection(UPSERT, upsert(DAILY, job=spec(**job)))
+    assert (error.code, error.reason, error.field) == (3, reason, f"scheduler.spec.{field}")
+    assert ": " in error.message
+    assert harness.link.sent == []
 
 
-async def test_a_group_in_a_job_template_waits_for_groups_to_be_built() -> None:
-    refused = await Bundle().refusal(UPSERT, upsert(DAILY, job=spec(group_id="g")))
-    assert (refused.code, refused.reason) == (12, "FEATURE_NOT_BUILT")
-    assert refused.metadata["field"] == "scheduler.spec.job.group_id"
+async def test_group_id_in_scheduled_job_is_unsupported(harness) -> None:
+    error = await harness.rejection(UPSERT, upsert(DAILY, job=spec(group_id="g")))
+    assert (error.code, error.reason) == (12, "FEATURE_NOT_BUILT")
+    assert error.metadata["field"] == "scheduler.spec.job.group_id"
 
 
 SPECS: list[tuple[str, dict[str, Any], dict[str, Any]]] = [
@@ -207,14 +205,11 @@ SPECS: list[tuple[str, dict[str, Any], dict[str, Any]]] = [
 
 @rule("7")
 @pytest.mark.parametrize(("field", "good", "bad"), SPECS)
-async def test_a_definition_at_its_limit_is_taken_and_one_beyond_names_the_field(
-    field: str, good: dict[str, Any], bad: dict[str, Any]
-) -> None:
-    await Bundle().call(UPSERT, upsert(DAILY, **good))
-    bundle = Bundle()
-    refused = await bundle.refusal(UPSERT, upsert(DAILY, **bad))
-    assert (refused.reason, refused.field) == (INVALID, f"scheduler.spec.{field}")
-    assert bundle.broker.asked == []
+async def test_scheduler_field_limits(harness, field: str, good: dict[str, Any], bad: dict[str, Any]) -> None:
+    await harness.admin.call(UPSERT, upsert(DAILY, **good))
+    error = await harness.rejection(UPSERT, upsert(DAILY, **bad))
+    assert (error.reason, error.field) == (INVALID, f"scheduler.spec.{field}")
+    assert harness.link.sent == []
 
 
 @pytest.mark.parametrize(
@@ -225,40 +220,37 @@ async def test_a_definition_at_its_limit_is_taken_and_one_beyond_names_the_field
         ("scheduler.spec", pb.UpsertSchedulerRequest(scheduler=pb.Scheduler(name="s"))),
     ],
 )
-async def test_a_definition_needs_name_and_content(field: str, request_: pb.UpsertSchedulerRequest) -> None:
-    refused = await Bundle().refusal(UPSERT, request_)
-    assert (refused.reason, refused.field) == (INVALID, field)
+async def test_name_and_spec_are_required(harness, field: str, request_: pb.UpsertSchedulerRequest) -> None:
+    error = await harness.rejection(UPSERT, request_)
+    assert (error.reason, error.field) == (INVALID, field)
 
 
-async def test_a_definition_without_a_schedule_is_told_what_to_set() -> None:
+async def test_missing_schedule_error_suggests_fields(harness) -> None:
     request = upsert(DAILY)
     request.scheduler.spec.ClearField("schedule")
-    refused = await Bundle().refusal(UPSERT, request)
-    assert (refused.reason, refused.field) == (SCHEDULE, "scheduler.spec.schedule")
-    assert "cron or every_ms" in refused.message
+    error = await harness.rejection(UPSERT, request)
+    assert (error.reason, error.field) == (SCHEDULE, "scheduler.spec.schedule")
+    assert "cron or every_ms" in error.message
 
 
 @rule("5.9")
-async def test_a_definition_may_run_a_template_and_tells_its_flows() -> None:
-    bundle = Bundle()
-    await bundle.call(UPSERT, upsert(DAILY, flow=pb.FlowTarget(template="import", parameters_json='{"a":1}')))
-    target = commands.FlowTarget("import", '{"a":1}')
-    sent = bundle.broker.one(commands.UpsertScheduler).spec
-    assert (sent.job, sent.flow) == (None, target)
-    stored = scheduler(spec=commands.SchedulerSpec(every_ms=1, flow=target), last_run=FLOW, last_is_flow=True)
-    bundle.broker.answers[commands.GetScheduler] = commands.SchedulerFound(stored)
-    told = (await bundle.call("SchedulerService/GetScheduler", pb.GetSchedulerRequest(name="s"))).scheduler
-    assert told.spec.flow == pb.FlowTarget(template="import", parameters_json='{"a":1}')
-    assert (told.last_job_id, told.last_flow_id) == ("", JOB_ID)
-    bundle.broker.answers[commands.TriggerScheduler] = commands.TriggeredScheduler(FLOW, is_flow=True)
-    run = await bundle.call("SchedulerService/TriggerScheduler", pb.TriggerSchedulerRequest(name="s"))
-    assert (run.job_id, run.flow_id) == ("", JOB_ID)
+async def test_flow_scheduler_reports_flow_ids(harness) -> None:
+    await harness.call("UpsertFlowTemplate", template={"name": "import", "root": node(), "parameters": [{"name": "a"}]})
+    target = pb.FlowTarget(template="import", parameters_json='{"a":"1"}')
+    await harness.call(UPSERT, upsert({"every_ms": 1_000}, flow=target))
+    await harness.engine.advance(1_000)
+
+    stored = (await harness.call("GetScheduler", name="nightly")).scheduler
+    assert stored.spec.flow == target
+    assert (stored.last_job_id, stored.last_flow_id) == ("", ids.encode(START_MS + 1_000, 1))
+    run = await harness.call("TriggerScheduler", name="nightly")
+    assert (run.job_id, run.flow_id) == ("", ids.encode(START_MS + 1_000, 2))
 
 
 @pytest.mark.parametrize("text", ["[]", "{", "1", "{} {}"])
-async def test_parameters_that_are_no_json_object_are_refused(text: str) -> None:
-    refused = await Bundle().refusal(UPSERT, upsert(DAILY, flow=pb.FlowTarget(template="t", parameters_json=text)))
-    assert (refused.reason, refused.field) == ("PARAMETER_INVALID", "scheduler.spec.flow.parameters_json")
+async def test_parameters_must_be_json_object(harness, text: str) -> None:
+    error = await harness.rejection(UPSERT, upsert(DAILY, flow=pb.FlowTarget(template="t", parameters_json=text)))
+    assert (error.reason, error.field) == ("PARAMETER_INVALID", "scheduler.spec.flow.parameters_json")
 
 
 @pytest.mark.parametrize(
@@ -277,19 +269,15 @@ async def test_parameters_that_are_no_json_object_are_refused(text: str) -> None
         ("manager", "m" * 254),
     ],
 )
-async def test_an_owner_is_a_resource_of_kubernetes(field: str, wrong: Any) -> None:
+async def test_invalid_owner_field_is_rejected(harness, field: str, wrong: Any) -> None:
     request = upsert(DAILY)
     request.scheduler.owner.CopyFrom(OWNER_MESSAGE)
     setattr(request.scheduler.owner, field, wrong)
-    refused = await Bundle().refusal(UPSERT, request)
-    assert (refused.reason, refused.field) == (INVALID, f"scheduler.owner.{field}")
+    error = await harness.rejection(UPSERT, request)
+    assert (error.reason, error.field) == (INVALID, f"scheduler.owner.{field}")
 
 
-# ----------------------------------------------------------------------------------------------- answers
-
-
-async def test_a_definition_is_told_with_everything_that_is_stored() -> None:
-    bundle = Bundle()
+def test_scheduler_message_includes_all_stored_fields() -> None:
     stored = scheduler(
         spec=commands.SchedulerSpec(
             cron="@daily",
@@ -302,7 +290,7 @@ async def test_a_definition_is_told_with_everything_that_is_stored() -> None:
             suspended=True,
         ),
         owner=OWNER,
-        last_run=commands.JobRef(7, START_MS),
+        last_run=commands.JobRef(1, START_MS),
         last_state=5,
         next_tick_at_ms=11,
         last_tick_at_ms=10,
@@ -312,9 +300,7 @@ async def test_a_definition_is_told_with_everything_that_is_stored() -> None:
         problem_reason="QUEUE_FULL",
         problem_message="full",
     )
-    bundle.broker.answers[commands.GetScheduler] = commands.SchedulerFound(stored)
-    found = (await bundle.call("SchedulerService/GetScheduler", pb.GetSchedulerRequest(name="nightly"))).scheduler
-    assert found == pb.Scheduler(
+    assert scheduler_message(stored) == pb.Scheduler(
         name="nightly",
         spec=pb.SchedulerSpec(
             schedule=pb.Schedule(cron="@daily", time_zone="Europe/Berlin", limit=9),
@@ -354,28 +340,29 @@ async def test_a_definition_is_told_with_everything_that_is_stored() -> None:
 
 
 @rule("6.7")
-async def test_what_is_answered_can_be_upserted_again_as_the_same_content() -> None:
-    sent = await handed_over(
-        upsert(
-            {"every_ms": 60_000, "offset_ms": 5, "jitter_ms": 3},
-            job=spec(headers={"h": "v"}, delay_ms=1, lifo=False, policy=types_pb2.JobPolicy(max_stalled=0)),
-            suspended=False,
-        )
+async def test_upserting_returned_scheduler_changes_nothing(harness) -> None:
+    job = spec(headers={"h": "v"}, delay_ms=1, policy=types_pb2.JobPolicy(max_stalled=0))
+    created = await harness.call(
+        UPSERT, upsert({"every_ms": 60_000, "offset_ms": 5, "jitter_ms": 3}, job=job, suspended=False)
     )
-    told = scheduler_message(scheduler(spec=sent.spec))
-    again = await handed_over(pb.UpsertSchedulerRequest(scheduler=told))
-    assert again.spec == sent.spec
+    assert (await harness.call(UPSERT, scheduler=created.scheduler)).outcome == types_pb2.UPSERT_OUTCOME_UNCHANGED
 
 
-@pytest.mark.parametrize(
-    ("number", "name"), [(1, "CREATED"), (2, "UPDATED"), (3, "UNCHANGED"), (4, "STALE_GENERATION")]
-)
-async def test_an_upsert_says_what_it_came_to(number: int, name: str) -> None:
-    bundle = Bundle()
-    bundle.broker.answers[commands.UpsertScheduler] = commands.UpsertedScheduler(scheduler(), number)
-    response = await bundle.call(UPSERT, upsert(DAILY))
-    assert response.outcome == types_pb2.UpsertOutcome.Value(f"UPSERT_OUTCOME_{name}")
-    assert response.scheduler.uid == "uid-1"
+async def test_upsert_reports_outcome_and_keeps_uid(harness) -> None:
+    uids = set()
+    for cron, generation, outcome in (
+        ("@daily", 2, "CREATED"),
+        ("@hourly", 3, "UPDATED"),
+        ("@hourly", 3, "UNCHANGED"),
+        ("@daily", 2, "STALE_GENERATION"),
+    ):
+        request = upsert({"cron": cron}, owner=OWNER_MESSAGE)
+        request.scheduler.owner.generation = generation
+        response = await harness.call(UPSERT, request)
+        assert response.outcome == types_pb2.UpsertOutcome.Value(f"UPSERT_OUTCOME_{outcome}")
+        uids.add(response.scheduler.uid)
+    (uid,) = uids
+    assert uid
 
 
 @rule("6.7")
@@ -388,63 +375,65 @@ async def test_an_upsert_says_what_it_came_to(number: int, name: str) -> None:
         ("resume", """kubectl -n shop patch jobscheduler nightly --type merge -p '{"spec":{"suspend":false}}'"""),
     ],
 )
-async def test_an_edit_of_what_a_resource_owns_names_the_resource_and_the_command(verb: str, command: str) -> None:
-    bundle = Bundle()
-    bundle.broker.answers[commands.UpsertScheduler] = rejections.owned_by_crd("nightly", OWNER, verb)
-    refused = await bundle.refusal(UPSERT, upsert(DAILY))
-    assert (refused.code, refused.reason) == (9, "OWNED_BY_CRD")
-    assert refused.metadata == {"kind": "JobScheduler", "namespace": "shop", "name": "nightly"}
-    assert refused.message.endswith(command)
-    assert "JobScheduler shop/nightly" in refused.message
+async def test_changing_owned_scheduler_suggests_kubectl_command(harness, verb: str, command: str) -> None:
+    await harness.call(UPSERT, upsert(DAILY, owner=OWNER_MESSAGE, suspended=verb == "resume"))
+    if verb == "edit":
+        error = await harness.rejection(UPSERT, upsert({"cron": "@hourly"}))
+    elif verb == "delete":
+        error = await harness.rejection("DeleteScheduler", name="nightly")
+    else:
+        error = await harness.rejection("SetSchedulerSuspended", name="nightly", suspended=verb == "suspend")
+    assert (error.code, error.reason) == (9, "OWNED_BY_CRD")
+    assert error.metadata == {"kind": "JobScheduler", "namespace": "shop", "name": "nightly"}
+    assert error.message.endswith(command)
+    assert "JobScheduler shop/nightly" in error.message
 
 
-async def test_a_name_that_is_taken_says_by_whom() -> None:
-    bundle = Bundle()
-    for holder, metadata in ((OWNER, {"kind": "JobScheduler", "namespace": "shop", "name": "nightly"}), (None, {})):
-        bundle.broker.answers[commands.UpsertScheduler] = rejections.name_conflict("nightly", holder)
-        refused = await bundle.refusal(UPSERT, upsert(DAILY))
-        assert (refused.code, refused.reason) == (6, "NAME_CONFLICT")
-        assert refused.metadata == (metadata or {"kind": "", "namespace": "", "name": ""})
-        assert holder is not None or "adopt" in refused.message
+async def test_name_conflict_identifies_current_owner(harness) -> None:
+    await harness.call(UPSERT, upsert(DAILY))
+    request = upsert(DAILY, owner=OWNER_MESSAGE)
+    error = await harness.rejection(UPSERT, request)
+    assert (error.code, error.reason, error.metadata) == (6, "NAME_CONFLICT", {"kind": "", "namespace": "", "name": ""})
+    assert "adopt" in error.message
+
+    await harness.call(UPSERT, scheduler=request.scheduler, adopt=True)
+    request.scheduler.owner.name = request.scheduler.owner.uid = "other"
+    error = await harness.rejection(UPSERT, request)
+    assert (error.reason, error.metadata) == (
+        "NAME_CONFLICT",
+        {"kind": "JobScheduler", "namespace": "shop", "name": "nightly"},
+    )
 
 
-async def test_a_definition_that_is_not_there_is_told_so() -> None:
-    bundle = Bundle()
-    bundle.broker.answers[commands.GetScheduler] = rejections.scheduler_not_found("x")
-    refused = await bundle.refusal("SchedulerService/GetScheduler", pb.GetSchedulerRequest(name="x"))
-    assert (refused.code, refused.reason, refused.metadata) == (5, "SCHEDULER_NOT_FOUND", {"name": "x"})
+async def test_unknown_scheduler_is_not_found(harness) -> None:
+    error = await harness.rejection("SchedulerService/GetScheduler", pb.GetSchedulerRequest(name="x"))
+    assert (error.code, error.reason, error.metadata) == (5, "SCHEDULER_NOT_FOUND", {"name": "x"})
 
 
-async def test_a_page_of_definitions_goes_on_where_it_ended() -> None:
-    bundle = Bundle()
-    bundle.broker.answers[commands.ListSchedulers] = commands.SchedulerPage([scheduler()], "nightly")
-    request = pb.ListSchedulersRequest(name_prefix="n_", queue="q", flow_template="t", page_size=1)
-    page = await bundle.call("SchedulerService/ListSchedulers", request)
-    assert [each.name for each in page.schedulers] == ["nightly"]
-    bundle.broker.answers[commands.ListSchedulers] = commands.SchedulerPage([])
-    request.page_token = page.next_page_token
-    assert (await bundle.call("SchedulerService/ListSchedulers", request)).next_page_token == ""
-    first, second = bundle.broker.of(commands.ListSchedulers)
-    assert first == commands.ListSchedulers("n_", "q", "t", 1)
-    assert second == commands.ListSchedulers("n_", "q", "t", 1, "nightly")
-    request.queue = "other"
-    refused = await bundle.refusal("SchedulerService/ListSchedulers", request)
-    assert refused.reason == "PAGE_TOKEN_INVALID"
+async def test_list_schedulers_filters_and_paginates(harness) -> None:
+    for name, queue in (("n_1", "q"), ("n_2", "r"), ("n_3", "q"), ("other", "q")):
+        await harness.call(UPSERT, upsert(DAILY, name=name, job=spec(queue=queue)))
+    pages = await harness.pages("ListSchedulers", name_prefix="n_", queue="q")
+    assert [item.name for page in pages for item in page.schedulers] == ["n_1", "n_3"]
+    assert not (await harness.call("ListSchedulers", flow_template="t")).schedulers
+    error = await harness.rejection("ListSchedulers", name_prefix="n_", queue="r", page_token=pages[0].next_page_token)
+    assert error.reason == "PAGE_TOKEN_INVALID"
 
 
 @rule("6.7")
-async def test_a_delete_and_a_release_name_their_owner() -> None:
-    bundle = Bundle()
-    bundle.broker.answers[commands.DeleteScheduler] = commands.DeletedScheduler(True)
-    request = pb.DeleteSchedulerRequest(name="s", owner=OWNER_MESSAGE, allow_missing=True)
-    assert (await bundle.call("SchedulerService/DeleteScheduler", request)).deleted
-    assert bundle.broker.one(commands.DeleteScheduler) == commands.DeleteScheduler("s", OWNER, True)
-    bundle.broker.answers[commands.ReleaseDefinition] = commands.ReleasedDefinition(True)
-    release = system_service_pb2.ReleaseDefinitionRequest(
-        type="DEFINITION_TYPE_SCHEDULER", name="s", owner=OWNER_MESSAGE
+async def test_owner_can_delete_or_release_scheduler(harness) -> None:
+    await harness.call(UPSERT, upsert(DAILY, owner=OWNER_MESSAGE))
+    for deleted in (True, False):
+        assert (
+            await harness.call("DeleteScheduler", name="nightly", owner=OWNER_MESSAGE, allow_missing=True)
+        ).deleted is deleted
+
+    await harness.call(UPSERT, upsert(DAILY, owner=OWNER_MESSAGE))
+    response = await harness.call(
+        "ReleaseDefinition", type="DEFINITION_TYPE_SCHEDULER", name="nightly", owner=OWNER_MESSAGE
     )
-    assert (await bundle.call("SystemService/ReleaseDefinition", release)).released
-    assert bundle.broker.one(commands.ReleaseDefinition) == commands.ReleaseDefinition("s", OWNER)
+    assert response.released
+    assert not (await harness.call("GetScheduler", name="nightly")).scheduler.HasField("owner")
 
 
 @pytest.mark.parametrize(
@@ -456,108 +445,90 @@ async def test_a_delete_and_a_release_name_their_owner() -> None:
         (INVALID, "owner", {"owner": None}),
     ],
 )
-async def test_a_release_says_what_and_whose(reason: str, field: str, fields: dict[str, Any]) -> None:
-    bundle = Bundle()
-    whole = {"type": 1, "name": "s", "owner": OWNER_MESSAGE, **fields}
-    refused = await bundle.refusal(
-        "SystemService/ReleaseDefinition", system_service_pb2.ReleaseDefinitionRequest(**whole)
+async def test_release_requires_type_name_and_owner(harness, reason: str, field: str, fields: dict[str, Any]) -> None:
+    values = {"type": 1, "name": "s", "owner": OWNER_MESSAGE, **fields}
+    error = await harness.rejection(
+        "SystemService/ReleaseDefinition", system_service_pb2.ReleaseDefinitionRequest(**values)
     )
-    assert (refused.reason, refused.metadata["field"]) == (reason, field)
-    assert bundle.broker.asked == []
+    assert (error.reason, error.metadata["field"]) == (reason, field)
+    assert harness.link.sent == []
 
 
 @rule("6.7")
-async def test_definitions_are_listed_with_their_owners_as_stored() -> None:
-    bundle = Bundle()
-    after = ("JobScheduler", "shop", "nightly", 1, "nightly")
-    bundle.broker.answers[commands.ListDefinitions] = commands.DefinitionPage([definition()], after)
-    request = system_service_pb2.ListDefinitionsRequest(
-        owner_namespace="shop", owner_kind="JobScheduler", owner_manager="anvilmq/anvilmq"
+async def test_list_definitions_filters_and_paginates(harness) -> None:
+    await harness.call(UPSERT, upsert({"every_ms": 1_000}, owner=OWNER_MESSAGE))
+    await harness.call(UPSERT, upsert(DAILY, name="other", owner=OWNER_MESSAGE))
+    await harness.engine.advance(1_000)
+    filters = {"owner_namespace": "shop", "owner_kind": "JobScheduler", "owner_manager": "anvilmq/anvilmq"}
+
+    first, second = (item for page in await harness.pages("ListDefinitions", **filters) for item in page.definitions)
+
+    assert first == system_service_pb2.Definition(
+        type="DEFINITION_TYPE_SCHEDULER",
+        name="nightly",
+        owner=OWNER_MESSAGE,
+        next_tick_at_ms=START_MS + 2_000,
+        last_tick_at_ms=START_MS + 1_000,
+        last_job_id=ids.encode(START_MS + 1_000, 1),
     )
-    page = await bundle.call("SystemService/ListDefinitions", request)
-    assert list(page.definitions) == [
-        system_service_pb2.Definition(
-            type="DEFINITION_TYPE_SCHEDULER",
-            name="nightly",
-            owner=OWNER_MESSAGE,
-            next_tick_at_ms=11,
-            last_tick_at_ms=10,
-            last_job_id=JOB_ID,
-        )
-    ]
-    request.page_token = page.next_page_token
-    await bundle.call("SystemService/ListDefinitions", request)
-    first, second = bundle.broker.of(commands.ListDefinitions)
-    assert first == commands.ListDefinitions("shop", "JobScheduler", "anvilmq/anvilmq", 100)
-    assert second.after == after
+    assert second.name == "other"
+    for field in filters:
+        assert not (await harness.call("ListDefinitions", **{field: "unknown"})).definitions
 
 
-async def test_a_definition_is_suspended_and_resumed() -> None:
-    bundle = Bundle()
-    bundle.broker.answers[commands.SuspendScheduler] = commands.SchedulerFound(scheduler())
+async def test_suspend_and_resume(harness) -> None:
+    await harness.call(UPSERT, upsert(DAILY))
     for suspended in (True, False):
-        request = pb.SetSchedulerSuspendedRequest(name="s", suspended=suspended)
-        assert (await bundle.call("SchedulerService/SetSchedulerSuspended", request)).scheduler.name == "nightly"
-    assert bundle.broker.of(commands.SuspendScheduler) == [
-        commands.SuspendScheduler("s", True),
-        commands.SuspendScheduler("s", False),
-    ]
+        response = await harness.call("SetSchedulerSuspended", name="nightly", suspended=suspended)
+        assert response.scheduler.spec.suspended is suspended
 
 
-async def test_a_run_now_answers_its_job_and_whether_it_was_made_before() -> None:
-    bundle = Bundle()
-    bundle.broker.answers[commands.TriggerScheduler] = commands.TriggeredScheduler(commands.JobRef(7, START_MS), True)
-    request = pb.TriggerSchedulerRequest(name="s", run_key="k" * 120)
-    response = await bundle.call("SchedulerService/TriggerScheduler", request)
-    assert response == pb.TriggerSchedulerResponse(job_id=JOB_ID, existing=True)
-    assert bundle.broker.one(commands.TriggerScheduler) == commands.TriggerScheduler("s", "k" * 120)
-    for wrong in ("k" * 121, "a\n"):
-        request.run_key = wrong
-        assert (await bundle.refusal("SchedulerService/TriggerScheduler", request)).field == "run_key"
+async def test_trigger_is_idempotent_by_run_key(harness) -> None:
+    await harness.call(UPSERT, upsert(DAILY))
+    for existing in (False, True):
+        response = await harness.call("TriggerScheduler", name="nightly", run_key="k" * 120)
+        assert response == pb.TriggerSchedulerResponse(job_id=JOB_ID, existing=existing)
+    for invalid in ("k" * 121, "a\n"):
+        assert (await harness.rejection("TriggerScheduler", name="nightly", run_key=invalid)).field == "run_key"
 
 
-def test_a_job_and_a_delivery_of_a_tick_name_both() -> None:
-    made = job_message(record(scheduler="nightly", tick_at_ms=5), START_MS, full=False)
-    assert (made.scheduler, made.tick_at_ms) == ("nightly", 5)
-    replaced = job_message(record(caused_by=commands.JobRef(7, START_MS)), START_MS, full=False)
+def test_job_and_delivery_include_scheduler_and_tick() -> None:
+    created = job_message(record(scheduler="nightly", tick_at_ms=5), START_MS, full=False)
+    assert (created.scheduler, created.tick_at_ms) == ("nightly", 5)
+    replaced = job_message(record(caused_by=commands.JobRef(1, START_MS)), START_MS, full=False)
     assert replaced.caused_by_job_id == JOB_ID
     sent = worker_service_pb2.ClaimJobsResponse()
     append_deliveries(sent.deliveries, [delivery(scheduler="nightly", tick_at_ms=5), delivery()])
-    assert [(each.scheduler, each.tick_at_ms) for each in sent.deliveries] == [("nightly", 5), ("", 0)]
+    assert [(item.scheduler, item.tick_at_ms) for item in sent.deliveries] == [("nightly", 5), ("", 0)]
 
 
-def test_an_owner_with_the_names_of_a_resource_is_taken_as_it_is() -> None:
+def test_owner_is_parsed_and_name_length_is_limited() -> None:
     assert parse_owner(OWNER_MESSAGE, "owner") == OWNER
     with pytest.raises(Rejected):
         parse_owner(types_pb2.Owner(kind="K", namespace="n", name="x." * 126 + "xx", uid="u"), "owner")
 
 
-# ----------------------------------------------------------------------------------------------- preview
-
-
 @rule("6.8")
-async def test_a_preview_has_ticks_words_and_warnings_and_asks_the_engine_nothing() -> None:
-    bundle = Bundle()
+async def test_preview_returns_ticks_description_and_warnings_without_engine(harness) -> None:
     request = pb.PreviewScheduleRequest(
         schedule=pb.Schedule(cron="30 2 * * *", time_zone="Europe/Berlin"), after_at_ms=1_806_102_000_000, count=2
     )
-    found = await bundle.call("SchedulerService/PreviewSchedule", request)
-    assert [tick.local for tick in found.ticks] == ["2027-03-27T02:30:00+01:00", "2027-03-28T03:00:00+02:00"]
-    assert [tick.at_ms for tick in found.ticks] == [1_806_111_000_000, 1_806_195_600_000]
-    assert "02:30" in found.description
-    assert len(found.warnings) == 1
-    assert bundle.broker.asked == []
+    result = await harness.call("SchedulerService/PreviewSchedule", request)
+    assert [tick.local for tick in result.ticks] == ["2027-03-27T02:30:00+01:00", "2027-03-28T03:00:00+02:00"]
+    assert [tick.at_ms for tick in result.ticks] == [1_806_111_000_000, 1_806_195_600_000]
+    assert "02:30" in result.description
+    assert len(result.warnings) == 1
+    assert harness.link.sent == []
 
 
 @rule("6.8")
-async def test_a_preview_shows_five_ticks_from_now_unless_told_otherwise() -> None:
-    bundle = Bundle()
+async def test_preview_defaults_and_limits(harness) -> None:
     request = pb.PreviewScheduleRequest(schedule=pb.Schedule(every_ms=1_000))
-    found = await bundle.call("SchedulerService/PreviewSchedule", request)
-    assert [tick.at_ms for tick in found.ticks] == [START_MS + 1_000 * n for n in range(1, 6)]
+    result = await harness.call("SchedulerService/PreviewSchedule", request)
+    assert [tick.at_ms for tick in result.ticks] == [START_MS + 1_000 * n for n in range(1, 6)]
     for field, good, wrong in (("count", 100, 101), ("count", 1, -1), ("after_at_ms", LAST_INSTANT, -1)):
         setattr(request, field, good)
-        await bundle.call("SchedulerService/PreviewSchedule", request)
+        await harness.call("SchedulerService/PreviewSchedule", request)
         setattr(request, field, wrong)
-        assert (await bundle.refusal("SchedulerService/PreviewSchedule", request)).field == field
+        assert (await harness.rejection("SchedulerService/PreviewSchedule", request)).field == field
         request.ClearField(field)

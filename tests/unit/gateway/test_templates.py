@@ -1,4 +1,4 @@
-"""FlowTemplateService at the border."""
+"""FlowTemplateService requests, responses and validation."""
 
 from typing import Any
 
@@ -7,40 +7,38 @@ import pytest
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.flows.parameters import Parameter
 from anvilmq_proto.v1 import flow_template_service_pb2 as pb
-from anvilmq_proto.v1 import system_service_pb2, types_pb2
+from anvilmq_proto.v1 import types_pb2
 from tests.support.rules import rule
-from tests.unit.gateway.bundle import JOB_ID, Bundle, spec, template
-from tests.unit.gateway.definitions_made import OWNER, OWNER_MESSAGE
+from tests.unit.gateway.samples import JOB_ID, OWNER, OWNER_MESSAGE, spec
 
 UPSERT = "FlowTemplateService/UpsertFlowTemplate"
 RUN = "FlowTemplateService/RunFlowTemplate"
 
 
 def tree(**fields: Any) -> types_pb2.FlowNode:
-    """A root with one child, with these fields of its job."""
+    """Build a root with one child. The keyword arguments are fields of the child's job."""
     child = types_pb2.FlowNode(key="a", job=spec(**fields), on_failure="CHILD_FAILURE_POLICY_FAIL_PARENT")
     return types_pb2.FlowNode(job=spec(), children=[child])
 
 
 def upsert(**fields: Any) -> pb.UpsertFlowTemplateRequest:
-    """An upsert of `report`."""
+    """Build an UpsertFlowTemplate request. The template is named `report` by default."""
     return pb.UpsertFlowTemplateRequest(template=pb.FlowTemplate(**{"name": "report", "root": tree(), **fields}))
 
 
 @rule("5.9")
-async def test_a_template_is_handed_on_with_its_parameters_and_owner() -> None:
-    bundle = Bundle()
+async def test_upsert_forwards_nodes_parameters_and_owner(harness) -> None:
     declared = pb.FlowParameter(name="day", type=pb.PARAMETER_TYPE_STRING, default_json='"mon"', enum_json=['"mon"'])
     request = upsert(parameters=[declared], description="d", owner=OWNER_MESSAGE)
     request.dry_run = request.adopt = True
-    answer = await bundle.call(UPSERT, request)
-    sent = bundle.broker.one(commands.UpsertTemplate)
+    response = await harness.call(UPSERT, request)
+    sent = harness.link.one(commands.UpsertTemplate)
     assert (sent.name, sent.owner, sent.dry_run, sent.adopt) == ("report", OWNER, True, True)
     assert sent.spec.parameters == [Parameter("day", 1, '"mon"', "", ('"mon"',))]
-    assert [(it.parent, it.key, it.on_failure) for it in sent.spec.nodes] == [(-1, "", 1), (0, "a", 2)]
-    assert (answer.outcome, answer.template.node_count, answer.template.content_hash) == (1, 2, "hash")
-    assert answer.template.root.children[0].key == "c"
-    assert answer.template.root.children[0].on_failure == 2
+    assert [(item.parent, item.key, item.on_failure) for item in sent.spec.nodes] == [(-1, "", 1), (0, "a", 2)]
+    assert (response.outcome, response.template.node_count, bool(response.template.content_hash)) == (1, 2, True)
+    assert response.template.root.children[0].key == "a"
+    assert response.template.root.children[0].on_failure == 2
 
 
 @rule("5.9")
@@ -56,29 +54,30 @@ async def test_a_template_is_handed_on_with_its_parameters_and_owner() -> None:
         ({"root": None}, "INVALID_FIELD", "template.root"),
     ],
 )
-async def test_what_is_wrong_in_a_template_is_told_by_its_path(fields: dict[str, Any], reason: str, field: str) -> None:
-    bundle = Bundle()
-    refused = await bundle.refusal(UPSERT, upsert(**fields))
-    assert (refused.reason, refused.field) == (reason, field)
-    assert bundle.broker.asked == []
+async def test_invalid_template_error_has_full_path(harness, fields: dict[str, Any], reason: str, field: str) -> None:
+    error = await harness.rejection(UPSERT, upsert(**fields))
+    assert (error.reason, error.field) == (reason, field)
+    assert harness.link.sent == []
 
 
 @rule("5.9")
-async def test_a_run_hands_its_parameters_on() -> None:
-    bundle = Bundle()
-    request = pb.RunFlowTemplateRequest(
-        template="report", parameters_json='{"a":1}', run_key="k", headers={"h": "1"}, expected_spec_hash="s"
-    )
-    answer = await bundle.call(RUN, request)
-    assert bundle.broker.one(commands.RunTemplate) == commands.RunTemplate(
-        "report", '{"a":1}', "k", {"h": "1"}, False, "s"
-    )
-    assert (answer.flow_id, answer.existing, answer.content_hash) == (JOB_ID, False, "hash")
-    assert not answer.HasField("rendered")
-    nodes = [commands.NewNode(commands.NewJob("q", "n", b"1", key="k", singleton=True))]
-    bundle.broker.answers[commands.RunTemplate] = commands.RanTemplate(None, "hash", nodes=nodes)
-    answer = await bundle.call(RUN, pb.RunFlowTemplateRequest(template="report", dry_run=True))
-    assert (answer.flow_id, answer.rendered.job.data, answer.rendered.job.idempotency_key) == ("", b"1", "k")
+async def test_run_applies_parameters_and_options(harness) -> None:
+    root = tree(data=b"1", idempotency_key="$(params.a)")
+    stored = (await harness.call(UPSERT, upsert(root=root, parameters=[{"name": "a"}], owner=OWNER_MESSAGE))).template
+    fields = {"template": "report", "parameters_json": '{"a":"k"}'}
+
+    response = await harness.call(RUN, **fields, dry_run=True)
+    job = response.rendered.children[0].job
+    assert (response.flow_id, job.data, job.idempotency_key) == ("", b"1", "k")
+    assert (await harness.rejection(RUN, **fields, expected_spec_hash="other")).reason == "REVISION_MISMATCH"
+    for existing in (False, True):
+        response = await harness.call(
+            RUN, **fields, run_key="r", headers={"h": "1"}, expected_spec_hash=OWNER.spec_hash
+        )
+        assert response == pb.RunFlowTemplateResponse(
+            flow_id=JOB_ID, existing=existing, content_hash=stored.content_hash
+        )
+    assert (await harness.job(JOB_ID)).headers["h"] == "1"
 
 
 @rule("5.9")
@@ -93,35 +92,32 @@ async def test_a_run_hands_its_parameters_on() -> None:
         ({"template": "-"}, "INVALID_FIELD", "template"),
     ],
 )
-async def test_a_run_that_cannot_be_is_refused(fields: dict[str, Any], reason: str, field: str) -> None:
-    bundle = Bundle()
-    refused = await bundle.refusal(RUN, pb.RunFlowTemplateRequest(**{"template": "report", **fields}))
-    assert (refused.reason, refused.field) == (reason, field)
-    assert bundle.broker.asked == []
+async def test_invalid_run_request_is_rejected(harness, fields: dict[str, Any], reason: str, field: str) -> None:
+    error = await harness.rejection(RUN, pb.RunFlowTemplateRequest(**{"template": "report", **fields}))
+    assert (error.reason, error.field) == (reason, field)
+    assert harness.link.sent == []
 
 
-async def test_templates_are_read_listed_and_deleted_by_name() -> None:
-    bundle = Bundle()
-    found = await bundle.call("FlowTemplateService/GetFlowTemplate", pb.GetFlowTemplateRequest(name="report"))
-    assert (found.template.name, len(found.template.root.children)) == ("report", 1)
-    without = template(spec=commands.TemplateSpec([], [Parameter("a")]), owner=OWNER)
-    bundle.broker.answers[commands.ListTemplates] = commands.TemplatePage([without], "report")
-    request = pb.ListFlowTemplatesRequest(name_prefix="r", page_size=1)
-    page = await bundle.call("FlowTemplateService/ListFlowTemplates", request)
-    assert not page.templates[0].HasField("root")
-    assert (page.templates[0].owner, page.templates[0].parameters[0].name) == (OWNER_MESSAGE, "a")
-    request.page_token = page.next_page_token
-    await bundle.call("FlowTemplateService/ListFlowTemplates", request)
-    assert [it.after for it in bundle.broker.of(commands.ListTemplates)] == ["", "report"]
-    gone = pb.DeleteFlowTemplateRequest(name="report", owner=OWNER_MESSAGE, allow_missing=True, force=True)
-    assert (await bundle.call("FlowTemplateService/DeleteFlowTemplate", gone)).deleted
-    assert bundle.broker.one(commands.DeleteTemplate) == commands.DeleteTemplate("report", OWNER, True, True)
+async def test_get_list_and_delete_templates(harness) -> None:
+    for name in ("other", "report", "review"):
+        await harness.call(UPSERT, upsert(name=name, parameters=[{"name": "a"}], owner=OWNER_MESSAGE))
+    stored = (await harness.call("GetFlowTemplate", name="report")).template
+    assert (stored.name, len(stored.root.children)) == ("report", 1)
 
-
-async def test_the_owner_is_taken_off_a_template() -> None:
-    bundle = Bundle()
-    request = system_service_pb2.ReleaseDefinitionRequest(
-        type=system_service_pb2.DEFINITION_TYPE_FLOW_TEMPLATE, name="report", owner=OWNER_MESSAGE
+    first, second = (
+        item for page in await harness.pages("ListFlowTemplates", name_prefix="r") for item in page.templates
     )
-    await bundle.call("SystemService/ReleaseDefinition", request)
-    assert bundle.broker.one(commands.ReleaseDefinition) == commands.ReleaseDefinition("report", OWNER, 2)
+    assert (first.name, second.name) == ("report", "review")
+    assert (first.HasField("root"), first.owner, first.parameters[0].name) == (False, OWNER_MESSAGE, "a")
+
+    response = await harness.call(
+        "DeleteFlowTemplate", name="report", owner=OWNER_MESSAGE, allow_missing=True, force=True
+    )
+    assert response.deleted
+    assert harness.link.one(commands.DeleteTemplate) == commands.DeleteTemplate("report", OWNER, True, True)
+
+
+async def test_release_removes_template_owner(harness) -> None:
+    await harness.call(UPSERT, upsert(owner=OWNER_MESSAGE))
+    await harness.call("ReleaseDefinition", type="DEFINITION_TYPE_FLOW_TEMPLATE", name="report", owner=OWNER_MESSAGE)
+    assert not (await harness.call("GetFlowTemplate", name="report")).template.HasField("owner")

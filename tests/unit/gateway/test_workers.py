@@ -1,4 +1,4 @@
-"""Claims, settlements, renewals, reports by single calls."""
+"""The unary RPCs of WorkerService."""
 
 from __future__ import annotations
 
@@ -8,14 +8,18 @@ from typing import Any
 import pytest
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.state import State
 from anvilmq_broker.gateway.limits import MIB
 from anvilmq_proto.v1 import types_pb2, worker_service_pb2
 from tests.support.clock import START_MS
 from tests.support.rules import rule
-from tests.unit.gateway.bundle import JOB_ID, TOKEN, Bundle, delivery, turns
+from tests.unit.gateway.harness import Streaming
+from tests.unit.gateway.samples import JOB_ID, TOKEN
 
 WORKER = worker_service_pb2.WorkerIdentity(worker_id="w", name="img", pod="p", node="n", sdk="python", sdk_version="1")
+OPENING = worker_service_pb2.WorkRequest(
+    open={"worker": WORKER, "pools": [{"id": 1, "queues": ["a"], "concurrency": 4}]}
+)
 IDENTITY = commands.WorkerIdentity("w", "img", "p", "n", "python", "1")
 
 
@@ -23,71 +27,64 @@ def claim(**fields: Any) -> worker_service_pb2.ClaimJobsRequest:
     return worker_service_pb2.ClaimJobsRequest(worker=WORKER, queues=["a", "b"], **{"max_jobs": 10, **fields})
 
 
-async def test_a_claim_brings_deliveries() -> None:
-    bundle = Bundle()
-    bundle.broker.answers[commands.Claim] = commands.Claimed([delivery(7), delivery(8)])
-    response = await bundle.call("WorkerService/ClaimJobs", claim(wait_ms=5_000), timeout_s=3)
-    assert [each.lease_token for each in response.deliveries] == ["token-7", "token-8"]
-    # The wait ends before the call's deadline does, or what was started could not be told.
-    assert bundle.broker.one(commands.Claim) == commands.Claim(IDENTITY, ["a", "b"], 10, 2_750)
+async def test_claim_returns_jobs_and_shortens_wait_to_deadline(harness) -> None:
+    job_ids = await harness.add(queue="a") + await harness.add(queue="b")
+    response = await harness.call("ClaimJobs", claim(wait_ms=5_000), timeout_s=3)
+    assert [job.job_id for job in response.deliveries] == job_ids
+    # The wait must end before the deadline, or the client would not receive the jobs that were leased to it.
+    assert harness.link.one(commands.Claim) == commands.Claim(IDENTITY, ["a", "b"], 10, 2_750)
 
 
-async def test_an_answer_to_a_claim_is_cut_at_4_mib_and_the_rest_goes_back() -> None:
-    bundle = Bundle()
-    large = [delivery(number, data=b"x" * MIB) for number in range(5)]
-    bundle.broker.answers[commands.Claim] = commands.Claimed(large)
-    response = await bundle.call("WorkerService/ClaimJobs", claim())
-    assert len(response.deliveries) == 3
-    (given_back,) = bundle.broker.messages
-    assert [lease.token for lease in given_back.leases] == ["token-3", "token-4"]
+async def test_claim_response_is_limited_to_4_mib_and_excess_jobs_are_requeued(harness) -> None:
+    job_ids = await harness.add(5, queue="a", data=b"x" * MIB)
+    assert len((await harness.call("ClaimJobs", claim())).deliveries) == 3
+    assert harness.link.one(commands.Undeliver).leases
+    assert await harness.states(job_ids) == [State.ACTIVE] * 3 + [State.WAITING] * 2
 
 
-async def test_a_claim_of_a_caller_that_leaves_is_no_longer_waited_for() -> None:
-    bundle = Bundle()
-    waiting = bundle.broker.answers[commands.Claim] = asyncio.get_running_loop().create_future()
-    call = asyncio.ensure_future(bundle.call("WorkerService/ClaimJobs", claim(wait_ms=60_000)))
-    await turns()
+async def test_cancelled_claim_stops_waiting_for_jobs(harness) -> None:
+    call = asyncio.ensure_future(harness.call("ClaimJobs", claim(wait_ms=60_000, claim_id="c")))
+    await harness.engine.settle()
     call.cancel()
-    await turns()
-    assert waiting.cancelled()
+    await harness.engine.settle()
+    assert await harness.states(await harness.add(queue="a")) == [State.WAITING]
 
 
 def settlement(job_id: str = JOB_ID, token: str = TOKEN, outcome: int = 1) -> worker_service_pb2.Settlement:
-    return worker_service_pb2.Settlement(job_id=job_id, lease_token=token, outcome=outcome)  # type: ignore[arg-type]
+    return worker_service_pb2.Settlement(job_id=job_id, lease_token=token, outcome=outcome)
 
 
 @rule("1.4")
-async def test_each_settlement_stands_for_itself() -> None:
-    bundle = Bundle()
-    lost = Rejection("LEASE_LOST", "gone", metadata={"job_id": JOB_ID, "state": "completed", "worker_id": ""}, index=1)
-    bundle.broker.answers[commands.Settle] = commands.Settled(b"\5\0\2", [lost])
-    # Command items 0 to 2 are request items 0, 2, 4.
-    items = [settlement(), settlement("no id"), settlement(), settlement(outcome=0), settlement(outcome=3)]
-    response = await bundle.call(
-        "WorkerService/SettleJobs", worker_service_pb2.SettleJobsRequest(seq=9, settlements=items)
-    )
-    assert (response.seq, list(response.states)) == (9, [5, 0, 0, 0, 2])
-    assert [(each.index, each.code, each.reason) for each in response.errors] == [
+async def test_settlements_succeed_or_fail_independently(harness) -> None:
+    _, second = await harness.start_jobs(2)
+    items = [
+        settlement(),
+        settlement("no id"),
+        settlement(token="stale"),
+        settlement(outcome=0),
+        settlement(second.job_id, second.lease_token, worker_service_pb2.SETTLE_OUTCOME_FAIL),
+    ]
+    response = await harness.call("SettleJobs", seq=9, settlements=items)
+    assert (response.seq, list(response.states)) == (9, [State.COMPLETED, 0, 0, 0, State.DELAYED])
+    assert [(error.index, error.code, error.reason) for error in response.errors] == [
         (1, 9, "LEASE_LOST"),
         (2, 9, "LEASE_LOST"),
         (3, 3, "INVALID_FIELD"),
     ]
 
 
-async def test_settlements_that_are_all_refused_here_do_not_reach_the_engine() -> None:
-    bundle = Bundle()
+async def test_batch_without_valid_settlements_is_not_sent_to_engine(harness) -> None:
     request = worker_service_pb2.SettleJobsRequest(settlements=[settlement(outcome=0)])
-    response = await bundle.call("WorkerService/SettleJobs", request)
+    response = await harness.call("WorkerService/SettleJobs", request)
     assert (list(response.states), len(response.errors)) == ([0], 1)
-    assert bundle.broker.asked == []
+    assert harness.link.sent == []
 
 
-async def test_a_renewal_names_only_what_is_lost() -> None:
-    bundle = Bundle()
-    interrupt = commands.Interrupt(7, START_MS, TOKEN, 1, "no longer wanted")
-    bundle.broker.answers[commands.Renew] = commands.Renewed([interrupt])
+async def test_renew_reports_cancelled_and_malformed_leases(harness) -> None:
+    await harness.start_jobs()
+    await harness.admin.call("CancelJob", job_id=JOB_ID, reason="no longer wanted")
     leases = [types_pb2.Lease(job_id=JOB_ID, lease_token=TOKEN), types_pb2.Lease(job_id="x", lease_token="y")]
-    response = await bundle.call(
+    response = await harness.call(
         "WorkerService/RenewLeases", worker_service_pb2.RenewLeasesRequest(seq=4, leases=leases)
     )
     assert response == worker_service_pb2.RenewLeasesResponse(
@@ -99,61 +96,58 @@ async def test_a_renewal_names_only_what_is_lost() -> None:
             worker_service_pb2.Interrupt(job_id="x", lease_token="y", cause="INTERRUPT_CAUSE_LEASE_LOST"),
         ],
     )
-    assert bundle.broker.one(commands.Renew).leases == [commands.LeaseRef(7, START_MS, TOKEN)]
+    assert harness.link.one(commands.Renew).leases == [commands.LeaseRef(1, START_MS, TOKEN)]
 
 
 @rule("1.8")
-async def test_progress_and_logs_are_handed_on_with_their_lease() -> None:
-    bundle = Bundle()
-    progress = worker_service_pb2.ReportProgressRequest(job_id=JOB_ID, lease_token=TOKEN, progress_json="[1, 2]")
-    await bundle.call("WorkerService/ReportProgress", progress)
-    lines = [types_pb2.JobLogLine(at_ms=5, level="info", line="half way")]
-    logs = worker_service_pb2.AppendJobLogsRequest(job_id=JOB_ID, lease_token=TOKEN, lines=lines)
-    await bundle.call("WorkerService/AppendJobLogs", logs)
-    lease = commands.LeaseRef(7, START_MS, TOKEN)
-    assert bundle.broker.asked == [
-        commands.Report(lease, "[1, 2]"),
-        commands.Report(lease, None, [commands.LogLine(5, "info", "half way")]),
-    ]
-    bundle.broker.answers[commands.Report] = Rejection("LEASE_LOST", "gone", metadata={"job_id": JOB_ID})
-    assert (await bundle.refusal("WorkerService/ReportProgress", progress)).reason == "LEASE_LOST"
+async def test_progress_and_logs_are_stored_while_lease_is_valid(harness) -> None:
+    (running,) = await harness.start_jobs()
+    lease = {"job_id": JOB_ID, "lease_token": TOKEN}
+    line = {"at_ms": 5, "level": "info", "line": "half way"}
+    await harness.call("ReportProgress", **lease, progress_json="[1, 2]")
+    await harness.call("AppendJobLogs", **lease, lines=[line])
+    assert (await harness.job(JOB_ID)).progress_json == "[1, 2]"
+    assert list((await harness.call("ListJobLogs", job_id=JOB_ID)).lines) == [types_pb2.JobLogLine(**line, attempt=1)]
+
+    await harness.settle(running)
+    assert (await harness.rejection("ReportProgress", **lease, progress_json="3")).reason == "LEASE_LOST"
 
 
-async def test_workers_are_listed_page_by_page() -> None:
-    bundle = Bundle()
-    worker = commands.WorkerRecord(IDENTITY, [commands.Pool(1, ["a"], 4)], 2, 3, 4, 5, True, True)
-    bundle.broker.answers[commands.ListWorkers] = commands.WorkerPage([worker], "w")
-    request = worker_service_pb2.ListWorkersRequest(queue="a")
-    page = await bundle.call("WorkerService/ListWorkers", request)
-    assert page.workers[0] == worker_service_pb2.Worker(
-        identity=WORKER,
-        pools=[worker_service_pb2.Pool(id=1, queues=["a"], concurrency=4)],
-        running=2,
-        open_credit=3,
-        connected_at_ms=4,
-        last_seen_at_ms=5,
-        draining=True,
-        session=True,
-    )
-    request.page_token = page.next_page_token
-    bundle.broker.answers[commands.ListWorkers] = commands.WorkerPage([])
-    assert (await bundle.call("WorkerService/ListWorkers", request)).next_page_token == ""
-    assert [query.after for query in bundle.broker.of(commands.ListWorkers)] == ["", "w"]
+async def test_list_workers_paginates_and_reports_session_state(harness) -> None:
+    await harness.claim(queue="a")
+    await harness.add(2, queue="a")
+    async with Streaming(harness, "WorkerService/Work") as stream:
+        stream.wire.send(OPENING)
+        stream.wire.send(worker_service_pb2.WorkRequest(credits=[{"pool": 1, "jobs": 5}]))
+        await harness.engine.settle()
+        polling, streaming = (
+            worker for page in await harness.pages("ListWorkers", queue="a") for worker in page.workers
+        )
+        assert not polling.session
+        assert streaming == worker_service_pb2.Worker(
+            identity=WORKER,
+            pools=OPENING.open.pools,
+            running=2,
+            open_credit=3,
+            connected_at_ms=START_MS,
+            last_seen_at_ms=START_MS,
+            session=True,
+        )
+
+        stream.wire.send(worker_service_pb2.WorkRequest(drain={}))
+        await harness.engine.settle()
+        assert (await harness.call("ListWorkers")).workers[1].draining
 
 
-async def test_a_worker_is_asked_to_drain_by_its_id() -> None:
-    bundle = Bundle()
-    request = worker_service_pb2.DrainWorkerRequest(worker_id="w", reason="node leaves")
-    await bundle.call("WorkerService/DrainWorker", request)
-    assert bundle.broker.of(commands.DrainWorker) == [commands.DrainWorker("w", "node leaves")]
-    bundle.broker.answers[commands.DrainWorker] = Rejection("WORKER_NOT_FOUND", "none")
-    assert (await bundle.refusal("WorkerService/DrainWorker", request)).code == 5
+async def test_draining_unknown_worker_is_not_found(harness) -> None:
+    error = await harness.rejection("DrainWorker", worker_id="w")
+    assert (error.code, error.reason) == (5, "WORKER_NOT_FOUND")
 
 
 @pytest.mark.parametrize("field", ["name", "pod", "node", "sdk", "sdk_version"])
-async def test_what_a_worker_tells_of_itself_has_at_most_255_bytes(field: str) -> None:
+async def test_worker_details_are_limited_to_255_bytes(harness, field: str) -> None:
     request = claim()
     setattr(request.worker, field, "x" * 255)
-    await Bundle().call("WorkerService/ClaimJobs", request)
+    await harness.call("WorkerService/ClaimJobs", request)
     setattr(request.worker, field, "x" * 256)
-    assert (await Bundle().refusal("WorkerService/ClaimJobs", request)).field == f"worker.{field}"
+    assert (await harness.rejection("WorkerService/ClaimJobs", request)).field == f"worker.{field}"

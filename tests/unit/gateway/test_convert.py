@@ -1,4 +1,4 @@
-"""What a message means in the domain, and what the domain's values look like to clients."""
+"""Conversion between protobuf messages and domain objects."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ from anvilmq_broker.gateway.limits import Limits
 from anvilmq_proto.v1 import types_pb2, worker_service_pb2
 from tests.support.clock import START_MS
 from tests.support.rules import rule
-from tests.unit.gateway.bundle import JOB_ID, TOKEN, delivery, receipt, record, spec
+from tests.unit.gateway.samples import JOB_ID, TOKEN, delivery, receipt, record, spec
 
 
 def new_job(**fields: Any) -> commands.NewJob:
-    """The job, which is the same whether its shape is remembered or not."""
+    """Parse a job, and assert that the shape cache does not change the result."""
     shapes: ShapeCache = {}
-    found = parse_job_spec(spec(**fields), Limits())
-    assert [parse_job_spec(spec(**fields), Limits(), shapes) for _ in range(2)] == [found, found]
-    return found
+    result = parse_job_spec(spec(**fields), Limits())
+    assert [parse_job_spec(spec(**fields), Limits(), shapes) for _ in range(2)] == [result, result]
+    return result
 
 
 @rule("1.2")
-def test_every_field_of_a_job_arrives_unchanged() -> None:
+def test_job_spec_fields_are_preserved() -> None:
     job = new_job(
         queue="images",
         name="größe/ändern 🎉",
@@ -63,21 +63,21 @@ def test_every_field_of_a_job_arrives_unchanged() -> None:
     assert new_job(lifo=True).lifo
 
 
-def test_a_job_without_options_is_as_small_as_it_can_be() -> None:
+def test_job_without_options_uses_defaults() -> None:
     assert new_job() == commands.NewJob("q", "n")
 
 
-def test_jobs_of_one_shape_keep_their_own_data_and_their_own_limits() -> None:
+def test_cached_shape_keeps_payload_and_size_check_per_job() -> None:
     shapes: ShapeCache = {}
     sent = [spec(data=b"%d" % number, priority=number // 2) for number in range(4)]
-    found = [parse_job_spec(each, Limits(), shapes) for each in sent]
-    assert found == [commands.NewJob("q", "n", b"%d" % number, priority=number // 2) for number in range(4)]
+    result = [parse_job_spec(item, Limits(), shapes) for item in sent]
+    assert result == [commands.NewJob("q", "n", b"%d" % number, priority=number // 2) for number in range(4)]
     assert len(shapes) == 2
     with pytest.raises(Rejected, match="bytes"):
         parse_job_spec(spec(data=b"12345"), Limits(max_payload_bytes=4), shapes)
 
 
-def test_what_is_wrong_or_has_a_key_is_not_remembered() -> None:
+def test_invalid_jobs_and_jobs_with_key_or_headers_are_not_cached() -> None:
     shapes: ShapeCache = {}
     for _ in range(2):
         parse_job_spec(spec(idempotency_key="k"), Limits(), shapes)
@@ -88,7 +88,7 @@ def test_what_is_wrong_or_has_a_key_is_not_remembered() -> None:
 
 
 @rule("1.6")
-def test_a_policy_says_only_what_was_sent_and_an_explicit_zero_counts() -> None:
+def test_policy_distinguishes_unset_from_zero() -> None:
     assert new_job(policy=types_pb2.JobPolicy()).policy == commands.PolicyPatch()
     sent = types_pb2.JobPolicy(
         max_attempts=5,
@@ -105,7 +105,7 @@ def test_a_policy_says_only_what_was_sent_and_an_explicit_zero_counts() -> None:
 
 
 @rule("1.6")
-def test_a_backoff_replaces_the_queues_as_a_whole_and_is_exponential_by_default() -> None:
+def test_backoff_with_unknown_kind_uses_defaults() -> None:
     unknown: Any = 99
     mapped = new_job(policy=types_pb2.JobPolicy(backoff=types_pb2.Backoff(kind=unknown))).policy
     assert mapped is not None
@@ -113,7 +113,7 @@ def test_a_backoff_replaces_the_queues_as_a_whole_and_is_exponential_by_default(
 
 
 @rule("2.1")
-def test_the_digest_is_made_only_for_a_key_that_is_retained() -> None:
+def test_digest_is_computed_only_for_retained_keys() -> None:
     assert new_job().digest == b""
     singleton = new_job(idempotency_key="k", idempotency_mode=2)
     assert (singleton.singleton, singleton.digest) == (True, b"")
@@ -147,19 +147,19 @@ OTHER: list[tuple[dict[str, Any], dict[str, Any]]] = [
 
 @rule("2.1")
 @pytest.mark.parametrize(("one", "other"), SAME)
-def test_requests_that_mean_the_same_have_the_same_digest(one: dict[str, Any], other: dict[str, Any]) -> None:
+def test_equivalent_requests_have_equal_digests(one: dict[str, Any], other: dict[str, Any]) -> None:
     assert request_digest(spec(**one)) == request_digest(spec(**other))
 
 
 @rule("2.1")
 @pytest.mark.parametrize(("one", "other"), OTHER)
-def test_requests_that_differ_have_other_digests(one: dict[str, Any], other: dict[str, Any]) -> None:
+def test_different_requests_have_different_digests(one: dict[str, Any], other: dict[str, Any]) -> None:
     assert request_digest(spec(**one)) != request_digest(spec(**other))
 
 
 @rule("2.1")
-def test_the_digest_is_the_same_in_every_release() -> None:
-    # A changed digest would refuse repeats of requests that an older broker has answered.
+def test_digest_is_stable_across_releases() -> None:
+    # If the digest changed, retries of requests that an older broker accepted would be rejected.
     sent = spec(
         data=b"{}",
         idempotency_key="k",
@@ -190,10 +190,10 @@ def test_the_digest_is_the_same_in_every_release() -> None:
         ({"outcome": 3, "delay_ms": 5, "reason": "shutdown"}, {"outcome": 3, "delay_ms": 5, "reason": "shutdown"}),
     ],
 )
-def test_a_settlement_carries_what_its_outcome_asks_for(sent: dict[str, Any], mapped: dict[str, Any]) -> None:
+def test_settlement_keeps_only_fields_of_its_outcome(sent: dict[str, Any], mapped: dict[str, Any]) -> None:
     message = worker_service_pb2.Settlement(job_id=JOB_ID, lease_token=TOKEN, **sent)
     assert SettlementParser().parse(message) == commands.Settlement(
-        number=7, created_ms=START_MS, token=TOKEN, **mapped
+        number=1, created_ms=START_MS, token=TOKEN, **mapped
     )
 
 
@@ -201,13 +201,13 @@ def test_a_settlement_carries_what_its_outcome_asks_for(sent: dict[str, Any], ma
 @pytest.mark.parametrize(
     ("job_id", "token"), [("no id", TOKEN), (JOB_ID.lower(), TOKEN), (JOB_ID, "t" * 65), (JOB_ID, "ü")]
 )
-def test_a_lease_that_the_broker_cannot_have_given_is_lost(job_id: str, token: str) -> None:
+def test_malformed_lease_is_reported_as_lost(job_id: str, token: str) -> None:
     with pytest.raises(Rejected) as caught:
         parse_lease(types_pb2.Lease(job_id=job_id, lease_token=token))
     assert caught.value.rejection.reason == "LEASE_LOST"
 
 
-def test_a_delivery_has_every_field_of_the_attempt() -> None:
+def test_delivery_fields_are_preserved() -> None:
     target = worker_service_pb2.WorkResponse()
     full = delivery(
         content_type="a/b",
@@ -227,7 +227,7 @@ def test_a_delivery_has_every_field_of_the_attempt() -> None:
     first, second = target.deliveries
     assert first == worker_service_pb2.Delivery(
         job_id=JOB_ID,
-        lease_token="token-7",
+        lease_token="token-1",
         queue="q",
         name="n",
         data=b"{}",
@@ -253,13 +253,13 @@ def test_a_delivery_has_every_field_of_the_attempt() -> None:
 
 
 @rule("1.1")
-def test_a_delayed_job_is_told_as_waiting_once_it_is_due() -> None:
+def test_due_delayed_job_is_reported_as_waiting() -> None:
     delayed = record(state=2, due_at_ms=START_MS + 10)
     assert job_message(delayed, START_MS + 9, full=False).state == types_pb2.JOB_STATE_DELAYED
     assert job_message(delayed, START_MS + 10, full=False).state == types_pb2.JOB_STATE_WAITING
 
 
-def test_a_job_in_full_has_payload_policy_and_attempts_and_a_basic_one_has_not() -> None:
+def test_only_full_view_includes_payload_policy_and_attempts() -> None:
     stored = record(
         state=5,
         data=b"d",
@@ -290,7 +290,7 @@ def test_a_job_in_full_has_payload_policy_and_attempts_and_a_basic_one_has_not()
 
 
 @rule("1.1")
-def test_a_wait_reason_names_what_holds_the_job() -> None:
+def test_wait_info_fields_are_preserved() -> None:
     wait = commands.Wait(9, commands.JobRef(8, START_MS), "w", 1, 2, 3, 4, True, 6)
     assert job_message(record(wait=wait), START_MS, full=False).wait == types_pb2.WaitInfo(
         reason=types_pb2.WAIT_REASON_NO_WORKER,
@@ -306,14 +306,14 @@ def test_a_wait_reason_names_what_holds_the_job() -> None:
 
 
 @rule("2.2")
-def test_a_receipt_shows_its_digest_in_hexadecimal_but_a_singleton_has_none() -> None:
+def test_receipt_has_hex_digest_except_in_singleton_mode() -> None:
     assert receipt_message(receipt()).digest == "0102"
     assert receipt_message(receipt()).job_id == JOB_ID
     singleton = receipt_message(receipt(singleton=True))
     assert (singleton.digest, singleton.mode) == ("", types_pb2.IDEMPOTENCY_MODE_RELEASE_ON_FINISH)
 
 
-def test_the_numbers_of_the_domain_are_those_of_the_wire() -> None:
+def test_domain_enums_match_protobuf_enums() -> None:
     from anvilmq_broker.domain import state
 
     pairs = [
@@ -327,14 +327,14 @@ def test_the_numbers_of_the_domain_are_those_of_the_wire() -> None:
     ]
     for domain, wire in pairs:
         prefix = wire.DESCRIPTOR.values[0].name.removesuffix("UNSPECIFIED")
-        assert {f"{prefix}{each.name}": each.value for each in domain} == {
+        assert {f"{prefix}{item.name}": item.value for item in domain} == {
             key: number for key, number in wire.items() if number
         }
 
 
-def test_an_item_error_keeps_the_path_inside_its_item() -> None:
-    refused = Rejection("QUEUE_FULL", "full", "", {"queue": "q"}, retry_after_ms=9)
-    assert status.item_error(refused, 4) == types_pb2.ItemError(
+def test_item_error_path_is_relative_to_item() -> None:
+    error = Rejection("QUEUE_FULL", "full", "", {"queue": "q"}, retry_after_ms=9)
+    assert status.item_error(error, 4) == types_pb2.ItemError(
         index=4, code=8, reason="QUEUE_FULL", message="full", metadata={"queue": "q"}, retry_after_ms=9
     )
     assert status.item_error(Rejection("INVALID_FIELD", "bad", "policy.max_attempts"), 1).field == "policy.max_attempts"

@@ -1,4 +1,4 @@
-"""What is ready together leaves together; large frames are cut, and nothing overtakes what it speaks of."""
+"""Packing and ordering of the frames that are sent to a worker."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1 import worker_service_pb2 as pb
 from tests.support.clock import START_MS
 from tests.support.rules import rule
-from tests.unit.gateway.bundle import delivery
+from tests.unit.gateway.samples import delivery
 
 
 def outbox(max_bytes: int = 4 * MIB) -> Outbox:
-    """One that may speak."""
+    """Return an outbox that has already sent its `opened` message."""
     box = Outbox(max_bytes)
     box.opened(pb.WorkResponse.Opened())
     box.next_frame()
@@ -22,13 +22,13 @@ def outbox(max_bytes: int = 4 * MIB) -> Outbox:
 
 
 def all_frames(box: Outbox) -> list[pb.WorkResponse]:
-    found = []
+    result = []
     while box:
-        found.append(pb.WorkResponse.FromString(box.next_frame()[0]))
-    return found
+        result.append(pb.WorkResponse.FromString(box.next_frame()[0]))
+    return result
 
 
-def test_nothing_is_said_before_opened() -> None:
+def test_nothing_is_sent_before_opened() -> None:
     box = Outbox(4 * MIB)
     box.pong(1)
     box.deliveries([delivery()])
@@ -39,23 +39,23 @@ def test_nothing_is_said_before_opened() -> None:
     assert [field.name for field, _ in second.ListFields()] == ["deliveries", "pong"]
 
 
-def test_what_is_ready_at_one_time_leaves_in_one_frame() -> None:
+def test_pending_messages_share_one_frame() -> None:
     box = outbox()
     box.settled(pb.SettleJobsResponse(seq=1))
     box.settled(pb.SettleJobsResponse(seq=2))
     box.deliveries([delivery(1), delivery(2)])
     box.renewed(pb.RenewLeasesResponse(seq=3))
-    box.interrupts([commands.Interrupt(7, START_MS, "t", 1)])
+    box.interrupts([commands.Interrupt(1, START_MS, "t", 1)])
     box.drained([2, 1])
     box.go_away(pb.WorkResponse.GoAway(reason="r"))
     box.pong(9)
     (frame,) = all_frames(box)
-    assert [each.seq for each in frame.settled] == [1, 2]
+    assert [item.seq for item in frame.settled] == [1, 2]
     assert (len(frame.deliveries), frame.renewed.seq, len(frame.interrupts)) == (2, 3, 1)
     assert (list(frame.drained.pools), frame.go_away.reason, frame.pong.at_ms) == ([1, 2], "r", 9)
 
 
-def test_an_empty_pong_or_drained_is_still_said() -> None:
+def test_empty_pong_and_drained_messages_are_sent() -> None:
     box = outbox()
     box.pong(0)
     box.drained([])
@@ -64,7 +64,7 @@ def test_an_empty_pong_or_drained_is_still_said() -> None:
     assert frame.HasField("drained")
 
 
-def test_two_renewals_leave_in_two_frames() -> None:
+def test_each_renew_response_gets_its_own_frame() -> None:
     box = outbox()
     box.renewed(pb.RenewLeasesResponse(seq=1))
     box.renewed(pb.RenewLeasesResponse(seq=2))
@@ -78,16 +78,16 @@ def test_a_frame_has_at_most_256_deliveries() -> None:
     assert [len(frame.deliveries) for frame in all_frames(box)] == [256, 256, 88]
 
 
-def test_a_frame_stays_below_its_bytes() -> None:
+def test_frames_respect_size_limit() -> None:
     box = outbox(2 * MIB)
     box.deliveries(delivery(number, data=b"x" * (MIB // 3)) for number in range(20))
-    found = all_frames(box)
-    assert sum(len(frame.deliveries) for frame in found) == 20
-    assert all(frame.ByteSize() <= 2 * MIB for frame in found)
-    assert len(found) < 6
+    result = all_frames(box)
+    assert sum(len(frame.deliveries) for frame in result) == 20
+    assert all(frame.ByteSize() <= 2 * MIB for frame in result)
+    assert len(result) < 6
 
 
-def test_the_weight_of_a_delivery_is_never_less_than_what_it_takes() -> None:
+def test_size_estimate_is_an_upper_bound() -> None:
     heavy = delivery(
         data=b"x" * 999,
         queue="q" * 128,
@@ -105,13 +105,13 @@ def test_the_weight_of_a_delivery_is_never_less_than_what_it_takes() -> None:
         assert len(box.next_frame()[0]) <= max_encoded_size(one)
 
 
-def test_a_delivery_larger_than_a_frame_goes_alone() -> None:
+def test_oversized_delivery_gets_its_own_frame() -> None:
     box = outbox(KIB)
     box.deliveries([delivery(1, data=b"x" * MIB), delivery(2)])
     assert [len(frame.deliveries) for frame in all_frames(box)] == [1, 1]
 
 
-def test_interrupts_and_drained_do_not_overtake_the_deliveries_they_speak_of() -> None:
+def test_interrupts_and_drained_do_not_overtake_deliveries() -> None:
     box = outbox()
     box.deliveries(delivery(number) for number in range(300))
     box.interrupts([commands.Interrupt(299, START_MS, "token-299", 1)])
@@ -121,26 +121,26 @@ def test_interrupts_and_drained_do_not_overtake_the_deliveries_they_speak_of() -
     assert (len(second.interrupts), second.HasField("drained")) == (1, True)
 
 
-def test_many_errors_of_settlements_are_spread_over_frames() -> None:
+def test_large_settle_responses_are_split_across_frames() -> None:
     box = outbox(MIB)
     for seq in range(8):
         errors = [types_pb2.ItemError(index=i, message="x" * 200) for i in range(1_000)]
-        box.settled(pb.SettleJobsResponse(seq=seq, states=[0] * 1_000, errors=errors))  # type: ignore[list-item]
+        box.settled(pb.SettleJobsResponse(seq=seq, states=[0] * 1_000, errors=errors))
     box.pong(1)
-    found = all_frames(box)
-    assert [each.seq for frame in found for each in frame.settled] == list(range(8))
-    assert all(frame.ByteSize() <= MIB for frame in found)
-    assert [frame.HasField("pong") for frame in found] == [False] * (len(found) - 1) + [True]
+    result = all_frames(box)
+    assert [item.seq for frame in result for item in frame.settled] == list(range(8))
+    assert all(frame.ByteSize() <= MIB for frame in result)
+    assert [frame.HasField("pong") for frame in result] == [False] * (len(result) - 1) + [True]
 
 
-def test_what_was_not_written_can_be_taken_out() -> None:
+def test_undelivered_removes_buffered_deliveries() -> None:
     box = outbox()
     box.deliveries([delivery(1), delivery(2)])
     assert [lease.token for lease in box.undelivered()] == ["token-1", "token-2"]
     assert not box
 
 
-def test_a_go_away_that_drains_is_not_replaced_by_one_that_does_not() -> None:
+def test_drain_request_is_not_replaced_by_reconnect_request() -> None:
     box = outbox()
     box.go_away(pb.WorkResponse.GoAway(drain=True, reason="leave"))
     box.go_away(pb.WorkResponse.GoAway(reason="again"))
@@ -148,13 +148,13 @@ def test_a_go_away_that_drains_is_not_replaced_by_one_that_does_not() -> None:
     assert frame.go_away.reason == "leave"
 
 
-def test_the_first_deliveries_that_fit_together_are_counted() -> None:
+def test_count_fitting_respects_size_and_count_limits() -> None:
     assert count_fitting([], MIB, 256) == 0
     assert count_fitting([delivery(data=b"x" * MIB)], 1, 256) == 1
     assert count_fitting([delivery()] * 300, 4 * MIB, 256) == 256
 
 
-def test_the_bytes_of_a_delivery_are_those_of_its_message() -> None:
+def test_frame_preserves_all_delivery_fields() -> None:
     many = [
         delivery(number, created_ms=START_MS + number % 3, data=b"x" * size, **fields)
         for number, size in ((1, 0), (2, 127), (3, 128), (1_024, 16_383), (1 << 40, 16_384), (7, 3 * MIB))
