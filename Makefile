@@ -24,7 +24,7 @@ ifneq ($(wildcard /etc/ssl/certs/ca-certificates.crt /etc/pki/tls/certs/ca-bundl
 export UV_SYSTEM_CERTS ?= true
 endif
 
-.PHONY: help setup run test lint static unit e2e e2e-lowest docs images cluster demo proto lock bench clean
+.PHONY: help setup run test lint static unit e2e e2e-lowest e2e-postgres docs images cluster demo proto lock bench clean
 
 help: ## List the targets
 	@grep -hE '^[a-z0-9-]+:.*## ' $(firstword $(MAKEFILE_LIST)) | awk -F ':.*## ' '{ printf "  make %-13s %s\n", $$1, $$2 }'
@@ -42,6 +42,10 @@ e2e: e2e-lowest e2e-postgres e2e-cluster ## Test with the lowest dependency vers
 
 e2e-lowest: $(STAMP) ## Test the wheel with the lowest supported version of each dependency
 	@UV=$(BIN)/uv scripts/test-lowest.sh $(ARGS)
+
+e2e-postgres: $(STAMP) ## Test on a real PostgreSQL server (installed with micromamba if there is none)
+	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres
+	@ANVILMQ_TEST_DATABASES=postgres $(PYTEST) tests/e2e/postgres tests/unit/conformance $(ARGS)
 
 docs: $(STAMP) ## Build the manual into build/docs and check its links
 	@$(BIN)/mkdocs build --strict

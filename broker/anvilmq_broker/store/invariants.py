@@ -13,7 +13,7 @@ from anvilmq_broker.store.ready_queue import IN_DOUBT, find_next_ready_at
 def violations(db: Database, *, structural_only: bool) -> list[str]:
     """Names of the invariants that do not hold, with how many rows break them."""
     prefixes = ("structural_",) if structural_only else ("structural_", "derived_")
-    counted = {name: db.run(name)[0][0] for name in statements.load() if name.startswith(prefixes)}
+    counted = {name: db.scalar(name) for name in statements.load() if name.startswith(prefixes)}
     return [f"{name}: {count}" for name, count in counted.items() if count]
 
 

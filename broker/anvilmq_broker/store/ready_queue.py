@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.db.protocol import Database
@@ -16,6 +16,12 @@ IN_DOUBT: Final = -1
 
 BEFORE_FIRST_PRIORITY: Final = -1
 
+
+class Head(NamedTuple):
+    """The first job at one priority."""
+
+    priority: int
+    ready_at: int
 
 def find_next_ready_at(db: Database, queue_id: int, now_ms: int = -1) -> int:
     """Place in time of the earliest job of the line, NEVER when it is empty: a seek for each class in use.
@@ -33,18 +39,18 @@ def classes_of(db: Database, queue_id: int) -> list[int]:
     return [priority for priority, _ in first_of_classes(db, queue_id)]
 
 
-def first_of_classes(db: Database, queue_id: int) -> Iterator[tuple[int, int]]:
+def first_of_classes(db: Database, queue_id: int) -> Iterator[Head]:
     """(priority, ready_at) of the first job of each class in the line."""
     above = BEFORE_FIRST_PRIORITY
     while (found := next_priority_head(db, queue_id, above)) is not None:
         yield found
-        above = found[0]
+        above = found.priority
 
 
-def next_priority_head(db: Database, queue_id: int, priority: int) -> tuple[int, int] | None:
+def next_priority_head(db: Database, queue_id: int, priority: int) -> Head | None:
     """The first job of the first class that comes after this one."""
     found = db.run("first_of_next_class", queue_id, priority)
-    return found[0] if found else None
+    return Head(*found[0]) if found else None
 
 
 def waiting_since_ms(db: Database, queues: Mapping[str, Queue], now_ms: int) -> dict[str, int]:

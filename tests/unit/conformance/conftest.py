@@ -9,11 +9,12 @@ import pytest
 from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.engine.inproc import InprocEngine
 from anvilmq_broker.store import protocol
-from anvilmq_broker.store.memory import MemoryStore
+from anvilmq_broker.store.store import SqlStore
+from tests.support import databases
 from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
 from tests.support.socket_engine import SocketEngine
-from tests.support.store_driver import StoreDriver, file_store
+from tests.support.store_driver import StoreDriver
 from tests.unit.conformance.lab import Lab
 from tests.unit.conformance.scheduling import Schedules
 
@@ -38,14 +39,10 @@ def bounds() -> limits.Limits:
     return limits.NONE
 
 
-@pytest.fixture(params=["memory", "libsql"])
-def open_store(request: pytest.FixtureRequest, tmp_path: Path, rng: SeededRandom, bounds: limits.Limits) -> OpenStore:
-    """Makes the store over the test's data, as often as it is called."""
-    if request.param == "libsql":
-        return lambda: file_store(tmp_path / "data", rng=rng, limits=bounds)
-    # A memory store outlives its stop: it is its own data.
-    store = MemoryStore(rng=rng, limits=bounds)
-    return lambda: store
+@pytest.fixture(params=databases.SELECTED)
+def open_store(request, rng, bounds) -> Iterator[OpenStore]:
+    with databases.temporary(request.param) as create_database:
+        yield lambda: SqlStore(create_database(), rng=rng, limits=bounds)
 
 
 @pytest.fixture
@@ -56,24 +53,20 @@ def store(open_store: OpenStore, clock: FakeClock) -> Iterator[StoreDriver]:
     driver.store.stop()
 
 
-@pytest.fixture(params=["memory", "libsql", "libsql behind a socket"])
-def lab(request: pytest.FixtureRequest, tmp_path: Path, rng: SeededRandom) -> Iterator[Lab]:
+@pytest.fixture(params=[*databases.SELECTED, f"{databases.SELECTED[-1]}-socket"])
+def lab(request, rng) -> Iterator[Lab]:
     """The engine over each store in process, and over the default one through its socket."""
-    memory = MemoryStore(rng=rng)
-
-    def open_store() -> protocol.Store:
-        return memory if request.param == "memory" else file_store(tmp_path / "data", rng=rng)
-
+    kind, _, use_socket = request.param.partition("-")
     # The path of a Unix socket is short, pytest's folders are not.
-    with tempfile.TemporaryDirectory(prefix="anvilmq-") as folder:
+    with databases.temporary(kind) as create_database, tempfile.TemporaryDirectory(prefix="anvilmq-") as folder:
         path = Path(folder) / "engine"
 
         def make_engine(store: protocol.Store, clock: FakeClock) -> InprocEngine:
-            if request.param == "libsql behind a socket":
+            if use_socket:
                 return SocketEngine(store, clock, path)
             return InprocEngine(store, clock, held=True)
 
-        yield Lab(open_store, make_engine)
+        yield Lab(lambda: SqlStore(create_database(), rng=rng), make_engine)
 
 
 @pytest.fixture

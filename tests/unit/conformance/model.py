@@ -6,9 +6,8 @@ refusals, the order of effects inside a command, of transitions of different job
 
 from __future__ import annotations
 
-import tempfile
 from collections.abc import Callable, Iterable, Sequence
-from pathlib import Path
+from contextlib import ExitStack
 from typing import Any, Final
 
 import msgspec
@@ -21,13 +20,12 @@ from anvilmq_broker.domain.backoff import Backoff, Kind
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.store import protocol
-from anvilmq_broker.store.memory import MemoryStore
 from anvilmq_broker.store.store import SqlStore
-from tests.support import bundles
+from tests.support import bundles, databases
 from tests.support.bundles import NO_BACKOFF, policy
 from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
-from tests.support.store_driver import file_store
+from tests.unit.conformance import model_properties
 
 QUEUES: Final = ("a", "b")
 NAMES: Final = ("n", "m")
@@ -193,18 +191,10 @@ class StoreMachine(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self._folder = tempfile.TemporaryDirectory(prefix="anvilmq-model-")
-        data = Path(self._folder.name) / "data"
-        self._tested = Side(lambda rng: file_store(data, rng=rng, durability="relaxed", limits=BOUNDS))
-        memory: list[MemoryStore] = []
-
-        def open_memory(rng: protocol.RandomSource) -> MemoryStore:
-            # A memory store is its own data.
-            if not memory:
-                memory.append(MemoryStore(rng=rng, limits=BOUNDS))
-            return memory[0]
-
-        self._model = Side(open_memory)
+        self._cleanup = ExitStack()
+        self._tested = self._open_side(databases.SELECTED[-1])
+        self._model = self._open_side("memory")
+        self._snapshot = self._model.store.export()
         self._clock = FakeClock()
         self._time = BrokerTime(self._clock)
         self._pending: list[commands.Command] = []
@@ -217,7 +207,7 @@ class StoreMachine(RuleBasedStateMachine):
     def teardown(self) -> None:
         """Close both, leave no file."""
         self._tested.store.stop()
-        self._folder.cleanup()
+        self._cleanup.close()
 
     # --------------------------------------------------------------------------------------------- adding
 
@@ -314,15 +304,26 @@ class StoreMachine(RuleBasedStateMachine):
         else:
             crash = trouble == "crash"
             assert plain(self._tested.restart(crash=crash)) == plain(self._model.restart(crash=crash))
-            self._changed = True
+            assert self._snapshot == self._take_snapshot()
 
     @rule(limit=st.sampled_from([1, 3, 500]))
     def prune(self, limit: int) -> None:
         """Retention, in slices of some size."""
         self._flush()
         now = self._time.now_ms()
-        assert self._tested.prune(limit, now) == self._model.prune(limit, now)
-        self._changed = True
+        due_ms, before = self._tested.store.prune_at_ms(), model_properties.jobs_by_number(self._snapshot)
+        jobs, rows = self._tested.prune(limit, now)
+        assert (jobs, rows) == self._model.prune(limit, now)
+        assert not rows or due_ms <= now, "the retention timer is late"
+        after = model_properties.jobs_by_number(self._take_snapshot())
+        assert [job.terminal for number, job in before.items() if number not in after] == [True] * jobs
+
+    @rule(queue=OFTEN["queue"], slots=st.integers(1, 3))
+    def dispatch_in_order(self, queue, slots):
+        self._flush({queue: 0})
+        expected = model_properties.claim_order(self._snapshot, queue, self._time.now_ms())[:slots]
+        results = self._flush({queue: slots})
+        assert [one.delivery.number for one in results if isinstance(one, protocol.Started)] == expected
 
     # --------------------------------------------------------------------------------------------- looking
 
@@ -345,20 +346,13 @@ class StoreMachine(RuleBasedStateMachine):
         if not self._changed:
             return
         self._changed = False
-        tested, model = self._tested.store.export(), self._model.store.export()
+        tested, model = self._tested.store.export(), self._snapshot
         for table, rows in model.items():
             assert tested[table] == rows, table
         counts = self._tested.store.counts()
         assert counts == self._model.store.counts()
-        assert sum(counts.values()) == len(model["jobs"])
-        # What retention is to remove is never looked for too late; now and then too early.
-        now = self._time.now_ms()
-        if (due_ms := self._model.store.prune_at_ms()) is not None:
-            looked_ms = self._tested.store.prune_at_ms()
-            assert looked_ms is not None
-            assert max(looked_ms, now) <= max(due_ms, now)
-        if isinstance(self._tested.store, SqlStore):
-            assert self._tested.store.violations() == []
+        model_properties.check_state(model, counts)
+        assert self._tested.store.violations() == []
 
     # --------------------------------------------------------------------------------------------- inside
 
@@ -367,11 +361,11 @@ class StoreMachine(RuleBasedStateMachine):
         if not more or len(self._pending) == 5:
             self._flush({"a": 1})
 
-    def _flush(self, idle: dict[str, int] | None = None, *, commit: bool = True) -> None:
+    def _flush(self, idle: dict[str, int] | None = None, *, commit: bool = True) -> list[Any]:
         """Carry out what is pending, with so many idle slots for each queue."""
         batch, self._pending = self._pending, []
         if not batch and not idle:
-            return
+            return []
         slots, now = dict.fromkeys(QUEUES, 0) | (idle or {}), self._time.now_ms()
         if back_ms := self._time.stepped_back():
             batch = [commands.FollowClock(back_ms), *batch]
@@ -380,8 +374,22 @@ class StoreMachine(RuleBasedStateMachine):
         for left, right in zip(tested, model, strict=True):
             assert left == right or plain(left) == plain(right), batch
         self._last = batch or self._last
-        self._changed = True
         self._learn(model)
+        before, after = self._snapshot, self._take_snapshot()
+        if commit:
+            model_properties.check_commit(before, after, batch, model, BOUNDS.max_queue_jobs)
+        else:
+            assert after == before
+        return model
+
+    def _take_snapshot(self):
+        self._snapshot = self._model.store.export()
+        self._changed = True
+        return self._snapshot
+
+    def _open_side(self, kind):
+        create_database = self._cleanup.enter_context(databases.temporary(kind))
+        return Side(lambda rng: SqlStore(create_database(), rng=rng, limits=BOUNDS))
 
     def _learn(self, seen: list[Any]) -> None:
         """Remember jobs and attempts; of a transaction that was rolled back they name nothing, which is as good."""

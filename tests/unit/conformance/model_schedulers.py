@@ -233,7 +233,7 @@ class SchedulerMachine(StoreMachine):
                 for side in (self._tested, self._model)
             ]
             assert plain(seen[0]) == plain(seen[1])
-            self._changed = True
+            self._take_snapshot()
             outcome = next(one.outcome for one in seen[0] if isinstance(one, protocol.Applied))
             assert isinstance(outcome, commands.Reanchored)
             after = outcome.next

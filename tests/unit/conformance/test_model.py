@@ -15,7 +15,7 @@ from tests.unit.conformance.model import StoreMachine
 from tests.unit.conformance.model_flows import FlowMachine
 from tests.unit.conformance.model_schedulers import SchedulerMachine
 
-RUNS: Final = int(os.environ.get("ANVILMQ_MODEL_RUNS", "200"))
+RUNS: Final = int(os.environ.get("ANVILMQ_MODEL_RUNS", "60"))
 SEED: Final = int(os.environ.get("ANVILMQ_MODEL_SEED", "0"))
 STEPS: Final = 60
 

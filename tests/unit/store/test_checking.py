@@ -13,7 +13,9 @@ import pytest
 
 from anvilmq_broker.domain.errors import Corrupt, StartupError
 from anvilmq_broker.store.db.libsql import database as file_database
-from anvilmq_broker.store.db.libsql import integrity, volume
+from anvilmq_broker.store.db.libsql import drivers, integrity, volume
+from anvilmq_broker.store.db.libsql.driver import LibsqlConnection
+from anvilmq_broker.store.db.sqlite.stdlib import StdlibConnection
 from anvilmq_broker.store.store import SqlStore
 from tests.support.bundles import new_job
 from tests.support.store_driver import StoreDriver
@@ -139,3 +141,15 @@ def test_a_new_job_is_no_damage(store: StoreDriver, folder: Path) -> None:
     store.add(new_job(), new_job())
     store.store.stop()
     assert integrity.find_damage(folder / volume.DATABASE) == []
+
+
+@pytest.mark.parametrize("connect", [LibsqlConnection, StdlibConnection])
+@pytest.mark.parametrize("name", ["a#b", "a?b", "a%41 é"])
+def test_corruption_is_found_when_the_path_needs_uri_escaping(open_store, clock, tmp_path, monkeypatch, name, connect):
+    monkeypatch.setattr(drivers, "connect", connect)
+    store = StoreDriver(lambda: open_store(folder=tmp_path / name, connect=connect), clock)
+    store.add(*(new_job(data=b"x" * 2_000) for _ in range(200)))
+    store.store.stop()
+    assert integrity.find_damage(tmp_path / name / volume.DATABASE) == []
+    damage(tmp_path / name)
+    assert integrity.find_damage(tmp_path / name / volume.DATABASE)

@@ -54,8 +54,8 @@ OTHERS: Final = {
     "jobs.queue_id, jobs.group_id": """UPDATE jobs SET group_id = 'g', order_key = 1, solo = 1 WHERE state = 3""",
     "foreign_key": "UPDATE jobs SET queue_id = 77",
     "attempts.job_id, attempts.start": "INSERT INTO attempts SELECT * FROM attempts",
-    "schedulers.uid": "INSERT INTO schedulers (uid, name, anchor_ms, created_ms, updated_ms) SELECT uid, 'n', 1, 1, 1 FROM schedulers",
-    "schedulers.name": "INSERT INTO schedulers (uid, name, anchor_ms, created_ms, updated_ms) SELECT 'u', name, 1, 1, 1 FROM schedulers",
+    "schedulers.uid": "INSERT INTO schedulers (id, uid, name, anchor_ms, created_ms, updated_ms) SELECT 9, uid, 'n', 1, 1, 1 FROM schedulers",
+    "schedulers.name": "INSERT INTO schedulers (id, uid, name, anchor_ms, created_ms, updated_ms) SELECT 9, 'u', name, 1, 1, 1 FROM schedulers",
     "ticks.scheduler_id, ticks.tick_ms": "INSERT INTO ticks SELECT * FROM ticks",
     "triggers.scheduler_id, triggers.run_key": "INSERT INTO triggers SELECT * FROM triggers",
     "jobs.created_ms": "UPDATE jobs SET created_ms = NULL",
@@ -88,6 +88,10 @@ BREAKS: Final = {
 
 @pytest.fixture
 def full(store: StoreDriver) -> SqlStore:
+    return populate(store)
+
+
+def populate(store: StoreDriver) -> SqlStore:
     """A store with jobs in every state, receipts, attempts, results, a log, a definition that has ticked."""
     store.add(*(new_job(key=f"k{n}") for n in range(6)))
     first, second, third, fourth, _ = store.claim(5)

@@ -9,6 +9,7 @@ import pytest
 from anvilmq_broker.domain import errors
 from anvilmq_broker.store.db.libsql.driver import LibsqlConnection
 from anvilmq_broker.store.db.sqlite.connection import Connection, translate
+from anvilmq_broker.store.db.sqlite.stdlib import StdlibConnection
 
 TABLE = """
 CREATE TABLE t (
@@ -22,10 +23,10 @@ CREATE TABLE t (
 """
 
 
-@pytest.fixture
-def connection(tmp_path: Path) -> Iterator[Connection]:
+@pytest.fixture(params=[LibsqlConnection, StdlibConnection])
+def connection(request, tmp_path: Path) -> Iterator[Connection]:
     """An open file with one table and one row."""
-    opened = LibsqlConnection(tmp_path / "t.db")
+    opened = request.param(tmp_path / "t.db")
     opened.execute("PRAGMA foreign_keys = ON")
     opened.execute("PRAGMA busy_timeout = 0")
     opened.execute(TABLE)
@@ -78,7 +79,7 @@ def test_a_file_that_may_not_grow_is_full(connection: Connection) -> None:
 
 
 def test_a_file_that_another_connection_writes_is_busy(connection: Connection, tmp_path: Path) -> None:
-    other = LibsqlConnection(tmp_path / "t.db")
+    other = type(connection)(tmp_path / "t.db")
     other.execute("BEGIN IMMEDIATE")
     with pytest.raises(errors.Busy):
         connection.execute("BEGIN IMMEDIATE")

@@ -159,9 +159,9 @@ def test_sets_keep_what_the_model_keeps(store: StoreDriver, model: StoreDriver) 
                 for key in ("", f"{singleton}{own}")
             )
         )
-        driver.clock.set_wall(driver.now_ms)
         running = driver.claim(20) + driver.claim(20, "post")
         driver.cancel(bundles.ref(running[3]))
+        model.store.cache.running.clear()  # Disables bulk completion in the reference store.
         driver.settle(*(fail(one) if one.number % 7 == 0 else complete(one, b"r") for one in running[:-2]))
         driver.settle(*(release(one) for one in running[-2:]))
     assert difference(store.rows(), model.rows()) is None

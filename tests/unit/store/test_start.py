@@ -16,6 +16,7 @@ from anvilmq_broker.store.db.libsql import driver, volume
 from anvilmq_broker.store.db.libsql.database import FileDatabase
 from anvilmq_broker.store.db.libsql.driver import LibsqlConnection
 from anvilmq_broker.store.db.sqlite.connection import Connection
+from anvilmq_broker.store.db.sqlite.stdlib import StdlibConnection
 from anvilmq_broker.store.store import SqlStore
 from tests.support import bundles
 from tests.support.bundles import complete, new_job, policy
@@ -46,11 +47,14 @@ def refusal(store: SqlStore) -> StartupError:
 
 @rule("8")
 @pytest.mark.parametrize(("durability", "synchronous"), [("full", 2), ("relaxed", 1)])
-def test_pragmas_are_read_back_as_they_were_set(open_store: OpenStore, durability: str, synchronous: int) -> None:
-    store = open_store(durability=durability)
+@pytest.mark.parametrize("connect", [LibsqlConnection, StdlibConnection])
+def test_pragmas_are_read_back_as_they_were_set(
+    connect, open_store: OpenStore, durability: str, synchronous: int
+) -> None:
+    store = open_store(durability=durability, connect=connect)
     store.start()
     sql = store.database
-    for name, _, expected in (*file_database.PRAGMAS, ("synchronous", 0, synchronous)):
+    for name, _, expected in (*file_database.PRAGMAS, ("fullfsync", 0, 1), ("synchronous", 0, synchronous)):
         assert sql.connection.execute(f"PRAGMA {name}") == [(expected,)], name
 
 

@@ -8,7 +8,9 @@ import pytest
 
 import anvilmq_broker.store
 from anvilmq_broker.store.db import statements
+from anvilmq_broker.store.db.libsql.driver import LibsqlConnection
 from anvilmq_broker.store.db.sqlite import dialect
+from anvilmq_broker.store.db.sqlite.stdlib import StdlibConnection
 from tests.unit.store import query_plans
 
 PACKAGE: Final = Path(anvilmq_broker.store.__file__).parent
@@ -184,7 +186,9 @@ def test_the_plans_are_those_on_file(plans: dict[str, list[str]]) -> None:
     assert query_plans.written(plans) == query_plans.kept()
 
 
-def test_no_hot_statement_walks_a_table_or_sorts(plans: dict[str, list[str]]) -> None:
+@pytest.mark.parametrize("connect", [LibsqlConnection, StdlibConnection])
+def test_no_hot_statement_walks_a_table_or_sorts(connect):
+    plans = query_plans.plans(connect)
     own = ("SCAN rows", "SCAN json_each VIRTUAL TABLE", "SCAN (subquery", "SCAN CONSTANT ROW", "SCAN reached")
     bad = [
         (name, step)

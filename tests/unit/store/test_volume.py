@@ -222,3 +222,16 @@ def test_ballast_of_no_size_is_none(tmp_path: Path) -> None:
 def test_ballast_that_does_not_fit_is_none(tmp_path: Path) -> None:
     volume.Ballast(tmp_path, 1 << 60).make()
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("allowed", ["nfs4,cifs", "cifs, nfs4"])
+def test_allowed_file_systems_are_a_comma_separated_list(allowed):
+    assert volume.check_mount(Path("/srv/data"), allowed, MOUNTS) is None
+    with pytest.raises(StartupError):
+        volume.check_mount(Path("/data"), allowed, "30 27 0:30 / / rw - nfs server rw")
+
+
+def test_ballast_is_allocated_without_posix_fallocate(tmp_path, monkeypatch):
+    monkeypatch.delattr(os, "posix_fallocate", raising=False)
+    volume.Ballast(tmp_path, 1 << 20).make()
+    assert (tmp_path / volume.BALLAST_FILE).stat().st_size == 1 << 20

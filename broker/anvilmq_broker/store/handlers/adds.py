@@ -29,6 +29,9 @@ _pack_answer = msgspec.msgpack.Encoder().encode
 _unpack_answer = msgspec.msgpack.Decoder(commands.AddedJobs).decode
 MAX_ATTEMPTS: Final = policies.DEFAULT.max_attempts
 LEASE_MS: Final = policies.DEFAULT.lease_ms
+_WAITING: Final = int(State.WAITING)
+_ACTIVE: Final = int(State.ACTIVE)
+
 ReceiptKey = tuple[str, str, str]
 
 
@@ -113,7 +116,7 @@ class Writer:
         if not places:
             return
         for queue_id, name, key, *rest in self._tx.db.run_rows("get_receipts", list(places)):
-            held = job_rows.to_receipt(tuple(rest), places[queue_id, name, key], name, key)
+            held = job_rows.to_receipt(rest, places[queue_id, name, key], name, key)
             if held.live(self._tx.now_ms):
                 self._receipts[held.queue, name, key] = held
 
@@ -187,8 +190,8 @@ class Writer:
             db.run_rows("put_producers", kept, now)
             self._tx.staged.producers |= {
                 # A long answer is not worth its room in memory.
-                name: None if it[1].earlier or it[1].refused else it
-                for name, it in self._new_answers.items()
+                name: None if answer.earlier or answer.refused else (seq, answer)
+                for name, (seq, answer) in self._new_answers.items()
             }
         self._receipt_rows.clear()
         self._new_answers.clear()
@@ -198,9 +201,11 @@ class Writer:
         known = self._answered.get(producer) or self._tx.known_producer(producer)
         # Fall back to a response that was stored without an identity.
         known = known or self._answered.get(unscoped(producer))
-        if known is None or command.seq > known[0]:
+        if known is None:
             return None
         seq, answer = known
+        if command.seq > seq:
+            return None
         if command.seq == seq:
             return answer
         return rejections.sequence_stale(command.producer_id, command.seq, seq)
@@ -289,7 +294,7 @@ class Writer:
                     tx.joined_line(kind.queue, now)
                     effects.append(protocol.Queued(queue, now))
                 kind.waiting.append(number)
-                states.append(1)
+                states.append(_WAITING)
             elif slot.claim_id:
                 states.append(self._make(new, number, effects, slot=slot))
                 continue
@@ -306,7 +311,7 @@ class Writer:
                     priority,
                 )  # fmt: skip
                 effects.append(protocol.Started(slot, delivery, 0, now))
-                states.append(3)
+                states.append(_ACTIVE)
             kind.added_events += (number, now, 0)
             if new.content_type != content_type:
                 content_type = new.content_type

@@ -19,11 +19,12 @@ def cancel(tx: Transaction, command: commands.CancelJob) -> Applied:
     found = tx.load(command.ref)
     if found is None:
         return Applied(rejections.job_not_found(command.ref), [])
-    below = sorted(row[0] for row in tx.db.run("below", found.number)) if command.cascade else []
+    below = sorted(child for (child,) in tx.db.run("below", found.number)) if command.cascade else []
     if below and (refused := queue_scope.check(tx.load_many(below), command.allowed)) is not None:
         return Applied(refused, [])
     _, _, effects = cancel_all(tx, [found], command.reason)
-    effects += cancel_all(tx, tx.load_many(below), command.reason)[2] if below else []
+    _, _, cascaded = cancel_all(tx, tx.load_many(below), command.reason)
+    effects += cascaded
     after = tx.load(command.ref) if effects else found
     assert after is not None
     return Applied(commands.CancelledJob(int(after.state), after.state is State.ACTIVE, found.terminal), effects)

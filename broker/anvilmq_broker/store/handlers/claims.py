@@ -23,11 +23,10 @@ MOST_BYTES: Final = 8 << 20
 _PIECE: Final = 256
 """Heads taken by one statement: with MOST_BYTES in all, if each is as large as comes with them."""
 
-_DATA: Final = 15
-_TRAITS: Final = 19
-_PRIORITY: Final = 20
-_SIZE: Final = 21
-"""Places in a row of `claim_heads`."""
+
+
+
+
 
 
 def claim(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[protocol.Started]:
@@ -42,21 +41,22 @@ def claim(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[protocol
         return started
     while len(started) < len(slots) and size < MOST_BYTES:
         free = slots[len(started) : len(started) + _PIECE]
-        heads = tx.db.run("claim_heads", queue.id, above, now, len(free))
+        heads = [DeliveryRow(*row) for row in tx.db.run("claim_heads", queue.id, above, now, len(free))]
         if heads:
-            above, is_full = heads[0][_PRIORITY] - 1, len(heads) == len(free)
-            sizes = list(accumulate([head[_SIZE] for head in heads], initial=size))
+            above, is_full = heads[0].priority - 1, len(heads) == len(free)
+            sizes = list(accumulate([head.size for head in heads], initial=size))
             heads = heads[: bisect_left(sizes, MOST_BYTES)]
             tx.claimed_bytes += sizes[len(heads)] - size
             size = sizes[len(heads)]
-            started += _start(tx, queue, above + 1, _with_payloads(tx.db, heads), free)
+            _fetch_large_payloads(tx.db, heads)
+            started += _start(tx, queue, heads, free)
             if is_full or size >= MOST_BYTES:
                 continue
         first = ready_queue.next_priority_head(tx.db, queue.id, above)
-        if first is not None and (not heads or first[0] == above + 1 or first[1] > now):
+        if first is not None and (not heads or first.priority == above + 1 or first.ready_at > now):
             # Nothing of the class is due, or not any more: it tells when to look again, as do others up to the next that is.
-            due, later = tx.db.run("next_due_class", queue.id, first[0], now)[0]
-            earliest = min(earliest, first[1], NEVER if later is None else later)
+            due, later = tx.db.run("next_due_class", queue.id, first.priority, now)[0]
+            earliest = min(earliest, first.ready_at, NEVER if later is None else later)
             if due is None:
                 first = None
             else:
@@ -68,13 +68,10 @@ def claim(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[protocol
     return started
 
 
-def _with_payloads(db: Database, heads: list[Row]) -> list[Row]:
-    """The rows of `claim_heads`, large payloads fetched."""
-    large = [head[0] for head in heads if head[_DATA] is None]
-    if not large:
-        return heads
-    found: dict[int, bytes] = dict(db.run_each("get_payloads", large))
-    return [(*head[:_DATA], found.get(head[0], head[_DATA]), *head[_DATA + 1 :]) for head in heads]
+def _fetch_large_payloads(db: Database, rows: list[DeliveryRow]) -> None:
+    if missing := {row.number: row for row in rows if row.data is None}:
+        for number, data in db.run_each("get_payloads", list(missing)):
+            missing[number].data = data
 
 
 def claim_for_caller(tx: Transaction, command: commands.Claim) -> Applied:
@@ -103,21 +100,19 @@ def _held(tx: Transaction, command: commands.Claim) -> list[commands.Delivery]:
 
 
 def _held_by(tx: Transaction, worker_id: str, claim_id: str) -> list[commands.Delivery]:
-    found = tx.db.run("held_by_claim", worker_id, claim_id)
-    nodes = _nodes_of(tx, [row[0] for row in found if row[-1] & schema.NODE])
-    return [
-        _delivery(row, token, tx.queue_name(queue_id), priority, row[4], row[8], scheduler, tick_ms, nodes.get(row[0]))
-        for *row, token, queue_id, priority, scheduler, tick_ms, _ in found
-    ]
+    rows = tx.db.run("held_by_claim", worker_id, claim_id)
+    held = [(token, tx.queue_name(queue_id), DeliveryRow(*columns)) for token, queue_id, *columns in rows]
+    nodes = _nodes_of(tx, [row for _, _, row in held])
+    return [row.to_delivery(token, queue, nodes.get(row.number)) for token, queue, row in held]
 
 
-def _nodes_of(tx: Transaction, numbers: list[int]) -> dict[int, commands.Node]:
-    """By number: places in their flows, of jobs that have one."""
+def _nodes_of(tx: Transaction, rows: list[DeliveryRow]) -> dict[int, commands.Node]:
+    numbers = [row.number for row in rows if row.flags & schema.NODE]
     return job_rows.to_nodes(tx.db.run_each("nodes_of", numbers)) if numbers else {}
 
 
 def _start(
-    tx: Transaction, queue: Queue, priority: int, heads: list[Row], slots: Sequence[Slot]
+    tx: Transaction, queue: Queue, heads: list[DeliveryRow], slots: Sequence[Slot]
 ) -> list[protocol.Started]:
     if not heads:
         return []
@@ -125,17 +120,17 @@ def _start(
     places: dict[str, dict[str, str]] = {}
     told: dict[tuple[str, int, str], list[int]] = {}
     started: list[protocol.Started] = []
-    nodes = _nodes_of(tx, [head[0] for head in heads if head[_TRAITS] & schema.NODE])
+    nodes = _nodes_of(tx, heads)
     for row, slot in zip(heads, slots, strict=False):
-        number, created, name, before, attempt, traits = row[0], row[1], row[2], row[3], row[4] + 1, row[_TRAITS]
-        token, worker_id, timeout = token_of(), slot.worker_id, row[7]
+        row.attempt += 1
+        row.starts += 1
+        number, token, worker_id, timeout = row.number, token_of(), slot.worker_id, row.attempt_timeout_ms
         places.setdefault(slot.claim_id, {})[token] = f"{number} {worker_id}"
-        node = nodes.get(number) if nodes else None
-        delivery = _delivery(row, token, queue.name, priority, attempt, row[8] + 1, row[17], row[18], node)
-        started.append(protocol.Started(slot, delivery, now + timeout if timeout else 0, row[16]))
-        if traits < schema.OWN_RETENTION:
-            running[token] = (number, created, queue, name, attempt, worker_id, now, traits, row[13] or "")
-        told.setdefault((name, before, worker_id), []).extend((number, created, attempt))
+        delivery = row.to_delivery(token, queue.name, nodes.get(number) if nodes else None)
+        started.append(protocol.Started(slot, delivery, now + timeout if timeout else 0, row.run_at))
+        if row.flags < schema.OWN_RETENTION:
+            running[token] = (number, row.created_ms, queue, row.name, row.attempt, worker_id, now, row.flags, row.key or "")
+        told.setdefault((row.name, row.state, worker_id), []).extend((number, row.created_ms, row.attempt))
     for claim_id, of_claim in places.items():
         tx.db.run_pairs("start_jobs", of_claim, now, claim_id or None, expect=len(of_claim))
     for (name, before, worker_id), jobs in told.items():
@@ -145,13 +140,4 @@ def _start(
     return started
 
 
-def _delivery(
-    row: Sequence[Any], token: str, queue: str, priority: int, attempt: int, starts: int, scheduler: str | None,
-    tick_ms: int | None, node: commands.Node | None,
-) -> commands.Delivery:  # fmt: skip
-    """From a row of `claim_heads` or `held_by_claim`. attempt, starts: those of the delivered attempt."""
-    return commands.Delivery(
-        row[0], row[1], token, queue, row[2], row[_DATA], row[10] or "", attempt, row[5], row[6], row[7], job_rows.texts(row[11]),
-        job_rows.texts(row[12]), priority, row[13] or "", starts, row[9], row[14] or "",
-        scheduler=scheduler or "", tick_at_ms=tick_ms or 0, node=node,
-    )  # fmt: skip
+

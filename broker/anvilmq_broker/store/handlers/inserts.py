@@ -245,7 +245,7 @@ class Inserts:
             if kind.waiting and (only_one or len(kind.waiting) > _FEW):
                 db.run_each("insert_waiting_jobs_of_a_kind", kind.waiting, now, *its)
             else:
-                self._waiting += [(number, its[0], its[1], 1, its[2], now, now, number) for number in kind.waiting]
+                self._waiting += [(number, kind.queue.id, kind.name, _WAITING, kind.priority, now, now, number) for number in kind.waiting]
             if kind.started and (only_one or len(kind.started) > _FEW):
                 db.run_pairs("insert_started_jobs_of_a_kind", kind.started, now, *its)
             else:

@@ -19,7 +19,7 @@ def delete_jobs(tx: Transaction, command: commands.DeleteJob) -> Applied:
     if found is None:
         missing = commands.DeletedJobs(0)
         return Applied(missing if command.allow_missing else rejections.job_not_found(command.ref), [])
-    below = sorted(row[0] for row in tx.db.run("below", found.number)) if found.flow else []
+    below = sorted(child for (child,) in tx.db.run("below", found.number)) if found.flow else []
     gone = [found, *tx.load_many(below)]
     if (refused := queue_scope.check(gone, command.allowed)) is not None:
         return Applied(refused, [])

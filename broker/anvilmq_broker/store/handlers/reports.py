@@ -31,8 +31,7 @@ def _report_one(tx: Transaction, command: commands.Report) -> commands.Done | Re
 
 
 def _append_lines(tx: Transaction, found: job.Job, lines: list[commands.LogLine]) -> None:
-    newest = tx.db.run("last_log_line", found.number)
-    last = newest[0][0] if newest else 0
+    last = tx.db.scalar("last_log_line", found.number) or 0
     tx.db.run_rows(
         "insert_log_lines",
         [(last + place, line.at_ms, line.level, line.line) for place, line in enumerate(lines, 1)],

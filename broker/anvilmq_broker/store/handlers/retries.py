@@ -21,7 +21,7 @@ def retry_jobs(tx: Transaction, command: commands.RetryJob) -> Applied:
     if found is None:
         return Applied(rejections.job_not_found(command.ref), [])
     if not found.terminal:
-        return Applied(rejections.job_state(found, "jobs that have ended"), [])
+        return Applied(rejections.job_state(found, "finished jobs"), [])
     if (refused := _refuse_retry(tx, [found])) is not None:
         return Applied(refused, [])
     state, effects = _retry(tx, found, command.reset_attempts)
@@ -39,7 +39,8 @@ def retry_flows(tx: Transaction, command: commands.RetryFlow) -> Applied:
         return Applied(refused, [])
     effects: list[Effect] = []
     for it in failed:
-        effects += _retry(tx, it, command.reset_attempts)[1]
+        _, retried = _retry(tx, it, command.reset_attempts)
+        effects += retried
     return Applied(commands.RetriedFlow(len(failed)), effects)
 
 

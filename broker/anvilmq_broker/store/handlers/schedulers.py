@@ -84,7 +84,7 @@ def reanchor(tx: Transaction, command: commands.ReanchorSchedulers) -> Applied:
         if after is not stored.it:
             changed.append(scheduler_rows.Stored(stored.number, after))
     scheduler_rows.save_states(tx.db, changed)
-    last = found[command.limit - 1][1] if len(found) > command.limit else ""
+    last = stored.it.uid if len(found) > command.limit else ""
     return Applied(commands.Reanchored(last), [protocol.ticks_of(stored.it) for stored in changed])
 
 

@@ -56,6 +56,6 @@ def _settle_one(tx: Transaction, item: commands.Settlement, changes: ChangeBuffe
         return int(change.job.state)
     if (answer := execution.replayed_state(found, item)) is not None:
         return answer
-    if earlier := tx.db.run("settled_attempt", item.number, item.token, item.outcome):
-        return int(earlier[0][0])
+    if earlier := tx.db.scalar("settled_attempt", item.number, item.token, item.outcome):
+        return int(earlier)
     return rejections.lease_lost(item, found)

@@ -48,9 +48,9 @@ def _delete_one(tx: Transaction, command: commands.DeleteTemplate) -> commands.D
         return refused
     if command.owner is not None and not ownership.is_owner(stored.owner, command.owner):
         return commands.DeletedTemplate(False)
-    user = tx.db.run("user_of_template", command.name)
+    user = tx.db.scalar("user_of_template", command.name)
     if user and not command.force:
-        return rejections.template_in_use(command.name, user[0][0])
+        return rejections.template_in_use(command.name, user)
     tx.db.run("delete_template", command.name)
     return commands.DeletedTemplate(True)
 

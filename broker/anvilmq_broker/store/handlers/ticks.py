@@ -49,7 +49,8 @@ def _fire_all(tx: Transaction, command: commands.FireDue) -> list[Effect]:
 
 def _fire(tx: Transaction, command: commands.FireDue, error: Constraint | None = None) -> list[Effect]:
     """error: why no tick of them can make its job."""
-    found = {row[1]: scheduler_rows.to_stored(row) for row in tx.db.run_rows("get_due_schedulers", _of(command.uids))}
+    rows = tx.db.run_rows("get_due_schedulers", _of(command.uids))
+    found = {stored.it.uid: stored for stored in map(scheduler_rows.to_stored, rows)}
     due = [found[uid] for uid in command.uids if uid in found]
     plans = [(stored, scheduler.plan(stored.it, tx.now_ms, command.serving_since_ms)) for stored in due]
     firing = _Firing(tx, plans, error)
@@ -168,7 +169,8 @@ class _Firing:
         for flow in {it.flow for it in runs.values() if it.flow is not None}:
             runs |= {it.number: it for it in flows.nodes_of(tx, flow)}
         top_down = [runs[found] for found in sorted(runs)]
-        return cancellations.cancel_all(tx, top_down, caused_by=by)[2]
+        _, _, effects = cancellations.cancel_all(tx, top_down, caused_by=by)
+        return effects
 
 
 def _target(tx: Transaction, writer: adds.Writer, it: Scheduler, tick: int) -> list[commands.NewNode] | Rejection:
@@ -199,9 +201,10 @@ def trigger(tx: Transaction, command: commands.TriggerScheduler) -> Applied:
     if stored is None:
         return Applied(rejections.scheduler_not_found(command.name), [])
     earlier = tx.db.run("get_trigger", stored.number, command.run_key) if command.run_key else []
-    if earlier and earlier[0][2] > tx.now_ms - retention.TRIGGERS_MS:
-        run, is_flow = commands.JobRef(*earlier[0][:2]), bool(earlier[0][3])
-        return Applied(commands.TriggeredScheduler(run, existing=True, is_flow=is_flow), [])
+    for number, created_ms, triggered_ms, was_flow in earlier:
+        if triggered_ms > tx.now_ms - retention.TRIGGERS_MS:
+            run = commands.JobRef(number, created_ms)
+            return Applied(commands.TriggeredScheduler(run, existing=True, is_flow=bool(was_flow)), [])
     writer, effects = adds.Writer(tx), list[Effect]()
     target, is_flow = _target(tx, writer, stored.it, tx.now_ms), stored.it.spec.flow is not None
     if isinstance(target, Rejection):
@@ -218,7 +221,7 @@ def trigger(tx: Transaction, command: commands.TriggerScheduler) -> Applied:
 
 
 def _fired_before(tx: Transaction, wanted: list[Tick]) -> set[Tick]:
-    return {(row[0], row[1]) for row in tx.db.run_rows("fired_ticks", wanted)} if wanted else set()
+    return set(tx.db.run_rows("fired_ticks", wanted)) if wanted else set()
 
 
 def _find_open_runs(tx: Transaction, numbers: list[int]) -> dict[int, list[commands.JobRef]]:

@@ -26,8 +26,8 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
         found = records.find_job(cache, db, commands.JobRef(number, created))
         assert found is not None
         jobs.append(export_rows.job_row(found, records.body_of(db, found)))
-        for row in db.run("export_attempts", number):
-            attempts.append((number, *msgspec.structs.astuple(job_rows.to_attempt(row)), *row[10:]))
+        for *row, token, settle_outcome, settled_state in db.run("export_attempts", number):
+            attempts.append((number, *msgspec.structs.astuple(job_rows.to_attempt(row)), token, settle_outcome, settled_state))
         for place, at_ms, level, attempt, text in db.run("list_log_lines", number, 0, _ALL_LINES):
             logs.append(export_rows.log_row(number, place, commands.LogLine(at_ms, level, text, attempt)))
     return {
@@ -64,5 +64,6 @@ def _number(stored: scheduler_rows.Stored) -> int:
     return stored.number
 
 
-def _receipt(cache: Cache, queue_id: int, name: str, key: str, *rest: object) -> tuple[object, ...]:
-    return msgspec.structs.astuple(job_rows.to_receipt(rest, cache.queue_names[queue_id], name, key))
+def _receipt(cache: Cache, queue_id: int, name: str, key: str, *rest: Any) -> tuple[object, ...]:
+    *row, content_hash = rest
+    return msgspec.structs.astuple(job_rows.to_receipt(row, cache.queue_names[queue_id], name, key, content_hash or ""))

@@ -62,14 +62,14 @@ def _record(cache: Cache, db: Database, number: int) -> commands.JobRecord:
 
 
 def _numbers(db: Database, number: int) -> list[int]:
-    return [row[0] for row in db.run("children_of", number)]
+    return [child for (child,) in db.run("children_of", number)]
 
 
 def _counts(db: Database, ref: commands.JobRef, now_ms: int) -> tuple[dict[int, int], int]:
     """Nodes by reported state; the first start of any of them, 0 = none."""
-    found = [row[1:] for row in db.run("flow_states", ref.number) if row[0] == ref.created_ms]
+    found = [row for created_ms, *row in db.run("flow_states", ref.number) if created_ms == ref.created_ms]
     counts = Counter(int(view.effective_state(State(state), run_at, now_ms)) for state, run_at, _ in found)
-    return dict(counts), min((row[2] for row in found if row[2]), default=0)
+    return dict(counts), min((started_at for _, _, started_at in found if started_at), default=0)
 
 
 def _summary(cache: Cache, db: Database, ref: commands.JobRef, now_ms: int) -> commands.FlowSummary | None:
@@ -97,7 +97,7 @@ def _each_child(cache: Cache, db: Database, query: commands.GetChildren) -> Iter
             yield view.child(key, it, records.body_of(db, it), attempts)
         if len(found) < _PAGE:
             return
-        after = found[-1][1]
+        after = number
 
 
 class _Root(msgspec.Struct):
@@ -129,4 +129,4 @@ def _roots(db: Database, query: commands.ListFlows) -> Iterator[Row]:
         yield from found
         if len(found) < _ROWS:
             return
-        before = found[-1][0]
+        before, *_ = found[-1]

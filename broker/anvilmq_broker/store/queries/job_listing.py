@@ -139,7 +139,7 @@ def _pages(
             )  # fmt: skip
         if len(found) < page:
             return
-        after, page = found[-1][0], _ROWS
+        after, page = number, _ROWS
 
 
 _STATES: Final = (State.WAITING, *State)

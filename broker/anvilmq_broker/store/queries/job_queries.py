@@ -42,9 +42,9 @@ def _ahead(cache: Cache, db: Database, found: job.Job, now_ms: int) -> int:
         if priority >= found.priority or ahead == view.MAX_JOBS_AHEAD:
             break
         if ready_at <= now_ms:
-            ahead += db.run("due_in_class", queue, priority, now_ms, view.MAX_JOBS_AHEAD - ahead)[0][0]
+            ahead += db.scalar("due_in_class", queue, priority, now_ms, view.MAX_JOBS_AHEAD - ahead)
     place = (found.priority, found.ready_at_ms, found.ready_seq)
-    return ahead + int(db.run("due_before", queue, *place, now_ms, view.MAX_JOBS_AHEAD - ahead)[0][0])
+    return ahead + int(db.scalar("due_before", queue, *place, now_ms, view.MAX_JOBS_AHEAD - ahead))
 
 
 def list_logs(cache: Cache, db: Database, query: commands.ListJobLogs) -> commands.LogPage | Rejection:
@@ -53,7 +53,8 @@ def list_logs(cache: Cache, db: Database, query: commands.ListJobLogs) -> comman
         return rejections.job_not_found(query.ref)
     lines = db.run("list_log_lines", found.number, query.after, query.limit + 1)
     page = lines[: query.limit]
+    last_line = max((line for line, *_ in page), default=None)
     return commands.LogPage(
         [commands.LogLine(at_ms, level, text, attempt) for _, at_ms, level, attempt, text in page],
-        page[-1][0] if len(lines) > query.limit else None,
+        last_line if len(lines) > query.limit else None,
     )

@@ -17,7 +17,7 @@ def get_receipt(
 ) -> commands.ReceiptFound | Rejection:
     queue = cache.queues.get(query.queue)
     found = db.run("get_receipt", queue.id, query.name, query.key) if queue else []
-    if not found or (found[0][5] and found[0][5] <= now_ms):
+    if not found or not job_rows.to_receipt(found[0], query.queue, query.name, query.key).live(now_ms):
         return rejections.receipt_not_found(query.queue, query.name, query.key)
     return commands.ReceiptFound(_receipt(cache, db, query.queue, (query.name, query.key, *found[0])))
 
@@ -34,8 +34,9 @@ def list_receipts(cache: Cache, db: Database, query: commands.ListReceipts, now_
     while looked < filters.MAX_SCANNED_ROWS:
         found = _receipt_rows(db, queue.id, query, after, now_ms, piece)
         for row in found:
-            looked, after = looked + 1, (row[0], row[1])
-            if row[1].startswith(query.key_prefix):
+            name, key, *_ = row
+            looked, after = looked + 1, (name, key)
+            if key.startswith(query.key_prefix):
                 page.append(_receipt(cache, db, query.queue, row))
                 if len(page) == query.limit:
                     return commands.ReceiptPage(page, after)
@@ -49,8 +50,9 @@ def _receipt_rows(
 ) -> list[Row]:
     if not query.name:
         return db.run("list_receipts", queue_id, *after, now_ms, piece)
+    _, after_key = after
     below = query.key_prefix + schema.MAX_TEXT
-    return db.run("list_receipts_of_name", queue_id, query.name, after[1], query.key_prefix, below, now_ms, piece)
+    return db.run("list_receipts_of_name", queue_id, query.name, after_key, query.key_prefix, below, now_ms, piece)
 
 
 def _receipt(cache: Cache, db: Database, queue: str, row: Row) -> commands.ReceiptRecord:

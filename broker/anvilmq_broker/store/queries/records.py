@@ -26,7 +26,7 @@ def body_of(db: Database, found: job.Job) -> view.Body:
 
 def labels_of(db: Database, found: job.Job) -> dict[str, str] | None:
     """Its labels alone."""
-    return job_rows.texts(db.run("get_labels", found.number)[0][0])
+    return job_rows.texts(db.scalar("get_labels", found.number))
 
 
 def attempts_of(db: Database, found: job.Job) -> list[commands.AttemptRecord]:

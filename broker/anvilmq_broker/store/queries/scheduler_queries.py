@@ -39,7 +39,8 @@ def last_state(db: Database, it: Scheduler, now_ms: int) -> int:
     found = db.run("job_state", it.last_run.number, it.last_run.created_ms) if it.last_run else []
     if not found:
         return 0
-    return int(view.effective_state(State(found[0][0]), found[0][1], now_ms))
+    ((state, run_at),) = found
+    return int(view.effective_state(State(state), run_at, now_ms))
 
 
 def list_schedulers(db: Database, query: commands.ListSchedulers, now_ms: int) -> commands.SchedulerPage:
@@ -66,7 +67,7 @@ def _names(db: Database, query: commands.ListSchedulers) -> Iterator[Row]:
         yield from found
         if len(found) < _ROWS:
             return
-        after = found[-1][0]
+        after, *_ = found[-1]
 
 
 def list_definitions(db: Database, query: commands.ListDefinitions) -> commands.DefinitionPage:
@@ -78,10 +79,10 @@ def list_definitions(db: Database, query: commands.ListDefinitions) -> commands.
         _owned(db, query, "list_owned_templates", template.TEMPLATE_TYPE),
         key=itemgetter(0),
     )
-    for looked, (place, row) in enumerate(found):
+    for looked, (place, (packed_owner, *row)) in enumerate(found):
         if len(page) == query.limit or looked == filters.MAX_SCANNED_ROWS:
             return commands.DefinitionPage(page, last)
-        owner = scheduler_rows.decode_owner(row[4])
+        owner = scheduler_rows.decode_owner(packed_owner)
         if filters.owner_matches(query, owner):
             page.append(_owned_record(place, row, owner))
         last = place
@@ -93,13 +94,13 @@ def _owned(db: Database, query: commands.ListDefinitions, name: str, type_: int)
     those alone."""
     place = _place_of(query, type_)
     while found := db.run(name, *place, _ROWS):
-        for row in found:
-            if query.kind and (row[0] != query.kind or (query.namespace and row[1] > query.namespace)):
+        for kind, namespace, owner_name, definition, *details in found:
+            if query.kind and (kind != query.kind or (query.namespace and namespace > query.namespace)):
                 return
-            yield (*row[:3], type_, row[3]), row
+            yield (kind, namespace, owner_name, type_, definition), tuple(details)
         if len(found) < _ROWS:
             return
-        place = found[-1][:4]
+        place = (kind, namespace, owner_name, definition)
 
 
 def _place_of(query: commands.ListDefinitions, type_: int) -> tuple[str, str, str, str]:
@@ -113,10 +114,11 @@ def _place_of(query: commands.ListDefinitions, type_: int) -> tuple[str, str, st
     return max(first, (kind, namespace, owner, name))
 
 
-def _owned_record(place: Place, row: Row, owner: commands.Owner) -> commands.DefinitionRecord:
-    if place[3] == template.TEMPLATE_TYPE:
-        return commands.DefinitionRecord(template.TEMPLATE_TYPE, place[4], owner)
-    _, _, _, name, _, next_tick, last_tick, run, run_created_ms, reason, message, is_flow = row
+def _owned_record(place: Place, row: Sequence[Any], owner: commands.Owner) -> commands.DefinitionRecord:
+    *_, type_, name = place
+    if type_ == template.TEMPLATE_TYPE:
+        return commands.DefinitionRecord(template.TEMPLATE_TYPE, name, owner)
+    next_tick, last_tick, run, run_created_ms, reason, message, is_flow = row
     return commands.DefinitionRecord(
         definitions.SCHEDULER_TYPE,
         name,

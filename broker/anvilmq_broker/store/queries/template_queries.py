@@ -45,4 +45,4 @@ def _templates(db: Database, query: commands.ListTemplates) -> Iterator[Row]:
         yield from found
         if len(found) < _ROWS:
             return
-        after = found[-1][0]
+        after, *_ = found[-1]

@@ -277,24 +277,50 @@ def attempt_row(number: int, end: job.AttemptEnd) -> tuple[Scalar, ...]:
     )
 
 
-def to_attempt(row: Row) -> commands.AttemptRecord:
-    """An attempt from a row of `list_attempts`."""
-    texts_of_error = [text or "" for text in row[6:10]]
-    error = commands.ErrorInfo(*texts_of_error) if any(texts_of_error) else None
-    return commands.AttemptRecord(row[0], row[1], row[2], row[3], row[4], row[5], error)
+def to_attempt(row: Sequence[Any]) -> commands.AttemptRecord:
+    """Convert a row of `list_attempts`."""
+    number, start, worker_id, started_at, ended_at, outcome, *error_fields = row
+    error = commands.ErrorInfo(*(text or "" for text in error_fields)) if any(error_fields) else None
+    return commands.AttemptRecord(number, start, worker_id, started_at, ended_at, outcome, error)
 
 
-def to_receipt(row: Row, queue: str, name: str, key: str) -> receipt.Receipt:
-    """A receipt from a row of `get_receipt`, or of `export_receipts`, which tells the template of a run too."""
-    return receipt.Receipt(
-        queue,
-        name,
-        key,
-        bool(row[0]),
-        row[1],
-        row[2],
-        row[3],
-        row[4],
-        row[5] or 0,
-        (row[6] or "") if len(row) > 6 else "",
-    )
+def to_receipt(row: Sequence[Any], queue: str, name: str, key: str, content_hash: str = "") -> receipt.Receipt:
+    """Convert a row of `get_receipt`."""
+    singleton, number, job_created_ms, digest, created_ms, expires_at = row
+    return receipt.Receipt(queue, name, key, bool(singleton), number, job_created_ms, digest, created_ms, expires_at or 0, content_hash)
+
+
+class DeliveryRow(msgspec.Struct, gc=False):
+    """The columns needed to deliver a job to a worker. `data` is None until a large payload has been fetched."""
+
+    number: int
+    created_ms: int
+    name: str
+    state: int
+    attempt: int
+    max_attempts: int
+    lease_ms: int
+    attempt_timeout_ms: int
+    starts: int
+    stalled: int
+    content_type: str | None
+    headers: bytes | None
+    labels: bytes | None
+    key: str | None
+    progress: str | None
+    run_at: int
+    scheduler: str | None
+    tick_ms: int | None
+    flags: int
+    priority: int
+    size: int
+    data: bytes | None
+
+    def to_delivery(self, token: str, queue: str, node: commands.Node | None) -> commands.Delivery:
+        assert self.data is not None
+        return commands.Delivery(
+            self.number, self.created_ms, token, queue, self.name, self.data, self.content_type or "", self.attempt,
+            self.max_attempts, self.lease_ms, self.attempt_timeout_ms, texts(self.headers), texts(self.labels),
+            self.priority, self.key or "", self.starts, self.stalled, self.progress or "",
+            scheduler=self.scheduler or "", tick_at_ms=self.tick_ms or 0, node=node,
+        )  # fmt: skip

@@ -68,7 +68,7 @@ def to_stored(row: Row) -> Stored:
 
 def insert(db: Database, it: Scheduler) -> Stored:
     """Write a new definition."""
-    stored = Stored(db.run("insert_scheduler", it.uid, it.name, it.created_ms)[0][0], it)
+    stored = Stored(db.scalar("insert_scheduler", it.uid, it.name, it.created_ms), it)
     _put_spec(db, stored)
     save_states(db, [stored])
     return stored

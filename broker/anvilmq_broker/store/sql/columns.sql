@@ -23,3 +23,9 @@ s.id, s.uid, s.name, s.suspended, s.anchor_ms, s.next_tick, s.last_tick, s.last_
 id, flow_id IS NOT NULL AND EXISTS (
     SELECT 1 FROM edges AS e CROSS JOIN jobs AS p ON p.id = e.parent_id WHERE e.child_id = jobs.id AND p.state <> COMPLETED
 ), queue_id, state, prune_at
+
+-- define: DELIVERY_COLUMNS
+-- The fields of job_rows.DeliveryRow, except for the payload, which comes last.
+j.id, j.created_ms, j.name, j.state, j.attempt, j.max_attempts, j.lease_ms, j.attempt_timeout_ms, j.starts, j.stalled,
+    b.content_type, b.headers, b.labels, b.idempotency_key, p.progress, j.run_at, j.scheduler, j.tick_ms, j.traits,
+    j.priority, length(b.data)

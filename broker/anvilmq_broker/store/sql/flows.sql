@@ -74,8 +74,7 @@ SELECT
         FROM edges AS c CROSS JOIN jobs AS k ON k.id = c.child_id WHERE c.parent_id = j.id
     )
 FROM rows CROSS JOIN jobs AS j ON j.id = :id
-LEFT JOIN edges AS e ON e.child_id = j.id LEFT JOIN jobs AS p ON p.id = e.parent_id
-WHERE j.flow_id IS NOT NULL;
+LEFT JOIN edges AS e ON e.child_id = j.id LEFT JOIN jobs AS p ON p.id = e.parent_id;
 
 -- name: get_jobs
 -- Jobs as decisions need them.

@@ -24,10 +24,7 @@ FROM reached;
 -- The first due jobs of the next priority class, with what a delivery carries; of large payloads the length alone, so that
 -- however many are asked for, what comes back is bounded.
 -- params: queue_id small, above small, now_ms int, jobs small
-SELECT
-    j.id, j.created_ms, j.name, j.state, j.attempt, j.max_attempts, j.lease_ms, j.attempt_timeout_ms, j.starts, j.stalled,
-    b.content_type, b.headers, b.labels, b.idempotency_key, p.progress, CASE WHEN length(b.data) <= 32768 THEN b.data END,
-    j.run_at, j.scheduler, j.tick_ms, j.traits, j.priority, length(b.data)
+SELECT DELIVERY_COLUMNS, CASE WHEN length(b.data) <= 32768 THEN b.data END
 FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id LEFT JOIN job_progress AS p ON p.job_id = j.id
 WHERE j.queue_id = :queue_id AND j.priority = (
     SELECT f.priority FROM jobs AS f
@@ -44,10 +41,7 @@ SELECT job_id, data FROM job_bodies WHERE job_id IN (SELECT :job_id FROM rows);
 -- name: held_by_claim
 -- What a claim has got and still holds, as a delivery carries it.
 -- params: worker_id text, claim_id text
-SELECT
-    j.id, j.created_ms, j.name, j.state, j.attempt, j.max_attempts, j.lease_ms, j.attempt_timeout_ms, j.starts, j.stalled,
-    b.content_type, b.headers, b.labels, b.idempotency_key, p.progress, b.data, j.token, j.queue_id, j.priority,
-    j.scheduler, j.tick_ms, j.traits
+SELECT j.token, j.queue_id, DELIVERY_COLUMNS, b.data
 FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id LEFT JOIN job_progress AS p ON p.job_id = j.id
 WHERE j.claim_id IS NOT NULL AND j.claim_id = :claim_id AND j.worker_id = :worker_id ORDER BY j.id;
 
@@ -60,7 +54,7 @@ UPDATE jobs SET
     worker_id = packed_text(:packed), claim_id = :claim_id, started_at = :now_ms,
     timeout_at = CASE WHEN attempt_timeout_ms > 0 THEN :now_ms + attempt_timeout_ms END
 FROM rows
-WHERE jobs.id = packed_id(:packed) AND jobs.state IN (WAITING, DELAYED) AND jobs.ready_at IS NOT NULL;
+WHERE jobs.id = packed_id(:packed) AND jobs.state IN (WAITING, DELAYED) AND jobs.ready_seq IS NOT NULL;
 
 -- name: complete_jobs
 -- Completions of running attempts whose tokens memory has compared: jobs that have no retention of their own, wait for no

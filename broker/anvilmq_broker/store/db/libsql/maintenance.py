@@ -109,5 +109,6 @@ class Maintenance:
 
 def _free_pages(connection: Connection) -> int:
     """Bytes of the file that hold nothing."""
-    pages = connection.execute("PRAGMA freelist_count")[0][0]
-    return int(pages * connection.execute("PRAGMA page_size")[0][0])
+    ((pages,),) = connection.execute("PRAGMA freelist_count")
+    ((page_size,),) = connection.execute("PRAGMA page_size")
+    return int(pages * page_size)

@@ -33,6 +33,8 @@ _SESSION_SETTINGS: Final = {
     "enable_mergejoin": "off",
     "enable_material": "off",
     "max_parallel_workers_per_gather": 0,
+    # Limit the ANALYZE in `maintain` to a sample of 3,000 rows, because it blocks the engine.
+    "default_statistics_target": 10,
     # Keep the lock while the broker is idle, but release it soon if the broker's node disappears.
     "idle_session_timeout": 0,
     "tcp_keepalives_idle": 10,
@@ -41,6 +43,12 @@ _SESSION_SETTINGS: Final = {
     "tcp_user_timeout": 25_000,
 }
 
+_ROWS_BETWEEN_GROWTH_CHECKS: Final = 2_000
+_OUTGROWN_TABLES: Final = """
+    SELECT oid::regclass::text FROM pg_class
+    WHERE relnamespace = quote_ident(current_schema())::regnamespace AND relkind = 'r'
+    AND reltuples < 100000 AND pg_stat_get_live_tuples(oid) > 2 * reltuples + 200
+"""
 
 class PostgresDatabase(Database):
     """One session, which holds an advisory lock on the first schema in its search path.
@@ -55,6 +63,7 @@ class PostgresDatabase(Database):
         self._durability = durability
         self._lock_wait_s = max(lock_wait_s, _MIN_LOCK_WAIT_S)
         self._statements = dialect.load()
+        self._rows_since_growth_check = 0
         self._prepared: dict[str, list[Format]] = {}
         self._connection: psycopg.Connection[Row] | None = None
 
@@ -123,6 +132,18 @@ class PostgresDatabase(Database):
     def set_schema_version(self, version: int) -> None:
         _call(self._pgconn.exec_params, b"UPDATE anvilmq_schema SET version = $1", [encoding.scalar(version)])
 
+    def maintain(self, idle: bool) -> bool:
+        """Analyze small tables that have doubled in size.
+
+        A plan chosen for an almost empty table may scan a whole index. Autovacuum would take a minute to notice.
+        """
+        if self._rows_since_growth_check >= _ROWS_BETWEEN_GROWTH_CHECKS:
+            self._rows_since_growth_check = 0
+            self.execute("SELECT pg_stat_force_next_flush()")
+            for (table,) in self.execute(_OUTGROWN_TABLES):
+                self.execute(f"ANALYZE (SKIP_LOCKED) {table}")
+        return False
+
     def _check_server(self) -> None:
         version, charset = self._pgconn.server_version // 10_000, self._value("SHOW server_encoding")
         if version < MIN_SERVER_VERSION or charset != "UTF8":
@@ -159,6 +180,7 @@ class PostgresDatabase(Database):
         statement = self._statements[name]
         statement.check_call(shape, len(args), len(columns))
         values = [*map(encoding.scalar, args), *map(encoding.array, statement.row.values(), columns)]
+        self._rows_since_growth_check += len(columns[0]) if columns else 0
         if name not in self._prepared:
             _call(self._pgconn.prepare, name.encode(), dialect.render(statement).encode())
             self._prepared[name] = [encoding.wire_format(kind) for kind in (statement.params | statement.row).values()]

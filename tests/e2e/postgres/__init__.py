@@ -1,0 +1,1 @@
+"""Tests that need a PostgreSQL server. Run them with `make e2e-postgres`."""

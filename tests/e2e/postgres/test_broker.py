@@ -1,0 +1,60 @@
+"""A real broker process on PostgreSQL."""
+
+import asyncio
+import re
+
+import pytest
+
+from tests.e2e.processes.load import SLOTS, Load
+from tests.support import postgres
+from tests.support.broker_process import BrokerProcess
+
+
+def broker_on(url, directory):
+    return BrokerProcess(directory, settings={"ANVILMQ_STORE": "postgres", "ANVILMQ_POSTGRES_URL": url})
+
+
+@pytest.mark.timeout(300)
+async def test_acknowledged_jobs_survive_sigkill_and_a_database_crash(url, tmp_path):
+    def kill_engine():
+        broker.kill("engine")
+        broker.wait_gone_and_back(("engine",))
+
+    def kill_broker():
+        broker.kill_all()
+        broker.start()
+
+    def crash_database():
+        postgres.server().crash()
+        broker.kill_all()
+        postgres.server().start()
+        broker.start()
+
+    def drop_connection():
+        postgres.server().execute("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'broker'")
+
+    with broker_on(url, tmp_path) as broker:
+        load = Load(broker.url)
+        async with load.app, load.app.worker(queues=["load"], concurrency=SLOTS):
+            producing = asyncio.create_task(load.produce(per_producer=1_000_000))
+            await load.acknowledged(30)
+            for fault in (kill_engine, kill_broker, crash_database, drop_connection):
+                await asyncio.to_thread(fault)
+                await load.acknowledged(30)
+            load.stop_producing()
+            await producing
+            await load.drained()
+    assert load.history.violations() == []
+    assert re.search(r"driver\W+psycopg", broker.log.read_text())
+    assert postgres.PASSWORD not in broker.log.read_text()
+
+
+def test_second_broker_exits_with_an_explanation(store, url, tmp_path):
+    broker = broker_on(url, tmp_path)
+    broker.start(wait=False)
+    try:
+        assert broker.process.wait(60) != 0
+    finally:
+        broker.stop()
+    assert "another broker is using this PostgreSQL schema" in broker.log.read_text()
+    assert postgres.PASSWORD not in broker.log.read_text()

@@ -1,0 +1,37 @@
+"""The work per job does not grow with the backlog, even when the planner's statistics are stale."""
+
+from tests.support.trees import flat, node
+
+def index_entries_read(store):
+    db = store.store.database
+    db.execute("SELECT pg_stat_force_next_flush()")
+    ((entries,),) = db.execute("SELECT sum(idx_tup_read) FROM pg_stat_user_indexes WHERE schemaname = current_schema()")
+    return entries
+
+def add_200_jobs(store, prefix):
+    store.add(*(new_job(key=f"{prefix}-{n}" if n % 2 else "") for n in range(140)))
+    store.send(commands.AddFlows([flat(node("root", node("a"), node("b")))] * 20))
+    store.store.housekeep(idle=False)
+
+def complete_jobs(store, count):
+    deliveries = store.claim(count)
+    assert len(deliveries) == count
+    store.settle(*map(complete, deliveries))
+    store.store.housekeep(idle=False)
+
+@pytest.mark.parametrize("completed_when_analyzed", [None, 0, 5_000])
+def test_reads_per_job_stay_low_with_a_backlog(store, completed_when_analyzed):
+    if completed_when_analyzed is not None:
+        for _ in range(completed_when_analyzed // 500):
+            store.add(*[new_job()] * 500)
+            complete_jobs(store, 500)
+        store.store.database.execute("VACUUM ANALYZE")
+    add_200_jobs(store, "caches the plans")
+    complete_jobs(store, 180)
+    for n in range(20):
+        add_200_jobs(store, n)
+    before = index_entries_read(store)
+    add_200_jobs(store, "measured")
+    for _ in range(10):
+        complete_jobs(store, 20)
+    assert (index_entries_read(store) - before) / 200 < 40

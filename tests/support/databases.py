@@ -1,0 +1,34 @@
+"""Creates empty databases of every supported kind."""
+
+import os
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from anvilmq_broker.store.db.libsql import drivers
+from anvilmq_broker.store.db.libsql.database import FileDatabase
+from anvilmq_broker.store.db.protocol import Database
+from anvilmq_broker.store.db.sqlite.memory import MemoryDatabase
+from anvilmq_broker.store.db.sqlite.stdlib import StdlibConnection
+
+SELECTED = os.environ.get("ANVILMQ_TEST_DATABASES", "memory,libsql").split(",")
+"""The databases that the conformance suite runs on: any of memory, libsql, sqlite3 and postgres."""
+
+
+@contextmanager
+def temporary(kind: str) -> Iterator[Callable[[], Database]]:
+    """Yield a factory whose databases all share the same data, as successive brokers would."""
+    if kind == "memory":
+        database = MemoryDatabase()
+        yield lambda: database
+    elif kind == "postgres":
+        from anvilmq_broker.store.db.postgres.database import PostgresDatabase
+        from tests.support import postgres
+
+        with postgres.server().schema() as url:
+            yield lambda: PostgresDatabase(url)
+    else:
+        connect = {"libsql": drivers.connect, "sqlite3": StdlibConnection}[kind]
+        with tempfile.TemporaryDirectory(prefix="anvilmq-") as directory:
+            yield lambda: FileDatabase(Path(directory), durability="relaxed", connect=connect)

@@ -1,0 +1,114 @@
+"""A real PostgreSQL server for tests, shared by all tests in a process."""
+
+import atexit
+import functools
+import itertools
+import os
+import pwd
+import re
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import psycopg
+
+from anvilmq_broker.store.db.postgres.database import MIN_SERVER_VERSION
+from tests.support.broker_process import free_ports
+
+PASSWORD = "s3cret-test-password"
+_INSTALL_DIR = Path(tempfile.gettempdir()) / f"anvilmq-postgresql-{os.getuid()}"
+_START_TIMEOUT_S = 60
+
+
+def find_binaries() -> Path:
+    """Return the bin directory of a supported server, installing one from conda-forge if necessary."""
+    candidates = [*Path("/usr/lib/postgresql").glob("*/bin"), *map(Path, os.get_exec_path())]
+    for directory in candidates:
+        if (directory / "postgres").exists() and (directory / "initdb").exists():
+            version = subprocess.check_output([directory / "postgres", "--version"], text=True)
+            if int(re.search(r"\d+", version)[0]) >= MIN_SERVER_VERSION:
+                return directory
+    # The temporary directory is used because the server cannot run as root, and so cannot read root's home.
+    _INSTALL_DIR.mkdir(mode=0o755, exist_ok=True)
+    assert _INSTALL_DIR.lstat().st_uid == os.getuid(), f"{_INSTALL_DIR} belongs to another user"
+    prefix = _INSTALL_DIR / "17"
+    if not (prefix / "bin/postgres").exists():
+        assert shutil.which("micromamba"), f"put PostgreSQL {MIN_SERVER_VERSION}+ or micromamba on PATH"
+        subprocess.run(["micromamba", "create", "-qy", "-p", prefix, "-c", "conda-forge", "postgresql=17"], check=True)
+    return prefix / "bin"
+
+
+class Server:
+    """A server on a loopback port. Brokers connect with a password as a role that is not a superuser."""
+
+    def __init__(self) -> None:
+        self._binaries = find_binaries()
+        self._directory = Path(tempfile.mkdtemp(prefix="anvilmq-pg-"))
+        self._schemas = itertools.count()
+        self._process_options = {"cwd": self._directory}
+        if os.getuid() == 0:
+            user = pwd.getpwnam("nobody")
+            os.chown(self._directory, user.pw_uid, user.pw_gid)
+            self._process_options |= {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
+        (self.port,) = free_ports(1)
+        self._run(
+            "initdb",
+            "-U",
+            "admin",
+            "-E",
+            "UTF8",
+            "--no-locale",
+            "--no-sync",
+            "--auth-local=trust",
+            "--auth-host=scram-sha-256",
+        )
+        self.start()
+        atexit.register(self._remove)
+        self.execute(f"CREATE ROLE broker LOGIN PASSWORD '{PASSWORD}'")
+
+    def start(self) -> None:
+        options = f"-h 127.0.0.1 -p {self.port} -k {self._directory} -c autovacuum=off"
+        self._run("pg_ctl", "start", "-l", "server.log", "-t", str(_START_TIMEOUT_S), "-o", options)
+
+    def crash(self) -> None:
+        """Stop without a checkpoint, so that the next start runs crash recovery."""
+        self._run("pg_ctl", "stop", "-m", "immediate")
+
+    def execute(self, sql: str) -> None:
+        """Run SQL as the superuser."""
+        with psycopg.connect(
+            host=str(self._directory), port=self.port, user="admin", dbname="postgres", autocommit=True
+        ) as connection:
+            connection.execute(sql)
+
+    @contextmanager
+    def schema(self) -> Iterator[str]:
+        """Create an empty schema, and yield a URL that selects it."""
+        name = f"test_{next(self._schemas)}"
+        self.execute(f"CREATE SCHEMA {name} AUTHORIZATION broker")
+        yield f"postgresql://broker:{PASSWORD}@127.0.0.1:{self.port}/postgres?options=-csearch_path%3D{name}"
+        self.execute(f"SET lock_timeout = '10s'; DROP SCHEMA {name} CASCADE")
+
+    def _run(self, program: str, *args: str) -> None:
+        subprocess.run(
+            [self._binaries / program, "-D", "data", *args],
+            check=True,
+            stdout=subprocess.DEVNULL,
+            **self._process_options,
+        )
+
+    def _remove(self) -> None:
+        self.crash()
+        shutil.rmtree(self._directory)
+
+
+@functools.cache
+def server() -> Server:
+    return Server()
+
+
+if __name__ == "__main__":
+    print(f"Using PostgreSQL from {find_binaries()}")
