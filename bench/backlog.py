@@ -59,7 +59,7 @@ def _fill(store: protocol.Store, backlog: int, payload: bytes) -> None:
         batch = store.begin(_now_ms())
         batch.apply([commands.AddJobs([job] * min(1_000, backlog - first))], protocol.no_slot)
         batch.commit()
-        store.housekeep(idle=False)
+        store.maintain(idle=False)
 
 
 def _round(store: protocol.Store, options: argparse.Namespace) -> float:
@@ -75,7 +75,7 @@ def _round(store: protocol.Store, options: argparse.Namespace) -> float:
     settled = time.thread_time_ns() - at
     batch.commit()
     _fill(store, options.batch, b"x" * options.payload)
-    store.housekeep(idle=True)
+    store.maintain(idle=True)
     return (claimed + settled) / 1_000
 
 

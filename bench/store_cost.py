@@ -110,7 +110,7 @@ class _Steady:
             started = batch.claim(storage.QUEUE, self._slots)
         at = self._spend("claim_us", at)
         batch.commit()
-        self._store.housekeep(idle=False)
+        self._store.maintain(idle=False)
         self._spend("commit_us", at)
         assert len(started) == (len(self._jobs) if add else 0)
         self._held = storage.completions(started)

@@ -92,6 +92,7 @@ class InprocEngine:
             self._store.schema_version,
             self._durability,
             os.urandom(32),
+            self._store.driver,
         )
         self._hub = InprocHub(link.encode(0, hello), self._wake)
         self._engine = Engine(self._store, self._hub, self._clock, Telemetry(), self._durability)

@@ -320,9 +320,9 @@ class Engine:
         if wrote:
             self._pruner.wrote()
             self._maintenance_ms = mono + IDLE_MS
-            self._store.housekeep(idle=False)
+            self._store.maintain(idle=False)
         elif self._maintenance_ms is not None and self._maintenance_ms <= mono and not self._hub.pending():
-            self._maintenance_ms = mono + IDLE_MS if self._store.housekeep(idle=True) else None
+            self._maintenance_ms = mono + IDLE_MS if self._store.maintain(idle=True) else None
 
     def _claimed(self, batch: protocol.Batch, iteration: Iteration, item: Item, outcome: commands.Claimed) -> None:
         claim, peer = item.command, item.peer

@@ -63,12 +63,12 @@ class Scheduler:
             self._timers.drop(effect.uid)
         else:
             self._timers.set(effect.uid, effect.due_ms)
-        if effect.due_ms is None and effect.standing == "problem":
+        if effect.due_ms is None and effect.status == "problem":
             self._stopped[effect.uid] = None
         else:
             self._stopped.pop(effect.uid, None)
-        if effect.standing:
-            self._states[effect.uid] = effect.standing
+        if effect.status:
+            self._states[effect.uid] = effect.status
         else:
             self._states.pop(effect.uid, None)
 

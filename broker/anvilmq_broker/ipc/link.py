@@ -34,6 +34,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=190):
     schema_version: int
     durability: int
     page_token_key: bytes
+    store_driver: str = ""
 
 
 class Forget(msgspec.Struct, frozen=True, array_like=True, tag=90):

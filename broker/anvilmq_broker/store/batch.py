@@ -51,16 +51,16 @@ _HANDLERS: dict[type, Handler] = {
     commands.Report: reports.report,
     commands.Reap: timeouts.reap,
     commands.FollowClock: clock_steps.follow,
-    commands.CancelJob: _each(cancellations.cancel),
+    commands.CancelJob: _each(cancellations.cancel_job),
     commands.ReleaseReceipt: receipts.release_receipt,
     commands.DeleteReceipt: receipts.delete_receipt,
     commands.Prune: pruning.prune,
-    commands.RetryJob: _each(retries.retry_jobs),
-    commands.DeleteJob: _each(removals.delete_jobs),
+    commands.RetryJob: _each(retries.retry_job),
+    commands.DeleteJob: _each(removals.delete_job),
     commands.AddFlows: flows.add,
     commands.MergeFlow: _each(merges.merge),
-    commands.CancelFlow: _each(cancellations.cancel_flows),
-    commands.RetryFlow: _each(retries.retry_flows),
+    commands.CancelFlow: _each(cancellations.cancel_flow),
+    commands.RetryFlow: _each(retries.retry_flow),
     commands.UpsertTemplate: templates.upsert,
     commands.DeleteTemplate: templates.delete,
     commands.RunTemplate: _each(templates.run),
@@ -87,21 +87,18 @@ class SqlBatch(Transaction):
         return [applied for handler, group in groups for applied in self._replay(handler, group)]
 
     def claim(self, queue: str, slots: Sequence[Slot]) -> list[protocol.Started]:
-        """Start the next claimable jobs of the queue, at most one a slot."""
-        found = self.find_queue(queue)
+        cached = self.find_queue(queue)
         self._pristine = False
-        return claims.claim(self, found, slots) if found else []
+        return claims.claim(self, cached, slots) if cached else []
 
     def next_ready_at(self, queue: str) -> int | None:
-        """0 when a job is claimable now, else when the earliest will be, None for an empty line."""
-        found = self.find_queue(queue)
-        if found is None:
+        cached = self.find_queue(queue)
+        if cached is None:
             return None
-        at = self._ready_at(found)
-        return None if at == NEVER else 0 if at <= self.now_ms else at
+        ready_at = self._ready_at(cached)
+        return None if ready_at == NEVER else 0 if ready_at <= self.now_ms else ready_at
 
     def commit(self) -> None:
-        """Make it durable, then let memory follow."""
         if self.log.count:
             self.db.run(
                 "insert_events",
@@ -114,11 +111,11 @@ class SqlBatch(Transaction):
         if changed := [key for key, change in self.staged.counts.items() if change]:
             self.db.run_pairs("set_counts", {key: self.jobs_in(key) for key in changed})
         if self.staged.next_front != self.cache.next_front or self._deleted:
-            # The next batch would write them as well; but the number of a job that is gone again is in no table.
+            # Startup recovers the counters from the rows, which is impossible for deleted jobs and front positions.
             self.db.run("set_counters", self.staged.next_number, self.staged.next_front)
         self.db.commit(self.staged.bytes)
         self.cache.apply(self.staged, self.now_ms)
-        retention_timers.follow(self.cache, self.staged, self.now_ms)
+        retention_timers.update(self.cache, self.staged, self.now_ms)
 
     def rollback(self) -> None:
         self.db.rollback()

@@ -12,14 +12,14 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.store.schema import queue_of, slot_of
 
-PRODUCERS_KNOWN: Final = 4_096
-"""Producers whose newest frame is kept in memory; of others its row is read."""
+MAX_CACHED_PRODUCERS: Final = 4_096
+"""Maximum number of producers whose last response is cached. Other responses are read from the database."""
 
 
 class Queue(msgspec.Struct):
-    """What the store keeps in memory of a queue.
+    """A cached queue.
 
-    next_ready_at: when the earliest job of the line becomes claimable; exact, NEVER or IN_DOUBT.
+    `next_ready_at` is the exact time at which its first job becomes claimable, or NEVER, or UNKNOWN.
     """
 
     id: int
@@ -30,20 +30,24 @@ class Queue(msgspec.Struct):
 
 
 Running = tuple[int, int, Queue, str, int, str, int, int, str]
-"""An attempt: job's number and created_ms, queue, name, attempt, worker_id, started_ms, traits, key."""
+"""An active attempt: job number, created_ms, queue, job name, attempt, worker ID, start time, flags and key."""
 
-Answered = tuple[int, commands.AddedJobs]
-"""A producer's newest frame: its seq, and what it was answered."""
+LastResponse = tuple[int, commands.AddedJobs]
+"""The sequence number of a producer's latest request, and the response to it."""
 
 
 class Staged(msgspec.Struct):
-    """Memory as it will be after the commit. new: queues made in the batch. counts: changes by count id.
+    """Changes that are applied to the cache if the transaction commits.
 
-    pinned: ended jobs that are kept for an open parent, see `prunes`.
-    started: by token, attempts begun in the batch that a set may complete. ended: tokens that it may not, any more.
-    producers: seq and answer of their newest frames; None: not to be remembered.
-    retained: by count id, when retention reaches the next ended job, see `prunes`; None: there is none.
-    bytes: a guess at what the commit adds to the WAL.
+    Attributes:
+        pinned: Total number of finished jobs that are kept for a parent.
+        new: Queues created by this transaction.
+        counts: Change in each job count, by count key.
+        started: New attempts that are eligible for bulk completion, by lease token.
+        ended: Lease tokens that are no longer eligible.
+        producers: Latest response per producer. None evicts the producer from the cache.
+        retained: Next retention deadline per count key. None removes the timer.
+        bytes: Estimate of how much the commit adds to the write-ahead log.
     """
 
     next_number: int
@@ -56,17 +60,17 @@ class Staged(msgspec.Struct):
     counts: dict[int, int] = {}
     started: dict[str, Running] = {}
     ended: set[str] = set()
-    producers: dict[str, Answered | None] = {}
+    producers: dict[str, LastResponse | None] = {}
     retained: dict[int, int | None] = {}
     bytes: int = 0
 
     def take_front(self) -> int:
-        """The next falling number for the front of a class."""
+        """Return a sequence number that sorts before every number issued so far."""
         self.next_front -= 1
         return self.next_front + 1
 
     def copy(self) -> Staged:
-        """As it is now, for `restore`."""
+        """Return a snapshot for `restore`."""
         return msgspec.structs.replace(
             self,
             new=dict(self.new),
@@ -78,10 +82,10 @@ class Staged(msgspec.Struct):
             retained=dict(self.retained),
         )
 
-    def restore(self, kept: Staged) -> None:
-        """Be again what `copy` gave."""
+    def restore(self, snapshot: Staged) -> None:
+        """Revert to a snapshot."""
         for field in self.__struct_fields__:
-            setattr(self, field, getattr(kept, field))
+            setattr(self, field, getattr(snapshot, field))
 
 
 class Cache:
@@ -99,15 +103,15 @@ class Cache:
         self.queue_names: dict[int, str] = {}
         self.counts: dict[int, int] = {}
         self.running: dict[str, Running] = {}
-        self.producers: dict[str, Answered] = {}
+        self.producers: dict[str, LastResponse] = {}
         self.retained: Timers[int] = Timers()
 
     def stage(self) -> Staged:
-        """What is staged by a batch that has done nothing yet."""
+        """Return an empty set of changes for a new transaction."""
         return Staged(self.next_number, self.next_front, self.next_event, self.next_queue, self.pinned)
 
     def apply(self, staged: Staged, now_ms: int) -> None:
-        """Let memory follow the commit; called by the batch."""
+        """Apply the changes of a committed transaction."""
         self.now_ms = now_ms
         self.next_number = staged.next_number
         self.next_front = staged.next_front
@@ -121,8 +125,8 @@ class Cache:
         for token in staged.ended:
             self.running.pop(token, None)
         self._remember_producers(staged.producers)
-        for queue_id, at in staged.next_ready_at.items():
-            self.queues[self.queue_names[queue_id]].next_ready_at = at
+        for queue_id, ready_at in staged.next_ready_at.items():
+            self.queues[self.queue_names[queue_id]].next_ready_at = ready_at
 
     def add_queue(self, queue: Queue) -> None:
         self.queues[queue.name] = queue
@@ -130,7 +134,7 @@ class Cache:
         self.next_queue = max(self.next_queue, queue.id + 1)
 
     def job_counts(self) -> dict[tuple[str, int], int]:
-        """Jobs by (queue, state)."""
+        """Return the number of jobs per (queue, state)."""
         return {
             (self.queue_names[queue_of(key)], slot_of(key)): jobs
             for key, jobs in self.counts.items()
@@ -138,19 +142,19 @@ class Cache:
         }
 
     def jobs_in(self, key: int) -> int:
-        """Jobs of the queue and state of that count id."""
+        """Return the count stored under a count key."""
         return self.counts.get(key, 0)
 
     def rules(self, key: int) -> retention.QueueRules:
-        """What the queue of that count id keeps of its ended jobs."""
+        """Return the retention rules for a count key's queue."""
         return self.queues[self.queue_names[queue_of(key)]].rules
 
-    def _remember_producers(self, answered: dict[str, Answered | None]) -> None:
+    def _remember_producers(self, responses: dict[str, LastResponse | None]) -> None:
         known = self.producers
-        for name, answer in answered.items():
+        for name, response in responses.items():
             known.pop(name, None)
-            if answer is not None:
-                known[name] = answer
-        while len(known) > PRODUCERS_KNOWN:
-            # The one that was silent longest.
+            if response is not None:
+                known[name] = response
+        while len(known) > MAX_CACHED_PRODUCERS:
+            # Evict the least recently active producer.
             del known[next(iter(known))]

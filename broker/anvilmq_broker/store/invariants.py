@@ -1,4 +1,7 @@
-"""Queries that must count nothing (sql/invariants.sql): structural ones refuse a start, derived ones are for checks."""
+"""Runs the consistency checks in sql/invariants.sql.
+
+A structural violation prevents startup. Checks of derived values scan whole tables, so startup skips them.
+"""
 
 from __future__ import annotations
 
@@ -7,21 +10,21 @@ from collections.abc import Iterable
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.db import statements
 from anvilmq_broker.store.db.protocol import Database
-from anvilmq_broker.store.ready_queue import IN_DOUBT, find_next_ready_at
+from anvilmq_broker.store.ready_queue import UNKNOWN, find_next_ready_at
 
 
 def violations(db: Database, *, structural_only: bool) -> list[str]:
-    """Names of the invariants that do not hold, with how many rows break them."""
+    """Return the name of each violated invariant with the number of offending rows."""
     prefixes = ("structural_",) if structural_only else ("structural_", "derived_")
     counted = {name: db.scalar(name) for name in statements.load() if name.startswith(prefixes)}
     return [f"{name}: {count}" for name, count in counted.items() if count]
 
 
 def wrong_hints(db: Database, queues: Iterable[Queue]) -> list[str]:
-    """Queues whose `next_ready_at` in memory is not what their rows say."""
+    """Report the queues whose cached `next_ready_at` disagrees with their rows."""
     wrong = []
     for queue in queues:
         at = find_next_ready_at(db, queue.id)
-        if queue.next_ready_at not in (IN_DOUBT, at):
+        if queue.next_ready_at not in (UNKNOWN, at):
             wrong.append(f"next_ready_at of {queue.name}: {queue.next_ready_at} is not {at}")
     return wrong

@@ -1,8 +1,8 @@
-"""The seam between the engine and a store: commands in, outcomes and effects out; no SQL, row or connection in it.
+"""The interface between the engine and the store.
 
-A batch is one transaction. The engine begins it with its clock, applies commands, lets idle workers claim, commits,
-and only then lets effects touch its memory and answers leave. A store keeps no time, draws no rng and makes no
-token of its own: `RandomSource` is handed in.
+A batch is one transaction. The engine begins it, applies commands, claims jobs for idle workers and commits. Only then
+does it send responses and apply the effects, which describe the changes to its in-memory state. The store is
+deterministic, because the caller supplies the time and the random source.
 """
 
 from __future__ import annotations
@@ -13,23 +13,24 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.jobs import job
+from anvilmq_broker.domain.jobs.job import Change
 from anvilmq_broker.domain.schedules import scheduler
+from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.state import FinishReason, InterruptCause, State
 
 
 class RandomSource(Protocol):
-    """Where unguessable and random values come from; tests hand in a seeded one."""
+    """A source of lease tokens and jitter. Tests use a seeded one."""
 
     def token(self) -> str:
-        """A fresh lease token: text, at most 64 bytes, at least 128 bits of entropy in production."""
+        """Return a new lease token of at most 64 bytes. In production it must have at least 128 bits of entropy."""
 
     def spread(self) -> float:
-        """A number in [0, 1), for jitter."""
+        """Return a number in [0, 1) for jitter."""
 
 
 class Slot(msgspec.Struct, frozen=True):
-    """Room for one job: who takes it. claim_id: "" for a session. handle: the engine's own, returned untouched."""
+    """A worker's capacity for one job. `claim_id` is empty for a session, and `handle` is opaque to the store."""
 
     worker_id: str
     claim_id: str = ""
@@ -37,21 +38,20 @@ class Slot(msgspec.Struct, frozen=True):
 
 
 TakeSlot = Callable[[str], Slot | None]
-"""Given a queue, the slot of an idle worker, which is used up by the call, or None."""
+"""Reserves a slot on an idle worker of the given queue, or returns None."""
 
 
 def no_slot(_queue: str) -> None:
-    """No worker is idle, or none may be taken: whatever is added joins the line."""
+    """A TakeSlot that never offers a worker, so that all new jobs are queued."""
     return
 
 
-# ------------------------------------------------------------------ effects: what memory does after the commit
-
-
 class Started(msgspec.Struct, frozen=True):
-    """A slot took a job: deliver, hold the lease, watch timeout_at_ms (0 = none).
+    """A job started. The engine delivers it and tracks its lease.
 
-    run_at_ms: when the job last arrived or fell due, for the metrics of waiting; 0 = not told.
+    Attributes:
+        timeout_at_ms: When the attempt times out, or 0 for no timeout.
+        run_at_ms: When the job became ready, or 0 if unknown. Used for wait time metrics.
     """
 
     slot: Slot
@@ -61,7 +61,7 @@ class Started(msgspec.Struct, frozen=True):
 
 
 class Ended(msgspec.Struct, frozen=True):
-    """The job is terminal: watchers are told, its timers are void."""
+    """A job finished. The engine notifies its watchers and cancels its timers."""
 
     queue: str
     number: int
@@ -71,8 +71,7 @@ class Ended(msgspec.Struct, frozen=True):
 
 
 class Freed(msgspec.Struct, frozen=True):
-    """The lease of an attempt ended by a settlement or by the engine's own Reap. outcome: state.AttemptOutcome,
-    0 for an undelivered one, which counts nowhere."""
+    """A lease ended. `outcome` is an AttemptOutcome, or 0 if the job was never delivered."""
 
     queue: str
     number: int
@@ -82,9 +81,9 @@ class Freed(msgspec.Struct, frozen=True):
 
 
 class Completed(msgspec.Struct, frozen=True):
-    """Attempts that completed their jobs: for each of them what Freed and Ended say together, at a third of the price.
+    """Several jobs completed. This is a cheaper equivalent of one Freed and one Ended per job.
 
-    jobs: (number, created_ms, token, started_at_ms) of each.
+    Each entry in `jobs` is (number, created_ms, token, started_at_ms).
     """
 
     queue: str
@@ -92,7 +91,7 @@ class Completed(msgspec.Struct, frozen=True):
 
 
 class Interrupted(msgspec.Struct, frozen=True):
-    """The worker holding the lease must be told. cause: state.InterruptCause."""
+    """The worker that holds this lease must be asked to stop. `cause` is an InterruptCause."""
 
     number: int
     created_ms: int
@@ -102,7 +101,7 @@ class Interrupted(msgspec.Struct, frozen=True):
 
 
 class Parked(msgspec.Struct, frozen=True):
-    """A released job waits out of the line until at_ms; the engine then sends Reap.parked."""
+    """A released job stays out of the ready queue until `at_ms`, when the engine sends `Reap.parked`."""
 
     number: int
     created_ms: int
@@ -110,7 +109,7 @@ class Parked(msgspec.Struct, frozen=True):
 
 
 class Expires(msgspec.Struct, frozen=True):
-    """A job that must start by at_ms; the engine then sends Reap.expired, which ignores a started one."""
+    """A job must start by `at_ms`. The engine then sends `Reap.expired`, which ignores jobs that have started."""
 
     number: int
     created_ms: int
@@ -118,14 +117,14 @@ class Expires(msgspec.Struct, frozen=True):
 
 
 class Queued(msgspec.Struct, frozen=True):
-    """A job joined the line of `queue` and is claimable from ready_at_ms on (0 = now): dispatch and timers look."""
+    """A job entered the ready queue and can be claimed from `ready_at_ms`. 0 means immediately."""
 
     queue: str
     ready_at_ms: int
 
 
 class Added(msgspec.Struct, frozen=True):
-    """`count` jobs were added to `queue`, `existing` items met an earlier job; for metrics. source: api, scheduler."""
+    """Counts new jobs and duplicates (`existing`) for metrics. `source` is "api" or "scheduler"."""
 
     queue: str
     count: int
@@ -134,14 +133,14 @@ class Added(msgspec.Struct, frozen=True):
 
 
 class Removed(msgspec.Struct, frozen=True):
-    """The job is gone before its end, or after it: its timers are void, its watchers are told."""
+    """A job was deleted. The engine notifies its watchers and cancels its timers."""
 
     number: int
     created_ms: int
 
 
 class FlowsAdded(msgspec.Struct, frozen=True):
-    """Trees were added, or subtrees merged into one; for metrics."""
+    """Counts new flows and merged nodes for metrics."""
 
     flows: int = 0
     nodes: int = 0
@@ -149,18 +148,20 @@ class FlowsAdded(msgspec.Struct, frozen=True):
 
 
 class Ticks(msgspec.Struct, frozen=True):
-    """The definition is due at due_ms next, None: never; the engine then sends FireDue.
+    """Sets a scheduler's timer.
 
-    standing: for the metrics, active, suspended, ended or problem; "": it is gone.
+    Attributes:
+        due_ms: When the engine should send FireDue, or None for never.
+        status: "active", "suspended", "ended" or "problem". It is empty if the scheduler was deleted.
     """
 
     uid: str
     due_ms: int | None
-    standing: str = ""
+    status: str = ""
 
 
 class Ticked(msgspec.Struct, frozen=True):
-    """What the ticks of one FireDue came to; for metrics. late_ms: of each that made a run, since it was due."""
+    """Summarizes a FireDue command for metrics. `late_ms` holds the delay of each tick that created a run."""
 
     late_ms: list[int]
     skipped: int = 0
@@ -184,14 +185,14 @@ Effect = (
 )
 
 
-def ticks_of(it: scheduler.Scheduler) -> Ticks:
-    """What the engine is told of a definition."""
-    due = scheduler.due_ms(it)
-    return Ticks(it.uid, due, standing(due, it.suspended, it.problem_reason))
+def ticks_of(definition: Scheduler) -> Ticks:
+    """Return the effect that sets this scheduler's timer."""
+    due = scheduler.due_ms(definition)
+    return Ticks(definition.uid, due, scheduler_status(due, definition.suspended, definition.problem_reason))
 
 
-def standing(due_ms: int | None, suspended: bool, problem_reason: str) -> str:
-    """See Ticks."""
+def scheduler_status(due_ms: int | None, suspended: bool, problem_reason: str) -> str:
+    """Return the value for `Ticks.status`."""
     if problem_reason:
         return "problem"
     if suspended:
@@ -199,8 +200,8 @@ def standing(due_ms: int | None, suspended: bool, problem_reason: str) -> str:
     return "ended" if due_ms is None else "active"
 
 
-def effects_of(change: job.Change) -> list[Effect]:
-    """What a decided change of one job means for the engine's memory; the same whatever store keeps the job."""
+def effects_of(change: Change) -> list[Effect]:
+    """Return the effects of a change to one job."""
     before, after = change.before, change.job
     effects: list[Effect] = []
     if before.token is not None and after.finish_reason == FinishReason.CHILD_FAILED:
@@ -216,43 +217,45 @@ def effects_of(change: job.Change) -> list[Effect]:
     elif after.state is State.DELAYED:
         effects.append(Parked(after.number, after.created_ms, after.run_at_ms))
     if after.expires_at_ms and not after.starts and (before.starts or not before.expires_at_ms):
-        # An undelivered claim is as if it had not been: its expiry counts again. That of a node may count from its release.
+        # Restart the expiry timer after an undelivered claim, or start it when a flow node is released.
         effects.append(Expires(after.number, after.created_ms, after.expires_at_ms))
     return effects
 
 
 class Applied(NamedTuple):
-    """What one command came to."""
+    """The result of one command."""
 
     outcome: commands.Outcome
     effects: list[Effect]
 
 
 class Batch(Protocol):
-    """One open transaction."""
+    """An open transaction."""
 
     def apply(self, batch: Sequence[commands.Command], take_slot: TakeSlot) -> list[Applied]:
-        """Carry out the commands in order, one Applied each; a refused one changes nothing and spoils no other.
+        """Execute the commands in order and return one result for each.
 
-        AddJobs may start jobs at once when take_slot gives a slot and no claimable job stands before them.
-        Claim here starts what is claimable now; its wait_ms is the engine's. Renew never comes here.
-        Raises errors.StoreError; the batch is then rolled back and void.
+        A rejected command changes nothing and does not affect the others. A new job starts immediately if `take_slot`
+        offers a slot and no other job is ready in its queue. Claim never waits, and the engine handles Renew itself.
+
+        Raises:
+            StoreError: The batch failed and must not be committed.
         """
 
     def claim(self, queue: str, slots: Sequence[Slot]) -> list[Started]:
-        """Start the next claimable jobs of the queue, at most one a slot, in order.
+        """Start the queue's next ready jobs in order, up to one per slot.
 
-        Fewer: nothing more is claimable now, or the payloads came to a bound of the store, at least 8 MiB.
+        Fewer jobs are returned if no more are ready or the batch has claimed 8 MiB of payloads.
         """
 
     def next_ready_at(self, queue: str) -> int | None:
-        """When the line's earliest job that is not claimable yet becomes so; 0: one is claimable now; None: empty line."""
+        """Return when the queue's first job becomes ready: 0 if one is ready now, or None if the queue is empty."""
 
     def commit(self) -> None:
-        """Make the batch durable as the store's durability says. Raises errors.StoreError: outcome unknown, stop."""
+        """Commit the batch. After a StoreError the outcome is unknown, and the engine must stop."""
 
     def rollback(self) -> None:
-        """Drop everything of the batch."""
+        """Discard the batch."""
 
 
 class HeldLease(msgspec.Struct, frozen=True):
@@ -271,9 +274,12 @@ class HeldLease(msgspec.Struct, frozen=True):
 
 
 class Opening(msgspec.Struct, frozen=True):
-    """What the engine rebuilds its memory from; O(active + timers + definitions), never the backlog.
+    """The state that the engine needs at startup. Its size does not depend on the backlog.
 
-    queues: queue → next_ready_at as in Batch. counts: (queue, state) → jobs. now_ms: clock of the last commit.
+    Attributes:
+        now_ms: Time of the last commit.
+        queues: The value of `Batch.next_ready_at` for each queue.
+        counts: Number of jobs per (queue, state).
     """
 
     now_ms: int
@@ -286,61 +292,61 @@ class Opening(msgspec.Struct, frozen=True):
 
 
 class Sizes(msgspec.Struct, frozen=True):
-    """Bytes: of the store's files by part, and free on their volume for this user."""
+    """The size of each database file and the free space on their volume, in bytes."""
 
     parts: dict[str, int]
     free: int
 
 
 class Store(Protocol):
-    """A place where jobs are kept."""
+    """Persistent storage for jobs, flows, schedulers and templates."""
 
     schema_version: int
+    driver: str
 
     def start(self) -> Opening:
-        """Lock, check, open, migrate, take a new epoch. Raises errors.StartupError with a remedy."""
+        """Open and migrate the database, and take ownership of it. Raise StartupError if that is not possible."""
 
     def begin(self, now_ms: int) -> Batch:
-        """Open the transaction. now_ms never falls below an earlier one by the engine's doing.
-
-        Raises errors.Fenced when another broker took the file, errors.StoreError otherwise.
-        """
+        """Begin a batch at the given time. Raise Fenced if another broker has taken over the database."""
 
     def query(self, query: commands.Query, now_ms: int) -> commands.Answer:
-        """Answer from committed state. WaitJob, ListWorkers and GetInfo never come here; of Wait it knows all but
-        NO_WORKER, and says NEXT in its place."""
+        """Run a query against committed state.
+
+        The engine handles WaitJob, ListWorkers and GetInfo itself. The store does not know about workers, so it reports
+        the wait reason NEXT in place of NO_WORKER.
+        """
 
     def counts(self) -> dict[tuple[str, int], int]:
-        """Jobs by (queue, state) after the last commit, kept by adding up, never by scanning."""
+        """Return the committed number of jobs per (queue, state), without querying the database."""
 
     def waiting_since_ms(self, now_ms: int) -> dict[str, int]:
-        """By queue with a claimable job: arrival or due time of the one that has waited longest; outside a batch.
+        """Return, for each queue with ready jobs, the time at which its longest-waiting job became ready.
 
-        A few seeks for each priority class in use, never a walk. Of jobs that were put back to the front several times
-        the one that stands there longest counts.
+        Call this between batches. It takes a few index lookups per priority in use. Among jobs that were moved to the
+        front of the queue, only the first one moved is considered.
         """
 
     def sizes(self) -> Sizes | None:
-        """What the store takes of its volume now; None: it has none."""
+        """Return disk usage, or None if the store has no local volume."""
 
     def prune_at_ms(self) -> int | None:
-        """The moment from which on a Prune finds something, as far as rows tell now: never later than the truth, 0 =
-        there is something. None: nothing will ever be due. A seek for each index, never a walk; also inside a batch."""
+        """Return when the next Prune is due: 0 for now, or None for never.
 
-    def housekeep(self, idle: bool) -> bool:
-        """One slice of upkeep outside a batch: checkpoints, free space. idle: nothing waits.
-
-        Whether to call it again soon though nothing is written. Raises errors.StoreError as a batch does.
+        The estimate may be early but is never late. This can be called inside a batch.
         """
 
+    def maintain(self, idle: bool) -> bool:
+        """Do a bounded amount of maintenance between batches. Return True to be called again soon."""
+
     def accepts_adds(self) -> bool:
-        """False while free space is below the floor: adds are refused with STORAGE_FULL."""
+        """Return whether there is enough free space. If not, the engine rejects new jobs with STORAGE_FULL."""
 
     def stop(self) -> None:
-        """Close cleanly; safe to call twice."""
+        """Close the store. Safe to call twice."""
 
     def abandon(self) -> None:
-        """After a StoreError: touch nothing any more. What was written the next start finds out; `stop` does nothing."""
+        """Stop using the database after a StoreError. The next start determines what was committed."""
 
     def export(self) -> dict[str, list[tuple[object, ...]]]:
-        """Everything stored, in a store-neutral order, for comparison: table → rows (see conformance)."""
+        """Return all rows by table, in a form that can be compared between databases."""

@@ -9,10 +9,10 @@ from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.db.protocol import Database
 
 NEVER: Final = 1 << 62
-"""`next_ready_at` of an empty line."""
+"""The `next_ready_at` of an empty queue."""
 
-IN_DOUBT: Final = -1
-"""`next_ready_at` of a line whose first job may have left it: the rows must be asked."""
+UNKNOWN: Final = -1
+"""The `next_ready_at` of a queue whose first job may have left. It must be read from the database again."""
 
 BEFORE_FIRST_PRIORITY: Final = -1
 
@@ -23,41 +23,42 @@ class Head(NamedTuple):
     priority: int
     ready_at: int
 
-def find_next_ready_at(db: Database, queue_id: int, now_ms: int = -1) -> int:
-    """Place in time of the earliest job of the line, NEVER when it is empty: a seek for each class in use.
 
-    now_ms: with a time, it is told for a line in which any job is due by then, and no more classes are looked at.
+def find_next_ready_at(db: Database, queue_id: int, now_ms: int = -1) -> int:
+    """Return when the queue's first job becomes ready, or NEVER if the queue is empty.
+
+    This takes one index lookup per priority in use. It stops early and returns `now_ms` if a job is due by then.
     """
-    due, later = db.run("next_due_class", queue_id, BEFORE_FIRST_PRIORITY, now_ms)[0]
+    due, later = db.run("next_due_priority", queue_id, BEFORE_FIRST_PRIORITY, now_ms)[0]
     if due is not None:
         return now_ms
     return NEVER if later is None else later
 
 
-def classes_of(db: Database, queue_id: int) -> list[int]:
-    """Priorities in use in the line, the first first."""
-    return [priority for priority, _ in first_of_classes(db, queue_id)]
+def priorities(db: Database, queue_id: int) -> list[int]:
+    """Return the priorities in use, in claim order."""
+    return [priority for priority, _ in priority_heads(db, queue_id)]
 
 
-def first_of_classes(db: Database, queue_id: int) -> Iterator[Head]:
-    """(priority, ready_at) of the first job of each class in the line."""
+def priority_heads(db: Database, queue_id: int) -> Iterator[Head]:
+    """Yield the first job at each priority."""
     above = BEFORE_FIRST_PRIORITY
-    while (found := next_priority_head(db, queue_id, above)) is not None:
-        yield found
-        above = found.priority
+    while (head := next_priority_head(db, queue_id, above)) is not None:
+        yield head
+        above = head.priority
 
 
 def next_priority_head(db: Database, queue_id: int, priority: int) -> Head | None:
-    """The first job of the first class that comes after this one."""
-    found = db.run("first_of_next_class", queue_id, priority)
-    return Head(*found[0]) if found else None
+    """Return the first job at the next priority after the given one."""
+    rows = db.run("next_priority_head", queue_id, priority)
+    return Head(*rows[0]) if rows else None
 
 
 def waiting_since_ms(db: Database, queues: Mapping[str, Queue], now_ms: int) -> dict[str, int]:
-    """See protocol.Store.waiting_since_ms."""
+    """Implement `protocol.Store.waiting_since_ms`."""
     names = {queue.id: name for name, queue in queues.items() if queue.next_ready_at <= now_ms}
-    found: dict[str, int] = {}
+    oldest: dict[str, int] = {}
     for queue_id, *times in db.run_each("waiting_since", list(names)) if names else ():
         name = names[queue_id]
-        found[name] = min(found.get(name, NEVER), *(NEVER if at is None else at for at in times))
-    return {name: at for name, at in found.items() if at <= now_ms}
+        oldest[name] = min(oldest.get(name, NEVER), *(NEVER if at is None else at for at in times))
+    return {name: at for name, at in oldest.items() if at <= now_ms}

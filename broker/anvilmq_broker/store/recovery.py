@@ -32,7 +32,7 @@ def recover(db: Database) -> tuple[Cache, protocol.Opening]:
         queues={name: _ready_at(queue, cache.now_ms) for name, queue in cache.queues.items()},
         counts=cache.job_counts(),
         ticks=[
-            protocol.Ticks(uid, due_ms, protocol.standing(due_ms, bool(suspended), problem or ""))
+            protocol.Ticks(uid, due_ms, protocol.scheduler_status(due_ms, bool(suspended), problem or ""))
             for uid, due_ms, suspended, problem in db.run("all_due")
         ],
     )

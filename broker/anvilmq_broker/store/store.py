@@ -24,11 +24,13 @@ class SqlStore:
         self.rng = rng
         self.limits = limits or Limits()
         self.schema_version = 0
+        self.driver = ""
         self._is_open = False
 
     def start(self) -> protocol.Opening:
         try:
             self.schema_version = self.database.open()
+            self.driver = self.database.driver
             self.cache, opening = recovery.recover(self.database)
         except BaseException as error:
             self.stop()
@@ -63,7 +65,7 @@ class SqlStore:
         db = self._require_open()
         if db.in_transaction:
             raise RuntimeError("cannot run a query while a batch is open")
-        return routing.answer(self.cache, db, query, now_ms)
+        return routing.execute(self.cache, db, query, now_ms)
 
     def counts(self) -> dict[tuple[str, int], int]:
         return self.cache.job_counts()
@@ -80,7 +82,7 @@ class SqlStore:
     def sizes(self) -> protocol.Sizes | None:
         return self.database.sizes()
 
-    def housekeep(self, idle: bool) -> bool:
+    def maintain(self, idle: bool) -> bool:
         return self._require_open().maintain(idle)
 
     def export(self) -> dict[str, list[tuple[object, ...]]]:

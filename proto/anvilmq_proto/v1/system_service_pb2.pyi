@@ -63,7 +63,7 @@ class GetServerInfoRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class GetServerInfoResponse(_message.Message):
-    __slots__ = ("version", "features", "namespace", "instance_id", "started_at_ms", "now_at_ms", "durability", "limits", "maintenance", "maintenance_reason", "schema_version")
+    __slots__ = ("version", "features", "namespace", "instance_id", "started_at_ms", "now_at_ms", "durability", "limits", "maintenance", "maintenance_reason", "schema_version", "store_driver")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
@@ -75,6 +75,7 @@ class GetServerInfoResponse(_message.Message):
     MAINTENANCE_FIELD_NUMBER: _ClassVar[int]
     MAINTENANCE_REASON_FIELD_NUMBER: _ClassVar[int]
     SCHEMA_VERSION_FIELD_NUMBER: _ClassVar[int]
+    STORE_DRIVER_FIELD_NUMBER: _ClassVar[int]
     version: str
     features: _containers.RepeatedScalarFieldContainer[str]
     namespace: str
@@ -86,7 +87,8 @@ class GetServerInfoResponse(_message.Message):
     maintenance: bool
     maintenance_reason: str
     schema_version: int
-    def __init__(self, version: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., namespace: _Optional[str] = ..., instance_id: _Optional[str] = ..., started_at_ms: _Optional[int] = ..., now_at_ms: _Optional[int] = ..., durability: _Optional[_Union[Durability, str]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., maintenance: bool = ..., maintenance_reason: _Optional[str] = ..., schema_version: _Optional[int] = ...) -> None: ...
+    store_driver: str
+    def __init__(self, version: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., namespace: _Optional[str] = ..., instance_id: _Optional[str] = ..., started_at_ms: _Optional[int] = ..., now_at_ms: _Optional[int] = ..., durability: _Optional[_Union[Durability, str]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., maintenance: bool = ..., maintenance_reason: _Optional[str] = ..., schema_version: _Optional[int] = ..., store_driver: _Optional[str] = ...) -> None: ...
 
 class GetStorageInfoRequest(_message.Message):
     __slots__ = ()

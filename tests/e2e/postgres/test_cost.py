@@ -1,6 +1,11 @@
 """The work per job does not grow with the backlog, even when the planner's statistics are stale."""
 
+import pytest
+
+from anvilmq_broker.domain import commands
+from tests.support.bundles import complete, new_job
 from tests.support.trees import flat, node
+
 
 def index_entries_read(store):
     db = store.store.database
@@ -8,16 +13,19 @@ def index_entries_read(store):
     ((entries,),) = db.execute("SELECT sum(idx_tup_read) FROM pg_stat_user_indexes WHERE schemaname = current_schema()")
     return entries
 
+
 def add_200_jobs(store, prefix):
     store.add(*(new_job(key=f"{prefix}-{n}" if n % 2 else "") for n in range(140)))
     store.send(commands.AddFlows([flat(node("root", node("a"), node("b")))] * 20))
-    store.store.housekeep(idle=False)
+    store.store.maintain(idle=False)
+
 
 def complete_jobs(store, count):
     deliveries = store.claim(count)
     assert len(deliveries) == count
     store.settle(*map(complete, deliveries))
-    store.store.housekeep(idle=False)
+    store.store.maintain(idle=False)
+
 
 @pytest.mark.parametrize("completed_when_analyzed", [None, 0, 5_000])
 def test_reads_per_job_stay_low_with_a_backlog(store, completed_when_analyzed):

@@ -62,9 +62,6 @@ def test_overrides_are_few_and_keep_their_signatures():
         assert [*override.params.items(), *override.row.items()] == [*original.params.items(), *original.row.items()]
 
 
-
-
-
 def test_every_statement_prepares_and_no_hot_one_needs_a_sequential_scan(store):
     for name, statement in dialect.load().items():
         plan = store.store.database.execute(f"EXPLAIN (GENERIC_PLAN) {dialect.render(statement)}")

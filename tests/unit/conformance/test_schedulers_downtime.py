@@ -98,7 +98,7 @@ def test_the_store_tells_at_its_start_when_each_definition_is_due(schedules: Sch
     schedules.after(SECOND)
     opening = store.reopen()
     standings = {schedules.get(name).uid: name for name in "abc"}
-    assert {standings[it.uid]: (it.due_ms, it.standing) for it in opening.ticks} == {
+    assert {standings[it.uid]: (it.due_ms, it.status) for it in opening.ticks} == {
         "a": (START_MS + MINUTE, "active"),
         "b": (None, "suspended"),
         "c": (None, "ended"),

@@ -38,7 +38,7 @@ class FailingStore(MemoryStore):
     def accepts_adds(self) -> bool:
         return self.accepting
 
-    def housekeep(self, idle: bool) -> bool:
+    def maintain(self, idle: bool) -> bool:
         self.kept_house.append(idle)
         return False
 

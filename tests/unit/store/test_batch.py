@@ -304,7 +304,7 @@ def test_progress_does_not_write_the_payload_again(store: StoreDriver, folder: P
     store.add_one(data=b"x" * (1 << 20))
     lease = bundles.lease(store.start())
     store.clock.advance(1_000)
-    store.store.housekeep(idle=True)
+    store.store.maintain(idle=True)
     for n in range(10):
         store.send(commands.Report(lease, str(n)))
     assert (folder / "db" / "anvilmq.db-wal").stat().st_size < 1 << 20

@@ -31,7 +31,7 @@ from tests.support.rng import SeededRandom
 from tests.support.store_driver import StoreDriver
 driver = StoreDriver(lambda **_: file_store(Path(sys.argv[1]), rng=SeededRandom()), FakeClock())
 driver.add(*(new_job(data=b"x" * 2_000) for _ in range(200)))
-driver.store.housekeep(idle=False)
+driver.store.maintain(idle=False)
 driver.store.database.connection.execute("PRAGMA wal_checkpoint(PASSIVE)")
 # Begins at the head of the log again: what stands in the file is read from there now.
 driver.add(new_job())
@@ -65,7 +65,7 @@ def damage(folder: Path) -> None:
 
 def _until_checked(store: SqlStore) -> None:
     began = time.monotonic()
-    while store.housekeep(idle=True):
+    while store.maintain(idle=True):
         assert time.monotonic() - began < 30
         time.sleep(0.02)
 
@@ -76,14 +76,14 @@ def test_after_a_clean_stop_nothing_is_checked(store: StoreDriver, open_store: O
     assert not volume.was_left_open(folder)
     again = open_store(background_check=True)
     again.start()
-    assert again.housekeep(idle=True) is False
+    assert again.maintain(idle=True) is False
 
 
 def test_after_a_kill_a_good_file_is_checked_while_it_is_written(crashed: Path, open_store: OpenStore) -> None:
     warnings: list[str] = []
     store = open_store(background_check=True, warn=warnings.append)
     store.start()
-    assert store.housekeep(idle=True) is True
+    assert store.maintain(idle=True) is True
     batch = store.begin(10)
     batch.commit()
     _until_checked(store)
@@ -133,7 +133,7 @@ def test_the_check_holds_the_lock_of_its_folder(crashed: Path) -> None:
     lock.close()
     with pytest.raises(StartupError):
         volume.Lock(crashed, 0)
-    checker.end()
+    checker.stop()
     volume.Lock(crashed, 0).close()
 
 

@@ -76,10 +76,10 @@ BREAKS: Final = {
     "derived_own_retention_count": "UPDATE jobs SET prune_at = 1 WHERE state = 5",
     "derived_pinned_count": "UPDATE jobs SET pinned = 1 WHERE state = 5",
     "derived_pending_differs": "UPDATE jobs SET pending = 1 WHERE state = 3",
-    "derived_pinned_for_nobody": "UPDATE jobs SET pinned = 1 WHERE state = 1",
+    "derived_pinned_without_parent": "UPDATE jobs SET pinned = 1 WHERE state = 1",
     "derived_held_by_ended_child": """INSERT INTO edges (parent_id, child_id, key, policy)
         SELECT 1, id, 'k', 1 FROM jobs WHERE state = 6""",
-    "derived_waiting_out_of_line": "UPDATE jobs SET ready_at = NULL, ready_seq = NULL WHERE state = 1",
+    "derived_waiting_not_queued": "UPDATE jobs SET ready_at = NULL, ready_seq = NULL WHERE state = 1",
     "derived_receipt_of_open_job_expires": """UPDATE receipts SET expires_at = 1,
         job_id = (SELECT id FROM jobs WHERE state = 1)""",
 }

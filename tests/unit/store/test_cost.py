@@ -334,7 +334,7 @@ def test_nothing_costs_more_in_a_store_of_100_000_jobs_than_in_one_of_1_000(step
     }
     # Once after a long step back of the clock: it looks at all that is delayed, and at all that has ended.
     followed = {small[0] for small, _ in differing.pop("set the clock back")}
-    assert followed <= {"bring_forward", "bring_ends_forward"}
+    assert followed <= {"rewind_delays", "rewind_finish_times"}
     assert differing == {}
 
 

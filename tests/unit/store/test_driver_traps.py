@@ -113,7 +113,7 @@ def test_trap_of_the_kinds_of_bytes_only_one_is_taken(raw: Any, value: object) -
 
 @pytest.mark.parametrize("value", [True, 1.5, Decimal(1), math.nan, bytearray(b"x"), memoryview(b"x"), ["x"]])
 def test_only_exact_types_are_bound(safe: Connection, value: Any) -> None:
-    with pytest.raises(TypeError, match="convert it at the edge"):
+    with pytest.raises(TypeError, match="expected int, str, bytes or None"):
         safe.execute("SELECT ?", (value,))
 
 

@@ -26,14 +26,14 @@ for now in range(3):
     batch = store.begin(now)
     batch.apply([commands.AddJobs([commands.NewJob("mail", "send", b"x" * (9 << 20))])], lambda _: None)
     batch.commit()
-    store.housekeep(idle=False)
+    store.maintain(idle=False)
     store.accepts_adds()
 database = folder / "db" / "anvilmq.db"
 said = []
 for act in sys.argv[2:]:
     try:
         exec(act)
-    except guard.Untouchable as refused:
+    except guard.ForbiddenAccess as refused:
         said.append(str(refused).rpartition(": ")[2])
     else:
         said.append("done")
@@ -86,7 +86,7 @@ def play(folder: Path, acts: Sequence[str]) -> dict[str, str]:
 
 def test_what_would_touch_the_database_is_refused_before_it_happens(tmp_path: Path) -> None:
     said = play(tmp_path / "data", REFUSED)
-    assert [act for act in REFUSED if said[act] != "only the driver touches the open database"] == []
+    assert [act for act in REFUSED if said[act] != "only the driver may access the open database"] == []
 
 
 def test_everything_else_is_free(tmp_path: Path) -> None:

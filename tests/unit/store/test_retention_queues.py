@@ -7,7 +7,7 @@ from pathlib import Path
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store.handlers.pruning import MOST_LOOKED_AT
+from anvilmq_broker.store.handlers.pruning import MAX_KEYS_PER_PASS
 from tests.support.bundles import complete, new_job, policy, slots
 from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
@@ -70,10 +70,14 @@ def test_a_slice_runs_no_statement_for_queues_of_which_nothing_is_due(tmp_path: 
 @rule("1.12")
 def test_more_queues_than_a_slice_looks_at_are_pruned_one_after_the_other(tmp_path: Path) -> None:
     store = opened(tmp_path / "store")
-    end_in(store, *(new_job(f"q{n}") for n in range(2 * MOST_LOOKED_AT + 5)))
+    end_in(store, *(new_job(f"q{n}") for n in range(2 * MAX_KEYS_PER_PASS + 5)))
     store.clock.advance(DAY + 1)
     slices = [store.prune() for _ in range(3)]
-    assert [(one.jobs, one.more) for one in slices] == [(MOST_LOOKED_AT, True), (MOST_LOOKED_AT, True), (5, False)]
+    assert [(one.jobs, one.more) for one in slices] == [
+        (MAX_KEYS_PER_PASS, True),
+        (MAX_KEYS_PER_PASS, True),
+        (5, False),
+    ]
     assert store.store.counts() == {}
     store.store.stop()
 

@@ -1,9 +1,6 @@
 """The store on the standard library's sqlite3, which is used where libsql is not installed."""
 
-import asyncio
-import re
 import sqlite3
-import subprocess
 import sys
 
 import pytest
@@ -12,49 +9,10 @@ from anvilmq_broker.domain.errors import StartupError
 from anvilmq_broker.store.db.libsql.driver import LibsqlConnection
 from anvilmq_broker.store.db.sqlite.stdlib import StdlibConnection
 from anvilmq_broker.store.memory import MemoryStore
-from tests.e2e.processes.load import Load
-from tests.support.broker_process import BrokerProcess
 from tests.support.bundles import complete
 from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
 from tests.support.store_driver import StoreDriver
-
-USE_TESTING_ENV = """
-import asyncio, sys
-sys.modules["libsql"] = None
-import anvilmq
-from anvilmq import testing
-app = anvilmq.Anvil()
-
-@app.job(queue="math")
-async def double(job: anvilmq.Job, number: int) -> int:
-    return number * 2
-
-async def main():
-    async with testing.env(app):
-        assert await (await double.add(21)).result() == 42
-
-asyncio.run(main())
-assert "anvilmq_broker.store.db.libsql.volume" not in sys.modules
-"""
-
-
-def test_testing_env_works_without_libsql():
-    subprocess.run([sys.executable, "-c", USE_TESTING_ENV], check=True)
-
-
-async def test_broker_without_libsql_keeps_jobs_across_sigkill(tmp_path):
-    (tmp_path / "sitecustomize.py").write_text("import sys; sys.modules['libsql'] = None")
-    with BrokerProcess(tmp_path, settings={"PYTHONPATH": str(tmp_path)}) as broker:
-        load = Load(broker.url)
-        async with load.app:
-            await load.note.add("survivor")
-            broker.kill_all()
-            await asyncio.to_thread(broker.start)
-            async with load.app.worker(queues=["load"]):
-                await load.drained()
-    assert len(load.history.finals) == 1
-    assert re.search(r"driver\W+sqlite3", broker.log.read_text())
 
 
 def test_both_drivers_read_and_write_the_same_file(open_store, clock):

@@ -61,7 +61,7 @@ def test_the_log_does_not_grow_with_the_jobs(store: StoreDriver, folder: Path) -
     for _ in range(200):
         store.add(*(new_job(data=b"x" * 500) for _ in range(100)))
         store.settle(*map(complete, store.claim(100)))
-        store.store.housekeep(idle=False)
+        store.store.maintain(idle=False)
         sizes.append(log_bytes(folder))
     assert max(sizes) < maintenance.PASSIVE_AT + maintenance.PASSIVE_AT
     assert sizes[-1] == max(sizes[:150])
@@ -73,29 +73,29 @@ def test_a_log_that_grew_too_large_is_cut(store: StoreDriver, folder: Path, monk
     for _ in range(20):
         store.add_one(data=b"x" * MIB)
     assert log_bytes(folder) > 16 * MIB
-    store.store.housekeep(idle=False)
+    store.store.maintain(idle=False)
     assert log_bytes(folder) == 0
 
 
 def test_a_quiet_second_folds_the_log_in(store: StoreDriver, folder: Path, clock: FakeClock) -> None:
     store.add_one()
     clock.advance(999)
-    store.store.housekeep(idle=True)
+    store.store.maintain(idle=True)
     assert log_bytes(folder) > 0
     clock.advance(1)
-    store.store.housekeep(idle=False)
+    store.store.maintain(idle=False)
     assert log_bytes(folder) > 0
-    store.store.housekeep(idle=True)
+    store.store.maintain(idle=True)
     assert log_bytes(folder) == 0
 
 
 def test_an_idle_store_is_left_alone(store: StoreDriver, clock: FakeClock) -> None:
     store.add_one()
     clock.advance(1_000)
-    store.store.housekeep(idle=True)
+    store.store.maintain(idle=True)
     calls = noted(store.store)
     for _ in range(3):
-        store.store.housekeep(idle=True)
+        store.store.maintain(idle=True)
     assert calls == []
 
 
@@ -213,7 +213,7 @@ def test_a_full_volume_is_given_the_ballast(
 
 
 def test_the_ballast_comes_back_when_there_is_room_for_it(roomy: StoreDriver, space: Space, folder: Path) -> None:
-    space.free = volume.floor_bytes(space.total) + volume.ROOM_FOR_BALLAST - 1
+    space.free = volume.floor_bytes(space.total) + volume.MIN_FREE_FOR_BALLAST - 1
     roomy.store.accepts_adds()
     assert not (folder / volume.BALLAST_FILE).exists()
     space.free += 1
@@ -226,8 +226,8 @@ def test_a_start_without_room_gives_the_ballast_up(
     open_store: OpenStore, clock: FakeClock, space: Space, folder: Path
 ) -> None:
     volume.prepare(folder)
-    volume.Ballast(folder, MIB).make()
-    space.free = volume.ROOM_TO_START - 1
+    volume.Ballast(folder, MIB).create()
+    space.free = volume.MIN_FREE_TO_START - 1
     StoreDriver(lambda: open_store(free_space=space, ballast_bytes=MIB), clock)
     assert not (folder / volume.BALLAST_FILE).exists()
 
@@ -246,9 +246,9 @@ def test_a_checkpoint_without_room_is_put_off(open_store: OpenStore, clock: Fake
 
     connection.execute = full
     clock.advance(1_000)
-    store.store.housekeep(idle=True)
+    store.store.maintain(idle=True)
     connection.execute = execute
-    assert "could not be folded in" in warnings[0]
+    assert "a checkpoint failed" in warnings[0]
     assert not store.store.accepts_adds()
     assert store.start().number == 1
 

@@ -132,7 +132,7 @@ def test_the_folder_is_made_for_its_user_alone(tmp_path: Path) -> None:
 
 def test_a_folder_that_cannot_be_made_is_refused(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("in the way")
-    with pytest.raises(StartupError, match="give ANVILMQ_DATA_DIR a folder") as caught:
+    with pytest.raises(StartupError, match="set ANVILMQ_DATA_DIR") as caught:
         volume.prepare(tmp_path / "file" / "data")
     assert caught.value.reason == "data_folder_unusable"
 
@@ -140,14 +140,14 @@ def test_a_folder_that_cannot_be_made_is_refused(tmp_path: Path) -> None:
 def test_a_folder_that_is_not_writable_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # The user of a test may be root, who may write anywhere: so the answer of the system is put in its mouth.
     monkeypatch.setattr(os, "access", lambda *_: False)
-    with pytest.raises(StartupError, match="is not writable for user") as caught:
+    with pytest.raises(StartupError, match="is not writable by user") as caught:
         volume.prepare(tmp_path)
     assert caught.value.reason == "data_folder_unusable"
 
 
 def test_a_lock_that_cannot_be_made_is_refused(tmp_path: Path) -> None:
     (tmp_path / volume.LOCK_FILE).mkdir()
-    with pytest.raises(StartupError, match="cannot make") as caught:
+    with pytest.raises(StartupError, match="cannot create") as caught:
         volume.Lock(tmp_path, 0)
     assert caught.value.reason == "data_folder_unusable"
 
@@ -182,7 +182,7 @@ def test_every_kind_without_trustworthy_locks_or_flushes_is_refused(kind: str) -
 
 
 def test_a_file_system_in_memory_is_warned_of() -> None:
-    assert "nothing survives a restart" in (volume.check_mount(Path("/run/anvilmq"), "", MOUNTS) or "")
+    assert "all data will be lost" in (volume.check_mount(Path("/run/anvilmq"), "", MOUNTS) or "")
 
 
 def test_the_real_mounts_of_this_machine_can_be_read(tmp_path: Path) -> None:
@@ -207,20 +207,20 @@ def test_space_is_what_the_system_says(tmp_path: Path) -> None:
 
 def test_ballast_is_real_blocks_until_it_is_given_up(tmp_path: Path) -> None:
     ballast = volume.Ballast(tmp_path, 1 << 20)
-    ballast.make()
-    ballast.make()
+    ballast.create()
+    ballast.create()
     assert (tmp_path / volume.BALLAST_FILE).stat().st_blocks * 512 >= 1 << 20
     assert ballast.drop()
     assert not ballast.drop()
 
 
 def test_ballast_of_no_size_is_none(tmp_path: Path) -> None:
-    volume.Ballast(tmp_path, 0).make()
+    volume.Ballast(tmp_path, 0).create()
     assert list(tmp_path.iterdir()) == []
 
 
 def test_ballast_that_does_not_fit_is_none(tmp_path: Path) -> None:
-    volume.Ballast(tmp_path, 1 << 60).make()
+    volume.Ballast(tmp_path, 1 << 60).create()
     assert list(tmp_path.iterdir()) == []
 
 
@@ -233,5 +233,5 @@ def test_allowed_file_systems_are_a_comma_separated_list(allowed):
 
 def test_ballast_is_allocated_without_posix_fallocate(tmp_path, monkeypatch):
     monkeypatch.delattr(os, "posix_fallocate", raising=False)
-    volume.Ballast(tmp_path, 1 << 20).make()
+    volume.Ballast(tmp_path, 1 << 20).create()
     assert (tmp_path / volume.BALLAST_FILE).stat().st_size == 1 << 20

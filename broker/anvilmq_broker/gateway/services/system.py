@@ -26,6 +26,7 @@ async def get_server_info(context: Context, _call: Call, _request: pb.GetServerI
         durability=proto_enum(info.durability),
         limits=limits_message(context.limits),
         schema_version=info.schema_version,
+        store_driver=hello.store_driver,
     )
 
 

@@ -1,27 +1,4 @@
-"""Loads the named statements of `sql/*.sql`; there is no SQL anywhere else.
-
-A file is a row of blocks:
-
-    -- name: free_singleton_receipt
-    -- Purpose, in words.
-    -- params: queue_id small, key text
-    DELETE FROM receipts WHERE queue_id = :queue_id AND key = :key RETURNING key;
-
-Types: int (any integer; bound under a CAST, since the driver binds 2^31 and more as REAL), small (an integer below
-2^31, bound bare), text, blob. Arguments are given in the order of the params line.
-
-A statement over many rows declares a row's fields on `-- rows:` lines and reads them from the table `rows`. The rows
-travel as one JSON array (integers and texts), blobs beside it in one piece that the statement cuts up: the text of the
-statement is the same for any number of rows, which the driver, keeping no prepared statement, has to parse each time.
-Measured against multi-row VALUES: half the time for 64 rows.
-
-Taking an array out of an array costs as much as all else about a row. A row of one field is declared on an `-- each:` line
-and travels as it is; one of two on a `-- pairs:` line, as the name and the value of a member of one JSON object. Hot
-statements make do with these.
-
-For a single row, which is all that a broker writes at a time while little happens, a plainer text is derived where the
-statement has the form for it: its fields are bound one by one, and it takes a third less to parse.
-"""
+"""Parses the named statements in `sql/*.sql`. DESIGN.md describes the file format."""
 
 from __future__ import annotations
 
@@ -50,7 +27,7 @@ _COLUMNS_FILE: Final = "columns.sql"
 
 
 class SqlFileError(Exception):
-    """A statement file breaks the rules above."""
+    """A statement file is malformed."""
 
 
 class Statement(msgspec.Struct, frozen=True):
@@ -77,20 +54,20 @@ class Statement(msgspec.Struct, frozen=True):
 
 @functools.cache
 def load() -> dict[str, Statement]:
-    """Every statement by name. Raises SqlFileError."""
-    found: dict[str, Statement] = {}
+    """Return every shared statement by name."""
+    by_name: dict[str, Statement] = {}
     for file in sorted(_DIRECTORY.iterdir(), key=lambda entry: entry.name):
         if not file.name.endswith(".sql") or file.name == _COLUMNS_FILE:
             continue
         for statement in parse(file.read_text("utf-8"), file.name):
-            if statement.name in found:
+            if statement.name in by_name:
                 raise SqlFileError(f"{file.name}: {statement.name} is defined twice")
-            found[statement.name] = statement
-    return found
+            by_name[statement.name] = statement
+    return by_name
 
 
 def parse(text: str, where: str) -> Iterator[Statement]:
-    """The statements of one file's text. Raises SqlFileError naming the file and the statement."""
+    """Parse one file. `where` is the file name to use in error messages."""
     blocks = re.split(r"(?m)^-- name: ", text)
     if blocks[0].strip():
         raise SqlFileError(f"{where}: text before the first '-- name:' line")
@@ -108,13 +85,13 @@ def _statement(name: str, block: str, where: str) -> Statement:
     row = _declared(name, comments, f"{shape}:", where) if shape else {}
     used = frozenset(PARAM.findall(sql))
     if unused := (params.keys() | row.keys()) - used:
-        raise SqlFileError(f"{where}: {name} declares {sorted(unused)} and does not use it")
+        raise SqlFileError(f"{where}: {name} declares {sorted(unused)} but does not use it")
     if unknown := used - params.keys() - row.keys():
-        raise SqlFileError(f"{where}: {name} uses {sorted(unknown)} and does not declare it")
-    if doubled := params.keys() & row.keys():
-        raise SqlFileError(f"{where}: {name} declares {sorted(doubled)} twice")
+        raise SqlFileError(f"{where}: {name} uses {sorted(unknown)} but does not declare it")
+    if duplicates := params.keys() & row.keys():
+        raise SqlFileError(f"{where}: {name} declares {sorted(duplicates)} twice")
     if bool(row) != (len(FROM_ROWS.findall(sql)) == 1):
-        raise SqlFileError(f"{where}: {name} must read FROM rows once, exactly when it declares rows")
+        raise SqlFileError(f"{where}: {name} must use FROM rows once if it declares rows, and never otherwise")
     if shape in _FIELDS and len(row) != _FIELDS[shape]:
         raise SqlFileError(f"{where}: {name} declares {len(row)} fields as {shape}, which takes {_FIELDS[shape]}")
     if "blob" in row.values() and shape != "rows":
@@ -135,7 +112,7 @@ def _expand(sql: str, definitions: dict[str, str]) -> str:
 
 def _check_shape(name: str, sql: str, comments: list[str], where: str) -> None:
     if not re.fullmatch(r"[a-z][a-z0-9_]*", name):
-        raise SqlFileError(f"{where}: {name!r} is not a statement's name")
+        raise SqlFileError(f"{where}: {name!r} is not a valid statement name")
     if not sql.endswith(";") or ";" in sql[:-1]:
         raise SqlFileError(f"{where}: {name} must be one statement that ends with ';'")
     if re.search(r"(?i)(select|returning|,)\s+\*|\.\*", sql):
@@ -143,7 +120,7 @@ def _check_shape(name: str, sql: str, comments: list[str], where: str) -> None:
     if "?" in sql:
         raise SqlFileError(f"{where}: {name} has a parameter without a name")
     if all(comment.startswith(_DECLARATIONS) for comment in comments):
-        raise SqlFileError(f"{where}: {name} does not say its purpose")
+        raise SqlFileError(f"{where}: {name} has no description")
 
 
 def _declared(name: str, comments: list[str], label: str, where: str) -> dict[str, str]:
@@ -153,7 +130,7 @@ def _declared(name: str, comments: list[str], label: str, where: str) -> dict[st
         param, _, kind = item.partition(" ")
         if kind not in _TYPES or param in types:
             raise SqlFileError(
-                f"{where}: {name} declares {item!r}; write 'name type' once, type one of {sorted(_TYPES)}"
+                f"{where}: {name} declares {item!r}; expected a unique name and one of the types {sorted(_TYPES)}"
             )
         types[param] = kind
     return types

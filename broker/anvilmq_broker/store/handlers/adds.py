@@ -1,6 +1,6 @@
-"""AddJobs in the libSQL store: everything is decided first, then written in few wide statements.
+"""Adds jobs. All commands are validated first, and their rows are then written with a few bulk statements.
 
-Hot file: terse on purpose. Plain jobs (default options, no key) are by far the most.
+A "plain" job has default options and no key. Most jobs are plain, so they have a fast path.
 """
 
 from __future__ import annotations
@@ -14,19 +14,20 @@ import msgspec
 from anvilmq_broker.domain import commands, events, rejections
 from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.jobs import creation, execution, job, policies, view
+from anvilmq_broker.domain.jobs import creation, execution, policies, view
+from anvilmq_broker.domain.jobs.job import FlowPosition, Origin
 from anvilmq_broker.domain.queues import limits, receipt
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol, schema
-from anvilmq_broker.store.cache import Answered
+from anvilmq_broker.store.cache import LastResponse
 from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.handlers.inserts import Inserts, Kind
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.rows import job_rows
 from anvilmq_broker.store.transaction import Transaction
 
-_pack_answer = msgspec.msgpack.Encoder().encode
-_unpack_answer = msgspec.msgpack.Decoder(commands.AddedJobs).decode
+_pack_response = msgspec.msgpack.Encoder().encode
+_unpack_response = msgspec.msgpack.Decoder(commands.AddedJobs).decode
 MAX_ATTEMPTS: Final = policies.DEFAULT.max_attempts
 LEASE_MS: Final = policies.DEFAULT.lease_ms
 _WAITING: Final = int(State.WAITING)
@@ -36,276 +37,280 @@ ReceiptKey = tuple[str, str, str]
 
 
 def add_jobs(tx: Transaction, group: list[commands.AddJobs]) -> list[Applied]:
-    """Carry out a run of AddJobs; a refusal decided here has written and used up nothing."""
+    """Execute consecutive AddJobs commands. A rejected command writes nothing and uses no job numbers."""
     writer = Writer(tx)
-    writer.look_up(group)
+    writer.prefetch(group)
     applied = [writer.add(command) for command in group]
     writer.flush()
     return applied
 
 
 class Writer:
-    """Carries out the commands of a run, or makes the jobs of ticks; their rows are gathered and written at its end."""
+    """Creates jobs and buffers their rows until `flush`."""
 
     def __init__(self, tx: Transaction) -> None:
         self._tx = tx
         self._inserts = Inserts(tx)
         self._receipts: dict[ReceiptKey, receipt.Receipt] = {}
         self._receipt_rows: dict[ReceiptKey, Row] = {}
-        self._answered: dict[str, Answered] = {}
-        self._new_answers: dict[str, Answered] = {}
-        self._made: dict[int, int] = {}
+        self._responses: dict[str, LastResponse] = {}
+        self._new_responses: dict[str, LastResponse] = {}
+        self._keyed_states: dict[int, int] = {}
         self._keyed = False
         self._queued: set[str] = set()
         self._take_slot: protocol.TakeSlot = tx.take_slot
 
-    def look_up(self, group: list[commands.AddJobs]) -> None:
-        """Read in one statement each the producers and the receipts that the run names."""
+    def prefetch(self, group: list[commands.AddJobs]) -> None:
+        """Load the producer responses and receipts that the commands need, with one statement each."""
         db = self._tx.db
-        named = {command.producer_id for command in group if command.producer_id}
-        if unknown := [name for name in named if self._tx.known_producer(name) is None]:
-            for producer, seq, answer in db.run_each("get_producers", sorted({*unknown, *map(unscoped, unknown)})):
-                self._answered[producer] = (seq, _unpack_answer(answer))
+        producer_ids = {command.producer_id for command in group if command.producer_id}
+        if unknown := [name for name in producer_ids if self._tx.cached_response(name) is None]:
+            for producer, seq, response in db.run_each("get_producers", sorted({*unknown, *map(unscoped, unknown)})):
+                self._responses[producer] = (seq, _unpack_response(response))
         keyed = [new for command in group for new in command.jobs if new.key]
         self._keyed = bool(keyed)
         if keyed:
-            self.look_up_keys(keyed)
+            self.prefetch_receipts(keyed)
 
     def add(self, command: commands.AddJobs) -> Applied:
-        """Decide one command and collect its rows."""
-        if command.producer_id and (kept := self._kept_answer(command)) is not None:
-            return Applied(kept, [])
-        decided = self._decide(command)
+        """Validate one command and buffer its jobs."""
+        if command.producer_id and (stored := self._replayed_response(command)) is not None:
+            return Applied(stored, [])
+        decided = self._classify(command)
         if isinstance(decided, Rejection):
             return Applied(decided, [])
-        news, earlier, refused = decided
+        new_jobs, earlier, rejected = decided
         first = self._tx.staged.next_number
         effects: list[Effect] = []
-        self._take_slot = self._tx.take_slot if creation.start_in_order(news) else protocol.no_slot
-        states = self._make_all(news, first, effects)
-        self._tx.staged.next_number += len(news)
+        self._take_slot = self._tx.take_slot if creation.start_in_order(new_jobs) else protocol.no_slot
+        states = self._create_all(new_jobs, first, effects)
+        self._tx.staged.next_number += len(new_jobs)
         if earlier:
             earlier = [_with_state(entry, first, states) for entry in earlier]
-        answer = commands.AddedJobs(first, self._tx.now_ms, earlier, refused)
+        response = commands.AddedJobs(first, self._tx.now_ms, earlier, rejected)
         if command.producer_id:
-            self._answered[command.producer_id] = self._new_answers[command.producer_id] = (command.seq, answer)
-        self._tell_added(news, earlier, command, effects)
-        return Applied(msgspec.structs.replace(answer, states=states), effects)
+            self._responses[command.producer_id] = self._new_responses[command.producer_id] = (command.seq, response)
+        self._record_added(new_jobs, earlier, command, effects)
+        return Applied(msgspec.structs.replace(response, states=states), effects)
 
-    def find_no_room(self, queue: str, new: int = 0) -> Rejection | None:
-        """The refusal of one more job in the queue, if it is full. new: those about to be made."""
-        most = self._tx.limits.max_queue_jobs
-        found = self._tx.find_queue(queue) if most else None
-        there = self._tx.open_jobs(found) + self._inserts.open_jobs(found) if found else 0
-        return limits.queue_full(queue, most) if most and there + new >= most else None
+    def check_capacity(self, queue: str, new: int = 0) -> Rejection | None:
+        """Return a rejection if the queue cannot take another job in addition to `new` jobs not yet buffered."""
+        limit = self._tx.limits.max_queue_jobs
+        existing = self._tx.find_queue(queue) if limit else None
+        unfinished = self._tx.open_jobs(existing) + self._inserts.open_jobs(existing) if existing else 0
+        return limits.queue_full(queue, limit) if limit and unfinished + new >= limit else None
 
-    def add_run(self, new: commands.NewJob, origin: job.Origin, effects: list[Effect]) -> commands.JobRef:
-        """Collect the job of a tick or a trigger."""
+    def add_run(self, new: commands.NewJob, origin: Origin, effects: list[Effect]) -> commands.JobRef:
+        """Buffer a job created by a scheduler."""
         number = self._tx.staged.next_number
-        self._make(new, number, effects, origin)
+        self._create(new, number, effects, origin)
         self._tx.staged.next_number += 1
         return commands.JobRef(number, self._tx.now_ms)
 
-    def look_up_keys(self, news: list[commands.NewJob]) -> None:
-        """Read the receipts of these jobs in one statement."""
-        places = {
+    def prefetch_receipts(self, new_jobs: list[commands.NewJob]) -> None:
+        """Load the receipts for these jobs with one statement."""
+        queue_names = {
             (queue.id, new.name, new.key): new.queue
-            for new in news
+            for new in new_jobs
             if new.key and (queue := self._tx.find_queue(new.queue))
         }
-        if not places:
+        if not queue_names:
             return
-        for queue_id, name, key, *rest in self._tx.db.run_rows("get_receipts", list(places)):
-            held = job_rows.to_receipt(rest, places[queue_id, name, key], name, key)
+        for queue_id, name, key, *rest in self._tx.db.run_rows("get_receipts", list(queue_names)):
+            held = job_rows.to_receipt(rest, queue_names[queue_id, name, key], name, key)
             if held.live(self._tx.now_ms):
                 self._receipts[held.queue, name, key] = held
 
     def forget_keys(self) -> None:
-        """Jobs that are written may end now: what their keys stand for has to be looked up again."""
+        """Discard the loaded receipts. Call this before finishing jobs, which can release their keys."""
         self._receipts.clear()
 
     def find_receipt(self, new: commands.NewJob) -> receipt.Receipt | None:
-        """The live receipt of the job's key, looked up before or made here."""
+        """Return the live receipt for the job's key, if this writer has loaded or created one."""
         return self._receipts.get(_key(new))
 
     def add_tree(
         self,
         nodes: Sequence[commands.NewNode],
-        places: Sequence[job.FlowPosition],
+        positions: Sequence[FlowPosition],
         effects: list[Effect],
-        origin: job.Origin | None = None,
+        origin: Origin | None = None,
         under: commands.JobRef | None = None,
     ) -> int:
-        """Collect the nodes of a tree, or of subtrees under a job; the number of the first.
-
-        A node that takes every default goes a shorter way to the same end, as in `_make_all`.
-        """
+        """Buffer a flow, or subtrees below the job `under`, and return the number of the first node."""
         tx, inserts, queued = self._tx, self._inserts, self._queued
         first, now = tx.staged.next_number, tx.now_ms
         tx.staged.next_number += len(nodes)
         queued.clear()
-        self._take_slot = tx.take_slot if creation.start_in_order([it.job for it in nodes]) else protocol.no_slot
+        self._take_slot = tx.take_slot if creation.start_in_order([one.job for one in nodes]) else protocol.no_slot
         top, kind = under.number if under is not None else 0, None
         content_type, put_body = "", inserts.bodies("").put
-        for number, (node, place) in enumerate(zip(nodes, places, strict=True), first):
+        for number, (node, position) in enumerate(zip(nodes, positions, strict=True), first):
             new = node.job
             parent = top if node.parent < 0 else first + node.parent
             if parent:
                 inserts.put_edge(parent, number, node.key, node.on_failure)
             queue, name, priority = new.queue, new.name, new.priority
             if kind is None or queue != kind.queue.name or name != kind.name or priority != kind.priority:
-                kind = inserts.node_kind(tx.get_or_make_queue(queue), name, priority)
-            if origin is not None or _asks_for_something(new) or kind.queue.defaults is not None:
-                above = under if node.parent < 0 else commands.JobRef(parent, now)
-                self._make(new, number, effects, origin, place=place, node=_shown(node, place, above))
+                kind = inserts.node_kind(tx.get_or_create_queue(queue), name, priority)
+            if origin is not None or _has_options(new) or kind.queue.defaults is not None:
+                parent_ref = under if node.parent < 0 else commands.JobRef(parent, now)
+                self._create(
+                    new, number, effects, origin, position=position, node=_node_info(node, position, parent_ref)
+                )
                 continue
-            may_start = not place.children and queue not in queued and tx.line_is_clear(kind.queue)
+            may_start = not position.children and queue not in queued and tx.has_no_ready_jobs(kind.queue)
             if may_start and (slot := self._take_slot(queue)) is not None:
-                above = under if node.parent < 0 else commands.JobRef(parent, now)
-                self._start_node(new, number, effects, slot, place, _shown(node, place, above))
+                parent_ref = under if node.parent < 0 else commands.JobRef(parent, now)
+                self._start_node(new, number, effects, slot, position, _node_info(node, position, parent_ref))
                 continue
-            kind.nodes.append((number, place))
+            kind.nodes.append((number, position))
             if new.content_type != content_type:
                 content_type = new.content_type
                 put_body = inserts.bodies(content_type).put
             put_body(number, new.data)
-            if not place.children and queue not in queued:
+            if not position.children and queue not in queued:
                 queued.add(queue)
-                tx.joined_line(kind.queue, now)
+                tx.mark_queued(kind.queue, now)
                 effects.append(protocol.Queued(queue, now))
         return first
 
     def put_flow(self, root: int, template: str = "") -> None:
-        """Collect the row of a new flow."""
+        """Buffer the row for a new flow."""
         self._inserts.put_flow(root, template)
 
     def flush(self) -> None:
-        """Write what was gathered."""
+        """Write all buffered rows."""
         db, now = self._tx.db, self._tx.now_ms
         self._inserts.flush()
         if self._receipt_rows:
             db.run_rows("put_receipts", list(self._receipt_rows.values()), now)
-        if self._new_answers:
-            kept = [(name, seq, _pack_answer(answer)) for name, (seq, answer) in self._new_answers.items()]
-            db.run_rows("put_producers", kept, now)
+        if self._new_responses:
+            stored = [(name, seq, _pack_response(response)) for name, (seq, response) in self._new_responses.items()]
+            db.run_rows("put_producers", stored, now)
             self._tx.staged.producers |= {
-                # A long answer is not worth its room in memory.
-                name: None if answer.earlier or answer.refused else (seq, answer)
-                for name, (seq, answer) in self._new_answers.items()
+                # Responses that list duplicates or rejections can be large, so they are not cached.
+                name: None if response.earlier or response.refused else (seq, response)
+                for name, (seq, response) in self._new_responses.items()
             }
         self._receipt_rows.clear()
-        self._new_answers.clear()
+        self._new_responses.clear()
 
-    def _kept_answer(self, command: commands.AddJobs) -> commands.AddedJobs | Rejection | None:
+    def _replayed_response(self, command: commands.AddJobs) -> commands.AddedJobs | Rejection | None:
         producer = command.producer_id
-        known = self._answered.get(producer) or self._tx.known_producer(producer)
+        known = self._responses.get(producer) or self._tx.cached_response(producer)
         # Fall back to a response that was stored without an identity.
-        known = known or self._answered.get(unscoped(producer))
+        known = known or self._responses.get(unscoped(producer))
         if known is None:
             return None
-        seq, answer = known
+        seq, response = known
         if command.seq > seq:
             return None
         if command.seq == seq:
-            return answer
+            return response
         return rejections.sequence_stale(command.producer_id, command.seq, seq)
 
-    def _decide(
+    def _classify(
         self, command: commands.AddJobs
     ) -> tuple[list[commands.NewJob], list[commands.Earlier], list[Rejection]] | Rejection:
         if not self._keyed and not self._tx.limits.max_queue_jobs:
             return command.jobs, [], []
-        news: list[commands.NewJob] = []
+        new_jobs: list[commands.NewJob] = []
         earlier: list[commands.Earlier] = []
-        refused: list[Rejection] = []
+        rejected: list[Rejection] = []
         siblings: dict[ReceiptKey, receipt.Receipt] = {}
-        room: dict[str, int] = {}
+        capacity: dict[str, int] = {}
         for index, new in enumerate(command.jobs):
-            verdict = self._meet(new, siblings) if new.key else None
-            if verdict is None:
-                verdict = self._find_no_room(new.queue, room)
-            if verdict is None:
+            decision = self._match_key(new, siblings) if new.key else None
+            if decision is None:
+                decision = self._reserve_capacity(new.queue, capacity)
+            if decision is None:
                 if new.key:
-                    number = self._tx.staged.next_number + len(news)
+                    number = self._tx.staged.next_number + len(new_jobs)
                     siblings[_key(new)] = _receipt_of(new, number, self._tx.now_ms)
-                news.append(new)
-            elif isinstance(verdict, Rejection):
-                verdict = msgspec.structs.replace(verdict, index=index)
+                new_jobs.append(new)
+            elif isinstance(decision, Rejection):
+                decision = msgspec.structs.replace(decision, index=index)
                 if command.atomic:
-                    return verdict
-                refused.append(verdict)
+                    return decision
+                rejected.append(decision)
             else:
-                earlier.append(commands.Earlier(index, verdict, self._state_of(verdict)))
-        return news, earlier, refused
+                earlier.append(commands.Earlier(index, decision, self._state_of(decision)))
+        return new_jobs, earlier, rejected
 
-    def _find_no_room(self, queue: str, room: dict[str, int]) -> Rejection | None:
-        most = self._tx.limits.max_queue_jobs
-        if not most:
+    def _reserve_capacity(self, queue: str, capacity: dict[str, int]) -> Rejection | None:
+        limit = self._tx.limits.max_queue_jobs
+        if not limit:
             return None
-        if queue not in room:
-            found = self._tx.find_queue(queue)
-            room[queue] = most - (self._tx.open_jobs(found) + self._inserts.open_jobs(found) if found else 0)
-        room[queue] -= 1
-        return limits.queue_full(queue, most) if room[queue] < 0 else None
+        if queue not in capacity:
+            existing = self._tx.find_queue(queue)
+            capacity[queue] = limit - (
+                self._tx.open_jobs(existing) + self._inserts.open_jobs(existing) if existing else 0
+            )
+        capacity[queue] -= 1
+        return limits.queue_full(queue, limit) if capacity[queue] < 0 else None
 
-    def _meet(
+    def _match_key(
         self, new: commands.NewJob, siblings: dict[ReceiptKey, receipt.Receipt]
     ) -> commands.JobRef | Rejection | None:
-        """The earlier job that the key belongs to, the refusal, or None when the key is free."""
+        """Return the existing job with this key, a rejection, or None if the key is unused."""
         held = siblings.get(_key(new)) or self._receipts.get(_key(new))
         return receipt.deduplicate(held, new) if held is not None else None
 
     def _state_of(self, ref: commands.JobRef) -> int:
-        if (made := self._made.get(ref.number)) is not None:
-            return made
-        found = self._tx.load(ref)
-        return int(found.state) if found else 0
+        if (state := self._keyed_states.get(ref.number)) is not None:
+            return state
+        job = self._tx.load(ref)
+        return int(job.state) if job else 0
 
-    def _make_all(self, news: list[commands.NewJob], first: int, effects: list[Effect]) -> bytes:
-        """The jobs of a command, from number `first` on; their states.
+    def _create_all(self, new_jobs: list[commands.NewJob], first: int, effects: list[Effect]) -> bytes:
+        """Buffer the jobs, numbered from `first`, and return their states.
 
-        A job that takes every default goes a shorter way to the same end: domain/job.py's `create` and `start` written
-        out for the default policy.
+        For plain jobs, this inlines `creation.create` and `execution.start` with the default policy.
         """
         tx, inserts = self._tx, self._inserts
-        now, take, token_of, began = tx.now_ms, self._take_slot, tx.rng.token, tx.staged.started
+        now, take, new_token, running = tx.now_ms, self._take_slot, tx.rng.token, tx.staged.started
         states = bytearray()
         kind: Kind | None = None
         content_type, put_body = "", inserts.bodies("").put
-        may_start = told = False
-        for number, new in enumerate(news, first):
+        may_start = notified = False
+        for number, new in enumerate(new_jobs, first):
             queue, name, priority = new.queue, new.name, new.priority
-            if _asks_for_something(new):
-                states.append(self._make(new, number, effects))
+            if _has_options(new):
+                states.append(self._create(new, number, effects))
                 kind = None
                 continue
             if kind is None or queue != kind.queue.name or name != kind.name or priority != kind.priority:
-                found = tx.get_or_make_queue(queue)
-                if found.defaults is not None:
-                    states.append(self._make(new, number, effects))
+                target_queue = tx.get_or_create_queue(queue)
+                if target_queue.defaults is not None:
+                    states.append(self._create(new, number, effects))
                     kind = None
                     continue
-                kind, may_start, told = inserts.kind(found, name, priority), tx.line_is_clear(found), False
+                kind, may_start, notified = (
+                    inserts.kind(target_queue, name, priority),
+                    tx.has_no_ready_jobs(target_queue),
+                    False,
+                )
             slot = take(queue) if may_start else None
             if slot is None:
                 may_start = False
-                if not told:
-                    told = True
-                    tx.joined_line(kind.queue, now)
+                if not notified:
+                    notified = True
+                    tx.mark_queued(kind.queue, now)
                     effects.append(protocol.Queued(queue, now))
                 kind.waiting.append(number)
                 states.append(_WAITING)
             elif slot.claim_id:
-                states.append(self._make(new, number, effects, slot=slot))
+                states.append(self._create(new, number, effects, slot=slot))
                 continue
             else:
-                token, worker_id = token_of(), slot.worker_id
+                token, worker_id = new_token(), slot.worker_id
                 kind.started[token] = f"{number} {worker_id}"
-                events_of = kind.started_events.get(worker_id)
-                if events_of is None:
-                    events_of = kind.started_events[worker_id] = []
-                events_of += (number, now, 1)
-                began[token] = (number, now, kind.queue, name, 1, worker_id, now, 0, "")
+                worker_events = kind.started_events.get(worker_id)
+                if worker_events is None:
+                    worker_events = kind.started_events[worker_id] = []
+                worker_events += (number, now, 1)
+                running[token] = (number, now, kind.queue, name, 1, worker_id, now, 0, "")
                 delivery = commands.Delivery(
                     number, now, token, queue, name, new.data, new.content_type, 1, MAX_ATTEMPTS, LEASE_MS, 0, None, None,
                     priority,
@@ -325,16 +330,16 @@ class Writer:
         number: int,
         effects: list[Effect],
         slot: protocol.Slot,
-        place: job.FlowPosition,
+        position: FlowPosition,
         node: commands.Node,
     ) -> None:
-        """A leaf that takes every default meets an idle worker."""
+        """Start a plain leaf node directly on an idle worker."""
         if slot.claim_id:
-            self._make(new, number, effects, slot=slot, place=place, node=node)
+            self._create(new, number, effects, slot=slot, position=position, node=node)
             return
         tx, now, token = self._tx, self._tx.now_ms, self._tx.rng.token()
-        queue = tx.get_or_make_queue(new.queue)
-        self._inserts.put_started_node(number, new, queue, place, token, slot.worker_id)
+        queue = tx.get_or_create_queue(new.queue)
+        self._inserts.put_started_node(number, new, queue, position, token, slot.worker_id)
         tx.staged.started[token] = (number, now, queue, new.name, 1, slot.worker_id, now, schema.NODE, "")
         delivery = commands.Delivery(
             number, now, token, queue.name, new.name, new.data, new.content_type, 1, MAX_ATTEMPTS, LEASE_MS, 0, None, None,
@@ -342,93 +347,95 @@ class Writer:
         )  # fmt: skip
         effects.append(protocol.Started(slot, delivery, 0, now))
 
-    def _make(
+    def _create(
         self,
         new: commands.NewJob,
         number: int,
         effects: list[Effect],
-        origin: job.Origin | None = None,
+        origin: Origin | None = None,
         slot: protocol.Slot | None = None,
-        place: job.FlowPosition | None = None,
+        position: FlowPosition | None = None,
         node: commands.Node | None = None,
     ) -> int:
-        """A job of any shape. slot: taken for it already. place, node: of one in a flow, which has no children yet."""
+        """Buffer a job with any options and return its state. `slot` is a worker slot that is already reserved."""
         tx = self._tx
-        queue = tx.get_or_make_queue(new.queue)
+        queue = tx.get_or_create_queue(new.queue)
         policy = policies.merge(new.policy, queue.defaults)
-        if place is None:
-            made = creation.create(new, number, policy, tx.context, origin)
+        if position is None:
+            job = creation.create(new, number, policy, tx.context, origin)
         else:
-            made = creation.create_node(new, number, policy, tx.context, place, origin)
-        due = made.run_at_ms if made.state is State.DELAYED else 0
-        tx.log.add(events.Kind.ADDED, made.queue, made.name, made.state, 0, number, made.created_ms, 0, due_at_ms=due)
-        # Asked of a delayed job too: a line in doubt is read now, when nothing is gathered for it that its rows do not have.
-        if slot is None and tx.line_is_clear(queue) and made.state is State.WAITING:
+            job = creation.create_node(new, number, policy, tx.context, position, origin)
+        due = job.run_at_ms if job.state is State.DELAYED else 0
+        tx.log.add(events.Kind.ADDED, job.queue, job.name, job.state, 0, number, job.created_ms, 0, due_at_ms=due)
+        # Check the backlog even for a delayed job. An unknown ready time must be read from the database before any rows
+        # are buffered for that queue.
+        if slot is None and tx.has_no_ready_jobs(queue) and job.state is State.WAITING:
             slot = self._take_slot(new.queue)
         if slot is not None:
-            before, token = made, tx.rng.token()
-            made = execution.start(made, token, slot.worker_id, slot.claim_id, tx.now_ms)
+            before, token = job, tx.rng.token()
+            job = execution.start(job, token, slot.worker_id, slot.claim_id, tx.now_ms)
             tx.log.add(
-                events.Kind.STARTED, made.queue, made.name, made.state, before.state, number, made.created_ms,
-                made.attempt, made.worker_id,
+                events.Kind.STARTED, job.queue, job.name, job.state, before.state, number, job.created_ms,
+                job.attempt, job.worker_id,
             )  # fmt: skip
-            tx.began(made, queue)
+            tx.track_attempt(job, queue)
             effects.append(
                 protocol.Started(
                     slot,
-                    view.delivery(made, view.Body(new.data, new.content_type, new.headers, new.labels), node),
-                    made.timeout_at_ms,
-                    made.run_at_ms,
+                    view.delivery(job, view.Body(new.data, new.content_type, new.headers, new.labels), node),
+                    job.timeout_at_ms,
+                    job.run_at_ms,
                 )
             )
         else:
-            if made.ready_at_ms is not None:
-                tx.joined_line(queue, made.ready_at_ms)
-                effects.append(protocol.Queued(new.queue, made.ready_at_ms))
-            if made.expires_at_ms:
-                effects.append(protocol.Expires(number, made.created_ms, made.expires_at_ms))
-        tx.count(queue.id, made.state, 1)
-        self._inserts.put(made, new, queue)
+            if job.ready_at_ms is not None:
+                tx.mark_queued(queue, job.ready_at_ms)
+                effects.append(protocol.Queued(new.queue, job.ready_at_ms))
+            if job.expires_at_ms:
+                effects.append(protocol.Expires(number, job.created_ms, job.expires_at_ms))
+        tx.count(queue.id, job.state, 1)
+        self._inserts.put(job, new, queue)
         if new.key:
-            self._made[number] = int(made.state)
-            self._receipts[_key(new)] = _receipt_of(new, number, made.created_ms)
+            self._keyed_states[number] = int(job.state)
+            self._receipts[_key(new)] = _receipt_of(new, number, job.created_ms)
             self._receipt_rows[_key(new)] = (
                 queue.id, new.name, new.key, int(new.singleton), number, new.digest
             )  # fmt: skip
-        return int(made.state)
+        return int(job.state)
 
-    def _tell_added(
+    def _record_added(
         self,
-        news: list[commands.NewJob],
+        new_jobs: list[commands.NewJob],
         earlier: list[commands.Earlier],
         command: commands.AddJobs,
         effects: list[Effect],
     ) -> None:
-        made = Counter([new.queue for new in news])
-        met: dict[str, int] = {}
+        created = Counter([new.queue for new in new_jobs])
+        duplicates: dict[str, int] = {}
         for entry in earlier:
             new = command.jobs[entry.index]
-            met[new.queue] = met.get(new.queue, 0) + 1
+            duplicates[new.queue] = duplicates.get(new.queue, 0) + 1
             self._tx.log.add(
                 events.Kind.DUPLICATE, new.queue, new.name, entry.state, 0, entry.ref.number, entry.ref.created_ms, 0,
                 matched_by=entry.matched_by,
             )  # fmt: skip
-        effects += [protocol.Added(queue, made[queue], met.get(queue, 0)) for queue in {**made, **met}]
+        effects += [
+            protocol.Added(queue, created[queue], duplicates.get(queue, 0)) for queue in {**created, **duplicates}
+        ]
 
 
-def _asks_for_something(new: commands.NewJob) -> object:
-    """Whether the job does not take every default; a true value or a false one."""
+def _has_options(new: commands.NewJob) -> object:
+    """Return a true value unless the job is plain."""
     return (
         new.key or new.delay_ms or new.run_at_ms or new.lifo or new.policy is not None or new.headers or new.labels
         or new.expires_at_ms or new.expires_after_ms or new.group_id
     )  # fmt: skip
 
 
-def _shown(node: commands.NewNode, place: job.FlowPosition, above: commands.JobRef | None) -> commands.Node:
-    """A new node's place in its flow, as its worker is told."""
-    if above is None:
-        return commands.Node(place.flow)
-    return commands.Node(place.flow, node.key, [above], node.on_failure)
+def _node_info(node: commands.NewNode, position: FlowPosition, parent_ref: commands.JobRef | None) -> commands.Node:
+    if parent_ref is None:
+        return commands.Node(position.flow)
+    return commands.Node(position.flow, node.key, [parent_ref], node.on_failure)
 
 
 def _key(new: commands.NewJob) -> ReceiptKey:
@@ -436,7 +443,7 @@ def _key(new: commands.NewJob) -> ReceiptKey:
 
 
 def _with_state(entry: commands.Earlier, first: int, states: bytes) -> commands.Earlier:
-    """An item that met a sibling of its own command: the sibling's state is known only now."""
+    """Fill in the state of a duplicate whose original was created by the same command."""
     if entry.ref.number < first:
         return entry
     return msgspec.structs.replace(entry, state=states[entry.ref.number - first])

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from anvilmq_broker.domain import commands, rejections
-from anvilmq_broker.domain.jobs import job, lifecycle
+from anvilmq_broker.domain.jobs import lifecycle
+from anvilmq_broker.domain.jobs.job import Change, Job
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import InterruptCause, State
 from anvilmq_broker.store import protocol
@@ -14,35 +15,38 @@ from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.transaction import Transaction
 
 
-def cancel(tx: Transaction, command: commands.CancelJob) -> Applied:
-    """Cancel jobs in any state."""
-    found = tx.load(command.ref)
-    if found is None:
+def cancel_job(tx: Transaction, command: commands.CancelJob) -> Applied:
+    """Cancel a job, and its descendants if requested."""
+    job = tx.load(command.ref)
+    if job is None:
         return Applied(rejections.job_not_found(command.ref), [])
-    below = sorted(child for (child,) in tx.db.run("below", found.number)) if command.cascade else []
-    if below and (refused := queue_scope.check(tx.load_many(below), command.allowed)) is not None:
-        return Applied(refused, [])
-    _, _, effects = cancel_all(tx, [found], command.reason)
-    _, _, cascaded = cancel_all(tx, tx.load_many(below), command.reason)
+    descendants = sorted(child for (child,) in tx.db.run("descendants", job.number)) if command.cascade else []
+    if descendants and (rejection := queue_scope.check(tx.load_many(descendants), command.allowed)) is not None:
+        return Applied(rejection, [])
+    _, _, effects = cancel_all(tx, [job], command.reason)
+    _, _, cascaded = cancel_all(tx, tx.load_many(descendants), command.reason)
     effects += cascaded
-    after = tx.load(command.ref) if effects else found
+    after = tx.load(command.ref) if effects else job
     assert after is not None
-    return Applied(commands.CancelledJob(int(after.state), after.state is State.ACTIVE, found.terminal), effects)
+    return Applied(commands.CancelledJob(int(after.state), after.state is State.ACTIVE, job.terminal), effects)
 
 
 def cancel_all(
-    tx: Transaction, jobs: Sequence[job.Job], reason: str = "", caused_by: commands.JobRef | None = None
+    tx: Transaction, jobs: Sequence[Job], reason: str = "", caused_by: commands.JobRef | None = None
 ) -> tuple[int, int, list[Effect]]:
-    """Cancel the jobs, those of a flow from the top down: for a parent that has ended, or will, its children then mean
-    nothing any more. How many were cancelled, of how many the workers are told, the effects."""
+    """Cancel jobs in order. Parents must come first, so that they do not react to their children's cancellation.
+
+    Returns:
+        The number of cancelled jobs, the number of active jobs that were asked to stop, and the effects.
+    """
     cancelled, signalled, effects = 0, 0, list[Effect]()
-    for found in jobs:
-        if found.flow is not None:
-            # A node before it may have changed it.
-            again = tx.load(found.ref)
-            assert again is not None
-            found = again
-        change = lifecycle.cancel(found, reason, tx.now_ms, caused_by)
+    for job in jobs:
+        if job.flow is not None:
+            # Cancelling an earlier node may have changed this one.
+            reloaded = tx.load(job.ref)
+            assert reloaded is not None
+            job = reloaded
+        change = lifecycle.cancel(job, reason, tx.now_ms, caused_by)
         if change is not None:
             effects += _save_cancel(tx, change)
             signalled += change.job.token is not None
@@ -50,20 +54,20 @@ def cancel_all(
     return cancelled, signalled, effects
 
 
-def _save_cancel(tx: Transaction, change: job.Change) -> list[Effect]:
-    effects, it = saving.save(tx, change), change.job
-    if it.token is not None:
+def _save_cancel(tx: Transaction, change: Change) -> list[Effect]:
+    effects, job = saving.save(tx, change), change.job
+    if job.token is not None:
         cause = InterruptCause.CANCEL_REQUESTED
-        effects.append(protocol.Interrupted(it.number, it.created_ms, it.token, cause, it.finish_message))
+        effects.append(protocol.Interrupted(job.number, job.created_ms, job.token, cause, job.finish_message))
     return effects
 
 
-def cancel_flows(tx: Transaction, command: commands.CancelFlow) -> Applied:
-    """Cancel every node of flows that has not ended."""
+def cancel_flow(tx: Transaction, command: commands.CancelFlow) -> Applied:
+    """Cancel every unfinished node of a flow."""
     nodes = flows.nodes_of(tx, command.flow)
     if not nodes:
         return Applied(rejections.flow_not_found(command.flow), [])
-    if (refused := queue_scope.check(nodes, command.allowed)) is not None:
-        return Applied(refused, [])
+    if (rejection := queue_scope.check(nodes, command.allowed)) is not None:
+        return Applied(rejection, [])
     cancelled, signalled, effects = cancel_all(tx, nodes, command.reason)
     return Applied(commands.CancelledFlow(cancelled, signalled), effects)

@@ -1,61 +1,58 @@
-"""Claims in the libSQL store: the first due jobs of the line, class by class, made active in wide statements."""
+"""Claims ready jobs in priority order and marks them active."""
 
 from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import accumulate
-from typing import Any, Final
+from typing import Final
 
 from anvilmq_broker.domain import commands, events
 from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol, ready_queue, schema
 from anvilmq_broker.store.cache import Queue
-from anvilmq_broker.store.db.protocol import Database, Row
+from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.protocol import Applied, Slot
-from anvilmq_broker.store.ready_queue import BEFORE_FIRST_PRIORITY, IN_DOUBT, NEVER
+from anvilmq_broker.store.ready_queue import BEFORE_FIRST_PRIORITY, NEVER, UNKNOWN
 from anvilmq_broker.store.rows import job_rows
+from anvilmq_broker.store.rows.job_rows import DeliveryRow
 from anvilmq_broker.store.transaction import Transaction
 
-MOST_BYTES: Final = 8 << 20
-"""Payloads that one batch claims; the job that passes it is the last, and every later claim gets one."""
-_PIECE: Final = 256
-"""Heads taken by one statement: with MOST_BYTES in all, if each is as large as comes with them."""
-
-
-
-
-
+MAX_CLAIMED_BYTES: Final = 8 << 20
+"""Payload budget per batch. Once it is spent, each further claim starts only one job."""
+_PAGE_SIZE: Final = 256
+"""Rows fetched per statement. With inline payloads of up to 32 KiB, a page fits in the payload budget."""
 
 
 def claim(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[protocol.Started]:
-    """Start the next claimable jobs, at most one a slot; afterwards the queue knows when to look again.
+    """Start up to one job per slot and update the queue's next ready time.
 
-    Fewer than slots: nothing more is claimable, or the payloads came to MOST_BYTES.
+    Slots remain unused if no more jobs are ready or the payload budget is spent.
     """
     started: list[protocol.Started] = []
     earliest, above, now = NEVER, BEFORE_FIRST_PRIORITY, tx.now_ms
-    size = min(tx.claimed_bytes, MOST_BYTES - 1)
+    size = min(tx.claimed_bytes, MAX_CLAIMED_BYTES - 1)
     if not slots or tx.ready_hint(queue) > now:
         return started
-    while len(started) < len(slots) and size < MOST_BYTES:
-        free = slots[len(started) : len(started) + _PIECE]
+    while len(started) < len(slots) and size < MAX_CLAIMED_BYTES:
+        free = slots[len(started) : len(started) + _PAGE_SIZE]
         heads = [DeliveryRow(*row) for row in tx.db.run("claim_heads", queue.id, above, now, len(free))]
         if heads:
             above, is_full = heads[0].priority - 1, len(heads) == len(free)
             sizes = list(accumulate([head.size for head in heads], initial=size))
-            heads = heads[: bisect_left(sizes, MOST_BYTES)]
+            heads = heads[: bisect_left(sizes, MAX_CLAIMED_BYTES)]
             tx.claimed_bytes += sizes[len(heads)] - size
             size = sizes[len(heads)]
             _fetch_large_payloads(tx.db, heads)
             started += _start(tx, queue, heads, free)
-            if is_full or size >= MOST_BYTES:
+            if is_full or size >= MAX_CLAIMED_BYTES:
                 continue
         first = ready_queue.next_priority_head(tx.db, queue.id, above)
         if first is not None and (not heads or first.priority == above + 1 or first.ready_at > now):
-            # Nothing of the class is due, or not any more: it tells when to look again, as do others up to the next that is.
-            due, later = tx.db.run("next_due_class", queue.id, first.priority, now)[0]
+            # No more jobs are due at this priority. Skip to the next priority that has one, and remember the earliest
+            # ready time among those skipped.
+            due, later = tx.db.run("next_due_priority", queue.id, first.priority, now)[0]
             earliest = min(earliest, first.ready_at, NEVER if later is None else later)
             if due is None:
                 first = None
@@ -64,7 +61,7 @@ def claim(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[protocol
         if first is None:
             tx.set_next_ready_at(queue, earliest)
             return started
-    tx.set_next_ready_at(queue, IN_DOUBT)
+    tx.set_next_ready_at(queue, UNKNOWN)
     return started
 
 
@@ -75,7 +72,7 @@ def _fetch_large_payloads(db: Database, rows: list[DeliveryRow]) -> None:
 
 
 def claim_for_caller(tx: Transaction, command: commands.Claim) -> Applied:
-    """Claims of callers without a session: their queues in order, until max_jobs are started."""
+    """Claim up to `max_jobs` for a caller without a worker session, trying its queues in order."""
     if command.claim_id and (held := _held(tx, command)):
         return Applied(commands.Claimed(held), [])
     slot = Slot(command.worker.worker_id, command.claim_id)
@@ -83,13 +80,13 @@ def claim_for_caller(tx: Transaction, command: commands.Claim) -> Applied:
     for name in command.queues:
         size = sum([len(one.delivery.data) for one in started])
         queue = tx.find_queue(name)
-        if queue is not None and len(started) < command.max_jobs and size < MOST_BYTES:
+        if queue is not None and len(started) < command.max_jobs and size < MAX_CLAIMED_BYTES:
             started += claim(tx, queue, [slot] * (command.max_jobs - len(started)))
     return Applied(commands.Claimed([item.delivery for item in started]), list(started))
 
 
 def _held(tx: Transaction, command: commands.Claim) -> list[commands.Delivery]:
-    """What the same claim has got before, as far as its leases live [1.4]."""
+    """Return the jobs still leased to an earlier request with the same claim ID (rule 1.4)."""
     worker_id = command.worker.worker_id
     held = _held_by(tx, worker_id, command.claim_id)
     if held or unscoped(worker_id) == worker_id:
@@ -111,33 +108,38 @@ def _nodes_of(tx: Transaction, rows: list[DeliveryRow]) -> dict[int, commands.No
     return job_rows.to_nodes(tx.db.run_each("nodes_of", numbers)) if numbers else {}
 
 
-def _start(
-    tx: Transaction, queue: Queue, heads: list[DeliveryRow], slots: Sequence[Slot]
-) -> list[protocol.Started]:
+def _start(tx: Transaction, queue: Queue, heads: list[DeliveryRow], slots: Sequence[Slot]) -> list[protocol.Started]:
     if not heads:
         return []
-    token_of, now, running = tx.rng.token, tx.now_ms, tx.staged.started
-    places: dict[str, dict[str, str]] = {}
-    told: dict[tuple[str, int, str], list[int]] = {}
+    new_token, now, running = tx.rng.token, tx.now_ms, tx.staged.started
+    by_claim_id: dict[str, dict[str, str]] = {}
+    started_events: dict[tuple[str, int, str], list[int]] = {}
     started: list[protocol.Started] = []
     nodes = _nodes_of(tx, heads)
     for row, slot in zip(heads, slots, strict=False):
         row.attempt += 1
         row.starts += 1
-        number, token, worker_id, timeout = row.number, token_of(), slot.worker_id, row.attempt_timeout_ms
-        places.setdefault(slot.claim_id, {})[token] = f"{number} {worker_id}"
+        number, token, worker_id, timeout = row.number, new_token(), slot.worker_id, row.attempt_timeout_ms
+        by_claim_id.setdefault(slot.claim_id, {})[token] = f"{number} {worker_id}"
         delivery = row.to_delivery(token, queue.name, nodes.get(number) if nodes else None)
         started.append(protocol.Started(slot, delivery, now + timeout if timeout else 0, row.run_at))
         if row.flags < schema.OWN_RETENTION:
-            running[token] = (number, row.created_ms, queue, row.name, row.attempt, worker_id, now, row.flags, row.key or "")
-        told.setdefault((row.name, row.state, worker_id), []).extend((number, row.created_ms, row.attempt))
-    for claim_id, of_claim in places.items():
-        tx.db.run_pairs("start_jobs", of_claim, now, claim_id or None, expect=len(of_claim))
-    for (name, before, worker_id), jobs in told.items():
+            running[token] = (
+                number,
+                row.created_ms,
+                queue,
+                row.name,
+                row.attempt,
+                worker_id,
+                now,
+                row.flags,
+                row.key or "",
+            )
+        started_events.setdefault((row.name, row.state, worker_id), []).extend((number, row.created_ms, row.attempt))
+    for claim_id, leases in by_claim_id.items():
+        tx.db.run_pairs("start_jobs", leases, now, claim_id or None, expect=len(leases))
+    for (name, before, worker_id), jobs in started_events.items():
         tx.log.add_run(events.Kind.STARTED, queue.name, name, State.ACTIVE, before, jobs, worker_id)
         tx.count(queue.id, before, -(len(jobs) // 3))
     tx.count(queue.id, State.ACTIVE, len(started))
     return started
-
-
-

@@ -20,69 +20,73 @@ _COMPLETED: Final = int(State.COMPLETED)
 
 
 class Completions:
-    """The completions of a run that can go in one set.
+    """Collects completions that can be written together, ahead of the other settlements.
 
-    Only what is said first of a job may go before its turn: the rest then meets what it would have met in order.
+    Only a job's first settlement is eligible, so the outcome is the same as processing them all in order.
     """
 
     def __init__(self, tx: Transaction) -> None:
         self._tx = tx
-        self._met: set[int] = set()
+        self._seen: set[int] = set()
         self._numbers: list[int] = []
-        self._told: dict[tuple[int, str, str], tuple[Queue, list[int]]] = {}
+        self._event_groups: dict[tuple[int, str, str], tuple[Queue, list[int]]] = {}
         self._results: list[Row] = []
         self._retained: list[Row] = []
         self._singletons: list[Row] = []
-        self._nodes: list[int] = []  # those of the numbers that are in flows
-        self._others = False
+        self._nodes: list[int] = []
+        self._has_deferred_items = False
 
     def take(self, command: commands.Settle) -> tuple[bytearray, list[int], list[Effect]]:
-        """Pick a command's completions: its states so far, the places of what is left, and the effects."""
+        """Collect the eligible items. Return the job states, the indexes of the remaining items, and the effects."""
         staged, known = self._tx.staged, self._tx.cache.running
-        started, ended, met, told = staged.started, staged.ended, self._met, self._told
+        started, ended, seen, event_groups = staged.started, staged.ended, self._seen, self._event_groups
         states, rest = bytearray(len(command.items)), list[int]()
         by_queue: dict[str, list[tuple[int, int, str, int]]] = {}
         for index, item in enumerate(command.items):
             number, token = item.number, item.token
             running = started.get(token) or known.get(token)
-            if number in met or item.outcome != _COMPLETE or running is None or token in ended:
-                met.add(number)
+            if number in seen or item.outcome != _COMPLETE or running is None or token in ended:
+                seen.add(number)
                 rest.append(index)
-                self._others = True
+                self._has_deferred_items = True
                 continue
-            met.add(number)
-            its_number, created, queue, name, attempt, worker_id, began, traits, key = running
-            if its_number != number or created != item.created_ms or (traits & schema.NODE and self._others):
-                # What comes before the end of a node may be an end that takes its parents, or itself, with it.
+            seen.add(number)
+            leased_number, created, queue, name, attempt, worker_id, started_at, flags, key = running
+            if (
+                leased_number != number
+                or created != item.created_ms
+                or (flags & schema.NODE and self._has_deferred_items)
+            ):
+                # An earlier settlement in this batch may terminate this node or its parents, so process them in order.
                 rest.append(index)
-                self._others = True
+                self._has_deferred_items = True
                 continue
             states[index] = _COMPLETED
             ended.add(token)
             self._numbers.append(number)
-            if traits & schema.NODE:
+            if flags & schema.NODE:
                 self._nodes.append(number)
-            _, jobs = told.get((queue.id, name, worker_id)) or told.setdefault((queue.id, name, worker_id), (queue, []))
+            _, jobs = event_groups.get((queue.id, name, worker_id)) or event_groups.setdefault(
+                (queue.id, name, worker_id), (queue, [])
+            )
             jobs += (number, created, attempt)
             done = by_queue.get(queue.name)
             if done is None:
                 done = by_queue[queue.name] = []
-            done.append((number, created, token, began))
+            done.append((number, created, token, started_at))
             if item.result:
                 self._results.append((number, item.result_content_type or None, item.result))
             if key:
-                (self._singletons if traits & schema.SINGLETON else self._retained).append(
-                    (queue.id, name, key, number)
-                )
+                (self._singletons if flags & schema.SINGLETON else self._retained).append((queue.id, name, key, number))
         return states, rest, [protocol.Completed(queue_name, jobs) for queue_name, jobs in by_queue.items()]
 
     def write(self) -> list[Effect]:
-        """Complete what was picked; what follows from it for other jobs."""
+        """Write the completions and return their effects on parent jobs."""
         if not self._numbers:
             return []
         tx, db = self._tx, self._tx.db
         db.run_each("complete_jobs", self._numbers, tx.now_ms, expect=len(self._numbers))
-        for (queue_id, name, worker_id), (queue, jobs) in self._told.items():
+        for (queue_id, name, worker_id), (queue, jobs) in self._event_groups.items():
             tx.log.add_run(
                 events.Kind.COMPLETED, queue.name, name, State.COMPLETED, State.ACTIVE, jobs, worker_id,
                 FinishReason.COMPLETED,
@@ -92,25 +96,25 @@ class Completions:
         if self._results:
             db.run_rows("insert_results", self._results)
         if self._retained:
-            db.run_rows("date_receipts", self._retained, tx.now_ms)
+            db.run_rows("set_receipt_expiries", self._retained, tx.now_ms)
         if self._singletons:
             db.run_rows("free_receipts", self._singletons)
         return _release_parents(tx, self._nodes) if self._nodes else []
 
 
 def _release_parents(tx: Transaction, numbers: list[int]) -> list[Effect]:
-    """What follows from the completion of nodes, in a set: they keep no child any more, and their parents hear of it."""
+    """Update the parents of completed nodes, and unpin the nodes' children."""
     db = tx.db
     pins.unpin_children(tx, numbers)
-    place = {number: at for at, number in enumerate(numbers)}
+    order = {number: at for at, number in enumerate(numbers)}
     freed: dict[int, int] = {}
     last: dict[int, int] = {}
     for parent, child in db.run_each("free_edges", numbers):
         freed[parent] = freed.get(parent, 0) + 1
-        last[parent] = max(last.get(parent, 0), place[child])
+        last[parent] = max(last.get(parent, 0), order[child])
     effects = _count_down(tx, freed)
     waiting: dict[int, int] = {}
-    for parent_job in sorted(tx.load_many(list(freed)), key=lambda it: last[it.number]):
+    for parent_job in sorted(tx.load_many(list(freed)), key=lambda job: last[job.number]):
         step = flow.dropped(parent_job, freed[parent_job.number], tx.context)
         if step.change is not None:
             effects += saving.save(tx, step.change)
@@ -122,7 +126,7 @@ def _release_parents(tx: Transaction, numbers: list[int]) -> list[Effect]:
 
 
 def _count_down(tx: Transaction, freed: dict[int, int]) -> list[Effect]:
-    """Take the freed children off the parents whose release follows from their row alone, which leave `freed`: most do."""
+    """Decrement the parents that need no special handling on release, and remove them from `freed`."""
     effects: list[Effect] = []
     now = tx.now_ms
     for number, created_ms, queue_id, name, state, attempt in (
@@ -130,12 +134,12 @@ def _count_down(tx: Transaction, freed: dict[int, int]) -> list[Effect]:
     ):
         del freed[number]
         if state == State.WAITING:
-            queue = tx.get_or_make_queue(tx.queue_name(queue_id))
+            queue = tx.get_or_create_queue(tx.queue_name(queue_id))
             tx.log.add(
                 events.Kind.CHILDREN_DONE, queue.name, name, state, State.WAITING_CHILDREN, number, created_ms, attempt
             )
             tx.count(queue_id, State.WAITING_CHILDREN, -1)
             tx.count(queue_id, State.WAITING, 1)
-            tx.joined_line(queue, now)
+            tx.mark_queued(queue, now)
             effects.append(protocol.Queued(queue.name, now))
     return effects

@@ -1,7 +1,6 @@
-"""What a run of adds writes: gathered job by job, then written in few wide statements. Hot file: terse on purpose.
+"""Buffers the rows of new jobs and writes them with a few bulk statements.
 
-Plain jobs, which take every default, are told apart by kind (queue, name, priority): of each of them only what differs
-from the others of its kind travels to the database.
+Plain jobs are grouped by kind, meaning queue, name and priority, so that shared values are bound only once.
 """
 
 from __future__ import annotations
@@ -9,7 +8,8 @@ from __future__ import annotations
 from typing import Final
 
 from anvilmq_broker.domain import commands, events
-from anvilmq_broker.domain.jobs import job, policies
+from anvilmq_broker.domain.jobs import policies
+from anvilmq_broker.domain.jobs.job import FlowPosition, Job
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import schema
 from anvilmq_broker.store.cache import Queue
@@ -18,22 +18,25 @@ from anvilmq_broker.store.rows import job_rows
 from anvilmq_broker.store.transaction import Transaction
 
 BYTES_PER_JOB: Final = 700
-"""What a job's rows and places in indexes add to the log, beside its payload."""
-_FEW: Final = 12
-"""Jobs of a kind that are not worth a statement of their own, when there is more than one kind."""
+"""Estimated WAL bytes for a job's rows and index entries, excluding its payload."""
+_SMALL_KIND: Final = 12
+"""When there are several kinds, those with at most this many jobs share one statement."""
 _WAITING: Final = int(State.WAITING)
 _WAITING_CHILDREN: Final = int(State.WAITING_CHILDREN)
 _ACTIVE: Final = int(State.ACTIVE)
 _RECEIPT_TTL_MS: Final = policies.DEFAULT.receipt_ttl_ms
 _LEVEL_BITS: Final = 32
 _CHILDREN_BITS: Final = 40
-"""Where they begin in the number that `insert_nodes_of_a_kind` takes; a flow has at most 100 levels."""
-_PLACE_BITS: Final = 26
-"""Of a payload's length, in the number that tells its place; the statement `insert_bodies` knows it too."""
+"""Bit offsets within the packed value of `insert_nodes_of_a_kind`. A flow has at most 100 levels."""
+_LENGTH_BITS: Final = 26
+"""Bits that hold the payload length in the packed value of `insert_bodies`."""
 
 
 class Kind:
-    """Plain jobs of one queue, name and priority. started: "number worker" by token. *_events: as in events.Run."""
+    """Plain jobs that share a queue, name and priority.
+
+    `started` maps each lease token to "<job number> <worker ID>". The event lists have the layout of `events.Run.jobs`.
+    """
 
     __slots__ = ("added_events", "name", "priority", "queue", "started", "started_events", "waiting")
 
@@ -46,35 +49,34 @@ class Kind:
 
 
 class NodeKind:
-    """Plain nodes of flows, of one queue, name and priority, that are not started. nodes: by number, and their places."""
+    """Plain, unstarted flow nodes that share a queue, name and priority."""
 
     __slots__ = ("name", "nodes", "priority", "queue")
 
     def __init__(self, queue: Queue, name: str, priority: int) -> None:
         self.queue, self.name, self.priority = queue, name, priority
-        self.nodes: list[tuple[int, job.FlowPosition]] = []
+        self.nodes: list[tuple[int, FlowPosition]] = []
 
 
 class Bodies:
-    """Plain payloads of one content type. places: by job, where its piece starts (from 1) and how long it is."""
+    """Payloads with the same content type. `spans` maps each job number to a packed 1-based offset and length."""
 
-    __slots__ = ("pieces", "places", "start")
+    __slots__ = ("pieces", "spans", "start")
 
     def __init__(self) -> None:
-        self.places: dict[int, int] = {}
+        self.spans: dict[int, int] = {}
         self.pieces: list[bytes] = []
         self.start = 1
 
     def put(self, number: int, data: bytes) -> None:
-        """The payload of a job."""
         size = len(data)
-        self.places[number] = self.start << _PLACE_BITS | size
+        self.spans[number] = self.start << _LENGTH_BITS | size
         self.start += size
         self.pieces.append(data)
 
 
 class Inserts:
-    """The rows of a run of adds, and the events that tell of them."""
+    """The buffered rows and events of new jobs."""
 
     def __init__(self, tx: Transaction) -> None:
         self._tx = tx
@@ -91,83 +93,84 @@ class Inserts:
         self._flows: list[Row] = []
 
     def kind(self, queue: Queue, name: str, priority: int) -> Kind:
-        """Where plain jobs of that kind are put."""
-        found = self._kinds.get((queue.name, name, priority))
-        if found is None:
-            found = self._kinds[queue.name, name, priority] = Kind(queue, name, priority)
-        return found
+        """Return the buffer for plain jobs of this kind."""
+        buffer = self._kinds.get((queue.name, name, priority))
+        if buffer is None:
+            buffer = self._kinds[queue.name, name, priority] = Kind(queue, name, priority)
+        return buffer
 
     def bodies(self, content_type: str) -> Bodies:
-        """Where plain payloads of that type are put."""
-        found = self._bodies.get(content_type)
-        if found is None:
-            found = self._bodies[content_type] = Bodies()
-        return found
+        """Return the buffer for payloads of this content type."""
+        buffer = self._bodies.get(content_type)
+        if buffer is None:
+            buffer = self._bodies[content_type] = Bodies()
+        return buffer
 
     def open_jobs(self, queue: Queue) -> int:
-        """Plain jobs of the queue in here, which are not counted yet."""
+        """Return the number of buffered jobs that the queue's counts do not include yet."""
         nodes = sum(len(kind.nodes) for kind in self._node_kinds.values() if kind.queue.id == queue.id)
         return nodes + sum(
             len(kind.waiting) + len(kind.started) for kind in self._kinds.values() if kind.queue.id == queue.id
         )
 
-    def put(self, made: job.Job, new: commands.NewJob, queue: Queue) -> None:
-        """Any job; its events and its count are the caller's."""
-        if made.flow is not None:
-            self._put_node(made, queue)
-        elif not job_rows.is_plain(made):
-            self._full.append(job_rows.full_row(made, queue.id))
-        elif made.origin is not None:
-            self._runs.append((*job_rows.plain_row(made, queue.id), *job_rows.origin_columns(made)))
+    def put(self, job: Job, new: commands.NewJob, queue: Queue) -> None:
+        """Buffer a job with any options. The caller records its events and updates the counts."""
+        if job.flow is not None:
+            self._put_node(job, queue)
+        elif not job_rows.is_plain(job):
+            self._full.append(job_rows.full_row(job, queue.id))
+        elif job.origin is not None:
+            self._runs.append((*job_rows.plain_row(job, queue.id), *job_rows.origin_columns(job)))
         else:
-            self._waiting.append(job_rows.plain_row(made, queue.id))
-        if new.key or new.headers or new.labels or made.policy.backoff is not policies.DEFAULT.backoff:
-            self._full_bodies.append(job_rows.full_body(made, new))
+            self._waiting.append(job_rows.plain_row(job, queue.id))
+        if new.key or new.headers or new.labels or job.policy.backoff is not policies.DEFAULT.backoff:
+            self._full_bodies.append(job_rows.full_body(job, new))
             self._tx.staged.bytes += len(new.data)
         else:
-            self.bodies(new.content_type).put(made.number, new.data)
+            self.bodies(new.content_type).put(job.number, new.data)
         self._tx.staged.bytes += BYTES_PER_JOB
 
     def put_edge(self, parent: int, child: int, key: str, policy: int) -> None:
-        """A dependency of a job that is put here, too, under its only parent."""
+        """Buffer the edge from a new job to its parent."""
         self._edges.setdefault(int(policy), {})[child] = f"{parent} {key}"
 
     def node_kind(self, queue: Queue, name: str, priority: int) -> NodeKind:
-        """Where plain nodes of that kind are put that are not started."""
-        found = self._node_kinds.get((queue.name, name, priority))
-        if found is None:
-            found = self._node_kinds[queue.name, name, priority] = NodeKind(queue, name, priority)
-        return found
+        """Return the buffer for plain flow nodes of this kind."""
+        buffer = self._node_kinds.get((queue.name, name, priority))
+        if buffer is None:
+            buffer = self._node_kinds[queue.name, name, priority] = NodeKind(queue, name, priority)
+        return buffer
 
     def put_started_node(
-        self, number: int, new: commands.NewJob, queue: Queue, place: job.FlowPosition, token: str, worker_id: str
+        self, number: int, new: commands.NewJob, queue: Queue, position: FlowPosition, token: str, worker_id: str
     ) -> None:
-        """A plain node that met an idle worker, its events and its count with it."""
-        log, told = self._tx.log, (number, self._tx.now_ms)
-        log.add_run(events.Kind.ADDED, queue.name, new.name, State.WAITING, 0, [*told, 0])
-        log.add_run(events.Kind.STARTED, queue.name, new.name, State.ACTIVE, State.WAITING, [*told, 1], worker_id)
+        """Buffer a plain node that starts immediately, and record its events and count."""
+        log, event_fields = self._tx.log, (number, self._tx.now_ms)
+        log.add_run(events.Kind.ADDED, queue.name, new.name, State.WAITING, 0, [*event_fields, 0])
+        log.add_run(
+            events.Kind.STARTED, queue.name, new.name, State.ACTIVE, State.WAITING, [*event_fields, 1], worker_id
+        )
         self._plain_nodes.append(
-            _plain_node((number, queue.id, new.name, _ACTIVE, new.priority), place, token, worker_id)
+            _plain_node((number, queue.id, new.name, _ACTIVE, new.priority), position, token, worker_id)
         )
         self._tx.count(queue.id, _ACTIVE, 1)
         self.bodies(new.content_type).put(number, new.data)
         self._tx.staged.bytes += BYTES_PER_JOB
 
     def put_flow(self, root: int, template: str) -> None:
-        """A new flow."""
         self._flows.append((root, template or None))
 
-    def _put_node(self, made: job.Job, queue: Queue) -> None:
-        if job_rows.is_plain_node(made):
-            self._plain_nodes.append(job_rows.plain_node_row(made, queue.id))
+    def _put_node(self, job: Job, queue: Queue) -> None:
+        if job_rows.is_plain_node(job):
+            self._plain_nodes.append(job_rows.plain_node_row(job, queue.id))
         else:
-            self._nodes.append(job_rows.node_row(made, queue.id))
+            self._nodes.append(job_rows.node_row(job, queue.id))
 
     def flush(self) -> None:
-        """Write all of it."""
+        """Write all buffered rows."""
         db, now = self._tx.db, self._tx.now_ms
         for kind in self._kinds.values():
-            self._tell(kind)
+            self._record_events(kind)
         self._flush_kinds()
         if self._waiting:
             db.run_rows("insert_waiting_jobs", self._waiting, now)
@@ -179,9 +182,9 @@ class Inserts:
             self._flush_nodes()
         for content_type, bodies in self._bodies.items():
             self._tx.staged.bytes += bodies.start
-            # Never empty: a substr of an empty blob is NULL, one of no bytes of any other blob is an empty blob.
+            # substr() returns NULL for an empty blob, so always bind at least one byte.
             data = b"".join(bodies.pieces) or b"\0"
-            db.run_pairs("insert_bodies", bodies.places, content_type or None, data)
+            db.run_pairs("insert_bodies", bodies.spans, content_type or None, data)
         if self._full_bodies:
             db.run_rows("insert_full_bodies", self._full_bodies)
         for written in (self._kinds, self._bodies, self._waiting, self._runs, self._full, self._full_bodies):
@@ -192,9 +195,9 @@ class Inserts:
         for kind in self._node_kinds.values():
             if kind.nodes:
                 self._flush_node_kind(kind)
-        for statement, found in (("insert_plain_nodes", self._plain_nodes), ("insert_nodes", self._nodes)):
-            if found:
-                db.run_rows(statement, found, now)
+        for statement, rows in (("insert_plain_nodes", self._plain_nodes), ("insert_nodes", self._nodes)):
+            if rows:
+                db.run_rows(statement, rows, now)
         for policy, edges in self._edges.items():
             db.run_pairs("insert_edges", edges, policy)
         if self._flows:
@@ -204,35 +207,35 @@ class Inserts:
 
     def _flush_node_kind(self, kind: NodeKind) -> None:
         tx, now, queue, nodes = self._tx, self._tx.now_ms, kind.queue, kind.nodes
-        leaves = [number for number, place in nodes if not place.children]
-        parents = [number for number, place in nodes if place.children]
+        leaves = [number for number, position in nodes if not position.children]
+        parents = [number for number, position in nodes if position.children]
         for state, numbers in ((State.WAITING, leaves), (State.WAITING_CHILDREN, parents)):
             if numbers:
-                told = [field for number in numbers for field in (number, now, 0)]
-                tx.log.add_run(events.Kind.ADDED, queue.name, kind.name, state, 0, told)
+                event_fields = [field for number in numbers for field in (number, now, 0)]
+                tx.log.add_run(events.Kind.ADDED, queue.name, kind.name, state, 0, event_fields)
                 tx.count(queue.id, state, len(numbers))
         tx.staged.bytes += BYTES_PER_JOB * len(nodes)
-        # Those of a merge come into a flow that is older than they.
-        if len(nodes) > _FEW and all(place.flow.created_ms == now for _, place in nodes):
-            places = {
-                number: number - it.flow.number | it.level << _LEVEL_BITS | it.children << _CHILDREN_BITS
-                for number, it in nodes
+        # The packed statement assumes that the flow is being created now, which is not true for a merge.
+        if len(nodes) > _SMALL_KIND and all(position.flow.created_ms == now for _, position in nodes):
+            packed = {
+                number: number - node.flow.number | node.level << _LEVEL_BITS | node.children << _CHILDREN_BITS
+                for number, node in nodes
             }
-            tx.db.run_pairs("insert_nodes_of_a_kind", places, now, queue.id, kind.name, kind.priority)
+            tx.db.run_pairs("insert_nodes_of_a_kind", packed, now, queue.id, kind.name, kind.priority)
         else:
             self._plain_nodes += [
                 _plain_node(
-                    (number, queue.id, kind.name, _WAITING_CHILDREN if it.children else _WAITING, kind.priority), it
+                    (number, queue.id, kind.name, _WAITING_CHILDREN if node.children else _WAITING, kind.priority), node
                 )
-                for number, it in nodes
+                for number, node in nodes
             ]
         kind.nodes = []
 
-    def _tell(self, kind: Kind) -> None:
+    def _record_events(self, kind: Kind) -> None:
         tx, log, queue, name = self._tx, self._tx.log, kind.queue, kind.name
         log.add_run(events.Kind.ADDED, queue.name, name, State.WAITING, 0, kind.added_events)
-        for worker_id, told in kind.started_events.items():
-            log.add_run(events.Kind.STARTED, queue.name, name, State.ACTIVE, State.WAITING, told, worker_id)
+        for worker_id, event_fields in kind.started_events.items():
+            log.add_run(events.Kind.STARTED, queue.name, name, State.ACTIVE, State.WAITING, event_fields, worker_id)
         tx.count(queue.id, State.WAITING, len(kind.waiting))
         tx.count(queue.id, State.ACTIVE, len(kind.started))
         tx.staged.bytes += BYTES_PER_JOB * (len(kind.waiting) + len(kind.started))
@@ -241,24 +244,27 @@ class Inserts:
         db, now, only_one = self._tx.db, self._tx.now_ms, len(self._kinds) == 1
         started: list[Row] = []
         for kind in self._kinds.values():
-            its = (kind.queue.id, kind.name, kind.priority)
-            if kind.waiting and (only_one or len(kind.waiting) > _FEW):
-                db.run_each("insert_waiting_jobs_of_a_kind", kind.waiting, now, *its)
+            columns = (kind.queue.id, kind.name, kind.priority)
+            if kind.waiting and (only_one or len(kind.waiting) > _SMALL_KIND):
+                db.run_each("insert_waiting_jobs_of_a_kind", kind.waiting, now, *columns)
             else:
-                self._waiting += [(number, kind.queue.id, kind.name, _WAITING, kind.priority, now, now, number) for number in kind.waiting]
-            if kind.started and (only_one or len(kind.started) > _FEW):
-                db.run_pairs("insert_started_jobs_of_a_kind", kind.started, now, *its)
+                self._waiting += [
+                    (number, kind.queue.id, kind.name, _WAITING, kind.priority, now, now, number)
+                    for number in kind.waiting
+                ]
+            if kind.started and (only_one or len(kind.started) > _SMALL_KIND):
+                db.run_pairs("insert_started_jobs_of_a_kind", kind.started, now, *columns)
             else:
-                for token, place in kind.started.items():
-                    number, _, worker_id = place.partition(" ")
-                    started.append((int(number), *its, token, worker_id))
+                for token, packed in kind.started.items():
+                    number, _, worker_id = packed.partition(" ")
+                    started.append((int(number), *columns, token, worker_id))
         if started:
             db.run_rows("insert_started_jobs", started, now)
 
 
-def _plain_node(its: Row, place: job.FlowPosition, token: str | None = None, worker_id: str | None = None) -> Row:
-    """A row of `insert_plain_nodes`. its: number, queue, name, state, priority."""
-    flow = place.flow
+def _plain_node(columns: Row, position: FlowPosition, token: str | None = None, worker_id: str | None = None) -> Row:
+    """Build a row for `insert_plain_nodes`. `columns` holds the number, queue ID, name, state and priority."""
+    flow = position.flow
     return (
-        *its, schema.NODE, flow.number, flow.created_ms, place.level, place.children, _RECEIPT_TTL_MS, token, worker_id,
+        *columns, schema.NODE, flow.number, flow.created_ms, position.level, position.children, _RECEIPT_TTL_MS, token, worker_id,
     )  # fmt: skip

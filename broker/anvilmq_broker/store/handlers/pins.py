@@ -11,7 +11,7 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 def uncount(tx: Transaction, queue_id: int, state: int, prune_at: int | None, pinned: int) -> None:
-    """A job is gone."""
+    """Remove a deleted job from the counts."""
     tx.count(queue_id, state, -1)
     if pinned:
         count_pinned(tx, [(queue_id, state, None)], -1)
@@ -19,9 +19,9 @@ def uncount(tx: Transaction, queue_id: int, state: int, prune_at: int | None, pi
         tx.count(queue_id, schema.own_slot(state), -1)
 
 
-def count_pinned(tx: Transaction, found: Sequence[Row], change: int) -> None:
-    """Ended jobs are kept for their parents, or are not any more. found: queue_id, state, prune_at of each."""
-    for queue_id, state, prune_at in found:
+def count_pinned(tx: Transaction, rows: Sequence[Row], change: int) -> None:
+    """Update the counts after pinning (+1) or unpinning (-1) jobs. Each row is (queue_id, state, prune_at)."""
+    for queue_id, state, prune_at in rows:
         tx.staged.pinned += change
         tx.count(queue_id, schema.pinned_slot(state), change)
         if prune_at is not None:
@@ -31,14 +31,14 @@ def count_pinned(tx: Transaction, found: Sequence[Row], change: int) -> None:
 
 
 def unpin_children(tx: Transaction, parents: list[int]) -> bool:
-    """These jobs need their children no more. Whether any was kept."""
+    """Make the children of these jobs subject to retention again. Return whether any were pinned."""
     if not tx.staged.pinned or not parents:
         return False
-    found = tx.db.run_each("unpin_children", parents)
-    count_pinned(tx, found, -1)
-    return bool(found)
+    rows = tx.db.run_each("unpin_children", parents)
+    count_pinned(tx, rows, -1)
+    return bool(rows)
 
 
 def unpin(tx: Transaction, number: int) -> None:
-    """The job is about to be retried."""
+    """Unpin a job that is about to be retried."""
     count_pinned(tx, tx.db.run("unpin_job", number), -1)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.jobs import job
+from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.queues import receipt
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.protocol import Applied
@@ -12,12 +12,12 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 def release_receipt(tx: Transaction, group: list[commands.ReleaseReceipt]) -> list[Applied]:
-    """Free keys whose holder is the expected job."""
+    """Release each key if the expected job holds it."""
     return [Applied(_free(tx, command, command.expected), []) for command in group]
 
 
 def delete_receipt(tx: Transaction, group: list[commands.DeleteReceipt]) -> list[Applied]:
-    """Free keys whoever has them."""
+    """Release each key regardless of which job holds it."""
     return [Applied(_free(tx, command, None), []) for command in group]
 
 
@@ -35,19 +35,19 @@ def _free(
 
 
 def find_receipt(tx: Transaction, queue: str, name: str, key: str) -> receipt.Receipt | None:
-    """The live receipt of a key, as it stands in this transaction."""
-    of = tx.find_queue(queue)
-    found = tx.db.run("get_receipt", of.id, name, key) if of else []
-    held = job_rows.to_receipt(found[0], queue, name, key) if found else None
+    """Return the key's receipt, or None if it is missing or has expired."""
+    cached = tx.find_queue(queue)
+    rows = tx.db.run("get_receipt", cached.id, name, key) if cached else []
+    held = job_rows.to_receipt(rows[0], queue, name, key) if rows else None
     return held if held is not None and held.live(tx.now_ms) else None
 
 
-def end_receipt(tx: Transaction, ended: job.Job, queue: Queue) -> None:
-    """In the transaction that ends a job: its singleton key is free, its RETAIN receipt's lifetime starts [2.1]."""
+def end_receipt(tx: Transaction, ended: Job, queue: Queue) -> None:
+    """Release a finished job's singleton key, or start the lifetime of its receipt (rule 2.1)."""
     if not ended.key:
         return
     expires = receipt.expires_at_ms(ended, tx.now_ms)
     if expires is None:
         tx.db.run("free_receipt", queue.id, ended.name, ended.key, ended.number)
     else:
-        tx.db.run("date_receipt", queue.id, ended.name, ended.key, ended.number, expires)
+        tx.db.run("set_receipt_expiry", queue.id, ended.name, ended.key, ended.number, expires)

@@ -7,7 +7,8 @@ from collections.abc import Sequence
 from anvilmq_broker.domain import commands, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import flow
-from anvilmq_broker.domain.jobs import job, lifecycle
+from anvilmq_broker.domain.jobs import lifecycle
+from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.handlers import flows, pins, receipts, saving
@@ -15,79 +16,79 @@ from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.transaction import Transaction
 
 
-def retry_jobs(tx: Transaction, command: commands.RetryJob) -> Applied:
-    """Run jobs that have ended once more."""
-    found = tx.load(command.ref)
-    if found is None:
+def retry_job(tx: Transaction, command: commands.RetryJob) -> Applied:
+    """Queue a finished job to run again."""
+    job = tx.load(command.ref)
+    if job is None:
         return Applied(rejections.job_not_found(command.ref), [])
-    if not found.terminal:
-        return Applied(rejections.job_state(found, "finished jobs"), [])
-    if (refused := _refuse_retry(tx, [found])) is not None:
-        return Applied(refused, [])
-    state, effects = _retry(tx, found, command.reset_attempts)
+    if not job.terminal:
+        return Applied(rejections.job_state(job, "finished jobs"), [])
+    if (rejection := _check_keys(tx, [job])) is not None:
+        return Applied(rejection, [])
+    state, effects = _retry(tx, job, command.reset_attempts)
     return Applied(commands.RetriedJob(int(state)), effects)
 
 
-def retry_flows(tx: Transaction, command: commands.RetryFlow) -> Applied:
-    """Retry what has failed of flows, children first, that of a command all or none."""
+def retry_flow(tx: Transaction, command: commands.RetryFlow) -> Applied:
+    """Atomically retry a flow's failed and cancelled nodes, children first."""
     nodes = flows.nodes_of(tx, command.flow)
     if not nodes:
         return Applied(rejections.flow_not_found(command.flow), [])
-    failed = [it for it in reversed(nodes) if it.state in (State.FAILED, State.CANCELLED)]
-    refused = queue_scope.check(nodes, command.allowed) or _refuse_retry(tx, failed)
-    if refused is not None:
-        return Applied(refused, [])
+    failed = [job for job in reversed(nodes) if job.state in (State.FAILED, State.CANCELLED)]
+    rejection = queue_scope.check(nodes, command.allowed) or _check_keys(tx, failed)
+    if rejection is not None:
+        return Applied(rejection, [])
     effects: list[Effect] = []
-    for it in failed:
-        _, retried = _retry(tx, it, command.reset_attempts)
+    for job in failed:
+        _, retried = _retry(tx, job, command.reset_attempts)
         effects += retried
     return Applied(commands.RetriedFlow(len(failed)), effects)
 
 
-def _refuse_retry(tx: Transaction, jobs: Sequence[job.Job]) -> Rejection | None:
-    """A singleton key that another job has, or that two of them want."""
+def _check_keys(tx: Transaction, jobs: Sequence[Job]) -> Rejection | None:
+    """Reject the retry if a singleton key is held by another job, or is needed by two of these jobs."""
     taken: dict[tuple[str, str, str], commands.JobRef] = {}
-    for it in (one for one in jobs if one.key and one.singleton):
-        held = receipts.find_receipt(tx, it.queue, it.name, it.key)
-        if held is not None and held.number != it.number:
-            return rejections.key_held(it, commands.JobRef(held.number, held.job_created_ms))
-        place = (it.queue, it.name, it.key)
-        if place in taken:
-            return rejections.key_held(it, taken[place])
-        taken[place] = it.ref
+    for job in (one for one in jobs if one.key and one.singleton):
+        held = receipts.find_receipt(tx, job.queue, job.name, job.key)
+        if held is not None and held.number != job.number:
+            return rejections.key_held(job, commands.JobRef(held.number, held.job_created_ms))
+        key = (job.queue, job.name, job.key)
+        if key in taken:
+            return rejections.key_held(job, taken[key])
+        taken[key] = job.ref
     return None
 
 
-def _retry(tx: Transaction, it: job.Job, reset_attempts: bool) -> tuple[State, list[Effect]]:
+def _retry(tx: Transaction, job: Job, reset_attempts: bool) -> tuple[State, list[Effect]]:
     db, held = tx.db, list[int]()
-    if it.flow is not None:
-        children = db.run("edges_of_parent", it.number)
+    if job.flow is not None:
+        children = db.run("edges_of_parent", job.number)
         held = [child for child, policy, state in children if flow.waits_for(State(state), policy)]
         if held:
-            db.run_each("hold_edges", held, it.number)
-        pins.unpin(tx, it.number)
-    change = lifecycle.retry(it, len(held), tx.context, reset_attempts=reset_attempts)
+            db.run_each("hold_edges", held, job.number)
+        pins.unpin(tx, job.number)
+    change = lifecycle.retry(job, len(held), tx.context, reset_attempts=reset_attempts)
     effects = saving.save(tx, change)
-    db.run("drop_result", it.number)
-    if it.key:
-        _hold_key(tx, it)
-    if it.flow is not None:
-        _arm_parents(tx, it)
+    db.run("drop_result", job.number)
+    if job.key:
+        _hold_key(tx, job)
+    if job.flow is not None:
+        _block_parents(tx, job)
     return change.job.state, effects
 
 
-def _hold_key(tx: Transaction, it: job.Job) -> None:
-    """A singleton's key is taken again; that of RETAIN, if it is still this job's, does not expire meanwhile."""
-    queue = tx.get_or_make_queue(it.queue)
-    if it.singleton:
-        tx.db.run("take_key_again", queue.id, it.name, it.key, it.number, it.created_ms, tx.now_ms, b"")
+def _hold_key(tx: Transaction, job: Job) -> None:
+    """Reacquire a singleton key, or keep the job's receipt from expiring during the retry."""
+    queue = tx.get_or_create_queue(job.queue)
+    if job.singleton:
+        tx.db.run("reacquire_key", queue.id, job.name, job.key, job.number, job.created_ms, tx.now_ms, b"")
     else:
-        tx.db.run("keep_receipt", queue.id, it.name, it.key, it.number)
+        tx.db.run("clear_receipt_expiry", queue.id, job.name, job.key, job.number)
 
 
-def _arm_parents(tx: Transaction, it: job.Job) -> None:
-    for parent, held in tx.db.run("edges_of_child", it.number):
-        (above,) = tx.load_many([parent])
-        if above.state is State.WAITING_CHILDREN and not held:
-            tx.db.run_each("hold_edges", [it.number], parent)
-            tx.db.run_pairs("set_pending", {parent: above.pending + 1})
+def _block_parents(tx: Transaction, job: Job) -> None:
+    for parent, held in tx.db.run("edges_of_child", job.number):
+        (parent_job,) = tx.load_many([parent])
+        if parent_job.state is State.WAITING_CHILDREN and not held:
+            tx.db.run_each("hold_edges", [job.number], parent)
+            tx.db.run_pairs("set_pending", {parent: parent_job.pending + 1})

@@ -1,4 +1,4 @@
-"""Edits of recurring definitions in the libSQL store; what a change comes to is decided in domain/definitions.py."""
+"""Creates, updates and deletes schedulers."""
 
 from __future__ import annotations
 
@@ -18,74 +18,76 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 def upsert(tx: Transaction, command: commands.UpsertScheduler) -> Applied:
-    """Make or change definitions."""
-    if (refused := templates.refuse_target(tx, command.spec.flow)) is not None:
-        return Applied(refused, [])
+    """Create or update a scheduler."""
+    if (rejection := templates.check_target(tx, command.spec.flow)) is not None:
+        return Applied(rejection, [])
     stored = scheduler_rows.find(tx.db, command.name)
-    verdict = definitions.upsert(stored.it if stored else None, command, tx.rng.token, tx.now_ms)
-    if isinstance(verdict, Rejection):
-        return Applied(verdict, [])
+    decision = definitions.upsert(stored.definition if stored else None, command, tx.rng.token, tx.now_ms)
+    if isinstance(decision, Rejection):
+        return Applied(decision, [])
     effects: list[Effect] = []
-    if not command.dry_run and (stored is None or verdict.after is not stored.it):
-        effects.append(protocol.ticks_of(verdict.after))
+    if not command.dry_run and (stored is None or decision.after is not stored.definition):
+        effects.append(protocol.ticks_of(decision.after))
         if stored is None:
-            scheduler_rows.insert(tx.db, verdict.after)
+            scheduler_rows.insert(tx.db, decision.after)
         else:
-            scheduler_rows.save(tx.db, stored, verdict.after)
-        if verdict.outcome is not definitions.Outcome.UNCHANGED:
+            scheduler_rows.save(tx.db, stored, decision.after)
+        if decision.outcome is not definitions.Outcome.UNCHANGED:
             tx.log.add_tick(events.Kind.SCHEDULER_CHANGED, command.name)
-    return Applied(commands.UpsertedScheduler(_record(tx, verdict.after), verdict.outcome), effects)
+    return Applied(commands.UpsertedScheduler(_record(tx, decision.after), decision.outcome), effects)
 
 
 def delete(tx: Transaction, command: commands.DeleteScheduler) -> Applied:
-    """Delete definitions; their jobs go on."""
+    """Delete a scheduler. Jobs that it created are not affected."""
     stored = scheduler_rows.find(tx.db, command.name)
     if stored is None:
         missing = commands.DeletedScheduler(False)
         return Applied(missing if command.allow_missing else rejections.scheduler_not_found(command.name), [])
-    if (refused := ownership.check_delete("scheduler", command.name, stored.it.owner, command.owner)) is not None:
-        return Applied(refused, [])
-    if command.owner is not None and not ownership.is_owner(stored.it.owner, command.owner):
+    if (
+        rejection := ownership.check_delete("scheduler", command.name, stored.definition.owner, command.owner)
+    ) is not None:
+        return Applied(rejection, [])
+    if command.owner is not None and not ownership.is_owner(stored.definition.owner, command.owner):
         return Applied(commands.DeletedScheduler(False), [])
     tx.db.run("delete_scheduler", stored.number)
     tx.log.add_tick(events.Kind.SCHEDULER_CHANGED, command.name)
-    return Applied(commands.DeletedScheduler(True), [protocol.Ticks(stored.it.uid, None)])
+    return Applied(commands.DeletedScheduler(True), [protocol.Ticks(stored.definition.uid, None)])
 
 
 def suspend(tx: Transaction, command: commands.SuspendScheduler) -> Applied:
-    """Suspend or resume definitions."""
+    """Suspend or resume a scheduler."""
     stored = scheduler_rows.find(tx.db, command.name)
     if stored is None:
         return Applied(rejections.scheduler_not_found(command.name), [])
-    after = definitions.suspend(stored.it, command.suspended, tx.now_ms)
+    after = definitions.suspend(stored.definition, command.suspended, tx.now_ms)
     if isinstance(after, Rejection):
         return Applied(after, [])
-    effects = _change(tx, stored, after) if after is not stored.it else []
+    effects = _change(tx, stored, after) if after is not stored.definition else []
     return Applied(commands.SchedulerFound(_record(tx, after)), effects)
 
 
 def release(tx: Transaction, command: commands.ReleaseDefinition) -> Applied:
-    """Take owners off their definitions."""
+    """Remove the owner of a scheduler or template."""
     if command.kind == template.TEMPLATE_TYPE:
         return templates.release(tx, command)
     stored = scheduler_rows.find(tx.db, command.name)
-    if stored is None or not ownership.is_owner(stored.it.owner, command.owner):
+    if stored is None or not ownership.is_owner(stored.definition.owner, command.owner):
         return Applied(commands.ReleasedDefinition(False), [])
-    after = replace(stored.it, owner=None, updated_ms=tx.now_ms)
+    after = replace(stored.definition, owner=None, updated_ms=tx.now_ms)
     return Applied(commands.ReleasedDefinition(True), _change(tx, stored, after))
 
 
 def reanchor(tx: Transaction, command: commands.ReanchorSchedulers) -> Applied:
-    """Count slices of definitions anew, where their next tick lies later than it should."""
-    found = tx.db.run("schedulers_after", command.after, command.limit + 1)
+    """Recalculate the next tick for one page of schedulers after the clock was set back."""
+    rows = tx.db.run("schedulers_after", command.after, command.limit + 1)
     changed: list[scheduler_rows.Stored] = []
-    for stored in map(scheduler_rows.to_stored, found[: command.limit]):
-        after = definitions.reanchored(stored.it, tx.now_ms)
-        if after is not stored.it:
+    for stored in map(scheduler_rows.to_stored, rows[: command.limit]):
+        after = definitions.reanchored(stored.definition, tx.now_ms)
+        if after is not stored.definition:
             changed.append(scheduler_rows.Stored(stored.number, after))
     scheduler_rows.save_states(tx.db, changed)
-    last = stored.it.uid if len(found) > command.limit else ""
-    return Applied(commands.Reanchored(last), [protocol.ticks_of(stored.it) for stored in changed])
+    last = stored.definition.uid if len(rows) > command.limit else ""
+    return Applied(commands.Reanchored(last), [protocol.ticks_of(stored.definition) for stored in changed])
 
 
 def _change(tx: Transaction, stored: scheduler_rows.Stored, after: Scheduler) -> list[Effect]:
@@ -94,5 +96,5 @@ def _change(tx: Transaction, stored: scheduler_rows.Stored, after: Scheduler) ->
     return [protocol.ticks_of(after)]
 
 
-def _record(tx: Transaction, it: Scheduler) -> commands.SchedulerRecord:
-    return definitions.record(it, scheduler_queries.last_state(tx.db, it, tx.now_ms))
+def _record(tx: Transaction, definition: Scheduler) -> commands.SchedulerRecord:
+    return definitions.record(definition, scheduler_queries.last_state(tx.db, definition, tx.now_ms))

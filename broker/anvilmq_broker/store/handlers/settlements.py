@@ -1,7 +1,4 @@
-"""Ends of attempts in the libSQL store, and the other writes to jobs that exist.
-
-Completions go in sets; all else is loaded, decided by domain/job.py and saved, one by one.
-"""
+"""Records the outcomes that workers report for their attempts."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 def settle(tx: Transaction, group: list[commands.Settle]) -> list[Applied]:
-    """Settle a run of commands: completions of all of them in a set first, then the rest in order."""
+    """Write the eligible completions in bulk, then process the remaining settlements in order."""
     completions = Completions(tx)
     parts = [completions.take(command) for command in group]
     opened = completions.write()
@@ -32,30 +29,30 @@ def _settle_rest(
 ) -> Applied:
     if not rest:
         return Applied(commands.Settled(bytes(states), []), effects)
-    refused: list[Rejection] = []
+    rejected: list[Rejection] = []
     changes = ChangeBuffer(tx, [command.items[index] for index in rest])
     for index in rest:
-        answer = _settle_one(tx, command.items[index], changes)
-        if isinstance(answer, Rejection):
-            refused.append(msgspec.structs.replace(answer, index=index))
+        response = _settle_one(tx, command.items[index], changes)
+        if isinstance(response, Rejection):
+            rejected.append(msgspec.structs.replace(response, index=index))
         else:
-            states[index] = answer
+            states[index] = response
     changes.write()
-    return Applied(commands.Settled(bytes(states), refused), effects + changes.effects)
+    return Applied(commands.Settled(bytes(states), rejected), effects + changes.effects)
 
 
 def _settle_one(tx: Transaction, item: commands.Settlement, changes: ChangeBuffer) -> int | Rejection:
-    found = changes.load(item)
-    if found is None:
+    job = changes.load(item)
+    if job is None:
         return rejections.lease_lost(item, None)
-    if found.token == item.token:
-        if execution.must_await(found, item):
-            return rejections.children_pending(found)
-        change = execution.settle(found, item, tx.context)
+    if job.token == item.token:
+        if execution.must_await(job, item):
+            return rejections.children_pending(job)
+        change = execution.settle(job, item, tx.context)
         changes.save(change)
         return int(change.job.state)
-    if (answer := execution.replayed_state(found, item)) is not None:
-        return answer
+    if (response := execution.replayed_state(job, item)) is not None:
+        return response
     if earlier := tx.db.scalar("settled_attempt", item.number, item.token, item.outcome):
         return int(earlier)
-    return rejections.lease_lost(item, found)
+    return rejections.lease_lost(item, job)

@@ -1,6 +1,6 @@
-"""Ticks and triggers in the libSQL store: definitions are read and written in sets, their jobs go the way of all adds.
+"""Creates the runs for scheduler ticks and manual triggers.
 
-Which ticks fire is decided in domain/scheduler.py. A tick, its job and the next tick's time are one transaction.
+A tick, its jobs and the time of the next tick are written in one transaction.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain import commands, events, rejections
 from anvilmq_broker.domain.errors import Constraint, Rejection
-from anvilmq_broker.domain.jobs import job
+from anvilmq_broker.domain.jobs.job import Origin
 from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.schedules import scheduler
 from anvilmq_broker.domain.schedules.scheduler import Plan, Scheduler
@@ -25,11 +25,11 @@ from anvilmq_broker.store.rows.scheduler_rows import Stored
 from anvilmq_broker.store.transaction import Transaction
 
 Tick = tuple[int, int]
-"""Number of the definition, time of the tick."""
+"""A scheduler's ID and the scheduled time."""
 
 
 def fire_due(tx: Transaction, group: list[commands.FireDue]) -> list[Applied]:
-    """Fire what is due of these definitions; one whose job the schema refuses spoils no other."""
+    """Fire the due ticks. A scheduler whose job violates a constraint does not affect the others."""
     return [Applied(commands.Done(), _fire_all(tx, command)) for command in group]
 
 
@@ -39,20 +39,20 @@ def _fire_all(tx: Transaction, command: commands.FireDue) -> list[Effect]:
     except Constraint:
         effects: list[Effect] = []
         for uid in command.uids:
-            alone = replace(command, uids=[uid])
+            single = replace(command, uids=[uid])
             try:
-                effects += tx.attempt(partial(_fire, tx, alone))
+                effects += tx.attempt(partial(_fire, tx, single))
             except Constraint as error:
-                effects += _fire(tx, alone, error)
+                effects += _fire(tx, single, error)
         return effects
 
 
 def _fire(tx: Transaction, command: commands.FireDue, error: Constraint | None = None) -> list[Effect]:
-    """error: why no tick of them can make its job."""
-    rows = tx.db.run_rows("get_due_schedulers", _of(command.uids))
-    found = {stored.it.uid: stored for stored in map(scheduler_rows.to_stored, rows)}
-    due = [found[uid] for uid in command.uids if uid in found]
-    plans = [(stored, scheduler.plan(stored.it, tx.now_ms, command.serving_since_ms)) for stored in due]
+    """Fire the due ticks, or record them as skipped if `error` is set."""
+    rows = tx.db.run_rows("get_due_schedulers", _as_rows(command.uids))
+    by_uid = {stored.definition.uid: stored for stored in map(scheduler_rows.to_stored, rows)}
+    due = [by_uid[uid] for uid in command.uids if uid in by_uid]
+    plans = [(stored, scheduler.plan(stored.definition, tx.now_ms, command.serving_since_ms)) for stored in due]
     firing = _Firing(tx, plans, error)
     for stored, plan in plans:
         firing.fire(stored, plan)
@@ -61,7 +61,7 @@ def _fire(tx: Transaction, command: commands.FireDue, error: Constraint | None =
 
 
 class _Firing:
-    """The ticks of one command, and the rows that they come to."""
+    """Buffers the rows and effects of one FireDue command."""
 
     def __init__(self, tx: Transaction, plans: list[tuple[Stored, Plan]], error: Constraint | None) -> None:
         self.effects: list[Effect] = []
@@ -74,7 +74,7 @@ class _Firing:
             [
                 stored.number
                 for stored, plan in plans
-                if plan.ticks and stored.it.spec.concurrency_policy != Concurrency.ALLOW
+                if plan.ticks and stored.definition.spec.concurrency_policy != Concurrency.ALLOW
             ],
         )
         self._tick_rows: list[Row] = []
@@ -85,8 +85,8 @@ class _Firing:
         self._missed = 0
 
     def fire(self, stored: Stored, plan: Plan) -> None:
-        """Fire the ticks of one definition."""
-        before, after = stored.it, plan.after
+        """Fire one scheduler's planned ticks."""
+        before, after = stored.definition, plan.after
         for tick in plan.ticks:
             if (stored.number, tick) in self._fired:
                 continue
@@ -106,7 +106,7 @@ class _Firing:
         self.effects.append(protocol.ticks_of(after))
 
     def flush(self) -> None:
-        """Write what was collected."""
+        """Write the buffered rows."""
         self._writer.flush()
         if self._tick_rows:
             self._tx.db.run_rows("insert_ticks", self._tick_rows, self._tx.now_ms)
@@ -116,87 +116,89 @@ class _Firing:
             self.effects.append(protocol.Ticked(self._late_ms, self._skipped, self._missed))
 
     def _fire_tick(self, stored: Stored, tick: int) -> commands.JobRef | Rejection | None:
-        """The run of the tick; why it was refused; or None: forbidden by a run that goes on [6.6]."""
-        it, tx = stored.it, self._tx
-        policy, open_runs = it.spec.concurrency_policy, self._open_runs.get(stored.number, [])
+        """Return the new run, a rejection, or None if the concurrency policy forbids a run (rule 6.6)."""
+        definition, tx = stored.definition, self._tx
+        policy, open_runs = definition.spec.concurrency_policy, self._open_runs.get(stored.number, [])
         if policy == Concurrency.FORBID and open_runs:
             return None
         replaces = policy == Concurrency.REPLACE and open_runs
-        target = self._replace(stored, tick) if replaces else self._target(it, tick)
+        target = self._replace(stored, tick) if replaces else self._target(definition, tick)
         if isinstance(target, Rejection):
             return target
-        origin, root = job.Origin(stored.number, it.name, tick), target[0].job
-        run = _make(tx, self._writer, it, target, origin, self.effects)
+        origin, root = Origin(stored.number, definition.name, tick), target[0].job
+        run = _create_run(tx, self._writer, definition, target, origin, self.effects)
         for node in target:
             self._added[node.job.queue] = self._added.get(node.job.queue, 0) + 1
         self._open_runs.setdefault(stored.number, []).append(run)
         tx.log.add_tick(
-            events.Kind.SCHEDULER_TICKED, it.name, tick, root.queue, root.name, (run.number, run.created_ms)
+            events.Kind.SCHEDULER_TICKED, definition.name, tick, root.queue, root.name, (run.number, run.created_ms)
         )
         return run
 
-    def _target(self, it: Scheduler, tick: int) -> list[commands.NewNode] | Rejection:
+    def _target(self, definition: Scheduler, tick: int) -> list[commands.NewNode] | Rejection:
         if self._error is not None:
             return rejections.constraint_violated(self._error.name)
-        return _target(self._tx, self._writer, it, tick)
+        return _target(self._tx, self._writer, definition, tick)
 
     def _replace(self, stored: Stored, tick: int) -> list[commands.NewNode] | Rejection:
-        """What the tick makes in place of the runs that go on, whose keys and room it may need. If it can make nothing
-        even so, they are left alone.
+        """Cancel the unfinished runs and return the nodes that replace them.
 
-        Once asked they are not asked again: a thousand ticks caught up would each look at all before it.
+        Cancellation comes first because the new run may need their keys or capacity. It is rolled back if the new run
+        is rejected anyway. Cancelled runs are then forgotten, so that catching up on many ticks takes linear time.
         """
-        # One of this very command has to be written before it is cancelled, and its key may be free then.
+        # A buffered run must be written before it can be cancelled, and cancelling it may release its key.
         self._writer.flush()
         self._writer.forget_keys()
         effects: list[Effect] = []
 
-        def cancel_and_look() -> list[commands.NewNode] | Rejection:
+        def cancel_and_render() -> list[commands.NewNode] | Rejection:
             effects.extend(self._cancel_runs(stored.number))
-            return self._target(stored.it, tick)
+            return self._target(stored.definition, tick)
 
-        target = self._tx.unless_refused(cancel_and_look)
+        target = self._tx.undo_if_rejected(cancel_and_render)
         if not isinstance(target, Rejection):
             del self._open_runs[stored.number]
             self.effects += effects
         return target
 
     def _cancel_runs(self, number: int) -> list[Effect]:
-        """Cancel the runs that go on, of flows every node."""
+        """Cancel a scheduler's unfinished runs, including every node of their flows."""
         tx = self._tx
-        by = commands.JobRef(tx.staged.next_number, tx.now_ms)
-        runs = {it.number: it for it in tx.load_many([run.number for run in self._open_runs[number]])}
-        for flow in {it.flow for it in runs.values() if it.flow is not None}:
-            runs |= {it.number: it for it in flows.nodes_of(tx, flow)}
-        top_down = [runs[found] for found in sorted(runs)]
-        _, _, effects = cancellations.cancel_all(tx, top_down, caused_by=by)
+        replacement = commands.JobRef(tx.staged.next_number, tx.now_ms)
+        runs = {job.number: job for job in tx.load_many([run.number for run in self._open_runs[number]])}
+        for flow in {job.flow for job in runs.values() if job.flow is not None}:
+            runs |= {job.number: job for job in flows.nodes_of(tx, flow)}
+        top_down = [runs[run_number] for run_number in sorted(runs)]
+        _, _, effects = cancellations.cancel_all(tx, top_down, caused_by=replacement)
         return effects
 
 
-def _target(tx: Transaction, writer: adds.Writer, it: Scheduler, tick: int) -> list[commands.NewNode] | Rejection:
-    """What a run of the definition makes; of a job alone, one node."""
-    if it.spec.flow is not None:
-        return templates.nodes_of_tick(tx, writer, it.spec, tick)
-    if it.spec.job is None:
-        return rejections.no_target(it.name)
-    return writer.find_no_room(it.spec.job.queue) or [commands.NewNode(it.spec.job)]
+def _target(
+    tx: Transaction, writer: adds.Writer, definition: Scheduler, tick: int
+) -> list[commands.NewNode] | Rejection:
+    """Return the nodes that a run creates. A job target is a single node."""
+    if definition.spec.flow is not None:
+        return templates.nodes_of_tick(tx, writer, definition.spec, tick)
+    if definition.spec.job is None:
+        return rejections.no_target(definition.name)
+    return writer.check_capacity(definition.spec.job.queue) or [commands.NewNode(definition.spec.job)]
 
 
-def _make(
+def _create_run(
     tx: Transaction,
     writer: adds.Writer,
-    it: Scheduler,
+    definition: Scheduler,
     target: list[commands.NewNode],
-    origin: job.Origin,
+    origin: Origin,
     effects: list[Effect],
 ) -> commands.JobRef:
-    if it.spec.flow is not None:
-        return templates.make_run(tx, writer, target, origin, it.spec.flow.template, effects)
+    if definition.spec.flow is not None:
+        return templates.create_run(tx, writer, target, origin, definition.spec.flow.template, effects)
     return writer.add_run(target[0].job, origin, effects)
 
 
 def trigger(tx: Transaction, command: commands.TriggerScheduler) -> Applied:
-    """Make a run now, whatever the schedule says."""
+    """Start a run immediately, regardless of the schedule."""
     stored = scheduler_rows.find(tx.db, command.name)
     if stored is None:
         return Applied(rejections.scheduler_not_found(command.name), [])
@@ -206,17 +208,19 @@ def trigger(tx: Transaction, command: commands.TriggerScheduler) -> Applied:
             run = commands.JobRef(number, created_ms)
             return Applied(commands.TriggeredScheduler(run, existing=True, is_flow=bool(was_flow)), [])
     writer, effects = adds.Writer(tx), list[Effect]()
-    target, is_flow = _target(tx, writer, stored.it, tx.now_ms), stored.it.spec.flow is not None
+    target, is_flow = _target(tx, writer, stored.definition, tx.now_ms), stored.definition.spec.flow is not None
     if isinstance(target, Rejection):
         return Applied(target, [])
-    run = _make(tx, writer, stored.it, target, job.Origin(stored.number, stored.it.name, tx.now_ms), effects)
+    run = _create_run(
+        tx, writer, stored.definition, target, Origin(stored.number, stored.definition.name, tx.now_ms), effects
+    )
     writer.flush()
     if command.run_key:
         key = (stored.number, command.run_key)
         tx.db.run("put_trigger", *key, run.number, run.created_ms, tx.now_ms, int(is_flow))
-    after = replace(stored.it, last_run=run, last_is_flow=is_flow)
+    after = replace(stored.definition, last_run=run, last_is_flow=is_flow)
     scheduler_rows.save(tx.db, stored, after)
-    effects += [*flows.told(target, "scheduler"), protocol.ticks_of(after)]
+    effects += [*flows.added_effects(target, "scheduler"), protocol.ticks_of(after)]
     return Applied(commands.TriggeredScheduler(run, is_flow=is_flow), effects)
 
 
@@ -225,15 +229,15 @@ def _fired_before(tx: Transaction, wanted: list[Tick]) -> set[Tick]:
 
 
 def _find_open_runs(tx: Transaction, numbers: list[int]) -> dict[int, list[commands.JobRef]]:
-    found: dict[int, list[commands.JobRef]] = {}
-    for number, run, created_ms in sorted(tx.db.run_rows("open_runs", _of(numbers))) if numbers else ():
-        found.setdefault(number, []).append(commands.JobRef(run, created_ms))
-    return found
+    runs: dict[int, list[commands.JobRef]] = {}
+    for number, run, created_ms in sorted(tx.db.run_rows("open_runs", _as_rows(numbers))) if numbers else ():
+        runs.setdefault(number, []).append(commands.JobRef(run, created_ms))
+    return runs
 
 
-def _due_ms(it: Scheduler) -> int:
-    return scheduler.due_ms(it) or 0
+def _due_ms(definition: Scheduler) -> int:
+    return scheduler.due_ms(definition) or 0
 
 
-def _of(values: list[str] | list[int]) -> list[Row]:
+def _as_rows(values: list[str] | list[int]) -> list[Row]:
     return [(value,) for value in values]

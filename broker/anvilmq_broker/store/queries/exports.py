@@ -1,6 +1,8 @@
-"""Everything stored, laid out as domain/view.py says: the same for every store, for comparison."""
+"""Exports all stored data in a form that can be compared between databases."""
 
 from __future__ import annotations
+
+from typing import Any
 
 import msgspec
 
@@ -12,32 +14,34 @@ from anvilmq_broker.store.queries import records
 from anvilmq_broker.store.rows import job_rows, scheduler_rows, template_rows
 
 _ALL_LINES = 1_000_000
-_unpack_answer = msgspec.msgpack.Decoder(commands.AddedJobs).decode
+_unpack_response = msgspec.msgpack.Decoder(commands.AddedJobs).decode
 _unpack_runs = msgspec.msgpack.Decoder(list[events.Run]).decode
 Rows = list[tuple[object, ...]]
 
 
 def export(cache: Cache, db: Database) -> dict[str, Rows]:
-    """Tables of the export. counters: next job number, next number for the front, next event."""
+    """Return the rows of every table."""
     jobs: Rows = []
     attempts: Rows = []
     logs: Rows = []
     for number, created in db.run("export_jobs"):
-        found = records.find_job(cache, db, commands.JobRef(number, created))
-        assert found is not None
-        jobs.append(export_rows.job_row(found, records.body_of(db, found)))
+        job = records.find_job(cache, db, commands.JobRef(number, created))
+        assert job is not None
+        jobs.append(export_rows.job_row(job, records.body_of(db, job)))
         for *row, token, settle_outcome, settled_state in db.run("export_attempts", number):
-            attempts.append((number, *msgspec.structs.astuple(job_rows.to_attempt(row)), token, settle_outcome, settled_state))
-        for place, at_ms, level, attempt, text in db.run("list_log_lines", number, 0, _ALL_LINES):
-            logs.append(export_rows.log_row(number, place, commands.LogLine(at_ms, level, text, attempt)))
+            attempts.append(
+                (number, *msgspec.structs.astuple(job_rows.to_attempt(row)), token, settle_outcome, settled_state)
+            )
+        for line, at_ms, level, attempt, text in db.run("list_log_lines", number, 0, _ALL_LINES):
+            logs.append(export_rows.log_row(number, line, commands.LogLine(at_ms, level, text, attempt)))
     return {
         "jobs": jobs,
         "attempts": attempts,
         "job_logs": logs,
         "receipts": sorted(_receipt(cache, *row) for row in db.run("export_receipts")),
         "producers": [
-            (producer_id, seq, _unpack_answer(answer), used_at)
-            for producer_id, seq, answer, used_at in db.run("export_producers")
+            (producer_id, seq, _unpack_response(response), used_at)
+            for producer_id, seq, response, used_at in db.run("export_producers")
         ],
         "events": [
             row
@@ -52,7 +56,7 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
         "templates": [export_rows.template_row(template_rows.to_template(row)) for row in db.run("export_templates")],
         "engine": [(cache.now_ms, cache.next_number, cache.next_front, cache.next_event)],
         "schedulers": [
-            export_rows.scheduler_row(stored.number, stored.it)
+            export_rows.scheduler_row(stored.number, stored.definition)
             for stored in sorted(map(scheduler_rows.to_stored, db.run("schedulers_after", "", _ALL_LINES)), key=_number)
         ],
         "ticks": db.run("export_ticks"),

@@ -8,6 +8,7 @@ from anvilmq_broker.store import schema
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.queries import records
+from anvilmq_broker.store.rows import job_rows
 
 _PAGE = 200
 
@@ -16,10 +17,10 @@ def get_receipt(
     cache: Cache, db: Database, query: commands.GetReceipt, now_ms: int
 ) -> commands.ReceiptFound | Rejection:
     queue = cache.queues.get(query.queue)
-    found = db.run("get_receipt", queue.id, query.name, query.key) if queue else []
-    if not found or not job_rows.to_receipt(found[0], query.queue, query.name, query.key).live(now_ms):
+    rows = db.run("get_receipt", queue.id, query.name, query.key) if queue else []
+    if not rows or not job_rows.to_receipt(rows[0], query.queue, query.name, query.key).live(now_ms):
         return rejections.receipt_not_found(query.queue, query.name, query.key)
-    return commands.ReceiptFound(_receipt(cache, db, query.queue, (query.name, query.key, *found[0])))
+    return commands.ReceiptFound(_receipt(cache, db, query.queue, (query.name, query.key, *rows[0])))
 
 
 def list_receipts(cache: Cache, db: Database, query: commands.ListReceipts, now_ms: int) -> commands.ReceiptPage:
@@ -28,35 +29,35 @@ def list_receipts(cache: Cache, db: Database, query: commands.ListReceipts, now_
         return commands.ReceiptPage([], None)
     page: list[commands.ReceiptRecord] = []
     after = query.after or (query.name, "")
-    looked = 0
-    # Of every name a prefix is looked for row by row; else each row found is one of the page.
-    piece = _PAGE if query.key_prefix and not query.name else min(query.limit, _PAGE)
-    while looked < filters.MAX_SCANNED_ROWS:
-        found = _receipt_rows(db, queue.id, query, after, now_ms, piece)
-        for row in found:
+    scanned = 0
+    # Without a job name, the index cannot filter by key prefix, so some fetched rows will be skipped.
+    fetch_size = _PAGE if query.key_prefix and not query.name else min(query.limit, _PAGE)
+    while scanned < filters.MAX_SCANNED_ROWS:
+        rows = _receipt_rows(db, queue.id, query, after, now_ms, fetch_size)
+        for row in rows:
             name, key, *_ = row
-            looked, after = looked + 1, (name, key)
+            scanned, after = scanned + 1, (name, key)
             if key.startswith(query.key_prefix):
                 page.append(_receipt(cache, db, query.queue, row))
                 if len(page) == query.limit:
                     return commands.ReceiptPage(page, after)
-        if len(found) < piece:
+        if len(rows) < fetch_size:
             return commands.ReceiptPage(page, None)
     return commands.ReceiptPage(page, after)
 
 
 def _receipt_rows(
-    db: Database, queue_id: int, query: commands.ListReceipts, after: tuple[str, str], now_ms: int, piece: int
+    db: Database, queue_id: int, query: commands.ListReceipts, after: tuple[str, str], now_ms: int, fetch_size: int
 ) -> list[Row]:
     if not query.name:
-        return db.run("list_receipts", queue_id, *after, now_ms, piece)
+        return db.run("list_receipts", queue_id, *after, now_ms, fetch_size)
     _, after_key = after
     below = query.key_prefix + schema.MAX_TEXT
-    return db.run("list_receipts_of_name", queue_id, query.name, after_key, query.key_prefix, below, now_ms, piece)
+    return db.run("list_receipts_of_name", queue_id, query.name, after_key, query.key_prefix, below, now_ms, fetch_size)
 
 
 def _receipt(cache: Cache, db: Database, queue: str, row: Row) -> commands.ReceiptRecord:
-    name, key, singleton, number, created, digest, made, expires = row
+    name, key, singleton, number, created, digest, receipt_created_ms, expires = row
     ref = commands.JobRef(number, created)
     holder = records.find_job(cache, db, ref)
     return commands.ReceiptRecord(
@@ -67,7 +68,7 @@ def _receipt(cache: Cache, db: Database, queue: str, row: Row) -> commands.Recei
         ref,
         int(holder.state) if holder else 0,
         digest,
-        made,
+        receipt_created_ms,
         expires or 0,
         holder.flow if holder else None,
     )

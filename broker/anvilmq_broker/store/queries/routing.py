@@ -15,8 +15,8 @@ from anvilmq_broker.store.queries import (
 )
 
 
-def answer(cache: Cache, db: Database, query: commands.Query, now_ms: int) -> commands.Answer:
-    """Answer one query. Raises TypeError for those that only the engine can answer."""
+def execute(cache: Cache, db: Database, query: commands.Query, now_ms: int) -> commands.Answer:
+    """Execute a query. Raise TypeError for queries that the engine must handle itself."""
     match query:
         case commands.GetJob():
             return job_queries.get_job(cache, db, query, now_ms)
@@ -39,6 +39,6 @@ def answer(cache: Cache, db: Database, query: commands.Query, now_ms: int) -> co
         case commands.ListTemplates():
             return template_queries.list_templates(db, query)
         case commands.GetFlow() | commands.GetFlows() | commands.GetChildren() | commands.ListFlows():
-            return flow_queries.answer(cache, db, query, now_ms)
+            return flow_queries.execute(cache, db, query, now_ms)
         case _:
-            raise TypeError(f"{type(query).__name__} is not the store's to answer")
+            raise TypeError(f"{type(query).__name__} must be handled by the engine")

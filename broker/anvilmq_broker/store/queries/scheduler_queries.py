@@ -1,11 +1,11 @@
-"""Queries about recurring definitions in the libSQL store: keyset pages, every walk bounded."""
+"""Queries about schedulers and about the owners of definitions."""
 
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from operator import itemgetter
-from typing import Final
+from typing import Any, Final
 
 from anvilmq_broker.domain import commands, filters, rejections
 from anvilmq_broker.domain.errors import Rejection
@@ -19,103 +19,102 @@ from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.rows import scheduler_rows
 
 PAGE_BYTES: Final = 3 << 20
-"""Data or parameters of one page; one larger definition goes alone."""
+"""Maximum size of the payloads and parameters on a page. A larger scheduler gets a page to itself."""
 _ROWS: Final = 500
 
-Place = tuple[str, str, str, int, str]
-"""Owner's kind, namespace, name; definition's type and name."""
+Cursor = tuple[str, str, str, int, str]
+"""The owner's kind, namespace and name, followed by the definition's type and name."""
 
 
 def get_scheduler(db: Database, query: commands.GetScheduler, now_ms: int) -> commands.SchedulerFound | Rejection:
-    """Answer GetScheduler."""
     stored = scheduler_rows.find(db, query.name)
     if stored is None:
         return rejections.scheduler_not_found(query.name)
-    return commands.SchedulerFound(definitions.record(stored.it, last_state(db, stored.it, now_ms)))
+    return commands.SchedulerFound(definitions.record(stored.definition, last_state(db, stored.definition, now_ms)))
 
 
-def last_state(db: Database, it: Scheduler, now_ms: int) -> int:
-    """Reported state of the definition's last run, 0 when there is none or it is gone."""
-    found = db.run("job_state", it.last_run.number, it.last_run.created_ms) if it.last_run else []
-    if not found:
+def last_state(db: Database, definition: Scheduler, now_ms: int) -> int:
+    """Return the reported state of the scheduler's last run, or 0 if that run does not exist."""
+    rows = (
+        db.run("job_state", definition.last_run.number, definition.last_run.created_ms) if definition.last_run else []
+    )
+    if not rows:
         return 0
-    ((state, run_at),) = found
+    ((state, run_at),) = rows
     return int(view.effective_state(State(state), run_at, now_ms))
 
 
 def list_schedulers(db: Database, query: commands.ListSchedulers, now_ms: int) -> commands.SchedulerPage:
-    """Answer ListSchedulers."""
     page: list[commands.SchedulerRecord] = []
     last, size = query.after, 0
-    for looked, (name, queue, of) in enumerate(_names(db, query)):
-        if looked == filters.MAX_SCANNED_ROWS:
+    for scanned, (name, queue, template_name) in enumerate(_names(db, query)):
+        if scanned == filters.MAX_SCANNED_ROWS:
             return commands.SchedulerPage(page, last)
-        if filters.definition_matches(query, name, queue or "", of or ""):
+        if filters.definition_matches(query, name, queue or "", template_name or ""):
             stored = scheduler_rows.find(db, name)
             assert stored is not None
-            size += definitions.listed_size(stored.it.spec)
+            size += definitions.listed_size(stored.definition.spec)
             if page and (len(page) == query.limit or size > PAGE_BYTES):
                 return commands.SchedulerPage(page, last)
-            page.append(definitions.record(stored.it, last_state(db, stored.it, now_ms)))
+            page.append(definitions.record(stored.definition, last_state(db, stored.definition, now_ms)))
         last = name
     return commands.SchedulerPage(page)
 
 
 def _names(db: Database, query: commands.ListSchedulers) -> Iterator[Row]:
     after, below = query.after, query.name_prefix + schema.MAX_TEXT
-    while found := db.run("list_scheduler_names", after, query.name_prefix, below, _ROWS):
-        yield from found
-        if len(found) < _ROWS:
+    while rows := db.run("list_scheduler_names", after, query.name_prefix, below, _ROWS):
+        yield from rows
+        if len(rows) < _ROWS:
             return
-        after, *_ = found[-1]
+        after, *_ = rows[-1]
 
 
 def list_definitions(db: Database, query: commands.ListDefinitions) -> commands.DefinitionPage:
-    """Answer ListDefinitions."""
+    """Return a page of the schedulers and templates that have an owner, ordered by owner."""
     page: list[commands.DefinitionRecord] = []
-    last: Place = ("", "", "", 0, "")
-    found = heapq.merge(
+    last: Cursor = ("", "", "", 0, "")
+    rows = heapq.merge(
         _owned(db, query, "list_owned", definitions.SCHEDULER_TYPE),
         _owned(db, query, "list_owned_templates", template.TEMPLATE_TYPE),
         key=itemgetter(0),
     )
-    for looked, (place, (packed_owner, *row)) in enumerate(found):
-        if len(page) == query.limit or looked == filters.MAX_SCANNED_ROWS:
+    for scanned, (cursor, (packed_owner, *row)) in enumerate(rows):
+        if len(page) == query.limit or scanned == filters.MAX_SCANNED_ROWS:
             return commands.DefinitionPage(page, last)
         owner = scheduler_rows.decode_owner(packed_owner)
         if filters.owner_matches(query, owner):
-            page.append(_owned_record(place, row, owner))
-        last = place
+            page.append(_owned_record(cursor, row, owner))
+        last = cursor
     return commands.DefinitionPage(page)
 
 
-def _owned(db: Database, query: commands.ListDefinitions, name: str, type_: int) -> Iterator[tuple[Place, Row]]:
-    """Definitions of one type with an owner from the place of the page on; with a kind, and with a namespace of it,
-    those alone."""
-    place = _place_of(query, type_)
-    while found := db.run(name, *place, _ROWS):
-        for kind, namespace, owner_name, definition, *details in found:
+def _owned(db: Database, query: commands.ListDefinitions, name: str, type_: int) -> Iterator[tuple[Cursor, Row]]:
+    """Yield the owned definitions of one type, from the cursor to the end of the requested kind and namespace."""
+    cursor = _start_cursor(query, type_)
+    while rows := db.run(name, *cursor, _ROWS):
+        for kind, namespace, owner_name, definition, *details in rows:
             if query.kind and (kind != query.kind or (query.namespace and namespace > query.namespace)):
                 return
             yield (kind, namespace, owner_name, type_, definition), tuple(details)
-        if len(found) < _ROWS:
+        if len(rows) < _ROWS:
             return
-        place = (kind, namespace, owner_name, definition)
+        cursor = (kind, namespace, owner_name, definition)
 
 
-def _place_of(query: commands.ListDefinitions, type_: int) -> tuple[str, str, str, str]:
+def _start_cursor(query: commands.ListDefinitions, type_: int) -> tuple[str, str, str, str]:
     first = (query.kind, query.namespace if query.kind else "", "", "")
     if query.after is None:
         return first
     kind, namespace, owner, after_type, name = query.after
     if after_type != type_:
-        # Behind all that this owner has of the type, or before it.
+        # The cursor is on the other type, so either skip or include all of this owner's definitions of this type.
         name = schema.MAX_TEXT if after_type > type_ else ""
     return max(first, (kind, namespace, owner, name))
 
 
-def _owned_record(place: Place, row: Sequence[Any], owner: commands.Owner) -> commands.DefinitionRecord:
-    *_, type_, name = place
+def _owned_record(cursor: Cursor, row: Sequence[Any], owner: commands.Owner) -> commands.DefinitionRecord:
+    *_, type_, name = cursor
     if type_ == template.TEMPLATE_TYPE:
         return commands.DefinitionRecord(template.TEMPLATE_TYPE, name, owner)
     next_tick, last_tick, run, run_created_ms, reason, message, is_flow = row

@@ -16,24 +16,22 @@ _ROWS: Final = 100
 
 
 def get_template(db: Database, query: commands.GetTemplate) -> commands.TemplateFound | Rejection:
-    """Answer GetTemplate."""
-    found = template_rows.find(db, query.name)
-    return commands.TemplateFound(template.record(found)) if found else rejections.template_not_found(query.name)
+    stored = template_rows.find(db, query.name)
+    return commands.TemplateFound(template.record(stored)) if stored else rejections.template_not_found(query.name)
 
 
 def list_templates(db: Database, query: commands.ListTemplates) -> commands.TemplatePage:
-    """Answer ListTemplates."""
     page: list[commands.TemplateRecord] = []
     size, last = 0, query.after
-    for looked, row in enumerate(_templates(db, query)):
-        it = template_rows.to_template(row)
-        matched = filters.template_matches(query, [node.job.queue for node in it.spec.nodes])
-        record = template.record(it, nodes=False)
+    for scanned, row in enumerate(_templates(db, query)):
+        stored = template_rows.to_template(row)
+        matched = filters.template_matches(query, [node.job.queue for node in stored.spec.nodes])
+        record = template.record(stored, nodes=False)
         size += template.listed_size(record) if matched else 0
         full = matched and bool(page) and (len(page) == query.limit or size > template.PAGE_BYTES)
-        if full or looked == filters.MAX_SCANNED_ROWS:
+        if full or scanned == filters.MAX_SCANNED_ROWS:
             return commands.TemplatePage(page, last)
-        last = it.name
+        last = stored.name
         if matched:
             page.append(record)
     return commands.TemplatePage(page)
@@ -41,8 +39,8 @@ def list_templates(db: Database, query: commands.ListTemplates) -> commands.Temp
 
 def _templates(db: Database, query: commands.ListTemplates) -> Iterator[Row]:
     after, below = query.after, query.name_prefix + schema.MAX_TEXT
-    while found := db.run("list_templates", after, query.name_prefix, below, _ROWS):
-        yield from found
-        if len(found) < _ROWS:
+    while rows := db.run("list_templates", after, query.name_prefix, below, _ROWS):
+        yield from rows
+        if len(rows) < _ROWS:
             return
-        after, *_ = found[-1]
+        after, *_ = rows[-1]

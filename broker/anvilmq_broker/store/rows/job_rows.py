@@ -1,14 +1,15 @@
-"""Rows to values and back: the only place that knows the order of a statement's columns."""
+"""Converts between job rows and domain values. Field order must match the statements in `sql/`."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Final
+from collections.abc import Callable, Sequence
+from typing import Any, Final
 
 import msgspec
 
 from anvilmq_broker.domain import backoff, commands
-from anvilmq_broker.domain.jobs import job, lifecycle, policies
+from anvilmq_broker.domain.jobs import lifecycle, policies
+from anvilmq_broker.domain.jobs.job import AttemptEnd, Gate, Job, Origin
 from anvilmq_broker.domain.queues import receipt
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import schema
@@ -17,49 +18,49 @@ from anvilmq_broker.store.db.protocol import Row, Scalar
 _pack = msgspec.msgpack.Encoder().encode
 _unpack_texts = msgspec.msgpack.Decoder(dict[str, str]).decode
 _unpack_backoff = msgspec.msgpack.Decoder(backoff.Backoff).decode
-_unpack_gate = msgspec.json.Decoder(job.Gate).decode
+_unpack_gate = msgspec.json.Decoder(Gate).decode
 unpack_policy_patch = msgspec.msgpack.Decoder(commands.PolicyPatch).decode
 
 
-def packed(texts: dict[str, str] | None) -> bytes | None:
-    """Headers or labels as stored; None when there are none."""
+def pack_strings(texts: dict[str, str] | None) -> bytes | None:
+    """Encode headers or labels. An empty mapping is stored as NULL."""
     return _pack(texts) if texts else None
 
 
-def texts(blob: bytes | None) -> dict[str, str] | None:
-    """The inverse of `packed`."""
+def unpack_strings(blob: bytes | None) -> dict[str, str] | None:
+    """Decode headers or labels."""
     return _unpack_texts(blob) if blob else None
 
 
-def traits(value: job.Job) -> int:
-    """The job's bits."""
-    bits = (schema.SINGLETON if value.singleton else 0) | (schema.DATED if value.dated else 0)
-    if value.policy.retain_completed_ms is not None or value.policy.retain_failed_ms is not None:
+def job_flags(job: Job) -> int:
+    """Return the value of the `traits` column."""
+    bits = (schema.SINGLETON if job.singleton else 0) | (schema.DATED if job.dated else 0)
+    if job.policy.retain_completed_ms is not None or job.policy.retain_failed_ms is not None:
         bits |= schema.OWN_RETENTION
-    return bits if value.flow is None else bits | schema.NODE
+    return bits if job.flow is None else bits | schema.NODE
 
 
-def is_plain(value: job.Job) -> bool:
-    """Whether the row needs nothing beyond the columns of the narrow inserts, and those of its origin if it has one."""
-    return value.policy is policies.DEFAULT and not (value.dated or value.expires_at_ms or value.key or value.token)
+def is_plain(job: Job) -> bool:
+    """Return whether `insert_waiting_jobs` or `insert_runs` has all the columns that this job needs."""
+    return job.policy is policies.DEFAULT and not (job.dated or job.expires_at_ms or job.key or job.token)
 
 
-def plain_row(value: job.Job, queue_id: int) -> tuple[Scalar, ...]:
-    """A row of `insert_waiting_jobs`, and the first of the columns of other narrow inserts."""
+def plain_row(job: Job, queue_id: int) -> tuple[Scalar, ...]:
+    """Build a row for `insert_waiting_jobs`."""
     return (
-        value.number, queue_id, value.name, int(value.state), value.priority, value.run_at_ms, value.ready_at_ms,
-        value.ready_seq,
+        job.number, queue_id, job.name, int(job.state), job.priority, job.run_at_ms, job.ready_at_ms,
+        job.ready_seq,
     )  # fmt: skip
 
 
-def origin_columns(value: job.Job) -> tuple[Scalar, ...]:
-    """Which definition made the job, and for which tick."""
-    it = value.origin
-    return (None, None, None) if it is None else (it.number, it.scheduler, it.tick_ms)
+def origin_columns(job: Job) -> tuple[Scalar, ...]:
+    """Return the ID, name and tick of the scheduler that created the job."""
+    origin = job.origin
+    return (None, None, None) if origin is None else (origin.number, origin.scheduler, origin.tick_ms)
 
 
-def to_job(row: Row, queue_name: Callable[[int], str]) -> job.Job:
-    """A job from a row of `get_job`."""
+def to_job(row: Row, queue_name: Callable[[int], str]) -> Job:
+    """Convert a row of JOB_COLUMNS."""
     (
         number, created_ms, queue_id, name, state, priority, run_at, ready_at, ready_seq, expires_at, attempt, starts,
         stalled, token, worker_id, claim_id, started_at, timeout_at, finished_at, finish_reason, finish_message,
@@ -80,7 +81,7 @@ def to_job(row: Row, queue_name: Callable[[int], str]) -> job.Job:
         retain_failed_ms,
         receipt_ttl_ms,
     )
-    return job.Job(
+    return Job(
         number=number,
         created_ms=created_ms,
         queue=queue_name(queue_id),
@@ -110,7 +111,7 @@ def to_job(row: Row, queue_name: Callable[[int], str]) -> job.Job:
         key=key or "",
         singleton=bool(flags & schema.SINGLETON),
         revision=revision,
-        origin=None if scheduler_id is None else job.Origin(scheduler_id, scheduler, tick_ms),
+        origin=None if scheduler_id is None else Origin(scheduler_id, scheduler, tick_ms),
         caused_by=None if caused_by is None else commands.JobRef(caused_by, caused_by_created_ms),
         flow=None if flow_id is None else commands.JobRef(flow_id, flow_created_ms),
         level=level,
@@ -121,48 +122,48 @@ def to_job(row: Row, queue_name: Callable[[int], str]) -> job.Job:
     )
 
 
-def is_plain_node(value: job.Job) -> bool:
-    """Whether `insert_plain_nodes` can write it: a root is, whose key was given to it for this add alone."""
-    policy, ttl_ms = value.policy, policies.DEFAULT.receipt_ttl_ms
+def is_plain_node(job: Job) -> bool:
+    """Return whether `insert_plain_nodes` has all the columns that this node needs."""
+    policy, ttl_ms = job.policy, policies.DEFAULT.receipt_ttl_ms
     return (
         (policy is policies.DEFAULT or msgspec.structs.replace(policy, receipt_ttl_ms=ttl_ms) == policies.DEFAULT)
-        and value.run_at_ms == value.created_ms
-        and value.ready_seq in (None, value.number)
-        and not value.expires_at_ms
-        and value.token is None
-        and value.origin is None
-        and value.gate is None
+        and job.run_at_ms == job.created_ms
+        and job.ready_seq in (None, job.number)
+        and not job.expires_at_ms
+        and job.token is None
+        and job.origin is None
+        and job.gate is None
     )
 
 
-def plain_node_row(value: job.Job, queue_id: int) -> tuple[Scalar, ...]:
-    """A row of `insert_plain_nodes`, of one that is not started."""
-    flow = value.flow
+def plain_node_row(job: Job, queue_id: int) -> tuple[Scalar, ...]:
+    """Build a row for `insert_plain_nodes` from a node that has not started."""
+    flow = job.flow
     assert flow is not None
     return (
-        value.number, queue_id, value.name, int(value.state), value.priority, traits(value), flow.number, flow.created_ms,
-        value.level, value.pending, value.policy.receipt_ttl_ms, None, None,
+        job.number, queue_id, job.name, int(job.state), job.priority, job_flags(job), flow.number, flow.created_ms,
+        job.level, job.pending, job.policy.receipt_ttl_ms, None, None,
     )  # fmt: skip
 
 
-def node_row(value: job.Job, queue_id: int) -> tuple[Scalar, ...]:
-    """A row of `insert_nodes`."""
-    assert value.flow is not None
-    place = (value.flow.number, value.flow.created_ms, value.level, value.pending)
-    return (*full_row(value, queue_id), *place, _gate(value))
+def node_row(job: Job, queue_id: int) -> tuple[Scalar, ...]:
+    """Build a row for `insert_nodes`."""
+    assert job.flow is not None
+    position = (job.flow.number, job.flow.created_ms, job.level, job.pending)
+    return (*full_row(job, queue_id), *position, _gate(job))
 
 
-def _gate(value: job.Job) -> str | None:
-    return None if value.gate is None else msgspec.json.encode(value.gate).decode()
+def _gate(job: Job) -> str | None:
+    return None if job.gate is None else msgspec.json.encode(job.gate).decode()
 
 
 _COUNT: Final = (1 << 32) - 1
 
 
-def to_nodes(found: list[Row]) -> dict[int, commands.Node]:
-    """By number, from rows of `nodes_of`: one for each parent."""
+def to_nodes(rows: list[Row]) -> dict[int, commands.Node]:
+    """Convert the rows of `nodes_of`, one per parent, into nodes by job number."""
     nodes: dict[int, commands.Node] = {}
-    for number, flow, flow_created, key, policy, parent, parent_created, children in found:
+    for number, flow, flow_created, key, policy, parent, parent_created, children in rows:
         earlier = nodes[number].parents if number in nodes else []
         parents = earlier if parent is None else [*earlier, commands.JobRef(parent, parent_created)]
         nodes[number] = commands.Node(
@@ -171,26 +172,26 @@ def to_nodes(found: list[Row]) -> dict[int, commands.Node]:
     return nodes
 
 
-def full_row(value: job.Job, queue_id: int) -> tuple[Scalar, ...]:
-    """A row of `insert_jobs`."""
-    policy = value.policy
+def full_row(job: Job, queue_id: int) -> tuple[Scalar, ...]:
+    """Build a row for `insert_jobs`."""
+    policy = job.policy
     return (
-        value.number,
+        job.number,
         queue_id,
-        value.name,
-        int(value.state),
-        value.priority,
-        value.run_at_ms,
-        value.ready_at_ms,
-        value.ready_seq,
-        traits(value),
-        value.attempt,
-        value.starts,
-        value.token,
-        value.worker_id or None,
-        value.claim_id or None,
-        value.started_at_ms or None,
-        value.timeout_at_ms or None,
+        job.name,
+        int(job.state),
+        job.priority,
+        job.run_at_ms,
+        job.ready_at_ms,
+        job.ready_seq,
+        job_flags(job),
+        job.attempt,
+        job.starts,
+        job.token,
+        job.worker_id or None,
+        job.claim_id or None,
+        job.started_at_ms or None,
+        job.timeout_at_ms or None,
         policy.max_attempts,
         policy.lease_ms,
         policy.attempt_timeout_ms,
@@ -200,27 +201,27 @@ def full_row(value: job.Job, queue_id: int) -> tuple[Scalar, ...]:
         policy.retain_completed_ms,
         policy.retain_failed_ms,
         policy.receipt_ttl_ms,
-        value.expires_at_ms or None,
-        *origin_columns(value),
+        job.expires_at_ms or None,
+        *origin_columns(job),
     )
 
 
-def full_body(value: job.Job, new: commands.NewJob) -> tuple[Scalar, ...]:
-    """A row of `insert_full_bodies`."""
-    own = value.policy.backoff
+def full_body(job: Job, new: commands.NewJob) -> tuple[Scalar, ...]:
+    """Build a row for `insert_full_bodies`."""
+    own = job.policy.backoff
     return (
-        value.number,
+        job.number,
         new.content_type or None,
-        packed(new.headers),
-        packed(new.labels),
+        pack_strings(new.headers),
+        pack_strings(new.labels),
         None if own == backoff.DEFAULT else _pack(own),
         new.key or None,
         new.data,
     )
 
 
-def changed_row(before: job.Job, after: job.Job) -> tuple[Scalar, ...]:
-    """A row of `save_jobs`."""
+def changed_row(before: Job, after: Job) -> tuple[Scalar, ...]:
+    """Build a row for `save_jobs`."""
     return (
         after.number,
         int(before.state),
@@ -247,7 +248,7 @@ def changed_row(before: job.Job, after: job.Job) -> tuple[Scalar, ...]:
         lifecycle.prune_at_ms(after) if after.terminal else None,
         after.expires_at_ms or None,
         *((after.caused_by.number, after.caused_by.created_ms) if after.caused_by else (None, None)),
-        traits(after),
+        job_flags(after),
         *((after.flow.number, after.flow.created_ms) if after.flow else (None, None)),
         after.level,
         after.pending,
@@ -256,8 +257,8 @@ def changed_row(before: job.Job, after: job.Job) -> tuple[Scalar, ...]:
     )
 
 
-def attempt_row(number: int, end: job.AttemptEnd) -> tuple[Scalar, ...]:
-    """A row of `insert_attempts`."""
+def attempt_row(number: int, end: AttemptEnd) -> tuple[Scalar, ...]:
+    """Build a row for `insert_attempts`."""
     record, error = end.record, end.record.error or commands.ErrorInfo()
     return (
         number,
@@ -287,7 +288,9 @@ def to_attempt(row: Sequence[Any]) -> commands.AttemptRecord:
 def to_receipt(row: Sequence[Any], queue: str, name: str, key: str, content_hash: str = "") -> receipt.Receipt:
     """Convert a row of `get_receipt`."""
     singleton, number, job_created_ms, digest, created_ms, expires_at = row
-    return receipt.Receipt(queue, name, key, bool(singleton), number, job_created_ms, digest, created_ms, expires_at or 0, content_hash)
+    return receipt.Receipt(
+        queue, name, key, bool(singleton), number, job_created_ms, digest, created_ms, expires_at or 0, content_hash
+    )
 
 
 class DeliveryRow(msgspec.Struct, gc=False):
@@ -320,7 +323,7 @@ class DeliveryRow(msgspec.Struct, gc=False):
         assert self.data is not None
         return commands.Delivery(
             self.number, self.created_ms, token, queue, self.name, self.data, self.content_type or "", self.attempt,
-            self.max_attempts, self.lease_ms, self.attempt_timeout_ms, texts(self.headers), texts(self.labels),
+            self.max_attempts, self.lease_ms, self.attempt_timeout_ms, unpack_strings(self.headers), unpack_strings(self.labels),
             self.priority, self.key or "", self.starts, self.stalled, self.progress or "",
             scheduler=self.scheduler or "", tick_at_ms=self.tick_ms or 0, node=node,
         )  # fmt: skip

@@ -1,4 +1,4 @@
-"""Rows of recurring definitions to values and back; the only place that knows the order of their columns."""
+"""Loads and saves schedulers."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ _UNREADABLE: Final = commands.SchedulerSpec()
 
 
 class Stored(msgspec.Struct, frozen=True):
-    """A definition with its number, which is never used again."""
+    """A scheduler with its row ID. IDs are never reused."""
 
     number: int
-    it: Scheduler
+    definition: Scheduler
 
 
 def find(db: Database, name: str) -> Stored | None:
-    """The definition of that name, as it stands in this transaction."""
-    found = db.run("get_scheduler", name)
-    return to_stored(found[0]) if found else None
+    """Return the scheduler with this name, if it exists."""
+    rows = db.run("get_scheduler", name)
+    return to_stored(rows[0]) if rows else None
 
 
 def to_stored(row: Row) -> Stored:
-    """From a row of `get_scheduler`. Content that this broker cannot read is empty, and stands with a problem."""
+    """Convert a row of SCHEDULER_COLUMNS. An undecodable spec is reported as a problem of that scheduler."""
     (
         number, uid, name, suspended, anchor_ms, next_tick, last_tick, last_job_id, last_job_created_ms, run_count,
         skipped_count, missed_count, problem_reason, problem_message, created_ms, updated_ms, content_hash, owner,
@@ -42,8 +42,8 @@ def to_stored(row: Row) -> Stored:
     try:
         spec = _decode_spec(packed_spec)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        reason, message = "SCHEDULE_INVALID", f"what is stored cannot be read, send the definition again: {error}"
-    it = Scheduler(
+        reason, message = "SCHEDULE_INVALID", f"the stored spec cannot be decoded ({error}): apply the scheduler again"
+    definition = Scheduler(
         uid=uid,
         name=name,
         spec=spec,
@@ -63,54 +63,65 @@ def to_stored(row: Row) -> Stored:
         problem_message=message,
         last_is_flow=bool(last_is_flow),
     )
-    return Stored(number, it)
+    return Stored(number, definition)
 
 
-def insert(db: Database, it: Scheduler) -> Stored:
-    """Write a new definition."""
-    stored = Stored(db.scalar("insert_scheduler", it.uid, it.name, it.created_ms), it)
+def insert(db: Database, definition: Scheduler) -> Stored:
+    """Insert a new scheduler."""
+    stored = Stored(db.scalar("insert_scheduler", definition.uid, definition.name, definition.created_ms), definition)
     _put_spec(db, stored)
     save_states(db, [stored])
     return stored
 
 
 def save(db: Database, before: Stored, after: Scheduler) -> None:
-    """Write what has changed."""
+    """Save the scheduler's state, and its spec if that has changed."""
     stored = Stored(before.number, after)
-    if (after.spec, after.content_hash, after.owner) != (before.it.spec, before.it.content_hash, before.it.owner):
+    if (after.spec, after.content_hash, after.owner) != (
+        before.definition.spec,
+        before.definition.content_hash,
+        before.definition.owner,
+    ):
         _put_spec(db, stored)
     save_states(db, [stored])
 
 
 def save_states(db: Database, changed: Iterable[Stored]) -> None:
-    """Write how far definitions have come."""
-    if rows := [_state_row(stored.number, stored.it) for stored in changed]:
+    """Save the tick times and counters of several schedulers."""
+    if rows := [_state_row(stored.number, stored.definition) for stored in changed]:
         db.run_rows("save_schedulers", rows)
 
 
 def _put_spec(db: Database, stored: Stored) -> None:
-    it, owner = stored.it, stored.it.owner
-    whose = (owner.kind, owner.namespace, owner.name, _encode(owner)) if owner else (None, None, None, None)
-    db.run("put_scheduler_spec", stored.number, it.name, it.content_hash, *whose, _encode(it.spec))
+    definition, owner = stored.definition, stored.definition.owner
+    owner_columns = (owner.kind, owner.namespace, owner.name, _encode(owner)) if owner else (None, None, None, None)
+    db.run(
+        "put_scheduler_spec",
+        stored.number,
+        definition.name,
+        definition.content_hash,
+        *owner_columns,
+        _encode(definition.spec),
+    )
 
 
-def _state_row(number: int, it: Scheduler) -> tuple[Scalar, ...]:
+def _state_row(number: int, definition: Scheduler) -> tuple[Scalar, ...]:
     return (
         number,
-        int(it.suspended),
-        it.anchor_ms,
-        it.next_tick_ms,
-        scheduler.due_ms(it),
-        it.last_tick_ms,
-        it.last_run.number if it.last_run else None,
-        it.last_run.created_ms if it.last_run else None,
-        it.run_count,
-        it.skipped_count,
-        it.missed_count,
-        it.problem_reason or None,
-        it.problem_message or None,
-        it.updated_ms,
-        it.spec.job.queue if it.spec.job else None,
-        it.spec.flow.template if it.spec.flow else None,
-        int(it.last_is_flow),
+        int(definition.suspended),
+        definition.anchor_ms,
+        definition.next_tick_ms,
+        scheduler.due_ms(definition),
+        definition.last_tick_ms,
+        definition.last_run.number if definition.last_run else None,
+        definition.last_run.created_ms if definition.last_run else None,
+        definition.run_count,
+        definition.skipped_count,
+        definition.missed_count,
+        definition.problem_reason or None,
+        definition.problem_message or None,
+        definition.updated_ms,
+        definition.spec.job.queue if definition.spec.job else None,
+        definition.spec.flow.template if definition.spec.flow else None,
+        int(definition.last_is_flow),
     )

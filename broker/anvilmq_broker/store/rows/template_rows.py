@@ -1,4 +1,4 @@
-"""Rows of flow templates to values and back."""
+"""Loads and saves flow templates."""
 
 from __future__ import annotations
 
@@ -16,19 +16,27 @@ _decode_spec: Final = msgspec.msgpack.Decoder(commands.TemplateSpec).decode
 
 
 def find(db: Database, name: str) -> Template | None:
-    """The template of that name, as it stands in this transaction."""
-    found = db.run("get_template", name)
-    return to_template(found[0]) if found else None
+    """Return the template with this name, if it exists."""
+    rows = db.run("get_template", name)
+    return to_template(rows[0]) if rows else None
 
 
 def to_template(row: Row) -> Template:
-    """From a row of `get_template`."""
+    """Convert a row of `get_template`."""
     name, hashed, owner, spec, created_ms, updated_ms = row
     return Template(name, _decode_spec(spec), hashed, created_ms, updated_ms, decode_owner(owner) if owner else None)
 
 
-def save(db: Database, it: Template) -> None:
-    """Write a new or changed template."""
-    of = it.owner
-    whose = (of.kind, of.namespace, of.name, _encode(of)) if of else (None, None, None, None)
-    db.run("put_template", it.name, it.content_hash, *whose, _encode(it.spec), it.created_ms, it.updated_ms)
+def save(db: Database, template: Template) -> None:
+    """Insert or update a template."""
+    owner = template.owner
+    owner_columns = (owner.kind, owner.namespace, owner.name, _encode(owner)) if owner else (None, None, None, None)
+    db.run(
+        "put_template",
+        template.name,
+        template.content_hash,
+        *owner_columns,
+        _encode(template.spec),
+        template.created_ms,
+        template.updated_ms,
+    )

@@ -1,5 +1,5 @@
 -- name: insert_waiting_jobs
--- Jobs with default options that join the line.
+-- Insert queued jobs that have default options.
 -- params: created_ms int
 -- rows: id int, queue_id small, name text, state small, priority small, run_at int, ready_at int, ready_seq int
 INSERT INTO jobs (id, created_ms, queue_id, name, state, priority, run_at, ready_at, ready_seq)
@@ -7,7 +7,7 @@ SELECT :id, :created_ms, :queue_id, :name, :state, :priority, :run_at, :ready_at
 FROM rows WHERE true;
 
 -- name: insert_waiting_jobs_of_a_kind
--- The same for jobs of one queue, name and priority that are claimable from now on.
+-- Insert ready jobs that have default options and share a queue, name and priority.
 -- params: created_ms int, queue_id small, name text, priority small
 -- each: id int
 INSERT INTO jobs (id, created_ms, queue_id, name, state, priority, run_at, ready_at, ready_seq)
@@ -15,8 +15,7 @@ SELECT :id, :created_ms, :queue_id, :name, WAITING, :priority, :created_ms, :cre
 FROM rows WHERE true;
 
 -- name: insert_started_jobs_of_a_kind
--- Jobs with default options, of one queue, name and priority, that met an idle worker: one write instead of two. place: the
--- job's id, a space, the worker.
+-- Insert jobs that start immediately and share a queue, name and priority. `packed` is "<job ID> <worker ID>".
 -- params: created_ms int, queue_id small, name text, priority small
 -- pairs: token text, packed text
 INSERT INTO jobs (id, created_ms, queue_id, name, state, priority, run_at, attempt, starts, token, worker_id, started_at)
@@ -25,7 +24,7 @@ SELECT packed_id(:packed), :created_ms, :queue_id, :name, ACTIVE, :priority, :cr
 FROM rows WHERE true;
 
 -- name: insert_started_jobs
--- The same for jobs of several kinds.
+-- Insert jobs that have default options and start immediately.
 -- params: created_ms int
 -- rows: id int, queue_id small, name text, priority small, token text, worker_id text
 INSERT INTO jobs (id, created_ms, queue_id, name, state, priority, run_at, attempt, starts, token, worker_id, started_at)
@@ -33,7 +32,7 @@ SELECT :id, :created_ms, :queue_id, :name, ACTIVE, :priority, :created_ms, 1, 1,
 FROM rows WHERE true;
 
 -- name: insert_runs
--- Jobs with default options that recurring definitions make.
+-- Insert scheduled jobs that have default options.
 -- params: created_ms int
 -- rows: id int, queue_id small, name text, state small, priority small, run_at int, ready_at int, ready_seq int
 -- rows: scheduler_id int, scheduler text, tick_ms int
@@ -45,7 +44,7 @@ SELECT :id, :created_ms, :queue_id, :name, :state, :priority, :run_at, :ready_at
 FROM rows WHERE true;
 
 -- name: insert_jobs
--- Jobs of any shape.
+-- Insert jobs with any options.
 -- params: created_ms int
 -- rows: id int, queue_id small, name text, state small, priority small, run_at int, ready_at int
 -- rows: ready_seq int, traits small, attempt small, starts small, token text, worker_id text, claim_id text
@@ -64,8 +63,8 @@ SELECT :id, :created_ms, :queue_id, :name, :state, :priority, :run_at, :ready_at
 FROM rows WHERE true;
 
 -- name: insert_bodies
--- Payloads of one type without headers, labels, key or backoff of their own. place: where in `data` the payload starts,
--- times 2^26, and its length.
+-- Insert payloads that have no metadata except a shared content type. `packed` is the payload's offset in `data`
+-- shifted left by 26 bits, plus its length.
 -- params: content_type text, data blob
 -- pairs: job_id int, packed int
 INSERT INTO job_bodies (job_id, content_type, data)
@@ -73,19 +72,19 @@ SELECT :job_id, :content_type, substr(:data, :packed >> 26, :packed & 67108863)
 FROM rows WHERE true;
 
 -- name: insert_full_bodies
--- Payloads with any of them.
+-- Insert payloads with their headers, labels, backoff and key.
 -- rows: job_id int, content_type text, headers blob, labels blob, backoff blob, idempotency_key text, data blob
 INSERT INTO job_bodies (job_id, content_type, headers, labels, backoff, idempotency_key, data)
 SELECT :job_id, :content_type, :headers, :labels, :backoff, :idempotency_key, :data
 FROM rows WHERE true;
 
 -- name: get_producers
--- The producers' last answered frames.
+-- Get the latest response of each producer.
 -- each: producer_id text
 SELECT producer_id, seq, answer FROM producers WHERE producer_id IN (SELECT :producer_id FROM rows);
 
 -- name: put_producers
--- The answers to producers' newest frames, in the frames' own transaction.
+-- Store each producer's latest response, so that a retried request can be replayed.
 -- params: used_at int
 -- rows: producer_id text, seq int, answer blob
 INSERT INTO producers (producer_id, seq, answer, used_at) SELECT :producer_id, :seq, :answer, :used_at FROM rows WHERE true

@@ -1,6 +1,6 @@
 -- name: begin_batch
--- First write of every batch: fence, clock and counters in one. An epoch that is not ours any more becomes NULL, which the
--- table refuses: another broker has the file.
+-- Check the epoch and save the clock and counters. If another broker has taken over, the epoch becomes NULL and
+-- violates its constraint.
 -- params: now_ms int, next_number int, next_front int, next_event int, epoch int
 UPDATE engine SET
     epoch = CASE WHEN epoch = :epoch THEN epoch END, seq = seq + 1, now_ms = :now_ms, next_number = :next_number,
@@ -8,44 +8,44 @@ UPDATE engine SET
 WHERE id = 1;
 
 -- name: take_epoch
--- At start: from here on an older broker's batches find no row.
+-- Increment the epoch, which fences the previous broker.
 UPDATE engine SET epoch = epoch + 1 WHERE id = 1 RETURNING epoch, now_ms, next_number, next_front, next_event;
 
 -- name: set_counters
--- At the end of a batch that put jobs to the front of their class, or removed jobs.
+-- Save the counters after a batch that deleted jobs or moved jobs to the front.
 -- params: next_number int, next_front int
 UPDATE engine SET next_number = :next_number, next_front = :next_front WHERE id = 1 RETURNING id;
 
 -- name: highest_job_id
--- At start: the last batch's own numbers are not yet in `engine`.
+-- Get the highest job ID in use.
 SELECT coalesce(max(id), 0) FROM jobs;
 
 -- name: highest_event
--- At start: the number after the log's last transition.
+-- Get the number that follows the last stored event.
 SELECT first + transitions FROM events WHERE first = (SELECT max(first) FROM events);
 
 -- name: insert_events
--- The transitions of one commit.
+-- Store the events of one commit as a single row.
 -- params: first int, at_ms int, transitions small, body blob
 INSERT INTO events (first, at_ms, transitions, body) VALUES (:first, :at_ms, :transitions, :body);
 
 -- name: set_counts
--- Jobs by queue and state; id is queue_id * 16 + state. Whole values, not changes: a CHECK is asked before the conflict is
--- seen, and would refuse a change below 0.
+-- Store job counts by count key. These are totals rather than deltas, because CHECK runs before ON CONFLICT and would
+-- reject a negative delta.
 -- pairs: id int, jobs int
 INSERT INTO counts (id, jobs) SELECT :id, :jobs
 FROM rows WHERE true
 ON CONFLICT (id) DO UPDATE SET jobs = excluded.jobs;
 
 -- name: all_counts
--- At start; one row a queue and state.
+-- Load the job counts at startup.
 SELECT id, jobs FROM counts ORDER BY id;
 
 -- name: all_queues
--- At start; one row a queue.
+-- Load the queues at startup.
 SELECT id, name, max_completed, max_failed, defaults FROM queues ORDER BY id;
 
 -- name: insert_queue
--- The queue is made by its first job.
+-- Create a queue.
 -- params: id small, name text, created_ms int
 INSERT INTO queues (id, name, created_ms) VALUES (:id, :name, :created_ms);

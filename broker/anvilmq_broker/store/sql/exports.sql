@@ -1,9 +1,9 @@
 -- name: export_jobs
--- Every job by number; walks the table: for comparison and export.
+-- Export the ID of every job.
 SELECT id, created_ms FROM jobs ORDER BY id;
 
 -- name: export_attempts
--- Every kept attempt of a job as stored.
+-- Export a job's attempts.
 -- params: job_id int
 SELECT
     number, start, worker_id, started_at, ended_at, outcome, error_type, error_message, error_stack, error_details, token,
@@ -11,34 +11,34 @@ SELECT
 FROM attempts WHERE job_id = :job_id ORDER BY start;
 
 -- name: export_receipts
--- Every receipt; walks the table: for comparison and export.
+-- Export all receipts.
 SELECT queue_id, name, key, singleton, job_id, job_created_ms, digest, created_ms, expires_at, content_hash
 FROM receipts;
 
 -- name: export_producers
--- Every producer's kept answer; walks the table: for comparison and export.
+-- Export all producers.
 SELECT producer_id, seq, answer, used_at FROM producers ORDER BY producer_id;
 
 -- name: export_events
--- The whole log; walks the table: for comparison and export.
+-- Export all events.
 SELECT first, at_ms, body FROM events ORDER BY first;
 
 -- name: export_ticks
--- Every tick that has fired; walks the table: for comparison and export.
+-- Export all ticks.
 SELECT scheduler_id, tick_ms, fired_at, job_id FROM ticks ORDER BY scheduler_id, tick_ms;
 
 -- name: export_triggers
--- Every key of a trigger; walks the table: for comparison and export.
+-- Export all triggers.
 SELECT scheduler_id, run_key, job_id, job_created_ms, at_ms, is_flow FROM triggers ORDER BY scheduler_id, run_key;
 
 -- name: export_edges
--- Every dependency; walks the table: for comparison and export.
+-- Export all edges.
 SELECT parent_id, child_id, key, policy, held FROM edges ORDER BY parent_id, child_id;
 
 -- name: export_flows
--- Every flow; walks the table: for comparison and export.
+-- Export all flows.
 SELECT root_id, coalesce(template, '') FROM flows ORDER BY root_id;
 
 -- name: export_templates
--- Every template; walks the table: for comparison and export.
+-- Export all templates.
 SELECT name, content_hash, owner, spec, created_ms, updated_ms FROM templates ORDER BY name;

@@ -1,6 +1,5 @@
 -- name: insert_plain_nodes
--- Jobs of flows with default options, some with a key and its lifetime. They are claimable, started or wait for children: what that means for
--- their other columns is not worth sending.
+-- Insert flow nodes that have default options. The remaining columns are derived from the state.
 -- params: created_ms int
 -- rows: id int, queue_id small, name text, state small, priority small, traits small, flow_id int, flow_created_ms int
 -- rows: level small, pending small, receipt_ttl_ms int, token text, worker_id text
@@ -15,8 +14,8 @@ SELECT :id, :created_ms, :queue_id, :name, :state, :priority, :created_ms, CASE 
 FROM rows WHERE true;
 
 -- name: insert_nodes_of_a_kind
--- The same for jobs of one queue, name and priority that are not started, in flows that are made with them. place: how many
--- numbers they come after their root, plus 2^32 times the level, plus 2^40 times the children they wait for.
+-- Insert unstarted nodes of new flows that share a queue, name and priority. In `packed`, bits 0-31 are the offset from
+-- the root's ID, bits 32-39 are the level, and the rest is the number of children.
 -- params: created_ms int, queue_id small, name text, priority small
 -- pairs: id int, packed int
 INSERT INTO jobs (
@@ -31,7 +30,7 @@ SELECT :id, :created_ms, :queue_id, :name, CASE WHEN :packed >> 40 = 0 THEN WAIT
 FROM rows WHERE true;
 
 -- name: insert_nodes
--- Jobs of flows of any shape.
+-- Insert flow nodes with any options.
 -- params: created_ms int
 -- rows: id int, queue_id small, name text, state small, priority small, run_at int, ready_at int
 -- rows: ready_seq int, traits small, attempt small, starts small, token text, worker_id text, claim_id text
@@ -52,7 +51,7 @@ SELECT :id, :created_ms, :queue_id, :name, :state, :priority, :run_at, :ready_at
 FROM rows WHERE true;
 
 -- name: insert_edges
--- Dependencies of new children, each under one parent. place: the parent's id, a space, the key.
+-- Link new children to their parents. `packed` is "<parent ID> <child key>".
 -- params: policy small
 -- pairs: child_id int, packed text
 INSERT INTO edges (parent_id, child_id, key, policy)
@@ -60,12 +59,13 @@ SELECT packed_id(:packed), :child_id, packed_text(:packed), :policy
 FROM rows WHERE true;
 
 -- name: insert_flows
--- New flows.
+-- Register new flows.
 -- rows: root_id int, template text
 INSERT INTO flows (root_id, template) SELECT :root_id, :template FROM rows WHERE true;
 
 -- name: nodes_of
--- Places of jobs in their flows, as deliveries and readers see them; last the children, those that failed times 2^32 added.
+-- Get the position of each node in its flow. The last column has the number of children in its low 32 bits, and the
+-- number of failed or cancelled children in its high bits.
 -- each: id int
 SELECT
     j.id, j.flow_id, j.flow_created_ms, e.key, e.policy, e.parent_id, p.created_ms,
@@ -76,21 +76,14 @@ SELECT
 FROM rows CROSS JOIN jobs AS j ON j.id = :id
 LEFT JOIN edges AS e ON e.child_id = j.id LEFT JOIN jobs AS p ON p.id = e.parent_id;
 
--- name: get_jobs
--- Jobs as decisions need them.
--- each: id int
-SELECT JOB_COLUMNS
-FROM rows CROSS JOIN jobs AS j ON j.id = :id CROSS JOIN job_bodies AS b ON b.job_id = j.id;
-
 -- name: free_edges
--- Children that have completed hold their parents no longer. An edge that is not held is left alone: nothing is counted
--- twice.
+-- Stop completed children from blocking their parents. Edges that are already free are not returned again.
 -- each: id int
 UPDATE edges SET held = 0 WHERE child_id IN (SELECT :id FROM rows) AND held = 1 RETURNING parent_id, child_id;
 
 -- name: count_down
--- Parents that wait, and asked for nothing that counts from their release, wait for so many children less; for none: they
--- are claimable from now on. Others do not come back: domain/job.py decides on them.
+-- Decrement the pending count of parents, and queue those that reach zero. Parents with options that take effect on
+-- release are skipped and left to the domain rules.
 -- params: now_ms int
 -- pairs: id int, freed int
 UPDATE jobs SET
@@ -101,54 +94,54 @@ FROM rows WHERE jobs.id = :id AND state = WAITING_CHILDREN AND gate IS NULL AND 
 RETURNING id, created_ms, queue_id, name, state, attempt;
 
 -- name: set_pending
--- How many children parents wait for still.
+-- Set the number of children that each parent is waiting for.
 -- pairs: id int, pending int
 UPDATE jobs SET pending = :pending FROM rows WHERE jobs.id = :id;
 
 -- name: held_edges_of_child
--- Parents that wait for a job.
+-- List the parents that are waiting for a job.
 -- params: child_id int
 SELECT parent_id, key, policy FROM edges WHERE child_id = :child_id AND held = 1;
 
 -- name: edges_of_child
--- Every parent of a job.
+-- List a job's parents.
 -- params: child_id int
 SELECT parent_id, held FROM edges WHERE child_id = :child_id;
 
 -- name: edges_of_parent
--- Children of a job as far as they matter to a parent.
+-- List a job's children with their failure policy and state.
 -- params: parent_id int
 SELECT e.child_id, e.policy, c.state FROM edges AS e CROSS JOIN jobs AS c ON c.id = e.child_id
 WHERE e.parent_id = :parent_id ORDER BY e.child_id;
 
 -- name: free_edge
--- One child holds its parent no longer.
+-- Stop one child from blocking its parent.
 -- params: parent_id int, child_id int
 UPDATE edges SET held = 0 WHERE parent_id = :parent_id AND child_id = :child_id;
 
 -- name: free_all_edges
--- No child holds the parent any longer.
+-- Stop all children from blocking their parent.
 -- params: parent_id int
 UPDATE edges SET held = 0 WHERE parent_id = :parent_id AND held = 1;
 
 -- name: hold_edges
--- These children hold their parent.
+-- Make a parent wait for these children again.
 -- params: parent_id int
 -- each: child_id int
 UPDATE edges SET held = 1 WHERE parent_id = :parent_id AND child_id IN (SELECT :child_id FROM rows);
 
 -- name: delete_edge
--- A child is about to be removed.
+-- Detach a child from its parent.
 -- params: parent_id int, child_id int
 DELETE FROM edges WHERE parent_id = :parent_id AND child_id = :child_id;
 
 -- name: children_of
--- Numbers of a job's children.
+-- List the IDs of a job's children.
 -- params: parent_id int
 SELECT child_id FROM edges WHERE parent_id = :parent_id ORDER BY child_id;
 
--- name: below
--- All descendants of a job.
+-- name: descendants
+-- List all descendants of a job.
 -- params: id int
 WITH RECURSIVE reached (id) AS (
     SELECT child_id FROM edges WHERE parent_id = :id
@@ -158,53 +151,47 @@ WITH RECURSIVE reached (id) AS (
 SELECT id FROM reached;
 
 -- name: child_by_key
--- The child of that name.
+-- Find a child by its key.
 -- params: parent_id int, key text
 SELECT c.id, c.created_ms FROM edges AS e CROSS JOIN jobs AS c ON c.id = e.child_id
 WHERE e.parent_id = :parent_id AND e.key = :key;
 
 -- name: flow_size
--- Nodes of a flow and its levels; bounded, as flows are.
+-- Get a flow's node count and depth.
 -- params: flow_id int
 SELECT count(*), max(level) FROM jobs WHERE flow_id = :flow_id AND flow_id IS NOT NULL;
 
 -- name: flow_nodes
--- Nodes of a flow, from the top down.
+-- List a flow's nodes, parents first.
 -- params: flow_id int
 SELECT id, flow_created_ms FROM jobs WHERE flow_id = :flow_id AND flow_id IS NOT NULL ORDER BY id;
 
 -- name: flow_states
--- What a flow's summary counts of its nodes; bounded, as flows are.
+-- Get the node states for a flow summary.
 -- params: flow_id int
 SELECT flow_created_ms, state, run_at, started_at FROM jobs WHERE flow_id = :flow_id AND flow_id IS NOT NULL;
 
 -- name: held_child
--- The first of the children that a job waits for.
+-- Get the first child that a job is waiting for.
 -- params: parent_id int
 SELECT c.id, c.created_ms FROM edges AS e CROSS JOIN jobs AS c ON c.id = e.child_id
 WHERE e.parent_id = :parent_id AND e.held = 1 ORDER BY e.child_id LIMIT 1;
 
--- name: held_ended_child
--- The first of the children that have failed, or were cancelled, and block a job: policy 4 is BLOCK_PARENT. Bounded, as
--- flows are.
+-- name: blocking_child
+-- Get the first failed or cancelled child that blocks a job.
 -- params: parent_id int
 SELECT c.id, c.created_ms FROM edges AS e CROSS JOIN jobs AS c ON c.id = e.child_id
 WHERE e.parent_id = :parent_id AND e.held = 1 AND e.policy = BLOCK_PARENT AND c.state > COMPLETED ORDER BY e.child_id LIMIT 1;
 
 -- name: children_page
--- A page of a job's children.
+-- Get a page of a job's children.
 -- params: parent_id int, after int, page small
 SELECT e.key, c.id, c.created_ms FROM edges AS e CROSS JOIN jobs AS c ON c.id = e.child_id
 WHERE e.parent_id = :parent_id AND e.child_id > :after ORDER BY e.child_id LIMIT :page;
 
 -- name: newest_flows
--- A page of flows, newest first, as far as filters look at their roots.
+-- Get a page of flows, newest first.
 -- params: before int, page small
 SELECT f.root_id, j.queue_id, j.state, j.run_at, coalesce(f.template, '')
 FROM flows AS f CROSS JOIN jobs AS j ON j.id = f.root_id
 WHERE f.root_id < :before ORDER BY f.root_id DESC LIMIT :page;
-
--- name: drop_result
--- The job is retried.
--- params: job_id int
-DELETE FROM results WHERE job_id = :job_id;

@@ -1,36 +1,36 @@
 -- name: get_receipt
--- A key's holder.
+-- Get the receipt for one key.
 -- params: queue_id small, name text, key text
 SELECT singleton, job_id, job_created_ms, digest, created_ms, expires_at FROM receipts
 WHERE queue_id = :queue_id AND name = :name AND key = :key;
 
 -- name: get_receipts
--- The holders of many keys.
+-- Get the receipts for several keys.
 -- rows: queue_id small, name text, key text
 SELECT r.queue_id, r.name, r.key, r.singleton, r.job_id, r.job_created_ms, r.digest, r.created_ms, r.expires_at
 FROM rows CROSS JOIN receipts AS r
 WHERE r.queue_id = :queue_id AND r.name = :name AND r.key = :key;
 
 -- name: put_receipts
--- Keys of new jobs; one whose receipt has expired is taken over.
+-- Store the receipts of new jobs, replacing expired ones.
 -- params: created_ms int
 -- rows: queue_id small, name text, key text, singleton small, job_id int, digest blob
 REPLACE INTO receipts (queue_id, name, key, singleton, job_id, job_created_ms, digest, created_ms)
 SELECT :queue_id, :name, :key, :singleton, :job_id, :created_ms, :digest, :created_ms FROM rows WHERE true;
 
--- name: date_receipt
--- A RETAIN receipt's lifetime starts with the end of its job; job_id keeps a newer owner's key safe.
+-- name: set_receipt_expiry
+-- Set a receipt's expiry time, unless the key now belongs to another job.
 -- params: queue_id small, name text, key text, job_id int, expires_at int
 UPDATE receipts SET expires_at = :expires_at
 WHERE queue_id = :queue_id AND name = :name AND key = :key AND job_id = :job_id;
 
--- name: keep_receipt
--- The job is retried: its key, if it is still this job's, does not expire meanwhile.
+-- name: clear_receipt_expiry
+-- Clear a receipt's expiry time, unless the key now belongs to another job.
 -- params: queue_id small, name text, key text, job_id int
 UPDATE receipts SET expires_at = NULL WHERE queue_id = :queue_id AND name = :name AND key = :key AND job_id = :job_id;
 
--- name: take_key_again
--- A singleton's, for its retry; one that has expired meanwhile is taken over.
+-- name: reacquire_key
+-- Reacquire a singleton key for a retry, replacing an expired receipt.
 -- params: queue_id small, name text, key text, job_id int, job_created_ms int, created_ms int, digest blob
 INSERT INTO receipts (queue_id, name, key, singleton, job_id, job_created_ms, digest, created_ms, expires_at)
 VALUES (:queue_id, :name, :key, 1, :job_id, :job_created_ms, :digest, :created_ms, NULL)
@@ -38,8 +38,8 @@ ON CONFLICT (queue_id, name, key) DO UPDATE SET
     singleton = 1, job_id = excluded.job_id, job_created_ms = excluded.job_created_ms, digest = excluded.digest,
     created_ms = excluded.created_ms, expires_at = NULL, content_hash = NULL;
 
--- name: date_receipts
--- The same for many jobs that have just ended.
+-- name: set_receipt_expiries
+-- Set the receipt expiry times of jobs that have just finished.
 -- params: now_ms int
 -- rows: queue_id small, name text, key text, job_id int
 UPDATE receipts SET expires_at = :now_ms + (SELECT receipt_ttl_ms FROM jobs WHERE jobs.id = receipts.job_id)
@@ -49,12 +49,12 @@ WHERE rowid IN (
 );
 
 -- name: free_receipt
--- A singleton's in the transaction that ends its job, or a release; job_id keeps a newer owner's key safe.
+-- Release a key, unless it now belongs to another job.
 -- params: queue_id small, name text, key text, job_id int
 DELETE FROM receipts WHERE queue_id = :queue_id AND name = :name AND key = :key AND job_id = :job_id;
 
 -- name: free_receipts
--- The same for many singletons that have just ended.
+-- Release the keys of singleton jobs that have just finished.
 -- rows: queue_id small, name text, key text, job_id int
 DELETE FROM receipts WHERE rowid IN (
     SELECT r.rowid FROM rows CROSS JOIN receipts AS r
@@ -62,14 +62,14 @@ DELETE FROM receipts WHERE rowid IN (
 );
 
 -- name: list_receipts
--- A page by (name, key) after that pair, in every name of the queue.
+-- Get a page of a queue's live receipts, ordered by job name and key.
 -- params: queue_id small, after_name text, after_key text, now_ms int, page small
 SELECT name, key, singleton, job_id, job_created_ms, digest, created_ms, expires_at FROM receipts
 WHERE queue_id = :queue_id AND (name, key) > (:after_name, :after_key) AND (expires_at IS NULL OR expires_at > :now_ms)
 ORDER BY name, key LIMIT :page;
 
 -- name: list_receipts_of_name
--- A page by key inside one name; from_key and below_key bound a prefix.
+-- Get a page of the live receipts for one job name, within a range of keys.
 -- params: queue_id small, name text, after_key text, from_key text, below_key text, now_ms int, page small
 SELECT name, key, singleton, job_id, job_created_ms, digest, created_ms, expires_at FROM receipts
 WHERE queue_id = :queue_id AND name = :name AND key > :after_key AND key >= :from_key AND key < :below_key

@@ -1,35 +1,35 @@
 -- name: get_scheduler
--- A definition by name.
+-- Load a scheduler by name.
 -- params: name text
 SELECT SCHEDULER_COLUMNS
 FROM schedulers AS s INNER JOIN scheduler_specs AS c ON c.scheduler_id = s.id
 WHERE s.name = :name;
 
 -- name: get_due_schedulers
--- The definitions whose timers have run out, as far as they are still there.
+-- Load schedulers by UID.
 -- rows: uid text
 SELECT SCHEDULER_COLUMNS
 FROM rows CROSS JOIN schedulers AS s ON s.uid = :uid CROSS JOIN scheduler_specs AS c ON c.scheduler_id = s.id;
 
 -- name: schedulers_after
--- A slice by uid.
+-- Get a page of schedulers, ordered by UID.
 -- params: after text, page small
 SELECT SCHEDULER_COLUMNS
 FROM schedulers AS s INNER JOIN scheduler_specs AS c ON c.scheduler_id = s.id
 WHERE s.uid > :after ORDER BY s.uid LIMIT :page;
 
 -- name: all_due
--- At start: when each definition is due.
+-- Load every scheduler's timer at startup.
 SELECT uid, due_ms, suspended, problem_reason FROM schedulers ORDER BY id;
 
 -- name: insert_scheduler
--- A new definition; what changes about it follows by `save_schedulers`.
+-- Create a scheduler. `save_schedulers` then fills in its state.
 -- params: uid text, name text, now_ms int
 INSERT INTO schedulers (uid, name, anchor_ms, created_ms, updated_ms) VALUES (:uid, :name, :now_ms, :now_ms, :now_ms)
 RETURNING id;
 
 -- name: put_scheduler_spec
--- What a definition says, and whose it is.
+-- Store a scheduler's spec and owner.
 -- params: scheduler_id int, name text, content_hash text, owner_kind text, owner_namespace text, owner_name text, owner blob
 -- params: spec blob
 INSERT INTO scheduler_specs (scheduler_id, name, content_hash, owner_kind, owner_namespace, owner_name, owner, spec)
@@ -39,7 +39,7 @@ ON CONFLICT (scheduler_id) DO UPDATE SET
     owner_name = excluded.owner_name, owner = excluded.owner, spec = excluded.spec;
 
 -- name: save_schedulers
--- How far definitions have come.
+-- Save the tick times and counters of schedulers.
 -- rows: id int, suspended small, anchor_ms int, next_tick int, due_ms int, last_tick int, last_job_id int
 -- rows: last_job_created_ms int, run_count int, skipped_count int, missed_count int, problem_reason text
 -- rows: problem_message text, updated_ms int, queue text, template text, last_is_flow small
@@ -52,36 +52,36 @@ UPDATE schedulers SET
 FROM rows WHERE schedulers.id = :id;
 
 -- name: delete_scheduler
--- A definition, without its jobs; its ticks and triggers go by age.
+-- Delete a scheduler. Its jobs remain, and its ticks and triggers expire later.
 -- params: id int
 DELETE FROM schedulers WHERE id = :id;
 
 -- name: fired_ticks
--- Of these ticks, those that have fired.
+-- Find which of these ticks have already fired.
 -- rows: scheduler_id int, tick_ms int
 SELECT t.scheduler_id, t.tick_ms FROM rows CROSS JOIN ticks AS t
 WHERE t.scheduler_id = :scheduler_id AND t.tick_ms = :tick_ms;
 
 -- name: insert_ticks
--- Ticks that fire now; the key refuses a second firing.
+-- Record fired ticks. The primary key prevents a tick from firing twice.
 -- params: fired_at int
 -- rows: scheduler_id int, tick_ms int, job_id int
 INSERT INTO ticks (scheduler_id, tick_ms, fired_at, job_id) SELECT :scheduler_id, :tick_ms, :fired_at, :job_id
 FROM rows WHERE true;
 
 -- name: open_runs
--- Jobs of these definitions that have not ended.
+-- List the unfinished jobs of these schedulers.
 -- rows: scheduler_id int
 SELECT j.scheduler_id, j.id, j.created_ms FROM rows CROSS JOIN jobs AS j
 WHERE j.scheduler_id = :scheduler_id AND j.scheduler_id IS NOT NULL AND j.state IN (WAITING, DELAYED, ACTIVE, WAITING_CHILDREN);
 
 -- name: get_trigger
--- The run that a run_key stands for.
+-- Get the run that was triggered with a run key.
 -- params: scheduler_id int, run_key text
 SELECT job_id, job_created_ms, at_ms, is_flow FROM triggers WHERE scheduler_id = :scheduler_id AND run_key = :run_key;
 
 -- name: put_trigger
--- A run_key stands for a run; one that is over is taken again.
+-- Record the run for a run key, replacing an expired record.
 -- params: scheduler_id int, run_key text, job_id int, job_created_ms int, at_ms int, is_flow small
 INSERT INTO triggers (scheduler_id, run_key, job_id, job_created_ms, at_ms, is_flow)
 VALUES (:scheduler_id, :run_key, :job_id, :job_created_ms, :at_ms, :is_flow)
@@ -90,13 +90,13 @@ ON CONFLICT (scheduler_id, run_key) DO UPDATE SET
     is_flow = excluded.is_flow;
 
 -- name: list_scheduler_names
--- A page of names with the queues of their jobs, or their templates; from_name and below_name bound a prefix.
+-- Get a page of scheduler names and targets, within a range of names.
 -- params: after text, from_name text, below_name text, page small
 SELECT name, queue, template FROM schedulers
 WHERE name > :after AND name >= :from_name AND name < :below_name ORDER BY name LIMIT :page;
 
 -- name: list_owned
--- A page of definitions with an owner.
+-- Get a page of the schedulers that have an owner.
 -- params: kind text, namespace text, owner_name text, name text, page small
 SELECT
     c.owner_kind, c.owner_namespace, c.owner_name, c.name, c.owner, s.next_tick, s.last_tick, s.last_job_id,
@@ -107,27 +107,27 @@ AND (c.owner_kind, c.owner_namespace, c.owner_name, c.name) > (:kind, :namespace
 ORDER BY c.owner_kind, c.owner_namespace, c.owner_name, c.name LIMIT :page;
 
 -- name: job_state
--- As much of a job as its reported state needs.
+-- Get the columns that determine a job's reported state.
 -- params: id int, created_ms int
 SELECT state, run_at FROM jobs WHERE id = :id AND created_ms = :created_ms;
 
 -- name: old_ticks
--- Ticks that no clock set back will bring again.
+-- List tick records that are old enough to delete.
 -- params: before int, page small
 SELECT scheduler_id, tick_ms FROM ticks WHERE fired_at < :before AND tick_ms < :before ORDER BY fired_at LIMIT :page;
 
 -- name: delete_ticks
--- Ticks that were found old.
+-- Delete tick records.
 -- rows: scheduler_id int, tick_ms int
 DELETE FROM ticks WHERE (scheduler_id, tick_ms) IN (SELECT :scheduler_id, :tick_ms FROM rows);
 
 -- name: old_triggers
--- Keys of triggers that stand for nothing any more.
+-- List expired run keys.
 -- params: until int, page small
 SELECT scheduler_id, run_key FROM triggers WHERE at_ms <= :until ORDER BY at_ms LIMIT :page;
 
 -- name: delete_triggers
--- Keys of triggers that were found old.
+-- Delete run keys.
 -- rows: scheduler_id int, run_key text
 DELETE FROM triggers WHERE rowid IN (
     SELECT t.rowid FROM rows CROSS JOIN triggers AS t ON t.scheduler_id = :scheduler_id AND t.run_key = :run_key

@@ -1,10 +1,10 @@
 -- name: get_template
--- A template by name.
+-- Load a template by name.
 -- params: name text
 SELECT name, content_hash, owner, spec, created_ms, updated_ms FROM templates WHERE name = :name;
 
 -- name: put_template
--- What a template says, and whose it is.
+-- Insert or update a template.
 -- params: name text, content_hash text, owner_kind text, owner_namespace text, owner_name text, owner blob, spec blob
 -- params: created_ms int, updated_ms int
 INSERT INTO templates (
@@ -18,34 +18,34 @@ ON CONFLICT (name) DO UPDATE SET
     owner_name = excluded.owner_name, owner = excluded.owner, spec = excluded.spec, updated_ms = excluded.updated_ms;
 
 -- name: delete_template
--- A template; its flows go on.
+-- Delete a template.
 -- params: name text
 DELETE FROM templates WHERE name = :name;
 
 -- name: user_of_template
--- The first definition that runs the template.
+-- Get the first scheduler that uses a template.
 -- params: template text
 SELECT name FROM schedulers WHERE template = :template AND template IS NOT NULL ORDER BY name LIMIT 1;
 
 -- name: find_run
--- Receipts of the runs of a template under one run key; of several the live one counts.
+-- List the receipts of template runs with this key, including expired ones.
 -- params: key text
 SELECT queue_id, name, job_id, job_created_ms, digest, expires_at, content_hash FROM receipts
 WHERE key = :key AND content_hash IS NOT NULL;
 
--- name: name_run
--- The receipt of a root that has just been added stands for a run.
+-- name: mark_template_run
+-- Mark a new root's receipt as belonging to a template run.
 -- params: queue_id small, name text, key text, content_hash text
 UPDATE receipts SET content_hash = :content_hash WHERE queue_id = :queue_id AND name = :name AND key = :key;
 
 -- name: list_templates
--- A page by name; from_name and below_name bound a prefix.
+-- Get a page of templates, within a range of names.
 -- params: after text, from_name text, below_name text, page small
 SELECT name, content_hash, owner, spec, created_ms, updated_ms FROM templates
 WHERE name > :after AND name >= :from_name AND name < :below_name ORDER BY name LIMIT :page;
 
 -- name: list_owned_templates
--- A page of templates with an owner.
+-- Get a page of the templates that have an owner.
 -- params: kind text, namespace text, owner_name text, name text, page small
 SELECT owner_kind, owner_namespace, owner_name, name, owner FROM templates
 WHERE owner_kind IS NOT NULL AND (owner_kind, owner_namespace, owner_name, name) > (:kind, :namespace, :owner_name, :name)

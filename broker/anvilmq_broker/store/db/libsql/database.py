@@ -28,12 +28,12 @@ PRAGMAS: Final[tuple[tuple[str, str | int, str | int], ...]] = (
     ("cache_size", -65536, -65536),
     ("journal_size_limit", 67108864, 67108864),
 )
-"""Name, value to set, value read back."""
+"""Each pragma's name, the value to set, and the value that SQLite should then report."""
 
 SYNCHRONOUS: Final = {"full": 2, "relaxed": 1}
 
 CHECK_NEEDED: Final = "check.needed"
-"""Left beside `db/` by a broker that stopped without knowing what it had written."""
+"""A marker file, created after a storage error, that makes the next start check the database."""
 
 
 class FileDatabase(SqliteDatabase):
@@ -87,8 +87,8 @@ class FileDatabase(SqliteDatabase):
         self._lock = volume.Lock(self._data_dir, self._lock_wait_s)
         if warning := volume.check_mount(self._data_dir, self._allow_filesystem):
             self._warn(warning)
-        volume.check_made(self._data_dir)
-        if self.sizes().free < volume.ROOM_TO_START:
+        volume.check_not_lost(self._data_dir)
+        if self.sizes().free < volume.MIN_FREE_TO_START:
             self._ballast.drop()
         unclean = volume.was_left_open(self._data_dir)
         with guard.suspended():
@@ -99,7 +99,7 @@ class FileDatabase(SqliteDatabase):
         if check_now:
             self._check_integrity()
         version = super().open()
-        volume.mark_made(self._data_dir)
+        volume.mark_created(self._data_dir)
         if self._background_check and unclean and not check_now:
             self._checker = Checker(self._path, self._lock.descriptor, self._warn)
         return version
@@ -150,14 +150,14 @@ class FileDatabase(SqliteDatabase):
         super().rollback()
         if self.connection.was_full:
             self.connection.was_full = False
-            self._maintenance.make_room(self.connection)
+            self._maintenance.recover_from_full_disk(self.connection)
 
     def maintain(self, idle: bool) -> bool:
         if self._checker is not None:
-            self._checker.look()
-            self._maintenance.is_read = self._checker.running
+            self._checker.poll()
+            self._maintenance.has_reader = self._checker.running
         self._maintenance.maintain(self.connection, idle)
-        return self._maintenance.is_read
+        return self._maintenance.has_reader
 
     def has_capacity(self) -> bool:
         return self._maintenance.accepts_adds(self.connection)
@@ -181,5 +181,5 @@ class FileDatabase(SqliteDatabase):
 
     def _stop_checker(self) -> None:
         if self._checker is not None:
-            self._checker.end()
+            self._checker.stop()
             self._checker = None

@@ -15,7 +15,7 @@ from anvilmq_broker.store.db.sqlite.connection import Connection
 KNOWN_SOURCE_IDS: Final = frozenset(
     {"2024-01-30 16:01:20 e876e51a0ed5c5b3126f52e532044363a014bc594cfefa87ffb5b82257ccalt1"}
 )
-"""Builds of the engine inside the driver that the traps were tested with."""
+"""The SQLite builds embedded in the libsql versions that have been tested."""
 
 
 class LibsqlConnection(Connection):

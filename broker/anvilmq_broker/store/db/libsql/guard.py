@@ -1,8 +1,7 @@
-"""Keeps everybody but the driver away from the open database.
+"""Prevents Python code in this process from touching the open database.
 
-POSIX locks belong to a process, not to a descriptor: whoever opens the file a second time in this process and closes it
-drops the locks of the first, and commits that were acknowledged can vanish. The driver opens it by system calls of its
-own, unseen by Python; whatever Python itself would open there is refused before it happens.
+POSIX locks belong to the process. Opening the file a second time and closing it would release the driver's locks, and
+acknowledged commits could be lost. An audit hook blocks such access before it happens.
 """
 
 from __future__ import annotations
@@ -24,28 +23,28 @@ _PATH_AT: Final = {
     "os.link": (0, 1),
     "os.truncate": (0,),
 }
-"""Events of the interpreter that touch a file, and where the paths stand among their arguments."""
+"""Audit events that access a file, with the positions of their path arguments."""
 
 
 _suspended = ContextVar("guard_suspended", default=False)
 
 
-class Untouchable(BaseException):
-    """Code of this process would have opened, moved or removed a file of the open database."""
+class ForbiddenAccess(BaseException):
+    """Code in this process tried to open, move or delete a file of the open database."""
 
 
 def install(data_dir: Path) -> None:
-    """Refuse such acts below `db/` of this folder from now on; for good, since a hook cannot be taken out again."""
-    below = os.path.realpath(data_dir / "db") + os.sep
+    """Block access to the `db` subdirectory for the life of the process. Audit hooks cannot be removed."""
+    protected_prefix = os.path.realpath(data_dir / "db") + os.sep
 
     def watch(event: str, args: tuple[object, ...]) -> None:
-        places = _PATH_AT.get(event)
-        if places is None or _suspended.get():
+        positions = _PATH_AT.get(event)
+        if positions is None or _suspended.get():
             return
-        for place in places:
-            path = args[place] if place < len(args) else None
-            if isinstance(path, (str, bytes, os.PathLike)) and (_real(path) + os.sep).startswith(below):
-                raise Untouchable(f"{event} of {os.fsdecode(path)}: only the driver touches the open database")
+        for position in positions:
+            path = args[position] if position < len(args) else None
+            if isinstance(path, (str, bytes, os.PathLike)) and (_real(path) + os.sep).startswith(protected_prefix):
+                raise ForbiddenAccess(f"{event} of {os.fsdecode(path)}: only the driver may access the open database")
 
     sys.addaudithook(watch)
 
@@ -61,6 +60,6 @@ def suspended() -> Iterator[None]:
 
 
 def _real(path: str | bytes | os.PathLike[str] | os.PathLike[bytes]) -> str:
-    """The path without links; a database may be named by a URI."""
+    """Resolve a path or a SQLite file URI."""
     text = os.fsdecode(path)
     return os.path.realpath(unquote(urlsplit(text).path) if text.startswith("file:") else text)

@@ -1,7 +1,7 @@
-"""A check of the database in a process of its own, beside the store that serves: `python -m …checking FILE`.
+"""Checks the database for corruption in a child process, so that startup does not wait for the check.
 
-After an unclean stop the pages are to be looked over, but a start must not wait for it. The child opens the file read-only,
-holds the folder's lock as the engine does, so that no other engine opens it meanwhile, and dies with its parent.
+The child opens the file read-only and exits with its parent. It inherits the directory lock, which keeps other brokers
+out until it has finished.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ from typing import Final
 from anvilmq_broker.domain.errors import Corrupt, StoreError
 from anvilmq_broker.store.db.libsql import drivers
 
-FOUND: Final = 3
-"""Exit code of a child that has found damage; what it is stands on its stdout."""
-_TOLD_BYTES: Final = 2_000
+EXIT_CORRUPT: Final = 3
+"""Exit code that reports corruption. The details are written to stdout."""
+_MAX_OUTPUT_BYTES: Final = 2_000
 _PR_SET_PDEATHSIG: Final = 1
 _NICE: Final = 10
 
 
 class Checker:
-    """One check under way. warn: takes what the operator should know of a check that could not be made."""
+    """A running integrity check. `warn` is called if the check itself fails."""
 
     def __init__(self, database: Path, lock: int, warn: Callable[[str], None]) -> None:
         self._warn = warn
@@ -39,24 +39,24 @@ class Checker:
 
     @property
     def running(self) -> bool:
-        """Whether the file is being read."""
+        """Whether the child may still be reading the file."""
         return self._child is not None
 
-    def look(self) -> None:
-        """Take note of its end. Raises Corrupt when it has found damage."""
+    def poll(self) -> None:
+        """Collect the result if the child has exited. Raise Corrupt if it found damage."""
         if self._child is None or (code := self._child.poll()) is None:
             return
         child, self._child = self._child, None
         assert child.stdout is not None
         with child.stdout:
-            told = child.stdout.read(_TOLD_BYTES).decode("utf-8", "replace").strip()
-        if code == FOUND:
-            raise Corrupt(f"the check beside the serving broker found damage: {told}")
+            output = child.stdout.read(_MAX_OUTPUT_BYTES).decode("utf-8", "replace").strip()
+        if code == EXIT_CORRUPT:
+            raise Corrupt(f"the background integrity check found damage: {output}")
         if code:
-            self._warn(f"the database could not be checked beside the serving broker (exit code {code}): {told}")
+            self._warn(f"the database could not be checked in the background (exit code {code}): {output}")
 
-    def end(self) -> None:
-        """Give it up; safe when it has ended, and twice."""
+    def stop(self) -> None:
+        """Kill the child if it is still running."""
         if self._child is not None:
             child, self._child = self._child, None
             child.kill()
@@ -66,33 +66,33 @@ class Checker:
 
 
 def find_damage(database: Path) -> list[str]:
-    """What is wrong with the pages of a file, [] for nothing. One table at a time: each pins the log for so long only."""
-    found: list[str] = []
+    """Return the problems found in the file. Tables are checked one at a time to avoid pinning the WAL for long."""
+    problems: list[str] = []
     try:
         connection = drivers.connect(f"{database.absolute().as_uri()}?mode=ro")
         for (name,) in connection.execute("SELECT name FROM sqlite_schema WHERE type = 'table'"):
-            told = connection.execute(f"PRAGMA quick_check('{name}')")
-            found += [message for (message,) in told if message != "ok"]
+            output = connection.execute(f"PRAGMA quick_check('{name}')")
+            problems += [message for (message,) in output if message != "ok"]
         connection.close()
     except Corrupt as error:
-        found.append(str(error))
-    return found
+        problems.append(str(error))
+    return problems
 
 
 def main() -> int:
-    """The child; its exit code."""
+    """Run the check and return the exit code."""
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != int(sys.argv[2]):
         return 1
     os.nice(_NICE)
     try:
-        found = find_damage(Path(sys.argv[1]))
+        problems = find_damage(Path(sys.argv[1]))
     except StoreError as error:
         sys.stdout.write(str(error))
         return 1
-    sys.stdout.write("; ".join(found)[:_TOLD_BYTES])
-    return FOUND if found else 0
+    sys.stdout.write("; ".join(problems)[:_MAX_OUTPUT_BYTES])
+    return EXIT_CORRUPT if problems else 0
 
 
 if __name__ == "__main__":

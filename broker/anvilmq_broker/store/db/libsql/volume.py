@@ -1,7 +1,7 @@
-"""The data folder: one writer by `flock`, a file system that keeps its locks and flushes, enough room.
+"""Manages the data directory: its lock, its file system and its free space.
 
-Layout: `db/anvilmq.db` (with its WAL), `database.made`, `broker.lock`, `ballast`. Nothing but the driver opens a file under `db/`: a second
-open of the database in this process, closed again, would drop its POSIX locks, and acknowledged commits could vanish.
+The directory contains `db/anvilmq.db` with its WAL, `database.made`, `broker.lock` and `ballast`. Only the driver may
+open files under `db/`; see the `guard` module.
 """
 
 from __future__ import annotations
@@ -21,41 +21,41 @@ from anvilmq_broker.domain.errors import StartupError
 NETWORK_FILE_SYSTEMS: Final = (
     "nfs", "nfs4", "cifs", "smb3", "smbfs", "9p", "ceph", "glusterfs", "lustre", "afs", "beegfs", "fuse",
 )  # fmt: skip
-"""Types of /proc/self/mountinfo on which a database's locks or flushes cannot be trusted, and every `fuse.…`."""
+"""File system types with unreliable locking or fsync. "fuse" covers all of its subtypes."""
 
 LOCK_FILE: Final = "broker.lock"
 DATABASE: Final = "db/anvilmq.db"
-MADE_FILE: Final = "database.made"
-"""Stands beside `db/` once a database has been made in it."""
+CREATED_MARKER: Final = "database.made"
+"""A marker file which records that a database was created in this directory."""
 BALLAST_FILE: Final = "ballast"
 BALLAST_BYTES: Final = 64 << 20
-"""Size of the ballast of a broker in earnest."""
-ROOM_FOR_BALLAST: Final = 128 << 20
-"""Free bytes above the floor from which on the ballast is laid down."""
-ROOM_TO_START: Final = 32 << 20
-"""Free bytes below which a start gives up the ballast: it must write its epoch."""
+"""Size of the ballast in production."""
+MIN_FREE_FOR_BALLAST: Final = 128 << 20
+"""Free space, beyond the minimum, that is required before the ballast is created."""
+MIN_FREE_TO_START: Final = 32 << 20
+"""With less free space than this, startup deletes the ballast so that it can write the new epoch."""
 _ESCAPED: Final = re.compile(r"\\([0-7]{3})")
 _FLOOR_SHARE: Final = 20
-_FLOOR_LEAST: Final = 128 << 20
-_FLOOR_MOST: Final = 2 << 30
+_MIN_FLOOR: Final = 128 << 20
+_MAX_FLOOR: Final = 2 << 30
 
 
 class Lock:
-    """The exclusive right to the data folder, held until close or the end of the process."""
+    """An exclusive lock on the data directory, held until it is closed or the process exits."""
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         wait_s: float,
         *,
         sleep: Callable[[float], None] = time.sleep,
         monotonic: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Take it, waiting up to wait_s seconds. Raises StartupError naming the holder."""
+        """Acquire the lock within `wait_s` seconds, or raise a StartupError that names its holder."""
         try:
-            self._file = os.open(folder / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            self._file = os.open(directory / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
-            raise _unusable(folder / LOCK_FILE, error) from error
+            raise _unusable(directory / LOCK_FILE, error) from error
         deadline = monotonic() + wait_s
         while not self._try():
             if monotonic() >= deadline:
@@ -63,7 +63,7 @@ class Lock:
                 os.close(self._file)
                 raise StartupError(
                     "data_folder_in_use",
-                    f"{folder} is in use by {holder}: stop that broker first, or wait longer for it with "
+                    f"{directory} is in use by {holder}: stop that broker first, or wait for it to exit by setting "
                     "ANVILMQ_LOCK_WAIT=60s",
                 )
             sleep(0.1)
@@ -72,11 +72,11 @@ class Lock:
 
     @property
     def descriptor(self) -> int:
-        """For a child that is to hold it too."""
+        """The file descriptor, for sharing the lock with a child process."""
         return self._file
 
     def close(self) -> None:
-        """Give it up; safe to call twice."""
+        """Release the lock. Safe to call twice."""
         if self._file >= 0:
             os.close(self._file)
             self._file = -1
@@ -90,15 +90,15 @@ class Lock:
 
 
 class Ballast:
-    """Real blocks kept back on the volume: a full disk refuses deletions and checkpoints too, until this is given up."""
+    """A file that reserves disk space, because even deletions and checkpoints fail on a completely full disk."""
 
-    def __init__(self, folder: Path, size: int) -> None:
-        """size: bytes; 0 keeps nothing back."""
-        self._path = folder / BALLAST_FILE
+    def __init__(self, directory: Path, size: int) -> None:
+        """Use a size of 0 to disable the ballast."""
+        self._path = directory / BALLAST_FILE
         self._size = size
 
-    def make(self) -> None:
-        """Lay it down if it is not there; a volume that refuses has none."""
+    def create(self) -> None:
+        """Create the file if it is missing and there is space for it."""
         if not self._size or self._path.exists():
             return
         try:
@@ -111,7 +111,7 @@ class Ballast:
             self.drop()
 
     def drop(self) -> bool:
-        """Give it up; whether there was any."""
+        """Delete the file and return whether it existed."""
         try:
             self._path.unlink()
         except OSError:
@@ -119,114 +119,117 @@ class Ballast:
         return True
 
 
-def prepare(folder: Path) -> None:
-    """Make the folder and `db/` in it, 0700, and the names durable. Raises StartupError when that fails."""
-    made = folder / "db"
+def prepare(directory: Path) -> None:
+    """Create the data directory and its private `db` subdirectory, and flush them to disk."""
+    db_directory = directory / "db"
     try:
-        made.mkdir(mode=0o700, parents=True, exist_ok=True)
-        for path in (folder, folder.parent):
+        db_directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        for path in (directory, directory.parent):
             _flush(path)
     except OSError as error:
-        raise _unusable(folder, error) from error
-    if not os.access(made, os.W_OK | os.X_OK):
+        raise _unusable(directory, error) from error
+    if not os.access(db_directory, os.W_OK | os.X_OK):
         raise StartupError(
             "data_folder_unusable",
-            f"{folder} is not writable for user {os.getuid()}: change its owner or ANVILMQ_DATA_DIR",
+            f"{directory} is not writable by user {os.getuid()}: change its owner or ANVILMQ_DATA_DIR",
         )
 
 
-def check_made(folder: Path) -> None:
-    """Raises StartupError when the database that was once made here is missing or empty: it is lost, not new."""
-    path = folder / DATABASE
-    there = path.exists()
-    if there and path.stat().st_size:
+def check_not_lost(directory: Path) -> None:
+    """Raise StartupError if this directory once held a database that is now missing or empty."""
+    path = directory / DATABASE
+    exists = path.exists()
+    if exists and path.stat().st_size:
         return
-    # Folders of earlier versions have no mark; the ballast is laid down by a broker that serves.
-    signs = [name for name in (MADE_FILE, *([BALLAST_FILE] if there else [])) if (folder / name).exists()]
-    if signs:
+    # Older directories have no marker, but a ballast file also shows that a broker has run here.
+    markers = [name for name in (CREATED_MARKER, *([BALLAST_FILE] if exists else [])) if (directory / name).exists()]
+    if markers:
         raise StartupError(
             "database_lost",
-            f"{path} is {'empty' if there else 'missing'}, but {folder} was used before ({signs[0]} is there): restore a "
-            "backup into an empty folder, or move this one away to start empty",
+            f"{path} is {'empty' if exists else 'missing'}, but {directory} was used before ({markers[0]} exists): restore a "
+            "backup into an empty directory, or use a new data directory to start without data",
         )
 
 
-def was_left_open(folder: Path) -> bool:
-    """Whether the last broker here was killed: who closes the database takes its log away."""
-    return (folder / f"{DATABASE}-wal").exists()
+def was_left_open(directory: Path) -> bool:
+    """Return whether the last shutdown was unclean. A clean shutdown removes the WAL file."""
+    return (directory / f"{DATABASE}-wal").exists()
 
 
-def mark_made(folder: Path) -> None:
-    """From now on a database without content is one that was lost. Raises StartupError when it cannot be written."""
-    path = folder / MADE_FILE
+def mark_created(directory: Path) -> None:
+    """Record that the database exists, so that `check_not_lost` can detect its loss."""
+    path = directory / CREATED_MARKER
     if path.exists():
         return
     try:
         path.touch(0o600)
-        _flush(folder)
+        _flush(directory)
     except OSError as error:
         raise _unusable(path, error) from error
 
 
-def _flush(folder: Path) -> None:
-    """The database flushes its own folder; what names that one is flushed here."""
+def _flush(directory: Path) -> None:
     try:
-        opened = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     except PermissionError:
-        # The parent may be somebody else's, and is then no news.
+        # The parent directory may belong to another user, in which case the broker did not create it.
         return
     try:
-        os.fsync(opened)
+        os.fsync(descriptor)
     except OSError as error:
-        # A file system that cannot flush a folder says so in this way.
+        # EINVAL means that the file system does not support fsync on directories.
         if error.errno != errno.EINVAL:
             raise
     finally:
-        os.close(opened)
+        os.close(descriptor)
 
 
 def _unusable(path: Path, error: OSError) -> StartupError:
     return StartupError(
         "data_folder_unusable",
-        f"cannot make {path}: {error.strerror}; give ANVILMQ_DATA_DIR a folder this user may write",
+        f"cannot create {path}: {error.strerror}; set ANVILMQ_DATA_DIR to a writable directory",
     )
 
 
-def check_mount(folder: Path, allowed: str, mountinfo: str | None = None) -> str | None:
-    """Refuse network file systems unless `allowed` names the type; return a warning for one that forgets, or None.
+def check_mount(directory: Path, allowed: str, mountinfo: str | None = None) -> str | None:
+    """Reject network file systems, and return a warning if the file system is held in memory.
 
-    mountinfo: text of /proc/self/mountinfo, read when None; where there is none (macOS) nothing is checked.
+    Args:
+        allowed: Comma-separated file system types to accept anyway.
+        mountinfo: Contents of /proc/self/mountinfo. By default it is read on Linux, and other systems are not checked.
     """
     if mountinfo is None:
         if not sys.platform.startswith("linux"):
             return None
         mountinfo = Path("/proc/self/mountinfo").read_text("utf-8", "replace")
-    kind = _file_system(folder.resolve(), mountinfo)
+    kind = _file_system(directory.resolve(), mountinfo)
     if kind.split(".")[0] in NETWORK_FILE_SYSTEMS and kind not in map(str.strip, allowed.split(",")):
         raise StartupError(
             "file_system_unsafe",
-            f"{folder} lies on {kind}, where locks and flushes cannot be trusted: use a block volume, or accept the risk "
+            f"{directory} is on {kind}, where locking and fsync are unreliable: use a block volume, or accept the risk "
             f"with ANVILMQ_ALLOW_FILESYSTEM={kind}",
         )
     return (
-        f"{folder} lies on {kind}: nothing survives a restart of this machine" if kind in ("tmpfs", "ramfs") else None
+        f"{directory} is on {kind}, so all data will be lost when this machine restarts"
+        if kind in ("tmpfs", "ramfs")
+        else None
     )
 
 
 def floor_bytes(total: int) -> int:
-    """Free space below which adds are refused: 5 % of the volume, within 128 MiB … 2 GiB."""
-    return min(max(total // _FLOOR_SHARE, _FLOOR_LEAST), _FLOOR_MOST)
+    """Return the free space required to accept new jobs: 5% of the volume, clamped between 128 MiB and 2 GiB."""
+    return min(max(total // _FLOOR_SHARE, _MIN_FLOOR), _MAX_FLOOR)
 
 
-def space(folder: Path) -> tuple[int, int]:
-    """(free bytes for this user, total bytes) of the volume under the folder."""
-    stat = os.statvfs(folder)
+def space(directory: Path) -> tuple[int, int]:
+    """Return the volume's available and total size in bytes."""
+    stat = os.statvfs(directory)
     return stat.f_bavail * stat.f_frsize, stat.f_blocks * stat.f_frsize
 
 
-def sizes(folder: Path) -> dict[str, int]:
-    """Bytes of the database's files: db, and wal, the log beside it; 0 for one that is not there."""
-    return {part: _size(folder / f"{DATABASE}{suffix}") for part, suffix in (("db", ""), ("wal", "-wal"))}
+def sizes(directory: Path) -> dict[str, int]:
+    """Return the sizes of the database and WAL files in bytes. A missing file has size 0."""
+    return {part: _size(directory / f"{DATABASE}{suffix}") for part, suffix in (("db", ""), ("wal", "-wal"))}
 
 
 def _size(path: Path) -> int:

@@ -50,6 +50,7 @@ _OUTGROWN_TABLES: Final = """
     AND reltuples < 100000 AND pg_stat_get_live_tuples(oid) > 2 * reltuples + 200
 """
 
+
 class PostgresDatabase(Database):
     """One session, which holds an advisory lock on the first schema in its search path.
 

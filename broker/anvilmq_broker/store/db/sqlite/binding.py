@@ -1,4 +1,4 @@
-"""Runs named statements on the one connection."""
+"""Encodes and validates arguments so that SQLite stores them unchanged."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ _encode = msgspec.json.Encoder().encode
 
 
 def exact(value: Scalar) -> Scalar:
-    """What the driver would round goes as a text, which the statement's CAST makes a number again."""
+    """Convert an integer that libsql would round to a string. The statement casts it back."""
     return str(value) if type(value) is int and value >= _EXACT else value
 
 
 def to_json(rows: object) -> str:
-    """The rows as one JSON text. Raises Constraint for a text that would not come back as it went in."""
+    """Encode rows as JSON. Raise Constraint if a string cannot be stored unchanged."""
     try:
         text = _encode(rows).decode()
     except UnicodeEncodeError as error:
-        raise Constraint("text", "half of a surrogate pair in a text") from error
+        raise Constraint("text", "strings must not contain unpaired surrogates") from error
     if "\\u0000" in text:
         _check_texts(rows)
     return text
@@ -41,15 +41,15 @@ def _check_texts(rows: object) -> None:
             _check_texts(each)
 
 
-def split_blobs(rows: Sequence[Row], places: tuple[int, ...]) -> tuple[list[list[Scalar]], bytes]:
-    """The rows with (start, length) in place of each blob, from 1, NULLs for None; and the blobs in a piece."""
+def split_blobs(rows: Sequence[Row], blob_indexes: tuple[int, ...]) -> tuple[list[list[Scalar]], bytes]:
+    """Replace each blob with its 1-based offset and length. Return the new rows and the concatenated blobs."""
     pieces: list[bytes] = []
     start = 1
-    plain: list[list[Scalar]] = []
+    encoded_rows: list[list[Scalar]] = []
     for row in rows:
         fields: list[Scalar] = []
-        for place, value in enumerate(row):
-            if place not in places:
+        for index, value in enumerate(row):
+            if index not in blob_indexes:
                 fields.append(value)
             elif value is None:
                 fields += (None, None)
@@ -57,15 +57,15 @@ def split_blobs(rows: Sequence[Row], places: tuple[int, ...]) -> tuple[list[list
                 fields += (start, len(value))
                 start += len(value)
                 pieces.append(value)
-        plain.append(fields)
-    # Never empty: a substr of an empty blob is NULL, one of no bytes of any other blob is an empty blob.
-    return plain, b"".join(pieces) or b"\0"
+        encoded_rows.append(fields)
+    # substr() returns NULL for an empty blob, so always bind at least one byte.
+    return encoded_rows, b"".join(pieces) or b"\0"
 
 
 def check_arguments(args: Sequence[Scalar]) -> None:
     if not _BINDABLE.issuperset(map(type, args)):
         wrong = next(arg for arg in args if type(arg) not in _BINDABLE)
-        raise TypeError(f"cannot bind {type(wrong).__name__}: convert it at the edge")
+        raise TypeError(f"cannot bind {type(wrong).__name__}: expected int, str, bytes or None")
     for arg in args:
         if type(arg) is int and not -_EXACT < arg < _EXACT:
             raise OverflowError("cannot bind an integer of 2^53 or more: the driver would round it")

@@ -1,8 +1,4 @@
-"""The only door to the libsql package: one connection, one thread, plain values, our own errors.
-
-Every rule here answers a trap of the driver, each shown by a test (tests/unit/store/test_driver_traps.py). Statements
-are fetched whole, so that no cursor pins the WAL or blocks a commit.
-"""
+"""The connection behavior and error translation that sqlite3 and libsql share."""
 
 from __future__ import annotations
 
@@ -36,7 +32,7 @@ _DATATYPE: Final = re.compile(r"cannot store \w+ value in \w+ column ([\w.]+)")
 
 
 def translate(error: Exception) -> StoreError:
-    """The error of ours that the driver's text stands for; an unknown text is fatal, so plain StoreError."""
+    """Classify a driver error by its message, because libsql raises ValueError for everything."""
     text = str(error)
     if named := _CHECK.search(text) or _DATATYPE.search(text):
         return Constraint(named[1], text)

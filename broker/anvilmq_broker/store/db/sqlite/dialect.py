@@ -15,17 +15,17 @@ import msgspec
 from anvilmq_broker.store.db import statements
 from anvilmq_broker.store.db.statements import Statement
 
-_PLAINER: Final = (
+_SINGLE_ROW_REWRITES: Final = (
     (re.compile(r"(?s)^((?:INSERT|REPLACE) .*?)SELECT (.*?)\s+FROM rows WHERE true"), r"\1VALUES (\2)"),
     (re.compile(r"(?s)^(UPDATE .*?)\s+FROM rows(?=\s+WHERE)"), r"\1"),
     (re.compile(r"\bIN \(SELECT (:[a-z_]+) FROM rows\)"), r"= \1"),
 )
-"""Forms of statements over rows, and what does the same for one row."""
+"""Patterns that turn a multi-row statement into its single-row equivalent."""
 
 _NARROW: Final = "json_each(?)"
 
 _WIDE: Final = "(SELECT value FROM json_each(?) LIMIT -1)"
-"""The limit keeps it in one piece: else each field that is read from a row makes the whole row's text once more."""
+"""LIMIT prevents query flattening, which would serialize the row again for every field."""
 
 
 class Rendered(msgspec.Struct, frozen=True):
@@ -55,39 +55,38 @@ def render(statement: Statement) -> Rendered:
     params, row = statement.params, statement.row
     single = _for_one_row(sql, params | row) if row else ""
     blobs = tuple(index for index, kind in enumerate(row.values()) if kind == "blob")
-    return Rendered(statement, _ready(sql, params, row, statement.shape), single, blobs)
+    return Rendered(statement, _bind_rows(sql, params, row, statement.shape), single, blobs)
 
 
-def _ready(sql: str, params: dict[str, str], row: dict[str, str], shape: str) -> str:
-    """The text with its places: params first, then the array of rows, then the blobs."""
+def _bind_rows(sql: str, params: dict[str, str], row: dict[str, str], shape: str) -> str:
+    """Number the placeholders in this order: parameters, JSON rows, blobs."""
     array, blobs = len(params) + 1, len(params) + 2
-    texts = _places(params)
+    expressions = _placeholders(params)
     field = 0
     for name, kind in row.items():
         if shape == "pairs" and not field:
-            texts[name] = "CAST(rows.key AS INTEGER)" if kind in ("int", "small") else "rows.key"
+            expressions[name] = "CAST(rows.key AS INTEGER)" if kind in ("int", "small") else "rows.key"
         elif shape != "rows":
-            texts[name] = "rows.value"
+            expressions[name] = "rows.value"
         elif kind == "blob":
-            texts[name] = f"substr(?{blobs}, rows.value ->> {field}, rows.value ->> {field + 1})"
+            expressions[name] = f"substr(?{blobs}, rows.value ->> {field}, rows.value ->> {field + 1})"
         else:
-            texts[name] = f"(rows.value ->> {field})"
+            expressions[name] = f"(rows.value ->> {field})"
         field += 2 if kind == "blob" else 1
-    sql = statements.PARAM.sub(lambda match: texts[match[1]], sql)
+    sql = statements.PARAM.sub(lambda match: expressions[match[1]], sql)
     source = (_WIDE if shape == "rows" else _NARROW).replace("?", f"?{array}")
     return statements.FROM_ROWS.sub(f"FROM {source} AS rows", sql)
 
 
 def _for_one_row(sql: str, params: dict[str, str]) -> str:
-    for form, plainer in _PLAINER:
-        sql = form.sub(plainer, sql)
-    texts = _places(params)
-    return "" if statements.FROM_ROWS.search(sql) else statements.PARAM.sub(lambda match: texts[match[1]], sql)
+    for pattern, replacement in _SINGLE_ROW_REWRITES:
+        sql = pattern.sub(replacement, sql)
+    expressions = _placeholders(params)
+    return "" if statements.FROM_ROWS.search(sql) else statements.PARAM.sub(lambda match: expressions[match[1]], sql)
 
 
-def _places(params: dict[str, str]) -> dict[str, str]:
-    """What stands for each parameter in the text."""
+def _placeholders(params: dict[str, str]) -> dict[str, str]:
     return {
-        name: f"CAST(?{place} AS INTEGER)" if kind == "int" else f"?{place}"
-        for place, (name, kind) in enumerate(params.items(), 1)
+        name: f"CAST(?{number} AS INTEGER)" if kind == "int" else f"?{number}"
+        for number, (name, kind) in enumerate(params.items(), 1)
     }

@@ -1,0 +1,65 @@
+-- name: complete_jobs
+-- Complete active jobs in bulk. The caller has checked their lease tokens against the cache, and verifies the number of
+-- changed rows.
+-- params: now_ms int
+-- each: id int
+UPDATE jobs SET
+    state = COMPLETED, token = NULL, claim_id = NULL, timeout_at = NULL, finished_at = :now_ms,
+    finish_reason = REASON_COMPLETED, last_token = token, last_outcome = SETTLE_COMPLETE, last_answer = COMPLETED
+WHERE id IN (SELECT :id FROM rows) AND state = ACTIVE AND traits < FLAG_OWN_RETENTION AND cancel_requested = 0 AND pending = 0;
+
+-- name: insert_results
+-- Store job results. An empty result has no row.
+-- rows: job_id int, content_type text, data blob
+INSERT INTO results (job_id, content_type, data) SELECT :job_id, :content_type, :data
+FROM rows WHERE true
+ON CONFLICT (job_id) DO UPDATE SET content_type = excluded.content_type, data = excluded.data;
+
+-- name: insert_attempts
+-- Record attempts that ended without completing their job.
+-- rows: job_id int, start small, number small, worker_id text, started_at int, ended_at int, outcome small, token text
+-- rows: settle_outcome small, answer small, error_type text, error_message text, error_stack text, error_details text
+INSERT INTO attempts (
+    job_id, start, number, worker_id, started_at, ended_at, outcome, token, settle_outcome, answer, error_type,
+    error_message, error_stack, error_details
+)
+SELECT
+    :job_id, :start, :number, :worker_id, :started_at, :ended_at, :outcome, :token, :settle_outcome, :answer, :error_type,
+    :error_message, :error_stack, :error_details
+FROM rows WHERE true;
+
+-- name: trim_attempts
+-- Delete all but a job's most recent attempts.
+-- params: job_id int, kept small
+DELETE FROM attempts WHERE job_id = :job_id AND start <= (
+    SELECT start FROM attempts WHERE job_id = :job_id ORDER BY start DESC LIMIT 1 OFFSET :kept
+);
+
+-- name: settled_attempt
+-- Get the state that was returned when this token was first settled.
+-- params: job_id int, token text, settle_outcome small
+SELECT answer FROM attempts WHERE job_id = :job_id AND token = :token AND settle_outcome = :settle_outcome;
+
+-- name: set_progress
+-- Store a job's latest progress.
+-- params: job_id int, progress text
+INSERT INTO job_progress (job_id, progress) VALUES (:job_id, :progress)
+ON CONFLICT (job_id) DO UPDATE SET progress = excluded.progress;
+
+-- name: last_log_line
+-- Get the number of a job's last log line.
+-- params: job_id int
+SELECT line FROM job_logs WHERE job_id = :job_id ORDER BY line DESC LIMIT 1;
+
+-- name: insert_log_lines
+-- Append lines to a job's log.
+-- params: job_id int, attempt small
+-- rows: line int, at_ms int, level text, text text
+INSERT INTO job_logs (job_id, line, at_ms, level, attempt, text)
+SELECT :job_id, :line, :at_ms, :level, :attempt, :text
+FROM rows WHERE true;
+
+-- name: trim_log
+-- Delete a job's oldest log lines.
+-- params: job_id int, up_to int
+DELETE FROM job_logs WHERE job_id = :job_id AND line <= :up_to;

@@ -1,0 +1,35 @@
+-- name: claim_heads
+-- Get the first due jobs at the next priority. Large payloads are omitted to bound the size of the result.
+-- params: queue_id small, above small, now_ms int, jobs small
+SELECT DELIVERY_COLUMNS, CASE WHEN length(b.data) <= 32768 THEN b.data END
+FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id LEFT JOIN job_progress AS p ON p.job_id = j.id
+WHERE j.queue_id = :queue_id AND j.priority = (
+    SELECT f.priority FROM jobs AS f
+    WHERE f.queue_id = :queue_id AND f.ready_at IS NOT NULL AND f.priority > :above
+    ORDER BY f.priority LIMIT 1
+) AND j.ready_at IS NOT NULL AND j.ready_at <= :now_ms
+ORDER BY j.ready_at, j.ready_seq LIMIT :jobs;
+
+-- name: get_payloads
+-- Fetch the payloads that `claim_heads` omitted.
+-- each: job_id int
+SELECT job_id, data FROM job_bodies WHERE job_id IN (SELECT :job_id FROM rows);
+
+-- name: held_by_claim
+-- List the jobs that are still leased under a claim ID.
+-- params: worker_id text, claim_id text
+SELECT j.token, j.queue_id, DELIVERY_COLUMNS, b.data
+FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id LEFT JOIN job_progress AS p ON p.job_id = j.id
+WHERE j.claim_id IS NOT NULL AND j.claim_id = :claim_id AND j.worker_id = :worker_id ORDER BY j.id;
+
+-- name: start_jobs
+-- Mark claimed jobs active. `packed` is "<job ID> <worker ID>". The condition tests ready_seq rather than ready_at, so
+-- that the planner cannot choose to scan the ready index.
+-- params: now_ms int, claim_id text
+-- pairs: token text, packed text
+UPDATE jobs SET
+    state = ACTIVE, ready_at = NULL, ready_seq = NULL, attempt = attempt + 1, starts = starts + 1, token = :token,
+    worker_id = packed_text(:packed), claim_id = :claim_id, started_at = :now_ms,
+    timeout_at = CASE WHEN attempt_timeout_ms > 0 THEN :now_ms + attempt_timeout_ms END
+FROM rows
+WHERE jobs.id = packed_id(:packed) AND jobs.state IN (WAITING, DELAYED) AND jobs.ready_seq IS NOT NULL;
