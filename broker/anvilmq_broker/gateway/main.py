@@ -132,7 +132,7 @@ class Process:
             try:
                 await self._serve_with(broker)
             finally:
-                self._context.lost()
+                self._context.disconnected()
                 await broker.close()
             log.warning("engine_lost")
 
@@ -142,7 +142,7 @@ class Process:
         self._report_readiness(serving=True)
         log.info("engine_connected", instance_id=broker.hello.instance_id)
         await asyncio.shield(broker.lost)
-        self._context.lost()
+        self._context.disconnected()
         await self._server.serving(False)
         self._report_readiness(serving=False)
 
