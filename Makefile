@@ -14,7 +14,7 @@ UV := VIRTUAL_ENV="$(CURDIR)/$(VENV)" $(BIN)/uv
 
 JOBS ?= auto
 PYTEST := $(BIN)/pytest --numprocesses=$(JOBS) --maxprocesses=8 --dist=worksteal --durations=10
-CLUSTER := PYTHONSAFEPATH= $(BIN)/python -m tests.e2e.kubernetes.cluster
+CLUSTER := PYTHONSAFEPATH= $(BIN)/python -m tools.cluster
 TYPED := $(wildcard operator broker sdk proto scripts tools bench examples)
 
 export PYTHONSAFEPATH := 1
@@ -24,7 +24,7 @@ ifneq ($(wildcard /etc/ssl/certs/ca-certificates.crt /etc/pki/tls/certs/ca-bundl
 export UV_SYSTEM_CERTS ?= true
 endif
 
-.PHONY: help setup run test lint static unit e2e e2e-lowest e2e-postgres docs images cluster demo proto lock bench clean
+.PHONY: help setup run test lint static unit e2e e2e-lowest e2e-postgres e2e-cluster docs images cluster demo proto lock bench clean
 
 help: ## List the targets
 	@grep -hE '^[a-z0-9-]+:.*## ' $(firstword $(MAKEFILE_LIST)) | awk -F ':.*## ' '{ printf "  make %-13s %s\n", $$1, $$2 }'
@@ -50,13 +50,16 @@ e2e-postgres: $(STAMP) ## Test on a real PostgreSQL server (installed with micro
 docs: $(STAMP) ## Build the manual into build/docs and check its links
 	@$(BIN)/mkdocs build --strict
 
-images: $(STAMP) ## build the images of operator, broker and worker (buildah; ARGS=--help)
-	@$(BIN)/python scripts/images.py $(ARGS)
+e2e-cluster: $(STAMP) ## Run the Kubernetes tests on a kind cluster
+	@PYTHONSAFEPATH= exec $(BIN)/python -m tests.e2e.kubernetes $(ARGS)
 
-demo: $(STAMP) ## show a real cluster, the chart, a schedule and a worker at work, until Ctrl-C (Linux, root, Go)
-	@PYTHONSAFEPATH= exec $(BIN)/python -m tests.e2e.kubernetes.demo
+images: $(STAMP) ## Build the operator, broker and worker images (ARGS=--help)
+	@$(CLUSTER) images $(ARGS)
 
-cluster: $(STAMP) ## bring up a cluster of this machine's own, for tests and trials (ARGS=down takes it away)
+demo: $(STAMP) ## Run a schedule and a worker on a kind cluster until Ctrl-C
+	@$(CLUSTER) demo
+
+cluster: $(STAMP) ## Create or update a kind cluster with the chart installed (ARGS=down deletes it)
 	@$(CLUSTER) $(or $(ARGS),up)
 
 proto: $(STAMP) ## Generate Python code from the .proto files

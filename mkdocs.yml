@@ -61,4 +61,5 @@ nav:
       - reference/semantics.md
       - reference/glossary.md
   - Contributing:
+      - contributing/cluster.md
       - adr/0001-one-wheel-four-packages.md

@@ -20,7 +20,7 @@ class AuditLog:
         self._account = account
         self._file = path.open("rb")
         self._file.seek(0, 2)
-        self._rest = b""
+        self._partial_line = b""
         self._writes: dict[str, Counter[str]] = defaultdict(Counter)
         self._last_at: dict[str, float] = {}
 
@@ -28,20 +28,20 @@ class AuditLog:
         """Read new entries and return the number of writes among them."""
         # Check for rotation before reading, so that no entry in the old file is missed.
         is_rotated = not os.path.samestat(self._path.stat(), os.fstat(self._file.fileno()))
-        *lines, self._rest = (self._rest + self._file.read()).split(b"\n")
-        writes = sum(self._take(line) for line in lines if self._account.encode() in line)
+        *lines, self._partial_line = (self._partial_line + self._file.read()).split(b"\n")
+        writes = sum(self._count(line) for line in lines if self._account.encode() in line)
         if is_rotated:
             self._file.close()
             self._file = self._path.open("rb")
         return writes + (self.read() if is_rotated else 0)
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         """Reset the counts."""
         self.read()
         self._writes.clear()
         self._last_at.clear()
 
-    def of(self, resource: str) -> Counter[str]:
+    def writes_to(self, resource: str) -> Counter[str]:
         """Return the write count of each object of a resource type, including subresources."""
         return Counter(self._writes[resource])
 
@@ -52,12 +52,12 @@ class AuditLog:
     def total(self) -> int:
         return sum(count.total() for count in self._writes.values())
 
-    def _take(self, line: bytes) -> bool:
+    def _count(self, line: bytes) -> bool:
         event = json.loads(line)
         is_write = event["user"]["username"] == self._account and event["verb"] in _WRITES
         if is_write:
-            about = event["objectRef"]
-            self._writes[about["resource"]][about.get("name", "")] += 1
+            target = event["objectRef"]
+            self._writes[target["resource"]][target.get("name", "")] += 1
             at = datetime.fromisoformat(event["stageTimestamp"]).timestamp()
-            self._last_at[about["resource"]] = max(self._last_at.get(about["resource"], 0.0), at)
+            self._last_at[target["resource"]] = max(self._last_at.get(target["resource"], 0.0), at)
         return is_write

@@ -5,15 +5,6 @@ import signal
 import pytest
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
-    """Register options here, because pytest parses them before it loads nested conftest files."""
-    parser.addoption(
-        "--kube-context",
-        metavar="NAME",
-        help="run tests/e2e/kubernetes against that context of $KUBECONFIG instead of a cluster of this machine's own",
-    )
-
-
 def pytest_configure() -> None:
     """Restore SIGINT for tests and their subprocesses, because shells ignore it in background jobs."""
     signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -1,19 +1,21 @@
-# SDK and command line: a base for workers' images (FROM it, COPY your package to /app), and a shell for admins.
-# Context: what `make images` lays out in build/images/worker (deps/: locked wheels, their list, pip's own wheel; app/:
-# our wheel). Nothing is fetched while building but BASE. No pip and no compiler in the result.
-ARG BASE=python:3.13-slim
-FROM ${BASE} AS deps
-COPY deps/ /wheels/
-RUN python3 -m venv --without-pip /opt/anvilmq \
- && PYTHONPATH=$(echo /wheels/pip-*.whl) /opt/anvilmq/bin/python -m pip install -q --no-cache-dir --no-index --no-deps --find-links /wheels -r /wheels/requirements.txt
-
+# The AnvilMQ SDK and CLI. To build a worker, start from this image and copy your package to /app.
+# `make images ARGS=--context-only` creates the build context in build/images/worker.
+ARG BASE=docker.io/library/python:3.13-slim
 FROM ${BASE}
-COPY --from=deps /opt/anvilmq /opt/anvilmq
-COPY app/ /opt/anvilmq/wheels/
-RUN --mount=type=bind,from=deps,source=/wheels,target=/wheels \
-    PYTHONPATH=$(echo /wheels/pip-*.whl) /opt/anvilmq/bin/python -m pip install -q --no-cache-dir --no-index --no-deps /opt/anvilmq/wheels/*.whl
 ENV PATH=/opt/anvilmq/bin:/usr/local/bin:/usr/bin:/bin HOME=/tmp LOGNAME=anvilmq \
     PYTHONSAFEPATH=1 PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
-USER 65532:65532
 WORKDIR /app
 ENTRYPOINT ["anvilmq"]
+
+# Dependencies have their own layer, which stays cached when the source changes. pip is not installed in the environment.
+COPY deps/requirements.txt /opt/anvilmq/
+RUN --mount=type=bind,source=deps,target=/wheels \
+    python3 -m venv --without-pip /opt/anvilmq \
+ && PYTHONPATH=$(echo /wheels/pip-*.whl) /opt/anvilmq/bin/python -m pip install -q --no-cache-dir --no-index --no-deps \
+    --find-links /wheels -r /opt/anvilmq/requirements.txt
+
+COPY app/ /opt/anvilmq/wheels/
+RUN --mount=type=bind,source=deps,target=/wheels \
+    PYTHONPATH=$(echo /wheels/pip-*.whl) /opt/anvilmq/bin/python -m pip install -q --no-cache-dir --no-index --no-deps \
+    /opt/anvilmq/wheels/*.whl
+USER 65532:65532

@@ -1,1 +1,1 @@
-"""What a Kubernetes cluster sees: objects applied, pods that run, jobs that are done. A kubeconfig is all it knows of."""
+"""End-to-end tests on a kind cluster. See docs/contributing/cluster.md."""

@@ -1,4 +1,4 @@
-"""The images run where a cluster is strict, do their work there, and lose nothing when pods go and come."""
+"""The images work under the restricted Pod Security Standard and keep their jobs when pods are redirectoryd."""
 
 from __future__ import annotations
 
@@ -6,105 +6,106 @@ import json
 
 import pytest
 
-from tests.e2e.kubernetes import shop
-from tests.e2e.kubernetes.kubectl import Kubectl
+from tests.e2e.kubernetes import standalone
+from tests.e2e.kubernetes.resources import CLAIM, POD, STATEFULSET
+from tools.cluster import images
+from tools.cluster.kubectl import Kubectl
 
-pytestmark = pytest.mark.rung("L4")
+pytestmark = pytest.mark.deployed
 WORKER = "deployment/worker"
 
 
 @pytest.fixture(scope="module")
-def running(shared: Kubectl) -> Kubectl:
-    """A broker and a worker, ready."""
-    shared.apply(*shop.broker(), *shop.worker())
-    shared.rolled_out("statefulset/anvilmq")
-    shared.rolled_out(WORKER)
+def workloads(shared: Kubectl) -> Kubectl:
+    shared.apply(*standalone.broker(), *standalone.worker())
+    shared.wait_for_rollout(STATEFULSET)
+    shared.wait_for_rollout(WORKER)
     return shared
 
 
-def anvilmq(kubectl: Kubectl, *words: str) -> str:
-    """What the command line prints in the worker's pod."""
-    done = kubectl.shell(WORKER, "anvilmq", *words)
-    assert done.code == 0, done.err
-    return done.out.strip()
+def anvilmq(kubectl: Kubectl, *args: str) -> str:
+    """Run the CLI in the worker's pod and return its output."""
+    result = kubectl.exec(WORKER, "anvilmq", *args)
+    assert result.returncode == 0, result.stderr
+    return result.stdout.strip()
 
 
-def test_a_worker_pod_finds_the_broker_by_name_and_does_the_job(running: Kubectl) -> None:
-    result = running.shell(WORKER, "anvilmq", "add", "reports", "report", "--data", '{"tenant": "acme"}', "--wait")
-    assert (result.code, json.loads(result.out)) == (0, "report for acme"), result
-    assert "attempt 1 {'tenant': 'acme'}" in running("logs", WORKER)
+def test_worker_reaches_the_broker_by_service_name_and_completes_a_job(workloads: Kubectl) -> None:
+    result = workloads.exec(WORKER, "anvilmq", "add", "reports", "report", "--data", '{"tenant": "acme"}', "--wait")
+    assert (result.returncode, json.loads(result.stdout)) == (0, "report for acme"), result
+    assert "attempt 1 {'tenant': 'acme'}" in workloads("logs", WORKER)
 
 
-def test_the_broker_runs_without_root_and_writes_nowhere_but_to_its_volumes(running: Kubectl) -> None:
+def test_broker_runs_as_non_root_and_writes_only_to_its_volumes(workloads: Kubectl) -> None:
     python = (
         "import os, pathlib\n"
         "print(os.getuid(), os.stat('/data/db').st_mode & 0o77)\n"
-        "for place in ('/', '/opt/anvilmq', '/data'):\n"
-        "    try: pathlib.Path(place, 'probe').write_text(''); print('wrote', place)\n"
-        "    except OSError as error: print(error.strerror, place)\n"
+        "for directory in ('/', '/opt/anvilmq', '/data'):\n"
+        "    try: pathlib.Path(directory, 'probe').write_text(''); print('wrote', directory)\n"
+        "    except OSError as error: print(error.strerror, directory)\n"
     )
-    said = running.shell(shop.BROKER_POD, "python", "-c", python).out.splitlines()
-    assert said == ["65532 0", "Read-only file system /", "Read-only file system /opt/anvilmq", "wrote /data"]
+    lines = workloads.exec(POD, "python", "-c", python).stdout.splitlines()
+    assert lines == ["65532 0", "Read-only file system /", "Read-only file system /opt/anvilmq", "wrote /data"]
 
 
-def test_the_broker_logs_lines_of_json(running: Kubectl) -> None:
-    lines = running("logs", shop.BROKER_POD).splitlines()
+def test_broker_logs_json_lines(workloads: Kubectl) -> None:
+    lines = workloads("logs", POD).splitlines()
     assert lines
     assert all("event" in json.loads(line) for line in lines), lines
 
 
-def test_jobs_outlive_the_brokers_pod_which_ends_on_sigterm(running: Kubectl) -> None:
-    job = anvilmq(running, "add", "reports", "report", "--data", '{"tenant": "later"}', "--delay", "1h")
-    first = running.get(f"pod/{shop.BROKER_POD}")
-    running("delete", "pod", shop.BROKER_POD, "--wait")
-    running.rolled_out("statefulset/anvilmq")
-    second = running.get(f"pod/{shop.BROKER_POD}")
+def test_jobs_survive_deletion_of_the_broker_pod(workloads: Kubectl) -> None:
+    job = anvilmq(workloads, "add", "reports", "report", "--data", '{"tenant": "later"}', "--delay", "1h")
+    first = workloads.get(POD)
+    workloads("delete", POD, "--wait")
+    workloads.wait_for_rollout(STATEFULSET)
+    second = workloads.get(POD)
     assert first["metadata"]["uid"] != second["metadata"]["uid"]
     assert second["status"]["containerStatuses"][0]["restartCount"] == 0
     assert (
-        json.loads(anvilmq(running, "job", "get", job, "--timeout", "30s", "--output", "json"))["state"]
+        json.loads(anvilmq(workloads, "job", "get", job, "--timeout", "30s", "--output", "json"))["state"]
         == "JOB_STATE_DELAYED"
     )
-    running.rolled_out(WORKER)
+    workloads.wait_for_rollout(WORKER)
 
 
-def test_a_worker_pod_that_is_deleted_finishes_its_job_first(running: Kubectl) -> None:
-    (pod,) = [pod["metadata"]["name"] for pod in running.list("pods", "app=worker")]
-    job = anvilmq(running, "add", "slow", "slow", "--data", "4")
-    running.follow_until(f"began {job}", pod)
-    running("delete", "pod", pod, "--wait")
-    running.rolled_out(WORKER)
-    result = running.shell(WORKER, "anvilmq", "job", "wait", job, "--timeout", "30s")
-    assert (result.code, json.loads(result.out)) == (0, 1), result
+def test_deleted_worker_pod_finishes_its_running_job(workloads: Kubectl) -> None:
+    (pod,) = [pod["metadata"]["name"] for pod in workloads.list("pods", "app=worker")]
+    job = anvilmq(workloads, "add", "slow", "slow", "--data", "4")
+    workloads.wait_for_log(pod, f"started {job}")
+    workloads("delete", "pod", pod, "--wait")
+    workloads.wait_for_rollout(WORKER)
+    result = workloads.exec(WORKER, "anvilmq", "job", "wait", job, "--timeout", "30s")
+    assert (result.returncode, json.loads(result.stdout)) == (0, 1), result
 
 
-def test_a_claim_that_asks_for_more_grows_under_the_running_broker(running: Kubectl) -> None:
-    before = running.get(f"pod/{shop.BROKER_POD}")["metadata"]["uid"]
-    running.patch(f"pvc/{shop.CLAIM}", {"spec": {"resources": {"requests": {"storage": "2Gi"}}}})
-    running.wait("--for=jsonpath={.status.capacity.storage}=2Gi", f"pvc/{shop.CLAIM}")
-    assert running.get(f"pod/{shop.BROKER_POD}")["metadata"]["uid"] == before
+def test_claim_expands_while_the_broker_is_running(workloads: Kubectl) -> None:
+    before = workloads.get(POD)["metadata"]["uid"]
+    workloads.patch(CLAIM, {"spec": {"resources": {"requests": {"storage": "2Gi"}}}})
+    workloads.wait("--for=jsonpath={.status.capacity.storage}=2Gi", CLAIM)
+    assert workloads.get(POD)["metadata"]["uid"] == before
 
 
 @pytest.mark.parametrize(
     ("image", "absent"),
     [
-        (shop.BROKER_IMAGE, ["kopf", "kubernetes", "pip"]),
-        (shop.WORKER_IMAGE, ["kopf", "kubernetes", "libsql", "pip"]),
-        (shop.OPERATOR_IMAGE, ["libsql", "kubernetes.aio", "pip"]),
+        (images.reference("broker"), ["kopf", "kubernetes", "pip"]),
+        (images.reference("worker"), ["kopf", "kubernetes", "libsql", "pip"]),
+        (images.reference("operator"), ["libsql", "kubernetes.aio", "pip"]),
     ],
     ids=["broker", "worker", "operator"],
 )
-def test_an_image_holds_nothing_that_its_program_does_not_use(kubectl: Kubectl, image: str, absent: list[str]) -> None:
+def test_image_excludes_unused_packages(kubectl: Kubectl, image: str, absent: list[str]) -> None:
     program = (
         "import importlib.util\n"
-        "def there(name):\n"
+        "def installed(name):\n"
         "    try: return importlib.util.find_spec(name) is not None\n"
         "    except ModuleNotFoundError: return False\n"
-        f"print([name for name in {absent} if there(name)])"
+        f"print([name for name in {absent} if installed(name)])"
     )
-    assert shop.run_python(kubectl, "look", image, program).strip() == "[]"
+    assert standalone.run_python(kubectl, "inspect", image, program).strip() == "[]"
 
 
-def test_the_brokers_zones_are_those_of_its_pinned_package(kubectl: Kubectl) -> None:
+def test_broker_uses_time_zones_from_the_pinned_package(kubectl: Kubectl) -> None:
     program = "import zoneinfo; print(zoneinfo.TZPATH, zoneinfo.ZoneInfo('Europe/Berlin').key)"
-    assert shop.run_python(kubectl, "zones", shop.BROKER_IMAGE, program).strip() == "() Europe/Berlin"
+    assert standalone.run_python(kubectl, "zones", images.reference("broker"), program).strip() == "() Europe/Berlin"

@@ -1,1 +1,1 @@
-"""The four kinds on a real API server: what it takes, what it refuses and says, what it keeps."""
+"""Tests of the CRDs and the chart against a real API server, with no operator running."""

@@ -1,4 +1,4 @@
-"""The chart as Helm renders it, for each set of values that it is shipped with."""
+"""Render the chart with each values file in its ci directory."""
 
 from __future__ import annotations
 
@@ -8,12 +8,11 @@ from typing import Any, Final
 import pytest
 import yaml
 
-from tests.e2e.kubernetes import chart
-from tests.e2e.kubernetes.kubectl import Kubectl
+from tools.cluster import chart
+from tools.cluster.commands import CommandError
+from tools.cluster.kubectl import Kubectl
 
-pytestmark = pytest.mark.rung("L2")
-
-VALUES: Final = sorted((chart.FOLDER / "ci").glob("*-values.yaml"))
+VALUES: Final = sorted((chart.DIRECTORY / "ci").glob("*-values.yaml"))
 RULES: Final = {
     ("anvilmq.io", "brokers"): "create get list patch watch",
     ("anvilmq.io", "jobschedulers"): "get list watch",
@@ -37,35 +36,31 @@ RULES: Final = {
     ("", "namespaces"): "get",
     ("", "events"): "create patch",
 }
-"""What the operator may do, all of it."""
-OURS: Final = ("brokers", "flowruns", "flowtemplates", "jobschedulers")
+"""The complete list of the operator's permissions."""
+PLURALS: Final = ("brokers", "flowruns", "flowtemplates", "jobschedulers")
 _AGGREGATE: Final = "rbac.authorization.k8s.io/aggregate-to-"
 
 
-def render(cluster: Kubectl, values: Path) -> str:
-    """What Helm makes of the chart."""
-    return chart.helm(
-        cluster.within("anvilmq-system"), "template", chart.RELEASE, str(chart.FOLDER), f"--values={values}"
-    )
+def render(values: Path) -> str:
+    return chart.render(f"--values={values}")
 
 
 def objects(text: str) -> list[dict[str, Any]]:
-    """The rendered objects."""
-    return [one for one in yaml.safe_load_all(text) if one]
+    return [manifest for manifest in yaml.safe_load_all(text) if manifest]
 
 
 def grants(rule: dict[str, Any]) -> list[tuple[tuple[str, str], str]]:
-    """What a rule allows: each group and resource, or one object of it, with the verbs, as RULES has them."""
+    """Expand an RBAC rule into entries in the format of RULES."""
     assert set(rule) <= {"apiGroups", "resources", "resourceNames", "verbs"}
-    places = [
+    targets = [
         f"{resource}/{name}" if name else resource
         for resource in rule["resources"]
         for name in rule.get("resourceNames") or [""]
     ]
-    return [((group, place), " ".join(sorted(rule["verbs"]))) for group in rule["apiGroups"] for place in places]
+    return [((group, target), " ".join(sorted(rule["verbs"]))) for group in rule["apiGroups"] for target in targets]
 
 
-def _is_operators(role: dict[str, Any]) -> bool:
+def _is_operator_role(role: dict[str, Any]) -> bool:
     return bool(role["metadata"]["name"] == "anvilmq-operator")
 
 
@@ -74,48 +69,51 @@ def _aggregated(role: dict[str, Any]) -> list[str]:
     return sorted(name.removeprefix(_AGGREGATE) for name, value in labels if name.startswith(_AGGREGATE) and value)
 
 
-@pytest.mark.parametrize("values", VALUES, ids=lambda it: it.stem)
-def test_two_renders_are_equal_and_the_api_server_takes_them(values: Path, kinds: Kubectl) -> None:
-    text = render(kinds, values)
-    assert render(kinds, values) == text
-    for namespace in ("anvilmq-system", "team-a", "team-b"):
-        content = f"{{apiVersion: v1, kind: Namespace, metadata: {{name: {namespace}}}}}"
-        kinds("apply", "-f", "-", content=content)
-    unscoped = Kubectl(kinds.access)
-    unscoped(
-        "apply", "--dry-run=server", "--server-side", "--force-conflicts", "--validate=strict", "-f", "-", content=text
+@pytest.mark.parametrize("values", VALUES, ids=lambda path: path.stem)
+def test_rendering_is_deterministic_and_accepted_by_the_api_server(values: Path) -> None:
+    text = render(values)
+    assert render(values) == text
+    for namespace in ("team-a", "team-b"):
+        chart.create_namespace(namespace)
+    Kubectl()(
+        "apply", "--dry-run=server", "--server-side", "--force-conflicts", "--validate=strict", "-f", "-", stdin=text
     )
 
 
-@pytest.mark.parametrize("values", VALUES, ids=lambda it: it.stem)
-def test_the_operator_may_do_what_it_needs_and_nothing_else(values: Path, kinds: Kubectl) -> None:
-    rendered = objects(render(kinds, values))
-    narrow = "namespaced" in values.stem
-    roles = [one for one in rendered if one["kind"] in ("Role", "ClusterRole") and _is_operators(one)]
-    assert [one["kind"] for one in roles] == (["Role"] * 2 if narrow else ["ClusterRole"])
+@pytest.mark.parametrize("values", VALUES, ids=lambda path: path.stem)
+def test_operator_has_exactly_the_expected_permissions(values: Path) -> None:
+    rendered = objects(render(values))
+    namespaced = "namespaced" in values.stem
+    roles = [
+        manifest for manifest in rendered if manifest["kind"] in ("Role", "ClusterRole") and _is_operator_role(manifest)
+    ]
+    assert [manifest["kind"] for manifest in roles] == (["Role"] * 2 if namespaced else ["ClusterRole"])
     for role in roles:
-        # As a list: two rules for one resource add up in Kubernetes, and must not hide each other here.
+        # Compare lists, because a dict would hide a second rule for the same resource.
         assert sorted(grant for rule in role["rules"] for grant in grants(rule)) == sorted(RULES.items())
 
 
-def test_who_may_view_or_edit_a_namespace_may_do_so_with_our_kinds(kinds: Kubectl) -> None:
-    rendered = objects(render(kinds, chart.FOLDER / "ci" / "default-values.yaml"))
-    roles = [one for one in rendered if one["kind"] == "ClusterRole" and not _is_operators(one)]
-    found = {tuple(_aggregated(one)): sorted(grant for rule in one["rules"] for grant in grants(rule)) for one in roles}
-    assert found == {
-        ("view",): [(("anvilmq.io", kind), "get list watch") for kind in OURS],
+def test_view_and_edit_roles_include_the_custom_resources() -> None:
+    rendered = objects(render(chart.DIRECTORY / "ci" / "default-values.yaml"))
+    roles = [manifest for manifest in rendered if manifest["kind"] == "ClusterRole" and not _is_operator_role(manifest)]
+    aggregated = {
+        tuple(_aggregated(manifest)): sorted(grant for rule in manifest["rules"] for grant in grants(rule))
+        for manifest in roles
+    }
+    assert aggregated == {
+        ("view",): [(("anvilmq.io", kind), "get list watch") for kind in PLURALS],
         ("admin", "edit"): [
-            (("anvilmq.io", kind), "create delete deletecollection get list patch update watch") for kind in OURS
+            (("anvilmq.io", kind), "create delete deletecollection get list patch update watch") for kind in PLURALS
         ],
     }
-    bound = [one["roleRef"]["name"] for one in rendered if one["kind"].endswith("Binding")]
+    bound = [manifest["roleRef"]["name"] for manifest in rendered if manifest["kind"].endswith("Binding")]
     assert bound == ["anvilmq-operator"]
 
 
-def test_without_the_kinds_the_chart_needs_no_right_on_the_cluster(kinds: Kubectl) -> None:
+def test_namespaced_install_without_crds_has_no_cluster_scoped_objects() -> None:
     flags = ("--set=crds.install=false", "--set=watchNamespaces={team-a}")
-    text = chart.helm(kinds.within("anvilmq-system"), "template", chart.RELEASE, str(chart.FOLDER), *flags)
-    assert not {one["kind"] for one in objects(text)} & {
+    text = chart.render(*flags)
+    assert not {manifest["kind"] for manifest in objects(text)} & {
         "ClusterRole",
         "ClusterRoleBinding",
         "CustomResourceDefinition",
@@ -123,32 +121,23 @@ def test_without_the_kinds_the_chart_needs_no_right_on_the_cluster(kinds: Kubect
 
 
 @pytest.mark.parametrize("field", ["replicas=1", "storage.size=10", "storage.class=fast", "imagePullPolicy=always"])
-def test_a_default_for_brokers_that_a_broker_would_refuse_is_refused(field: str, kinds: Kubectl) -> None:
-    with pytest.raises(AssertionError, match="brokerDefaults"):
-        chart.helm(
-            kinds.within("anvilmq-system"),
-            "template",
-            chart.RELEASE,
-            str(chart.FOLDER),
-            f"--set=brokerDefaults.{field}",
-        )
+def test_invalid_broker_defaults_are_rejected(field: str) -> None:
+    with pytest.raises(CommandError, match="at '/brokerDefaults"):
+        chart.render(f"--set=brokerDefaults.{field}")
 
 
-@pytest.mark.parametrize("values", VALUES, ids=lambda it: it.stem)
-def test_the_operators_pod_meets_the_restricted_standard_and_is_one(values: Path, kinds: Kubectl) -> None:
-    (deployment,) = [one for one in objects(render(kinds, values)) if one["kind"] == "Deployment"]
+@pytest.mark.parametrize("values", VALUES, ids=lambda path: path.stem)
+def test_operator_runs_as_a_single_restricted_pod(values: Path, kubectl: Kubectl) -> None:
+    (deployment,) = [manifest for manifest in objects(render(values)) if manifest["kind"] == "Deployment"]
     assert (deployment["spec"]["replicas"], deployment["spec"]["strategy"]) == (1, {"type": "Recreate"})
     pod = deployment["spec"]["template"]
     assert pod["metadata"]["labels"]["app.kubernetes.io/name"] == "anvilmq-operator"
-    kinds("label", "namespace", kinds.namespace, "pod-security.kubernetes.io/enforce=restricted", "--overwrite")
-    # Without a controller-manager a namespace gets no account.
-    account = "{apiVersion: v1, kind: ServiceAccount, metadata: {name: default}}"
-    kinds("apply", "--server-side", "--force-conflicts", "-f", "-", content=account)
-    kept = {key: value for key, value in pod["spec"].items() if key not in ("serviceAccountName", "priorityClassName")}
-    bare = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "it"}, "spec": kept}
-    kinds("create", "--dry-run=server", "--validate=strict", "-f", "-", content=yaml.safe_dump(bare))
+    kubectl.wait("--for=create", "serviceaccount/default")
+    spec = {key: value for key, value in pod["spec"].items() if key not in ("serviceAccountName", "priorityClassName")}
+    test_pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "operator"}, "spec": spec}
+    kubectl("create", "--dry-run=server", "--validate=strict", "-f", "-", stdin=yaml.safe_dump(test_pod))
 
 
-def test_a_value_that_the_chart_does_not_know_is_refused_by_name(kinds: Kubectl) -> None:
-    with pytest.raises(AssertionError, match="'replicas' not allowed"):
-        chart.helm(kinds.within("anvilmq-system"), "template", chart.RELEASE, str(chart.FOLDER), "--set=replicas=2")
+def test_unknown_value_is_rejected_by_name() -> None:
+    with pytest.raises(CommandError, match="'replicas' not allowed"):
+        chart.render("--set=replicas=2")

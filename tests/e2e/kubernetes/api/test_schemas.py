@@ -1,6 +1,6 @@
-"""The JSON schemas of deploy/schemas judge as the API server does, but for CEL.
+"""The JSON schemas in deploy/schemas agree with the API server, except for CEL rules.
 
-The judge is Helm, which holds values against a schema with the library that kubeconform uses too.
+The tests validate with Helm, which uses the same JSON Schema library as kubeconform.
 """
 
 from __future__ import annotations
@@ -12,57 +12,60 @@ from typing import Final
 import pytest
 import yaml
 
-from tests.e2e.kubernetes import chart
-from tests.e2e.kubernetes.api.samples import broker, job, run, scheduler, template
-from tests.e2e.kubernetes.api.test_rules import ROOT, TAKEN
-from tests.e2e.kubernetes.cluster import paths
-from tests.e2e.kubernetes.kubectl import Kubectl, Object
+from tests.e2e.kubernetes.api.test_validation import ROOT, VALID
+from tests.e2e.kubernetes.resources import (
+    broker,
+    job,
+    run,
+    scheduler,
+    template,
+)
+from tools.cluster import commands, settings
+from tools.cluster.commands import CommandError
+from tools.cluster.kubectl import Object
 
-pytestmark = pytest.mark.rung("L2")
-
-SCHEMAS: Final = paths.ROOT / "deploy" / "schemas" / "anvilmq.io"
+SCHEMAS: Final = settings.ROOT / "deploy" / "schemas" / "anvilmq.io"
 EXAMPLES: Final = [
-    pytest.param(found, id=f"{path.name}-{found['kind']}")
-    for path in sorted((paths.ROOT / "examples" / "kubernetes").glob("*.yaml"))
-    for found in yaml.safe_load_all(path.read_text(encoding="utf-8"))
-    if found["apiVersion"].startswith("anvilmq.io/")
+    pytest.param(manifest, id=f"{path.name}-{manifest['kind']}")
+    for path in sorted((settings.ROOT / "examples" / "kubernetes").glob("*.yaml"))
+    for manifest in yaml.safe_load_all(path.read_text(encoding="utf-8"))
+    if manifest["apiVersion"].startswith("anvilmq.io/")
 ]
-REFUSED: Final[dict[str, tuple[Object, str]]] = {
+INVALID: Final[dict[str, tuple[Object, str]]] = {
     "an unknown field": (broker(replicas=2), "'replicas' not allowed"),
-    "an unknown field deep inside": (job(backoff={"type": "Fixed", "delay": 1}), "'delay' not allowed"),
+    "an unknown nested field": (job(backoff={"type": "Fixed", "delay": 1}), "'delay' not allowed"),
     "an unknown field of a node": (template({**ROOT, "queue": "q"}), "'queue' not allowed"),
-    "an unknown field beside the spec": ({**scheduler(), "data": {}}, "'data' not allowed"),
+    "an unknown top-level field": ({**scheduler(), "data": {}}, "'data' not allowed"),
     "another version": ({**scheduler(), "apiVersion": "anvilmq.io/v2"}, "anvilmq.io/v1alpha1"),
-    "a number as text": (scheduler(limit="3"), "want integer"),
+    "a quoted number": (scheduler(limit="3"), "want integer"),
     "a policy in lower case": (scheduler(concurrencyPolicy="forbid"), "'Forbid'"),
     "a size without unit": (broker(storage={"size": "10"}), "does not match pattern"),
-    "a run of nothing": (run(templateRef={}), "'name'"),
+    "a run without a template name": (run(templateRef={}), "'name'"),
 }
 
 
-def judge(cluster: Kubectl, folder: Path, faulty: Object) -> str:
-    """What the schema of its kind says against an object; "" = nothing."""
-    schema = (SCHEMAS / f"{faulty['kind'].lower()}_v1alpha1.json").read_text(encoding="utf-8")
-    (folder / "values.schema.json").write_text(schema, encoding="utf-8")
-    (folder / "Chart.yaml").write_text("{apiVersion: v2, name: it, version: 0.1.0}", encoding="utf-8")
+def schema_errors(directory: Path, manifest: Object) -> str:
+    schema = (SCHEMAS / f"{manifest['kind'].lower()}_v1alpha1.json").read_text(encoding="utf-8")
+    (directory / "values.schema.json").write_text(schema, encoding="utf-8")
+    (directory / "Chart.yaml").write_text("{apiVersion: v2, name: schema, version: 0.1.0}", encoding="utf-8")
     try:
-        chart.helm(cluster, "template", "it", str(folder), "--values=-", content=json.dumps(faulty))
-    except AssertionError as error:
+        commands.run("helm", "template", "schema", directory, "--values=-", stdin=json.dumps(manifest))
+    except CommandError as error:
         return str(error)
     return ""
 
 
 @pytest.mark.parametrize("example", EXAMPLES)
-def test_the_examples_are_valid(example: Object, kinds: Kubectl, tmp_path: Path) -> None:
-    assert judge(kinds, tmp_path, example) == ""
+def test_examples_match_the_schema(example: Object, tmp_path: Path) -> None:
+    assert schema_errors(tmp_path, example) == ""
 
 
-@pytest.mark.parametrize("case", TAKEN)
-def test_what_the_api_server_takes_is_valid(case: str, kinds: Kubectl, tmp_path: Path) -> None:
-    assert judge(kinds, tmp_path, TAKEN[case]) == ""
+@pytest.mark.parametrize("case", VALID)
+def test_valid_resource_matches_the_schema(case: str, tmp_path: Path) -> None:
+    assert schema_errors(tmp_path, VALID[case]) == ""
 
 
-@pytest.mark.parametrize("case", REFUSED)
-def test_what_does_not_fit_is_refused_by_name(case: str, kinds: Kubectl, tmp_path: Path) -> None:
-    faulty, said = REFUSED[case]
-    assert said in judge(kinds, tmp_path, faulty)
+@pytest.mark.parametrize("case", INVALID)
+def test_invalid_resource_is_rejected_with_the_cause(case: str, tmp_path: Path) -> None:
+    manifest, error = INVALID[case]
+    assert error in schema_errors(tmp_path, manifest)

@@ -1,1 +1,1 @@
-"""The operator as a process with its chart's rights, against a real API server and a real broker."""
+"""Tests that run the operator and a broker as local processes, using the RBAC rules of the chart."""

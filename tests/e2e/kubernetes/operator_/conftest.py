@@ -1,42 +1,44 @@
-"""One broker and one operator for a file; each test has a namespace of its own."""
-
-from __future__ import annotations
-
-from collections.abc import Iterator
-from pathlib import Path
+"""Each test gets its own broker and operator processes."""
 
 import pytest
 
-from tests.e2e.kubernetes.kubectl import Kubectl
-from tests.e2e.kubernetes.operator_.process import Installation, OperatorProcess, running
+from tests.e2e.kubernetes.operator_.process import OperatorProcess, create_credentials
 from tests.support.broker_process import BrokerProcess
 
 
-@pytest.fixture(scope="module")
-def broker(tmp_path_factory: pytest.TempPathFactory, cluster: Kubectl) -> Iterator[BrokerProcess]:
-    """A broker in the network of the tests."""
-    with BrokerProcess(tmp_path_factory.mktemp("broker")) as made:
-        yield made
+@pytest.fixture
+def broker(cluster, tmp_path_factory):
+    with BrokerProcess(tmp_path_factory.mktemp("broker")) as process:
+        yield process
 
 
-@pytest.fixture(scope="module")
-def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """For the operator's files."""
-    return tmp_path_factory.mktemp("operator")
+@pytest.fixture
+def credentials(kubectl, tmp_path, request):
+    """Authorize the operator for the test's namespace, or for all namespaces if the test is exclusive."""
+    return create_credentials(tmp_path, None if request.node.get_closest_marker("exclusive") else kubectl.namespace)
 
 
-@pytest.fixture(scope="module")
-def installation(cluster: Kubectl, folder: Path) -> Iterator[Installation]:
-    """The kinds and the rights of the whole cluster."""
-    made = Installation(cluster, folder)
-    made.install()
-    yield made
-    made.remove()
+@pytest.fixture
+def start_operator(credentials, broker):
+    """Provide a function that starts an operator with short timers. Keyword arguments override its flags."""
+    operators = []
+
+    def start(**options):
+        timers = {"resync_seconds": 2, "poll_seconds": 1, "implicit_broker_seconds": 0.5}
+        operator = OperatorProcess(credentials, **{"broker_address": broker.url, **timers, **options})
+        operators.append(operator)
+        operator.start()
+        return operator
+
+    yield start
+    for operator in operators:
+        operator.kill()
+        print(operator.log.read_text()[-8000:])
 
 
-@pytest.fixture(scope="module")
-def operator(installation: Installation, broker: BrokerProcess) -> Iterator[OperatorProcess]:
-    """The operator of the whole cluster."""
-    with running(installation, broker.url) as made:
-        yield made
-        assert made.denials() == []
+@pytest.fixture
+def operator(start_operator):
+    """Provide a running operator, and check afterwards that RBAC denied none of its requests."""
+    process = start_operator()
+    yield process
+    assert process.denied_requests() == []

@@ -1,194 +1,128 @@
-"""The operator as a process of its own, outside of the cluster: started and killed as a node would."""
-
-from __future__ import annotations
+"""Run the operator as a local process that authenticates as the chart's service account."""
 
 import base64
 import json
 import os
-import signal
 import subprocess
 import sys
-import time
 import urllib.request
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
-import yaml
-
-from tests.e2e.kubernetes import chart
-from tests.e2e.kubernetes.kubectl import Kubectl, Refused
+from tests.e2e.kubernetes.resources import BROKER, POD
+from tests.e2e.kubernetes.waiting import wait_until
 from tests.support.broker_process import free_ports
-
-SYSTEM: Final = "anvilmq-e2e"
-"""Namespace of the operator's account."""
-_START_S: Final = 60.0
-_STOP_S: Final = 30.0
+from tools.cluster import chart
+from tools.cluster.kubectl import Kubectl
 
 
-class Installation:
-    """What the chart installs but for the Deployment: the kinds, the account, its rights. namespaces: none = all."""
+class Credentials(NamedTuple):
+    directory: Path
+    api_server: tuple[str, int]
+    namespace: str | None
 
-    def __init__(self, cluster: Kubectl, folder: Path, namespaces: Sequence[str] = ()) -> None:
-        self.folder = folder
-        self.namespaces = tuple(namespaces)
-        self._cluster = cluster
-        self._rights = self._render()
 
-    def install(self) -> None:
-        """Make it, and a token for the account."""
-        cluster = self._cluster
-        chart.apply_kinds(cluster)
-        cluster.apply({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": SYSTEM}})
-        cluster("apply", "-f", "-", content=self._rights)
-        account = self.folder / "account"
-        account.mkdir()
-        token = cluster.within(SYSTEM)("create", "token", "anvilmq-operator", "--duration=2h")
-        (account / "token").write_text(token)
-        (account / "ca.crt").write_bytes(self._authority())
-
-    def remove(self) -> None:
-        """Take the rights away again; kinds stay, as with the chart."""
-        self._cluster("delete", "--ignore-not-found", "-f", "-", content=self._rights)
-
-    def address(self) -> tuple[str, int]:
-        """Of the API server."""
-        url = urlsplit(self._server()["server"])
-        return url.hostname or "", url.port or 443
-
-    def _authority(self) -> bytes:
-        server = self._server()
-        if "certificate-authority-data" in server:
-            return base64.b64decode(server["certificate-authority-data"])
-        return Path(server["certificate-authority"]).read_bytes()
-
-    def _server(self) -> dict[str, str]:
-        config = yaml.safe_load(self._cluster.access.kubeconfig.read_text())
-        wanted = next(each for each in config["contexts"] if each["name"] == self._cluster.access.context)
-        named = wanted["context"]["cluster"]
-        found: dict[str, str] = next(each["cluster"] for each in config["clusters"] if each["name"] == named)
-        return found
-
-    def _render(self) -> str:
-        flags = ["--show-only=templates/rbac.yaml", "--show-only=templates/serviceaccount.yaml"]
-        if self.namespaces:
-            flags.append(f"--set=watchNamespaces={{{','.join(self.namespaces)}}}")
-        return chart.helm(self._cluster.within(SYSTEM), "template", chart.RELEASE, str(chart.FOLDER), *flags)
+def create_credentials(directory: Path, namespace: str | None = None) -> Credentials:
+    """Write a token and CA certificate for an operator that watches one namespace or, by default, all of them."""
+    kubectl = Kubectl(chart.NAMESPACE)
+    if namespace:
+        # The installed release's account has a ClusterRole, so bind the Role to an account in another namespace.
+        kubectl = Kubectl("default")
+        templates = ("--show-only=templates/rbac.yaml", "--show-only=templates/serviceaccount.yaml")
+        manifests = chart.render(*templates, f"--set=watchNamespaces={{{namespace}}}", namespace=kubectl.namespace)
+        Kubectl()("apply", "--server-side", "-f", "-", stdin=manifests)
+    cluster = json.loads(kubectl("config", "view", "--raw", "-o", "jsonpath={.clusters[0].cluster}"))
+    (directory / "token").write_text(kubectl("create", "token", "anvilmq-operator", "--duration=2h"))
+    (directory / "ca.crt").write_bytes(base64.b64decode(cluster["certificate-authority-data"]))
+    url = urlsplit(cluster["server"])
+    return Credentials(directory, (url.hostname, url.port), namespace)
 
 
 class OperatorProcess:
-    """`anvilmq-operator` beside the tests. broker: address of the broker that every namespace has here."""
+    """An operator whose broker pods are never scheduled. Keyword arguments become command-line flags."""
 
-    def __init__(self, installation: Installation, broker: str, *, name: str = "operator") -> None:
+    def __init__(self, credentials: Credentials, api_server: tuple[str, int] | None = None, **options: object) -> None:
         (self._http_port,) = free_ports(1)
-        self._installation = installation
-        self._broker = broker
-        self.log = installation.folder / f"{name}.log"
-        self.server = installation.address()
+        self.log = credentials.directory / f"operator-{self._http_port}.log"
+        self._api_server = api_server or credentials.api_server
         self._process: subprocess.Popen[bytes] | None = None
+        defaults = credentials.directory / "broker-defaults.yaml"
+        defaults.write_text("podTemplate: {nodeSelector: {anvilmq.io/no-such: node}}\n")
+        options |= {
+            "manager": f"{chart.NAMESPACE}/{chart.RELEASE}",
+            "broker_image": "e2e.local/broker:1",
+            "broker_defaults": defaults,
+            "http_address": f"127.0.0.1:{self._http_port}",
+            "service_account": credentials.directory,
+            "watch_namespace": credentials.namespace,
+        }
+        self._flags = [f"--{name.replace('_', '-')}={value}" for name, value in options.items() if value is not None]
+
+    @property
+    def pid(self) -> int:
+        assert self._process is not None
+        return self._process.pid
 
     def start(self) -> None:
-        """Start it, and wait until it is ready."""
-        host, port = self.server
+        """Start the process and wait until it is ready."""
+        host, port = self._api_server
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")}
+        # Compiling the Kubernetes client on every start takes several seconds.
+        inherited.pop("PYTHONDONTWRITEBYTECODE", None)
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(
-                [sys.executable, "-m", "anvilmq_operator", *self._flags()],
+                [sys.executable, "-m", "anvilmq_operator", *self._flags],
                 env=inherited | {"KUBERNETES_SERVICE_HOST": host, "KUBERNETES_SERVICE_PORT": str(port)},
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=subprocess.STDOUT,
                 start_new_session=True,
             )
-        wait_until(self._is_ready, "the operator is ready", within_s=_START_S)
-
-    @property
-    def pid(self) -> int:
-        """Of the process that was started last."""
-        assert self._process is not None
-        return self._process.pid
+        wait_until(self._is_ready, "the operator is ready")
 
     def stop(self) -> int:
-        """SIGTERM, then the exit code."""
+        """Send SIGTERM and return the exit code. Fail if shutdown takes most of the pod's 30-second grace period."""
         assert self._process is not None
-        self._process.send_signal(signal.SIGTERM)
-        try:
-            return self._process.wait(_STOP_S)
-        finally:
-            self.kill()
+        self._process.terminate()
+        return self._process.wait(25)
 
     def kill(self) -> None:
-        """SIGKILL, if it runs."""
-        if self._process is not None and self._process.poll() is None:
+        if self._process is not None:
             self._process.kill()
             self._process.wait()
 
-    def metric(self, line: str) -> float:
-        """The sum of the samples whose line starts so."""
-        with urllib.request.urlopen(f"http://127.0.0.1:{self._http_port}/metrics", timeout=5) as answer:
-            lines = answer.read().decode().splitlines()
-        return sum(float(each.rpartition(" ")[2]) for each in lines if each.startswith(line))
+    def metric(self, name: str, label: str) -> float:
+        """Sum the samples of a metric that have a label, such as 'code="403"'."""
+        samples = [line for line in self._get("/metrics").splitlines() if line.startswith(name) and label in line]
+        return sum(float(sample.rpartition(" ")[2]) for sample in samples)
 
-    def denials(self) -> list[str]:
-        """Lines of its log that tell of a missing right."""
+    def wait_for_resync(self) -> None:
+        """Wait for two resyncs to start, so that at least one has run from start to finish."""
+        listings = ("anvilmq_operator_broker_rpc_total", 'method="ListDefinitions"')
+        target = self.metric(*listings) + 2
+        wait_until(lambda: self.metric(*listings) >= target, "the operator has resynced")
+
+    def denied_requests(self) -> list[str]:
         return [line for line in self.log.read_text().splitlines() if '"code": 403' in line or "orbidden" in line]
 
-    def events(self) -> list[str]:
-        """What its log lines are about."""
-        return [
-            str(json.loads(line).get("event")) for line in self.log.read_text().splitlines() if line.startswith("{")
-        ]
-
-    def _flags(self) -> list[str]:
-        install = self._installation
-        defaults = install.folder / "broker-defaults.yaml"
-        # No node has this label: pods stay as the tests make them, also where there are nodes.
-        defaults.write_text("podTemplate: {nodeSelector: {anvilmq.io/no-such: node}}\n")
-        flags = ["--manager", f"{SYSTEM}/anvilmq", "--broker-image", "e2e.local/broker:1"]
-        flags += ["--broker-defaults", str(defaults), "--broker-address", self._broker]
-        flags += [
-            "--http-address",
-            f"127.0.0.1:{self._http_port}",
-            "--service-account",
-            str(install.folder / "account"),
-        ]
-        return flags + [word for each in install.namespaces for word in ("--watch-namespace", each)]
+    def _get(self, path: str) -> str:
+        with urllib.request.urlopen(f"http://127.0.0.1:{self._http_port}{path}", timeout=30) as response:
+            return str(response.read().decode())
 
     def _is_ready(self) -> bool:
         assert self._process is not None
-        assert self._process.poll() is None, f"the operator ended:\n{self.log.read_text()[-4_000:]}"
+        assert self._process.poll() is None, f"the operator exited:\n{self.log.read_text()[-4000:]}"
         try:
-            urllib.request.urlopen(f"http://127.0.0.1:{self._http_port}/readyz", timeout=5).close()
+            self._get("/readyz")
         except OSError:
             return False
         return True
 
 
-@contextmanager
-def running(installation: Installation, broker: str) -> Iterator[OperatorProcess]:
-    """An operator for the block."""
-    operator = OperatorProcess(installation, broker)
-    operator.start()
-    try:
-        yield operator
-    finally:
-        operator.kill()
-
-
-def wait_until(is_so: Callable[[], object], what: str, *, within_s: float = 40.0) -> None:
-    """Look again and again until it is so. AssertionError when it is not within that time.
-
-    A refusal is "not yet": an object that is being made anew is gone for a moment.
-    """
-    end = time.monotonic() + within_s
-    while True:
-        refusal = ""
-        try:
-            if is_so():
-                return
-        except Refused as error:
-            refusal = f" ({error})"
-        assert time.monotonic() < end, f"not within {within_s:.0f} s: {what}{refusal}"
-        time.sleep(0.2)
+def mark_broker_ready(kubectl: Kubectl) -> None:
+    """Report the unscheduled pod as ready, as a kubelet would, and wait until the Broker is available."""
+    kubectl.wait("--for=create", POD)
+    status = {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}
+    kubectl.patch(POD, {"status": status}, "--subresource=status")
+    kubectl.wait_for_reason(BROKER, "Available")

@@ -1,4 +1,4 @@
-"""What stands between the operator and a server, and loses what a network may lose."""
+"""A TCP proxy that simulates network failures."""
 
 from __future__ import annotations
 
@@ -8,45 +8,42 @@ import threading
 
 
 class Proxy:
-    """Hands bytes on to a server, until it is told to keep some back."""
-
     def __init__(self, target: tuple[str, int]) -> None:
         self._target = target
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.address = ("127.0.0.1", int(self._listener.getsockname()[1]))
-        self._born = 0
-        self._swallowed = 0
-        self._is_mute = False
+        self._accepted = 0
+        self._last_blackholed = 0
+        self._drops_responses = False
         threading.Thread(target=self._accept, daemon=True).start()
 
-    def swallow(self) -> None:
-        """What is connected now hears nothing more, and is not told so."""
-        self._swallowed = self._born
+    def blackhole_open_connections(self) -> None:
+        """Silently discard all traffic on the existing connections. New connections still work."""
+        self._last_blackholed = self._accepted
 
-    def mute(self) -> None:
-        """No answer comes through any more, on any connection; what is asked still does."""
-        self._is_mute = True
+    def drop_responses(self) -> None:
+        """Discard responses on every connection, but keep forwarding requests."""
+        self._drops_responses = True
 
     def close(self) -> None:
-        """Take no more connections."""
         self._listener.close()
 
     def _accept(self) -> None:
         with contextlib.suppress(OSError):
             while True:
                 client, _ = self._listener.accept()
-                self._born += 1
+                self._accepted += 1
                 server = socket.create_connection(self._target)
                 for source, sink in ((client, server), (server, client)):
-                    ways = (source, sink, self._born, source is server)
-                    threading.Thread(target=self._pump, args=ways, daemon=True).start()
+                    args = (source, sink, self._accepted, source is server)
+                    threading.Thread(target=self._pump, args=args, daemon=True).start()
 
-    def _pump(self, source: socket.socket, sink: socket.socket, number: int, is_answer: bool) -> None:
+    def _pump(self, source: socket.socket, sink: socket.socket, number: int, is_response: bool) -> None:
         with contextlib.suppress(OSError):
             while data := source.recv(65_536):
-                if number > self._swallowed and not (is_answer and self._is_mute):
+                if number > self._last_blackholed and not (is_response and self._drops_responses):
                     sink.sendall(data)
-        for each in (source, sink):
+        for connection in (source, sink):
             with contextlib.suppress(OSError):
-                each.shutdown(socket.SHUT_RDWR)
-            each.close()
+                connection.shutdown(socket.SHUT_RDWR)
+            connection.close()

@@ -1,198 +1,147 @@
-"""A Broker's objects: made, healed, grown, given back."""
+"""Reconciliation of a Broker's StatefulSet, Service, Secrets and volume."""
 
-from __future__ import annotations
-
-import json
-from collections.abc import Iterator
 from contextlib import contextmanager
 
-import pytest
+from tests.e2e.kubernetes.operator_.process import mark_broker_ready
+from tests.e2e.kubernetes.resources import BINDING, BROKER, CLAIM, POD, STATEFULSET, broker, reference, scheduler
+from tests.e2e.kubernetes.waiting import wait_until
 
-from tests.e2e.kubernetes.kubectl import Kubectl
-from tests.e2e.kubernetes.operator_ import shop
-from tests.e2e.kubernetes.operator_.process import OperatorProcess, wait_until
 
-pytestmark = pytest.mark.rung("L3")
+def uid(kubectl, resource):
+    return kubectl.get(resource)["metadata"]["uid"]
+
+
+def claim_template_size(kubectl):
+    return kubectl.get(STATEFULSET)["spec"]["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"]
 
 
 @contextmanager
-def a_storage_class(kubectl: Kubectl, **more: object) -> Iterator[str]:
-    """The name of a class for the block, and one volume of it for the namespace's Broker."""
-    name = f"class-{kubectl.namespace}"
+def broker_on_static_volume(kubectl, *, expandable):
+    """Create a Broker on a 1Gi volume that has no provisioner, so that the test controls its expansion."""
+    name = kubectl.namespace
+    storage_class = {
+        "apiVersion": "storage.k8s.io/v1",
+        "kind": "StorageClass",
+        "metadata": {"name": name},
+        "provisioner": "e2e.local/none",
+        "allowVolumeExpansion": expandable,
+    }
     spec = {
         "capacity": {"storage": "1Gi"},
         "accessModes": ["ReadWriteOnce"],
         "storageClassName": name,
         "hostPath": {"path": "/nowhere"},
-        "claimRef": {"namespace": kubectl.namespace, "name": "data-anvilmq-0"},
     }
-    meta = {"name": name}
-    kubectl.apply(
-        {
-            "apiVersion": "storage.k8s.io/v1",
-            "kind": "StorageClass",
-            "metadata": meta,
-            "provisioner": "e2e.local/none",
-            **more,
-        },
-        {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": meta, "spec": spec},
-    )
+    volume = {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": spec}
+    kubectl.apply(storage_class, volume, broker(storage={"size": "1Gi", "storageClassName": name}))
     try:
-        yield name
+        mark_broker_ready(kubectl)
+        kubectl.wait("--for=jsonpath={.status.phase}=Bound", CLAIM)
+        yield
     finally:
-        kubectl("delete", "pv", name, "--wait=false")
-        kubectl("delete", "storageclass", name)
+        kubectl("delete", reference(volume), reference(storage_class), "--wait=false")
 
 
-def test_children_carry_our_labels_and_nothing_of_their_owners(kubectl: Kubectl, operator: OperatorProcess) -> None:
-    wanted = shop.broker()
-    wanted["metadata"]["labels"] = {"argocd.argoproj.io/instance": "shop", "team": "shop"}
-    kubectl.apply(wanted)
-    shop.broker_ready(kubectl)
-    for kind, name in (("service", "anvilmq"), ("secret", "anvilmq-binding"), ("statefulset", "anvilmq")):
-        meta = shop.get(kubectl, kind, name)["metadata"]
-        assert meta["labels"]["app.kubernetes.io/managed-by"] == "anvilmq-operator"
-        assert not {"argocd.argoproj.io/instance", "team", "app.kubernetes.io/instance"} & set(meta["labels"])
-        assert [each["kind"] for each in meta["ownerReferences"]] == ["Broker"]
+def test_managed_objects_do_not_inherit_the_brokers_labels(kubectl, operator):
+    manifest = broker()
+    manifest["metadata"]["labels"] = {"argocd.argoproj.io/instance": "shop", "team": "shop"}
+    kubectl.apply(manifest)
+    mark_broker_ready(kubectl)
+    for resource in ("service/anvilmq", BINDING, STATEFULSET):
+        metadata = kubectl.get(resource)["metadata"]
+        assert metadata["labels"]["app.kubernetes.io/managed-by"] == "anvilmq-operator"
+        assert not {"argocd.argoproj.io/instance", "team", "app.kubernetes.io/instance"} & set(metadata["labels"])
+        assert [owner["kind"] for owner in metadata["ownerReferences"]] == ["Broker"]
 
 
-def test_what_is_deleted_or_changed_by_hand_is_put_right(kubectl: Kubectl, operator: OperatorProcess) -> None:
-    kubectl.apply(shop.broker())
-    shop.broker_ready(kubectl)
-    claim = shop.get(kubectl, "pvc", "data-anvilmq-0")["metadata"]["uid"]
-    kubectl("delete", "statefulset", "anvilmq", "--wait")
-    wait_until(lambda: shop.exists(kubectl, "statefulset", "anvilmq"), "the StatefulSet is back", within_s=15)
-    assert shop.get(kubectl, "pvc", "data-anvilmq-0")["metadata"]["uid"] == claim
-    kubectl("delete", "secret", "anvilmq-binding")
-    kubectl("scale", "statefulset", "anvilmq", "--replicas=0")
-    wait_until(lambda: shop.get(kubectl, "statefulset", "anvilmq")["spec"]["replicas"] == 1, "one replica again")
-    wait_until(lambda: shop.exists(kubectl, "secret", "anvilmq-binding"), "the Secret is back", within_s=90)
+def test_manual_changes_are_reverted_without_waiting_for_a_resync(kubectl, start_operator):
+    operator = start_operator(resync_seconds=3600)
+    kubectl.apply(broker())
+    mark_broker_ready(kubectl)
+    claim = uid(kubectl, CLAIM)
+    kubectl("delete", STATEFULSET)
+    kubectl.wait("--for=create", STATEFULSET)
+    assert uid(kubectl, CLAIM) == claim
+    kubectl("delete", BINDING)
+    kubectl("scale", STATEFULSET, "--replicas=0")
+    kubectl.wait("--for=jsonpath={.spec.replicas}=1", STATEFULSET)
+    kubectl.wait("--for=create", BINDING)
+    assert operator.denied_requests() == []
 
 
-def test_a_bad_image_does_not_stand_in_the_way_of_a_good_one(kubectl: Kubectl, operator: OperatorProcess) -> None:
-    kubectl.apply(shop.broker(image="e2e.local/broker:bad"))
-    wait_until(lambda: shop.exists(kubectl, "pod", "anvilmq-0"), "there is a pod")
-    kubectl.apply(shop.broker(image="e2e.local/broker:good"))
-
-    def image() -> str:
-        pods = kubectl.list("pod")
-        return str(pods[0]["spec"]["containers"][0]["image"]) if pods else ""
-
-    wait_until(lambda: image() == "e2e.local/broker:good", "the pod is replaced")
+def test_correcting_a_bad_image_replaces_the_stuck_pod(kubectl, operator):
+    kubectl.apply(broker(image="e2e.local/broker:bad"))
+    kubectl.wait("--for=create", POD)
+    kubectl.apply(broker(image="e2e.local/broker:good"))
+    wait_until(lambda: kubectl.get(POD)["spec"]["containers"][0]["image"].endswith(":good"), "the pod is replaced")
 
 
-def test_a_field_that_is_no_longer_rendered_goes(kubectl: Kubectl, operator: OperatorProcess) -> None:
-    kubectl.apply(shop.broker(env=[{"name": "ANVILMQ_MAX_FLOW_NODES", "value": "7"}], networkPolicy={"enabled": True}))
-    shop.broker_ready(kubectl)
+def test_fields_removed_from_the_spec_are_removed_from_managed_objects(kubectl, operator):
+    def variables():
+        (container,) = kubectl.get(STATEFULSET)["spec"]["template"]["spec"]["containers"]
+        return {variable["name"] for variable in container["env"]}
 
-    def env() -> set[str]:
-        (container,) = shop.get(kubectl, "statefulset", "anvilmq")["spec"]["template"]["spec"]["containers"]
-        return {each["name"] for each in container["env"]}
-
-    assert "ANVILMQ_MAX_FLOW_NODES" in env()
-    assert shop.exists(kubectl, "networkpolicy", "anvilmq")
-    kubectl.apply(shop.broker())
-    wait_until(lambda: "ANVILMQ_MAX_FLOW_NODES" not in env(), "the variable is gone")
-    wait_until(lambda: not shop.exists(kubectl, "networkpolicy", "anvilmq"), "the policy is gone")
+    kubectl.apply(broker(env=[{"name": "ANVILMQ_MAX_FLOW_NODES", "value": "7"}], networkPolicy={"enabled": True}))
+    mark_broker_ready(kubectl)
+    assert "ANVILMQ_MAX_FLOW_NODES" in variables()
+    assert kubectl.exists("networkpolicy/anvilmq")
+    kubectl.apply(broker())
+    wait_until(lambda: "ANVILMQ_MAX_FLOW_NODES" not in variables(), "the variable is removed")
+    kubectl.wait("--for=delete", "networkpolicy/anvilmq")
 
 
-def test_the_users_own_apply_of_an_implicit_broker_meets_no_conflict(
-    kubectl: Kubectl, operator: OperatorProcess
-) -> None:
-    kubectl.apply(shop.scheduler())
-    shop.broker_ready(kubectl)
-    wanted = json.dumps(shop.broker(durability="Relaxed", suspend=False))
-    kubectl("apply", "--server-side", "--field-manager=shop", "-f", "-", content=wanted)
+def test_user_can_take_over_an_implicit_broker_without_conflicts(kubectl, operator):
+    kubectl.apply(scheduler())
+    mark_broker_ready(kubectl)
+    kubectl.apply(broker(durability="Relaxed", suspend=False), flags=["--server-side", "--field-manager=shop"])
     wait_until(
-        lambda: "anvilmq.io/implicit" not in shop.get(kubectl, "broker", "default")["metadata"].get("labels", {}),
-        "the label is gone",
+        lambda: "anvilmq.io/implicit" not in kubectl.get(BROKER)["metadata"].get("labels", {}), "the label is removed"
     )
 
 
-def test_a_volume_grows_under_the_same_pod(kubectl: Kubectl, operator: OperatorProcess) -> None:
-    with a_storage_class(kubectl, allowVolumeExpansion=True) as storage_class:
-        kubectl.apply(shop.broker(storage={"size": "1Gi", "storageClassName": storage_class}))
-        shop.broker_ready(kubectl)
-        wait_until(
-            lambda: shop.get(kubectl, "pvc", "data-anvilmq-0")["status"]["phase"] == "Bound", "the claim is bound"
-        )
-        pod = shop.get(kubectl, "pod", "anvilmq-0")["metadata"]["uid"]
-        kubectl.apply(shop.broker(storage={"size": "2Gi", "storageClassName": storage_class}))
-        wait_until(lambda: _template_size(kubectl) == "2Gi", "the StatefulSet is made anew")
-        shop.wait_reason(kubectl, "broker", "default", "Resizing", type="Reconciling")
-        assert shop.get(kubectl, "pod", "anvilmq-0")["metadata"]["uid"] == pod
-        grown = json.dumps({"status": {"capacity": {"storage": "2Gi"}}})
-        kubectl("patch", "pvc", "data-anvilmq-0", "--subresource=status", "--type=merge", "--patch", grown)
-        shop.wait_reason(kubectl, "broker", "default", "Done", type="Reconciling", within_s=90)
-        assert shop.get(kubectl, "broker", "default")["status"]["storage"] == {"requested": "2Gi", "capacity": "2Gi"}
-        assert shop.get(kubectl, "pod", "anvilmq-0")["metadata"]["uid"] == pod
+def test_volume_expands_without_replacing_the_pod(kubectl, operator):
+    with broker_on_static_volume(kubectl, expandable=True):
+        pod = uid(kubectl, POD)
+        kubectl.patch(BROKER, {"spec": {"storage": {"size": "2Gi"}}})
+        wait_until(lambda: claim_template_size(kubectl) == "2Gi", "the StatefulSet is recreated")
+        kubectl.wait_for_reason(BROKER, "Resizing", type="Reconciling")
+        kubectl.patch(CLAIM, {"status": {"capacity": {"storage": "2Gi"}}}, "--subresource=status")
+        kubectl.wait_for_reason(BROKER, "Done", type="Reconciling")
+        assert kubectl.get(BROKER)["status"]["storage"] == {"requested": "2Gi", "capacity": "2Gi"}
+        assert uid(kubectl, POD) == pod
 
 
-def test_a_class_that_cannot_grow_is_told(kubectl: Kubectl, operator: OperatorProcess) -> None:
-    with a_storage_class(kubectl) as storage_class:
-        kubectl.apply(shop.broker(storage={"size": "1Gi", "storageClassName": storage_class}))
-        shop.broker_ready(kubectl)
-        wait_until(
-            lambda: shop.get(kubectl, "pvc", "data-anvilmq-0")["status"]["phase"] == "Bound", "the claim is bound"
-        )
-        kubectl.apply(shop.broker(storage={"size": "2Gi", "storageClassName": storage_class}))
-        shop.wait_reason(kubectl, "broker", "default", "ExpansionRefused", type="Stalled")
-        assert _template_size(kubectl) == "1Gi"
+def test_unsupported_expansion_is_reported(kubectl, operator):
+    with broker_on_static_volume(kubectl, expandable=False):
+        kubectl.patch(BROKER, {"spec": {"storage": {"size": "2Gi"}}})
+        kubectl.wait_for_reason(BROKER, "ExpansionRefused", type="Stalled")
+        assert claim_template_size(kubectl) == "1Gi"
 
 
-def test_a_deleted_broker_comes_back_to_its_volume_while_definitions_are_left(
-    kubectl: Kubectl, operator: OperatorProcess
-) -> None:
-    kubectl.apply(shop.broker(), shop.scheduler())
-    shop.broker_ready(kubectl)
-    first = shop.get(kubectl, "broker", "default")["metadata"]["uid"]
-    claim = shop.get(kubectl, "pvc", "data-anvilmq-0")["metadata"]["uid"]
-    kubectl("delete", "broker", "default", "--wait")
-
-    def uid() -> str:
-        found = kubectl("get", "broker", "default", "--ignore-not-found", "-o", "jsonpath={.metadata.uid}")
-        return found.strip()
-
-    wait_until(lambda: uid() not in ("", first), "there is another Broker")
-
-    def owner() -> str:
-        uid = "jsonpath={.metadata.ownerReferences[0].uid}"
-        return kubectl("get", "statefulset", "anvilmq", "--ignore-not-found", "-o", uid).strip()
-
-    wait_until(lambda: owner() == uid(), "it has its objects")
-    assert shop.get(kubectl, "pvc", "data-anvilmq-0")["metadata"]["uid"] == claim
+def test_deleted_broker_is_recreated_on_its_volume_while_schedulers_remain(kubectl, operator):
+    kubectl.apply(broker(), scheduler())
+    mark_broker_ready(kubectl)
+    original, claim = uid(kubectl, BROKER), uid(kubectl, CLAIM)
+    kubectl("delete", BROKER)
+    wait_until(lambda: uid(kubectl, BROKER) != original, "the Broker is recreated")
+    owner = ("get", STATEFULSET, "-o", "jsonpath={.metadata.ownerReferences[0].uid}")
+    wait_until(lambda: kubectl(*owner) == uid(kubectl, BROKER), "the new Broker owns the StatefulSet")
+    assert uid(kubectl, CLAIM) == claim
 
 
-def test_the_volume_goes_with_the_broker_when_the_spec_says_so(kubectl: Kubectl, operator: OperatorProcess) -> None:
-    kubectl.apply(shop.broker(storage={"deletionPolicy": "Delete"}))
-    shop.broker_ready(kubectl)
-    owned = "jsonpath={.metadata.ownerReferences[*].kind}"
-    wait_until(
-        lambda: "Broker" in kubectl("get", "pvc", "data-anvilmq-0", "-o", owned), "the claim has an owner", within_s=90
-    )
-    kubectl("delete", "broker", "default", "--wait")
-    wait_until(lambda: not shop.exists(kubectl, "pod", "anvilmq-0"), "the pod is gone")
-    wait_until(lambda: not shop.exists(kubectl, "pvc", "data-anvilmq-0"), "the claim is gone")
+def test_delete_policy_deletes_the_claim_with_the_broker(kubectl, operator):
+    kubectl.apply(broker(storage={"deletionPolicy": "Delete"}))
+    mark_broker_ready(kubectl)
+    kubectl.wait("--for=jsonpath={.metadata.ownerReferences[0].kind}=Broker", CLAIM)
+    kubectl("delete", BROKER)
+    kubectl.wait("--for=delete", POD)
+    kubectl.wait("--for=delete", CLAIM)
 
 
-def test_a_rotated_token_reaches_the_binding(kubectl: Kubectl, operator: OperatorProcess) -> None:
-    kubectl.apply(shop.broker())
-    shop.broker_ready(kubectl)
-    before = shop.get(kubectl, "secret", "anvilmq-binding")["data"]["token"]
-    kubectl("annotate", "broker", "default", "anvilmq.io/rotate-token=1")
-    wait_until(
-        lambda: shop.get(kubectl, "secret", "anvilmq-binding")["data"]["token"] != before, "there is a new token"
-    )
-    assert shop.get(kubectl, "secret", "anvilmq-admin")["metadata"]["annotations"]["anvilmq.io/rotated"] == "1"
-
-
-def test_a_deleted_namespace_ends_at_once(kubectl: Kubectl, operator: OperatorProcess) -> None:
-    kubectl.apply(shop.scheduler(f"ends-{kubectl.namespace}"))
-    shop.broker_ready(kubectl)
-    shop.wait_reason(kubectl, "jobscheduler", f"ends-{kubectl.namespace}", "Applied")
-    shop.end_namespace(kubectl)
-
-
-def _template_size(kubectl: Kubectl) -> str:
-    size = "jsonpath={.spec.volumeClaimTemplates[0].spec.resources.requests.storage}"
-    return kubectl("get", "statefulset", "anvilmq", "--ignore-not-found", "-o", size).strip()
+def test_token_rotation_updates_the_binding_secret(kubectl, operator):
+    kubectl.apply(broker())
+    mark_broker_ready(kubectl)
+    before = kubectl.get(BINDING)["data"]["token"]
+    kubectl("annotate", BROKER, "anvilmq.io/rotate-token=1")
+    wait_until(lambda: kubectl.get(BINDING)["data"]["token"] != before, "the token has changed")
+    assert kubectl.get("secret/anvilmq-admin")["metadata"]["annotations"]["anvilmq.io/rotated"] == "1"

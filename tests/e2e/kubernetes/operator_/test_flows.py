@@ -1,72 +1,102 @@
-"""From a template and a run to the end of a flow."""
+"""Reconciliation of FlowTemplates and FlowRuns. Finalizer tests need a cluster-wide operator, so they are exclusive."""
 
-from __future__ import annotations
+from contextlib import closing
 
 import pytest
 
 from anvilmq_proto.v1 import flow_service_pb2, types_pb2
-from tests.e2e.kubernetes.kubectl import Kubectl
-from tests.e2e.kubernetes.operator_ import shop
-from tests.e2e.kubernetes.operator_.calls import ask
-from tests.e2e.kubernetes.operator_.flows import outcome, run, template, template_name, work
-from tests.e2e.kubernetes.operator_.process import OperatorProcess, wait_until
-from tests.support.broker_process import BrokerProcess
+from tests.e2e.kubernetes.operator_.process import mark_broker_ready
+from tests.e2e.kubernetes.operator_.proxy import Proxy
+from tests.e2e.kubernetes.operator_.rpc import call, process_jobs
+from tests.e2e.kubernetes.resources import JOB, reference, run, template
+from tests.e2e.kubernetes.waiting import wait_until
 
-pytestmark = pytest.mark.rung("L3")
+RUN = "flowrun/example"
+PARAMS = {"day": "2026-11-30"}
+TEMPLATE = template(
+    {"name": "publish", "job": JOB | {"data": {"day": "$(params.day)"}}},
+    {"name": "load", "parent": "publish", "onFailure": "FailParent"},
+    {"name": "thumbnails", "parent": "publish"},
+    params=[{"name": "day"}],
+)
 
 
-def test_a_run_is_followed_to_its_end(kubectl: Kubectl, operator: OperatorProcess, broker: BrokerProcess) -> None:
-    kubectl.apply(template(kubectl), run(kubectl))
-    shop.broker_ready(kubectl)
-    shop.wait_reason(kubectl, "flowtemplate", template_name(kubectl), "Applied")
-    wait_until(lambda: outcome(kubectl) == "Running", "the flow is started")
-    assert work(broker, kubectl.namespace) == 2
-    wait_until(lambda: shop.get(kubectl, "flowrun", "one")["status"].get("progress") == "2/3", "two of three are done")
-    assert work(broker, kubectl.namespace) == 1
-    wait_until(lambda: outcome(kubectl) == "Succeeded", "the run has succeeded")
-    status = shop.get(kubectl, "flowrun", "one")["status"]
+def apply_template(kubectl, *runs):
+    kubectl.apply(TEMPLATE, *runs)
+    mark_broker_ready(kubectl)
+    kubectl.wait_for_reason(reference(TEMPLATE), "Applied")
+
+
+def wait_for_state(kubectl, state, resource=RUN):
+    kubectl.wait_for_reason(resource, state, type="Succeeded")
+
+
+@pytest.mark.exclusive
+def test_run_status_tracks_the_flow_to_completion(kubectl, operator, broker):
+    apply_template(kubectl, run(params=PARAMS))
+    wait_for_state(kubectl, "Running")
+    assert process_jobs(broker) == 2
+    kubectl.wait("--for=jsonpath={.status.progress}=2/3", RUN)
+    assert process_jobs(broker) == 1
+    wait_for_state(kubectl, "Succeeded")
+    status = kubectl.get(RUN)["status"]
     assert status["completionTime"]
     assert status["progress"] == "3/3"
-    wait_until(lambda: "finalizers" not in shop.get(kubectl, "flowrun", "one")["metadata"], "it holds on no more")
-    kubectl("delete", "flowrun", "one", "--timeout=20s")
+    wait_until(lambda: "finalizers" not in kubectl.get(RUN)["metadata"], "the finalizer is removed")
+    kubectl("delete", RUN)
 
 
-def test_a_failed_child_fails_the_run(kubectl: Kubectl, operator: OperatorProcess, broker: BrokerProcess) -> None:
-    kubectl.apply(template(kubectl), run(kubectl, ttlSecondsAfterFinished=5))
-    shop.broker_ready(kubectl)
-    wait_until(lambda: outcome(kubectl) == "Running", "the flow is started")
-    work(broker, kubectl.namespace, well=False)
-    wait_until(lambda: outcome(kubectl) == "Failed", "the run has failed")
-    wait_until(lambda: not shop.exists(kubectl, "flowrun", "one"), "it goes when its time is over")
+def test_failed_child_fails_the_run_which_expires_after_its_ttl(kubectl, operator, broker):
+    apply_template(kubectl, run(params=PARAMS, ttlSecondsAfterFinished=5))
+    wait_for_state(kubectl, "Running")
+    process_jobs(broker, fail=True)
+    wait_for_state(kubectl, "Failed")
+    kubectl.wait("--for=delete", RUN)
 
 
-def test_wrong_parameters_are_told_at_once(kubectl: Kubectl, operator: OperatorProcess) -> None:
-    kubectl.apply(template(kubectl), run(kubectl, params={"dya": "x"}))
-    shop.broker_ready(kubectl)
-    wait_until(lambda: outcome(kubectl) == "InvalidParameters", "the run is refused")
+def test_invalid_parameters_are_reported(kubectl, operator):
+    apply_template(kubectl, run(params={"dya": "x"}))
+    wait_for_state(kubectl, "InvalidParameters")
 
 
-def test_a_deleted_run_is_cancelled(kubectl: Kubectl, operator: OperatorProcess, broker: BrokerProcess) -> None:
-    kubectl.apply(template(kubectl), run(kubectl))
-    shop.broker_ready(kubectl)
-    wait_until(lambda: outcome(kubectl) == "Running", "the flow is started")
-    request = flow_service_pb2.BatchGetFlowsRequest(flow_ids=[shop.get(kubectl, "flowrun", "one")["status"]["flowId"]])
-    kubectl("delete", "flowrun", "one", "--timeout=30s")
-    (flow,) = ask(broker, lambda admin: admin.batch_get_flows(request)).flows
+@pytest.mark.exclusive
+def test_deleting_a_run_cancels_its_flow(kubectl, operator, broker):
+    apply_template(kubectl, run(params=PARAMS))
+    wait_for_state(kubectl, "Running")
+    request = flow_service_pb2.BatchGetFlowsRequest(flow_ids=[kubectl.get(RUN)["status"]["flowId"]])
+    kubectl("delete", RUN)
+    (flow,) = call(broker, "batch_get_flows", request).flows
     assert flow.state == types_pb2.JOB_STATE_CANCELLED
 
 
-def test_a_kill_around_the_start_starts_one_flow(
-    kubectl: Kubectl, operator: OperatorProcess, broker: BrokerProcess
-) -> None:
-    kubectl.apply(template(kubectl))
-    shop.broker_ready(kubectl)
-    shop.wait_reason(kubectl, "flowtemplate", template_name(kubectl), "Applied")
-    names = [f"run-{number}" for number in range(8)]
-    kubectl.apply(*(run(kubectl, name) for name in names))
+def test_crash_during_submission_starts_one_flow_per_run(kubectl, operator, broker):
+    apply_template(kubectl)
+    runs = [run(f"run-{number}", params=PARAMS) for number in range(8)]
+    kubectl.apply(*runs)
     operator.kill()
     operator.start()
-    for name in names:
-        shop.wait_reason(kubectl, "flowrun", name, "Running", type="Succeeded")
-    # Two leaves for each of eight runs, then the roots, and not one more.
-    assert sum(work(broker, kubectl.namespace) for _ in range(6)) == 24
+    for manifest in runs:
+        wait_for_state(kubectl, "Running", reference(manifest))
+    # Each run has two leaves and one root.
+    assert [process_jobs(broker) for _ in range(3)] == [16, 8, 0]
+
+
+def test_crash_before_the_flow_id_is_recorded_does_not_duplicate_the_flow(kubectl, start_operator, broker):
+    host, port = broker.url.split(":")
+    with closing(Proxy((host, int(port)))) as proxy:
+        operator = start_operator(broker_address="{}:{}".format(*proxy.address), resync_seconds=3600)
+        apply_template(kubectl)
+        proxy.drop_responses()
+        kubectl.apply(run(params=PARAMS))
+        wait_until(lambda: process_jobs(broker) == 2, "the broker has created the flow")
+        operator.kill()
+    before = kubectl.get(RUN)["status"]
+    assert kubectl.condition(RUN, "Succeeded")["reason"] == "Pending"
+    assert "flowId" not in before
+
+    start_operator()
+    wait_for_state(kubectl, "Running")
+    assert kubectl.get(RUN)["status"]["submitTime"] == before["submitTime"]
+    # Only the root remains. A duplicate flow would add two leaves.
+    assert [process_jobs(broker) for _ in range(2)] == [1, 0]
+    wait_for_state(kubectl, "Succeeded")

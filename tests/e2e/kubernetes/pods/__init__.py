@@ -1,1 +1,1 @@
-"""Programs that run in pods of a test, on nothing but the SDK; tests read what they print."""
+"""Programs that run in worker pods. They can import only the SDK."""

@@ -1,0 +1,44 @@
+"""Provide a cluster and run the tests in stages. Arguments are passed to pytest.
+
+Tests that need the chart's operator cannot run at the same time as tests that need it stopped.
+"""
+
+import signal
+import subprocess
+import sys
+
+from pytest import ExitCode  # noqa: PT013
+
+from tools.cluster import chart, lifecycle
+from tools.cluster.commands import CommandError, progress
+
+# These tests spend most of their time waiting, so four processes help even on two cores.
+STAGES = {
+    "not deployed and not exclusive": ["--numprocesses=4", "--dist=worksteal"],
+    "not deployed and exclusive": [],
+    "deployed and not exclusive": ["--numprocesses=4", "--dist=loadfile"],
+    "deployed and exclusive": [],
+}
+PYTEST = [sys.executable, "-m", "pytest", "--override-ini=testpaths=tests/e2e/kubernetes", "--durations=5"]
+
+
+def main(args):
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # Clean up as for Ctrl-C.
+    codes = {}
+    with lifecycle.running():
+        for markers, flags in STAGES.items():
+            progress(f"Running the tests that are {markers}")
+            codes[markers] = subprocess.call([*PYTEST, "-m", markers, *flags, *args])
+        chart.start_operator()
+    if failed := [stage for stage, code in codes.items() if code not in (ExitCode.OK, ExitCode.NO_TESTS_COLLECTED)]:
+        raise CommandError(f"these stages failed: {', '.join(failed)}")
+    if ExitCode.OK not in codes.values():
+        raise CommandError("no tests were selected")
+    progress("All stages passed")
+
+
+if __name__ == "__main__":
+    try:
+        main(sys.argv[1:])
+    except CommandError as error:
+        sys.exit(f"error: {error}")

@@ -1,0 +1,184 @@
+"""Valid and invalid examples for each validation rule in the CRDs."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.e2e.kubernetes.resources import (
+    broker,
+    job,
+    run,
+    scheduler,
+    template,
+)
+from tools.cluster.kubectl import Kubectl, Object
+
+ROOT = {"name": "root"}
+FLOW = {"templateRef": {"name": "example"}}
+LONGEST_NAME = "n" * 63
+
+VALID: dict[str, Object] = {
+    "an empty Broker": broker(),
+    "a Broker's size": broker(storage={"size": "10Gi"}),
+    "a Broker's setting": broker(env=[{"name": "ANVILMQ_MAX_FLOW_NODES", "value": "2000"}]),
+    "a grace period of 30 s": broker(podTemplate={"terminationGracePeriodSeconds": 30}),
+    "five fields": scheduler(),
+    "six fields": scheduler(schedule="*/10 * * * * *"),
+    "a cron macro": scheduler(schedule="@daily"),
+    "a zone": scheduler(timeZone="Europe/Berlin"),
+    "a zone of three parts": scheduler(timeZone="America/Argentina/Buenos_Aires"),
+    "an interval": scheduler(schedule=None, everySeconds=60),
+    "an offset below the interval": scheduler(schedule=None, everySeconds=60, offsetSeconds=59),
+    "start before end": scheduler(startTime="2030-01-01T00:00:00Z", endTime="2030-01-02T00:00:00Z"),
+    "an instant after 1970": scheduler(startTime="1970-01-01T00:00:01Z"),
+    "a flow": scheduler(jobTemplate=None, flow=FLOW),
+    "a flow's parameters": scheduler(jobTemplate=None, flow={**FLOW, "params": {"day": "$(run.date)", "n": None}}),
+    "a name of 63 characters": scheduler(LONGEST_NAME),
+    "data": job(data={"a": [1, None]}),
+    "dataJSON": job(dataJSON="[1]"),
+    "the maximum jitter": scheduler(jitterSeconds=3600),
+    "no jitter": scheduler(jitterSeconds=0),
+    "the minimum limit": scheduler(limit=1),
+    "the highest priority": job(priority=2097151),
+    "a backoff": job(backoff={"type": "Fixed", "delaySeconds": 0, "jitterPercent": 100}),
+    "one node": template(ROOT),
+    "a child after its parent": template(ROOT, {"name": "a", "parent": "root", "onFailure": "FailParent"}),
+    "128 nodes": template(ROOT, *({"name": f"n{n}", "parent": "root"} for n in range(127))),
+    "a parameter's null default": template(ROOT, params=[{"name": "p", "type": "Object", "default": None}]),
+    "a run": run(params={"a": 1, "b": None, "c": {"d": []}}),
+}
+
+INVALID: dict[str, tuple[Object, str]] = {
+    "a Broker not named default": (broker("main"), "set metadata.name to default"),
+    "a size without unit": (broker(storage={"size": "10"}), "spec.storage.size"),
+    "a size with a fraction": (broker(storage={"size": "1.5Gi"}), "spec.storage.size"),
+    "another access mode": (broker(storage={"accessMode": "ReadWriteMany"}), "ReadWriteOncePod"),
+    "a variable reserved for the operator": (broker(env=[{"name": "ANVILMQ_DATA_DIR", "value": "/x"}]), "spec.env"),
+    "a variable without the ANVILMQ prefix": (broker(env=[{"name": "PATH", "value": "/x"}]), "spec.env[0].name"),
+    "a grace period below 30 s": (
+        broker(podTemplate={"terminationGracePeriodSeconds": 29}),
+        "greater than or equal to 30",
+    ),
+    "an unknown field": (broker(replicas=2), 'unknown field "spec.replicas"'),
+    "a disruption budget": (broker(podDisruptionBudget={"enabled": True}), 'unknown field "spec.podDisruptionBudget"'),
+    "neither schedule nor interval": (scheduler(schedule=None), "either schedule or everySeconds"),
+    "both schedule and interval": (scheduler(everySeconds=60), "either schedule or everySeconds"),
+    "neither job nor flow": (scheduler(jobTemplate=None), "either jobTemplate or flow"),
+    "both job and flow": (scheduler(flow=FLOW), "either jobTemplate or flow"),
+    "an offset alone": (scheduler(offsetSeconds=1), "offsetSeconds requires everySeconds"),
+    "an offset equal to the interval": (scheduler(schedule=None, everySeconds=60, offsetSeconds=60), "less than it"),
+    "an interval in a zone": (scheduler(schedule=None, everySeconds=60, timeZone="Asia/Tokyo"), "leave timeZone out"),
+    "an interval of 0": (scheduler(schedule=None, everySeconds=0), "spec.everySeconds"),
+    "a zone in the schedule": (scheduler(schedule="TZ=Asia/Tokyo 0 2 * * *"), "belongs in timeZone"),
+    "the zone Local": (scheduler(timeZone="Local"), "name one, such as Europe/Berlin"),
+    "an unknown zone": (scheduler(timeZone="Europe/Berlim"), "spec.timeZone"),
+    "start after end": (scheduler(startTime="2030-01-02T00:00:00Z", endTime="2030-01-01T00:00:00Z"), "before endTime"),
+    "start at 1970": (scheduler(startTime="1970-01-01T00:00:00Z"), "after 1970"),
+    "end before 1970": (scheduler(endTime="1969-12-31T00:00:00Z"), "after 1970"),
+    "a JobScheduler name of 64 characters": (scheduler(LONGEST_NAME + "n"), "shorten metadata.name"),
+    "both data and dataJSON": (job(data={}, dataJSON="{}"), "leave one out"),
+    "data that is a list": (job(data=[1]), "spec.jobTemplate.data"),
+    "a limit of 0": (scheduler(limit=0), "spec.limit"),
+    "jitter above an hour": (scheduler(jitterSeconds=3601), "spec.jitterSeconds"),
+    "a policy in lower case": (scheduler(concurrencyPolicy="forbid"), '"Forbid"'),
+    "a priority too high": (job(priority=2097152), "spec.jobTemplate.priority"),
+    "no attempts": (job(maxAttempts=0), "spec.jobTemplate.maxAttempts"),
+    "a queue that starts with a dot": (job(queue=".x"), "spec.jobTemplate.queue"),
+    "two roots": (template(ROOT, {"name": "b"}), "exactly one node has no parent"),
+    "no root": (template({"name": "a", "parent": "a"}), "exactly one node has no parent"),
+    "onFailure at the root": (template({"name": "root", "onFailure": "Ignore"}), "the root has none"),
+    "a child before its parent": (
+        template(ROOT, {"name": "a", "parent": "b"}, {"name": "b", "parent": "root"}),
+        "a parent must be listed before its children",
+    ),
+    "an unknown parent": (template(ROOT, {"name": "a", "parent": "x"}), "correct the name in parent"),
+    "duplicate node names": (template(ROOT, {"name": "root", "parent": "root"}), "Duplicate value"),
+    "no nodes": (template(), "spec.nodes"),
+    "129 nodes": (template(ROOT, *({"name": f"n{n}", "parent": "root"} for n in range(128))), "spec.nodes"),
+    "a node with both data and dataJSON": (
+        template({"name": "root", "job": {"queue": "q", "name": "n", "data": {}, "dataJSON": "1"}}),
+        "leave one out",
+    ),
+    "a parameter with a dash": (template(ROOT, params=[{"name": "a-b"}]), "spec.params[0].name"),
+    "a FlowTemplate name of 64 characters": (template(ROOT, name=LONGEST_NAME + "n"), "shorten metadata.name"),
+    "a run without a template name": (run(templateRef={}), "spec.templateRef.name"),
+    "33 parameters": (run(params={f"p{n}": n for n in range(33)}), "spec.params"),
+}
+
+UPDATES: dict[str, tuple[Object, Object, str]] = {
+    "a volume grows": (broker(storage={"size": "1Gi"}), broker(storage={"size": "1100Mi"}), ""),
+    "a volume shrinks": (broker(storage={"size": "1Gi"}), broker(storage={"size": "1000Mi"}), "cannot shrink"),
+    "a class is changed": (
+        broker(storage={"size": "1Gi", "storageClassName": "a"}),
+        broker(storage={"size": "1Gi", "storageClassName": "b"}),
+        "spec.storage",
+    ),
+    "an access mode is changed": (
+        broker(storage={"size": "1Gi", "accessMode": "ReadWriteOnce"}),
+        broker(storage={"size": "1Gi", "accessMode": "ReadWriteOncePod"}),
+        "spec.storage",
+    ),
+    "a size is added": (broker(), broker(storage={"size": "20Gi"}), ""),
+    "a size is removed": (broker(storage={"size": "20Gi"}), broker(), ""),
+    "a class is removed": (
+        broker(storage={"size": "1Gi", "storageClassName": "a"}),
+        broker(storage={"size": "1Gi"}),
+        "storageClassName cannot be changed",
+    ),
+    "storage with a class is removed": (
+        broker(storage={"storageClassName": "a"}),
+        broker(),
+        "cannot be removed",
+    ),
+    "storage with an access mode is removed": (
+        broker(storage={"accessMode": "ReadWriteOnce"}),
+        broker(),
+        "cannot be removed",
+    ),
+    "every field except storage is removed": (
+        broker(suspend=True, storage={"size": "1Gi"}),
+        broker(storage={"size": "1Gi"}),
+        "",
+    ),
+    "a schedule is changed": (scheduler(), scheduler(schedule="@hourly"), ""),
+    "a run is applied again": (
+        run(params={"a": None, "b": {"c": None}}),
+        run(params={"a": None, "b": {"c": None}}),
+        "",
+    ),
+    "a run's parameter is changed": (run(params={"a": 1}), run(params={"a": 2}), "create another one"),
+    "a run's parameter is renamed": (run(params={"a": {"x": 1}}), run(params={"b": {"x": 1}}), "create another one"),
+    "a key inside a run's parameter is renamed": (
+        run(params={"a": {"x": 1}}),
+        run(params={"a": {"y": 1}}),
+        "create another one",
+    ),
+    "a run's template is changed": (run(), run(templateRef={"name": "other"}), "create another one"),
+}
+
+
+@pytest.mark.parametrize("case", VALID)
+def test_valid_resource_is_accepted(case: str, shared: Kubectl) -> None:
+    shared("create", "--dry-run=server", "--validate=strict", "-f", "-", stdin=json.dumps(VALID[case]))
+
+
+@pytest.mark.parametrize("case", INVALID)
+def test_invalid_resource_is_rejected_with_the_field_or_a_remedy(case: str, shared: Kubectl) -> None:
+    manifest, error = INVALID[case]
+    result = shared.run("create", "--dry-run=server", "--validate=strict", "-f", "-", stdin=json.dumps(manifest))
+    assert result.returncode != 0, "the API server accepted the object"
+    assert error in result.stderr
+
+
+@pytest.mark.parametrize("case", UPDATES)
+def test_update_is_accepted_or_rejected_with_a_remedy(case: str, shared: Kubectl) -> None:
+    before, after, error = UPDATES[case]
+    shared("apply", "--server-side", "--force-conflicts", "-f", "-", stdin=json.dumps(before))
+    try:
+        result = shared.run("apply", "--server-side", "--dry-run=server", "-f", "-", stdin=json.dumps(after))
+        assert (result.returncode != 0) == bool(error), result
+        assert error in result.stderr
+    finally:
+        shared("delete", before["kind"], before["metadata"]["name"])

@@ -1,0 +1,115 @@
+"""Kill, evict and upgrade a broker under load. Every acknowledged job must finish, and no attempt may start twice."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+import pytest
+
+from tests.e2e.kubernetes import load, signals
+from tests.e2e.kubernetes.load import Load
+from tests.e2e.kubernetes.resources import BROKER, POD, STATEFULSET, broker
+from tools.cluster import chart, examples, images
+from tools.cluster.kubectl import Kubectl, Object
+
+pytestmark = [pytest.mark.deployed, pytest.mark.exclusive]
+
+ADDS: Final = 60
+"""Number of acknowledged adds to wait for before and after each disruption."""
+MAX_OUTAGE_S: Final = 30.0
+
+
+@pytest.fixture(scope="module")
+def kubectl(shared: Kubectl) -> Kubectl:
+    shared.apply(broker(), *examples.worker(load.CODE.read_text(encoding="utf-8")))
+    shared.wait("--for=condition=Ready", BROKER)
+    shared.wait_for_rollout(examples.WORKER)
+    return shared
+
+
+@contextmanager
+def under_load(kubectl: Kubectl, label: str) -> Iterator[Load]:
+    """Keep the broker busy during the block, then check the history of every job."""
+    with load.running(kubectl, label) as traffic:
+        traffic.wait_for_adds(ADDS)
+        yield traffic
+        traffic.wait_for_adds(ADDS)
+        history = traffic.history()
+    print(f"{label}: {len(history.adds)} adds, the slowest took {traffic.longest_s:.1f} s")
+    assert history.violations() == []
+    assert traffic.longest_s <= MAX_OUTAGE_S
+
+
+@contextmanager
+def watched(kubectl: Kubectl, field: str) -> Iterator[set[tuple[str, ...]]]:
+    """Collect each (uid, field value) of the broker's pod. The set is complete when the block exits."""
+    seen: set[tuple[str, ...]] = set()
+    output = f"jsonpath={{.metadata.uid}} {{{field}}}{{'\\n'}}"
+    with kubectl.popen("get", POD, "--watch", "-o", output) as watch:
+        assert watch.stdout is not None
+        seen.add(tuple(watch.stdout.readline().split()))
+        yield seen
+        watch.kill()
+        seen.update(tuple(line.split()) for line in watch.stdout)
+
+
+def container_status(pod: Object) -> Object:
+    (status,) = pod["status"]["containerStatuses"]
+    return dict(status)
+
+
+def test_killed_engine_restarts_within_its_container(kubectl: Kubectl) -> None:
+    before = container_status(kubectl.get(POD))
+    with under_load(kubectl, "engine"):
+        signals.signal_engine(kubectl, "SIGKILL")
+    assert container_status(kubectl.get(POD))["restartCount"] == before["restartCount"]
+
+
+def test_killed_container_restarts_within_its_pod(kubectl: Kubectl) -> None:
+    before = kubectl.get(POD)
+    with under_load(kubectl, "container"):
+        signals.kill_container(kubectl)
+    after = kubectl.get(POD)
+    assert after["metadata"]["uid"] == before["metadata"]["uid"]
+    assert container_status(after)["restartCount"] == container_status(before)["restartCount"] + 1
+    assert container_status(after)["lastState"]["terminated"]["exitCode"] == 137
+
+
+def test_broker_exits_cleanly_on_drain_and_returns_after_uncordon(kubectl: Kubectl) -> None:
+    before = kubectl.get(POD)
+    node, uid = before["spec"]["nodeName"], before["metadata"]["uid"]
+    exit_code = ".status.containerStatuses[*].state.terminated.exitCode"
+    with under_load(kubectl, "drain"), watched(kubectl, exit_code) as seen:
+        try:
+            # Evict only the operator and the broker, because the history is read from the worker's log.
+            selector = "--pod-selector=app.kubernetes.io/part-of=anvilmq"
+            kubectl("drain", node, "--ignore-daemonsets", "--delete-emptydir-data", selector)
+            kubectl.wait("--for=create", POD)
+            assert "nodeName" not in kubectl.get(POD)["spec"]
+        finally:
+            kubectl("uncordon", node)
+        kubectl.wait("--for=condition=Ready", POD)
+        Kubectl(chart.NAMESPACE).wait_for_rollout(chart.OPERATOR)
+    assert kubectl.get(POD)["metadata"]["uid"] != uid
+    assert (uid, "0") in seen, "the broker must exit cleanly within its grace period"
+
+
+def test_upgrade_restarts_the_broker_once(kubectl: Kubectl, request: pytest.FixtureRequest) -> None:
+    before = kubectl.get(STATEFULSET)
+    request.addfinalizer(chart.install)
+    with under_load(kubectl, "upgrade"), watched(kubectl, ".spec.containers[*].image") as seen:
+        chart.install(images.UPGRADE_TAG)
+        new_image = images.reference("broker", images.UPGRADE_TAG)
+        kubectl.wait(f"--for=jsonpath={{.spec.template.spec.containers[0].image}}={new_image}", STATEFULSET)
+        kubectl.wait_for_rollout(STATEFULSET)
+        kubectl.wait("--for=condition=Reconciling=False", BROKER)
+        kubectl.wait(f"--for=jsonpath={{.status.image}}={new_image}", BROKER)
+    after = kubectl.get(STATEFULSET)
+    assert after["metadata"]["generation"] == before["metadata"]["generation"] + 1
+    assert sorted(image for _, image in seen) == [images.reference("broker"), new_image]
+    assert container_status(kubectl.get(POD))["restartCount"] == 0
+    assert kubectl.get(BROKER)["status"]["image"] == new_image
+    (operator_pod,) = Kubectl(chart.NAMESPACE).list("pods", chart.OPERATOR_SELECTOR)
+    assert operator_pod["spec"]["containers"][0]["image"] == images.reference("operator", images.UPGRADE_TAG)

@@ -1,0 +1,55 @@
+"""Install and render the Helm chart from the working tree."""
+
+import json
+from typing import Final
+
+from tools.cluster import images, settings
+from tools.cluster.commands import run
+from tools.cluster.kubectl import Kubectl
+
+DIRECTORY: Final = settings.ROOT / "charts" / "anvilmq"
+RELEASE: Final = "anvilmq"
+NAMESPACE: Final = "anvilmq-system"
+OPERATOR: Final = "deployment/anvilmq-operator"
+OPERATOR_SELECTOR: Final = "app.kubernetes.io/name=anvilmq-operator"
+
+
+def install(tag: str = images.TAG) -> None:
+    """Install or upgrade the release and wait until the operator is ready."""
+    values = {
+        "image": {"repository": images.repository("operator"), "tag": tag, "pullPolicy": "Never"},
+        "brokerImage": {"repository": images.repository("broker"), "tag": tag},
+        "brokerDefaults": {"imagePullPolicy": "Never", "storage": {"size": "1Gi"}},
+    }
+    kubectl = create_namespace(NAMESPACE)
+    if kubectl.exists(OPERATOR):
+        # Helm would report a field conflict if a test had left the operator scaled down.
+        kubectl("scale", OPERATOR, "--replicas=1")
+    flags = (f"--namespace={NAMESPACE}", "--values=-", "--wait")
+    run("helm", "upgrade", "--install", RELEASE, DIRECTORY, *flags, stdin=json.dumps(values))
+
+
+def render(*flags: str, namespace: str = NAMESPACE) -> str:
+    """Return the output of `helm template`."""
+    return run("helm", "template", RELEASE, DIRECTORY, f"--namespace={namespace}", *flags)
+
+
+def create_namespace(name: str) -> Kubectl:
+    """Create a namespace that enforces the restricted Pod Security Standard, unless it exists."""
+    metadata = {"name": name, "labels": {"pod-security.kubernetes.io/enforce": "restricted"}}
+    Kubectl().apply({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}, flags=["--server-side"])
+    return Kubectl(name)
+
+
+def start_operator() -> None:
+    """Scale the operator up and wait until it is ready."""
+    kubectl = Kubectl(NAMESPACE)
+    kubectl("scale", OPERATOR, "--replicas=1")
+    kubectl.wait_for_rollout(OPERATOR)
+
+
+def stop_operator() -> None:
+    """Scale the operator down and wait until its pod is deleted."""
+    kubectl = Kubectl(NAMESPACE)
+    kubectl("scale", OPERATOR, "--replicas=0")
+    kubectl.wait("--for=delete", "pod", f"--selector={OPERATOR_SELECTOR}")

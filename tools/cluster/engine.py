@@ -1,0 +1,58 @@
+"""Docker or Podman with access to an image registry."""
+
+from contextlib import AbstractContextManager, nullcontext
+from pathlib import Path
+from typing import Any, Final
+
+import yaml
+
+from tools.cluster import settings
+from tools.cluster.commands import run
+
+MANIFESTS: Final = Path(__file__).with_name("manifests")
+
+
+class Engine:
+    """Builds images and runs kind with its stock node image."""
+
+    def __init__(self, program: str) -> None:
+        self.program = program
+
+    def __call__(self, *args: str | Path) -> str:
+        """Run a docker or podman command."""
+        return run(self.program, *args, env=self.environment())
+
+    def kind(self, *args: str | Path, stdin: str = "") -> str:
+        """Run a kind command on the test cluster."""
+        with self.network():
+            return run("kind", *args, f"--name={settings.CLUSTER_NAME}", stdin=stdin, env=self.environment())
+
+    def environment(self) -> dict[str, str]:
+        return settings.environment() | {"KIND_EXPERIMENTAL_PROVIDER": self.program}
+
+    def network(self) -> AbstractContextManager[None]:
+        """Return a context in which the API server is reachable."""
+        return nullcontext()
+
+    def install(self) -> None:
+        """Install the engine where possible, and check that it works."""
+        self("info")
+
+    def build(self, tag: str, dockerfile: Path, context: Path) -> None:
+        self("build", "--tag", tag, "--file", dockerfile, context)
+
+    def save(self, archive: Path, *tags: str) -> None:
+        """Write images to one uncompressed archive, in which they share their common layers."""
+        flags = ["--multi-image-archive"] if self.program == "podman" else []
+        self("save", *flags, "--output", archive, *tags)
+
+    def cluster_config(self) -> dict[str, Any]:
+        config: dict[str, Any] = yaml.safe_load((MANIFESTS / "kind.yaml").read_text())
+        config["nodes"][0]["extraMounts"] = [{"hostPath": str(settings.AUDIT_LOG.parent), "containerPath": "/audit"}]
+        return config
+
+    def create_cluster(self) -> None:
+        self.kind("create", "cluster", "--config=-", "--retain", stdin=yaml.safe_dump(self.cluster_config()))
+
+    def delete_cluster(self) -> None:
+        self.kind("delete", "cluster")

@@ -1,0 +1,65 @@
+"""The manifests in examples/kubernetes, adapted to the test cluster."""
+
+from typing import Final
+
+import yaml
+
+from tools.cluster import images, settings
+from tools.cluster.kubectl import Object
+
+DIRECTORY: Final = settings.ROOT / "examples" / "kubernetes"
+WORKER: Final = "deployment/reports-worker"
+SCHEDULER: Final = "jobscheduler/nightly-report"
+_REPORT_HANDLER: Final = """
+from anvilmq import Anvil, Job
+
+app = Anvil()
+
+@app.job(queue="reports", name="nightly-report")
+async def report(job: Job, args: dict) -> None:
+    print(f"done {job.tick_at.isoformat()} {args['format']}", flush=True)
+"""
+
+
+def load(filename: str) -> list[Object]:
+    return list(yaml.safe_load_all((DIRECTORY / filename).read_text(encoding="utf-8")))
+
+
+def broker() -> Object:
+    """Return the example Broker without the settings that require a production cluster."""
+    manifest = load("broker.yaml")[0]
+    spec = manifest["spec"]
+    spec |= {"image": images.reference("broker"), "resources": {"limits": {"memory": "1Gi"}}}
+    spec["storage"] |= {"storageClassName": settings.STORAGE_CLASS, "accessMode": "ReadWriteOnce"}
+    del spec["podTemplate"]["priorityClassName"], spec["podTemplate"]["nodeSelector"]
+    return manifest
+
+
+def definitions() -> list[Object]:
+    """Return every example JobScheduler, FlowTemplate and FlowRun, each with a fixed name."""
+    manifests = [manifest for path in sorted(DIRECTORY.glob("*.yaml")) for manifest in load(path.name)]
+    for metadata in (manifest["metadata"] for manifest in manifests):
+        if prefix := metadata.pop("generateName", None):
+            metadata["name"] = f"{prefix}example"
+    return [manifest for manifest in manifests if manifest["kind"] in ("JobScheduler", "FlowTemplate", "FlowRun")]
+
+
+def schedulers() -> list[Object]:
+    """Return the example JobSchedulers, with the nightly report set to run every two seconds."""
+    manifests = load("scheduler.yaml")
+    manifests[0]["spec"] |= {"schedule": "*/2 * * * * *", "jitterSeconds": 0}
+    return manifests
+
+
+def worker(code: str = _REPORT_HANDLER, queues: str = "reports") -> list[Object]:
+    """Return the example worker Deployment and a ConfigMap that supplies its handlers."""
+    (deployment,) = load("worker-deployment.yaml")
+    pod = deployment["spec"]["template"]["spec"]
+    (container,) = pod["containers"]
+    container |= {"image": images.reference("worker"), "imagePullPolicy": "Never"}
+    container["command"] = [queues if arg == "reports" else arg for arg in container["command"]]
+    container["resources"] = {"requests": {"cpu": "50m"}}
+    container["volumeMounts"].append({"name": "code", "mountPath": "/app/shop"})
+    pod["volumes"].append({"name": "code", "configMap": {"name": "shop"}})
+    config_map = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "shop"}, "data": {"reports.py": code}}
+    return [config_map, deployment]

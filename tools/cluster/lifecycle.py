@@ -1,0 +1,109 @@
+"""Create, update and delete the cluster."""
+
+import fcntl
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from tools.cluster import chart, images, packages, settings
+from tools.cluster.commands import CommandError, progress
+from tools.cluster.engine import MANIFESTS, Engine
+from tools.cluster.kubectl import Kubectl
+from tools.cluster.offline import OfflineEngine
+
+_CREATED: Final = settings.STATE / "created"
+"""Marker file that distinguishes a complete cluster from one whose creation was interrupted."""
+
+
+def select_engine() -> Engine:
+    name = settings.engine_name()
+    return OfflineEngine() if name == "offline" else Engine(name)
+
+
+@contextmanager
+def locked() -> Iterator[Engine]:
+    """Wait for exclusive use of the cluster, and install the required programs."""
+    engine = select_engine()
+    settings.CACHE.mkdir(parents=True, exist_ok=True)
+    with (settings.CACHE / "lock").open("w") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            progress("Waiting for another process that is using the cluster")
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        engine.install()
+        packages.install_clients()
+        yield engine
+
+
+@contextmanager
+def running() -> Iterator[None]:
+    """Provide an up-to-date cluster. Delete it on exit unless it was already running."""
+    with locked() as engine:
+        keep = is_running(engine)
+        try:
+            up(engine)
+            with engine.network():
+                yield
+        finally:
+            if not keep:
+                down(engine)
+
+
+@contextmanager
+def connected() -> Iterator[None]:
+    """Use the running cluster without updating it."""
+    if not _CREATED.exists():
+        raise CommandError("the cluster is not running; start it with `make cluster`")
+    with select_engine().network():
+        yield
+
+
+def is_running(engine: Engine) -> bool:
+    if not _CREATED.exists():
+        return False
+    with engine.network():
+        return Kubectl().run("get", "--raw=/version", "--request-timeout=30s").returncode == 0
+
+
+def up(engine: Engine) -> None:
+    """Create the cluster if necessary, then install the images and the chart from the working tree."""
+    images.build(engine)
+    if not is_running(engine):
+        _create(engine)
+    with engine.network():
+        if images.load(engine):
+            # The tag does not change, so a running operator would keep its old image.
+            Kubectl(chart.NAMESPACE)("delete", "pods", f"--selector={chart.OPERATOR_SELECTOR}")
+        progress("Installing the chart")
+        system = Kubectl("kube-system")
+        system("apply", "-f", str(MANIFESTS / "provisioner.yaml"))
+        chart.install()
+        system.wait_for_rollout("deployment/coredns")
+        system.wait("--for=condition=Ready", "pod/provisioner")
+    progress("The cluster is ready")
+
+
+def down(engine: Engine) -> None:
+    """Delete the cluster, even if it is only partly created. Cached programs and images remain."""
+    if settings.STATE.exists():
+        progress("Deleting the cluster")
+    engine.delete_cluster()
+    shutil.rmtree(settings.STATE, ignore_errors=True)
+
+
+def _create(engine: Engine) -> None:
+    down(engine)
+    progress(f"Creating a kind cluster with the {settings.engine_name()} engine")
+    settings.AUDIT_LOG.parent.mkdir(parents=True)
+    settings.AUDIT_LOG.touch()  # The API server would create a file that only root can read.
+    shutil.copy(MANIFESTS / "audit-policy.yaml", settings.AUDIT_LOG.parent)
+    engine.create_cluster()
+    with engine.network():
+        system = Kubectl("kube-system")
+        system("scale", "deployment/coredns", "--replicas=1")
+        system("delete", "storageclass/standard")  # manifests/provisioner.yaml defines the default class.
+        system("create", "configmap", "provisioner", f"--from-file={Path(__file__).with_name('provisioner.py')}")
+    _CREATED.touch()

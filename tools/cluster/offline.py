@@ -1,0 +1,122 @@
+"""A private Podman installation that assembles every image from Debian and conda-forge packages."""
+
+import hashlib
+import os
+import tempfile
+from contextlib import AbstractContextManager
+from pathlib import Path
+from string import Template
+from typing import Any, Final
+
+from tools.cluster import network, packages, settings
+from tools.cluster.commands import CommandError, progress, run
+from tools.cluster.engine import MANIFESTS, Engine
+from tools.cluster.kubectl import Kubectl
+
+_HOME: Final = settings.CACHE / "podman"
+_NODE_FILES: Final = Path(__file__).with_name("node")
+_VERSION: Final = packages.KUBERNETES_VERSION
+_DEBIAN_RELEASE: Final = "trixie"
+_NODE_DEBIAN_PACKAGES: Final = (
+    "containerd,runc,containernetworking-plugins,iptables,nftables,iproute2,conntrack,mount,etcd-server,tini,tzdata"
+)
+_NODE_CONDA_PACKAGES: Final = (
+    *(f"kubernetes-{part}={_VERSION}" for part in ("server", "node", "client")),
+    "coredns=1.8.4",
+)
+_CONTROL_PLANE_TAGS: Final = (
+    *(f"localhost/kube-{name}:v{_VERSION}" for name in ("apiserver", "controller-manager", "scheduler", "proxy")),
+    "localhost/etcd:3.5.16-0",
+    "localhost/coredns:v1.8.4",
+)
+"""The image names that kubeadm expects. They all refer to one image."""
+_PAUSE_TAG: Final = "localhost/pause:1"
+
+
+class OfflineEngine(Engine):
+    """Runs kind in its own network namespace, without an image registry."""
+
+    def __init__(self) -> None:
+        if os.geteuid() != 0:
+            raise CommandError("the offline engine requires root; set CLUSTER_ENGINE to docker or podman")
+        super().__init__("podman")
+        sources = [path.read_text() for path in sorted(_NODE_FILES.iterdir())]
+        version = _digest(*sources, _DEBIAN_RELEASE, _NODE_DEBIAN_PACKAGES, *_NODE_CONDA_PACKAGES)
+        self._node_image = f"localhost/anvilmq-node:{version}"
+        self._system_images = _HOME / f"system-images-{version}.tar"
+
+    def environment(self) -> dict[str, str]:
+        # kind would copy proxy variables into the node, which cannot reach a proxy.
+        inherited = super().environment()
+        return {name: inherited[name] for name in ("PATH", "KUBECONFIG", "KIND_EXPERIMENTAL_PROVIDER")} | {
+            "HOME": str(_HOME),
+            "CONTAINERS_CONF": str(_HOME / "containers.conf"),
+            "CONTAINERS_STORAGE_CONF": str(_HOME / "storage.conf"),
+        }
+
+    def network(self) -> AbstractContextManager[None]:
+        network.create()
+        return network.entered()
+
+    def install(self) -> None:
+        packages.install_podman()
+        (_HOME / "networks").mkdir(parents=True, exist_ok=True)
+        for name in ("containers.conf", "storage.conf"):
+            (_HOME / name).write_text(Template((MANIFESTS / name).read_text()).substitute(home=_HOME))
+
+    def build(self, tag: str, dockerfile: Path, context: Path) -> None:
+        self._build_on_debian("python3,ca-certificates", "--tag", tag, "--file", dockerfile, context)
+
+    def cluster_config(self) -> dict[str, Any]:
+        config = super().cluster_config()
+        config["networking"] = {"disableDefaultCNI": True, "kubeProxyMode": "nftables"}
+        config["kubeadmConfigPatches"] += (MANIFESTS / "offline-kubeadm.yaml").read_text().split("---\n")
+        (node,) = config["nodes"]
+        node["image"] = self._node_image
+        node["extraMounts"].append({"hostPath": str(self._system_images), "containerPath": "/kind/images.tar"})
+        return config
+
+    def create_cluster(self) -> None:
+        if not self._system_images.exists():
+            self._build_node_image()
+        Path("/lib/modules").mkdir(exist_ok=True)  # kind always mounts this directory.
+        with self.network():
+            # The network that kind would create requires IPv6.
+            if "kind" not in self("network", "ls", "--format={{.Name}}").split():
+                self("network", "create", "--disable-dns", "--subnet=10.89.0.0/24", "kind")
+            super().create_cluster()
+            system = Kubectl("kube-system")
+            system.patch("configmap/coredns", {"data": {"Corefile": (MANIFESTS / "Corefile").read_text()}})
+            system("delete", "pods", "--selector=k8s-app=kube-dns", "--wait=false")
+
+    def delete_cluster(self) -> None:
+        super().delete_cluster()
+        network.delete()
+
+    def _build_node_image(self) -> None:
+        prefix = settings.CACHE / "node-programs"
+        packages.install_from_conda(prefix, *_NODE_CONDA_PACKAGES)
+        targets = {"node": [self._node_image], "control-plane": _CONTROL_PLANE_TAGS, "pause": [_PAUSE_TAG]}
+        for target, tags in targets.items():
+            progress(f"Building the {target} image")
+            flags = [f"--target={target}", f"--build-context=programs={prefix / 'bin'}", "--layers=false"]
+            self._build_on_debian(_NODE_DEBIAN_PACKAGES, *flags, *(f"--tag={tag}" for tag in tags), _NODE_FILES)
+        with tempfile.TemporaryDirectory(dir=_HOME) as directory:
+            archive = Path(directory, "images.tar")
+            self.save(archive, *_CONTROL_PLANE_TAGS, _PAUSE_TAG)
+            archive.replace(self._system_images)
+        progress("Starting the node")
+
+    def _build_on_debian(self, include: str, *args: str | Path) -> None:
+        base = f"localhost/debian:{_DEBIAN_RELEASE}-{_digest(include)}"
+        if not self("images", "--quiet", base).strip():
+            progress(f"Assembling a Debian base image with {include}")
+            with tempfile.TemporaryDirectory(dir=_HOME) as directory:
+                archive = Path(directory, "debian.tar")
+                run("mmdebstrap", "--variant=essential", f"--include={include}", _DEBIAN_RELEASE, archive)
+                self("import", archive, base)
+        self("build", "--isolation=chroot", "--pull=never", f"--build-arg=BASE={base}", *args)
+
+
+def _digest(*parts: str) -> str:
+    return hashlib.sha256("\0".join(parts).encode()).hexdigest()[:12]

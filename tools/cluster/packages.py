@@ -1,0 +1,52 @@
+"""Install the programs that the cluster needs from conda-forge and Debian."""
+
+import shutil
+from pathlib import Path
+from typing import Final
+
+from tools.cluster import settings
+from tools.cluster.commands import CommandError, progress, run
+
+KUBERNETES_VERSION: Final = "1.34.3"
+_CLIENTS: Final = ("kubernetes-kind=0.30.0", f"kubernetes-client={KUBERNETES_VERSION}", "kubernetes-helm=4.2.0")
+_DEBIAN_PACKAGES: Final = {
+    "containernetworking-plugins": "/usr/lib/cni/bridge",
+    "iproute2": "ip",
+    "iptables": "iptables",
+    "mmdebstrap": "mmdebstrap",
+    "podman": "podman",
+    "runc": "runc",
+}
+"""Maps each package to a program that it provides."""
+
+
+def install_clients() -> None:
+    """Install kind, kubectl and Helm. Without a conda client, use the ones on the PATH."""
+    if _conda():
+        install_from_conda(settings.PROGRAMS, *_CLIENTS)
+    elif missing := [name for name in ("kind", "kubectl", "helm") if not shutil.which(name)]:
+        raise CommandError(f"install {', '.join(missing)}, or install micromamba to download them automatically")
+
+
+def install_from_conda(prefix: Path, *packages: str) -> None:
+    """Create a conda environment with these packages unless it is up to date."""
+    stamp, wanted = prefix / "packages.txt", " ".join(packages)
+    if stamp.exists() and stamp.read_text() == wanted:
+        return
+    progress(f"Installing {wanted}")
+    shutil.rmtree(prefix, ignore_errors=True)
+    channel = ("--override-channels", "--channel=conda-forge")
+    run(_conda() or "micromamba", "create", "--yes", "--quiet", "--prefix", prefix, *channel, *packages)
+    stamp.write_text(wanted)
+
+
+def install_podman() -> None:
+    """Install Podman and the other Debian packages that the offline engine needs."""
+    if missing := [package for package, program in _DEBIAN_PACKAGES.items() if not shutil.which(program)]:
+        progress(f"Installing {' '.join(missing)}")
+        run("apt-get", "update")
+        run("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "install", "-y", "--no-install-recommends", *missing)
+
+
+def _conda() -> str | None:
+    return shutil.which("micromamba") or shutil.which("mamba") or shutil.which("conda")

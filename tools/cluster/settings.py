@@ -1,0 +1,37 @@
+"""Paths, names and environment variables of the cluster tools."""
+
+import os
+import shutil
+from pathlib import Path
+from typing import Final
+
+ROOT: Final = Path(__file__).resolve().parents[2]
+CACHE: Final = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "anvilmq-e2e"
+PROGRAMS: Final = CACHE / "programs"
+STATE: Final = CACHE / "cluster"
+"""Directory for files that are deleted with the cluster."""
+KUBECONFIG: Final = STATE / "kubeconfig"
+AUDIT_LOG: Final = STATE / "audit" / "audit.log"
+
+CLUSTER_NAME: Final = "anvilmq-e2e"
+STORAGE_CLASS: Final = "e2e-local"
+DOCKER_SOCKET: Final = Path("/var/run/docker.sock")
+
+
+def engine_name() -> str:
+    """Return "docker", "podman" or "offline". The choice never depends on a network request."""
+    if name := os.environ.get("CLUSTER_ENGINE"):
+        if name not in ("docker", "podman", "offline"):
+            raise SystemExit(f"error: CLUSTER_ENGINE must be docker, podman or offline, got {name!r}")
+        return name
+    if shutil.which("docker") and (os.environ.get("DOCKER_HOST") or DOCKER_SOCKET.exists()):
+        return "docker"
+    if os.geteuid() == 0 and shutil.which("apt-get"):
+        return "offline"
+    return "podman" if shutil.which("podman") else "docker"
+
+
+def environment() -> dict[str, str]:
+    """Return the environment for subprocesses, in which kubectl and Helm see only the test cluster."""
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith("HELM_KUBE")}
+    return inherited | {"KUBECONFIG": str(KUBECONFIG), "PATH": f"{PROGRAMS / 'bin'}{os.pathsep}{os.environ['PATH']}"}
