@@ -81,8 +81,8 @@ spec:
                 type: string
                 description: >-
                   Cron expression, evaluated in timeZone. Use five fields, six fields with seconds first, or a macro
-                  such as @daily. Names, ranges, steps, lists, L, 5L and 5#2 are supported. Set exactly one of schedule
-                  and everySeconds.
+                  such as @daily or "@every 1h30m". With @manual, the schedule runs only when triggered. Names, ranges,
+                  steps, lists, L, 5L and 5#2 are supported. Set exactly one of schedule and everySeconds.
                 minLength: 1
                 maxLength: 100
                 x-kubernetes-validations:

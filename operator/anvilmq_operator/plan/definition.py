@@ -140,8 +140,7 @@ def applied(resource: model.Resource, stored: Stored, now_ms: int) -> dict[str, 
     problem = verdicts.from_problem(stored.problem_reason, stored.problem_message)
     if problem is not None:
         return _with_hash(resource, failed(resource, problem, now_ms), stored)
-    suspended = bool(resource.spec.get("suspend"))
-    finished = resource.key.kind == model.JOB_SCHEDULER and not stored.next_tick_ms and not suspended
+    finished = not stored.next_tick_ms and _can_complete(resource.spec)
     return _with_hash(resource, _ready(resource, now_ms, finished=finished), stored)
 
 
@@ -168,6 +167,13 @@ def same(status: Mapping[str, Any], before: Mapping[str, Any], *, times: bool) -
     return {k: v for k, v in status.items() if k not in ignored} == {
         k: v for k, v in before.items() if k not in ignored
     }
+
+
+def _can_complete(spec: Mapping[str, Any]) -> bool:
+    """Return whether having no next run means that the schedule is complete, rather than suspended or manual."""
+    if spec.get("suspend") or spec.get("schedule", "").strip().lower() == "@manual":
+        return False
+    return bool(spec.get("endTime") or spec.get("limit"))
 
 
 def _is_stalled(resource: model.Resource) -> bool:

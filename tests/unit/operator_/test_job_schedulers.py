@@ -2,6 +2,8 @@
 
 import base64
 
+import pytest
+
 from anvilmq import errors
 from anvilmq.admin import Admin
 from anvilmq_operator import definitions, model
@@ -449,3 +451,19 @@ async def test_unexpected_exception_does_not_propagate_to_kopf(harness: Harness)
     harness.api.put("JobScheduler", {"metadata": {"name": "odd"}, "spec": {"flow": {"templateRef": 7}}})
     await harness.deliver("JobScheduler", "odd")
     assert harness.ctx.telemetry.reconcile_errors.labels("JobScheduler")._value.get() >= 2
+
+
+@pytest.mark.parametrize(
+    "spec",
+    [
+        {"schedule": "@manual"},
+        {"schedule": "@manual", "limit": 3},
+        {"schedule": "0 0 31 2 *"},
+        {"schedule": "@every 5m"},
+    ],
+)
+async def test_manual_and_interval_expressions_are_applied_rather_than_completed(harness, spec):
+    await harness.broker_ready()
+    harness.api.put("JobScheduler", make_scheduler(**spec))
+    await harness.converge("JobScheduler", "nightly")
+    assert harness.conditions("JobScheduler", "nightly")["Ready"] == "True/Applied"
