@@ -139,7 +139,8 @@ class BrokerProcess:
 
     def kill(self, part: str) -> None:
         """Send SIGKILL to one child. `part` is "engine" or "gateway"."""
-        pid = next(pid for pid, name in self.children().items() if name == part)
+        pid = next((pid for pid, name in self.children().items() if name == part), None)
+        assert pid is not None, f"no {part} is running:\n{self.tail()}"
         os.kill(pid, signal.SIGKILL)
         # Wait until the process has exited. A zombie counts as exited.
         while self.children().get(pid):

@@ -148,3 +148,11 @@ def test_postgres_password_appears_in_neither_logs_nor_child_command_lines(broke
     assert len(command_lines) == 2
     assert "ANVILMQ_POSTGRES_URL is ignored" in broker.tail()
     assert "s3cret" not in "".join([broker.log.read_text(), broker.get("/metrics"), *command_lines])
+
+
+def test_gateway_survives_an_engine_restart(broker):
+    broker.start()
+    gateway = _pid(broker, "gateway")
+    broker.kill("engine")
+    broker.wait_gone_and_back(("engine",))
+    assert _pid(broker, "gateway") == gateway
