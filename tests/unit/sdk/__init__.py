@@ -1,1 +1,1 @@
-"""The SDK, in one process, without a network."""
+"""Tests for the Python SDK."""

@@ -1,16 +1,19 @@
-"""What the SDK's tests share."""
+"""Shared fixtures for the SDK tests."""
 
-from collections.abc import AsyncIterator
+import pytest
 
-import pytest_asyncio
+from tests.support.faulty_transport import FaultyTransport
+from tests.unit.sdk.harness import Harness
 
-from tests.unit.sdk.fake_broker import World, make_world
+
+@pytest.fixture
+async def transport():
+    async with FaultyTransport() as transport:
+        yield transport
 
 
-@pytest_asyncio.fixture
-async def world() -> AsyncIterator[World]:
-    """An app on a fake broker; nothing is left of it afterwards."""
-    made = make_world()
-    yield made
-    made.broker.release()
-    await made.client.adds.close()
+@pytest.fixture
+async def harness(transport):
+    harness = Harness(transport)
+    yield harness
+    await harness.client.adds.close()

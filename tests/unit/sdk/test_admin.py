@@ -1,4 +1,4 @@
-"""One method a call, with the deadlines of the contract."""
+"""RPC routing, type annotations and timeouts of the Admin client."""
 
 import inspect
 import re
@@ -18,9 +18,9 @@ from anvilmq_proto.v1 import (
     system_service_pb2,
     worker_service_pb2,
 )
-from tests.unit.sdk.cli.shell import FakeTransport
+from tests.support.faulty_transport import FaultyTransport
 
-BUILT = {
+IMPLEMENTED = {
     job_service_pb2: "AddJob AddJobBulk GetJob ListJobs WaitJob ListJobLogs CancelJob RetryJob DeleteJob",
     worker_service_pb2: "ClaimJobs SettleJobs RenewLeases ReportProgress AppendJobLogs ListWorkers DrainWorker",
     receipt_service_pb2: "GetReceipt ListReceipts ReleaseReceipt DeleteReceipt",
@@ -35,8 +35,8 @@ BUILT = {
     ),
     system_service_pb2: "GetServerInfo ListDefinitions ReleaseDefinition",
 }
-RPCS = [(module, name) for module, names in BUILT.items() for name in names.split()]
-LONGER = dict.fromkeys(
+RPCS = [(module, name) for module, names in IMPLEMENTED.items() for name in names.split()]
+LONG_TIMEOUTS = dict.fromkeys(
     """AddJobBulk ListJobs SettleJobs UpsertFlowTemplate RunFlowTemplate AddFlow AddFlowBulk AddFlowMerge GetFlow
     BatchGetFlows ListFlows RetryFlow CancelFlow""".split(),
     30,
@@ -54,50 +54,45 @@ def service_of(module: Any) -> ServiceDescriptor:
 
 
 @pytest.mark.parametrize(("module", "name"), RPCS, ids=[name for _, name in RPCS])
-async def test_each_call_goes_out_under_its_name_with_the_deadline_of_the_contract(module: Any, name: str) -> None:
+async def test_method_calls_its_rpc_with_the_default_timeout(module: Any, name: str) -> None:
     rpc = service_of(module).methods_by_name[name]
     request = getattr(module, rpc.input_type.name)()
-    answer = getattr(module, rpc.output_type.name)()
-    transport = FakeTransport()
-    transport.answer(name, answer)
-    assert await method_of(name)(Admin(transport), request) is answer
-    assert transport.calls == [(name, request, LONGER.get(name, 5))]
+    response = getattr(module, rpc.output_type.name)()
+    transport = FaultyTransport()
+    transport.inject(name, response)
+    assert await method_of(name)(Admin(transport), request) is response
+    assert transport.calls == [(name, request, LONG_TIMEOUTS.get(name, 5))]
 
 
 @pytest.mark.parametrize(("module", "name"), RPCS, ids=[name for _, name in RPCS])
-def test_each_call_is_typed_with_its_messages(module: Any, name: str) -> None:
+def test_method_annotations_match_its_rpc(module: Any, name: str) -> None:
     rpc = service_of(module).methods_by_name[name]
     hints = get_type_hints(method_of(name))
     assert hints["request"].DESCRIPTOR is rpc.input_type
     assert hints["return"].DESCRIPTOR is rpc.output_type
 
 
-def test_there_is_no_method_without_a_call() -> None:
+def test_every_public_method_is_an_rpc() -> None:
     public = {name for name, _ in inspect.getmembers(Admin, inspect.isfunction) if not name.startswith("_")}
     assert public == {method_of(name).__name__ for _, name in RPCS}
 
 
-async def test_a_long_poll_may_take_longer_than_it_waits() -> None:
-    transport = FakeTransport()
-    transport.answer("WaitJob", job_service_pb2.WaitJobResponse())
-    transport.answer("ClaimJobs", worker_service_pb2.ClaimJobsResponse())
+async def test_long_poll_timeout_exceeds_the_wait(transport) -> None:
+    transport.inject("WaitJob", job_service_pb2.WaitJobResponse())
+    transport.inject("ClaimJobs", worker_service_pb2.ClaimJobsResponse())
     admin = Admin(transport)
     await admin.wait_job(job_service_pb2.WaitJobRequest(job_id="j", wait_ms=60_000))
     await admin.claim_jobs(worker_service_pb2.ClaimJobsRequest(max_jobs=1, wait_ms=1_500))
     assert [call.timeout_s for call in transport.calls] == [65.0, 6.5]
 
 
-async def test_a_deadline_of_the_call_goes_before_that_of_the_instance_and_that_before_the_default() -> None:
-    transport = FakeTransport()
-    transport.answer("GetServerInfo", system_service_pb2.GetServerInfoResponse())
+async def test_call_timeout_overrides_client_timeout(transport) -> None:
     admin = Admin(transport, timeout_s=2.0)
     await admin.get_server_info(system_service_pb2.GetServerInfoRequest())
     await admin.get_server_info(system_service_pb2.GetServerInfoRequest(), timeout_s=0.5)
     assert [call.timeout_s for call in transport.calls] == [2.0, 0.5]
 
 
-async def test_a_refusal_comes_as_it_was_raised() -> None:
-    transport = FakeTransport()
-    transport.answer("GetJob", errors.JobNotFound("there is no job j"))
+async def test_broker_errors_propagate(transport) -> None:
     with pytest.raises(errors.JobNotFound):
-        await Admin(transport).get_job(job_service_pb2.GetJobRequest(job_id="j"))
+        await Admin(transport).get_job(job_service_pb2.GetJobRequest(job_id="01MCC5RM000000000000000001"))

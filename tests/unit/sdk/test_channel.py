@@ -1,4 +1,4 @@
-"""The transport over gRPC, against a server on the loopback that answers as the test says."""
+"""The gRPC transport, tested against a local server."""
 
 from __future__ import annotations
 
@@ -36,26 +36,24 @@ Get = Callable[[wire.GetJobRequest, Context], Awaitable[wire.GetJobResponse]]
 Add = Callable[[AsyncIterator[wire.AddJobStreamRequest], Context], AsyncGenerator[wire.AddJobStreamResponse, None]]
 
 
-async def answer_job(request: wire.GetJobRequest, context: Context) -> wire.GetJobResponse:
-    """The job that was asked for."""
-    answer = wire.GetJobResponse()
-    answer.job.job_id = request.job_id
-    return answer
+async def echo_job(request: wire.GetJobRequest, context: Context) -> wire.GetJobResponse:
+    response = wire.GetJobResponse()
+    response.job.job_id = request.job_id
+    return response
 
 
-async def answer_adds(
+async def echo_ids(
     requests: AsyncIterator[wire.AddJobStreamRequest], context: Context
 ) -> AsyncGenerator[wire.AddJobStreamResponse, None]:
-    """As many ids as jobs."""
     async for request in requests:
         yield wire.AddJobStreamResponse(job_ids=[f"{request.seq}-{index}" for index in range(len(request.jobs))])
 
 
 @asynccontextmanager
 async def serving(
-    *, get: Get = answer_job, add: Add = answer_adds, credentials: grpc.ServerCredentials | None = None, port: int = 0
+    *, get: Get = echo_job, add: Add = echo_ids, credentials: grpc.ServerCredentials | None = None, port: int = 0
 ) -> AsyncIterator[str]:
-    """The address of a server. port: 0 = any that is free."""
+    """Run a local gRPC server and yield its address."""
     server = aio.server(options=[("grpc.max_receive_message_length", 20 << 20)])
     server.add_generic_rpc_handlers(
         [
@@ -89,7 +87,6 @@ async def serving(
 
 @asynccontextmanager
 async def connected(url: str, **given: Any) -> AsyncIterator[Channel]:
-    """A channel to that address."""
     channel = Channel(_settings.read(url=url, environ={}, **given))
     try:
         yield channel
@@ -99,29 +96,31 @@ async def connected(url: str, **given: Any) -> AsyncIterator[Channel]:
 
 
 async def get(channel: Channel, job_id: str = "1", timeout_s: float = 10) -> str:
-    """Ask for a job."""
     return (await channel.unary(GET, wire.GetJobRequest(job_id=job_id), timeout_s=timeout_s)).job.job_id
 
 
 async def frames(*seqs: int) -> AsyncIterator[wire.AddJobStreamRequest]:
-    """Frames with one job each."""
     for seq in seqs:
         frame = wire.AddJobStreamRequest(seq=seq)
         frame.jobs.add()
         yield frame
 
 
-async def test_a_unary_call_is_answered() -> None:
+async def test_unary_call_returns_the_response() -> None:
     async with serving() as url, connected(url) as channel:
         assert await get(channel, "42") == "42"
 
 
-async def test_a_stream_is_answered_frame_by_frame_and_ends_when_its_requests_do() -> None:
-    async with serving() as url, connected(url) as channel, aclosing(channel.stream(ADD_STREAM, frames(1, 2))) as got:
-        assert [answer.job_ids[0] async for answer in got] == ["1-0", "2-0"]
+async def test_stream_yields_responses_until_requests_end() -> None:
+    async with (
+        serving() as url,
+        connected(url) as channel,
+        aclosing(channel.stream(ADD_STREAM, frames(1, 2))) as responses,
+    ):
+        assert [response.job_ids[0] async for response in responses] == ["1-0", "2-0"]
 
 
-async def test_a_call_says_who_calls() -> None:
+async def test_calls_send_token_and_client_metadata() -> None:
     seen: list[dict[str, Any]] = []
 
     async def note(request: wire.GetJobRequest, context: Context) -> wire.GetJobResponse:
@@ -138,20 +137,20 @@ async def test_a_call_says_who_calls() -> None:
     assert "authorization" not in seen[1]
 
 
-async def test_a_refusal_becomes_the_class_of_its_reason() -> None:
-    async def refuse(request: wire.GetJobRequest, context: Context) -> wire.GetJobResponse:
+async def test_status_reason_selects_the_exception_class() -> None:
+    async def reject(request: wire.GetJobRequest, context: Context) -> wire.GetJobResponse:
         status = status_pb2.Status(code=code_pb2.NOT_FOUND, message="no job 1")
         status.details.add().Pack(error_details_pb2.ErrorInfo(reason="JOB_NOT_FOUND", metadata={"job_id": "1"}))
         await context.abort_with_status(rpc_status.to_status(status))
         raise AssertionError
 
-    async with serving(get=refuse) as url, connected(url) as channel:
+    async with serving(get=reject) as url, connected(url) as channel:
         with pytest.raises(errors.JobNotFound, match="no job 1") as caught:
             await get(channel)
     assert caught.value.metadata == {"job_id": "1"}
 
 
-async def test_a_call_without_an_answer_ends_at_its_deadline() -> None:
+async def test_unresponsive_server_raises_deadline_exceeded() -> None:
     async def never(request: wire.GetJobRequest, context: Context) -> wire.GetJobResponse:
         await asyncio.Event().wait()
         raise AssertionError
@@ -162,13 +161,12 @@ async def test_a_call_without_an_answer_ends_at_its_deadline() -> None:
 
 
 def unused_port() -> int:
-    """A port of the loopback where nobody listens."""
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         return int(taken.getsockname()[1])
 
 
-async def test_without_a_broker_a_call_is_unavailable_and_says_where_none_answers_and_why() -> None:
+async def test_unreachable_error_has_address_and_cause() -> None:
     url = f"127.0.0.1:{unused_port()}"
     async with connected(url) as channel:
         with pytest.raises(errors.Unreachable) as caught:
@@ -178,41 +176,43 @@ async def test_without_a_broker_a_call_is_unavailable_and_says_where_none_answer
     assert f"no broker answers at {url} (Connection refused); start one" in describe_error(caught.value)
 
 
-def test_of_the_history_that_grpc_tells_only_the_cause_is_left() -> None:
+def test_grpc_error_chain_is_reduced_to_its_root_cause() -> None:
     history = "errors resolving b:1: [field:hostname lookup error:address lookup failed for b:1: Domain name not found]"
     error = aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, aio.Metadata(), aio.Metadata(), history)
     assert "b:1 (Domain name not found)." in str(_read_failure(error, "b:1"))
 
 
-async def test_without_a_broker_a_stream_takes_nothing_to_send() -> None:
+async def test_stream_reads_no_requests_while_disconnected() -> None:
     taken: list[int] = []
 
     async def noted() -> AsyncIterator[wire.AddJobStreamRequest]:
         taken.append(1)
         yield wire.AddJobStreamRequest()
 
-    async with connected(f"127.0.0.1:{unused_port()}") as channel, aclosing(channel.stream(ADD_STREAM, noted())) as got:
+    async with (
+        connected(f"127.0.0.1:{unused_port()}") as channel,
+        aclosing(channel.stream(ADD_STREAM, noted())) as responses,
+    ):
         with pytest.raises(errors.Unavailable):
-            await anext(got)
+            await anext(responses)
     assert taken == []
 
 
-async def test_what_serves_no_such_call_is_told_as_no_broker() -> None:
+async def test_unknown_rpc_suggests_a_wrong_server() -> None:
     async def never() -> AsyncIterator[Any]:
         yield event_service_pb2.WatchEventsRequest()
 
-    async with serving() as url, connected(url) as channel, aclosing(channel.stream(WATCH, never())) as got:
+    async with serving() as url, connected(url) as channel, aclosing(channel.stream(WATCH, never())) as responses:
         with pytest.raises(errors.Unimplemented, match="not an AnvilMQ broker, or runs a different version"):
-            await anext(got)
+            await anext(responses)
 
 
 async def endless() -> AsyncIterator[wire.AddJobStreamRequest]:
-    """One request, and no end."""
     yield wire.AddJobStreamRequest()
     await asyncio.Event().wait()
 
 
-async def test_closing_the_answers_cancels_the_call_and_the_reading_of_requests() -> None:
+async def test_closing_a_stream_cancels_the_call_and_closes_requests() -> None:
     cancelled, closed = asyncio.Event(), asyncio.Event()
 
     async def hang(requests: AsyncIterator[Any], context: Context) -> AsyncGenerator[wire.AddJobStreamResponse, None]:
@@ -230,14 +230,14 @@ async def test_closing_the_answers_cancels_the_call_and_the_reading_of_requests(
             closed.set()
 
     async with serving(add=hang) as url, connected(url) as channel:
-        got = channel.stream(ADD_STREAM, endless())
-        await anext(got)
-        await got.aclose()
+        responses = channel.stream(ADD_STREAM, endless())
+        await anext(responses)
+        await responses.aclose()
         assert closed.is_set()
         await cancelled.wait()
 
 
-async def test_a_stream_that_the_server_breaks_says_why() -> None:
+async def test_aborted_stream_raises_the_server_error() -> None:
     async def breaks(requests: AsyncIterator[Any], context: Context) -> AsyncGenerator[wire.AddJobStreamResponse, None]:
         async for _ in requests:
             yield wire.AddJobStreamResponse()
@@ -246,41 +246,44 @@ async def test_a_stream_that_the_server_breaks_says_why() -> None:
     async with (
         serving(add=breaks) as url,
         connected(url) as channel,
-        aclosing(channel.stream(ADD_STREAM, frames(1, 2, 3))) as got,
+        aclosing(channel.stream(ADD_STREAM, frames(1, 2, 3))) as responses,
     ):
-        await anext(got)
+        await anext(responses)
         with pytest.raises(errors.Unavailable, match="going away"):
-            await anext(got)
+            await anext(responses)
 
 
-async def test_requests_that_fail_end_the_call_with_their_error() -> None:
+async def test_request_iterator_error_propagates() -> None:
     async def failing() -> AsyncIterator[wire.AddJobStreamRequest]:
         yield wire.AddJobStreamRequest()
         raise ZeroDivisionError
 
-    async with serving() as url, connected(url) as channel, aclosing(channel.stream(ADD_STREAM, failing())) as got:
+    async with (
+        serving() as url,
+        connected(url) as channel,
+        aclosing(channel.stream(ADD_STREAM, failing())) as responses,
+    ):
         with pytest.raises(ZeroDivisionError):
-            async for _ in got:
+            async for _ in responses:
                 pass
 
 
-def wants(token: str, seen: list[str]) -> Get:
-    """Lets only that token in."""
+def require_token(token: str, seen: list[str]) -> Get:
 
     async def check(request: wire.GetJobRequest, context: Context) -> wire.GetJobResponse:
         given = dict(context.invocation_metadata())["authorization"].removeprefix("Bearer ")
         seen.append(given)
         if given != token:
             await context.abort(grpc.StatusCode.UNAUTHENTICATED, "no")
-        return await answer_job(request, context)
+        return await echo_job(request, context)
 
     return check
 
 
-async def test_a_refused_token_is_read_again_once(tmp_path: Path) -> None:
+async def test_token_file_is_reloaded_after_rejection(tmp_path: Path) -> None:
     file, seen = tmp_path / "token", list[str]()
     file.write_text("old\n")
-    async with serving(get=wants("new", seen)) as url, connected(url, token_file=file) as channel:
+    async with serving(get=require_token("new", seen)) as url, connected(url, token_file=file) as channel:
         file.write_text("new\n")
         assert await get(channel) == "1"
         file.write_text("wrong")
@@ -288,10 +291,10 @@ async def test_a_refused_token_is_read_again_once(tmp_path: Path) -> None:
     assert seen == ["old", "new", "new"]
 
 
-async def test_a_token_that_is_still_the_same_is_not_tried_again(tmp_path: Path) -> None:
+async def test_unchanged_token_is_not_retried(tmp_path: Path) -> None:
     file, seen = tmp_path / "token", list[str]()
     file.write_text("old")
-    async with serving(get=wants("new", seen)) as url, connected(url, token_file=file) as channel:
+    async with serving(get=require_token("new", seen)) as url, connected(url, token_file=file) as channel:
         for _ in range(2):
             with pytest.raises(errors.Unauthenticated):
                 await get(channel)
@@ -301,12 +304,12 @@ async def test_a_token_that_is_still_the_same_is_not_tried_again(tmp_path: Path)
     assert seen == ["old"] * 3
 
 
-async def test_a_token_file_that_cannot_be_read_is_named(tmp_path: Path) -> None:
+async def test_unreadable_token_file_is_reported(tmp_path: Path) -> None:
     with pytest.raises(errors.SettingInvalid, match="ANVILMQ_TOKEN_FILE: cannot be read"):
         Channel(_settings.read(token_file=tmp_path / "none", environ={}))
 
 
-async def test_a_ca_file_that_went_away_is_named(tmp_path: Path) -> None:
+async def test_deleted_ca_file_is_reported(tmp_path: Path) -> None:
     file = tmp_path / "ca.crt"
     file.touch()
     settings = _settings.read(url="anvilmqs://a:1", ca_file=file, environ={})
@@ -315,7 +318,7 @@ async def test_a_ca_file_that_went_away_is_named(tmp_path: Path) -> None:
         Channel(settings)
 
 
-async def test_a_message_of_16_mebibytes_comes_through_both_ways() -> None:
+async def test_large_messages_round_trip() -> None:
     async def echo(requests: AsyncIterator[Any], context: Context) -> AsyncGenerator[wire.AddJobStreamResponse, None]:
         async for request in requests:
             yield wire.AddJobStreamResponse(job_ids=[request.jobs[0].data.decode()])
@@ -328,12 +331,12 @@ async def test_a_message_of_16_mebibytes_comes_through_both_ways() -> None:
     async with (
         serving(add=echo) as url,
         connected(url) as channel,
-        aclosing(channel.stream(ADD_STREAM, large())) as got,
+        aclosing(channel.stream(ADD_STREAM, large())) as responses,
     ):
-        assert [len(answer.job_ids[0]) async for answer in got] == [16 << 20]
+        assert [len(response.job_ids[0]) async for response in responses] == [16 << 20]
 
 
-async def test_who_waits_for_an_unreachable_broker_learns_when_it_listens() -> None:
+async def test_wait_back_returns_when_the_server_starts() -> None:
     port = unused_port()
     async with connected(f"127.0.0.1:{port}") as channel:
         with pytest.raises(errors.Unavailable):
@@ -347,7 +350,7 @@ async def test_who_waits_for_an_unreachable_broker_learns_when_it_listens() -> N
             assert await get(channel) == "1"
 
 
-async def test_who_waits_for_an_unreachable_broker_is_let_go_by_the_close() -> None:
+async def test_wait_back_ends_on_close() -> None:
     async with connected(f"127.0.0.1:{unused_port()}") as channel:
         with pytest.raises(errors.Unavailable):
             await get(channel)
@@ -356,7 +359,7 @@ async def test_who_waits_for_an_unreachable_broker_is_let_go_by_the_close() -> N
     await asyncio.wait([waiting])
 
 
-async def test_a_channel_whose_broker_is_there_never_says_that_it_is_back() -> None:
+async def test_wait_back_blocks_while_connected() -> None:
     async with serving() as url, connected(url) as channel:
         await get(channel)
         waiting = asyncio.create_task(channel.wait_back())
@@ -365,7 +368,7 @@ async def test_a_channel_whose_broker_is_there_never_says_that_it_is_back() -> N
         waiting.cancel()
 
 
-async def test_who_waits_for_an_answer_is_told_of_the_close_and_not_cancelled() -> None:
+async def test_pending_calls_raise_closed_on_close() -> None:
     asked = asyncio.Semaphore(0)
 
     async def never(request: wire.GetJobRequest, context: Context) -> wire.GetJobResponse:
@@ -379,8 +382,8 @@ async def test_who_waits_for_an_answer_is_told_of_the_close_and_not_cancelled() 
         yield wire.AddJobStreamResponse()
 
     async with serving(get=never, add=read) as url, connected(url) as channel:
-        answers = channel.stream(ADD_STREAM, endless())
-        waiting = [asyncio.ensure_future(get(channel)), asyncio.ensure_future(anext(answers))]
+        responses = channel.stream(ADD_STREAM, endless())
+        waiting = [asyncio.ensure_future(get(channel)), asyncio.ensure_future(anext(responses))]
         await asked.acquire()
         await asked.acquire()
         await channel.close()
@@ -389,28 +392,28 @@ async def test_who_waits_for_an_answer_is_told_of_the_close_and_not_cancelled() 
                 await each
 
 
-async def test_a_closed_channel_says_so() -> None:
+async def test_closed_channel_raises_closed() -> None:
     async with serving() as url, connected(url) as channel:
         await channel.close()
         with pytest.raises(errors.Closed):
             await get(channel)
 
 
-async def test_tls_trusts_the_given_root_and_no_other(tmp_path: Path) -> None:
+async def test_tls_trusts_only_the_configured_ca(tmp_path: Path) -> None:
     key, chain = certificates.self_signed("localhost", "localhost")
     mine, other = tmp_path / "mine.crt", tmp_path / "other.crt"
     mine.write_bytes(chain)
     other.write_bytes(certificates.self_signed("localhost", "localhost")[1])
     async with serving(credentials=grpc.ssl_server_credentials([(key, chain)])) as url:
-        there = f"anvilmqs://localhost:{url.rpartition(':')[2]}"
-        async with connected(there, ca_file=mine) as channel:
+        tls_url = f"anvilmqs://localhost:{url.rpartition(':')[2]}"
+        async with connected(tls_url, ca_file=mine) as channel:
             assert await get(channel) == "1"
-        async with connected(there, ca_file=other) as channel:
+        async with connected(tls_url, ca_file=other) as channel:
             with pytest.raises(errors.Unavailable, match=r"is not trusted \(self signed.*\)\. Set ANVILMQ_CA_FILE"):
                 await get(channel)
 
 
-async def test_a_certificate_for_another_host_name_is_told_as_that(tmp_path: Path) -> None:
+async def test_host_name_mismatch_is_explained(tmp_path: Path) -> None:
     key, chain = certificates.self_signed("broker", "broker.example")
     (tmp_path / "ca.crt").write_bytes(chain)
     async with (
@@ -421,7 +424,7 @@ async def test_a_certificate_for_another_host_name_is_told_as_that(tmp_path: Pat
             await get(channel)
 
 
-async def test_two_ends_of_which_one_speaks_tls_are_told_so() -> None:
+async def test_tls_mismatch_suggests_the_correct_scheme() -> None:
     async with serving() as url, connected(f"anvilmqs://localhost:{url.rpartition(':')[2]}") as channel:
         with pytest.raises(errors.Unavailable, match=r"does not use TLS\. Use anvilmq://"):
             await get(channel)
@@ -431,26 +434,26 @@ async def test_two_ends_of_which_one_speaks_tls_are_told_so() -> None:
             await get(channel)
 
 
-async def test_what_is_wrong_with_tls_is_one_line_and_no_log_of_grpc_beside_it() -> None:
+async def test_tls_error_prints_one_line_without_grpc_logs() -> None:
     async with serving() as url:
-        there = f"anvilmqs://localhost:{url.rpartition(':')[2]}"
+        tls_url = f"anvilmqs://localhost:{url.rpartition(':')[2]}"
         program = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "anvilmq.cli", "version", "--url", there), stdout=PIPE, stderr=PIPE
+            *(sys.executable, "-m", "anvilmq.cli", "version", "--url", tls_url), stdout=PIPE, stderr=PIPE
         )
-        _, said = await asyncio.wait_for(program.communicate(), 60)
+        _, stderr = await asyncio.wait_for(program.communicate(), 60)
     assert program.returncode == 5
-    (line,) = said.decode().splitlines()
+    (line,) = stderr.decode().splitlines()
     assert line.endswith("does not use TLS. Use anvilmq:// instead of anvilmqs://")
 
 
-def test_a_file_without_certificates_is_told_before_a_connection(tmp_path: Path) -> None:
+def test_invalid_ca_file_is_rejected_before_connecting(tmp_path: Path) -> None:
     empty = tmp_path / "empty.crt"
     empty.write_text("no certificate")
     with pytest.raises(errors.SettingInvalid, match=r"ANVILMQ_CA_FILE: .*empty.crt does not contain a PEM certificate"):
         Channel(_settings.read(url="anvilmqs://localhost:1", ca_file=empty, environ={}))
 
 
-def test_a_method_is_what_the_descriptors_say() -> None:
+def test_method_lookup_uses_the_descriptors() -> None:
     assert (ADD_STREAM.path, ADD_STREAM.client_streaming, ADD_STREAM.server_streaming) == (
         "/anvilmq.v1.JobService/AddJobStream",
         True,

@@ -1,4 +1,4 @@
-"""The clock that tests move."""
+"""The manual and system clocks."""
 
 import asyncio
 import functools
@@ -8,7 +8,7 @@ import uvloop
 from anvilmq._clock import ManualClock, SystemClock
 
 
-async def test_a_sleep_ends_when_its_time_has_come_and_not_before() -> None:
+async def test_sleep_ends_at_its_deadline() -> None:
     clock = ManualClock()
     sleeping = asyncio.create_task(clock.sleep(5))
     await asyncio.sleep(0)
@@ -28,7 +28,7 @@ async def test_a_cancelled_sleep_leaves_no_timer() -> None:
     assert clock.next_due_at() is None
 
 
-def test_timers_are_called_in_order_each_at_its_own_time() -> None:
+def test_timers_fire_in_order_at_their_due_times() -> None:
     clock, seen = ManualClock(now=0), []
     for seconds in (3, 1, 2):
         clock.call_later(seconds, lambda: seen.append(clock.monotonic()))
@@ -39,13 +39,13 @@ def test_timers_are_called_in_order_each_at_its_own_time() -> None:
     assert clock.monotonic() == 10
 
 
-def test_the_time_of_day_goes_along() -> None:
+def test_wall_time_advances_with_the_clock() -> None:
     clock = ManualClock(start_ms=5_000)
     clock.advance(1.5)
     assert clock.now_ms() == 6_500
 
 
-async def test_the_clock_of_the_machine_goes_forward() -> None:
+async def test_system_clock_advances() -> None:
     clock, called = SystemClock(), asyncio.Event()
     before = clock.monotonic()
     clock.call_later(0, called.set)
@@ -55,7 +55,7 @@ async def test_the_clock_of_the_machine_goes_forward() -> None:
     assert clock.now_ms() > 1_700_000_000_000
 
 
-def test_no_timer_of_the_machines_clock_is_early_on_the_loop_of_the_io() -> None:
+def test_system_timers_never_fire_early_on_uvloop() -> None:
     clock, early = SystemClock(), list[float]()
 
     async def fire() -> None:
@@ -70,7 +70,7 @@ def test_no_timer_of_the_machines_clock_is_early_on_the_loop_of_the_io() -> None
                 left.set()
 
         for number in range(pending):
-            # Fractions of a ms, from moments that lie anywhere in one.
+            # Use delays that are not whole milliseconds, which uvloop rounds.
             due_at = clock.monotonic() + number * 0.000_13
             clock.call_later(due_at - clock.monotonic(), functools.partial(fired, due_at))
         await left.wait()
@@ -79,5 +79,5 @@ def test_no_timer_of_the_machines_clock_is_early_on_the_loop_of_the_io() -> None
     assert max(early) <= 0
 
 
-async def test_what_is_never_due_may_have_a_timer() -> None:
+async def test_infinite_delay_is_accepted() -> None:
     SystemClock().call_later(float("inf"), lambda: None).cancel()

@@ -1,4 +1,4 @@
-"""Payloads: values to bytes and back."""
+"""Serialization of payloads and results."""
 
 from dataclasses import dataclass
 from typing import Any, TypedDict
@@ -11,29 +11,21 @@ from anvilmq import _codec, errors
 
 
 class Point(msgspec.Struct):
-    """A struct with a default."""
-
     x: int
     y: int = 2
 
 
 @dataclass
 class Size:
-    """A dataclass around a struct."""
-
     corner: Point
     names: list[str]
 
 
 class Box(TypedDict):
-    """A typed dict."""
-
     w: int
 
 
 class Model(pydantic.BaseModel):
-    """A pydantic model."""
-
     n: int
 
 
@@ -53,22 +45,22 @@ class Model(pydantic.BaseModel):
         (b"\x00\xff", Any),
     ],
 )
-def test_a_value_comes_back_as_it_was(value: object, type_: Any) -> None:
+def test_values_round_trip(value: object, type_: Any) -> None:
     data, content_type = _codec.encode(value)
     assert _codec.decode(data, content_type, type_) == value
 
 
-def test_bytes_go_untouched_and_all_else_as_json() -> None:
+def test_bytes_pass_through_and_other_values_use_json() -> None:
     assert _codec.encode(b"{}") == (b"{}", "application/octet-stream")
     assert _codec.encode(Point(1)) == (b'{"x":1,"y":2}', "application/json")
     assert _codec.encode(msgspec.Raw(b'{ "x" :1}')) == (b'{ "x" :1}', "application/json")
 
 
-def test_unknown_fields_are_ignored_and_new_ones_have_their_defaults() -> None:
+def test_unknown_fields_are_ignored_and_missing_fields_use_defaults() -> None:
     assert _codec.decode(b'{"x":1,"z":9}', "", Point) == Point(1, 2)
 
 
-def test_no_content_type_is_json_and_no_bytes_are_null() -> None:
+def test_content_type_defaults_to_json_and_empty_data_to_null() -> None:
     assert _codec.decode(b"5", "", int) == 5
     assert _codec.decode(b"5", "application/json; charset=utf-8", int) == 5
     assert _codec.decode(b"", "", type(None)) is None
@@ -87,52 +79,47 @@ def test_no_content_type_is_json_and_no_bytes_are_null() -> None:
         (b"[" * 100_000, Any, "$"),
     ],
 )
-def test_what_does_not_decode_says_where(data: bytes, type_: Any, path: str) -> None:
+def test_decode_error_includes_the_path(data: bytes, type_: Any, path: str) -> None:
     with pytest.raises(errors.PayloadInvalid) as caught:
         _codec.decode(data, "", type_)
     assert caught.value.path == path
     assert str(caught.value).startswith(f"{path}: ")
 
 
-def test_another_content_type_does_not_decode_but_to_bytes() -> None:
+def test_non_json_content_decodes_only_to_bytes() -> None:
     with pytest.raises(errors.PayloadInvalid, match="image/png"):
         _codec.decode(b"", "image/png", Point)
     assert _codec.decode(b"\x89", "image/png", bytes) == b"\x89"
 
 
-def circle() -> list[object]:
-    """A value that contains itself."""
-    made: list[object] = []
-    made.append(made)
-    return made
+def recursive_list() -> list[object]:
+    value: list[object] = []
+    value.append(value)
+    return value
 
 
-@pytest.mark.parametrize("value", [object(), {"a": {1, object()}}, circle(), "\ud800"])
-def test_what_has_no_json_form_is_refused(value: object) -> None:
+@pytest.mark.parametrize("value", [object(), {"a": {1, object()}}, recursive_list(), "\ud800"])
+def test_unserializable_value_is_rejected(value: object) -> None:
     with pytest.raises(errors.PayloadInvalid, match="cannot be encoded"):
         _codec.encode(value)
 
 
 class Reverse:
-    """A codec that turns the bytes round."""
-
     def encode(self, data: bytes, content_type: str) -> tuple[bytes, str]:
-        """See Codec."""
         return data[::-1], f"x-reverse+{content_type}"
 
     def decode(self, data: bytes, content_type: str) -> tuple[bytes, str]:
-        """See Codec."""
         if data == b"broken":
             raise ValueError("is not mine")
         return data[::-1], content_type.removeprefix("x-reverse+")
 
 
-def test_a_codec_sees_the_encoded_bytes_both_ways() -> None:
+def test_custom_codec_is_applied_in_both_directions() -> None:
     data, content_type = _codec.encode(Point(1), Reverse())
     assert (data, content_type) == (b'}2:"y",1:"x"{', "x-reverse+application/json")
     assert _codec.decode(data, content_type, Point, Reverse()) == Point(1)
 
 
-def test_what_a_codec_cannot_read_is_an_invalid_payload() -> None:
+def test_custom_codec_error_becomes_payload_invalid() -> None:
     with pytest.raises(errors.PayloadInvalid, match="is not mine"):
         _codec.decode(b"broken", "", Point, Reverse())

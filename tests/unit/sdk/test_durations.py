@@ -1,4 +1,4 @@
-"""Durations as users write them."""
+"""Duration parsing."""
 
 from datetime import timedelta
 from typing import Any
@@ -25,7 +25,7 @@ from anvilmq import durations
         (timedelta(microseconds=1_600), 2),
     ],
 )
-def test_a_duration_is_whole_milliseconds(written: durations.Duration, ms: int) -> None:
+def test_duration_is_rounded_to_milliseconds(written: durations.Duration, ms: int) -> None:
     assert durations.parse_ms(written) == ms
 
 
@@ -36,12 +36,12 @@ def test_a_bare_number_is_a_type_error(number: Any) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "5", "five", "5x", "-5s", "s", "1h-30m", "5 s x", "٥s", "300000000000d"])
-def test_a_text_that_is_no_duration_is_refused(text: str) -> None:
+def test_malformed_duration_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="a duration"):
         durations.parse_ms(text)
 
 
 @pytest.mark.parametrize("negative", [timedelta(seconds=-1), "-5s", "-1h 30m"])
-def test_a_negative_duration_is_told_that_it_is_negative(negative: durations.Duration) -> None:
+def test_negative_duration_is_rejected(negative: durations.Duration) -> None:
     with pytest.raises(ValueError, match="at least 0"):
         durations.parse_ms(negative)

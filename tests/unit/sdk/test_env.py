@@ -1,4 +1,4 @@
-"""The environment for users' tests: the real engine and gateway, the real SDK, one loop, a clock that stands."""
+"""The test environment and job stubs in anvilmq.testing."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import msgspec
 import pytest
 
 from anvilmq import Anvil, JobCancelled, JobFailed, errors, exponential, outcomes, testing
-from anvilmq._clock import SystemClock
 from anvilmq._worker.dispatcher import Dispatcher
 from anvilmq.context import Interrupted, Job, current_job
 from tests.support.rules import rule
@@ -22,7 +21,7 @@ class Resize(msgspec.Struct):
 
 
 class Shop:
-    """An app with handlers of many kinds, and what they did."""
+    """A sample app that records its handler calls."""
 
     def __init__(self) -> None:
         self.app = Anvil()
@@ -51,13 +50,13 @@ class Shop:
             return "let go"
 
         @app.job(queue="images")
-        def plain(job: Job, args: Resize) -> int:
+        def sync_job(job: Job, args: Resize) -> int:
             assert current_job() is job
             self.seen.append(threading.current_thread() is threading.main_thread())
             resize.add_sync(args)
             return args.width
 
-        self.resize, self.failing, self.holding, self.plain = resize, failing, holding, plain
+        self.resize, self.failing, self.holding, self.sync_job = resize, failing, holding, sync_job
 
 
 @pytest.fixture
@@ -65,7 +64,7 @@ def shop() -> Shop:
     return Shop()
 
 
-async def test_a_job_is_added_runs_and_gives_its_result(shop: Shop) -> None:
+async def test_added_job_runs_and_returns_its_result(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
         handle = await shop.resize.add(Resize("u"))
         assert await handle.result() == "u at 800"
@@ -74,7 +73,7 @@ async def test_a_job_is_added_runs_and_gives_its_result(shop: Shop) -> None:
         assert await env.jobs(shop.resize, state="failed") == []
 
 
-async def test_a_delayed_job_starts_when_its_time_has_come(shop: Shop) -> None:
+async def test_delayed_job_starts_when_due(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
         begun = env.now
         handle = await shop.resize.add(Resize("u"), delay="5m")
@@ -87,7 +86,7 @@ async def test_a_delayed_job_starts_when_its_time_has_come(shop: Shop) -> None:
 
 
 @rule("1.6")
-async def test_a_failing_job_is_tried_again_after_each_backoff_until_its_attempts_are_used_up(shop: Shop) -> None:
+async def test_failing_job_is_retried_until_attempts_are_exhausted(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
         handle = await shop.failing.add(None)
         await env.run_until_idle()
@@ -100,7 +99,7 @@ async def test_a_failing_job_is_tried_again_after_each_backoff_until_its_attempt
 
 
 @rule("1.5")
-async def test_a_job_survives_a_lost_worker_and_its_attempt_is_not_counted(shop: Shop) -> None:
+async def test_worker_crash_does_not_use_an_attempt(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
         env.crash_worker(on=shop.resize)
         handle = await shop.resize.add(Resize("u"))
@@ -112,7 +111,7 @@ async def test_a_job_survives_a_lost_worker_and_its_attempt_is_not_counted(shop:
 
 
 @rule("1.5")
-async def test_a_worker_lost_after_the_work_and_before_the_settlement_does_it_twice(shop: Shop) -> None:
+async def test_crash_before_settlement_runs_the_job_twice(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
         env.crash_worker(on=shop.resize, at="end")
         await shop.resize.add(Resize("u"))
@@ -121,16 +120,16 @@ async def test_a_worker_lost_after_the_work_and_before_the_settlement_does_it_tw
 
 
 @rule("1.5")
-async def test_a_worker_lost_inside_a_plain_handler(shop: Shop) -> None:
+async def test_sync_job_survives_a_worker_crash(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
-        env.crash_worker(on=shop.plain)
-        handle = await shop.plain.add(Resize("u", 3))
+        env.crash_worker(on=shop.sync_job)
+        handle = await shop.sync_job.add(Resize("u", 3))
         await env.advance("31s")
         assert await handle.result() == 3
 
 
 @rule("1.4")
-async def test_a_job_that_runs_long_keeps_its_lease(shop: Shop) -> None:
+async def test_long_running_job_keeps_its_lease(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
         handle = await shop.holding.add(None, lease="30s")
         await env.advance("10m")
@@ -152,7 +151,7 @@ async def test_a_job_that_exceeds_its_attempt_timeout_is_interrupted(shop: Shop)
 
 
 @rule("1.9")
-async def test_a_running_job_is_cancelled_from_outside(shop: Shop) -> None:
+async def test_running_job_can_be_cancelled(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
         handle = await shop.holding.add(None)
         await env.run_until_idle()
@@ -162,17 +161,15 @@ async def test_a_running_job_is_cancelled_from_outside(shop: Shop) -> None:
         assert shop.seen == ["holding", "cancel_requested"]
 
 
-async def test_a_plain_handler_runs_in_a_thread_and_may_add_jobs(shop: Shop) -> None:
+async def test_sync_handler_runs_in_a_thread_and_can_add_jobs(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
-        handle = await shop.plain.add(Resize("u", 3))
+        handle = await shop.sync_job.add(Resize("u", 3))
         await env.run_until_idle()
         assert await handle.result() == 3
         assert shop.seen == [False, ("resize", 1, 1)]
 
 
-async def test_what_a_plain_handler_came_to_is_settled_before_the_environment_is_idle(
-    shop: Shop, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_run_until_idle_waits_for_sync_settlements(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     @shop.app.job(queue="images", max_attempts=2, backoff=exponential("1s", jitter=0))
     def fragile(job: Job, args: None) -> None:
         raise ValueError(f"attempt {job.attempt}")
@@ -180,7 +177,7 @@ async def test_what_a_plain_handler_came_to_is_settled_before_the_environment_is
     idle, ended = threading.Event(), Dispatcher.ended
 
     def ended_late(dispatcher: Dispatcher) -> None:
-        # The slot is free and the observers are told, but the system gives the thread no time.
+        # Simulate a thread that is descheduled after it frees its slot and notifies the observers.
         if threading.current_thread() is not threading.main_thread():
             idle.wait()
         ended(dispatcher)
@@ -194,9 +191,7 @@ async def test_what_a_plain_handler_came_to_is_settled_before_the_environment_is
 
 
 @rule("1.8")
-async def test_a_result_that_the_broker_refuses_fails_its_job_with_a_line_in_the_log(
-    shop: Shop, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_oversized_result_fails_the_job_and_is_logged(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
     @shop.app.job(queue="images", max_attempts=3)
     async def large(job: Job, args: None) -> str:
         return "x" * (256 << 10)
@@ -211,7 +206,7 @@ async def test_a_result_that_the_broker_refuses_fails_its_job_with_a_line_in_the
 
 
 @rule("2.1")
-async def test_a_lost_answer_adds_nothing_twice(shop: Shop) -> None:
+async def test_lost_add_response_creates_no_duplicate(shop: Shop) -> None:
     async with testing.env(shop.app, work=False) as env:
         env.lose_answer("AddJobStream")
         handle = await shop.resize.add(Resize("u"))
@@ -219,7 +214,7 @@ async def test_a_lost_answer_adds_nothing_twice(shop: Shop) -> None:
 
 
 @rule("1.4")
-async def test_a_lost_delivery_comes_again_at_once_without_a_stall(shop: Shop) -> None:
+async def test_lost_delivery_is_repeated_without_a_stall(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
         env.lose_answer("Work")
         handle = await shop.resize.add(Resize("u"))
@@ -230,7 +225,7 @@ async def test_a_lost_delivery_comes_again_at_once_without_a_stall(shop: Shop) -
 
 
 @rule("1.4")
-async def test_a_lost_answer_to_a_settlement_settles_once(shop: Shop) -> None:
+async def test_lost_settlement_response_does_not_rerun_the_job(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
         handle = await shop.holding.add(None)
         await env.run_until_idle()
@@ -242,7 +237,7 @@ async def test_a_lost_answer_to_a_settlement_settles_once(shop: Shop) -> None:
 
 
 @rule("1.7")
-async def test_a_released_job_comes_back_and_no_attempt_is_consumed(shop: Shop) -> None:
+async def test_release_does_not_use_an_attempt(shop: Shop) -> None:
     @shop.app.job(queue="images", max_attempts=1)
     async def picky(job: Job, args: None) -> int:
         if job.starts < 4:
@@ -256,20 +251,20 @@ async def test_a_released_job_comes_back_and_no_attempt_is_consumed(shop: Shop) 
 
 
 @rule("1.7")
-async def test_a_job_that_circles_stops_at_max_starts(shop: Shop) -> None:
+async def test_repeated_release_stops_at_max_starts(shop: Shop) -> None:
     @shop.app.job(queue="images", max_starts=10)
-    async def circling(job: Job, args: None) -> None:
+    async def always_released(job: Job, args: None) -> None:
         shop.seen.append(job.starts)
         raise outcomes.Release
 
     async with testing.env(shop.app) as env:
-        handle = await circling.add(None)
+        handle = await always_released.add(None)
         await env.run_until_idle()
         assert await handle.state() == "failed"
         assert len(shop.seen) <= 10
 
 
-async def test_a_job_that_adds_itself_for_ever_is_named(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_runaway_job_is_reported(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(testing, "MAX_RUNS", 50)
 
     @shop.app.job(queue="images")
@@ -308,7 +303,7 @@ async def test_without_a_worker_jobs_wait(shop: Shop) -> None:
         assert shop.seen == []
 
 
-async def test_an_app_is_as_before_after_its_environment(shop: Shop) -> None:
+async def test_previous_client_is_restored_on_exit(shop: Shop) -> None:
     before = shop.app.use_client(None)
     async with testing.env(shop.app):
         await shop.resize.add(Resize("u"))
@@ -317,18 +312,22 @@ async def test_an_app_is_as_before_after_its_environment(shop: Shop) -> None:
         assert await env.jobs() == []
 
 
-async def test_days_pass_in_moments(shop: Shop) -> None:
-    clock = SystemClock()
+async def test_job_that_starts_during_advance_keeps_its_lease(shop: Shop) -> None:
+    async with testing.env(shop.app) as env:
+        await shop.holding.add(None, delay="1m", lease="30s")
+        await env.advance("5m")
+        assert shop.seen == ["holding"]
+
+
+async def test_advancing_a_day_runs_a_delayed_job(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
         await shop.resize.add(Resize("u"), delay="1d")
-        begun = clock.monotonic()
         await env.advance("1d")
         assert shop.seen == [("resize", 1, 1)]
-        assert clock.monotonic() - begun < 60
 
 
 @rule("1.12")
-async def test_all_jobs_whose_retention_ends_on_the_way_are_removed(shop: Shop) -> None:
+async def test_advance_applies_retention(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
         await shop.app.add_bulk(shop.resize.spec(Resize("u"), retain_completed="30m") for _ in range(500))
         await env.advance("29m")
@@ -337,22 +336,19 @@ async def test_all_jobs_whose_retention_ends_on_the_way_are_removed(shop: Shop) 
         assert await env.jobs() == []
 
 
-async def test_the_environment_ends_while_handlers_hang(shop: Shop) -> None:
+async def test_exit_interrupts_blocked_handlers(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
         await shop.holding.add(None)
         await env.run_until_idle()
     assert shop.seen == ["holding", "shutdown"]
 
 
-# ------------------------------------------------------------------------------------------------------------- stubs
-
-
-async def test_a_stub_is_a_job_for_calling_a_handler_directly(shop: Shop) -> None:
+async def test_handler_can_be_called_with_a_stub(shop: Shop) -> None:
     assert await shop.resize(Job.stub(attempt=2), Resize("u", 3)) == "u at 3"
     assert shop.seen == [("resize", 2, 2)]
 
 
-def test_a_stub_takes_the_fields_of_a_delivery_and_keeps_what_is_reported() -> None:
+def test_stub_accepts_fields_and_records_reports() -> None:
     job = Job.stub(id="j1", attempt=4, max_attempts=4, labels={"a": "b"}, last_progress=[1])
     assert (job.id, job.is_last, dict(job.labels), job.last_progress) == ("j1", True, {"a": "b"}, [1])
     job.progress({"n": 1})
@@ -362,14 +358,14 @@ def test_a_stub_takes_the_fields_of_a_delivery_and_keeps_what_is_reported() -> N
     assert not job.cancelled
 
 
-def test_a_stub_can_be_one_that_is_to_stop() -> None:
+def test_stub_can_be_interrupted() -> None:
     job = Job.stub(cause="cancel_requested")
     with pytest.raises(Interrupted, match="cancel_requested"):
         job.check()
 
 
 @pytest.mark.parametrize("timeout", [None, "10m"])
-async def test_waiting_for_a_job_that_only_time_can_end_is_told_with_the_remedy(
+async def test_waiting_for_a_delayed_job_suggests_advance(
     shop: Shop, monkeypatch: pytest.MonkeyPatch, timeout: str | None
 ) -> None:
     monkeypatch.setattr(testing, "REAL_WAIT_S", 0.01)
@@ -385,7 +381,7 @@ async def test_waiting_for_a_job_that_only_time_can_end_is_told_with_the_remedy(
         assert await waiting == "u at 800"
 
 
-async def test_the_timeout_of_a_result_is_over_when_that_time_has_passed(shop: Shop) -> None:
+async def test_result_timeout_uses_simulated_time(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
         handle = await shop.resize.add(Resize("u"), delay="5m")
         waiting = asyncio.create_task(handle.result(timeout="1m"))

@@ -1,4 +1,4 @@
-"""Errors of the wire as classes."""
+"""Conversion of gRPC statuses to exceptions."""
 
 import copy
 import pickle
@@ -13,19 +13,18 @@ from tests.support.rules import rule
 
 
 def status(code: int, reason: str = "", *, retry_s: int | None = None, **metadata: str) -> status_pb2.Status:
-    """A status as the broker gives it."""
-    made = status_pb2.Status(code=code, message="what happened")
+    message = status_pb2.Status(code=code, message="what happened")
     if reason:
-        made.details.add().Pack(error_details_pb2.ErrorInfo(reason=reason, domain="anvilmq.io", metadata=metadata))
+        message.details.add().Pack(error_details_pb2.ErrorInfo(reason=reason, domain="anvilmq.io", metadata=metadata))
     if retry_s is not None:
         retry = error_details_pb2.RetryInfo()
         retry.retry_delay.seconds = retry_s
-        made.details.add().Pack(retry)
-    return made
+        message.details.add().Pack(retry)
+    return message
 
 
 @rule("7")
-def test_a_reason_one_catches_has_a_class_below_that_of_its_code() -> None:
+def test_known_reason_selects_a_subclass_of_the_code_class() -> None:
     error = errors.from_status(status(9, "LEASE_LOST", job_id="1", state="active"))
     assert type(error) is errors.LeaseLost
     assert isinstance(error, errors.FailedPrecondition)
@@ -33,13 +32,13 @@ def test_a_reason_one_catches_has_a_class_below_that_of_its_code() -> None:
     assert str(error) == "LEASE_LOST: what happened"
 
 
-def test_an_unknown_reason_gives_the_class_of_its_code() -> None:
+def test_unknown_reason_falls_back_to_the_code_class() -> None:
     error = errors.from_status(status(5, "COMET_NOT_FOUND"))
     assert type(error) is errors.NotFound
     assert error.reason == "COMET_NOT_FOUND"
 
 
-def test_a_known_reason_under_another_code_keeps_the_code() -> None:
+def test_code_takes_precedence_over_a_mismatched_reason() -> None:
     assert type(errors.from_status(status(14, "QUEUE_FULL"))) is errors.Unavailable
 
 
@@ -52,23 +51,23 @@ def test_every_code_has_a_class(code: int) -> None:
     assert errors.from_code(code, "").code == code
 
 
-def test_fields_say_what_is_wrong_with_what() -> None:
-    made = status(3, "INVALID_FIELD", field="job.priority")
-    made.details.add().Pack(
+def test_field_violations_are_exposed() -> None:
+    message = status(3, "INVALID_FIELD", field="job.priority")
+    message.details.add().Pack(
         error_details_pb2.BadRequest(
             field_violations=[error_details_pb2.BadRequest.FieldViolation(field="job.priority", description="too low")]
         )
     )
-    assert errors.from_status(made).fields == {"job.priority": "too low"}
+    assert errors.from_status(message).fields == {"job.priority": "too low"}
 
 
-def test_retry_after_is_a_duration_or_nothing() -> None:
+def test_retry_after_is_a_timedelta_or_none() -> None:
     assert errors.from_status(status(8, "OVERLOADED", retry_s=2)).retry_after == timedelta(seconds=2)
     assert errors.from_status(status(8, "OVERLOADED", retry_s=0)).retry_after == timedelta(0)
     assert errors.from_status(status(8, "OVERLOADED")).retry_after is None
 
 
-def test_the_error_of_an_item_is_that_of_a_call_of_its_own() -> None:
+def test_item_error_converts_to_a_call_error() -> None:
     item = types.ItemError(
         index=7, code=8, reason="QUEUE_FULL", message="full", field="queue", metadata={"queue": "a"}, retry_after_ms=250
     )
@@ -78,12 +77,12 @@ def test_the_error_of_an_item_is_that_of_a_call_of_its_own() -> None:
     assert error.retry_after == timedelta(milliseconds=250)
 
 
-def test_the_index_of_a_batch_is_a_number() -> None:
+def test_batch_index_is_parsed() -> None:
     assert errors.from_status(status(3, "INVALID_FIELD", index="12")).index == 12
     assert errors.from_status(status(3, "INVALID_FIELD")).index is None
 
 
-def test_a_class_without_a_message_says_what_its_docstring_says() -> None:
+def test_default_message_comes_from_the_docstring() -> None:
     assert str(errors.LeaseLost()).startswith("LEASE_LOST: The lease is no longer held")
     assert "fork" in str(errors.UsedAfterFork())
 
@@ -99,14 +98,14 @@ def test_a_class_without_a_message_says_what_its_docstring_says() -> None:
         errors.JobFailed("failed", job_id="1", finish_reason="stalled", attempts=2, error_type="ValueError"),
     ],
 )
-def test_errors_survive_a_copy_and_another_process(error: errors.AnvilError) -> None:
+def test_errors_can_be_copied_and_pickled(error: errors.AnvilError) -> None:
     for other in (copy.copy(error), pickle.loads(pickle.dumps(error))):
         assert type(other) is type(error)
         assert str(other) == str(error)
         assert vars(other) == vars(error)
 
 
-def test_a_missing_token_is_told_with_the_settings_that_give_one() -> None:
+def test_missing_token_error_names_the_settings() -> None:
     error = errors.from_status(status(16, "TOKEN_MISSING"))
     assert isinstance(error, errors.Unauthenticated)
     assert str(error) == "TOKEN_MISSING: the broker requires a token. Set ANVILMQ_TOKEN or ANVILMQ_TOKEN_FILE"

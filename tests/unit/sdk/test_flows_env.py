@@ -1,4 +1,4 @@
-"""Flows with the real engine, on a clock that stands: gates, policies, children that are added later, lost workers."""
+"""Flows executed by a worker in the test environment."""
 
 from __future__ import annotations
 
@@ -16,13 +16,11 @@ from anvilmq_proto.v1 import types_pb2 as types
 
 
 class Page(msgspec.Struct):
-    """What a page says; "blot" cannot be read."""
-
     text: str
 
 
 class Shop:
-    """Jobs of three levels, and what was run, in order."""
+    """A sample app that records its handler calls."""
 
     def __init__(self) -> None:
         self.app = Anvil()
@@ -42,13 +40,12 @@ class Shop:
             return sum(child.value or 0 for child in (await job.children(int)).values())
 
         @app.job(queue="chapters")
-        def plain(job: Job, title: str) -> list[str]:
+        def sync_chapter(job: Job, title: str) -> list[str]:
             return [child.state for child in job.children_sync().values()]
 
-        self.page, self.chapter, self.plain = page, chapter, plain
+        self.page, self.chapter, self.sync_chapter = page, chapter, sync_chapter
 
-    def two(self, *texts: str, **options: Any) -> Any:
-        """A chapter with these pages."""
+    def chapter_spec(self, *texts: str, **options: Any) -> Any:
         children = {f"p{n}": self.page.spec(Page(text), **options) for n, text in enumerate(texts)}
         return self.chapter.spec("chapter", children=children)
 
@@ -58,23 +55,25 @@ def shop() -> Shop:
     return Shop()
 
 
-async def test_a_parent_runs_when_all_its_children_have_ended_and_sees_their_values(shop: Shop) -> None:
+async def test_parent_runs_after_its_children_and_reads_their_results(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
-        tree = shop.chapter.spec("book", children={"one": shop.two("a", "bb"), "two": shop.page.spec(Page("ccc"))})
+        tree = shop.chapter.spec(
+            "book", children={"one": shop.chapter_spec("a", "bb"), "two": shop.page.spec(Page("ccc"))}
+        )
         flow = await shop.app.add_flow(tree)
         assert await flow.result() == 6
         assert shop.ran[-2:] == ["chapter", "book"]
-        found = await flow.tree()
-        assert [(node.key, node.state) for node in found.root.walk()] == [
+        snapshot = await flow.tree()
+        assert [(node.key, node.state) for node in snapshot.root.walk()] == [
             *(("", "completed"), ("one", "completed"), ("p0", "completed"), ("p1", "completed"), ("two", "completed"))
         ]
-        assert found.counts == {"completed": 5}
+        assert snapshot.counts == {"completed": 5}
         assert {job.flow_id for job in await env.jobs()} == {flow.id}
 
 
-async def test_a_parent_waits_for_a_child_that_is_not_due(shop: Shop) -> None:
+async def test_parent_waits_for_delayed_children(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
-        flow = await shop.app.add_flow(shop.two("a", "bb", delay="5m"))
+        flow = await shop.app.add_flow(shop.chapter_spec("a", "bb", delay="5m"))
         await env.advance("4m")
         assert await flow.state() == "waiting_children"
         why = await flow.why()
@@ -84,10 +83,10 @@ async def test_a_parent_waits_for_a_child_that_is_not_due(shop: Shop) -> None:
         assert await flow.result() == 3
 
 
-async def test_a_worker_that_dies_inside_a_child_holds_the_parent_back_and_loses_nothing(shop: Shop) -> None:
+async def test_parent_waits_for_a_child_whose_worker_crashed(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
         env.crash_worker(on=shop.page)
-        flow = await shop.app.add_flow(shop.two("a"))
+        flow = await shop.app.add_flow(shop.chapter_spec("a"))
         await env.run_until_idle()
         assert await flow.state() == "waiting_children"
         await env.advance("31s")
@@ -95,7 +94,7 @@ async def test_a_worker_that_dies_inside_a_child_holds_the_parent_back_and_loses
 
 
 @pytest.mark.parametrize(
-    ("policy", "ends", "pages"),
+    ("policy", "final_state", "pages"),
     [
         ("ignore", "completed", 2),
         ("fail_parent", "failed", 2),
@@ -103,46 +102,46 @@ async def test_a_worker_that_dies_inside_a_child_holds_the_parent_back_and_loses
         (None, "completed", 2),
     ],
 )
-async def test_what_the_failure_of_a_child_means_is_said_by_its_policy(
-    shop: Shop, policy: Any, ends: str, pages: int
+async def test_failure_policy_determines_the_parent_state(
+    shop: Shop, policy: Any, final_state: str, pages: int
 ) -> None:
     async with testing.env(shop.app) as env:
-        flow = await shop.app.add_flow(shop.two("blot", "a", on_failure=policy))
+        flow = await shop.app.add_flow(shop.chapter_spec("blot", "a", on_failure=policy))
         await env.run_until_idle()
-        assert await flow.state() == ends
-        if ends == "failed":
-            with pytest.raises(errors.JobFailed, match="child_failed") as told:
+        assert await flow.state() == final_state
+        if final_state == "failed":
+            with pytest.raises(errors.JobFailed, match="child_failed") as caught:
                 await flow.result()
-            assert told.value.finish_reason == "child_failed"
+            assert caught.value.finish_reason == "child_failed"
         else:
             assert await flow.result() in {0, 1}
         assert len(await env.jobs(shop.page)) == pages
 
 
-async def test_a_parent_that_is_blocked_goes_on_when_the_child_was_retried(shop: Shop) -> None:
+async def test_retrying_a_child_unblocks_its_parent(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
-        flow = await shop.app.add_flow(shop.two("blot", "a", on_failure="block_parent"))
+        flow = await shop.app.add_flow(shop.chapter_spec("blot", "a", on_failure="block_parent"))
         await env.run_until_idle()
         assert await flow.state() == "waiting_children"
         why = await flow.why()
         assert why is not None
         assert (why.reason, why.holder_state) == ("children", "failed")
-        handler, shop.page.fn = shop.page.fn, _answering(7)
+        handler, shop.page.fn = shop.page.fn, _returning(7)
         assert await flow.retry() == 1
         assert await flow.result() == 8
         shop.page.fn = handler
 
 
-def _answering(value: int) -> Callable[..., Any]:
+def _returning(value: int) -> Callable[..., Any]:
     async def handler(job: Job, args: object) -> int:
         return value
 
     return handler
 
 
-async def test_a_plain_handler_sees_its_children_too(shop: Shop) -> None:
+async def test_sync_handler_reads_its_children(shop: Shop) -> None:
     async with testing.env(shop.app):
-        tree = shop.plain.spec("t", children={"a": shop.page.spec(Page("a")), "b": shop.page.spec(Page("blot"))})
+        tree = shop.sync_chapter.spec("t", children={"a": shop.page.spec(Page("a")), "b": shop.page.spec(Page("blot"))})
         flow = await shop.app.add_flow(tree)
         assert await flow.result() == ["completed", "failed"]
 
@@ -165,9 +164,7 @@ async def test_a_handler_adds_children_awaits_them_and_runs_again(shop: Shop) ->
         assert starts == [1, 1]
 
 
-async def test_a_handler_that_returns_while_its_children_go_on_fails_for_good_and_is_told_the_remedy(
-    shop: Shop, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_returning_with_pending_children_fails_permanently(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
     @shop.app.job(queue="books")
     async def hasty(job: Job, args: None) -> None:
         await job.add_children({"late": shop.page.spec(Page("a"), delay="5m")})
@@ -175,16 +172,16 @@ async def test_a_handler_that_returns_while_its_children_go_on_fails_for_good_an
     async with testing.env(shop.app) as env:
         handle = await hasty.add(None)
         await env.run_until_idle()
-        with pytest.raises(errors.JobFailed) as told:
+        with pytest.raises(errors.JobFailed) as caught:
             await handle.result()
-        assert told.value.finish_reason == "non_retryable"
-        assert told.value.error_type == "anvilmq.errors.ChildrenPending"
-        assert "raise AwaitChildren()" in told.value.error_message
+        assert caught.value.finish_reason == "non_retryable"
+        assert caught.value.error_type == "anvilmq.errors.ChildrenPending"
+        assert "raise AwaitChildren()" in caught.value.error_message
         [line] = [record.getMessage() for record in caplog.records if "attempt_failed" in record.msg]
         assert "(books/hasty), attempt 1 of 3, will not be retried: anvilmq.errors.ChildrenPending" in line
 
 
-async def test_trees_are_merged_under_a_job_that_waits_and_a_repeat_adds_nothing(shop: Shop) -> None:
+async def test_merge_is_idempotent(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
         later = shop.page.spec(Page("a"), delay="1m")
         flow = await shop.app.add_flow(shop.chapter.spec("t", children={"first": later}, idempotency_key="k"))
@@ -201,21 +198,21 @@ async def test_trees_are_merged_under_a_job_that_waits_and_a_repeat_adds_nothing
             await shop.app.add_flow_merge(shop.chapter, "other", more)
 
 
-async def test_the_answer_of_an_add_may_get_lost_and_there_is_one_flow(shop: Shop) -> None:
+async def test_lost_add_response_creates_no_duplicate_flow(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
         env.lose_answer("AddFlow")
-        adding = asyncio.create_task(shop.app.add_flow(shop.two("a")))
+        adding = asyncio.create_task(shop.app.add_flow(shop.chapter_spec("a")))
         await env.advance("1s")
         flow = await adding
         assert (flow.existing, await flow.result()) == (False, 1)
         env.lose_answer("AddFlowBulk")
-        bulk = asyncio.create_task(shop.app.add_flow_bulk([shop.two("bb"), shop.two("ccc")]))
+        bulk = asyncio.create_task(shop.app.add_flow_bulk([shop.chapter_spec("bb"), shop.chapter_spec("ccc")]))
         await env.advance("1s")
         assert [await each.result() for each in await bulk] == [2, 3]
         assert len(await env.jobs(shop.chapter)) == 3
 
 
-async def test_a_key_makes_an_add_repeatable_from_another_process(shop: Shop) -> None:
+async def test_idempotency_key_deduplicates_flows(shop: Shop) -> None:
     def keyed(text: str) -> Any:
         return shop.chapter.spec("t", children={"a": shop.page.spec(Page(text))}, idempotency_key="k")
 
@@ -227,27 +224,26 @@ async def test_a_key_makes_an_add_repeatable_from_another_process(shop: Shop) ->
             await shop.app.add_flow(keyed("b"))
 
 
-async def test_a_flow_is_cancelled_as_a_whole(shop: Shop) -> None:
+async def test_cancel_applies_to_the_whole_flow(shop: Shop) -> None:
     async with testing.env(shop.app):
-        flow = await shop.app.add_flow(shop.two("a", "bb", delay="5m"))
+        flow = await shop.app.add_flow(shop.chapter_spec("a", "bb", delay="5m"))
         assert await flow.cancel("no need") == 3
         with pytest.raises(errors.JobCancelled, match="no need"):
             await flow.result()
 
 
-async def test_a_tree_beyond_the_bounds_is_refused_and_nothing_is_there(shop: Shop) -> None:
+async def test_too_deep_flow_adds_no_jobs(shop: Shop) -> None:
     tree = shop.page.spec(Page("a"))
     for _ in range(10):
         tree = shop.chapter.spec("t", children={"below": tree})
     async with testing.env(shop.app) as env:
-        with pytest.raises(errors.FlowTooDeep) as told:
+        with pytest.raises(errors.FlowTooDeep) as caught:
             await shop.app.add_flow(tree)
-        assert told.value.metadata["limit"] == "10"
+        assert caught.value.metadata["limit"] == "10"
         assert await env.jobs() == []
 
 
 def _template() -> templates.UpsertFlowTemplateRequest:
-    """A chapter of one page, whose text is a parameter."""
     page = types.JobSpec(queue="pages", name="page", data=b'{"text":"$(params.text)"}')
     root = types.JobSpec(queue="chapters", name="chapter", data=b'"$(run.date)"')
     node = types.FlowNode(job=root, children=[types.FlowNode(key="only", job=page)])
@@ -257,7 +253,7 @@ def _template() -> templates.UpsertFlowTemplateRequest:
     )
 
 
-async def test_a_template_is_run_with_its_parameters_and_the_same_key_runs_it_once(shop: Shop) -> None:
+async def test_template_substitutes_parameters_and_honours_the_run_key(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
         await Admin(shop.app.client.transport()).upsert_flow_template(_template())
         flow = await shop.app.run_template("chapter", {"text": "four"}, run_key="monday")
@@ -267,15 +263,15 @@ async def test_a_template_is_run_with_its_parameters_and_the_same_key_runs_it_on
         assert (again.id, again.existing) == (flow.id, True)
         with pytest.raises(errors.IdempotencyKeyReused):
             await shop.app.run_template("chapter", {"text": "five"}, run_key="monday")
-        with pytest.raises(errors.ParameterInvalid) as told:
+        with pytest.raises(errors.ParameterInvalid) as caught:
             await shop.app.run_template("chapter", {"txt": "four"})
-        assert told.value.metadata["parameter"] == "txt"
+        assert caught.value.metadata["parameter"] == "txt"
         with pytest.raises(errors.TemplateNotFound):
             await shop.app.run_template("none")
         assert len(await env.jobs(shop.page)) == 1
 
 
-async def test_the_answer_of_a_run_may_get_lost_and_there_is_one_flow(shop: Shop) -> None:
+async def test_lost_template_response_creates_no_duplicate_flow(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
         await Admin(shop.app.client.transport()).upsert_flow_template(_template())
         env.lose_answer("RunFlowTemplate")

@@ -1,4 +1,4 @@
-"""How async handlers share the loop and its tasks: each as if it had a task of its own from the start."""
+"""Async handlers that share a task behave as if each had its own."""
 
 from __future__ import annotations
 
@@ -17,20 +17,21 @@ from anvilmq._worker.pools import Slots
 from anvilmq._worker.runner import Runner
 from anvilmq.context import Job, current_job
 from anvilmq_proto.v1 import worker_service_pb2 as wire
-from tests.unit.sdk.scripted import delivery, turns
+from tests.support.faulty_transport import run_until_idle
+from tests.unit.sdk.harness import delivery
 
 Handler = Callable[[Job, None], Any]
 
 
-class Bench:
-    """Handlers without a worker around them; `told` are the tokens that were known to have ended at each telling."""
+class HandlersHarness:
+    """Runs handlers without a worker. `flushes` records which attempts had finished at each flush."""
 
     def __init__(self) -> None:
         self.outcomes: dict[str, int] = {}
-        self.told: list[list[str]] = []
+        self.flushes: list[list[str]] = []
         self.slots = Slots(1, ["images"], 8)
         self.runner = Runner(codec=None, settle=self._settle, observers=(), monotonic=lambda: 1.0)
-        self.handlers = Handlers(self.runner, lambda: self.told.append(list(self.outcomes)))
+        self.handlers = Handlers(self.runner, lambda: self.flushes.append(list(self.outcomes)))
         self._app = Anvil()
 
     def _settle(self, attempt: Attempt, ending: AttemptResult) -> None:
@@ -38,77 +39,76 @@ class Bench:
         self.outcomes[attempt.token] = ending.settlement.outcome
 
     def attempts(self, handler: Handler, *tokens: str) -> list[Attempt]:
-        """Attempts of that handler, those with a slot; the rest waits for one."""
         definition = self._app.registry.find("images", handler.__name__) or self._app.job(queue="images")(handler)
-        made: list[Attempt] = []
+        created: list[Attempt] = []
         for token in tokens:
-            it = delivery(token)
-            attempt = Attempt(it, cast("Any", definition), self.slots, cast("Any", None), it.job_id, token, 0.0)
-            made += self.slots.offer([attempt])
-        return made
+            message = delivery(token)
+            attempt = Attempt(
+                message, cast("Any", definition), self.slots, cast("Any", None), message.job_id, token, 0.0
+            )
+            created += self.slots.offer([attempt])
+        return created
 
     async def run(self, *attempts: Attempt) -> None:
-        """Start them in one burst, and let everything run that can."""
         self.handlers.start(attempts)
-        await turns()
+        await run_until_idle()
 
     @property
     def completed(self) -> list[str]:
-        """In the order of their ends."""
         return [token for token, outcome in self.outcomes.items() if outcome == wire.SETTLE_OUTCOME_COMPLETE]
 
 
 @pytest_asyncio.fixture
-async def bench() -> AsyncIterator[Bench]:
-    made = Bench()
-    yield made
+async def harness() -> AsyncIterator[HandlersHarness]:
+    created = HandlersHarness()
+    yield created
     for task in asyncio.all_tasks() - {asyncio.current_task()}:
         task.cancel()
-    await turns()
+    await run_until_idle()
 
 
-async def test_what_a_burst_ends_at_once_is_told_once(bench: Bench) -> None:
+async def test_batch_of_quick_handlers_flushes_once(harness: HandlersHarness) -> None:
     async def quick(job: Job, args: None) -> None: ...
 
-    await bench.run(*bench.attempts(quick, "a", "b", "c"))
-    assert bench.told == [["a", "b", "c"]]
+    await harness.run(*harness.attempts(quick, "a", "b", "c"))
+    assert harness.flushes == [["a", "b", "c"]]
 
 
-async def test_a_handler_that_waits_does_not_keep_those_behind_it(bench: Bench) -> None:
+async def test_suspended_handler_does_not_block_the_batch(harness: HandlersHarness) -> None:
     go = asyncio.Event()
 
     async def waiter(job: Job, args: None) -> None:
         if job.id == "job-a":
             await go.wait()
 
-    await bench.run(*bench.attempts(waiter, "a", "b", "c"))
-    assert bench.completed == ["b", "c"]
+    await harness.run(*harness.attempts(waiter, "a", "b", "c"))
+    assert harness.completed == ["b", "c"]
     go.set()
-    await turns()
-    assert bench.completed == ["b", "c", "a"]
-    assert bench.told[-1] == ["b", "c", "a"]
+    await run_until_idle()
+    assert harness.completed == ["b", "c", "a"]
+    assert harness.flushes[-1] == ["b", "c", "a"]
 
 
-async def test_handlers_that_waited_the_last_time_start_in_one_turn_too(bench: Bench) -> None:
+async def test_previously_suspended_handlers_share_a_flush(harness: HandlersHarness) -> None:
     async def sleeper(job: Job, args: None) -> None:
         await asyncio.sleep(0)
 
-    await bench.run(*bench.attempts(sleeper, "a"))
-    await bench.run(*bench.attempts(sleeper, "b", "c"))
-    assert bench.completed == ["a", "b", "c"]
-    assert bench.told == [["a"], ["a", "b", "c"]]
+    await harness.run(*harness.attempts(sleeper, "a"))
+    await harness.run(*harness.attempts(sleeper, "b", "c"))
+    assert harness.completed == ["a", "b", "c"]
+    assert harness.flushes == [["a"], ["a", "b", "c"]]
 
 
-async def test_those_that_wait_for_a_slot_follow_in_the_next_turn(bench: Bench) -> None:
+async def test_queued_attempts_start_in_the_next_iteration(harness: HandlersHarness) -> None:
     async def quick(job: Job, args: None) -> None: ...
 
     tokens = [f"t{number}" for number in range(20)]
-    await bench.run(*bench.attempts(quick, *tokens))
-    assert bench.completed == tokens
-    assert [len(told) for told in bench.told] == [8, 16, 20]
+    await harness.run(*harness.attempts(quick, *tokens))
+    assert harness.completed == tokens
+    assert [len(flushes) for flushes in harness.flushes] == [8, 16, 20]
 
 
-async def test_handlers_find_a_task_so_that_timeouts_and_groups_work_in_them(bench: Bench) -> None:
+async def test_timeouts_and_task_groups_work_in_handlers(harness: HandlersHarness) -> None:
     late: list[str] = []
 
     async def limited(job: Job, args: None) -> None:
@@ -120,23 +120,23 @@ async def test_handlers_find_a_task_so_that_timeouts_and_groups_work_in_them(ben
         except TimeoutError:
             late.append(job.id)
 
-    await bench.run(*bench.attempts(limited, "a", "b"))
+    await harness.run(*harness.attempts(limited, "a", "b"))
     assert late == ["job-a", "job-b"]
-    assert bench.completed == ["a", "b"]
+    assert harness.completed == ["a", "b"]
 
 
-async def test_a_handler_that_cancels_its_task_hits_no_other(bench: Bench) -> None:
+async def test_cancelling_the_current_task_does_not_affect_other_handlers(harness: HandlersHarness) -> None:
     async def selfish(job: Job, args: None) -> None:
         if job.id != "job-a":
             await asyncio.sleep(0)
         else:
             cast("asyncio.Task[None]", asyncio.current_task()).cancel()
 
-    await bench.run(*bench.attempts(selfish, "a", "b"))
-    assert bench.completed == ["a", "b"]
+    await harness.run(*harness.attempts(selfish, "a", "b"))
+    assert harness.completed == ["a", "b"]
 
 
-async def test_a_handler_keeps_its_context_over_every_wait(bench: Bench) -> None:
+async def test_context_is_preserved_across_awaits(harness: HandlersHarness) -> None:
     mine: contextvars.ContextVar[str] = contextvars.ContextVar("mine", default="nothing")
     seen = []
 
@@ -150,27 +150,27 @@ async def test_a_handler_keeps_its_context_over_every_wait(bench: Bench) -> None
     async def _current() -> Job:
         return current_job()
 
-    await bench.run(*bench.attempts(keeper, "a", "b"))
+    await harness.run(*harness.attempts(keeper, "a", "b"))
     assert sorted(seen) == ["job-a", "job-b", "nothing", "nothing"]
-    assert bench.completed == ["a", "b"]
+    assert harness.completed == ["a", "b"]
 
 
-async def test_an_interrupt_reaches_the_one_that_waits_and_no_other(bench: Bench) -> None:
+async def test_interrupt_cancels_only_its_target(harness: HandlersHarness) -> None:
     go = asyncio.Event()
 
     async def waiter(job: Job, args: None) -> None:
         await go.wait()
 
-    first, second = bench.attempts(waiter, "a", "b")
-    await bench.run(first, second)
+    first, second = harness.attempts(waiter, "a", "b")
+    await harness.run(first, second)
     first.interrupt(Cause.CANCEL_REQUESTED, "")
-    bench.handlers.interrupt(first)
+    harness.handlers.interrupt(first)
     go.set()
-    await turns()
-    assert bench.outcomes == {"a": wire.SETTLE_OUTCOME_RELEASE, "b": wire.SETTLE_OUTCOME_COMPLETE}
+    await run_until_idle()
+    assert harness.outcomes == {"a": wire.SETTLE_OUTCOME_RELEASE, "b": wire.SETTLE_OUTCOME_COMPLETE}
 
 
-async def test_a_handler_that_is_torn_down_cleans_up_in_its_context(bench: Bench) -> None:
+async def test_closed_handler_cleans_up_in_its_own_context(harness: HandlersHarness) -> None:
     cleaned = []
 
     async def waiter(job: Job, args: None) -> None:
@@ -179,17 +179,17 @@ async def test_a_handler_that_is_torn_down_cleans_up_in_its_context(bench: Bench
         finally:
             cleaned.append(current_job() is job)
 
-    (attempt,) = bench.attempts(waiter, "a")
-    await bench.run(attempt)
+    (attempt,) = harness.attempts(waiter, "a")
+    await harness.run(attempt)
     task, attempt.task = attempt.task, None
     assert task is not None
     cast("Any", task.get_coro()).close()
     assert cleaned == [True]
-    assert bench.outcomes == {}
+    assert harness.outcomes == {}
 
 
 @pytest.mark.parametrize("waits", [False, True])
-async def test_an_observer_that_fails_costs_no_other_attempt_its_start(bench: Bench, waits: bool) -> None:
+async def test_failing_observer_does_not_block_other_attempts(harness: HandlersHarness, waits: bool) -> None:
     class Broken:
         def ended(self, attempt: Attempt, ending: AttemptResult, run_s: float | None) -> None:
             if attempt.token == "a":
@@ -200,6 +200,6 @@ async def test_an_observer_that_fails_costs_no_other_attempt_its_start(bench: Be
             await asyncio.sleep(0)
 
     asyncio.get_running_loop().set_exception_handler(lambda *_: None)
-    bench.runner._observers = (Broken(),)
-    await bench.run(*bench.attempts(handler, "a", "b"))
-    assert bench.completed == ["a", "b"]
+    harness.runner._observers = (Broken(),)
+    await harness.run(*harness.attempts(handler, "a", "b"))
+    assert harness.completed == ["a", "b"]

@@ -1,200 +1,167 @@
-"""What one can ask of a job that was added."""
+"""Inspecting, awaiting, cancelling and retrying jobs through handles."""
 
 import asyncio
 from datetime import UTC, datetime
-from typing import Any
 
 import msgspec
 import pytest
 
-from anvilmq import Handle, errors
+from anvilmq import errors
 from anvilmq_proto.v1 import job_service_pb2 as wire
 from anvilmq_proto.v1 import types_pb2 as types
+from tests.support.faulty_transport import DROP_REQUEST, DROP_RESPONSE
 from tests.support.rules import rule
-from tests.unit.sdk.fake_broker import World
+from tests.unit.sdk.harness import Harness
 
 
 class Thumb(msgspec.Struct):
-    """A result."""
-
     url: str
 
 
-def handle(world: World) -> Handle[Thumb]:
-    """Of a job that the broker is asked about."""
-    return world.app.ref("images", "resize", str, Thumb).handle("job-1")
+async def add(harness, **options):
+    return await harness.app.ref("images", "resize", str, Thumb).add("u", **options)
 
 
-def answers(world: World, name: str, *given: Any) -> None:
-    """What the broker answers, one after the other; the last one again and again. Exceptions are raised."""
-    rest = list(given)
-
-    def answer(request: Any) -> Any:
-        found = rest.pop(0) if len(rest) > 1 else rest[0]
-        if isinstance(found, Exception):
-            raise found
-        return found
-
-    world.broker.answers[name] = answer
+async def test_state_returns_the_state_name(harness: Harness) -> None:
+    handle = await add(harness, delay="1m")
+    assert await handle.state() == "delayed"
+    assert harness.transport.requests("GetJob") == [wire.GetJobRequest(job_id=handle.id, view=types.JOB_VIEW_BASIC)]
 
 
-def ended(**fields: Any) -> wire.WaitJobResponse:
-    """The job has ended."""
-    return wire.WaitJobResponse(finished=True, job=types.Job(job_id="job-1", attempt=2, **fields))
+async def test_state_retries_connection_errors(harness: Harness) -> None:
+    handle = await add(harness)
+    harness.transport.inject("GetJob", DROP_REQUEST, DROP_RESPONSE)
+    state = asyncio.create_task(handle.state())
+    await harness.advance(2)
+    assert await state == "waiting"
 
 
-async def test_the_state_is_a_word(world: World) -> None:
-    answers(world, "GetJob", wire.GetJobResponse(job=types.Job(state=types.JOB_STATE_WAITING_CHILDREN)))
-    assert await handle(world).state() == "waiting_children"
-    (request,) = world.broker.calls
-    assert (request.job_id, request.view) == ("job-1", types.JOB_VIEW_BASIC)
-
-
-async def test_a_question_is_asked_again_while_the_broker_is_away(world: World) -> None:
-    away = errors.Unavailable("away")
-    answers(world, "GetJob", away, away, wire.GetJobResponse(job=types.Job(state=types.JOB_STATE_ACTIVE)))
-    asking = asyncio.create_task(handle(world).state())
-    await world.advance(2)
-    assert await asking == "active"
-
-
-async def test_a_question_gets_no_answer_after_five_seconds(world: World) -> None:
-    world.broker.down = errors.Unavailable("away")
-    asking = asyncio.create_task(handle(world).state())
-    await world.advance(5)
-    with pytest.raises(errors.Unavailable, match="away"):
-        await asking
+async def test_state_gives_up_after_five_seconds(harness: Harness) -> None:
+    handle = await add(harness)
+    harness.transport.down = DROP_REQUEST
+    state = asyncio.create_task(handle.state())
+    await harness.advance(5)
+    with pytest.raises(errors.Unavailable, match="connection lost"):
+        await state
 
 
 @rule("1.1")
-async def test_why_tells_what_holds_a_job(world: World) -> None:
-    wait = types.WaitInfo(reason=types.WAIT_REASON_DELAY, since_at_ms=1_000, until_at_ms=2_000, jobs_ahead=3)
-    answers(world, "GetJob", wire.GetJobResponse(job=types.Job(wait=wait)), wire.GetJobResponse(job=types.Job()))
-    why = await handle(world).why()
-    assert why is not None
+async def test_why_returns_the_wait_reason(harness: Harness) -> None:
+    handle = await add(harness, delay="2s")
+    harness.transport.inject("GetJob", lambda response: setattr(response.job.wait, "jobs_ahead", 3))
+    why = await handle.why()
     assert (why.reason, why.jobs_ahead, why.holder_job_id) == ("delay", 3, "")
-    assert why.until == datetime.fromtimestamp(2, UTC)
-    assert await handle(world).why() is None
+    assert why.until == datetime.fromtimestamp(harness.clock.now_ms() / 1_000 + 2, UTC)
+    await handle.cancel()
+    assert await handle.why() is None
 
 
 @rule("1.9")
-async def test_cancel_returns_the_state_then(world: World) -> None:
-    answers(world, "CancelJob", wire.CancelJobResponse(state=types.JOB_STATE_ACTIVE, signalled=True))
-    assert await handle(world).cancel("not needed") == "active"
-    assert world.broker.calls == [wire.CancelJobRequest(job_id="job-1", reason="not needed")]
+async def test_cancel_returns_the_new_state(harness: Harness) -> None:
+    running, waiting = await add(harness), await add(harness)
+    await harness.claim()
+    assert await running.cancel() == "active"
+    assert await waiting.cancel() == "cancelled"
 
 
 @rule("1.5")
-async def test_retry_returns_the_state_then_and_is_tried_once(world: World) -> None:
-    answers(world, "RetryJob", wire.RetryJobResponse(state=types.JOB_STATE_WAITING), errors.Unavailable("away"))
-    assert await handle(world).retry(reset_attempts=True) == "waiting"
-    assert world.broker.calls == [wire.RetryJobRequest(job_id="job-1", reset_attempts=True)]
+async def test_retry_returns_the_new_state_and_is_sent_once(harness: Harness) -> None:
+    handle = await add(harness)
+    await handle.cancel()
+    assert await handle.retry(reset_attempts=True) == "waiting"
+    assert harness.transport.requests("RetryJob") == [wire.RetryJobRequest(job_id=handle.id, reset_attempts=True)]
+    harness.transport.inject("RetryJob", DROP_REQUEST)
     with pytest.raises(errors.Unavailable):
-        await handle(world).retry()
+        await handle.retry()
 
 
 @rule("1.8")
-async def test_a_result_is_of_the_declared_type(world: World) -> None:
-    answers(world, "WaitJob", ended(state=types.JOB_STATE_COMPLETED, result=b'{"url":"u"}'))
-    assert await handle(world).result(timeout="60s") == Thumb("u")
+async def test_result_is_decoded_to_the_declared_type(harness: Harness) -> None:
+    handle = await add(harness)
+    await harness.settle_next(result=b'{"url":"u"}')
+    assert await handle.result(timeout="60s") == Thumb("u")
 
 
-async def test_a_result_of_another_type_is_told_with_its_job_and_place(world: World) -> None:
-    answers(world, "WaitJob", ended(state=types.JOB_STATE_COMPLETED, result=b'{"url":5}'))
-    with pytest.raises(errors.PayloadInvalid, match="the result of job job-1: Expected `str`, got `int`") as caught:
-        await handle(world).result()
+async def test_result_type_error_includes_job_and_path(harness: Harness) -> None:
+    handle = await add(harness)
+    await harness.settle_next(result=b'{"url":5}')
+    with pytest.raises(errors.PayloadInvalid, match=f"result of job {handle.id}: Expected `str`, got `int`") as caught:
+        await handle.result()
     assert caught.value.path == "$.url"
 
 
-async def test_waiting_goes_on_until_the_job_has_ended(world: World) -> None:
-    not_yet = wire.WaitJobResponse(job=types.Job(state=types.JOB_STATE_ACTIVE))
-    answers(world, "WaitJob", not_yet, errors.Unavailable("away"), not_yet, ended(state=5, result=b'{"url":"u"}'))
-    waiting = asyncio.create_task(handle(world).result())
-    await world.advance(5)
+async def test_result_polls_until_the_job_finishes(harness: Harness) -> None:
+    handle = await add(harness)
+    harness.transport.inject("WaitJob", None, DROP_REQUEST)
+    waiting = asyncio.create_task(handle.result())
+    await harness.advance(130)
+    await harness.settle_next(result=b'{"url":"u"}')
     assert await waiting == Thumb("u")
-    assert [request.wait_ms for request in world.broker.calls] == [60_000] * 4
+    assert [request.wait_ms for request in harness.transport.requests("WaitJob")] == [60_000] * 4
 
 
-def never_ends(world: World) -> None:
-    """The job is delayed for as long as anybody waits."""
-
-    def passes(request: Any) -> wire.WaitJobResponse:
-        world.clock.advance(request.wait_ms / 1_000)
-        return wire.WaitJobResponse(job=types.Job(state=types.JOB_STATE_DELAYED))
-
-    world.broker.answers["WaitJob"] = passes
-
-
-async def test_a_wait_that_is_over_says_why_the_job_waits(world: World) -> None:
-    never_ends(world)
-    wait = types.WaitInfo(reason=types.WAIT_REASON_NO_WORKER)
-    answers(world, "GetJob", wire.GetJobResponse(job=types.Job(state=types.JOB_STATE_WAITING, wait=wait)))
-    with pytest.raises(errors.WaitTimeout, match="job job-1 is waiting: no worker serves this queue"):
-        await handle(world).result(timeout="90s")
-    *polls, question = world.broker.calls
-    assert [request.wait_ms for request in polls] == [60_000, 30_000]
-    assert question == wire.GetJobRequest(job_id="job-1", view=types.JOB_VIEW_FULL)
+async def test_timeout_includes_the_wait_reason(harness: Harness) -> None:
+    handle = await add(harness)
+    waiting = asyncio.create_task(handle.result(timeout="90s"))
+    await harness.advance(90)
+    with pytest.raises(errors.WaitTimeout, match=f"job {handle.id} is waiting: no worker serves this queue"):
+        await waiting
+    assert [request.wait_ms for request in harness.transport.requests("WaitJob")] == [60_000, 30_000]
+    assert harness.transport.requests("GetJob") == [wire.GetJobRequest(job_id=handle.id, view=types.JOB_VIEW_FULL)]
 
 
-async def test_a_wait_that_is_over_says_where_the_job_is_when_nobody_tells_why(world: World) -> None:
-    never_ends(world)
-    answers(world, "GetJob", errors.Unavailable("away"))
-    with pytest.raises(errors.WaitTimeout, match=r"job job-1 is delayed$"):
-        await handle(world).result(timeout="90s")
-
-
-async def test_a_wait_is_over_also_without_a_broker(world: World) -> None:
-    world.broker.down = errors.Unavailable("away")
-    waiting = asyncio.create_task(handle(world).result(timeout="10s"))
-    await world.advance(10)
-    with pytest.raises(TimeoutError, match="away"):
+async def test_timeout_falls_back_to_the_state(harness: Harness) -> None:
+    handle = await add(harness, delay="1h")
+    harness.transport.inject("GetJob", DROP_REQUEST)
+    waiting = asyncio.create_task(handle.result(timeout="90s"))
+    await harness.advance(90)
+    with pytest.raises(errors.WaitTimeout, match=rf"job {handle.id} is delayed$"):
         await waiting
 
 
-async def test_a_job_that_failed_says_how(world: World) -> None:
-    attempts = [types.Attempt(number=1, error=types.JobError(type="KeyError", message="a")), types.Attempt(number=2)]
-    attempts[1].error.CopyFrom(types.JobError(type="ValueError", message="too wide", stack="..."))
-    answers(
-        world,
-        "WaitJob",
-        ended(state=types.JOB_STATE_FAILED, finish_reason=types.FINISH_REASON_ATTEMPTS_EXHAUSTED, attempts=attempts),
-    )
-    with pytest.raises(errors.JobFailed, match=r"job-1 failed \(attempts_exhausted\): ValueError: too wide") as caught:
-        await handle(world).result()
+async def test_timeout_applies_during_an_outage(harness: Harness) -> None:
+    handle = await add(harness)
+    harness.transport.down = DROP_REQUEST
+    waiting = asyncio.create_task(handle.result(timeout="10s"))
+    await harness.advance(10)
+    with pytest.raises(TimeoutError, match="connection lost"):
+        await waiting
+
+
+async def test_failed_job_raises_its_last_error(harness: Harness) -> None:
+    handle = await add(harness, max_attempts=2)
+    await harness.settle_next("FAIL", error={"type": "KeyError"}, retry_after_ms=0)
+    await harness.settle_next("FAIL", error={"type": "ValueError", "message": "too wide", "stack": "..."})
+    with pytest.raises(errors.JobFailed, match=r"failed \(attempts_exhausted\): ValueError: too wide") as caught:
+        await handle.result()
     error = caught.value
-    assert (error.job_id, error.finish_reason, error.attempts) == ("job-1", "attempts_exhausted", 2)
+    assert (error.job_id, error.finish_reason, error.attempts) == (handle.id, "attempts_exhausted", 2)
     assert (error.error_type, error.error_message, error.error_stack) == ("ValueError", "too wide", "...")
 
 
 @rule("1.9")
-async def test_a_job_that_was_cancelled_says_why(world: World) -> None:
-    answers(
-        world,
-        "WaitJob",
-        ended(
-            state=types.JOB_STATE_CANCELLED,
-            finish_reason=types.FINISH_REASON_CANCEL_REQUESTED,
-            finish_message="not needed",
-        ),
-    )
+async def test_cancelled_job_raises_with_the_reason(harness: Harness) -> None:
+    handle = await add(harness)
+    await handle.cancel("not needed")
     with pytest.raises(errors.JobCancelled, match="cancelled: not needed"):
-        await handle(world).result()
+        await handle.result()
 
 
-async def test_a_job_that_is_gone_is_not_found(world: World) -> None:
-    answers(world, "WaitJob", errors.JobNotFound("no job-1"))
+async def test_deleted_job_raises_not_found(harness: Harness) -> None:
+    handle = await add(harness)
+    await harness.admin.delete_job(wire.DeleteJobRequest(job_id=handle.id))
     with pytest.raises(errors.JobNotFound):
-        await handle(world).result()
+        await handle.result()
 
 
 @pytest.mark.parametrize("name", ["state", "why", "cancel", "result"])
-async def test_a_sync_twin_refuses_to_stop_a_loop_and_names_the_async_one(world: World, name: str) -> None:
+async def test_sync_methods_raise_inside_an_event_loop(harness: Harness, name: str) -> None:
+    handle = await add(harness)
     with pytest.raises(RuntimeError, match=rf"{name}_sync\(\) blocks.*await {name}\(\)"):
-        getattr(handle(world), f"{name}_sync")()
+        getattr(handle, f"{name}_sync")()
 
 
-async def test_a_state_of_a_newer_broker_is_unspecified(world: World) -> None:
-    job = types.Job()
-    job.MergeFromString(b"\x20\x63")  # field 4, value 99
-    answers(world, "GetJob", wire.GetJobResponse(job=job))
-    assert await handle(world).state() == "unspecified"
+async def test_unknown_state_is_unspecified(harness: Harness) -> None:
+    handle = await add(harness)
+    harness.transport.inject("GetJob", lambda response: setattr(response.job, "state", 99))
+    assert await handle.state() == "unspecified"

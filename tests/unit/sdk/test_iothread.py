@@ -1,4 +1,4 @@
-"""The I/O thread, and adds from other loops and threads."""
+"""The I/O thread and its use from other threads and event loops."""
 
 import asyncio
 import concurrent.futures
@@ -15,23 +15,32 @@ from anvilmq._producer.client import Client
 from anvilmq._settings import Settings
 from anvilmq._transport.iothread import Io, IoThread, Mailbox, SharedIo
 from anvilmq.context import Job
-from tests.unit.sdk.fake_broker import FakeBroker
-from tests.unit.sdk.scripted import ScriptedBroker, delivery, turns
+from tests.support.faulty_transport import DROP_REQUEST, FaultyTransport
+from tests.unit.sdk.harness import Harness
 
 
-class Program:
-    """An app whose I/O has a thread of its own, as in a program, on a fake broker."""
+class Program(Harness):
+    """An app with a real I/O thread, as in production."""
 
-    def __init__(self) -> None:
+    def __init__(self):
         self.io = IoThread()
-        self.broker = FakeBroker()
-        self.app = Anvil()
-        self.client = Client(Settings(address="fake:1"), self.io, lambda: self.broker)
-        self.app.use_client(self.client)
+        super().__init__(self.io.run(FaultyTransport().__aenter__).result(), self.io)
+        # Keep the thread running after the app closes, because the broker also runs on it.
+        self.released = []
+        self.client._release = self.released.append
         self.job = self.app.ref("images", "resize", bytes, bytes)
 
+    def stored_ids(self):
+        return self.io.run(self.ids).result()
+
+    def stop(self):
+        if not self.io.loop.is_closed():
+            self.on_io(self.transport.release)
+            self.app.close_sync()
+            self.io.run(self.transport.__aexit__).result()
+            self.io.stop()
+
     def on_io(self, call: Callable[[], object]) -> None:
-        """Call on the I/O loop, and return when that is done."""
 
         async def called() -> None:
             call()
@@ -39,35 +48,33 @@ class Program:
         self.io.run(called).result()
 
     def until_frames(self, count: int) -> None:
-        """Return when the broker has that many frames."""
-        self.io.run(lambda: self.broker.until_frames(count)).result()
+        while len(self.batches) < count:
+            self.on_io(lambda: None)
 
 
 @pytest.fixture
 def program() -> Iterator[Program]:
-    """Its thread ends with the test."""
-    made = Program()
-    yield made
-    if made.io._thread.is_alive():
-        made.on_io(made.broker.release)
-        made.app.close_sync()
-    assert not made.io._thread.is_alive()
+    program = Program()
+    yield program
+    program.stop()
+    assert program.released == [program.io]
+    assert not program.io._thread.is_alive()
 
 
 def test_adds_from_threads_share_a_frame(program: Program) -> None:
-    program.on_io(program.broker.hold)
+    program.on_io(program.transport.hold)
     with concurrent.futures.ThreadPoolExecutor(4) as threads:
         first = threads.submit(program.job.add_sync, b"a")
         program.until_frames(1)
         others = [threads.submit(program.job.add_sync, b"b") for _ in range(3)]
         while program.client.adds.pending < 4:
             program.on_io(lambda: None)
-        program.on_io(program.broker.release)
-        assert {future.result(10).id for future in [first, *others]} == {"job-1", "job-2", "job-3", "job-4"}
-    assert [len(frame.jobs) for frame in program.broker.frames] == [1, 3]
+        program.on_io(program.transport.release)
+        assert {future.result(10).id for future in [first, *others]} == set(program.stored_ids())
+    assert [len(frame.jobs) for frame in program.batches] == [1, 3]
 
 
-def test_the_answers_of_a_frame_come_to_a_loop_in_one_callback(program: Program) -> None:
+def test_results_of_a_frame_arrive_in_one_callback(program: Program) -> None:
     async def add_many() -> tuple[list[str], list[Any]]:
         loop, callbacks = asyncio.get_running_loop(), []
         original = loop.call_soon_threadsafe
@@ -83,11 +90,11 @@ def test_the_answers_of_a_frame_come_to_a_loop_in_one_callback(program: Program)
 
     ids, callbacks = asyncio.run(add_many())
     assert len(set(ids)) == 64
-    assert len(callbacks) == len(program.broker.frames)
+    assert len(callbacks) == len(program.batches)
 
 
 def count_wakes(program: Program) -> list[int]:
-    """Grows with each wake-up of the I/O loop."""
+    """Return a list that gains an item each time the I/O loop is woken."""
     wakes: list[int] = []
     original = program.io.loop.call_soon_threadsafe
 
@@ -99,16 +106,16 @@ def count_wakes(program: Program) -> list[int]:
     return wakes
 
 
-def test_a_burst_of_adds_wakes_the_io_once(program: Program) -> None:
+def test_burst_of_adds_wakes_the_io_loop_once(program: Program) -> None:
     async def add_many() -> None:
         await asyncio.gather(*(program.job.add(b"x") for _ in range(64)))
 
     wakes = count_wakes(program)
     asyncio.run(add_many())
-    assert (len(wakes), len(program.broker.stored)) == (1, 64)
+    assert (len(wakes), len(program.stored_ids())) == (1, 64)
 
 
-def test_adds_behind_a_frame_that_is_out_wake_nobody(program: Program) -> None:
+def test_adds_during_an_in_flight_frame_cause_no_wakeup(program: Program) -> None:
     async def add_behind() -> int:
         adding = [asyncio.create_task(program.job.add(b"x"))]
         await asyncio.sleep(0)
@@ -119,15 +126,15 @@ def test_adds_behind_a_frame_that_is_out_wake_nobody(program: Program) -> None:
             await asyncio.sleep(0)
             await asyncio.sleep(0)
         woken = len(wakes)
-        await asyncio.to_thread(program.on_io, program.broker.release)
+        await asyncio.to_thread(program.on_io, program.transport.release)
         await asyncio.gather(*adding)
         return woken
 
-    program.on_io(program.broker.hold)
+    program.on_io(program.transport.hold)
     assert asyncio.run(add_behind()) == 0
 
 
-def test_a_loop_that_ended_before_it_woke_the_io_does_not_keep_others_waiting(program: Program) -> None:
+def test_stopped_caller_loop_does_not_block_later_adds(program: Program) -> None:
     loop = asyncio.new_event_loop()
     adding = program.job.add(b"a")
 
@@ -142,49 +149,49 @@ def test_a_loop_that_ended_before_it_woke_the_io_does_not_keep_others_waiting(pr
     assert asyncio.run(program.job.add(b"b")).id
 
 
-def test_two_loops_get_their_own_answers(program: Program) -> None:
+def test_each_loop_receives_its_own_result(program: Program) -> None:
     async def add(payload: bytes) -> str:
         return (await program.job.add(payload)).id
 
     with concurrent.futures.ThreadPoolExecutor(2) as threads:
         ids = list(threads.map(lambda payload: asyncio.run(add(payload)), [b"a", b"b"]))
-    assert sorted(ids) == ["job-1", "job-2"]
+    assert sorted(ids) == program.stored_ids()
 
 
-def test_a_loop_that_closed_before_its_answer_disturbs_nobody(program: Program) -> None:
+def test_result_for_a_closed_loop_is_discarded(program: Program) -> None:
     async def leave() -> None:
         task = asyncio.create_task(program.job.add(b"a"))
         await asyncio.sleep(0)
         await asyncio.to_thread(program.until_frames, 1)
         task.cancel()
 
-    program.on_io(program.broker.hold)
+    program.on_io(program.transport.hold)
     asyncio.run(leave())
-    program.on_io(program.broker.release)
-    assert program.job.add_sync(b"b").id == "job-2"
+    program.on_io(program.transport.release)
+    assert program.job.add_sync(b"b").id == program.stored_ids()[1]
 
 
-def test_a_bulk_can_be_added_without_a_loop(program: Program) -> None:
-    program.broker.then(lambda broker, request: (_ for _ in ()).throw(errors.Unavailable("broke")))
+def test_add_bulk_sync_retries_connection_errors(program: Program) -> None:
+    program.transport.inject("AddJobBulk", DROP_REQUEST)
     done = program.app.add_bulk_sync([program.job.spec(b"a"), program.job.spec(b"b")])
-    assert done.ids == ["job-1", "job-2"]
+    assert done.ids == program.stored_ids()
 
 
-def test_the_end_of_a_program_sends_what_is_on_its_way(program: Program) -> None:
-    program.on_io(program.broker.hold)
+def test_exit_flushes_pending_adds(program: Program) -> None:
+    program.on_io(program.transport.hold)
     with concurrent.futures.ThreadPoolExecutor(2) as threads:
         adding = threads.submit(program.job.add_sync, b"a")
         program.until_frames(1)
-        leaving = threads.submit(program.client.exit)
-        program.on_io(program.broker.release)
-        leaving.result(10)
-        assert adding.result(10).id == "job-1"
-    assert program.broker.closed
+        exiting = threads.submit(program.client.exit)
+        program.on_io(program.transport.release)
+        exiting.result(10)
+        assert adding.result(10).id == program.stored_ids()[0]
+    assert program.transport.closed
 
 
-def test_closing_twice_gives_the_io_back_once() -> None:
-    io, given_back = IoThread(), list[Io]()
-    client = Client(Settings(address="fake:1"), io, FakeBroker, release=given_back.append)
+def test_repeated_close_releases_the_io_thread_once() -> None:
+    io, released = IoThread(), list[Io]()
+    client = Client(Settings(address="fake:1"), io, FaultyTransport, release=released.append)
     closing = [threading.Thread(target=client.close_sync) for _ in range(4)]
     for thread in closing:
         thread.start()
@@ -192,11 +199,11 @@ def test_closing_twice_gives_the_io_back_once() -> None:
         thread.join()
     client.close_sync()
     client.exit()
-    assert given_back == [io]
+    assert released == [io]
     io.stop()
 
 
-def test_after_a_fork_the_reason_is_told(program: Program) -> None:
+def test_use_after_fork_raises(program: Program) -> None:
     program.job.add_sync(b"a")
     pid, program.io._pid = program.io._pid, -1
     for use in (
@@ -208,10 +215,10 @@ def test_after_a_fork_the_reason_is_told(program: Program) -> None:
             use()
     program.io._pid = pid
     program.app.use_client(program.client)
-    assert program.job.add_sync(b"c").id == "job-2"
+    assert program.job.add_sync(b"c").id == program.stored_ids()[1]
 
 
-async def test_a_sync_add_refuses_to_stop_a_loop_and_names_the_async_one() -> None:
+async def test_sync_methods_raise_inside_an_event_loop() -> None:
     app = Anvil()
     for use, text in (
         (lambda: app.ref("a", "b").add_sync(1), r"add_sync\(\) blocks.*await add\(\)"),
@@ -222,7 +229,7 @@ async def test_a_sync_add_refuses_to_stop_a_loop_and_names_the_async_one() -> No
             use()
 
 
-def test_an_app_that_was_not_used_starts_no_thread() -> None:
+def test_unused_app_starts_no_thread() -> None:
     before = threading.active_count()
     app = Anvil()
     app.ref("a", "b").spec(1)
@@ -231,7 +238,7 @@ def test_an_app_that_was_not_used_starts_no_thread() -> None:
     assert threading.active_count() == before
 
 
-def test_the_thread_is_shared_and_ends_with_its_last_user() -> None:
+def test_shared_thread_stops_after_the_last_release() -> None:
     shared = SharedIo()
     first, second = shared.acquire(), shared.acquire()
     assert first is second
@@ -245,14 +252,14 @@ def test_the_thread_is_shared_and_ends_with_its_last_user() -> None:
     shared.release(third)
 
 
-def test_who_waits_for_what_runs_when_the_thread_stops_is_told_so() -> None:
+def test_stopping_the_thread_fails_pending_work() -> None:
     io, started = IoThread(), threading.Event()
 
-    async def for_ever() -> None:
+    async def forever() -> None:
         started.set()
         await asyncio.Event().wait()
 
-    reply = io.run(for_ever)
+    reply = io.run(forever)
     assert started.wait(10)
     io.stop()
     io.stop()
@@ -260,22 +267,19 @@ def test_who_waits_for_what_runs_when_the_thread_stops_is_told_so() -> None:
         reply.result()
 
 
-def test_work_for_a_thread_that_has_ended_is_refused() -> None:
+def test_stopped_thread_rejects_new_work() -> None:
     io = IoThread()
     io.stop()
     with pytest.raises(errors.Closed):
         io.run(asyncio.Event().wait)
 
 
-@pytest.mark.parametrize("speaks", [True, False])
-def test_a_handlers_thread_that_outlives_its_worker_and_the_app_ends_quietly(
-    monkeypatch: pytest.MonkeyPatch, speaks: bool
-) -> None:
+@pytest.mark.parametrize("reports", [True, False])
+def test_handler_thread_can_outlive_the_app(program, monkeypatch: pytest.MonkeyPatch, reports: bool) -> None:
     failures: list[threading.ExceptHookArgs] = []
     monkeypatch.setattr(threading, "excepthook", failures.append)
-    io, broker, app = IoThread(), ScriptedBroker(), Anvil()
-    app.use_client(Client(Settings(address="scripted:1"), io, lambda: broker))
-    io_closed, began, said = threading.Event(), threading.Event(), list[str]()
+    app = program.app
+    io_closed, began, finished = threading.Event(), threading.Event(), list[str]()
     runs_in: list[threading.Thread] = []
 
     @app.job(queue="images")
@@ -283,66 +287,54 @@ def test_a_handlers_thread_that_outlives_its_worker_and_the_app_ends_quietly(
         runs_in.append(threading.current_thread())
         began.set()
         assert io_closed.wait(10)
-        if speaks:
+        if reports:
             job.log("late")
             job.progress({"at": 1})
-        said.append("all")
-
-    async def deliver() -> None:
-        await turns()
-        broker.stream_now.answer_all()
-        broker.stream_now.deliver(delivery("a", name="slow"))
+        finished.append("all")
 
     async def work() -> None:
         worker = app.worker(queues=["images"])
         await worker.start()
-        await io.run(deliver)
+        await slow.add(None)
         assert await asyncio.to_thread(began.wait, 10)
         await worker.stop(grace="0")
         await app.close()
 
     asyncio.run(work())
-    io.stop()
-    assert io.loop.is_closed()
+    program.stop()
+    assert program.io.loop.is_closed()
     io_closed.set()
     runs_in[0].join(10)
     assert not runs_in[0].is_alive()
-    assert (said, failures) == (["all"], [])
+    assert (finished, failures) == (["all"], [])
 
 
-def test_a_worker_that_ran_as_a_program_leaves_nobody_at_the_address_of_its_probes() -> None:
-    io, broker, app = IoThread(), ScriptedBroker(), Anvil()
-    # Another app of the process still uses the I/O.
-    app.use_client(Client(Settings(address="scripted:1"), io, lambda: broker, release=lambda _: None))
+def test_run_closes_the_probe_server(program) -> None:
+    app = program.app
     app.job(queue="images", name="resize")(lambda job, args: None)
     worker = app.worker(http="127.0.0.1:0")
-
-    async def answer_all() -> None:
-        broker.stream_now.answer_all()
 
     with concurrent.futures.ThreadPoolExecutor(1) as thread:
         running = thread.submit(worker.run)
         while not worker.ready:
-            io.run(turns).result()
-        io.run(answer_all).result()
+            program.on_io(lambda: None)
         worker.drain()
         running.result(10)
     host, _, port = cast("str", worker.http_address).partition(":")
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection((host, int(port)))
-    io.stop()
 
 
-async def test_a_reply_that_is_no_longer_awaited_cancels_its_work() -> None:
+async def test_cancelling_a_reply_cancels_its_work() -> None:
     io, ended = IoThread(), threading.Event()
 
-    async def for_ever() -> None:
+    async def forever() -> None:
         try:
             await asyncio.Event().wait()
         finally:
             ended.set()
 
-    waiting = asyncio.ensure_future(io.run(for_ever))
+    waiting = asyncio.ensure_future(io.run(forever))
     await asyncio.sleep(0)
     waiting.cancel()
     await asyncio.gather(waiting, return_exceptions=True)
@@ -350,9 +342,9 @@ async def test_a_reply_that_is_no_longer_awaited_cancels_its_work() -> None:
     await asyncio.to_thread(io.stop)
 
 
-async def test_a_mailbox_makes_calls_in_order_and_survives_one_that_fails() -> None:
-    loop, seen, told = asyncio.get_running_loop(), [], []
-    loop.set_exception_handler(lambda loop, context: told.append(context["exception"]))
+async def test_mailbox_keeps_order_and_survives_a_failing_callback() -> None:
+    loop, seen, reported = asyncio.get_running_loop(), [], []
+    loop.set_exception_handler(lambda loop, context: reported.append(context["exception"]))
     box = Mailbox(loop)
     box.post(lambda: seen.append(1))
     box.post(lambda: 1 // 0)
@@ -361,15 +353,15 @@ async def test_a_mailbox_makes_calls_in_order_and_survives_one_that_fails() -> N
     await asyncio.sleep(0)
     await asyncio.sleep(0)
     assert seen == [1, 2, 3]
-    assert [type(error) for error in told] == [ZeroDivisionError]
+    assert [type(error) for error in reported] == [ZeroDivisionError]
 
 
-def test_the_end_of_the_io_cuts_nothing_that_its_user_writes_meanwhile() -> None:
+def test_stopping_the_thread_does_not_truncate_user_writes() -> None:
     reading, writing = os.pipe()
     reader = threading.Thread(target=lambda: [None for _ in iter(lambda: os.read(reading, 1 << 15), b"")])
     reader.start()
     try:
-        # More than a pipe holds: such a write is interrupted in the middle by whatever is as good as a signal.
+        # The write exceeds the pipe buffer, so it blocks and can be interrupted partway.
         line = b"x" * 200_000
         for _ in range(10):
             IoThread().stop()

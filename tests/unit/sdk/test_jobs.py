@@ -1,4 +1,4 @@
-"""Definitions: names, options, types, and what they refuse."""
+"""Job definitions and option validation."""
 
 from __future__ import annotations
 
@@ -11,12 +11,10 @@ import pytest
 from anvilmq import Anvil, Job, errors, exponential, fixed
 from anvilmq import options as job_options
 from anvilmq_proto.v1 import types_pb2 as types
-from tests.unit.sdk.fake_broker import World
+from tests.unit.sdk.harness import Harness
 
 
 class Resize(msgspec.Struct):
-    """A payload."""
-
     url: str
     width: int = 800
 
@@ -26,13 +24,12 @@ async def resize(job: Job, args: Resize) -> str:
     return args.url
 
 
-def wire_of(**given: Any) -> types.JobSpec:
-    """What an add with these options sends."""
+def wire_of(**options: Any) -> types.JobSpec:
     job = Anvil().job(queue="images")(resize)
-    return job.spec(Resize("u"), **given).wire
+    return job.spec(Resize("u"), **options).wire
 
 
-def test_a_definition_has_what_its_handler_says() -> None:
+def test_definition_reflects_its_handler() -> None:
     app = Anvil()
     job = app.job(queue="images", no_retry_on=[ValueError])(resize)
     assert (job.queue, job.name, job.is_async, job.no_retry_on) == ("images", "resize", True, (ValueError,))
@@ -43,7 +40,7 @@ def test_a_definition_has_what_its_handler_says() -> None:
     assert list(app.registry) == [job]
 
 
-async def test_a_definition_can_be_called_as_the_handler_it_was_made_of() -> None:
+async def test_calling_a_definition_calls_its_handler() -> None:
     app = Anvil()
     job = app.job(queue="images")(resize)
     assert await job(cast("Job", None), Resize("u")) == "u"
@@ -56,7 +53,7 @@ async def test_a_definition_can_be_called_as_the_handler_it_was_made_of() -> Non
     assert plain(cast("Job", None), [1, 2]) == 2
 
 
-def test_a_second_definition_of_a_name_is_refused_where_it_is_made() -> None:
+def test_duplicate_definition_is_rejected() -> None:
     app = Anvil()
     app.job(queue="images")(resize)
     with pytest.raises(ValueError, match=r"defined twice: .*test_jobs\.resize and"):
@@ -65,7 +62,7 @@ def test_a_second_definition_of_a_name_is_refused_where_it_is_made() -> None:
     app.job(queue="others")(resize)
 
 
-def test_a_function_that_takes_something_else_is_no_handler() -> None:
+def test_invalid_handler_signature_is_rejected() -> None:
     with pytest.raises(TypeError, match="must accept"):
         Anvil().job(queue="images")(cast("Any", lambda job: None))
     with pytest.raises(TypeError, match="must accept"):
@@ -73,7 +70,7 @@ def test_a_function_that_takes_something_else_is_no_handler() -> None:
     Anvil().job(queue="images", name="one")(cast("Any", lambda job, args, more=1: None))
 
 
-def test_a_decorator_without_the_name_of_its_option_is_told_what_to_write() -> None:
+def test_positional_queue_suggests_the_keyword() -> None:
     job = cast("Any", Anvil().job)
     with pytest.raises(TypeError, match=r"Use @app\.job\(queue='orders'\)"):
         job("orders")
@@ -81,7 +78,7 @@ def test_a_decorator_without_the_name_of_its_option_is_told_what_to_write() -> N
         job(resize)
 
 
-def test_annotations_may_name_what_is_defined_further_down() -> None:
+def test_forward_references_are_resolved() -> None:
     app = Anvil()
 
     @app.job(queue="images")
@@ -91,32 +88,31 @@ def test_annotations_may_name_what_is_defined_further_down() -> None:
     assert later.payload_type is Later
 
 
-def test_an_annotation_without_meaning_names_the_job() -> None:
+def test_unresolvable_annotation_error_names_the_job() -> None:
     def lost(job: Job, args: Nowhere) -> None:  # type: ignore[name-defined]  # noqa: F821
-        """A handler whose annotation cannot be read."""
+        ...
 
     job = Anvil().job(queue="images")(lost)
     with pytest.raises(TypeError, match=r"images/lost.*Nowhere"):
         _ = job.payload_type
 
 
-class Later(msgspec.Struct):
-    """Defined after its first use."""
+class Later(msgspec.Struct): ...
 
 
 @pytest.mark.parametrize("queue", ["", "-a", "a b", "ä", "a" * 129, "a/b"])
-def test_a_name_that_no_queue_can_have_is_refused(queue: str) -> None:
+def test_invalid_queue_name_is_rejected(queue: str) -> None:
     with pytest.raises(ValueError, match="queue name"):
         Anvil().ref(queue, "job")
 
 
 @pytest.mark.parametrize("name", ["", "a\n", "ä" * 65])
-def test_a_name_that_no_job_can_have_is_refused(name: str) -> None:
+def test_invalid_job_name_is_rejected(name: str) -> None:
     with pytest.raises(ValueError, match="job name"):
         Anvil().ref("queue", name)
 
 
-def test_each_option_is_written_to_the_field_of_its_name() -> None:
+def test_options_map_to_protobuf_fields() -> None:
     noon = datetime(2030, 1, 1, 12, tzinfo=timezone(timedelta(hours=2)))
     wire = wire_of(
         priority=5, lifo=True, headers={"a": "b"}, labels={"c": "d"}, idempotency_key="k",
@@ -138,14 +134,14 @@ def test_each_option_is_written_to_the_field_of_its_name() -> None:
     assert wire_of(delay="5m", expires_after="1h", order_key=7, group_id="g").delay_ms == 300_000
 
 
-def test_an_option_that_is_not_given_is_not_sent() -> None:
+def test_unset_options_are_not_sent() -> None:
     assert wire_of() == types.JobSpec(queue="images", name="resize", data=b'{"url":"u","width":800}')
     assert wire_of(backoff=exponential("1s")).policy.backoff == types.Backoff(
         kind=types.BACKOFF_KIND_EXPONENTIAL, delay_ms=1_000
     )
 
 
-def test_an_add_goes_before_its_definition_and_none_takes_an_option_back() -> None:
+def test_add_options_override_or_clear_defaults() -> None:
     job = Anvil().job(
         queue="images", priority=5, max_attempts=7, labels={"a": "1"}, backoff=exponential("1s", max="5m", jitter=1)
     )(resize)
@@ -156,11 +152,10 @@ def test_an_add_goes_before_its_definition_and_none_takes_an_option_back() -> No
     assert (other.priority, dict(other.labels)) == (0, {"b": "2"})
     assert not other.policy.HasField("max_attempts")
     assert other.policy.backoff == types.Backoff(kind=types.BACKOFF_KIND_FIXED, delay_ms=2_000)
-    assert job.spec(Resize("u")).wire == plain, "an add leaves the definition alone"
+    assert job.spec(Resize("u")).wire == plain, "overrides must not modify the definition"
 
 
-def test_every_field_of_a_job_has_its_option() -> None:
-    """But for those that come with the definition or the payload, and what is not built."""
+def test_every_supported_protobuf_field_has_an_option() -> None:
     without = {"queue", "name", "data", "content_type", "policy", "deduplication"}
     fields = {field.name for field in types.JobSpec.DESCRIPTOR.fields} - without
     fields |= {field.name for field in types.JobPolicy.DESCRIPTOR.fields}
@@ -170,7 +165,7 @@ def test_every_field_of_a_job_has_its_option() -> None:
 
 
 @pytest.mark.parametrize(
-    ("given", "kind", "text"),
+    ("options", "kind", "text"),
     [
         ({"delay": 5}, TypeError, "delay: a duration must be a string with a unit"),
         ({"delay": "5"}, ValueError, "delay: a duration must have a unit"),
@@ -193,32 +188,32 @@ def test_every_field_of_a_job_has_its_option() -> None:
         ({"idempotency_mode": "always"}, ValueError, "idempotency_mode: must be "),
     ],
 )
-def test_an_option_that_cannot_be_right_is_named(given: dict[str, Any], kind: type[Exception], text: str) -> None:
+def test_invalid_option_error_names_the_option(options: dict[str, Any], kind: type[Exception], text: str) -> None:
     with pytest.raises(kind, match=f"^{text}"):
-        wire_of(**given)
+        wire_of(**options)
 
 
-def test_a_jitter_is_a_fraction() -> None:
+def test_jitter_above_one_is_rejected() -> None:
     with pytest.raises(ValueError, match="jitter"):
         fixed("1s", jitter=1.5)
 
 
-def test_a_payload_that_no_broker_takes_is_refused_here() -> None:
+def test_payload_above_the_protocol_limit_is_rejected_locally() -> None:
     job = Anvil().ref("files", "store", bytes, bytes)
     assert job.spec(b"x" * (15 << 20)).size > 15 << 20
     with pytest.raises(errors.PayloadTooLarge, match="15728641 bytes"):
         job.spec(b"x" * ((15 << 20) + 1))
 
 
-def test_the_size_of_a_job_is_about_that_on_the_wire() -> None:
+def test_spec_size_approximates_the_encoded_size() -> None:
     job = Anvil().job(queue="images", labels={"a": "b"})(resize)
     for spec in (job.spec(Resize("u" * 1_000)), job.spec(Resize("u" * 1_000), headers={"a": "b" * 500})):
         assert spec.wire.ByteSize() <= spec.size <= spec.wire.ByteSize() + 32
 
 
-async def test_a_job_of_another_program_is_added_with_the_types_agreed_on(world: World) -> None:
-    send = world.app.ref("mail", "send", Resize, str, max_attempts=2)
+async def test_ref_adds_a_job_without_registering_a_handler(harness: Harness) -> None:
+    send = harness.app.ref("mail", "send", Resize, str, max_attempts=2)
     await send.add(Resize("u"), priority=1)
-    (job,) = world.broker.jobs
+    (job,) = await harness.jobs()
     assert (job.queue, job.name, job.policy.max_attempts, job.priority) == ("mail", "send", 2, 1)
-    assert world.app.registry.find("mail", "send") is None
+    assert harness.app.registry.find("mail", "send") is None

@@ -1,4 +1,4 @@
-"""The lease table: pure, so the time is a number here."""
+"""Renewal and expiry in the worker's lease table."""
 
 import math
 
@@ -32,7 +32,7 @@ def test_each_lease_is_renewed_at_a_third_of_its_own_length() -> None:
     assert table.next_at == 2.0
 
 
-def test_a_renewal_that_is_nearly_due_goes_with_the_one_that_is() -> None:
+def test_nearly_due_renewals_are_batched() -> None:
     table = table_with("a")
     table.add("j", "b", 30_000, 0, "o", 2.0)
     table.add("j", "c", 30_000, 0, "o", 4.0)
@@ -41,14 +41,14 @@ def test_a_renewal_that_is_nearly_due_goes_with_the_one_that_is() -> None:
 
 
 @rule("1.4")
-def test_a_new_delivery_is_given_up_a_tenth_before_its_lease_ends() -> None:
+def test_new_lease_expires_ten_percent_early() -> None:
     table = table_with("a")
     assert table.due(26.9, connected=False).expired == []
     assert tokens(table.due(27.0, connected=False).expired) == ["a"]
     assert len(table) == 0
 
 
-def test_an_answered_renewal_counts_from_when_it_was_sent() -> None:
+def test_acknowledged_renewal_counts_from_its_send_time() -> None:
     table = table_with("a")
     due = table.due(10.0, connected=True)
     table.renewing(1, due.renew, 10.0)
@@ -57,7 +57,7 @@ def test_an_answered_renewal_counts_from_when_it_was_sent() -> None:
     assert tokens(table.due(40.0, connected=False).expired) == ["a"]
 
 
-def test_a_renewal_without_an_answer_extends_nothing_and_is_tried_again() -> None:
+def test_unacknowledged_renewal_is_retried_without_extending_the_lease() -> None:
     table = table_with("a")
     table.renewing(1, table.due(10.0, connected=True).renew, 10.0)
     again = table.due(20.0, connected=True).renew
@@ -66,7 +66,7 @@ def test_a_renewal_without_an_answer_extends_nothing_and_is_tried_again() -> Non
     assert tokens(table.due(27.0, connected=True).expired) == ["a"]
 
 
-def test_the_answer_of_a_broken_session_is_not_awaited_any_more() -> None:
+def test_disconnect_discards_pending_renewals() -> None:
     table = table_with("a")
     table.renewing(1, table.due(10.0, connected=True).renew, 10.0)
     table.disconnected()
@@ -74,14 +74,14 @@ def test_the_answer_of_a_broken_session_is_not_awaited_any_more() -> None:
     assert tokens(table.due(27.0, connected=False).expired) == ["a"]
 
 
-def test_a_token_that_the_answer_calls_lost_is_not_extended() -> None:
+def test_lost_lease_is_not_extended() -> None:
     table = table_with("a", "b")
     table.renewing(1, table.due(10.0, connected=True).renew, 10.0)
     table.renewed(1, {"b"})
     assert tokens(table.due(27.0, connected=False).expired) == ["b"]
 
 
-def test_a_lease_being_settled_is_neither_renewed_nor_given_up_but_still_held() -> None:
+def test_settling_lease_is_held_without_renewal_or_expiry() -> None:
     table = table_with("a")
     assert table.settle("a") is not None
     due = table.due(1_000.0, connected=True)
@@ -89,14 +89,14 @@ def test_a_lease_being_settled_is_neither_renewed_nor_given_up_but_still_held() 
     assert tokens(table.held()) == ["a"]
 
 
-def test_only_the_first_settlement_of_a_held_lease_counts() -> None:
+def test_lease_is_settled_at_most_once() -> None:
     table = table_with("a")
     assert table.settle("a") is not None
     assert table.settle("a") is None
     assert table.settle("unknown") is None
 
 
-def test_an_attempt_that_lasts_too_long_is_given_up_though_its_lease_is_good() -> None:
+def test_attempt_timeout_drops_a_valid_lease() -> None:
     table = table_with("a", timeout_ms=5_000)
     assert table.next_at == 5.0
     due = table.due(5.0, connected=True)
@@ -104,19 +104,19 @@ def test_an_attempt_that_lasts_too_long_is_given_up_though_its_lease_is_good() -
     assert table.find("a") is None
 
 
-def test_a_new_session_renews_everything_at_once() -> None:
+def test_reconnect_renews_all_leases() -> None:
     table = table_with("a", "b")
     table.connected(3.0)
     assert tokens(table.due(3.0, connected=True).renew) == ["a", "b"]
 
 
-def test_without_a_connection_only_the_expiry_falls_due() -> None:
+def test_leases_are_not_renewed_while_disconnected() -> None:
     table = table_with("a")
     assert table.due(12.0, connected=False).renew == []
     assert table.next_at == 27.0
 
 
-def test_an_empty_table_has_nothing_to_wait_for() -> None:
+def test_empty_table_has_no_deadline() -> None:
     table = table_with("a")
     table.drop("a")
     table.due(10.0, connected=True)

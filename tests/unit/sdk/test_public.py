@@ -1,8 +1,9 @@
-"""The public face: names, import time, types."""
+"""The package's exports, import cost and static types."""
 
 import re
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 from typing import Final
 
@@ -21,18 +22,22 @@ EXPORTS: Final = """
 """.split()
 
 
-def test_the_public_names_are_these() -> None:
+def test_exports_match_the_expected_list() -> None:
     assert sorted(anvilmq.__all__) == sorted(EXPORTS)
     assert set(EXPORTS) <= set(dir(anvilmq))
 
 
-def test_each_public_name_is_there() -> None:
+def test_every_export_can_be_imported() -> None:
     for name in EXPORTS:
         assert getattr(anvilmq, name).__module__.startswith("anvilmq.")
 
 
+def test_version_matches_the_project_metadata() -> None:
+    assert anvilmq.__version__ == tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+
+
 def loaded_after(statement: str) -> set[str]:
-    """The modules that a fresh interpreter has loaded after a statement."""
+    """Run a statement in a new interpreter and return the loaded modules."""
     program = f"{statement}\nimport sys; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], check=True, capture_output=True, text=True)
     return set(done.stdout.split())
@@ -57,23 +62,22 @@ assert threading.active_count() == 1
     assert not {"grpc", "typer", "rich", "pydantic", "anvilmq_broker"} & loaded
 
 
-def found_by_mypy(file: Path) -> set[tuple[int, str]]:
-    """Line and code of each error in a file."""
-    text, faults, _ = api.run(["--config-file", str(ROOT / "pyproject.toml"), "--no-error-summary", str(file)])
-    assert not faults
+def mypy_errors(file: Path) -> set[tuple[int, str]]:
+    text, stderr, _ = api.run(["--config-file", str(ROOT / "pyproject.toml"), "--no-error-summary", str(file)])
+    assert not stderr
     errors = re.findall(rf"^(?:.*/)?{file.name}:(\d+): error: .*\[([a-z-]+)\]$", text, re.MULTILINE)
     assert len(errors) == text.count(": error: "), text
     return {(int(line), code) for line, code in errors}
 
 
-def test_what_users_write_has_the_types_they_expect() -> None:
-    assert found_by_mypy(TYPED / "right.py") == set()
+def test_mypy_infers_the_expected_types() -> None:
+    assert mypy_errors(TYPED / "right.py") == set()
 
 
-def test_what_users_get_wrong_is_found(tmp_path: Path) -> None:
-    # No .py in the tree, since it is wrong on purpose.
+def test_mypy_rejects_invalid_usage(tmp_path: Path) -> None:
+    # The file has a .txt suffix so that linters ignore its deliberate errors.
     file = tmp_path / "wrong.py"
     file.write_text((TYPED / "wrong.py.txt").read_text(encoding="utf-8"), encoding="utf-8")
     lines = enumerate(file.read_text(encoding="utf-8").splitlines(), start=1)
-    wanted = {(number, found[1]) for number, line in lines if (found := re.search(r"# wrong: ([a-z-]+)$", line))}
-    assert found_by_mypy(file) == wanted
+    expected = {(number, match[1]) for number, line in lines if (match := re.search(r"# wrong: ([a-z-]+)$", line))}
+    assert mypy_errors(file) == expected

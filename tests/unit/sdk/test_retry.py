@@ -1,4 +1,4 @@
-"""How long a call waits before it is made again, and what ends that wait sooner."""
+"""Retry delays and backoff."""
 
 from __future__ import annotations
 
@@ -10,58 +10,51 @@ import pytest
 from anvilmq import errors
 from anvilmq._clock import ManualClock
 from anvilmq._transport import retry
-from tests.unit.sdk.fake_broker import FakeBroker
+from tests.support.faulty_transport import FaultyTransport, run_until_idle
 
 ALMOST_ONE = 0.999_999
 
 
-def pausing(seconds: float, clock: ManualClock, broker: FakeBroker) -> asyncio.Task[None]:
-    """A pause on its way."""
-    return asyncio.create_task(retry.pause(seconds, clock, broker))
+def pausing(seconds: float, clock: ManualClock, transport: FaultyTransport) -> asyncio.Task[None]:
+    return asyncio.create_task(retry.pause(seconds, clock, transport))
 
 
-async def turns() -> None:
-    """Let everything run that can run without time passing."""
-    for _ in range(10):
-        await asyncio.sleep(0)
+@pytest.mark.parametrize(("outage_s", "max_s"), [(0, 0.2), (0.4, 0.2), (1.2, 0.6), (10, 5), (40, 20), (86_400, 20)])
+def test_delay_is_at_most_half_the_outage_within_bounds(outage_s: float, max_s: float) -> None:
+    assert retry.delay_s(outage_s, ALMOST_ONE) == pytest.approx(max_s, rel=0.001)
+    assert retry.delay_s(outage_s, 0.0) == 0.0, "jitter must cover the full range"
 
 
-@pytest.mark.parametrize(("away_s", "most_s"), [(0, 0.2), (0.4, 0.2), (1.2, 0.6), (10, 5), (40, 20), (86_400, 20)])
-def test_a_pause_adds_at_most_half_to_the_time_away_but_for_its_bounds(away_s: float, most_s: float) -> None:
-    assert retry.delay_s(away_s, ALMOST_ONE) == pytest.approx(most_s, rel=0.001)
-    assert retry.delay_s(away_s, 0.0) == 0.0, "full jitter: all of them at one time are what a start does not need"
-
-
-def test_what_the_broker_asks_for_is_the_least() -> None:
+def test_retry_after_is_added_to_the_delay() -> None:
     error = errors.Overloaded("much to do", retry_after=timedelta(seconds=3))
     assert retry.delay_s(0, 0.0, error) == 3
     assert retry.delay_s(2, 0.5, error) == 3.5
 
 
-async def test_a_pause_ends_at_its_time() -> None:
-    clock, broker = ManualClock(), FakeBroker()
-    pause = pausing(5, clock, broker)
-    await turns()
+async def test_pause_ends_at_its_deadline() -> None:
+    clock, transport = ManualClock(), FaultyTransport()
+    pause = pausing(5, clock, transport)
+    await run_until_idle()
     clock.advance(4.9)
-    await turns()
+    await run_until_idle()
     assert not pause.done()
     clock.advance(0.2)
     await pause
 
 
-async def test_a_pause_ends_when_the_broker_can_be_reached_again_and_leaves_no_timer() -> None:
-    clock, broker = ManualClock(), FakeBroker()
-    pause = pausing(5, clock, broker)
-    await turns()
-    broker.back.set()
+async def test_reconnect_ends_the_pause_and_cancels_its_timer() -> None:
+    clock, transport = ManualClock(), FaultyTransport()
+    pause = pausing(5, clock, transport)
+    await run_until_idle()
+    transport.reconnected.set()
     await pause
     assert clock.next_due_at() is None
 
 
-async def test_a_pause_that_is_cancelled_leaves_nothing_behind() -> None:
-    clock, broker = ManualClock(), FakeBroker()
-    pause = pausing(5, clock, broker)
-    await turns()
+async def test_cancelled_pause_leaks_no_timer_or_task() -> None:
+    clock, transport = ManualClock(), FaultyTransport()
+    pause = pausing(5, clock, transport)
+    await run_until_idle()
     pause.cancel()
     with pytest.raises(asyncio.CancelledError):
         await pause

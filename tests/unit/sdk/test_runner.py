@@ -1,4 +1,4 @@
-"""What each end of a handler becomes: the table of outcomes, row by row, for async and plain handlers."""
+"""Conversion of handler results and exceptions to settlements."""
 
 from __future__ import annotations
 
@@ -20,20 +20,17 @@ from anvilmq.context import Interrupted, Job, current_job
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 from tests.support.rules import rule
-from tests.unit.sdk.scripted import delivery
+from tests.unit.sdk.harness import delivery
 
 
 class Args(msgspec.Struct):
     width: int
 
 
-class Quota(Exception):
-    """One that is final by definition."""
+class Quota(Exception): ...
 
 
-class Bench:
-    """A runner that keeps what it settles."""
-
+class RunnerHarness:
     def __init__(self) -> None:
         self.endings: list[AttemptResult] = []
         self.seen: list[tuple[str, float | None]] = []
@@ -57,14 +54,14 @@ class Bench:
             no_retry_on=(Quota,),
             name="f",
         )
-        it = delivery(**fields)
+        message = delivery(**fields)
         attempt = Attempt(
-            delivery=it,
+            delivery=message,
             definition=cast("Any", definition),
             slots=self.slots,
             reports=cast("Any", self),
-            job_id=it.job_id,
-            token=it.lease_token,
+            job_id=message.job_id,
+            token=message.lease_token,
             received_at=0.0,
         )
         self.slots.offer([attempt])
@@ -85,8 +82,8 @@ def settlement(ending: AttemptResult) -> wire.Settlement:
 
 
 @pytest.fixture
-def bench() -> Bench:
-    return Bench()
+def harness() -> RunnerHarness:
+    return RunnerHarness()
 
 
 def raising(error: BaseException) -> Callable[..., Any]:
@@ -97,116 +94,120 @@ def raising(error: BaseException) -> Callable[..., Any]:
 
 
 @rule("1.8")
-async def test_what_the_handler_returns_is_the_result(bench: Bench) -> None:
+async def test_return_value_becomes_the_result(harness: RunnerHarness) -> None:
     async def handler(job: Job, args: Args) -> dict[str, int]:
         return {"doubled": args.width * 2}
 
-    it = settlement(await bench.run(bench.attempt(handler, Args, data=b'{"width": 21}')))
-    assert it.outcome == wire.SETTLE_OUTCOME_COMPLETE
-    assert it.result == b'{"doubled":42}'
-    assert it.result_content_type == "application/json"
-    assert (it.job_id, it.lease_token) == ("job-t1", "t1")
+    message = settlement(await harness.run(harness.attempt(handler, Args, data=b'{"width": 21}')))
+    assert message.outcome == wire.SETTLE_OUTCOME_COMPLETE
+    assert message.result == b'{"doubled":42}'
+    assert message.result_content_type == "application/json"
+    assert (message.job_id, message.lease_token) == ("job-t1", "t1")
 
 
 @rule("1.8")
-def test_a_plain_handler_completes_alike(bench: Bench) -> None:
-    it = settlement(bench.run_sync(bench.attempt(lambda job, args: args.width, Args, data=b'{"width": 3}')))
-    assert (it.outcome, it.result) == (wire.SETTLE_OUTCOME_COMPLETE, b"3")
+def test_sync_return_value_becomes_the_result(harness: RunnerHarness) -> None:
+    message = settlement(harness.run_sync(harness.attempt(lambda job, args: args.width, Args, data=b'{"width": 3}')))
+    assert (message.outcome, message.result) == (wire.SETTLE_OUTCOME_COMPLETE, b"3")
 
 
-async def test_returning_nothing_completes_without_a_result(bench: Bench) -> None:
+async def test_returning_none_completes_without_a_result(harness: RunnerHarness) -> None:
     async def handler(job: Job, args: None) -> None: ...
 
-    it = settlement(await bench.run(bench.attempt(handler)))
-    assert (it.outcome, it.result, it.result_content_type) == (wire.SETTLE_OUTCOME_COMPLETE, b"", "")
+    message = settlement(await harness.run(harness.attempt(handler)))
+    assert (message.outcome, message.result, message.result_content_type) == (wire.SETTLE_OUTCOME_COMPLETE, b"", "")
 
 
-async def test_a_result_that_cannot_be_encoded_fails_for_good(bench: Bench) -> None:
+async def test_unserializable_result_fails_permanently(harness: RunnerHarness) -> None:
     async def handler(job: Job, args: None) -> object:
         return object()
 
-    it = settlement(await bench.run(bench.attempt(handler)))
-    assert (it.outcome, it.non_retryable) == (wire.SETTLE_OUTCOME_FAIL, True)
-    assert it.error.type == "anvilmq.errors.PayloadInvalid"
+    message = settlement(await harness.run(harness.attempt(handler)))
+    assert (message.outcome, message.non_retryable) == (wire.SETTLE_OUTCOME_FAIL, True)
+    assert message.error.type == "anvilmq.errors.PayloadInvalid"
 
 
-async def test_a_result_the_broker_finds_too_large_fails_for_good(bench: Bench) -> None:
+async def test_oversized_result_fails_permanently(harness: RunnerHarness) -> None:
     async def handler(job: Job, args: None) -> str:
         return "x"
 
-    attempt = bench.attempt(handler)
-    ending = await bench.run(attempt)
-    said = PendingSettlement(
+    attempt = harness.attempt(handler)
+    ending = await harness.run(attempt)
+    pending = PendingSettlement(
         cast("Any", SimpleNamespace(owner=attempt, job_id=attempt.job_id)), settlement(ending), ending.size
     )
     replacement = replace_rejected(
-        said, types.ItemError(code=3, reason="PAYLOAD_TOO_LARGE", message="result of 300000 bytes")
+        pending, types.ItemError(code=3, reason="PAYLOAD_TOO_LARGE", message="result of 300000 bytes")
     )
     assert replacement is not None
-    it, _ = replacement
-    assert (it.outcome, it.non_retryable) == (wire.SETTLE_OUTCOME_FAIL, True)
-    assert "result of 300000 bytes" in it.error.message
-    again = PendingSettlement(said.lease, it, 0)
+    message, _ = replacement
+    assert (message.outcome, message.non_retryable) == (wire.SETTLE_OUTCOME_FAIL, True)
+    assert "result of 300000 bytes" in message.error.message
+    again = PendingSettlement(pending.lease, message, 0)
     assert replace_rejected(again, types.ItemError(code=3, reason="INVALID_FIELD")) is None
 
 
 @rule("1.6")
-async def test_any_exception_fails_and_leaves_the_rest_to_the_policy(bench: Bench) -> None:
-    it = settlement(await bench.run(bench.attempt(raising(ValueError("no such file")))))
-    assert (it.outcome, it.non_retryable) == (wire.SETTLE_OUTCOME_FAIL, False)
-    assert not it.HasField("retry_after_ms")
-    assert (it.error.type, it.error.message) == ("ValueError", "no such file")
-    assert "in handler" in it.error.stack
-    assert "anvilmq/_worker/runner.py" not in it.error.stack
+async def test_exception_is_a_retryable_failure(harness: RunnerHarness) -> None:
+    message = settlement(await harness.run(harness.attempt(raising(ValueError("no such file")))))
+    assert (message.outcome, message.non_retryable) == (wire.SETTLE_OUTCOME_FAIL, False)
+    assert not message.HasField("retry_after_ms")
+    assert (message.error.type, message.error.message) == ("ValueError", "no such file")
+    assert "in handler" in message.error.stack
+    assert "anvilmq/_worker/runner.py" not in message.error.stack
 
 
 @pytest.mark.parametrize("error", [SystemExit(3), KeyboardInterrupt(), asyncio.CancelledError(), StopAsyncIteration()])
-async def test_nothing_that_a_handler_raises_leaves_the_runner(bench: Bench, error: BaseException) -> None:
-    it = settlement(await bench.run(bench.attempt(raising(error))))
-    assert (it.outcome, it.non_retryable) == (wire.SETTLE_OUTCOME_FAIL, False)
+async def test_base_exceptions_do_not_escape(harness: RunnerHarness, error: BaseException) -> None:
+    message = settlement(await harness.run(harness.attempt(raising(error))))
+    assert (message.outcome, message.non_retryable) == (wire.SETTLE_OUTCOME_FAIL, False)
 
 
-async def test_an_exception_named_in_no_retry_on_is_final(bench: Bench) -> None:
-    ending = await bench.run(bench.attempt(raising(Quota("used up"))))
+async def test_an_exception_named_in_no_retry_on_is_final(harness: RunnerHarness) -> None:
+    ending = await harness.run(harness.attempt(raising(Quota("used up"))))
     assert settlement(ending).non_retryable
     assert ending.is_final
 
 
 @rule("1.6")
-async def test_retry_sets_the_delay_of_the_next_attempt(bench: Bench) -> None:
-    it = settlement(await bench.run(bench.attempt(raising(outcomes.Retry("busy", after="30s")))))
-    assert (it.outcome, it.retry_after_ms, it.non_retryable) == (wire.SETTLE_OUTCOME_FAIL, 30_000, False)
-    assert (it.error.type, it.error.message) == ("Retry", "busy")
+async def test_retry_sets_the_delay_of_the_next_attempt(harness: RunnerHarness) -> None:
+    message = settlement(await harness.run(harness.attempt(raising(outcomes.Retry("busy", after="30s")))))
+    assert (message.outcome, message.retry_after_ms, message.non_retryable) == (wire.SETTLE_OUTCOME_FAIL, 30_000, False)
+    assert (message.error.type, message.error.message) == ("Retry", "busy")
 
 
-async def test_a_retry_at_once_is_told_from_one_by_policy(bench: Bench) -> None:
-    it = settlement(await bench.run(bench.attempt(raising(outcomes.Retry(after="0")))))
-    assert it.HasField("retry_after_ms")
+async def test_zero_retry_delay_is_sent_explicitly(harness: RunnerHarness) -> None:
+    message = settlement(await harness.run(harness.attempt(raising(outcomes.Retry(after="0")))))
+    assert message.HasField("retry_after_ms")
 
 
 @rule("1.6")
-async def test_fail_ends_the_job(bench: Bench) -> None:
-    it = settlement(await bench.run(bench.attempt(raising(outcomes.Fail("no such user")))))
-    assert (it.outcome, it.non_retryable, it.error.message) == (wire.SETTLE_OUTCOME_FAIL, True, "no such user")
+async def test_fail_is_not_retryable(harness: RunnerHarness) -> None:
+    message = settlement(await harness.run(harness.attempt(raising(outcomes.Fail("no such user")))))
+    assert (message.outcome, message.non_retryable, message.error.message) == (
+        wire.SETTLE_OUTCOME_FAIL,
+        True,
+        "no such user",
+    )
 
 
-async def test_a_payload_that_does_not_fit_fails_for_good_and_names_the_field(bench: Bench) -> None:
+async def test_invalid_payload_fails_permanently_with_the_field_path(harness: RunnerHarness) -> None:
     async def handler(job: Job, args: Args) -> None:
         raise AssertionError("is not called")
 
-    it = settlement(await bench.run(bench.attempt(handler, Args, data=b'{"width": "wide"}')))
-    assert (it.outcome, it.non_retryable) == (wire.SETTLE_OUTCOME_FAIL, True)
-    assert "$.width" in it.error.message
+    message = settlement(await harness.run(harness.attempt(handler, Args, data=b'{"width": "wide"}')))
+    assert (message.outcome, message.non_retryable) == (wire.SETTLE_OUTCOME_FAIL, True)
+    assert "$.width" in message.error.message
 
 
 @rule("1.7")
-async def test_release_hands_the_job_back(bench: Bench) -> None:
-    it = settlement(await bench.run(bench.attempt(raising(outcomes.Release("not ready", delay="10s")))))
-    assert (it.outcome, it.delay_ms, it.reason) == (wire.SETTLE_OUTCOME_RELEASE, 10_000, "not ready")
+async def test_release_sends_its_delay_and_reason(harness: RunnerHarness) -> None:
+    message = settlement(await harness.run(harness.attempt(raising(outcomes.Release("not ready", delay="10s")))))
+    assert (message.outcome, message.delay_ms, message.reason) == (wire.SETTLE_OUTCOME_RELEASE, 10_000, "not ready")
 
 
 @rule("1.9")
-async def test_a_cancelled_handler_cleans_up_and_settles(bench: Bench) -> None:
+async def test_a_cancelled_handler_cleans_up_and_settles(harness: RunnerHarness) -> None:
     cleaned = []
     entered = asyncio.Event()
 
@@ -217,44 +218,42 @@ async def test_a_cancelled_handler_cleans_up_and_settles(bench: Bench) -> None:
         finally:
             cleaned.append(job.cause)
 
-    attempt = bench.attempt(handler)
-    running = asyncio.create_task(bench.run(attempt))
+    attempt = harness.attempt(handler)
+    running = asyncio.create_task(harness.run(attempt))
     await entered.wait()
     attempt.interrupt(Cause.CANCEL_REQUESTED, "by the user")
     running.cancel()
-    it = settlement(await running)
-    assert it.outcome == wire.SETTLE_OUTCOME_RELEASE
+    message = settlement(await running)
+    assert message.outcome == wire.SETTLE_OUTCOME_RELEASE
     assert cleaned == [Cause.CANCEL_REQUESTED]
 
 
 @rule("1.9")
-def test_a_plain_handler_is_cancelled_where_it_asks(bench: Bench) -> None:
+def test_sync_handler_is_interrupted_by_check(harness: RunnerHarness) -> None:
     def handler(job: Job, args: None) -> None:
         attempt.interrupt(Cause.SHUTDOWN, "")
         assert job.cancelled
         job.check()
 
-    attempt = bench.attempt(handler)
-    it = settlement(bench.run_sync(attempt))
-    assert (it.outcome, it.reason) == (wire.SETTLE_OUTCOME_RELEASE, "shutdown")
+    attempt = harness.attempt(handler)
+    message = settlement(harness.run_sync(attempt))
+    assert (message.outcome, message.reason) == (wire.SETTLE_OUTCOME_RELEASE, "shutdown")
 
 
 @pytest.mark.parametrize("cause", [Cause.LEASE_LOST, Cause.ATTEMPT_TIMEOUT, Cause.REMOVED, Cause.CHILD_FAILED])
 @pytest.mark.parametrize("end", ["return", "raise"])
-def test_once_the_lease_is_dead_nothing_is_settled_however_the_handler_ends(
-    bench: Bench, cause: Cause, end: str
-) -> None:
+def test_lost_lease_is_never_settled(harness: RunnerHarness, cause: Cause, end: str) -> None:
     def handler(job: Job, args: None) -> str:
         attempt.interrupt(cause, "")
         if end == "raise":
             job.check()
         return "too late"
 
-    attempt = bench.attempt(handler)
-    assert bench.run_sync(attempt).settlement is None
+    attempt = harness.attempt(handler)
+    assert harness.run_sync(attempt).settlement is None
 
 
-def test_check_tells_the_cause(bench: Bench) -> None:
+def test_check_raises_with_the_cause(harness: RunnerHarness) -> None:
     causes: list[Cause] = []
 
     def handler(job: Job, args: None) -> None:
@@ -266,13 +265,13 @@ def test_check_tells_the_cause(bench: Bench) -> None:
             causes.append(error.cause)
             raise
 
-    attempt = bench.attempt(handler)
-    bench.run_sync(attempt)
+    attempt = harness.attempt(handler)
+    harness.run_sync(attempt)
     assert causes == [Cause.LEASE_LOST]
 
 
-def test_a_dead_lease_replaces_an_earlier_cause_but_not_the_other_way_round(bench: Bench) -> None:
-    attempt = bench.attempt(raising(ValueError()))
+def test_only_a_lost_lease_overrides_an_earlier_cause(harness: RunnerHarness) -> None:
+    attempt = harness.attempt(raising(ValueError()))
     assert attempt.interrupt(Cause.CANCEL_REQUESTED, "")
     assert not attempt.interrupt(Cause.SHUTDOWN, "")
     assert attempt.interrupt(Cause.REMOVED, "")
@@ -280,76 +279,76 @@ def test_a_dead_lease_replaces_an_earlier_cause_but_not_the_other_way_round(benc
     assert attempt.cause is Cause.REMOVED
 
 
-async def test_an_attempt_interrupted_before_its_start_never_calls_the_handler(bench: Bench) -> None:
-    attempt = bench.attempt(raising(AssertionError("is not called")))
+async def test_an_attempt_interrupted_before_its_start_never_calls_the_handler(harness: RunnerHarness) -> None:
+    attempt = harness.attempt(raising(AssertionError("is not called")))
     attempt.interrupt(Cause.CANCEL_REQUESTED, "")
-    assert settlement(await bench.run(attempt)).outcome == wire.SETTLE_OUTCOME_RELEASE
-    assert bench.seen == [("t1", None)]
-    assert bench.slots.running == 0
+    assert settlement(await harness.run(attempt)).outcome == wire.SETTLE_OUTCOME_RELEASE
+    assert harness.seen == [("t1", None)]
+    assert harness.slots.running == 0
 
 
-async def test_the_slot_is_free_before_the_settlement_is_said(bench: Bench) -> None:
+async def test_slot_is_freed_before_settlement(harness: RunnerHarness) -> None:
     running = []
 
     async def handler(job: Job, args: None) -> None: ...
 
-    bench.runner._settle = lambda *_: running.append(bench.slots.running)
-    await bench.runner.run(bench.attempt(handler))
+    harness.runner._settle = lambda *_: running.append(harness.slots.running)
+    await harness.runner.run(harness.attempt(handler))
     assert running == [0]
 
 
-async def test_the_next_attempt_of_the_slot_is_returned(bench: Bench) -> None:
+async def test_run_returns_the_next_queued_attempt(harness: RunnerHarness) -> None:
     async def handler(job: Job, args: None) -> None: ...
 
-    first, second = bench.attempt(handler), bench.attempt(handler, token="t2")
-    assert await bench.runner.run(first) is second
+    first, second = harness.attempt(handler), harness.attempt(handler, token="t2")
+    assert await harness.runner.run(first) is second
 
 
-async def test_the_handler_finds_its_job_in_the_context(bench: Bench) -> None:
-    found = []
+async def test_current_job_is_set_inside_the_handler(harness: RunnerHarness) -> None:
+    matches = []
 
     async def handler(job: Job, args: None) -> None:
-        found.append(current_job() is job)
+        matches.append(current_job() is job)
 
     with pytest.raises(LookupError):
         current_job()
-    await asyncio.create_task(bench.run(bench.attempt(handler)))
-    assert found == [True]
+    await asyncio.create_task(harness.run(harness.attempt(handler)))
+    assert matches == [True]
 
 
-async def test_a_monstrous_exception_is_cut_and_cleaned_so_that_it_can_be_said(bench: Bench) -> None:
-    it = settlement(await bench.run(bench.attempt(raising(ValueError("é\0\ud800" * 10_000)))))
-    assert len(it.error.message.encode()) <= 4 << 10
-    assert len(it.error.stack.encode()) <= 32 << 10
-    assert "\0" not in it.error.message
+async def test_error_is_truncated_and_sanitized(harness: RunnerHarness) -> None:
+    message = settlement(await harness.run(harness.attempt(raising(ValueError("é\0\ud800" * 10_000)))))
+    assert len(message.error.message.encode()) <= 4 << 10
+    assert len(message.error.stack.encode()) <= 32 << 10
+    assert "\0" not in message.error.message
 
 
-async def test_an_exception_that_cannot_say_what_it_is_still_fails_its_attempt(bench: Bench) -> None:
+async def test_exception_with_broken_str_is_reported(harness: RunnerHarness) -> None:
     class Mute(Exception):
         def __str__(self) -> str:
             raise RuntimeError
 
-    it = settlement(await bench.run(bench.attempt(raising(Mute()))))
-    assert it.error.type.endswith("Mute")
+    message = settlement(await harness.run(harness.attempt(raising(Mute()))))
+    assert message.error.type.endswith("Mute")
 
 
-async def test_the_last_attempt_is_final_and_earlier_ones_are_not(bench: Bench) -> None:
-    assert not (await bench.run(bench.attempt(raising(ValueError()), attempt=1, max_attempts=2))).is_final
-    assert (await bench.run(bench.attempt(raising(ValueError()), attempt=2, max_attempts=2))).is_final
+async def test_the_last_attempt_is_final_and_earlier_ones_are_not(harness: RunnerHarness) -> None:
+    assert not (await harness.run(harness.attempt(raising(ValueError()), attempt=1, max_attempts=2))).is_final
+    assert (await harness.run(harness.attempt(raising(ValueError()), attempt=2, max_attempts=2))).is_final
 
 
-def test_a_plain_function_that_returns_a_coroutine_is_told_to_be_async(bench: Bench) -> None:
+def test_sync_handler_returning_a_coroutine_suggests_async_def(harness: RunnerHarness) -> None:
     async def inner() -> None: ...
 
-    it = settlement(bench.run_sync(bench.attempt(lambda job, args: inner())))
-    assert it.error.message.startswith("f is a sync handler but returned a coroutine. Define it")
+    message = settlement(harness.run_sync(harness.attempt(lambda job, args: inner())))
+    assert message.error.message.startswith("f is a sync handler but returned a coroutine. Define it")
 
 
-async def test_an_async_function_that_returns_a_coroutine_is_told_to_await_it(bench: Bench) -> None:
+async def test_async_handler_returning_a_coroutine_suggests_await(harness: RunnerHarness) -> None:
     async def inner() -> None: ...
 
     async def forgetful(job: Job, args: None) -> object:
         return inner()
 
-    it = settlement(await bench.run(bench.attempt(forgetful)))
-    assert it.error.message == "f returned a coroutine that was never awaited. Use `return await ...`."
+    message = settlement(await harness.run(harness.attempt(forgetful)))
+    assert message.error.message == "f returned a coroutine that was never awaited. Use `return await ...`."

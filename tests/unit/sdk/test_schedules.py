@@ -1,4 +1,4 @@
-"""Recurring definitions as a program makes, lists, runs and previews them."""
+"""Creating, listing, triggering and previewing schedulers."""
 
 from __future__ import annotations
 
@@ -10,17 +10,18 @@ import pytest
 
 from anvilmq import Anvil, Job, errors
 from anvilmq.schedules import Owner, Scheduler
-from anvilmq_proto.v1 import job_service_pb2, types_pb2
+from anvilmq_proto.v1 import flow_template_service_pb2 as templates
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
+from anvilmq_proto.v1 import types_pb2
+from tests.support.faulty_transport import DROP_REQUEST, DROP_RESPONSE
 from tests.support.rules import rule
-from tests.unit.sdk.fake_broker import World
+from tests.unit.sdk.harness import Harness
 
 AT = datetime(2027, 3, 28, 1, 0, tzinfo=UTC)
 AT_MS = 1_806_195_600_000
 
 
 def album(app: Anvil) -> Any:
-    """A job to be made by ticks."""
 
     @app.job(queue="images", name="album", max_attempts=2)
     async def album(job: Job, args: int) -> str:
@@ -29,33 +30,11 @@ def album(app: Anvil) -> Any:
     return album
 
 
-def answer(world: World, name: str, *given: Any) -> None:
-    """What the broker answers, one after the other; the last one again and again. Exceptions are raised."""
-    rest = list(given)
-
-    def next_one(_request: Any) -> Any:
-        found = rest.pop(0) if len(rest) > 1 else rest[0]
-        if isinstance(found, Exception):
-            raise found
-        return found
-
-    world.broker.answers[name] = next_one
-
-
-def upserted(**fields: Any) -> pb.UpsertSchedulerResponse:
-    """The answer to a definition of that content."""
-    return pb.UpsertSchedulerResponse(
-        scheduler=pb.Scheduler(name="nightly", spec=pb.SchedulerSpec(schedule=pb.Schedule(**fields))),
-        outcome="UPSERT_OUTCOME_CREATED",
-    )
-
-
 @rule("6.1")
-async def test_a_definition_goes_out_as_it_is_written(world: World) -> None:
-    answer(world, "UpsertScheduler", upserted(cron="@daily"))
-    found = await world.app.schedule(
+async def test_options_map_to_protobuf_fields(harness: Harness) -> None:
+    scheduler = await harness.app.schedule(
         "nightly",
-        album(world.app).spec(7, labels={"a": "b"}, delay="1s"),
+        album(harness.app).spec(7, labels={"a": "b"}, delay="1s"),
         cron="0 2 * * *",
         time_zone="Europe/Berlin",
         start=AT,
@@ -70,8 +49,8 @@ async def test_a_definition_goes_out_as_it_is_written(world: World) -> None:
         description="Reports",
         dry_run=True,
     )
-    assert found.outcome == "created"
-    (request,) = world.broker.calls
+    assert scheduler.outcome == "created"
+    (request,) = harness.transport.requests("UpsertScheduler")
     assert request == pb.UpsertSchedulerRequest(
         scheduler=pb.Scheduler(
             name="nightly",
@@ -105,11 +84,12 @@ async def test_a_definition_goes_out_as_it_is_written(world: World) -> None:
 
 
 @rule("6.7")
-async def test_what_is_not_said_is_left_to_the_broker(world: World) -> None:
-    answer(world, "UpsertScheduler", upserted(every_ms=300_000))
-    found = await world.app.schedule("often", album(world.app).spec(1), every="5m", offset="15s", suspended=None)
-    assert found.every == timedelta(minutes=5)
-    spec = world.broker.calls[0].scheduler.spec
+async def test_unset_options_are_not_sent(harness: Harness) -> None:
+    scheduler = await harness.app.schedule(
+        "often", album(harness.app).spec(1), every="5m", offset="15s", suspended=None
+    )
+    assert scheduler.every == timedelta(minutes=5)
+    spec = harness.transport.calls[0].request.scheduler.spec
     assert spec.schedule == pb.Schedule(every_ms=300_000, offset_ms=15_000)
     assert not spec.HasField("suspended")
     assert not spec.HasField("max_catch_up_runs")
@@ -117,7 +97,7 @@ async def test_what_is_not_said_is_left_to_the_broker(world: World) -> None:
 
 
 @pytest.mark.parametrize(
-    ("options", "told"),
+    ("options", "message"),
     [
         ({}, "needs either cron"),
         ({"cron": "@daily", "every": "5m"}, "only one of cron and every, got cron='@daily' and every='5m'"),
@@ -137,30 +117,32 @@ async def test_what_is_not_said_is_left_to_the_broker(world: World) -> None:
         ({"cron": "@daily", "suspended": "no"}, "suspended: must be True or False, got 'no'"),
     ],
 )
-async def test_an_option_that_cannot_be_right_is_named(world: World, options: dict[str, Any], told: str) -> None:
-    with pytest.raises((TypeError, ValueError), match=told):
-        await world.app.schedule("s", album(world.app).spec(1), **options)
-    assert world.broker.calls == []
+async def test_invalid_option_error_names_the_option(harness: Harness, options: dict[str, Any], message: str) -> None:
+    with pytest.raises((TypeError, ValueError), match=message):
+        await harness.app.schedule("s", album(harness.app).spec(1), **options)
+    assert harness.transport.calls == []
 
 
-async def test_an_upsert_is_sent_again_over_a_break(world: World) -> None:
-    answer(world, "UpsertScheduler", errors.Unavailable("away"), upserted(cron="@daily"))
-    asking = asyncio.create_task(world.app.schedule("nightly", album(world.app).spec(1), cron="@daily"))
-    await world.advance(3)
+async def test_upsert_retries_connection_errors(harness: Harness) -> None:
+    harness.transport.inject("UpsertScheduler", DROP_REQUEST)
+    asking = asyncio.create_task(harness.app.schedule("nightly", album(harness.app).spec(1), cron="@daily"))
+    await harness.advance(3)
     assert (await asking).cron == "@daily"
-    assert len(world.broker.calls) == 2
+    assert len(harness.transport.calls) == 2
 
 
 @rule("6.7")
-async def test_one_that_a_resource_owns_says_which(world: World) -> None:
-    owned = errors.OwnedByCrd("kubectl -n shop edit jobscheduler nightly", metadata={"namespace": "shop"})
-    answer(world, "UpsertScheduler", owned)
+async def test_owned_scheduler_error_names_the_resource(harness: Harness) -> None:
+    job = album(harness.app).spec(1)
+    owner = {"kind": "JobScheduler", "namespace": "shop", "name": "nightly", "uid": "u", "generation": 1}
+    scheduler = {"name": "nightly", "spec": {"schedule": {"cron": "@hourly"}, "job": job.wire}, "owner": owner}
+    await harness.admin.upsert_scheduler(pb.UpsertSchedulerRequest(scheduler=scheduler))
     with pytest.raises(errors.OwnedByCrd, match="kubectl -n shop edit jobscheduler nightly"):
-        await world.app.schedule("nightly", album(world.app).spec(1), cron="@daily")
+        await harness.app.schedule("nightly", job, cron="@daily")
 
 
 @rule("6.7")
-async def test_a_definition_is_read_whole(world: World) -> None:
+async def test_list_converts_every_field_across_pages(harness: Harness) -> None:
     stored = pb.Scheduler(
         name="nightly",
         spec=pb.SchedulerSpec(
@@ -190,13 +172,12 @@ async def test_a_definition_is_read_whole(world: World) -> None:
         updated_at_ms=AT_MS,
     )
     bare = pb.Scheduler(name="often", spec=pb.SchedulerSpec(schedule=pb.Schedule(every_ms=100, offset_ms=1)))
-    answer(
-        world,
+    harness.transport.inject(
         "ListSchedulers",
         pb.ListSchedulersResponse(schedulers=[stored], next_page_token="more"),
         pb.ListSchedulersResponse(schedulers=[bare]),
     )
-    first, second = await world.app.schedules(prefix="n", queue="images")
+    first, second = await harness.app.schedules(prefix="n", queue="images")
     assert first == Scheduler(
         name="nightly",
         queue="images",
@@ -231,85 +212,67 @@ async def test_a_definition_is_read_whole(world: World) -> None:
     )
     assert (second.every, second.offset, second.cron) == (timedelta(milliseconds=100), timedelta(milliseconds=1), "")
     assert (second.owner, second.last_job_id, second.last_state, second.next_tick_at, second.limit) == (None,) * 5
-    assert [(request.name_prefix, request.queue) for request in world.broker.calls] == [("n", "images")] * 2
+    assert [(request.name_prefix, request.queue) for request in harness.transport.requests("ListSchedulers")] == [
+        ("n", "images")
+    ] * 2
 
 
-async def test_a_definition_that_is_gone_already_is_no_error(world: World) -> None:
-    answer(world, "DeleteScheduler", pb.DeleteSchedulerResponse(deleted=True), pb.DeleteSchedulerResponse())
-    assert await world.app.unschedule("nightly")
-    assert not await world.app.unschedule("nightly")
-    assert world.broker.calls[0] == pb.DeleteSchedulerRequest(name="nightly", allow_missing=True)
+async def test_unschedule_returns_whether_the_scheduler_existed(harness: Harness) -> None:
+    await harness.app.schedule("nightly", album(harness.app).spec(1), cron="@daily")
+    assert await harness.app.unschedule("nightly")
+    assert not await harness.app.unschedule("nightly")
+    assert harness.transport.calls[-1].request == pb.DeleteSchedulerRequest(name="nightly", allow_missing=True)
 
 
-async def test_a_run_now_is_a_handle_of_the_job_that_the_app_knows(world: World) -> None:
-    job = album(world.app)
-    answer(world, "TriggerScheduler", pb.TriggerSchedulerResponse(job_id="j", existing=True))
-    made = types_pb2.Job(job_id="j", queue="images", name="album", state="JOB_STATE_COMPLETED", result=b'"7"')
-    made.result_content_type = "application/json"
-    answer(world, "GetJob", job_service_pb2.GetJobResponse(job=made))
-    answer(world, "WaitJob", job_service_pb2.WaitJobResponse(job=made, finished=True))
-    handle = await world.app.trigger("nightly", run_key="monday")
-    assert (handle.id, handle.existing) == ("j", True)
-    assert repr(handle) == "<images/album j existing>"
-    assert await handle.result() == "7"
-    assert world.broker.calls[0] == pb.TriggerSchedulerRequest(name="nightly", run_key="monday")
-    assert job.name == "album"
+async def test_trigger_returns_a_handle_and_honours_the_run_key(harness: Harness) -> None:
+    await harness.app.schedule("nightly", album(harness.app).spec(7), cron="@daily")
+    first = await harness.app.trigger("nightly", run_key="monday")
+    repeated = await harness.app.trigger("nightly", run_key="monday")
+    assert repr(repeated) == f"<images/album {first.id} existing>"
+    await harness.settle_next(result=b'"7"')
+    assert await repeated.result() == "7"
 
 
-async def test_a_run_now_without_a_key_is_made_once_over_a_break_and_anew_by_another_call(world: World) -> None:
-    lost = errors.Unavailable("away")
-    answer(world, "TriggerScheduler", lost, pb.TriggerSchedulerResponse(job_id="j"))
-    foreign = types_pb2.Job(job_id="j", queue="mail", name="send")
-    answer(world, "GetJob", job_service_pb2.GetJobResponse(job=foreign))
-    asking = asyncio.create_task(world.app.trigger("nightly"))
-    await world.advance(3)
-    assert repr(await asking) == "<mail/send j>"
-    await world.app.trigger("nightly")
-    first, again, other = [each.run_key for each in world.broker.calls if isinstance(each, pb.TriggerSchedulerRequest)]
-    assert first == again != other
-    assert first
+async def test_each_trigger_call_adds_one_job_despite_retries(harness: Harness) -> None:
+    await harness.app.schedule("nightly", harness.app.ref("mail", "send").spec(1), cron="@daily")
+    harness.transport.inject("TriggerScheduler", DROP_RESPONSE)
+    triggering = asyncio.create_task(harness.app.trigger("nightly"))
+    await harness.advance(3)
+    first, second = await triggering, await harness.app.trigger("nightly")
+    assert repr(first) == f"<mail/send {first.id}>"
+    assert await harness.ids() == [first.id, second.id]
 
 
 @rule("6.8")
-async def test_a_preview_has_ticks_in_the_zone_of_the_schedule(world: World) -> None:
-    ticks = [
-        pb.SchedulePreviewTick(at_ms=AT_MS, local="2027-03-28T03:00:00+02:00"),
-        pb.SchedulePreviewTick(at_ms=AT_MS + 1, local="2027-03-28T03:00:00+02:00"),
-    ]
-    answer(world, "PreviewSchedule", pb.PreviewScheduleResponse(ticks=ticks, description="At two", warnings=["gap"]))
-    found = await world.app.preview(cron="0 2 * * *", time_zone="Europe/Berlin", after=AT, count=2)
-    assert found.ticks == [AT, AT + timedelta(milliseconds=1)]
-    assert found.ticks[0].isoformat() == "2027-03-28T03:00:00+02:00"
-    assert (found.description, found.warnings) == ("At two", ["gap"])
-    assert world.broker.calls == [
-        pb.PreviewScheduleRequest(
-            schedule=pb.Schedule(cron="0 2 * * *", time_zone="Europe/Berlin"), after_at_ms=AT_MS, count=2
-        )
-    ]
-
-
-async def test_a_preview_names_an_option_that_it_does_not_have_or_that_cannot_be_right(world: World) -> None:
-    with pytest.raises(TypeError, match="unknown schedule option 'cuont'"):
-        await world.app.preview(every="5m", cuont=3)  # type: ignore[call-arg]
-    with pytest.raises(TypeError, match="count: must be an integer"):
-        await world.app.preview(every="5m", count="3")  # type: ignore[arg-type]
-
-
-async def test_a_wrong_schedule_has_an_error_of_its_own(world: World) -> None:
-    answer(
-        world,
-        "PreviewSchedule",
-        errors.from_code(3, "schedule.cron: never comes", reason="SCHEDULE_INVALID"),
-        errors.from_code(3, "no such zone", reason="TIME_ZONE_UNKNOWN"),
-        errors.from_code(5, "none", reason="SCHEDULER_NOT_FOUND"),
+async def test_preview_uses_the_schedule_time_zone(harness: Harness) -> None:
+    preview = await harness.app.preview(
+        cron="0 2 * * *", time_zone="Europe/Berlin", after=AT - timedelta(hours=1), count=2
     )
-    for kind in (errors.ScheduleInvalid, errors.TimeZoneUnknown, errors.SchedulerNotFound):
-        with pytest.raises(kind):
-            await world.app.preview(every="5m")
+    assert [tick.isoformat() for tick in preview.ticks] == ["2027-03-28T03:00:00+02:00", "2027-03-29T02:00:00+02:00"]
+    assert "02:00" in preview.description
+    assert len(preview.warnings) == 1
+    preview = await harness.app.preview(every="100ms", after=AT, count=1)
+    assert preview.ticks == [AT + timedelta(milliseconds=100)]
 
 
-async def test_the_sync_twins_refuse_a_loop_and_name_the_other(world: World) -> None:
-    app = world.app
+async def test_preview_rejects_invalid_options(harness: Harness) -> None:
+    with pytest.raises(TypeError, match="unknown schedule option 'cuont'"):
+        await harness.app.preview(every="5m", cuont=3)  # type: ignore[call-arg]
+    with pytest.raises(TypeError, match="count: must be an integer"):
+        await harness.app.preview(every="5m", count="3")  # type: ignore[arg-type]
+
+
+async def test_scheduler_errors_have_specific_classes(harness: Harness) -> None:
+    with pytest.raises(errors.ScheduleInvalid):
+        await harness.app.preview(cron="0 0 32 2 *")
+    with pytest.raises(errors.TimeZoneUnknown):
+        await harness.app.preview(cron="@daily", time_zone="Europe/Atlantis")
+    with pytest.raises(errors.SchedulerNotFound):
+        await harness.app.trigger("missing")
+
+
+async def test_sync_methods_raise_inside_an_event_loop(harness: Harness) -> None:
+    app = harness.app
     calls: dict[str, Any] = {
         "schedule": lambda: app.schedule_sync("s", album(app).spec(1), cron="@daily"),
         "unschedule": lambda: app.unschedule_sync("s"),
@@ -320,21 +283,16 @@ async def test_the_sync_twins_refuse_a_loop_and_name_the_other(world: World) -> 
     for name, call in calls.items():
         with pytest.raises(RuntimeError, match=rf"await {name}\(\)"):
             call()
-    assert world.broker.calls == []
+    assert harness.transport.calls == []
 
 
-async def test_a_definition_that_runs_a_flow_is_read_and_triggered_by_its_root(world: World) -> None:
-    stored = pb.Scheduler(
-        name="n",
-        spec=pb.SchedulerSpec(flow=pb.FlowTarget(template="import")),
-        last_flow_id="f0",
-        last_state="JOB_STATE_ACTIVE",
-    )
-    answer(world, "ListSchedulers", pb.ListSchedulersResponse(schedulers=[stored]))
-    (found,) = await world.app.schedules()
-    assert (found.template, found.last_flow_id, found.last_job_id, found.queue) == ("import", "f0", None, "")
-    answer(world, "TriggerScheduler", pb.TriggerSchedulerResponse(flow_id="f1"))
-    root = types_pb2.Job(job_id="f1", queue="images", name="album")
-    answer(world, "GetJob", job_service_pb2.GetJobResponse(job=root))
-    assert (await world.app.trigger("n")).id == "f1"
-    assert world.broker.calls[-1].job_id == "f1"
+async def test_flow_scheduler_can_be_listed_and_triggered(harness: Harness) -> None:
+    template = {"name": "import", "root": {"job": album(harness.app).spec(1).wire}}
+    await harness.admin.upsert_flow_template(templates.UpsertFlowTemplateRequest(template=template))
+    spec = {"schedule": {"every_ms": 1_000}, "flow": {"template": "import"}}
+    await harness.admin.upsert_scheduler(pb.UpsertSchedulerRequest(scheduler={"name": "n", "spec": spec}))
+    await harness.advance(1)
+    (scheduler,) = await harness.app.schedules()
+    assert (scheduler.template, scheduler.last_job_id, scheduler.queue) == ("import", None, "")
+    triggered = await harness.app.trigger("n")
+    assert await harness.ids() == [scheduler.last_flow_id, triggered.id]

@@ -1,4 +1,4 @@
-"""Schedules as a program's own tests see them: the real engine in this process, a clock that the test turns."""
+"""Scheduled jobs executed by a worker in the test environment."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.rules import rule
 
 @rule("6.2")
 @rule("6.4")
-async def test_a_nightly_job_runs_each_night_at_its_local_time_and_knows_its_tick() -> None:
+async def test_cron_job_runs_at_local_time_and_receives_its_tick() -> None:
     app = Anvil()
 
     @app.job(queue="reports")
@@ -21,8 +21,8 @@ async def test_a_nightly_job_runs_each_night_at_its_local_time_and_knows_its_tic
         return f"{args} {job.scheduler} {job.tick_at}"
 
     async with testing.env(app) as env:
-        made = await app.schedule("nightly", report.spec("pdf"), cron="30 2 * * *", time_zone="Europe/Berlin")
-        assert (env.now, made.next_tick_at) == (
+        created = await app.schedule("nightly", report.spec("pdf"), cron="30 2 * * *", time_zone="Europe/Berlin")
+        assert (env.now, created.next_tick_at) == (
             datetime(2027, 1, 15, 8, tzinfo=UTC),
             datetime(2027, 1, 16, 1, 30, tzinfo=UTC),
         )
@@ -34,7 +34,7 @@ async def test_a_nightly_job_runs_each_night_at_its_local_time_and_knows_its_tic
 
 
 @rule("6.6")
-async def test_a_run_that_goes_on_holds_back_the_next_tick_when_it_is_forbidden() -> None:
+async def test_forbid_policy_skips_overlapping_runs() -> None:
     app = Anvil()
 
     @app.job(queue="reports", attempt_timeout="25s", max_attempts=1)
@@ -44,12 +44,12 @@ async def test_a_run_that_goes_on_holds_back_the_next_tick_when_it_is_forbidden(
     async with testing.env(app) as env:
         await app.schedule("often", stuck.spec(None), every="10s", concurrency_policy="forbid")
         await env.advance("30s")
-        [found] = await app.schedules()
-        assert (found.run_count, found.skipped_count, found.last_state) == (1, 2, "active")
+        [scheduler] = await app.schedules()
+        assert (scheduler.run_count, scheduler.skipped_count, scheduler.last_state) == (1, 2, "active")
 
 
 @rule("6.7")
-async def test_a_lost_answer_makes_neither_a_second_definition_nor_a_second_run() -> None:
+async def test_lost_responses_create_no_duplicates() -> None:
     app = Anvil()
 
     @app.job(queue="reports")
@@ -61,12 +61,12 @@ async def test_a_lost_answer_makes_neither_a_second_definition_nor_a_second_run(
         assert again.outcome == "unchanged"
         env.lose_answer("TriggerScheduler")
         handle = await app.trigger("yearly")
-        assert not handle.existing, "this call made it"
+        assert not handle.existing, "a retried request is not an existing run"
         assert [job.job_id for job in await env.jobs(report)] == [handle.id]
 
 
 @rule("6.7")
-async def test_what_is_deleted_leaves_its_jobs_and_is_not_there_any_more() -> None:
+async def test_unschedule_stops_new_runs_and_keeps_existing_jobs() -> None:
     app = Anvil()
 
     @app.job(queue="reports")

@@ -1,4 +1,4 @@
-"""The session on the Work stream, against a scripted broker and a clock that the test moves."""
+"""The worker's stream to the broker."""
 
 from __future__ import annotations
 
@@ -11,54 +11,55 @@ import pytest_asyncio
 
 from anvilmq import errors
 from anvilmq._attempts import Attempt, AttemptResult, Cause
-from anvilmq._clock import ManualClock
-from anvilmq._transport.iothread import InlineIo
 from anvilmq._worker.outbox import PendingSettlement
 from anvilmq._worker.pools import Slots
 from anvilmq._worker.session import Session
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
+from tests.support.faulty_transport import DROP_REQUEST, run_until_idle
 from tests.support.rules import rule
-from tests.unit.sdk.scripted import ScriptedBroker, delivery, turns
+from tests.unit.sdk.harness import WorkHarness
 
 
 class Recorder:
-    """A listener that takes every delivery into its pool and writes down what it is told."""
+    """A session listener that assigns deliveries to slots and records all other events."""
 
     def __init__(self) -> None:
         self.attempts: dict[str, Attempt] = {}
         self.interrupts: list[tuple[str, Cause]] = []
-        self.refusals: list[str] = []
+        self.rejections: list[str] = []
         self.drains: list[str] = []
         self.failures: list[Exception] = []
         self.session: Session
         self.slots: Slots
 
     def on_deliveries(self, deliveries: Sequence[wire.Delivery], now: float) -> None:
-        for it in deliveries:
+        for item in deliveries:
             attempt = Attempt(
-                delivery=it,
+                delivery=item,
                 definition=cast("Any", None),
                 slots=self.slots,
                 reports=self.session,
-                job_id=it.job_id,
-                token=it.lease_token,
+                job_id=item.job_id,
+                token=item.lease_token,
                 received_at=now,
             )
-            self.attempts[attempt.token] = attempt
-            self.session.leases.add(it.job_id, it.lease_token, it.lease_ms, it.attempt_timeout_ms, attempt, now)
+            self.attempts[item.labels["tag"]] = attempt
+            self.session.leases.add(item.job_id, item.lease_token, item.lease_ms, item.attempt_timeout_ms, attempt, now)
             self.slots.offer([attempt])
 
     def on_interrupt(self, attempt: Attempt, cause: Cause, text: str) -> None:
-        self.interrupts.append((attempt.token, cause))
+        self.interrupts.append((attempt.delivery.labels["tag"], cause))
 
     def on_settlement_rejected(
-        self, said: PendingSettlement, error: types.ItemError
+        self, pending: PendingSettlement, error: types.ItemError
     ) -> tuple[wire.Settlement, int] | None:
-        self.refusals.append(error.reason)
-        if said.settlement.outcome == wire.SETTLE_OUTCOME_FAIL:
+        self.rejections.append(error.reason)
+        if pending.settlement.outcome == wire.SETTLE_OUTCOME_FAIL:
             return None
-        return wire.Settlement(lease_token=said.lease.token, outcome=wire.SETTLE_OUTCOME_FAIL), 0
+        return wire.Settlement(
+            job_id=pending.lease.job_id, lease_token=pending.lease.token, outcome=wire.SETTLE_OUTCOME_FAIL
+        ), 0
 
     def on_drain_requested(self, reason: str) -> None:
         self.drains.append(reason)
@@ -67,159 +68,147 @@ class Recorder:
         self.failures.append(error)
 
 
-class Bench:
-    """A session with everything around it."""
-
-    def __init__(self, slots: int = 4) -> None:
-        self.clock = ManualClock()
-        self.broker = ScriptedBroker()
+class SessionHarness(WorkHarness):
+    def __init__(self, transport, slots=4):
+        super().__init__(transport)
         self.listener = Recorder()
         self.listener.slots = self.slots = Slots(1, ["images"], slots, prefetch=0)
-
-        async def connect() -> ScriptedBroker:
-            return self.broker
-
         self.session = self.listener.session = Session(
-            io=InlineIo(self.clock),
-            connect=connect,
+            io=self.client.io,
+            connect=self.client.connect,
             identity=wire.WorkerIdentity(worker_id="w1"),
             pools=[self.slots],
             listener=self.listener,
-            rng=lambda: 0.5,
+            rng=self.client.rng,
         )
 
-    @property
-    def frames(self) -> list[wire.WorkRequest]:
-        return self.broker.stream_now.frames
-
-    async def open(self) -> None:
+    async def open(self, **limits):
+        if limits:
+            self.transport.inject("Work", lambda response: response.MergeFrom(wire.WorkResponse(opened=limits)))
         self.session.start()
-        await turns()
+        await run_until_idle()
 
-    async def deliver(self, *tokens: str, **fields: Any) -> None:
-        self.broker.stream_now.deliver(*(delivery(token, **fields) for token in tokens))
-        await turns()
-
-    async def advance(self, seconds: float) -> None:
-        """Move the clock from timer to timer, with turns of the loop in between."""
-        await turns()
-        end = self.clock.monotonic() + seconds
-        while (due_at := self.clock.next_due_at()) is not None and due_at <= end:
-            self.clock.advance_to(due_at)
-            await turns()
-        self.clock.advance_to(end)
-        await turns()
-
-    def end(self, token: str, outcome: wire.SettleOutcome = wire.SETTLE_OUTCOME_COMPLETE, size: int = 0) -> None:
-        attempt = self.listener.attempts[token]
+    def end(self, tag, outcome=wire.SETTLE_OUTCOME_COMPLETE, size=0):
+        attempt = self.listener.attempts[tag]
         self.slots.free(attempt, 0.001)
-        settlement = wire.Settlement(job_id=attempt.job_id, lease_token=token, outcome=outcome)
+        settlement = wire.Settlement(
+            job_id=attempt.job_id, lease_token=attempt.token, outcome=outcome, result=b"1" * size
+        )
         self.session.end(attempt, AttemptResult(settlement, size))
         self.session.schedule_flush()
 
+    async def reconnect(self):
+        self.stream.inject(DROP_REQUEST)
+        await run_until_idle()
+        self.transport.release()
+        await self.advance(0.101)
+
 
 @pytest_asyncio.fixture
-async def bench() -> AsyncIterator[Bench]:
-    made = Bench()
-    yield made
-    await made.session.close()
-    await turns()
+async def harness(transport) -> AsyncIterator[SessionHarness]:
+    harness = SessionHarness(transport)
+    yield harness
+    await harness.session.close()
+    await run_until_idle()
 
 
-async def test_the_first_frame_is_open_alone_and_credit_follows_when_it_is_opened(bench: Bench) -> None:
-    bench.broker.accepts = False
-    await bench.open()
-    assert len(bench.frames) == 1
-    opening = bench.frames[0].open
+async def test_credit_is_sent_only_after_the_session_opens(harness: SessionHarness) -> None:
+    harness.transport.hold()
+    await harness.open()
+    assert len(harness.frames) == 1
+    opening = harness.frames[0].open
     assert opening.worker.worker_id == "w1"
     assert [(pool.id, list(pool.queues), pool.concurrency) for pool in opening.pools] == [(1, ["images"], 4)]
-    bench.broker.stream_now.opened()
-    await turns()
-    assert [(it.pool, it.jobs) for it in bench.frames[1].credits] == [(1, 4)]
+    harness.transport.release()
+    await run_until_idle()
+    assert [(item.pool, item.jobs) for item in harness.frames[1].credits] == [(1, 4)]
 
 
 @rule("1.4")
-async def test_settlements_of_one_turn_leave_in_one_frame_together_with_the_credit_of_their_slots(bench: Bench) -> None:
-    await bench.open()
-    await bench.deliver("a", "b", "c")
-    before = len(bench.frames)
+async def test_settlements_and_credit_share_a_frame(
+    harness: SessionHarness,
+) -> None:
+    await harness.open()
+    await harness.add("a", "b", "c")
+    before = len(harness.frames)
     for token in "abc":
-        bench.end(token)
-    await turns()
-    assert len(bench.frames) == before + 1
-    frame = bench.frames[-1]
-    assert [it.lease_token for it in frame.settle.settlements] == ["a", "b", "c"]
-    assert [it.jobs for it in frame.credits] == [3]
+        harness.end(token)
+    await run_until_idle()
+    assert len(harness.frames) == before + 1
+    frame = harness.frames[-1]
+    assert harness.tags(frame.settle.settlements) == ["a", "b", "c"]
+    assert [item.jobs for item in frame.credits] == [3]
 
 
-async def test_credit_never_exceeds_the_free_slots(bench: Bench) -> None:
-    await bench.open()
-    await bench.deliver("a", "b")
-    bench.end("a")
-    await turns()
-    given = sum(it.jobs for frame in bench.frames for it in frame.credits)
+async def test_credit_never_exceeds_the_free_slots(harness: SessionHarness) -> None:
+    await harness.open()
+    await harness.add("a", "b")
+    harness.end("a")
+    await run_until_idle()
+    given = sum(item.jobs for frame in harness.frames for item in frame.credits)
     assert given == 5
-    assert bench.slots.open_credit == 3
+    assert harness.slots.open_credit == 3
 
 
-async def test_a_lease_is_renewed_at_a_third_and_all_that_is_due_goes_in_one_message(bench: Bench) -> None:
-    await bench.open()
-    await bench.deliver("a")
-    await bench.advance(1)
-    await bench.deliver("b")
-    await bench.advance(9)
-    renewals = [frame.renew for frame in bench.frames if frame.HasField("renew")]
-    assert [[it.lease_token for it in renewal.leases] for renewal in renewals] == [["a", "b"]]
+async def test_due_renewals_share_a_message(harness: SessionHarness) -> None:
+    await harness.open()
+    await harness.add("a")
+    await harness.advance(1)
+    await harness.add("b")
+    await harness.advance(9)
+    renewals = [frame.renew for frame in harness.frames if frame.HasField("renew")]
+    assert [harness.tags(renewal.leases) for renewal in renewals] == [["a", "b"]]
 
 
-async def test_what_is_being_settled_is_not_renewed(bench: Bench) -> None:
-    await bench.open()
-    await bench.deliver("a")
-    bench.end("a")
-    await bench.advance(25)
-    assert not any(frame.HasField("renew") for frame in bench.frames)
+async def test_settling_lease_is_not_renewed(harness: SessionHarness) -> None:
+    await harness.open()
+    await harness.add("a")
+    harness.transport.hold()
+    harness.end("a")
+    await harness.advance(25)
+    assert not any(frame.HasField("renew") for frame in harness.frames)
 
 
 @rule("1.4")
-async def test_a_lease_that_runs_out_unrenewed_interrupts_its_handler_and_settles_nothing(bench: Bench) -> None:
-    await bench.open()
-    await bench.deliver("a")
-    await bench.advance(27)
-    assert bench.listener.interrupts == [("a", Cause.LEASE_LOST)]
-    bench.end("a")
-    await turns()
-    assert bench.broker.stream_now.settlements == []
+async def test_expired_lease_interrupts_without_settling(
+    harness: SessionHarness,
+) -> None:
+    await harness.open()
+    await harness.add("a")
+    harness.transport.hold()
+    await harness.advance(27)
+    assert harness.listener.interrupts == [("a", Cause.LEASE_LOST)]
+    harness.end("a")
+    await run_until_idle()
+    assert harness.settled == []
 
 
-async def test_an_answered_renewal_keeps_the_lease(bench: Bench) -> None:
-    await bench.open()
-    await bench.deliver("a")
-    await bench.advance(10)
-    renewal = bench.frames[-1].renew
-    bench.broker.stream_now.say(wire.WorkResponse(renewed=wire.RenewLeasesResponse(seq=renewal.seq)))
-    await turns()
-    await bench.advance(19)
-    assert bench.listener.interrupts == []
+async def test_acknowledged_renewals_keep_the_lease(harness: SessionHarness) -> None:
+    await harness.open()
+    await harness.add("a")
+    await harness.advance(90)
+    assert harness.listener.interrupts == []
+    assert len(harness.session.leases) == 1
 
 
-async def test_an_attempt_that_takes_too_long_is_interrupted_here_too(bench: Bench) -> None:
-    await bench.open()
-    await bench.deliver("a", attempt_timeout_ms=5_000)
-    await bench.advance(5)
-    assert bench.listener.interrupts == [("a", Cause.ATTEMPT_TIMEOUT)]
-    assert len(bench.session.leases) == 0
+async def test_attempt_timeout_is_enforced_locally(harness: SessionHarness) -> None:
+    await harness.open()
+    await harness.add("a", attempt_timeout_ms=5_000)
+    harness.transport.hold()
+    await harness.advance(5)
+    assert harness.listener.interrupts == [("a", Cause.ATTEMPT_TIMEOUT)]
+    assert len(harness.session.leases) == 0
 
 
 @rule("1.9")
-async def test_a_cancel_is_passed_on_and_the_job_is_still_settled(bench: Bench) -> None:
-    await bench.open()
-    await bench.deliver("a")
-    bench.broker.stream_now.interrupt(wire.INTERRUPT_CAUSE_CANCEL_REQUESTED, "a")
-    await turns()
-    assert bench.listener.interrupts == [("a", Cause.CANCEL_REQUESTED)]
-    bench.end("a", wire.SETTLE_OUTCOME_RELEASE)
-    await turns()
-    assert [it.lease_token for it in bench.broker.stream_now.settlements] == ["a"]
+async def test_cancelled_job_is_interrupted_and_settled(harness: SessionHarness) -> None:
+    await harness.open()
+    await harness.add("a")
+    await harness.cancel("a")
+    assert harness.listener.interrupts == [("a", Cause.CANCEL_REQUESTED)]
+    harness.end("a", wire.SETTLE_OUTCOME_RELEASE)
+    await run_until_idle()
+    assert harness.tags(harness.settled) == ["a"]
 
 
 @pytest.mark.parametrize(
@@ -232,114 +221,109 @@ async def test_a_cancel_is_passed_on_and_the_job_is_still_settled(bench: Bench) 
         (wire.INTERRUPT_CAUSE_UNSPECIFIED, Cause.LEASE_LOST),
     ],
 )
-async def test_after_any_other_interrupt_nothing_is_settled(
-    bench: Bench, cause: wire.InterruptCause, expected: Cause
+async def test_other_interrupts_prevent_settlement(
+    harness: SessionHarness, cause: wire.InterruptCause, expected: Cause
 ) -> None:
-    await bench.open()
-    await bench.deliver("a")
-    bench.broker.stream_now.interrupt(cause, "a")
-    await turns()
-    assert bench.listener.interrupts == [("a", expected)]
-    bench.end("a")
-    await turns()
-    assert bench.broker.stream_now.settlements == []
-
-
-# ------------------------------------------------------------------------------------------------------ reconnecting
+    await harness.open()
+    await harness.add("a")
+    harness.stream.inject(
+        wire.WorkResponse(interrupts=[{"lease_token": harness.listener.attempts["a"].token, "cause": cause}])
+    )
+    await run_until_idle()
+    assert harness.listener.interrupts == [("a", expected)]
+    harness.end("a")
+    await run_until_idle()
+    assert harness.settled == []
 
 
 @rule("8")
-async def test_a_broken_session_is_opened_again_and_unanswered_settlements_go_again(bench: Bench) -> None:
-    await bench.open()
-    await bench.deliver("a", "b")
-    bench.end("a")
-    await turns()
-    bench.broker.stream_now.say(errors.Unavailable("gone"))
-    await bench.advance(0.1)
-    assert len(bench.broker.streams) == 2
-    assert [it.lease_token for it in bench.frames[0].open.resume] == ["a", "b"]
-    assert [it.lease_token for it in bench.broker.stream_now.settlements] == ["a"]
-    assert [it.lease_token for it in bench.frames[1].renew.leases] == ["b"]
-    assert [it.jobs for it in bench.frames[1].credits] == [3]
+async def test_unacknowledged_settlements_are_resent_after_reconnect(harness: SessionHarness) -> None:
+    await harness.open()
+    await harness.add("a", "b")
+    harness.transport.hold()
+    harness.end("a")
+    await run_until_idle()
+    await harness.reconnect()
+    assert len(harness.transport.streams) == 2
+    assert harness.tags(harness.frames[0].open.resume) == ["a", "b"]
+    assert harness.tags(harness.settled) == ["a"]
+    assert harness.tags(harness.frames[1].renew.leases) == ["b"]
+    assert [item.jobs for item in harness.frames[1].credits] == [3]
 
 
-async def test_an_answered_settlement_does_not_go_again(bench: Bench) -> None:
-    await bench.open()
-    await bench.deliver("a")
-    bench.end("a")
-    await turns()
-    bench.broker.stream_now.settled(bench.frames[-1].settle.seq)
-    await turns()
-    bench.broker.stream_now.say(errors.Unavailable("gone"))
-    await bench.advance(0.1)
-    assert list(bench.frames[0].open.resume) == []
-    assert bench.broker.stream_now.settlements == []
+async def test_acknowledged_settlement_is_not_resent(harness: SessionHarness) -> None:
+    await harness.open()
+    await harness.add("a")
+    harness.end("a")
+    await run_until_idle()
+    await harness.reconnect()
+    assert list(harness.frames[0].open.resume) == []
+    assert harness.settled == []
 
 
-async def test_a_settlement_applied_before_the_break_is_asked_for_again_though_the_broker_calls_its_lease_lost(
-    bench: Bench,
+async def test_settlement_applied_before_disconnect_is_not_a_lost_lease(
+    harness: SessionHarness,
 ) -> None:
-    await bench.open()
-    await bench.deliver("a")
-    bench.end("a")
-    await turns()
-    bench.broker.accepts = False
-    bench.broker.stream_now.say(errors.Unavailable("gone"))
-    await bench.advance(0.1)
-    bench.broker.stream_now.opened(interrupts=[wire.Interrupt(lease_token="a", cause=wire.INTERRUPT_CAUSE_LEASE_LOST)])
-    await turns()
-    assert bench.listener.interrupts == []
-    assert [it.lease_token for it in bench.broker.stream_now.settlements] == ["a"]
+    await harness.open()
+    await harness.add("a")
+    harness.transport.hold()
+    harness.end("a")
+    await harness.advance(0.1)
+    assert [job.state for job in await harness.jobs()] == [types.JOB_STATE_COMPLETED]
+    await harness.reconnect()
+    assert harness.listener.interrupts == []
+    assert harness.tags(harness.settled) == ["a"]
+    assert harness.session.leases_lost == 0
 
 
-async def test_leases_lost_meanwhile_are_told_when_the_session_is_back(bench: Bench) -> None:
-    await bench.open()
-    await bench.deliver("a")
-    bench.broker.accepts = False
-    bench.broker.stream_now.say(errors.Unavailable("gone"))
-    await bench.advance(0.1)
-    bench.broker.stream_now.opened(interrupts=[wire.Interrupt(lease_token="a", cause=wire.INTERRUPT_CAUSE_LEASE_LOST)])
-    await turns()
-    assert bench.listener.interrupts == [("a", Cause.LEASE_LOST)]
-    assert bench.session.leases_lost == 1
+async def test_lost_leases_are_reported_on_reconnect(harness: SessionHarness) -> None:
+    await harness.open()
+    await harness.add("a")
+    harness.transport.hold()
+    await harness.delete("a")
+    await harness.reconnect()
+    assert harness.listener.interrupts == [("a", Cause.LEASE_LOST)]
+    assert harness.session.leases_lost == 1
 
 
-async def test_a_worker_waits_longer_from_try_to_try_and_never_gives_up(bench: Bench) -> None:
-    bench.broker.refuse_with = [errors.Unavailable("away") for _ in range(40)]
-    await bench.open()
-    at = [bench.clock.monotonic()]
-    while len(bench.broker.streams) < 40:
-        count = len(bench.broker.streams)
-        due_at = bench.clock.next_due_at()
+async def test_backoff_grows_to_a_limit_and_retries_continue(harness: SessionHarness) -> None:
+    harness.transport.inject("Work", *[errors.Unavailable("away") for _ in range(40)])
+    await harness.open()
+    at = [harness.clock.monotonic()]
+    while len(harness.transport.streams) < 40:
+        count = len(harness.transport.streams)
+        due_at = harness.clock.next_due_at()
         assert due_at is not None
-        await bench.advance(due_at - bench.clock.monotonic())
-        if len(bench.broker.streams) > count:
-            at.append(bench.clock.monotonic())
+        await harness.advance(max(0.001, due_at - harness.clock.monotonic()))
+        if len(harness.transport.streams) > count:
+            at.append(harness.clock.monotonic())
     waits = [round(later - sooner, 3) for sooner, later in itertools.pairwise(at)]
     assert (waits[0], waits[-1]) == (0.1, 10.0)
     assert all(sooner <= later for sooner, later in itertools.pairwise(waits))
-    assert bench.listener.failures == []
+    assert harness.listener.failures == []
 
 
-async def test_a_worker_is_back_as_soon_as_a_broker_that_was_away_for_long_can_be_reached(bench: Bench) -> None:
-    bench.broker.refuse_with = [errors.Unavailable("away") for _ in range(30)]
-    await bench.open()
-    await bench.advance(60)
-    assert not bench.session.ready
-    bench.broker.refuse_with.clear()
-    bench.broker.back.set()
-    await turns()
-    assert bench.session.ready
+async def test_reconnect_ends_the_backoff_early(
+    harness: SessionHarness,
+) -> None:
+    harness.transport.down = DROP_REQUEST
+    await harness.open()
+    await harness.advance(60)
+    assert not harness.session.ready
+    harness.transport.down = None
+    harness.transport.reconnected.set()
+    await run_until_idle()
+    assert harness.session.ready
 
 
-async def test_the_next_break_after_a_good_session_starts_with_short_waits(bench: Bench) -> None:
-    bench.broker.refuse_with = [errors.Unavailable("away") for _ in range(6)]
-    await bench.open()
-    await bench.advance(60)
-    assert bench.session.ready
-    bench.broker.stream_now.say(None)
-    await bench.advance(0.1)
-    assert bench.session.ready
+async def test_successful_session_resets_the_backoff(harness: SessionHarness) -> None:
+    harness.transport.inject("Work", *[errors.Unavailable("away") for _ in range(6)])
+    await harness.open()
+    await harness.advance(60)
+    assert harness.session.ready
+    harness.stream.inject(None)
+    await harness.advance(0.1)
+    assert harness.session.ready
 
 
 @pytest.mark.parametrize(
@@ -349,219 +333,202 @@ async def test_the_next_break_after_a_good_session_starts_with_short_waits(bench
         errors.InvalidArgument("bad", reason="SESSION_PROTOCOL"),
     ],
 )
-async def test_what_no_repetition_can_heal_stops_the_worker(bench: Bench, error: Exception) -> None:
-    bench.broker.refuse_with = [error]
-    await bench.open()
-    assert bench.listener.failures == [error]
+async def test_fatal_error_stops_the_session(harness: SessionHarness, error: Exception) -> None:
+    harness.transport.inject("Work", error)
+    await harness.open()
+    assert [repr(failure) for failure in harness.listener.failures] == [repr(error)]
 
 
-async def test_a_bad_token_is_tried_twice_and_then_told(bench: Bench) -> None:
-    bench.broker.refuse_with = [errors.Unauthenticated("bad token") for _ in range(5)]
-    await bench.open()
-    assert bench.listener.failures == []
-    await bench.advance(1)
-    assert [str(error) for error in bench.listener.failures] == ["bad token"]
-    assert len(bench.broker.streams) == 2
+async def test_invalid_token_is_fatal_after_one_retry(harness: SessionHarness) -> None:
+    harness.transport.inject("Work", *[errors.Unauthenticated("bad token") for _ in range(5)])
+    await harness.open()
+    assert harness.listener.failures == []
+    await harness.advance(1)
+    assert [str(error) for error in harness.listener.failures] == ["bad token"]
+    assert len(harness.transport.streams) == 2
 
 
-async def test_a_token_that_was_good_once_is_tried_until_it_is_good_again(bench: Bench) -> None:
-    await bench.open()
-    bench.broker.refuse_with = [errors.Unauthenticated("rotated") for _ in range(5)]
-    bench.broker.stream_now.say(errors.Unauthenticated("rotated"))
-    await bench.advance(60)
-    assert bench.listener.failures == []
-    assert bench.session.ready
+async def test_previously_valid_token_keeps_being_retried(harness: SessionHarness) -> None:
+    await harness.open()
+    harness.transport.inject("Work", *[errors.Unauthenticated("rotated") for _ in range(5)])
+    harness.stream.inject(errors.Unauthenticated("rotated"))
+    await harness.advance(60)
+    assert harness.listener.failures == []
+    assert harness.session.ready
 
 
-async def test_a_silent_broker_is_given_up_after_three_pings(bench: Bench) -> None:
-    await bench.open()
-    await bench.advance(30)
-    assert sum(frame.HasField("ping") for frame in bench.frames) == 3
-    assert len(bench.broker.streams) == 1
-    await bench.advance(11)
-    assert len(bench.broker.streams) == 2
-    assert bench.broker.streams[0].closed
+async def test_three_missed_pings_cause_a_reconnect(harness: SessionHarness) -> None:
+    await harness.open(ping_every_ms=10_000)
+    harness.transport.hold()
+    await harness.advance(30)
+    assert sum(frame.HasField("ping") for frame in harness.frames) == 3
+    assert len(harness.transport.streams) == 1
+    await harness.advance(11)
+    assert len(harness.transport.streams) == 2
+    assert harness.transport.streams[0].closed
 
 
-async def test_pongs_keep_an_idle_session(bench: Bench) -> None:
-    await bench.open()
-    for _ in range(10):
-        await bench.advance(10)
-        bench.broker.stream_now.say(wire.WorkResponse(pong=wire.WorkResponse.Pong()))
-        await turns()
-    assert len(bench.broker.streams) == 1
+async def test_pongs_keep_an_idle_session_open(harness: SessionHarness) -> None:
+    await harness.open(ping_every_ms=10_000)
+    await harness.advance(100)
+    assert sum(frame.HasField("ping") for frame in harness.frames) == 10
+    assert len(harness.transport.streams) == 1
 
 
-async def test_a_broker_that_does_not_open_the_session_is_given_up(bench: Bench) -> None:
-    bench.broker.accepts = False
-    await bench.open()
-    await bench.advance(11)
-    assert len(bench.broker.streams) == 2
+async def test_open_timeout_causes_a_reconnect(harness: SessionHarness) -> None:
+    harness.transport.hold()
+    await harness.open()
+    await harness.advance(11)
+    assert len(harness.transport.streams) == 2
 
 
-async def test_go_away_opens_a_new_session_at_once(bench: Bench) -> None:
-    await bench.open()
-    await bench.deliver("a")
-    bench.broker.stream_now.say(wire.WorkResponse(go_away=wire.WorkResponse.GoAway(within_ms=5_000)))
-    await bench.advance(0.1)
-    assert len(bench.broker.streams) == 2
-    assert [it.lease_token for it in bench.frames[0].open.resume] == ["a"]
-    assert bench.session.reconnect.reconnects == 0
+async def test_go_away_opens_a_new_session_at_once(harness: SessionHarness) -> None:
+    await harness.open()
+    await harness.add("a")
+    harness.stream.inject(wire.WorkResponse(go_away=wire.WorkResponse.GoAway(within_ms=5_000)))
+    await harness.advance(0.1)
+    assert len(harness.transport.streams) == 2
+    assert harness.tags(harness.frames[0].open.resume) == ["a"]
+    assert harness.session.reconnect.reconnects == 0
 
 
-async def test_go_away_with_drain_is_passed_on_and_the_stream_stays(bench: Bench) -> None:
-    await bench.open()
-    bench.broker.stream_now.say(wire.WorkResponse(go_away=wire.WorkResponse.GoAway(drain=True, reason="upgrade")))
-    await turns()
-    assert bench.listener.drains == ["upgrade"]
-    assert len(bench.broker.streams) == 1
+async def test_drain_request_keeps_the_stream_open(harness: SessionHarness) -> None:
+    await harness.open()
+    await harness.admin.drain_worker(wire.DrainWorkerRequest(worker_id="w1", reason="upgrade"))
+    await run_until_idle()
+    assert harness.listener.drains == ["upgrade"]
+    assert len(harness.transport.streams) == 1
 
 
-# --------------------------------------------------------------------------------------------------- refused, drained
+async def test_rejected_result_is_replaced_by_a_failure(harness: SessionHarness) -> None:
+    await harness.open()
+    await harness.add("a")
+    harness.end("a", size=300_000)
+    await run_until_idle()
+    assert harness.listener.rejections == ["PAYLOAD_TOO_LARGE"]
+    assert [item.outcome for item in harness.settled] == [wire.SETTLE_OUTCOME_COMPLETE, wire.SETTLE_OUTCOME_FAIL]
+    assert len(harness.session.leases) == 0
 
 
-async def test_a_refused_result_is_replaced_by_what_the_runner_says(bench: Bench) -> None:
-    await bench.open()
-    await bench.deliver("a")
-    bench.end("a")
-    await turns()
-    error = types.ItemError(index=0, code=3, reason="PAYLOAD_TOO_LARGE")
-    bench.broker.stream_now.settled(bench.frames[-1].settle.seq, errors=[error])
-    await turns()
-    assert [it.outcome for it in bench.broker.stream_now.settlements] == [
-        wire.SETTLE_OUTCOME_COMPLETE,
-        wire.SETTLE_OUTCOME_FAIL,
-    ]
-    bench.broker.stream_now.settled(bench.frames[-1].settle.seq)
-    await turns()
-    assert len(bench.session.leases) == 0
+async def test_settlement_is_retried_after_the_requested_delay(harness: SessionHarness) -> None:
+    await harness.open()
+    await harness.add("a")
+    error = types.ItemError(code=8, reason="OVERLOADED", retry_after_ms=2_000)
+    harness.transport.inject("Work", wire.WorkResponse(settled=[{"seq": 1, "errors": [error]}]))
+    harness.end("a")
+    await harness.advance(1.9)
+    assert (len(harness.settled), harness.session.unsettled) == (1, 1)
+    await harness.advance(0.2)
+    assert (len(harness.settled), harness.session.unsettled) == (2, 0)
 
 
-async def test_an_overloaded_broker_is_asked_again_after_the_time_it_said(bench: Bench) -> None:
-    await bench.open()
-    await bench.deliver("a")
-    bench.end("a")
-    await turns()
-    error = types.ItemError(index=0, code=8, reason="OVERLOADED", retry_after_ms=2_000)
-    bench.broker.stream_now.settled(bench.frames[-1].settle.seq, errors=[error])
-    await turns()
-    assert bench.session.unsettled == 1
-    await bench.advance(2)
-    assert len(bench.broker.stream_now.settlements) == 2
-
-
-async def test_a_settlement_that_came_too_late_is_done_with(bench: Bench) -> None:
-    await bench.open()
-    await bench.deliver("a")
-    bench.end("a")
-    await turns()
-    error = types.ItemError(index=0, code=9, reason="LEASE_LOST")
-    bench.broker.stream_now.settled(bench.frames[-1].settle.seq, errors=[error])
-    await turns()
-    assert bench.session.unsettled == 0
-    assert bench.listener.refusals == []
-    assert len(bench.session.leases) == 0
+async def test_late_settlement_is_dropped(harness: SessionHarness) -> None:
+    await harness.open()
+    await harness.add("a")
+    harness.transport.hold()
+    await harness.delete("a")
+    harness.end("a")
+    await run_until_idle()
+    harness.transport.release()
+    await run_until_idle()
+    assert (harness.session.unsettled, harness.session.leases_lost) == (0, 1)
+    assert harness.listener.rejections == []
+    assert len(harness.session.leases) == 0
 
 
 @rule("1.7")
-async def test_a_drain_takes_the_credit_back_and_gives_none_any_more(bench: Bench) -> None:
-    await bench.open()
-    await bench.deliver("a")
-    bench.session.drain()
-    await turns()
-    assert bench.frames[-1].HasField("drain")
-    bench.end("a")
-    await turns()
-    assert len(bench.frames[-1].credits) == 0
-    assert not bench.session.ready
+async def test_drain_stops_new_credit(harness: SessionHarness) -> None:
+    await harness.open()
+    await harness.add("a")
+    harness.session.drain()
+    await run_until_idle()
+    assert harness.frames[-1].HasField("drain")
+    harness.end("a")
+    await run_until_idle()
+    assert len(harness.frames[-1].credits) == 0
+    assert not harness.session.ready
 
 
-async def test_a_drain_outlives_the_session_in_which_it_was_said(bench: Bench) -> None:
-    await bench.open()
-    bench.session.drain()
-    await turns()
-    bench.broker.stream_now.say(errors.Unavailable("gone"))
-    await bench.advance(0.1)
-    assert bench.frames[1].HasField("drain")
-    assert len(bench.frames[1].credits) == 0
-
-
-# --------------------------------------------------------------------------------------------------- progress, logs
+async def test_drain_is_resent_after_reconnect(harness: SessionHarness) -> None:
+    await harness.open()
+    harness.session.drain()
+    await run_until_idle()
+    await harness.reconnect()
+    assert harness.frames[1].HasField("drain")
+    assert len(harness.frames[1].credits) == 0
 
 
 @rule("1.8")
-async def test_the_last_lines_and_progress_of_a_job_leave_before_its_settlement(bench: Bench) -> None:
-    await bench.open()
-    await bench.deliver("a")
-    attempt = bench.listener.attempts["a"]
-    bench.session.report_progress(attempt, "1")
-    bench.session.append_log(attempt, "info", "done")
-    bench.end("a")
-    await turns()
-    reported, settled = bench.frames[-2:]
-    assert [it.progress_json for it in reported.progress] == ["1"]
-    assert [it.line for it in reported.logs[0].lines] == ["done"]
+async def test_final_reports_precede_the_settlement(harness: SessionHarness) -> None:
+    await harness.open()
+    await harness.add("a")
+    attempt = harness.listener.attempts["a"]
+    harness.session.report_progress(attempt, "1")
+    harness.session.append_log(attempt, "info", "done")
+    harness.end("a")
+    await run_until_idle()
+    reported, settled = harness.frames[-2:]
+    assert [item.progress_json for item in reported.progress] == ["1"]
+    assert [item.line for item in reported.logs[0].lines] == ["done"]
     assert not reported.HasField("settle")
-    assert [it.lease_token for it in settled.settle.settlements] == ["a"]
+    assert harness.tags(settled.settle.settlements) == ["a"]
 
 
-async def test_progress_of_one_job_leaves_at_most_ten_times_a_second_and_the_newest_always(bench: Bench) -> None:
-    await bench.open()
-    await bench.deliver("a")
-    before = len(bench.frames)
+async def test_progress_is_throttled_and_keeps_the_latest_value(
+    harness: SessionHarness,
+) -> None:
+    await harness.open()
+    await harness.add("a")
+    before = len(harness.frames)
     for step in range(1, 101):
-        bench.session.report_progress(bench.listener.attempts["a"], str(step))
-        await bench.advance(0.01)
-    await bench.advance(0.2)
-    reported = [it.progress_json for frame in bench.frames[before:] for it in frame.progress]
+        harness.session.report_progress(harness.listener.attempts["a"], str(step))
+        await harness.advance(0.01)
+    await harness.advance(0.2)
+    reported = [item.progress_json for frame in harness.frames[before:] for item in frame.progress]
     assert len(reported) <= 10
     assert reported[0] == "1"
     assert reported[-1] == "100"
 
 
-async def test_log_lines_are_gathered_not_dropped_and_split_at_a_hundred(bench: Bench) -> None:
-    await bench.open()
-    await bench.deliver("a")
+async def test_log_lines_are_batched_without_loss(harness: SessionHarness) -> None:
+    await harness.open()
+    await harness.add("a")
     for step in range(250):
-        bench.session.append_log(bench.listener.attempts["a"], "info", str(step))
-    await turns()
-    batches = [[it.line for it in request.lines] for frame in bench.frames for request in frame.logs]
+        harness.session.append_log(harness.listener.attempts["a"], "info", str(step))
+    await run_until_idle()
+    batches = [[item.line for item in request.lines] for frame in harness.frames for request in frame.logs]
     assert [len(batch) for batch in batches] == [100, 100, 50]
     assert [line for batch in batches for line in batch] == [str(step) for step in range(250)]
 
 
-async def test_nothing_is_reported_for_a_lost_lease(bench: Bench) -> None:
-    await bench.open()
-    await bench.deliver("a")
-    bench.broker.stream_now.interrupt(wire.INTERRUPT_CAUSE_REMOVED, "a")
-    await turns()
-    bench.session.report_progress(bench.listener.attempts["a"], "1")
-    await turns()
-    assert not any(frame.progress for frame in bench.frames)
+async def test_nothing_is_reported_for_a_lost_lease(harness: SessionHarness) -> None:
+    await harness.open()
+    await harness.add("a")
+    await harness.delete("a")
+    harness.session.report_progress(harness.listener.attempts["a"], "1")
+    await run_until_idle()
+    assert not any(frame.progress for frame in harness.frames)
 
 
-# --------------------------------------------------------------------------------------------------- size of frames
-
-
-async def test_a_frame_stays_below_what_the_broker_accepts(bench: Bench) -> None:
-    bench.broker.accepts = False
-    await bench.open()
-    bench.broker.stream_now.opened(max_frame_bytes=1_000)
-    await bench.deliver("a", "b", "c")
+async def test_frames_respect_the_broker_size_limit(harness: SessionHarness) -> None:
+    await harness.open(max_frame_bytes=1_000)
+    await harness.add("a", "b", "c")
     for token in "abc":
-        bench.end(token, size=300)
-    await turns()
-    assert [len(frame.settle.settlements) for frame in bench.frames[-3:]] == [1, 1, 1]
+        harness.end(token, size=300)
+    await run_until_idle()
+    assert [len(frame.settle.settlements) for frame in harness.frames[-3:]] == [1, 1, 1]
 
 
-async def test_at_most_a_thousand_settlements_go_in_a_frame() -> None:
-    bench = Bench(slots=2_500)
-    await bench.open()
+async def test_frames_hold_at_most_1000_settlements(transport) -> None:
+    harness = SessionHarness(transport, slots=2_500)
+    await harness.open()
     tokens = [f"t{n}" for n in range(2_500)]
-    await bench.deliver(*tokens)
+    for start in range(0, len(tokens), 500):
+        harness.session.wake()
+        await harness.add(*tokens[start : start + 500])
     for token in tokens:
-        bench.end(token)
-    await turns()
-    counts = [len(frame.settle.settlements) for frame in bench.frames if frame.HasField("settle")]
+        harness.end(token)
+    await run_until_idle()
+    counts = [len(frame.settle.settlements) for frame in harness.frames if frame.HasField("settle")]
     assert counts == [1_000, 1_000, 500]
-    await bench.session.close()
+    await harness.session.close()

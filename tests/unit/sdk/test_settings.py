@@ -1,4 +1,4 @@
-"""What the environment says about the connection."""
+"""Connection settings from arguments and environment variables."""
 
 import subprocess
 import sys
@@ -21,57 +21,57 @@ from anvilmq import _settings, errors
         ("anvilmq://[::1]", "[::1]:50051", False),
     ],
 )
-def test_the_url_says_where_the_broker_is(url: str, address: str, tls: bool) -> None:
+def test_url_sets_address_and_tls(url: str, address: str, tls: bool) -> None:
     settings = _settings.read(environ={"ANVILMQ_URL": url})
     assert (settings.address, settings.tls) == (address, tls)
 
 
 @pytest.mark.parametrize("url", ["http://broker", "broker:", "broker:0", "broker:65536", ":1", "a b", "anvilmq://a/b"])
-def test_a_wrong_url_is_refused_with_the_name_of_its_variable(url: str) -> None:
+def test_invalid_url_error_names_the_variable(url: str) -> None:
     with pytest.raises(errors.SettingInvalid, match=r"^ANVILMQ_URL: ") as caught:
         _settings.read(environ={"ANVILMQ_URL": url})
     assert caught.value.variable == "ANVILMQ_URL"
 
 
-def test_what_is_given_goes_before_the_environment() -> None:
+def test_arguments_override_the_environment() -> None:
     settings = _settings.read(
         url="there:1", token="mine", environ={"ANVILMQ_URL": "here:1", "ANVILMQ_TOKEN_FILE": "/theirs"}
     )
     assert (settings.address, settings.token, settings.token_file) == ("there:1", "mine", None)
 
 
-def test_a_token_goes_before_a_token_file() -> None:
+def test_token_overrides_token_file() -> None:
     settings = _settings.read(environ={"ANVILMQ_TOKEN": " a\n", "ANVILMQ_TOKEN_FILE": "/b"})
     assert (settings.token, settings.token_file) == ("a", None)
     assert _settings.read(environ={"ANVILMQ_TOKEN": "", "ANVILMQ_TOKEN_FILE": "/b"}).token_file == Path("/b")
 
 
-def test_the_ca_file_is_looked_at_only_with_tls(tmp_path: Path) -> None:
+def test_ca_file_variable_is_ignored_without_tls(tmp_path: Path) -> None:
     missing = str(tmp_path / "ca.crt")
     assert _settings.read(environ={"ANVILMQ_URL": "a:1", "ANVILMQ_CA_FILE": missing}).ca_file is None
     with pytest.raises(errors.SettingInvalid, match=r"^ANVILMQ_CA_FILE: file not found"):
         _settings.read(environ={"ANVILMQ_URL": "anvilmqs://a:1", "ANVILMQ_CA_FILE": missing})
 
 
-def test_a_ca_file_that_is_given_for_a_broker_without_tls_is_refused(tmp_path: Path) -> None:
+def test_ca_file_argument_requires_tls(tmp_path: Path) -> None:
     with pytest.raises(
         errors.SettingInvalid, match=r"^ANVILMQ_CA_FILE: a CA file requires TLS\. Change the URL to anvilmqs://a:1$"
     ):
         _settings.read(url="a:1", ca_file=tmp_path, environ={})
 
 
-def test_the_grace_is_a_duration() -> None:
+def test_grace_is_parsed_as_a_duration() -> None:
     assert _settings.read(environ={}).grace_s == 25
     assert _settings.read(environ={"ANVILMQ_GRACE": "110s"}).grace_s == 110
     with pytest.raises(errors.SettingInvalid, match="ANVILMQ_GRACE"):
         _settings.read(environ={"ANVILMQ_GRACE": "110"})
 
 
-def test_a_token_is_never_printed() -> None:
+def test_repr_hides_the_token() -> None:
     assert "secret" not in repr(_settings.read(token="secret", environ={}))
 
 
-def test_nothing_is_read_before_the_first_use(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_environment_is_read_on_first_use(monkeypatch: pytest.MonkeyPatch) -> None:
     from anvilmq import Anvil
 
     monkeypatch.setenv("ANVILMQ_URL", "http://wrong")
@@ -80,7 +80,7 @@ def test_nothing_is_read_before_the_first_use(monkeypatch: pytest.MonkeyPatch) -
         _ = app.client
 
 
-def test_grpc_is_calmed_before_it_is_loaded_and_users_settings_stay() -> None:
+def test_grpc_defaults_do_not_override_user_settings() -> None:
     program = "import anvilmq._transport.channel, os; print(os.environ['GRPC_ENABLE_FORK_SUPPORT'], os.environ['GRPC_VERBOSITY'])"
     environ = {"GRPC_VERBOSITY": "DEBUG"}
     done = subprocess.run(

@@ -1,4 +1,4 @@
-"""Rules of the broker that are checked without one."""
+"""The SDK and the broker agree on which names are valid."""
 
 from collections.abc import Callable
 
@@ -12,13 +12,12 @@ NAMES = ["a", "", "a b", "_a.b:c-d", ".a", "-a", "a\n", "ä", "a" * 128, "a" * 1
 
 
 @pytest.mark.parametrize("name", [*NAMES, "\u2028"], ids=ascii)
-def test_queues_and_jobs_may_be_called_as_the_broker_has_it(name: str) -> None:
-    assert _values.is_queue_name(name) == is_taken(validate.queue, name)
-    assert _values.is_job_name(name) == is_taken(validate.name, name)
+def test_name_validation_matches_the_broker(name: str) -> None:
+    assert _values.is_queue_name(name) == is_accepted(validate.queue, name)
+    assert _values.is_job_name(name) == is_accepted(validate.name, name)
 
 
-def is_taken(check: Callable[[str], object], name: str) -> bool:
-    """Whether the broker's check lets it pass."""
+def is_accepted(check: Callable[[str], object], name: str) -> bool:
     try:
         check(name)
     except Rejected:

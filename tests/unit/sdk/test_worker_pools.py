@@ -1,4 +1,4 @@
-"""Slots, credit and prefetch: pure."""
+"""Slots, credit and prefetching."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from anvilmq._attempts import Attempt
 from anvilmq._worker.pools import COOLDOWN_RUNS, Slots, prefetch
 from anvilmq.worker import Pool, _pools
-from tests.unit.sdk.scripted import delivery
+from tests.unit.sdk.harness import delivery
 
 
 def attempt(slots: Slots, token: str = "t", received_at: float = 0.0) -> Attempt:
@@ -19,8 +19,8 @@ def attempt(slots: Slots, token: str = "t", received_at: float = 0.0) -> Attempt
 
 def filled(slots: Slots, count: int) -> list[Attempt]:
     attempts = [attempt(slots, f"t{number}") for number in range(count)]
-    for it in attempts:
-        slots.offer([it])
+    for item in attempts:
+        slots.offer([item])
     return attempts
 
 
@@ -42,7 +42,7 @@ def test_prefetch_covers_one_round_trip_within_its_bounds(
     assert prefetch(slots, round_trip_s, mean_run_s) == expected
 
 
-def test_credit_starts_as_the_free_slots() -> None:
+def test_initial_credit_equals_the_free_slots() -> None:
     slots = Slots(1, ["q"], 4)
     assert slots.missing_credit(0.0) == 4
     filled(slots, 3)
@@ -58,14 +58,14 @@ def test_prefetch_adds_to_the_credit_once_runs_are_measured() -> None:
     assert slots.missing_credit(0.010) == 8
 
 
-def test_prefetch_can_be_bounded_and_stopped() -> None:
+def test_prefetch_can_be_capped_or_disabled() -> None:
     for limit, expected in ((0, 4), (2, 6), (50, 36)):
         slots = Slots(1, ["q"], 4, prefetch=limit)
         slots.free(attempt(slots), 0.0001)
         assert slots.missing_credit(0.010) == expected
 
 
-def test_a_run_of_more_than_a_second_stops_the_prefetch_until_many_short_ones_followed() -> None:
+def test_long_run_pauses_prefetching() -> None:
     slots = Slots(1, ["q"], 4)
     slots.free(attempt(slots), 0.001)
     slots.free(attempt(slots), 1.1)
@@ -76,7 +76,7 @@ def test_a_run_of_more_than_a_second_stops_the_prefetch_until_many_short_ones_fo
     assert slots.missing_credit(0.1) > 4
 
 
-def test_who_ends_a_run_hands_its_slot_to_the_longest_waiting() -> None:
+def test_freed_slot_goes_to_the_oldest_queued_attempt() -> None:
     slots = Slots(1, ["q"], 1)
     first, second, third = filled(slots, 3)
     assert (slots.running, slots.waiting) == (1, 2)
@@ -96,7 +96,7 @@ def test_a_withdrawn_attempt_is_not_started() -> None:
     assert slots.free(first, 0.001) is None
 
 
-def test_what_waits_too_long_can_be_taken_out_and_pauses_the_prefetch() -> None:
+def test_withdrawing_stale_attempts_pauses_prefetching() -> None:
     slots = Slots(1, ["q"], 1)
     slots.free(attempt(slots), 0.0001)
     filled(slots, 1)
@@ -109,20 +109,17 @@ def test_what_waits_too_long_can_be_taken_out_and_pauses_the_prefetch() -> None:
     assert slots.missing_credit(0.1) == 0
 
 
-def test_credit_stays_within_what_the_broker_accepts() -> None:
+def test_credit_respects_the_broker_limit() -> None:
     assert Slots(1, ["q"], 5_000).missing_credit(0.0) == 1_000
 
 
-# ------------------------------------------------------------------------------------------------- pools of a worker
-
-
-def test_queues_with_slots_of_their_own_leave_the_common_pool() -> None:
+def test_dedicated_queues_are_removed_from_the_shared_pool() -> None:
     assert _pools(["a", "b", "a"], 8, {"b": 2}) == (Pool(("a",), 8), Pool(("b",), 2))
     assert _pools(["b"], 8, [Pool(("b", "c"), 3)]) == (Pool(("b", "c"), 3),)
 
 
 @pytest.mark.parametrize(
-    ("queues", "concurrency", "apart"),
+    ("queues", "concurrency", "dedicated"),
     [
         ([], 8, {}),
         (["a"], 0, {}),
@@ -132,6 +129,6 @@ def test_queues_with_slots_of_their_own_leave_the_common_pool() -> None:
         ([f"q{number}" for number in range(65)], 8, {}),
     ],
 )
-def test_pools_that_the_broker_would_refuse_are_refused_here(queues: list[str], concurrency: int, apart: Any) -> None:
+def test_invalid_pools_are_rejected(queues: list[str], concurrency: int, dedicated: Any) -> None:
     with pytest.raises(ValueError):
-        _pools(queues, concurrency, apart)
+        _pools(queues, concurrency, dedicated)

@@ -1,4 +1,4 @@
-"""What a worker shows of itself: probes, metrics, a blocked loop, keys on log lines."""
+"""Worker health probes, metrics, the watchdog and log fields."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from anvilmq._worker.pools import Slots
 from anvilmq._worker.probes import HttpServer
 from anvilmq._worker.watchdog import Watchdog
 from anvilmq.context import Job, enter
-from tests.unit.sdk.scripted import delivery
+from tests.unit.sdk.harness import delivery
 
 
-async def ask(server: HttpServer, request: str) -> tuple[str, str]:
+async def http_request(server: HttpServer, request: str) -> tuple[str, str]:
     host, _, port = server.address.rpartition(":")
     reader, writer = await asyncio.open_connection(host, int(port))
     writer.write(f"{request} HTTP/1.1\r\nHost: worker\r\n\r\n".encode())
-    answer = (await reader.read()).decode()
+    response = (await reader.read()).decode()
     writer.close()
     await writer.wait_closed()
-    head, _, body = answer.partition("\r\n\r\n")
+    head, _, body = response.partition("\r\n\r\n")
     return head.partition("\r\n")[0].removeprefix("HTTP/1.1 "), body
 
 
@@ -42,36 +42,36 @@ async def ask(server: HttpServer, request: str) -> tuple[str, str]:
         ("POST /healthz", "405 Method Not Allowed", "GET and HEAD only\n"),
     ],
 )
-async def test_the_probes_answer(request_line: str, status: str, body: str) -> None:
+async def test_probe_responses(request_line: str, status: str, body: str) -> None:
     server = HttpServer("127.0.0.1:0", ready=lambda: False, metrics=lambda: b"some 1\n")
     await server.start()
     try:
-        assert await ask(server, request_line) == (status, body)
+        assert await http_request(server, request_line) == (status, body)
     finally:
         server.stop()
 
 
-async def test_a_ready_worker_is_ready() -> None:
+async def test_readyz_succeeds_when_ready() -> None:
     server = HttpServer("127.0.0.1:0", ready=lambda: True, metrics=bytes)
     await server.start()
     try:
-        assert await ask(server, "GET /readyz") == ("200 OK", "ok\n")
+        assert await http_request(server, "GET /readyz") == ("200 OK", "ok\n")
     finally:
         server.stop()
 
 
-async def test_a_worker_on_every_ipv6_address_is_asked_over_ipv4_too() -> None:
+async def test_ipv6_wildcard_also_accepts_ipv4() -> None:
     server = HttpServer("[::]:0", ready=lambda: True, metrics=bytes)
     await server.start()
     try:
         for host in ("127.0.0.1", "::1"):
             server.address = f"{host}:{server.address.rpartition(':')[2]}"
-            assert await ask(server, "GET /readyz") == ("200 OK", "ok\n")
+            assert await http_request(server, "GET /readyz") == ("200 OK", "ok\n")
     finally:
         server.stop()
 
 
-async def test_an_address_that_cannot_be_had_is_named() -> None:
+async def test_bind_error_includes_the_address() -> None:
     first = HttpServer("127.0.0.1:0", ready=lambda: True, metrics=bytes)
     await first.start()
     try:
@@ -82,12 +82,12 @@ async def test_an_address_that_cannot_be_had_is_named() -> None:
 
 
 @pytest.mark.parametrize("address", ["8081", "localhost", "localhost:http", "localhost:70000"])
-def test_an_address_without_a_port_is_refused(address: str) -> None:
+def test_address_without_a_valid_port_is_rejected(address: str) -> None:
     with pytest.raises(errors.SettingInvalid):
         HttpServer(address, ready=lambda: True, metrics=bytes)
 
 
-def an_attempt() -> Attempt:
+def new_attempt() -> Attempt:
     nothing = cast("Any", None)
     return Attempt(delivery("a"), nothing, Slots(1, ["images"], 1), nothing, "job-a", "a", 0.0)
 
@@ -95,7 +95,7 @@ def an_attempt() -> Attempt:
 def test_metrics_count_runs_by_queue_and_bucket() -> None:
     metrics = Metrics(loop_stalls=lambda: 1, reconnects=lambda: 2, leases_lost=lambda: 3, adds_pending=lambda: 4)
     for run_s in (0.0005, 0.002, 0.002, 7_200.0, None):
-        metrics.ended(an_attempt(), AttemptResult(None), run_s)
+        metrics.ended(new_attempt(), AttemptResult(None), run_s)
     text = metrics.text().decode()
     for line in (
         'anvilmq_worker_run_seconds_bucket{le="0.001",queue="images"} 1.0',
@@ -110,7 +110,7 @@ def test_metrics_count_runs_by_queue_and_bucket() -> None:
         assert line in text.splitlines()
 
 
-def test_a_silent_handler_loop_is_reported_once_with_its_stack(caplog: pytest.LogCaptureFixture) -> None:
+def test_blocked_loop_is_logged_once_with_its_stack(caplog: pytest.LogCaptureFixture) -> None:
     asked: list[Callable[[], None]] = []
     watchdog = Watchdog(asked.append, lambda: "in sleep()")
     for second in range(12):
@@ -124,24 +124,24 @@ def test_a_silent_handler_loop_is_reported_once_with_its_stack(caplog: pytest.Lo
     assert watchdog.stalls == 2
 
 
-def test_a_handler_loop_that_answers_is_not_reported() -> None:
-    watchdog = Watchdog(lambda answer: answer(), str)
+def test_responsive_loop_is_not_reported() -> None:
+    watchdog = Watchdog(lambda response: response(), str)
     for second in range(100):
         watchdog.check(float(second))
     assert watchdog.stalls == 0
 
 
-async def test_lines_of_a_handler_carry_the_keys_of_its_job() -> None:
-    def a_line() -> logging.LogRecord:
+async def test_handler_log_records_include_job_fields() -> None:
+    def log_record() -> logging.LogRecord:
         record = logging.LogRecord("shop", logging.INFO, __file__, 1, "resizing", None, None)
         assert JobFields().filter(record)
         return record
 
     async def handler() -> logging.LogRecord:
-        enter(Job(an_attempt()))
-        return a_line()
+        enter(Job(new_attempt()))
+        return log_record()
 
     record = await asyncio.create_task(handler())
-    found = {name: getattr(record, name) for name in ("job_id", "job_name", "queue", "attempt")}
-    assert found == {"job_id": "job-a", "job_name": "resize", "queue": "images", "attempt": 1}
-    assert not hasattr(a_line(), "job_id")
+    fields = {name: getattr(record, name) for name in ("job_id", "job_name", "queue", "attempt")}
+    assert fields == {"job_id": "job-a", "job_name": "resize", "queue": "images", "attempt": 1}
+    assert not hasattr(log_record(), "job_id")

@@ -1,1 +1,1 @@
-"""The public types, checked by mypy: right calls pass, wrong ones are found."""
+"""Sample programs that test_public.py checks with mypy."""

@@ -1,4 +1,4 @@
-"""What users write. mypy --strict finds nothing here; `assert_type` says what it has to infer."""
+"""Valid SDK usage. It must pass `mypy --strict`, including the `assert_type` checks."""
 
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -27,38 +27,30 @@ app = Anvil()
 
 
 class Resize(msgspec.Struct):
-    """A payload."""
-
     url: str
     width: int = 800
 
 
 @dataclass
 class Thumb:
-    """A result."""
-
     url: str
 
 
 @app.job(queue="images", max_attempts=5, backoff=exponential("2s", max="5m"), attempt_timeout="10m")
 async def resize(job: Job, args: Resize) -> Thumb:
-    """An async handler."""
     return Thumb(args.url)
 
 
 @app.job(queue="images", name="count", backoff=fixed(timedelta(seconds=1)), no_retry_on=[ValueError])
 def count(job: Job, args: list[int]) -> int:
-    """A plain handler."""
     return len(args)
 
 
 @app.job(queue="images")
-async def clean(job: Job, args: None) -> None:
-    """Without payload and result."""
+async def clean(job: Job, args: None) -> None: ...
 
 
 async def use(job: Job) -> None:
-    """Add and wait."""
     handle = await resize.add(Resize("u"), delay="5m", priority=1, labels={"a": "b"}, timeout="5s")
     assert_type(handle, Handle[Thumb])
     assert_type(await handle.result(timeout=timedelta(seconds=1)), Thumb)
@@ -84,7 +76,6 @@ async def use(job: Job) -> None:
 
 
 async def grow(job: Job) -> None:
-    """Add trees, and look at children."""
     tree = resize.spec(Resize("u"), children={"a": count.spec([1], on_failure="fail_parent")})
     assert_type(tree, Spec[Thumb])
     flow = await app.add_flow(tree, timeout="5s")
@@ -108,7 +99,6 @@ async def grow(job: Job) -> None:
 
 
 async def recur() -> None:
-    """Have jobs made by a schedule."""
     spec = resize.spec(Resize("u"))
     nightly = await app.schedule("n", spec, cron="0 2 * * *", time_zone="Europe/Berlin", concurrency_policy="forbid")
     assert_type(nightly, Scheduler)
@@ -120,6 +110,5 @@ async def recur() -> None:
 
 
 async def serve() -> None:
-    """Work."""
     async with app, app.worker(queues=["images"], concurrency=8, pools={"pdf": 2}):
         pass
