@@ -103,8 +103,9 @@ class Env:
 
         self._loop = asyncio.get_running_loop()
         self._clock = ManualClock(start_ms=START_MS)
+        self._engine_clock = _EngineClock(self._clock)
         self._broker, self._engine = inproc.in_memory(
-            _EngineClock(self._clock), self._clock, draw=random.Random(self._seed).randbytes
+            self._engine_clock, self._clock, draw=random.Random(self._seed).randbytes
         )
         await self._broker.start()
         self._loopback = _DeadlockDetector(self._broker, self._progress_marker)
@@ -143,9 +144,7 @@ class Env:
         end_ms = self._now_ms() + durations.parse_ms(duration)
         await self._wait_idle()
         while (left_ms := end_ms - self._now_ms()) > 0:
-            due_at = self._clock.next_due_at()
-            until_due_ms = left_ms if due_at is None else math.ceil(due_at * 1_000 - 1e-6) - self._now_ms()
-            await self._engine.advance(max(1, min(left_ms, until_due_ms)))
+            await self._engine.advance(self._engine_clock.limit_step(left_ms))
             await self._wait_idle()
 
     async def run_until_idle(self) -> None:
@@ -353,5 +352,12 @@ class _EngineClock:
     def monotonic_ms(self) -> float:
         return round(self._clock.monotonic() * 1_000)
 
+    def limit_step(self, by_ms: int) -> int:
+        """Shorten a step so that it ends at the SDK's next timer."""
+        if (due_at := self._clock.next_due_at()) is None:
+            return by_ms
+        return max(1, math.ceil(min(by_ms, due_at * 1_000 - 1e-6 - self.monotonic_ms())))
+
     def advance(self, by_ms: int) -> None:
-        self._clock.advance_to((self.monotonic_ms() + by_ms) / 1_000)
+        # The engine knows only its own timers. Without this limit it would skip past a worker's lease renewals.
+        self._clock.advance_to((self.monotonic_ms() + self.limit_step(by_ms)) / 1_000)

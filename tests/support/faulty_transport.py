@@ -7,7 +7,6 @@ async with FaultyTransport() as transport:
 
 import asyncio
 import copy
-import math
 import random
 from collections import defaultdict, deque
 from contextlib import aclosing
@@ -71,6 +70,7 @@ class FaultyTransport:
 
     def __init__(self, start_ms=testing.START_MS):
         self.clock = ManualClock(start_ms=start_ms)
+        self._engine_clock = testing._EngineClock(self.clock)
         self.calls = []
         self.streams = []
         self.down = None
@@ -81,9 +81,7 @@ class FaultyTransport:
         self.release()
 
     async def __aenter__(self):
-        self.broker, self.engine = inproc.in_memory(
-            testing._EngineClock(self.clock), self.clock, draw=random.Random(0).randbytes
-        )
+        self.broker, self.engine = inproc.in_memory(self._engine_clock, self.clock, draw=random.Random(0).randbytes)
         await self.broker.start()
         self._loopback = Loopback(self.broker)
         self.admin = Admin(self._loopback, timeout_s=60)
@@ -113,12 +111,10 @@ class FaultyTransport:
 
     async def advance(self, seconds):
         """Advance the clock, running client and broker timers in order."""
-        end_ms = self.clock.now_ms() + round(seconds * 1_000)
         await run_until_idle()
-        while (step_ms := end_ms - self.clock.now_ms()) > 0:
-            if (due_at := self.clock.next_due_at()) is not None:
-                step_ms = math.ceil(min(step_ms, (due_at - self.clock.monotonic()) * 1_000 - 1e-6))
-            await self.engine.advance(max(1, step_ms))
+        end_ms = self.clock.now_ms() + round(seconds * 1_000)
+        while (remaining_ms := end_ms - self.clock.now_ms()) > 0:
+            await self.engine.advance(self._engine_clock.limit_step(remaining_ms))
             await run_until_idle()
 
     async def unary(self, method, request, *, timeout_s):

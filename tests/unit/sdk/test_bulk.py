@@ -97,7 +97,7 @@ async def test_failed_batch_raises_with_partial_results(harness: Harness) -> Non
     await harness.advance(6)
     with pytest.raises(errors.BulkStopped, match="after 1000 jobs") as caught:
         await adding
-    assert len(caught.value.result) == 1_000
+    assert len(caught.value.done) == 1_000
     assert isinstance(caught.value.error, errors.Unavailable)
     assert caught.value.error.outcome == "unknown"
 
