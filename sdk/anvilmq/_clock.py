@@ -59,10 +59,9 @@ def _pad_delay(seconds: float) -> float:
 
 
 class ManualTimer:
-    __slots__ = ("call", "due_at")
+    __slots__ = ("call",)
 
-    def __init__(self, due_at: float, call: Callable[[], object] | None) -> None:
-        self.due_at = due_at
+    def __init__(self, call: Callable[[], object] | None) -> None:
         self.call = call
 
     def cancel(self) -> None:
@@ -96,8 +95,8 @@ class ManualClock:
             timer.cancel()
 
     def call_later(self, seconds: float, call: Callable[[], object]) -> Timer:
-        timer = ManualTimer(self._now + seconds, call)
-        heapq.heappush(self._timers, (timer.due_at, next(self._order), timer))
+        timer = ManualTimer(call)
+        heapq.heappush(self._timers, (self._now + seconds, next(self._order), timer))
         return timer
 
     def next_due_at(self) -> float | None:

@@ -14,6 +14,7 @@ from anvilmq._producer.client import Client
 from anvilmq._specs import JobRef, Spec, not_a_spec_error, require_children
 from anvilmq.admin import Admin
 from anvilmq.handles import get_job
+from anvilmq.options import check_run_key
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1 import flow_template_service_pb2 as templates
 from anvilmq_proto.v1 import receipt_service_pb2, types_pb2
@@ -69,12 +70,13 @@ async def merge(
 
 
 async def run_template(
-    client: Client, name: str, parameters: Mapping[str, Any], run_key: str | None, headers: Mapping[str, str] | None
+    client: Client, name: str, params: Mapping[str, Any] | None, run_key: str | None, headers: Mapping[str, str] | None
 ) -> tuple[types_pb2.Job, bool]:
     """Run a template. Return the root job and whether the flow already existed."""
+    check_run_key(run_key)
     request = templates.RunFlowTemplateRequest(
         template=name,
-        parameters_json=msgspec.json.encode(dict(parameters)).decode(),
+        parameters_json=msgspec.json.encode(dict(params or {})).decode(),
         run_key=run_key or f"{_GENERATED_KEY_PREFIX}{secrets.token_hex(16)}",
         headers=headers or {},
     )
@@ -185,7 +187,7 @@ async def cancel(client: Client, flow_id: str, reason: str) -> int:
     return response.cancelled_count + response.signalled_count
 
 
-async def retry(client: Client, flow_id: str, *, reset_attempts: bool) -> int:
+async def retry(client: Client, flow_id: str, reset_attempts: bool) -> int:
     """Retry a flow's failed jobs and return their number.
 
     The request is sent only once, because a repeat would report a different count.

@@ -334,7 +334,7 @@ class Admin:
         Raises:
             ParameterInvalid: A parameter is missing, unknown or of the wrong type.
             TemplateNotFound: The template does not exist.
-            Aborted: The template is not at the expected version.
+            Aborted: The template does not have the expected spec hash.
         """
         return await self._call(template.RunFlowTemplateResponse, request, timeout_s, BULK_S)
 

@@ -8,8 +8,9 @@ from typing import Any, Generic, TypeVar, cast
 import msgspec
 
 from anvilmq import _codec, _flow_calls, _words, errors
+from anvilmq._producer.client import Client
 from anvilmq._protocols import JobType
-from anvilmq._transport.iothread import Reply, forbid_on_loop
+from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq.durations import Duration
 from anvilmq.handles import Handle, State, Wait, state_of
 from anvilmq.options import OnFailure
@@ -143,12 +144,12 @@ class FlowHandle(Generic[R]):
         Raises:
             FlowNotFound: The flow does not exist.
         """
-        return await self._tree(depth, max_children)
+        return read_tree(await self._client.run(_flow_calls.get_tree, self.id, depth, max_children))
 
     def tree_sync(self, *, depth: int | None = None, max_children: int | None = None) -> FlowTree:
         """Blocking version of `tree`, for code that is not running in an event loop."""
         forbid_on_loop("tree")
-        return self._tree(depth, max_children).result()
+        return read_tree(self._client.run(_flow_calls.get_tree, self.id, depth, max_children).result())
 
     async def cancel(self, reason: str = "") -> int:
         """Cancel every unfinished job in the flow, without applying `on_failure` policies.
@@ -162,12 +163,12 @@ class FlowHandle(Generic[R]):
         Raises:
             FlowNotFound: The flow does not exist.
         """
-        return await self._cancel(reason)
+        return await self._client.run(_flow_calls.cancel, self.id, reason)
 
     def cancel_sync(self, reason: str = "") -> int:
         """Blocking version of `cancel`, for code that is not running in an event loop."""
         forbid_on_loop("cancel")
-        return self._cancel(reason).result()
+        return self._client.run(_flow_calls.cancel, self.id, reason).result()
 
     async def retry(self, *, reset_attempts: bool = False) -> int:
         """Retry every failed or cancelled job in the flow, children first.
@@ -182,28 +183,16 @@ class FlowHandle(Generic[R]):
             FlowNotFound: The flow does not exist.
             KeyHeld: Another job now holds one of the idempotency keys.
         """
-        return await self._retry(reset_attempts)
+        return await self._client.run(_flow_calls.retry, self.id, reset_attempts)
 
     def retry_sync(self, *, reset_attempts: bool = False) -> int:
         """Blocking version of `retry`, for code that is not running in an event loop."""
         forbid_on_loop("retry")
-        return self._retry(reset_attempts).result()
+        return self._client.run(_flow_calls.retry, self.id, reset_attempts).result()
 
-    def _tree(self, depth: int | None, max_children: int | None) -> Reply[FlowTree]:
-        client = self._ref.app.client
-
-        async def fetch() -> FlowTree:
-            return read_tree(await _flow_calls.get_tree(client, self.id, depth, max_children))
-
-        return client.io.run(fetch)
-
-    def _cancel(self, reason: str) -> Reply[int]:
-        client = self._ref.app.client
-        return client.io.run(lambda: _flow_calls.cancel(client, self.id, reason))
-
-    def _retry(self, reset_attempts: bool) -> Reply[int]:
-        client = self._ref.app.client
-        return client.io.run(lambda: _flow_calls.retry(client, self.id, reset_attempts=reset_attempts))
+    @property
+    def _client(self) -> Client:
+        return self._ref.app.client
 
 
 class Merged(msgspec.Struct, frozen=True):

@@ -12,7 +12,7 @@ from anvilmq import _codec, _reasons, _words, durations, errors
 from anvilmq._producer.client import Client
 from anvilmq._protocols import JobType
 from anvilmq._transport import retry
-from anvilmq._transport.iothread import Reply, forbid_on_loop
+from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq.admin import Admin
 from anvilmq.durations import Duration
 from anvilmq_proto.v1 import job_service_pb2, types_pb2
@@ -92,12 +92,12 @@ class Handle(Generic[R]):
         Raises:
             JobNotFound: The job does not exist.
         """
-        return await self._state()
+        return await self._ref.app.client.run(self._state)
 
     def state_sync(self) -> State:
         """Blocking version of `state`, for code that is not running in an event loop."""
         forbid_on_loop("state")
-        return self._state().result()
+        return self._ref.app.client.run(self._state).result()
 
     async def why(self) -> Wait | None:
         """Return the reason why the job is waiting, or None if it is running or finished.
@@ -105,12 +105,12 @@ class Handle(Generic[R]):
         Raises:
             JobNotFound: The job does not exist.
         """
-        return await self._why()
+        return await self._ref.app.client.run(self._why)
 
     def why_sync(self) -> Wait | None:
         """Blocking version of `why`, for code that is not running in an event loop."""
         forbid_on_loop("why")
-        return self._why().result()
+        return self._ref.app.client.run(self._why).result()
 
     async def cancel(self, reason: str = "") -> State:
         """Cancel the job. A finished job is left unchanged.
@@ -124,12 +124,12 @@ class Handle(Generic[R]):
         Raises:
             JobNotFound: The job does not exist.
         """
-        return await self._cancel(reason)
+        return await self._ref.app.client.run(self._cancel, reason)
 
     def cancel_sync(self, reason: str = "") -> State:
         """Blocking version of `cancel`, for code that is not running in an event loop."""
         forbid_on_loop("cancel")
-        return self._cancel(reason).result()
+        return self._ref.app.client.run(self._cancel, reason).result()
 
     async def retry(self, *, reset_attempts: bool = False) -> State:
         """Run a finished job again.
@@ -145,12 +145,12 @@ class Handle(Generic[R]):
             JobStateConflict: The job has not finished.
             KeyHeld: Another job now holds its idempotency key.
         """
-        return await self._retry(reset_attempts)
+        return await self._ref.app.client.run(self._retry, reset_attempts)
 
     def retry_sync(self, *, reset_attempts: bool = False) -> State:
         """Blocking version of `retry`, for code that is not running in an event loop."""
         forbid_on_loop("retry")
-        return self._retry(reset_attempts).result()
+        return self._ref.app.client.run(self._retry, reset_attempts).result()
 
     async def result(self, *, timeout: Duration | None = None) -> R:
         """Wait for the job to finish. The wait continues through broker outages.
@@ -169,58 +169,32 @@ class Handle(Generic[R]):
             JobNotFound: The job does not exist, or was deleted after its retention period. See `retain_completed` and
                 `retain_failed` in `JobOptions`.
         """
-        return await self._result(timeout)
+        return await self._ref.app.client.run(self._result, timeout)
 
     def result_sync(self, *, timeout: Duration | None = None) -> R:
         """Blocking version of `result`, for code that is not running in an event loop."""
         forbid_on_loop("result")
-        return self._result(timeout).result()
+        return self._ref.app.client.run(self._result, timeout).result()
 
-    def _state(self) -> Reply[State]:
-        client = self._ref.app.client
+    async def _state(self, client: Client) -> State:
+        return state_of((await get_job(client, self.id)).state)
 
-        async def send() -> State:
-            return state_of((await get_job(client, self.id)).state)
+    async def _why(self, client: Client) -> Wait | None:
+        job = await get_job(client, self.id)
+        return _read_wait(job.wait) if job.HasField("wait") else None
 
-        return client.io.run(send)
+    async def _cancel(self, client: Client, reason: str) -> State:
+        request = job_service_pb2.CancelJobRequest(job_id=self.id, reason=reason)
+        return state_of((await client.call(job_service_pb2.CancelJobResponse, request)).state)
 
-    def _why(self) -> Reply[Wait | None]:
-        client = self._ref.app.client
-
-        async def send() -> Wait | None:
-            job = await get_job(client, self.id)
-            return _read_wait(job.wait) if job.HasField("wait") else None
-
-        return client.io.run(send)
-
-    def _cancel(self, reason: str) -> Reply[State]:
-        client = self._ref.app.client
-
-        async def send() -> State:
-            request = job_service_pb2.CancelJobRequest(job_id=self.id, reason=reason)
-            return state_of((await client.call(job_service_pb2.CancelJobResponse, request)).state)
-
-        return client.io.run(send)
-
-    def _retry(self, reset_attempts: bool) -> Reply[State]:
-        client = self._ref.app.client
+    async def _retry(self, client: Client, reset_attempts: bool) -> State:
         request = job_service_pb2.RetryJobRequest(job_id=self.id, reset_attempts=reset_attempts)
+        # Send this only once. A repeat would be rejected if the first request had restarted the job.
+        return state_of((await Admin(client.transport()).retry_job(request)).state)
 
-        async def send() -> State:
-            # Send this only once. A repeat would be rejected if the first request had restarted the job.
-            return state_of((await Admin(client.transport()).retry_job(request)).state)
-
-        return client.io.run(send)
-
-    def _result(self, timeout: Duration | None) -> Reply[R]:
-        client = self._ref.app.client
+    async def _result(self, client: Client, timeout: Duration | None) -> R:
         timeout_s = None if timeout is None else durations.parse_s(timeout)
-
-        async def wait() -> R:
-            job = await _wait(client, self.id, timeout_s)
-            return _read_result(job, self._ref)
-
-        return client.io.run(wait)
+        return _read_result(await _wait(client, self.id, timeout_s), self._ref)
 
 
 async def get_job(client: Client, job_id: str) -> types_pb2.Job:

@@ -14,6 +14,7 @@ from anvilmq._producer.client import Client
 from anvilmq._specs import Spec, not_a_spec_error
 from anvilmq.durations import Duration
 from anvilmq.handles import get_job
+from anvilmq.options import check_run_key
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
@@ -200,6 +201,7 @@ async def delete(client: Client, name: str) -> bool:
 
 async def trigger(client: Client, name: str, run_key: str | None) -> tuple[types_pb2.Job, bool]:
     """Run a scheduler now. Return the job and whether the run already existed."""
+    check_run_key(run_key)
     # Generate a key if there is none, so that a retry cannot start a second run.
     request = pb.TriggerSchedulerRequest(name=name, run_key=run_key or secrets.token_hex(16))
     response = await client.call(pb.TriggerSchedulerResponse, request)

@@ -18,7 +18,6 @@ import random
 from collections import Counter
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
-from types import TracebackType
 from typing import Any, Final, Literal, Self, cast
 
 from anvilmq import _words, durations
@@ -119,9 +118,7 @@ class Env:
         await self._wait_idle()
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *exc_info: object) -> None:
         self._runs.clear()
         await asyncio.gather(*self._crashes)
         try:

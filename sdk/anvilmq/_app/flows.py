@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
-from anvilmq import _flow_calls, durations, options
+from anvilmq import _flow_calls, durations
 from anvilmq._app.connection import AppConnection
 from anvilmq._flow_calls import AddedFlow
 from anvilmq._transport.iothread import Reply, forbid_on_loop
@@ -147,7 +147,7 @@ class FlowCalls(AppConnection):
             ParameterInvalid: A parameter is missing, unknown or of the wrong type.
             IdempotencyKeyReused: The run key was used with different parameters.
         """
-        return self._run_handle(*await self._run_template(name, parameters, run_key, headers))
+        return self._run_handle(*await self.client.run(_flow_calls.run_template, name, parameters, run_key, headers))
 
     def run_template_sync(
         self,
@@ -159,7 +159,7 @@ class FlowCalls(AppConnection):
     ) -> FlowHandle[Any]:
         """Blocking version of `run_template`, for code that is not running in an event loop."""
         forbid_on_loop("run_template")
-        return self._run_handle(*self._run_template(name, parameters, run_key, headers).result())
+        return self._run_handle(*self.client.run(_flow_calls.run_template, name, parameters, run_key, headers).result())
 
     def flow(self, root: JobRef[Any, R], flow_id: str) -> FlowHandle[R]:
         """Return a handle to an existing flow without contacting the broker.
@@ -171,30 +171,16 @@ class FlowCalls(AppConnection):
         return FlowHandle(root, flow_id)
 
     def _add_flow(self, spec: Spec[Any], timeout: Duration | None) -> Reply[AddedFlow]:
-        client, request, timeout_s = self.client, _flow_calls.flow_request(spec), _timeout_s(timeout)
-        return client.io.run(lambda: _flow_calls.add(client, request, timeout_s))
+        return self.client.run(_flow_calls.add, _flow_calls.flow_request(spec), _timeout_s(timeout))
 
     def _add_flow_bulk(self, specs: Sequence[Spec[Any]], timeout: Duration | None) -> Reply[list[AddedFlow]]:
-        client, request, timeout_s = self.client, _flow_calls.bulk_flow_request(specs), _timeout_s(timeout)
-        return client.io.run(lambda: _flow_calls.add_bulk(client, request, timeout_s))
+        return self.client.run(_flow_calls.add_bulk, _flow_calls.bulk_flow_request(specs), _timeout_s(timeout))
 
     def _add_flow_merge(
         self, under: JobRef[Any, Any], key: str, children: Mapping[str, Spec[Any]], timeout: Duration | None
     ) -> Reply[flow_service_pb2.AddFlowMergeResponse]:
-        client, timeout_s = self.client, _timeout_s(timeout)
         request = _flow_calls.merge_by_key(under, key, children)
-        return client.io.run(lambda: _flow_calls.merge(client, request, timeout_s))
-
-    def _run_template(
-        self,
-        name: str,
-        parameters: Mapping[str, Any] | None,
-        run_key: str | None,
-        headers: Mapping[str, str] | None,
-    ) -> Reply[tuple[types_pb2.Job, bool]]:
-        options.check_run_key(run_key)
-        client = self.client
-        return client.io.run(lambda: _flow_calls.run_template(client, name, parameters or {}, run_key, headers))
+        return self.client.run(_flow_calls.merge, request, _timeout_s(timeout))
 
     def _flow_handle(self, spec: Spec[R], added: AddedFlow) -> FlowHandle[R]:
         return FlowHandle(spec.ref, added.flow_id, existing=added.existing)

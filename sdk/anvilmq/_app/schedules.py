@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any, Unpack
 
-from anvilmq import options, schedules
+from anvilmq import schedules
 from anvilmq._app.connection import AppConnection
-from anvilmq._transport.iothread import Reply, forbid_on_loop
+from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq.handles import Handle
 from anvilmq.jobs import Spec
 from anvilmq.schedules import PreviewOptions, ScheduleOptions, SchedulePreview, Scheduler
@@ -38,12 +38,12 @@ class ScheduleCalls(AppConnection):
             TypeError: An option is unknown or has the wrong type.
             ValueError: An option has an invalid value.
         """
-        return await self._schedule(name, spec, options)
+        return await self.client.run(schedules.upsert, name, spec, options)
 
     def schedule_sync(self, name: str, spec: Spec[Any], **options: Unpack[ScheduleOptions]) -> Scheduler:
         """Blocking version of `schedule`, for code that is not running in an event loop."""
         forbid_on_loop("schedule")
-        return self._schedule(name, spec, options).result()
+        return self.client.run(schedules.upsert, name, spec, options).result()
 
     async def unschedule(self, name: str) -> bool:
         """Delete a scheduler. Jobs that it already added are not affected.
@@ -57,12 +57,12 @@ class ScheduleCalls(AppConnection):
         Raises:
             OwnedByCrd: A Kubernetes resource manages this scheduler.
         """
-        return await self._unschedule(name)
+        return await self.client.run(schedules.delete, name)
 
     def unschedule_sync(self, name: str) -> bool:
         """Blocking version of `unschedule`, for code that is not running in an event loop."""
         forbid_on_loop("unschedule")
-        return self._unschedule(name).result()
+        return self.client.run(schedules.delete, name).result()
 
     async def schedules(self, *, prefix: str = "", queue: str = "") -> list[Scheduler]:
         """List schedulers.
@@ -74,12 +74,12 @@ class ScheduleCalls(AppConnection):
         Returns:
             The matching schedulers, sorted by name.
         """
-        return await self._schedules(prefix, queue)
+        return await self.client.run(schedules.list_all, prefix, queue)
 
     def schedules_sync(self, *, prefix: str = "", queue: str = "") -> list[Scheduler]:
         """Blocking version of `schedules`, for code that is not running in an event loop."""
         forbid_on_loop("schedules")
-        return self._schedules(prefix, queue).result()
+        return self.client.run(schedules.list_all, prefix, queue).result()
 
     async def trigger(self, name: str, *, run_key: str | None = None) -> Handle[Any]:
         """Run a scheduler once now, without changing its schedule.
@@ -96,12 +96,12 @@ class ScheduleCalls(AppConnection):
         Raises:
             SchedulerNotFound: The scheduler does not exist.
         """
-        return self._handle_of(*await self._trigger(name, run_key))
+        return self._handle_of(*await self.client.run(schedules.trigger, name, run_key))
 
     def trigger_sync(self, name: str, *, run_key: str | None = None) -> Handle[Any]:
         """Blocking version of `trigger`, for code that is not running in an event loop."""
         forbid_on_loop("trigger")
-        return self._handle_of(*self._trigger(name, run_key).result())
+        return self._handle_of(*self.client.run(schedules.trigger, name, run_key).result())
 
     async def preview(self, **options: Unpack[PreviewOptions]) -> SchedulePreview:
         """Compute the next fire times of a schedule without storing it.
@@ -116,33 +116,12 @@ class ScheduleCalls(AppConnection):
             ScheduleInvalid: The schedule is malformed or never fires.
             TimeZoneUnknown: The time zone does not exist.
         """
-        return await self._preview(options)
+        return await self.client.run(schedules.preview, options)
 
     def preview_sync(self, **options: Unpack[PreviewOptions]) -> SchedulePreview:
         """Blocking version of `preview`, for code that is not running in an event loop."""
         forbid_on_loop("preview")
-        return self._preview(options).result()
-
-    def _schedule(self, name: str, spec: Spec[Any], options: ScheduleOptions) -> Reply[Scheduler]:
-        client = self.client
-        return client.io.run(lambda: schedules.upsert(client, name, spec, options))
-
-    def _unschedule(self, name: str) -> Reply[bool]:
-        client = self.client
-        return client.io.run(lambda: schedules.delete(client, name))
-
-    def _schedules(self, prefix: str, queue: str) -> Reply[list[Scheduler]]:
-        client = self.client
-        return client.io.run(lambda: schedules.list_all(client, prefix, queue))
-
-    def _trigger(self, name: str, run_key: str | None) -> Reply[tuple[types_pb2.Job, bool]]:
-        options.check_run_key(run_key)
-        client = self.client
-        return client.io.run(lambda: schedules.trigger(client, name, run_key))
-
-    def _preview(self, options: PreviewOptions) -> Reply[SchedulePreview]:
-        client = self.client
-        return client.io.run(lambda: schedules.preview(client, options))
+        return self.client.run(schedules.preview, options).result()
 
     def _handle_of(self, job: types_pb2.Job, existing: bool) -> Handle[Any]:
         return Handle(self._ref_of(job), job.job_id, existing=existing)

@@ -7,8 +7,8 @@ import atexit
 import contextlib
 import os
 import random
-from collections.abc import Callable
-from typing import Any, Final
+from collections.abc import Callable, Coroutine
+from typing import Any, Final, TypeVar, TypeVarTuple
 
 from google.protobuf.message import Message
 
@@ -19,6 +19,9 @@ from anvilmq._settings import Settings
 from anvilmq._transport import Method, Resp, Transport, method_returning, retry
 from anvilmq._transport.iothread import SHARED, Io, Reply
 from anvilmq.admin import CALL_S
+
+T = TypeVar("T")
+Args = TypeVarTuple("Args")
 
 EXIT_FLUSH_TIMEOUT_S: Final = 5.0
 """Maximum time to spend sending pending adds when the interpreter exits."""
@@ -78,6 +81,10 @@ class Client:
 
     async def connect(self) -> Transport:
         return self.transport()
+
+    def run(self, fn: Callable[[Client, *Args], Coroutine[Any, Any, T]], *args: *Args) -> Reply[T]:
+        """Run `fn(self, *args)` on the I/O loop."""
+        return self.io.run(lambda: fn(self, *args))
 
     def call(self, response_type: type[Resp], request: Message, *, timeout_s: float = CALL_S) -> Reply[Resp]:
         """Call the idempotent RPC that returns `response_type`, retrying transient errors until the timeout."""

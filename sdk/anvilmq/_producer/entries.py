@@ -81,12 +81,11 @@ class Frame:
     `first_sent_at` is None as long as it is certain that the broker has not stored the frame.
     """
 
-    __slots__ = ("entries", "first_sent_at", "message", "seq", "size")
+    __slots__ = ("entries", "first_sent_at", "message", "seq")
 
     def __init__(self, entries: list[Entry], producer_id: str, seq: int) -> None:
         self.entries = entries
         self.seq = seq
-        self.size = sum(entry.size for entry in entries)
         self.first_sent_at: float | None = None
         self.message = job_service_pb2.AddJobStreamRequest(
             atomic=job_service_pb2.ATOMICITY_PER_ITEM, producer_id=producer_id, seq=seq

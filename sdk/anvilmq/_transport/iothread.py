@@ -67,9 +67,6 @@ class Reply(Generic[T]):
         """Block until the result is available. Call `forbid_on_loop` before starting the work."""
         return self._future.result()
 
-    def cancel(self) -> None:
-        self._future.cancel()
-
 
 class Io:
     """An event loop and clock that accept work from any thread."""

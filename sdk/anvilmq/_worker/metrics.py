@@ -9,6 +9,7 @@ from __future__ import annotations
 import threading
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
+from itertools import accumulate
 from typing import Any, Final
 
 from anvilmq._attempts import Attempt, AttemptResult
@@ -75,7 +76,8 @@ class Metrics:
         runs = HistogramMetricFamily("anvilmq_worker_run_seconds", "Handler run time in seconds.", labels=["queue"])
         with self._lock:
             for queue, histogram in self._runs.items():
-                runs.add_metric([queue], _cumulative_buckets(histogram.counts), histogram.sum_s)
+                buckets = list(zip((*map(str, BUCKETS_S), "+Inf"), accumulate(histogram.counts), strict=True))
+                runs.add_metric([queue], buckets, histogram.sum_s)
         yield runs
         for name, (description, read) in self._counters.items():
             yield CounterMetricFamily(f"anvilmq_{name}", description, value=read())
@@ -84,12 +86,3 @@ class Metrics:
             "Number of added jobs that the broker has not yet acknowledged.",
             self._adds_pending(),
         )
-
-
-def _cumulative_buckets(counts: list[int]) -> list[tuple[str, float]]:
-    below = 0
-    buckets: list[tuple[str, float]] = []
-    for bound, count in zip((*map(str, BUCKETS_S), "+Inf"), counts, strict=True):
-        below += count
-        buckets.append((bound, below))
-    return buckets
