@@ -44,6 +44,7 @@ nav:
       - howto/install-on-kubernetes.md
       - howto/argocd.md
       - howto/run-the-broker.md
+      - howto/choose-a-store.md
       - howto/secure-the-broker.md
       - howto/troubleshooting.md
   - Concepts:

@@ -5,7 +5,8 @@ import re
 import subprocess
 import sys
 
-from tests.e2e.processes.load import Load
+from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest
+from tests.e2e.processes.load import Load, admin
 from tests.support.broker_process import BrokerProcess
 
 USE_TESTING_ENV = """
@@ -42,5 +43,7 @@ async def test_broker_without_libsql_keeps_jobs_across_sigkill(tmp_path):
             await asyncio.to_thread(broker.start)
             async with load.app.worker(queues=["load"]):
                 await load.drained()
+        async with admin(broker.url) as client:
+            assert (await client.get_server_info(GetServerInfoRequest())).store_driver == "sqlite3"
     assert len(load.history.finals) == 1
     assert re.search(r"driver\W+sqlite3", broker.log.read_text())

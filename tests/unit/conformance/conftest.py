@@ -1,4 +1,4 @@
-"""The stores and brokers that every test of this folder runs against."""
+"""Runs the conformance suite on each database listed in ANVILMQ_TEST_DATABASES."""
 
 import tempfile
 from collections.abc import Callable, Iterator
@@ -23,19 +23,17 @@ OpenStore = Callable[[], protocol.Store]
 
 @pytest.fixture
 def clock() -> FakeClock:
-    """A clock that stands."""
     return FakeClock()
 
 
 @pytest.fixture
 def rng() -> SeededRandom:
-    """The rng that the store is given."""
     return SeededRandom()
 
 
 @pytest.fixture
 def bounds() -> limits.Limits:
-    """No bounds; a test that wants some overrides this by parametrizing it."""
+    """No limits. Parametrize `bounds` to override this."""
     return limits.NONE
 
 
@@ -47,7 +45,6 @@ def open_store(request, rng, bounds) -> Iterator[OpenStore]:
 
 @pytest.fixture
 def store(open_store: OpenStore, clock: FakeClock) -> Iterator[StoreDriver]:
-    """A started store."""
     driver = StoreDriver(open_store, clock)
     yield driver
     driver.store.stop()
@@ -55,11 +52,11 @@ def store(open_store: OpenStore, clock: FakeClock) -> Iterator[StoreDriver]:
 
 @pytest.fixture(params=[*databases.SELECTED, f"{databases.SELECTED[-1]}-socket"])
 def lab(request, rng) -> Iterator[Lab]:
-    """The engine over each store in process, and over the default one through its socket."""
+    """An in-process engine on each database, and one that is reached through its Unix socket."""
     kind, _, use_socket = request.param.partition("-")
-    # The path of a Unix socket is short, pytest's folders are not.
-    with databases.temporary(kind) as create_database, tempfile.TemporaryDirectory(prefix="anvilmq-") as folder:
-        path = Path(folder) / "engine"
+    # pytest's temporary paths can be too long for a Unix socket.
+    with databases.temporary(kind) as create_database, tempfile.TemporaryDirectory(prefix="anvilmq-") as data_dir:
+        path = Path(data_dir) / "engine"
 
         def make_engine(store: protocol.Store, clock: FakeClock) -> InprocEngine:
             if use_socket:
@@ -71,5 +68,4 @@ def lab(request, rng) -> Iterator[Lab]:
 
 @pytest.fixture
 def schedules(store: StoreDriver) -> Schedules:
-    """The definitions of the started store."""
     return Schedules(store)

@@ -1,4 +1,4 @@
-"""Brokers of every kind over the same data, one after the other: what a restart leaves is part of what is tested."""
+"""Starts successive brokers on the same data, for tests that involve a restart."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ MakeEngine = Callable[[protocol.Store, FakeClock], InprocEngine]
 
 
 class LabRig(Rig):
-    """A rig with an engine of any kind, on a clock that outlives it."""
+    """A rig that uses the given engine and clock."""
 
     def __init__(self, store: protocol.Store, clock: FakeClock, engine: InprocEngine) -> None:
         self.clock = clock
@@ -24,7 +24,7 @@ class LabRig(Rig):
 
 
 class Lab:
-    """Where brokers are opened: `async with lab.open() as rig`."""
+    """A factory for brokers. Use `async with lab.open() as rig`."""
 
     def __init__(self, open_store: OpenStore, make_engine: MakeEngine) -> None:
         self.clock = FakeClock()
@@ -32,6 +32,6 @@ class Lab:
         self._make_engine = make_engine
 
     def open(self) -> LabRig:
-        """A broker over the lab's data, not started; one at a time."""
+        """Create an unstarted broker. Only one can run at a time."""
         store = self._open_store()
         return LabRig(store, self.clock, self._make_engine(store, self.clock))

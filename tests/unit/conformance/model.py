@@ -1,7 +1,7 @@
-"""Random histories, played to a store and to the memory store: every answer, effect and row must be the same.
+"""A state machine that applies random commands to two databases and checks the results.
 
-Both are given equal rng and equal time, so equality is exact but for what no promise covers: the wording of
-refusals, the order of effects inside a command, of transitions of different jobs inside a commit, of removal by a slice.
+Both stores get the same time and random seed, so their responses, effects and rows must match. The comparison ignores
+error wording and any ordering that is not guaranteed. `model_properties` checks each step independently.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ from tests.unit.conformance import model_properties
 
 QUEUES: Final = ("a", "b")
 NAMES: Final = ("n", "m")
-OFTEN: Final = {
+SKEWED: Final = {
     "queue": st.sampled_from("aaab"),
     "name": st.sampled_from("nnnm"),
     "key": st.sampled_from(["k1", "k1", "k2"]),
 }
-"""Mostly the same, so that what happens happens to the same keys and lines."""
+"""Skewed choices, so that commands often affect the same queue and key."""
 BOUNDS: Final = limits.Limits(max_queue_jobs=12)
 POLICIES: Final = (
     None,
@@ -50,17 +50,17 @@ STEPS_MS: Final = (0, 1, 1, 10, 100, 1_000, 5_000, 60_000, 3_600_000, 90_000_000
 STEPS_BACK_MS: Final = (1, 500, 59_000, 61_000, 7_200_000)
 
 
-def a_job(*, lifo: bool, delay_ms: int, key: str, singleton: bool, **fields: Any) -> commands.NewJob:
-    """A job that a gateway would let through: lifo has no delay, a singleton has a key."""
+def valid_job(*, lifo: bool, delay_ms: int, key: str, singleton: bool, **fields: Any) -> commands.NewJob:
+    """Build a job that would pass gateway validation."""
     return bundles.new_job(
         lifo=lifo and not delay_ms, delay_ms=delay_ms, key=key, singleton=singleton and key != "", **fields
     )
 
 
 new_jobs = st.builds(
-    a_job,
-    queue=OFTEN["queue"],
-    name=OFTEN["name"],
+    valid_job,
+    queue=SKEWED["queue"],
+    name=SKEWED["name"],
     data=st.sampled_from([b"", b"x", b"\x00yy"]),
     content_type=st.sampled_from(["", "text/plain"]),
     priority=st.sampled_from([0, 0, 0, 1, 2_097_151]),
@@ -85,7 +85,7 @@ more = st.sampled_from([False, False, True])
 
 
 class Side:
-    """One of the two stores, with its own copy of the same rng."""
+    """One of the two stores being compared."""
 
     def __init__(self, open_store: Callable[[protocol.RandomSource], protocol.Store]) -> None:
         self._rng = SeededRandom()
@@ -94,7 +94,7 @@ class Side:
         self.store.start()
 
     def play(self, batch: Sequence[commands.Command], idle: dict[str, int], now_ms: int, *, commit: bool) -> list[Any]:
-        """Carry out one transaction as the engine does; everything it came to."""
+        """Run one transaction as the engine would, and return everything it produced."""
         free = dict(idle)
 
         def take_slot(queue: str) -> protocol.Slot | None:
@@ -110,25 +110,24 @@ class Side:
         for queue in QUEUES:
             seen += opened.claim(queue, [protocol.Slot("dispatch")] * free[queue])
         if now_ms % 2:
-            # Not each time: a store that is asked when to look at a line again knows for sure, and may be in doubt else.
+            # Ask only some of the time, because asking resolves an unknown ready time and could hide bugs.
             seen += [(queue, opened.next_ready_at(queue)) for queue in QUEUES]
         opened.commit() if commit else opened.rollback()
         return seen
 
     def prune(self, limit: int, now_ms: int) -> tuple[int, int]:
-        """Slices until there is no more: (jobs, rows) removed."""
+        """Prune until nothing is left to delete, and return the numbers of deleted jobs and rows."""
         jobs = rows = 0
-        going_on = True
-        while going_on:
-            (applied,) = (it for it in self.play([commands.Prune(limit)], dict.fromkeys(QUEUES, 0), now_ms, commit=True)
-                          if isinstance(it, protocol.Applied))  # fmt: skip
+        has_more = True
+        while has_more:
+            (applied,) = (item for item in self.play([commands.Prune(limit)], dict.fromkeys(QUEUES, 0), now_ms, commit=True)
+                          if isinstance(item, protocol.Applied))  # fmt: skip
             assert isinstance(applied.outcome, commands.Pruned)
             assert applied.outcome.jobs <= 2 * limit
-            jobs, rows, going_on = jobs + applied.outcome.jobs, rows + applied.outcome.rows, applied.outcome.more
+            jobs, rows, has_more = jobs + applied.outcome.jobs, rows + applied.outcome.rows, applied.outcome.more
         return jobs, rows
 
     def restart(self, *, crash: bool) -> protocol.Opening:
-        """Stop, cleanly or not, and start over the same data."""
         if crash:
             self.store.abandon()
         self.store.stop()
@@ -137,7 +136,7 @@ class Side:
 
 
 def runs(batch: Sequence[commands.Command]) -> Iterable[list[commands.Command]]:
-    """The batch cut after each claim, so that neighbours of one kind stay together and lines are looked at anew."""
+    """Split the batch after each claim."""
     run: list[commands.Command] = []
     for command in batch:
         run.append(command)
@@ -147,8 +146,8 @@ def runs(batch: Sequence[commands.Command]) -> Iterable[list[commands.Command]]:
     yield run
 
 
-def spelled_out(effect: protocol.Effect) -> list[protocol.Effect]:
-    """An effect of many attempts as those of each. Said once or many times, an effect is the same."""
+def expand(effect: protocol.Effect) -> list[protocol.Effect]:
+    """Expand a bulk completion into its per-job effects."""
     if not isinstance(effect, protocol.Completed):
         return [effect]
     return [
@@ -161,33 +160,33 @@ def spelled_out(effect: protocol.Effect) -> list[protocol.Effect]:
     ]
 
 
-def plain(value: Any) -> Any:
-    """A value in a form that compares equal when no promise is broken."""
+def normalize(value: Any) -> Any:
+    """Normalize a value by removing the details that are not guaranteed."""
     match value:
         case Rejection():
             return ("Rejection", value.reason, value.field, value.metadata, value.index, value.retry_after_ms)
         case protocol.Applied():
-            told = {repr(each): each for effect in value.effects for each in map(plain, spelled_out(effect))}
-            return (plain(value.outcome), [told[each] for each in sorted(told)])
+            effects_seen = {repr(each): each for effect in value.effects for each in map(normalize, expand(effect))}
+            return (normalize(value.outcome), [effects_seen[each] for each in sorted(effects_seen)])
         case protocol.Started():
             value = msgspec.structs.replace(value, run_at_ms=0)
         case protocol.Opening():
             at = {queue: max(at, value.now_ms) for queue, at in value.queues.items() if at is not None}
             lists = {
-                name: sorted(map(plain, getattr(value, name)), key=repr)
+                name: sorted(map(normalize, getattr(value, name)), key=repr)
                 for name in ("leases", "parked", "expires", "ticks")
             }
             return (value.now_ms, at, lists, value.counts)
     if isinstance(value, msgspec.Struct):
-        fields = {name: plain(getattr(value, name)) for name in value.__struct_fields__}
+        fields = {name: normalize(getattr(value, name)) for name in value.__struct_fields__}
         return (type(value).__name__, fields)
     if isinstance(value, list | tuple):
-        return [plain(item) for item in value]
+        return [normalize(item) for item in value]
     return int(value) if isinstance(value, int) else value
 
 
 class StoreMachine(RuleBasedStateMachine):
-    """Plays one random history to both stores."""
+    """Generates histories of adds, claims, settlements, clock changes and restarts."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -205,81 +204,66 @@ class StoreMachine(RuleBasedStateMachine):
         self._deliveries: list[commands.Delivery] = []
 
     def teardown(self) -> None:
-        """Close both, leave no file."""
         self._tested.store.stop()
         self._cleanup.close()
 
-    # --------------------------------------------------------------------------------------------- adding
-
     @rule(jobs=batches_of_jobs, atomic=st.booleans(), more=more)
     def add(self, jobs: list[commands.NewJob], atomic: bool, more: bool) -> None:
-        """Jobs without a producer."""
         self._send(commands.AddJobs(jobs, atomic), more)
 
     @rule(
         jobs=batches_of_jobs, producer=st.sampled_from(["p1", "p2"]), step=st.sampled_from([1, 1, 1, 0, -1]), more=more
     )
     def add_as_producer(self, jobs: list[commands.NewJob], producer: str, step: int, more: bool) -> None:
-        """A producer's frame: its next seq, the same again, or a stale one."""
+        """Add jobs with a new, repeated or stale sequence number."""
         seq = max(1, self._seqs.get(producer, 0) + step)
         self._seqs[producer] = max(seq, self._seqs.get(producer, 0))
         self._send(commands.AddJobs(jobs, False, producer, seq), more)
 
-    # -------------------------------------------------------------------------------------------- working
-
     @rule(queues=st.permutations(QUEUES), jobs=st.integers(1, 4), claim_id=st.sampled_from(["", "c1", "c2"]), more=more)
     def claim(self, queues: list[str], jobs: int, claim_id: str, more: bool) -> None:
-        """A claim by a caller without a session."""
         self._send(commands.Claim(bundles.identity("caller"), list(queues), jobs, claim_id=claim_id), more)
 
     @precondition(lambda self: self._deliveries)
     @rule(data=st.data(), count=st.integers(1, 4), more=more)
     def settle(self, data: st.DataObject, count: int, more: bool) -> None:
-        """Any known attempts, living or dead, each in any way."""
+        """Settle attempts, including some whose lease has already ended."""
         self._send(commands.Settle([self._settlement(data) for _ in range(count)]), more)
 
     @precondition(lambda self: self._deliveries)
     @rule(data=st.data(), progress=st.sampled_from([None, "1", '{"a":2}']), lines=st.integers(0, 3), more=more)
     def report(self, data: st.DataObject, progress: str | None, lines: int, more: bool) -> None:
-        """Progress and lines of any known attempt."""
         written = [commands.LogLine(self._clock.wall_ms(), "info", f"line {n}") for n in range(lines)]
         self._send(commands.Report(self._lease(data), progress, written), more)
-
-    # ----------------------------------------------------------------------------------- time, admin, receipts
 
     @precondition(lambda self: self._deliveries)
     @rule(data=st.data(), kind=st.sampled_from(["stalled", "timed_out", "undelivered"]), more=more)
     def end_leases(self, data: st.DataObject, kind: str, more: bool) -> None:
-        """What the lease timers find, rightly or too late."""
+        """Fire lease timers, which may be stale."""
         lists: dict[str, Any] = {kind: [self._lease(data) for _ in range(2)]}
         self._send(commands.Reap(**lists), more)
 
     @precondition(lambda self: self._jobs)
     @rule(data=st.data(), more=more)
-    def fall_due(self, data: st.DataObject, more: bool) -> None:
-        """What the timers of expiry and parking find, rightly or too early."""
+    def fire_job_timers(self, data: st.DataObject, more: bool) -> None:
+        """Fire expiry and release timers, which may be early."""
         self._send(commands.Reap(expired=[self._job(data)], parked=[self._job(data), self._job(data)]), more)
 
     @precondition(lambda self: self._jobs)
     @rule(data=st.data(), reason=st.sampled_from(["", "why"]), more=more)
     def cancel(self, data: st.DataObject, reason: str, more: bool) -> None:
-        """Any known job, or one that is not there."""
         self._send(commands.CancelJob(self._job(data), reason), more)
 
     @precondition(lambda self: self._jobs)
-    @rule(data=st.data(), place=st.fixed_dictionaries(OFTEN), any_holder=st.booleans(), more=more)
+    @rule(data=st.data(), place=st.fixed_dictionaries(SKEWED), any_holder=st.booleans(), more=more)
     def free_key(self, data: st.DataObject, place: dict[str, str], any_holder: bool, more: bool) -> None:
-        """Release or delete a key."""
         if any_holder:
             self._send(commands.DeleteReceipt(**place), more)
         else:
             self._send(commands.ReleaseReceipt(**place, expected=self._job(data)), more)
 
-    # ------------------------------------------------------------------------------------- the world around
-
     @rule(by_ms=st.sampled_from([*STEPS_MS, *(-step for step in STEPS_BACK_MS)]))
     def move_clock(self, by_ms: int) -> None:
-        """Time goes on, or an operator sets the clock back: the broker stands still, or follows when it is far."""
         self._flush()
         if by_ms >= 0:
             self._clock.advance(by_ms)
@@ -291,24 +275,22 @@ class StoreMachine(RuleBasedStateMachine):
         commit=st.sampled_from([True, True, True, True, False]),
     )
     def end_transaction(self, idle: dict[str, int], commit: bool) -> None:
-        """Commit what is pending, or roll it back; idle workers take what they can."""
         self._flush(idle, commit=commit)
 
-    @rule(trouble=st.sampled_from(["lost answers", "lost answers", "stop", "crash"]))
-    def have_trouble(self, trouble: str) -> None:
-        """The answers were lost, so everything of the last transaction is sent again; or the broker starts again."""
+    @rule(fault=st.sampled_from(["lost responses", "lost responses", "stop", "crash"]))
+    def inject_fault(self, fault: str) -> None:
+        """Resend the last batch as if its responses were lost, or restart the stores."""
         self._flush()
-        if trouble == "lost answers":
+        if fault == "lost responses":
             self._pending = list(self._last)
             self._flush()
         else:
-            crash = trouble == "crash"
-            assert plain(self._tested.restart(crash=crash)) == plain(self._model.restart(crash=crash))
+            crash = fault == "crash"
+            assert normalize(self._tested.restart(crash=crash)) == normalize(self._model.restart(crash=crash))
             assert self._snapshot == self._take_snapshot()
 
     @rule(limit=st.sampled_from([1, 3, 500]))
     def prune(self, limit: int) -> None:
-        """Retention, in slices of some size."""
         self._flush()
         now = self._time.now_ms()
         due_ms, before = self._tested.store.prune_at_ms(), model_properties.jobs_by_number(self._snapshot)
@@ -318,19 +300,16 @@ class StoreMachine(RuleBasedStateMachine):
         after = model_properties.jobs_by_number(self._take_snapshot())
         assert [job.terminal for number, job in before.items() if number not in after] == [True] * jobs
 
-    @rule(queue=OFTEN["queue"], slots=st.integers(1, 3))
+    @rule(queue=SKEWED["queue"], slots=st.integers(1, 3))
     def dispatch_in_order(self, queue, slots):
         self._flush({queue: 0})
         expected = model_properties.claim_order(self._snapshot, queue, self._time.now_ms())[:slots]
         results = self._flush({queue: slots})
         assert [one.delivery.number for one in results if isinstance(one, protocol.Started)] == expected
 
-    # --------------------------------------------------------------------------------------------- looking
-
     @precondition(lambda self: self._jobs)
     @rule(data=st.data(), wanted=filters, limit=st.integers(1, 5), flag=st.booleans())
-    def look(self, data: st.DataObject, wanted: commands.JobFilter, limit: int, flag: bool) -> None:
-        """One job with its log and wait reason, a filtered list, the receipts."""
+    def query_jobs(self, data: st.DataObject, wanted: commands.JobFilter, limit: int, flag: bool) -> None:
         job, name = self._job(data), data.draw(st.sampled_from(["", *NAMES]))
         self._ask(commands.GetJob(job, flag, wait=True))
         self._ask(commands.ListJobLogs(job, limit, after=limit - 1))
@@ -341,8 +320,7 @@ class StoreMachine(RuleBasedStateMachine):
         assert pages[0] == pages[1]
 
     @invariant()
-    def nothing_differs(self) -> None:
-        """Rows, counts, and what the schema promises of itself."""
+    def stores_match(self) -> None:
         if not self._changed:
             return
         self._changed = False
@@ -354,15 +332,13 @@ class StoreMachine(RuleBasedStateMachine):
         model_properties.check_state(model, counts)
         assert self._tested.store.violations() == []
 
-    # --------------------------------------------------------------------------------------------- inside
-
     def _send(self, command: commands.Command, more: bool) -> None:
         self._pending.append(command)
         if not more or len(self._pending) == 5:
             self._flush({"a": 1})
 
     def _flush(self, idle: dict[str, int] | None = None, *, commit: bool = True) -> list[Any]:
-        """Carry out what is pending, with so many idle slots for each queue."""
+        """Run the pending commands. `idle` is the number of free worker slots per queue."""
         batch, self._pending = self._pending, []
         if not batch and not idle:
             return []
@@ -372,7 +348,7 @@ class StoreMachine(RuleBasedStateMachine):
         tested = self._tested.play(batch, slots, now, commit=commit)
         model = self._model.play(batch, slots, now, commit=commit)
         for left, right in zip(tested, model, strict=True):
-            assert left == right or plain(left) == plain(right), batch
+            assert left == right or normalize(left) == normalize(right), batch
         self._last = batch or self._last
         self._learn(model)
         before, after = self._snapshot, self._take_snapshot()
@@ -392,18 +368,18 @@ class StoreMachine(RuleBasedStateMachine):
         return Side(lambda rng: SqlStore(create_database(), rng=rng, limits=BOUNDS))
 
     def _learn(self, seen: list[Any]) -> None:
-        """Remember jobs and attempts; of a transaction that was rolled back they name nothing, which is as good."""
+        """Collect jobs and attempts for later commands. Those that were rolled back serve as invalid references."""
         for one in seen:
             effects = one.effects if isinstance(one, protocol.Applied) else [one]
             self._deliveries += [effect.delivery for effect in effects if isinstance(effect, protocol.Started)]
             if isinstance(one, protocol.Applied) and isinstance(one.outcome, commands.AddedJobs):
-                first, made = one.outcome.first_number, len(one.outcome.states)
-                self._jobs += [commands.JobRef(first + n, one.outcome.created_ms) for n in range(made)]
+                first, created = one.outcome.first_number, len(one.outcome.states)
+                self._jobs += [commands.JobRef(first + n, one.outcome.created_ms) for n in range(created)]
         del self._deliveries[:-20]
         del self._jobs[:-30]
 
     def _job(self, data: st.DataObject) -> commands.JobRef:
-        # The newest shrink best: they are drawn as the first.
+        # List the newest first, because Hypothesis shrinks toward the first element.
         return data.draw(st.sampled_from([*reversed(self._jobs), commands.JobRef(10_000, 1)]))
 
     def _delivery(self, data: st.DataObject) -> commands.Delivery:
@@ -413,20 +389,22 @@ class StoreMachine(RuleBasedStateMachine):
         return bundles.lease(self._delivery(data))
 
     def _settlement(self, data: st.DataObject) -> commands.Settlement:
-        of = self._delivery(data)
+        delivery = self._delivery(data)
         return data.draw(
             st.one_of(
-                st.builds(bundles.complete, st.just(of), st.sampled_from([b"", b"1"]), st.sampled_from(["", "t"])),
+                st.builds(
+                    bundles.complete, st.just(delivery), st.sampled_from([b"", b"1"]), st.sampled_from(["", "t"])
+                ),
                 st.builds(
                     bundles.fail,
-                    st.just(of),
+                    st.just(delivery),
                     st.sampled_from([None, commands.ErrorInfo("E", "m", "s", "{}")]),
                     non_retryable=st.sampled_from([False, False, True]),
                     retry_after_ms=st.sampled_from([None, None, 0, 700]),
                 ),
                 st.builds(
                     bundles.release,
-                    st.just(of),
+                    st.just(delivery),
                     delay_ms=st.sampled_from([0, 0, 80]),
                     reason=st.sampled_from(["", "no room"]),
                 ),
@@ -436,18 +414,18 @@ class StoreMachine(RuleBasedStateMachine):
     def _ask(self, query: commands.Query) -> None:
         self._flush()
         now = self._time.now_ms()
-        assert plain(self._tested.store.query(query, now)) == plain(self._model.store.query(query, now))
+        assert normalize(self._tested.store.query(query, now)) == normalize(self._model.store.query(query, now))
 
     def _pages(self, side: Side, wanted: commands.JobFilter, limit: int, *, oldest_first: bool) -> list[Any]:
-        """Every job of a list and the first page's total; where a page ends is the store's business."""
-        found: list[Any] = []
+        """Return the total and the jobs from all pages, ignoring page boundaries."""
+        result: list[Any] = []
         after, totals = None, 0
         while True:
             page = side.store.query(commands.ListJobs(wanted, limit, after, oldest_first), self._time.now_ms())
             assert isinstance(page, commands.JobPage)
             assert len(page.jobs) <= limit
-            found += page.jobs
+            result += page.jobs
             totals += page.total
             if page.next is None:
-                return [totals, *(plain(job) for job in found)]
+                return [totals, *(normalize(job) for job in result)]
             after = page.next

@@ -1,4 +1,4 @@
-"""Random histories with flows, retries and removals in them, on top of those of jobs; see model.py."""
+"""Extends the state machine in model.py with flows, retries and deletions."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from hypothesis.stateful import precondition, rule
 from anvilmq_broker.domain import commands
 from anvilmq_broker.store import protocol
 from tests.support import bundles
-from tests.unit.conformance.model import OFTEN, StoreMachine, more, new_jobs
+from tests.unit.conformance.model import SKEWED, StoreMachine, more, new_jobs
 
 KEYS: Final = ("x", "y", "z", "w")
-tree_jobs = st.one_of(new_jobs, st.builds(bundles.new_job, queue=OFTEN["queue"], name=OFTEN["name"]))
+tree_jobs = st.one_of(new_jobs, st.builds(bundles.new_job, queue=SKEWED["queue"], name=SKEWED["name"]))
 
 
 @st.composite
-def trees(draw: st.DrawFn, most: int = 5, tops: int = 1) -> list[commands.NewNode]:
-    """Nodes whose parents stand before them, unique by key among siblings; the first `tops` hang on none of them."""
+def trees(draw: st.DrawFn, max_nodes: int = 5, tops: int = 1) -> list[commands.NewNode]:
+    """Generate nodes with unique sibling keys. The first `tops` nodes have no parent."""
     nodes: list[commands.NewNode] = []
-    for place in range(draw(st.integers(1, most))):
+    for place in range(draw(st.integers(1, max_nodes))):
         parent = -1 if place < tops else draw(st.integers(max(-1 if tops > 1 else 0, place - 3), place - 1))
         taken = {node.key for node in nodes if node.parent == parent}
         key = draw(st.sampled_from([key for key in KEYS if key not in taken] or [f"n{place}"]))
@@ -30,13 +30,13 @@ def trees(draw: st.DrawFn, most: int = 5, tops: int = 1) -> list[commands.NewNod
 
 
 def in_order(nodes: list[commands.NewNode]) -> list[commands.NewNode]:
-    """The same trees, each parent before its children and those before its next sibling, as a gateway sends them."""
-    found: list[commands.NewNode] = []
+    """Sort the nodes into depth-first order, as the gateway does."""
+    result: list[commands.NewNode] = []
 
     def put(place: int, parent: int) -> None:
-        new = len(found)
+        new = len(result)
         node = nodes[place]
-        found.append(commands.NewNode(node.job, parent, node.key, node.on_failure))
+        result.append(commands.NewNode(node.job, parent, node.key, node.on_failure))
         for child, other in enumerate(nodes):
             if other.parent == place:
                 put(child, new)
@@ -44,36 +44,30 @@ def in_order(nodes: list[commands.NewNode]) -> list[commands.NewNode]:
     for place, node in enumerate(nodes):
         if node.parent < 0:
             put(place, -1)
-    return found
+    return result
 
 
 class FlowMachine(StoreMachine):
-    """Plays one random history with flows to both stores."""
-
     def __init__(self) -> None:
         super().__init__()
         self._flows: list[commands.JobRef] = []
 
     @rule(flows=st.lists(trees(), min_size=1, max_size=2), more=more)
     def add_flows(self, flows: list[list[commands.NewNode]], more: bool) -> None:
-        """One or two trees."""
         self._send(commands.AddFlows(flows), more)
 
-    @rule(nodes=trees(most=3, tops=2), place=st.fixed_dictionaries(OFTEN), more=more)
+    @rule(nodes=trees(max_nodes=3, tops=2), place=st.fixed_dictionaries(SKEWED), more=more)
     def merge_by_key(self, nodes: list[commands.NewNode], place: dict[str, str], more: bool) -> None:
-        """Under a job with a key, if there is one."""
         self._send(commands.MergeFlow(nodes, commands.FlowKey(**place)), more)
 
     @precondition(lambda self: self._deliveries)
-    @rule(data=st.data(), nodes=trees(most=2), more=more)
+    @rule(data=st.data(), nodes=trees(max_nodes=2), more=more)
     def merge_by_lease(self, data: st.DataObject, nodes: list[commands.NewNode], more: bool) -> None:
-        """Under an attempt, living or dead."""
         self._send(commands.MergeFlow(nodes, lease=self._lease(data)), more)
 
     @precondition(lambda self: self._flows)
     @rule(data=st.data(), reset=st.booleans(), more=more)
     def repair_flow(self, data: st.DataObject, reset: bool, more: bool) -> None:
-        """Cancel or retry a whole flow."""
         flow = data.draw(st.sampled_from(self._flows[::-1]))
         if data.draw(st.booleans()):
             self._send(commands.CancelFlow(flow, "why"), more)
@@ -83,25 +77,21 @@ class FlowMachine(StoreMachine):
     @precondition(lambda self: self._jobs)
     @rule(data=st.data(), reset=st.booleans(), more=more)
     def retry(self, data: st.DataObject, reset: bool, more: bool) -> None:
-        """Any known job, ended or not."""
         self._send(commands.RetryJob(self._job(data), reset), more)
 
     @precondition(lambda self: self._jobs)
     @rule(data=st.data(), force=st.booleans(), allow_missing=st.booleans(), more=more)
     def delete(self, data: st.DataObject, force: bool, allow_missing: bool, more: bool) -> None:
-        """Any known job with what is below it."""
         self._send(commands.DeleteJob(self._job(data), force, allow_missing), more)
 
     @precondition(lambda self: self._jobs)
     @rule(data=st.data(), more=more)
-    def cancel_all_below(self, data: st.DataObject, more: bool) -> None:
-        """Any known job with what is below it."""
+    def cancel_with_descendants(self, data: st.DataObject, more: bool) -> None:
         self._send(commands.CancelJob(self._job(data), "all", cascade=True), more)
 
     @precondition(lambda self: self._flows)
     @rule(data=st.data(), limit=st.integers(1, 3), depth=st.integers(1, 3))
-    def look_at_flows(self, data: st.DataObject, limit: int, depth: int) -> None:
-        """Trees, sums, values, lists."""
+    def query_flows(self, data: st.DataObject, limit: int, depth: int) -> None:
         job = self._job(data)
         self._ask(commands.GetFlow(job, limit == 1, depth, limit))
         self._ask(commands.GetFlows(self._flows[-3:]))

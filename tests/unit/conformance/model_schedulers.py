@@ -1,4 +1,4 @@
-"""Random histories with recurring definitions in them, on top of those of jobs; see model.py."""
+"""Extends the state machine in model.py with schedulers and templates."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from anvilmq_broker.domain.flows.parameters import Parameter
 from anvilmq_broker.store import protocol
 from tests.support import bundles
 from tests.support.clock import START_MS
-from tests.unit.conformance.model import POLICIES, QUEUES, StoreMachine, more, plain
+from tests.unit.conformance.model import POLICIES, QUEUES, StoreMachine, more, normalize
 
 NAMES: Final = ("s1", "s1", "s2")
 TIMINGS: Final = (
@@ -47,18 +47,16 @@ WHEN: Final = (
     (3_600_000, 0),
     (3_600_000, 5_000),
 )
-"""How late a timer is looked at, and for how long the broker has served by then, in ms."""
+"""Pairs of timer lateness and broker uptime, in milliseconds."""
 
 
-def a_spec(timing: dict[str, Any], bounds: dict[str, Any], **fields: Any) -> commands.SchedulerSpec:
-    """A definition's content: a job, or a flow."""
+def scheduler_spec(timing: dict[str, Any], bounds: dict[str, Any], **fields: Any) -> commands.SchedulerSpec:
     if fields.get("flow") is not None:
         fields["job"] = None
     return commands.SchedulerSpec(**timing, **bounds, **fields)
 
 
-def a_template(jobs: list[commands.NewJob], policies: list[int]) -> commands.TemplateSpec:
-    """A root with children; the last of them may be below the one before."""
+def template_spec(jobs: list[commands.NewJob], policies: list[int]) -> commands.TemplateSpec:
     parents = [-1, 0, 0, 2][: len(jobs)]
     nodes = [
         commands.NewNode(job, parent, f"c{place}", policy)
@@ -76,7 +74,7 @@ template_jobs = st.builds(
     labels=st.sampled_from([None, {"l": "$(params.n)"}]),
 )
 flow_templates = st.builds(
-    a_template, st.lists(template_jobs, min_size=1, max_size=4), st.lists(st.integers(1, 4), min_size=4, max_size=4)
+    template_spec, st.lists(template_jobs, min_size=1, max_size=4), st.lists(st.integers(1, 4), min_size=4, max_size=4)
 )
 TARGETS: Final = (
     None,
@@ -96,7 +94,7 @@ templates = st.builds(
     policy=st.sampled_from(POLICIES),
 )
 specs = st.builds(
-    a_spec,
+    scheduler_spec,
     timing=st.sampled_from(TIMINGS),
     bounds=st.sampled_from(BOUNDS),
     job=st.one_of(templates, templates, templates, templates, st.none()),
@@ -127,8 +125,6 @@ template_names = st.sampled_from(["t1", "t1", "t2"])
 
 
 class SchedulerMachine(StoreMachine):
-    """Plays one random history with definitions to both stores."""
-
     def __init__(self) -> None:
         super().__init__()
         self._due: dict[str, int | None] = {}
@@ -136,8 +132,8 @@ class SchedulerMachine(StoreMachine):
 
     @initialize(first=specs, second=specs, policy=st.integers(1, 3))
     def begin(self, first: commands.SchedulerSpec, second: commands.SchedulerSpec, policy: int) -> None:
-        """One definition that surely ticks, one of any kind, and another timing for it."""
-        sure = a_spec(TIMINGS[0], {}, job=bundles.new_job(QUEUES[0]), concurrency_policy=policy)
+        """Create one scheduler that is certain to fire, and one random scheduler."""
+        sure = scheduler_spec(TIMINGS[0], {}, job=bundles.new_job(QUEUES[0]), concurrency_policy=policy)
         self._specs = [sure, second, first]
         self._send(commands.UpsertScheduler("s1", sure), True)
         self._send(commands.UpsertScheduler("s2", first), False)
@@ -146,21 +142,19 @@ class SchedulerMachine(StoreMachine):
     def upsert(
         self, name: str, spec: commands.SchedulerSpec, owner: commands.Owner | None, adopt: bool, dry_run: bool
     ) -> None:
-        """Make or change a definition."""
         self._specs = [spec, *self._specs[:2]]
         self._send(commands.UpsertScheduler(name, spec, owner, dry_run, adopt), False)
 
     @precondition(lambda self: self._specs)
     @rule(data=st.data(), name=names, owner=owners, more=more)
     def upsert_again(self, data: st.DataObject, name: str, owner: commands.Owner | None, more: bool) -> None:
-        """The same content again, by the same or another owner."""
+        """Apply the same spec twice, possibly under a different owner."""
         spec = data.draw(st.sampled_from(self._specs))
         self._send(commands.UpsertScheduler(name, spec, owner, adopt=True), True)
         self._send(commands.UpsertScheduler(name, spec, owner, adopt=True), more)
 
     @rule(name=names, owner=owners, allow_missing=st.booleans(), suspended=st.booleans(), verb=st.integers(0, 5))
     def edit(self, name: str, owner: commands.Owner | None, allow_missing: bool, suspended: bool, verb: int) -> None:
-        """Suspend or resume mostly, release or delete sometimes."""
         if verb == 0:
             self._send(commands.DeleteScheduler(name, owner, allow_missing), False)
         elif verb == 1 and owner is not None:
@@ -172,7 +166,6 @@ class SchedulerMachine(StoreMachine):
     def put_template(
         self, name: str, content: commands.TemplateSpec, owner: commands.Owner | None, dry_run: bool
     ) -> None:
-        """Make or change a template, then run what is there."""
         self._send(commands.UpsertTemplate(name, content, owner, dry_run, adopt=True), True)
         self._send(commands.RunTemplate(name, run_key="k1"), False)
 
@@ -183,12 +176,10 @@ class SchedulerMachine(StoreMachine):
         more=more,
     )
     def run_template(self, name: str, parameters_json: str, run_key: str, more: bool) -> None:
-        """A run by call, perhaps again."""
         self._send(commands.RunTemplate(name, parameters_json, run_key, {"h": "1"}), more)
 
     @rule(name=template_names, owner=owners, force=st.booleans())
     def drop_template(self, name: str, owner: commands.Owner | None, force: bool) -> None:
-        """Delete a template, or take its owner off, and look at what is left."""
         if owner is not None:
             self._send(commands.ReleaseDefinition(name, owner, 2), True)
         self._send(commands.DeleteTemplate(name, owner, force=force), False)
@@ -197,7 +188,6 @@ class SchedulerMachine(StoreMachine):
 
     @rule(name=names, run_key=st.sampled_from(["", "k1", "k2"]), more=more)
     def trigger(self, name: str, run_key: str, more: bool) -> None:
-        """A run now."""
         self._send(commands.TriggerScheduler(name, run_key), more)
 
     @precondition(lambda self: any(self._due.values()))
@@ -208,10 +198,7 @@ class SchedulerMachine(StoreMachine):
         more=more,
     )
     def fire(self, when: tuple[int, int], idle: dict[str, int], others: bool, more: bool) -> None:
-        """The next timer runs out, is looked at late, by a broker that has served for some time, or only now.
-
-        others: those whose time has not come are asked too.
-        """
+        """Fire the next timer, possibly late. With `others`, also include schedulers that are not due."""
         self._flush()
         late_ms, served_ms = when
         due_ms = min(due for due in self._due.values() if due) + late_ms
@@ -223,8 +210,8 @@ class SchedulerMachine(StoreMachine):
             self._flush(idle)
 
     @rule(limit=st.sampled_from([1, 2, 500]))
-    def count_anew(self, limit: int) -> None:
-        """What the engine does after the clock was set back far, in slices."""
+    def reanchor(self, limit: int) -> None:
+        """Recalculate every scheduler page by page, as the engine does after the clock is set back."""
         self._flush()
         after, now = "", self._time.now_ms()
         while True:
@@ -232,7 +219,7 @@ class SchedulerMachine(StoreMachine):
                 side.play([commands.ReanchorSchedulers(after, limit)], dict.fromkeys(QUEUES, 0), now, commit=True)
                 for side in (self._tested, self._model)
             ]
-            assert plain(seen[0]) == plain(seen[1])
+            assert normalize(seen[0]) == normalize(seen[1])
             self._take_snapshot()
             outcome = next(one.outcome for one in seen[0] if isinstance(one, protocol.Applied))
             assert isinstance(outcome, commands.Reanchored)
@@ -258,10 +245,9 @@ class SchedulerMachine(StoreMachine):
         ),
         scheduler=names,
     )
-    def look_at_definitions(
+    def query_schedulers(
         self, name: str, wanted: commands.ListSchedulers, owned: commands.ListDefinitions, scheduler: str
     ) -> None:
-        """One definition, filtered lists, the runs of one."""
         self._ask(commands.GetScheduler(name))
         self._ask(wanted)
         self._ask(owned)
@@ -273,7 +259,7 @@ class SchedulerMachine(StoreMachine):
 
     def _learn(self, seen: list[Any]) -> None:
         super()._learn(seen)
-        told = [effect for one in seen if isinstance(one, protocol.Applied) for effect in one.effects]
-        self._due |= {it.uid: it.due_ms for it in told if isinstance(it, protocol.Ticks)}
-        made = [it.delivery for it in told if isinstance(it, protocol.Started)]
-        self._jobs += [bundles.ref(it) for it in made if it.scheduler]
+        effects_seen = [effect for one in seen if isinstance(one, protocol.Applied) for effect in one.effects]
+        self._due |= {item.uid: item.due_ms for item in effects_seen if isinstance(item, protocol.Ticks)}
+        created = [item.delivery for item in effects_seen if isinstance(item, protocol.Started)]
+        self._jobs += [bundles.ref(item) for item in created if item.scheduler]

@@ -1,6 +1,6 @@
-"""No sequence of commands makes a store break a promise: random histories against the memory store.
+"""Checks the store's guarantees on random command histories.
 
-ANVILMQ_MODEL_RUNS sets the number of histories (a long run: 20000), ANVILMQ_MODEL_SEED another seed than 0.
+Set ANVILMQ_MODEL_RUNS to run more histories, and ANVILMQ_MODEL_SEED to run different ones.
 """
 
 import os
@@ -23,14 +23,14 @@ STEPS: Final = 60
 @rule("1.1")
 @rule("8")
 @pytest.mark.timeout(300 + RUNS)
-def test_no_history_tells_the_default_store_from_its_specification() -> None:
+def test_random_job_histories_preserve_invariants() -> None:
     play(StoreMachine, RUNS // 2)
 
 
 @rule("6.2")
 @rule("6.7")
 @pytest.mark.timeout(300 + RUNS)
-def test_no_history_of_definitions_does_either() -> None:
+def test_random_scheduler_histories_preserve_invariants() -> None:
     play(SchedulerMachine, RUNS // 2)
 
 
@@ -39,13 +39,12 @@ def test_no_history_of_definitions_does_either() -> None:
 @rule("5.5")
 @rule("5.7")
 @pytest.mark.timeout(300 + RUNS)
-def test_no_history_of_flows_does_either() -> None:
-    # Each is as long as two of the others, whose steps it takes, too.
+def test_random_flow_histories_preserve_invariants() -> None:
+    # Flow histories take about twice as long as the others.
     play(FlowMachine, RUNS // 4)
 
 
 def play(machine: type[stateful.RuleBasedStateMachine], runs: int = RUNS) -> None:
-    """Play random histories to both stores."""
     print(f"seed {SEED}, {runs} histories of at most {STEPS} steps")
     settings = hypothesis.settings(
         max_examples=runs,

@@ -1,1 +1,1 @@
-"""Tests of the stores themselves, below the promises that every store keeps."""
+"""Tests of the store's internals. The conformance suite covers its behavior."""

@@ -1,4 +1,4 @@
-"""A libSQL store on a fresh folder, driven like the engine drives it."""
+"""Fixtures that provide a file store in an empty directory."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -16,38 +16,34 @@ OpenStore = Callable[..., SqlStore]
 
 @pytest.fixture
 def clock() -> FakeClock:
-    """A clock that stands."""
     return FakeClock()
 
 
 @pytest.fixture
 def rng() -> SeededRandom:
-    """The rng that the store is given."""
     return SeededRandom()
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
-    """The data folder."""
+def data_dir(tmp_path: Path) -> Path:
     return tmp_path / "data"
 
 
 @pytest.fixture
-def open_store(folder: Path, rng: SeededRandom, clock: FakeClock) -> Iterator[OpenStore]:
-    """Makes a store over the data folder, not started; further options by name."""
-    made: list[SqlStore] = []
+def open_store(data_dir: Path, rng: SeededRandom, clock: FakeClock) -> Iterator[OpenStore]:
+    """Return a factory for unstarted stores. Keyword arguments go to FileDatabase."""
+    created: list[SqlStore] = []
 
     def make(**options: Any) -> SqlStore:
         options.setdefault("monotonic", lambda: clock.monotonic_ms() / 1000)
-        made.append(file_store(options.pop("folder", folder), rng=rng, **options))
-        return made[-1]
+        created.append(file_store(options.pop("data_dir", data_dir), rng=rng, **options))
+        return created[-1]
 
     yield make
-    for store in made:
+    for store in created:
         store.stop()
 
 
 @pytest.fixture
 def store(open_store: OpenStore, clock: FakeClock) -> StoreDriver:
-    """A started store."""
     return StoreDriver(open_store, clock)

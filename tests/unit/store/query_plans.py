@@ -1,6 +1,6 @@
-"""How the database carries out each named statement, as kept in query_plans.txt.
+"""Generates query_plans.txt, the SQLite query plan of every statement.
 
-Renew the file with `python -m tests.unit.store.query_plans`, and read the difference before it is committed.
+Run `python -m tests.unit.store.query_plans`, and review the diff before committing it.
 """
 
 from pathlib import Path
@@ -16,22 +16,20 @@ FILE: Final = Path(__file__).with_name("query_plans.txt")
 
 
 def plans(connect=LibsqlConnection) -> dict[str, list[str]]:
-    """By name of a statement: the steps of its plan, for an empty file of today's schema."""
+    """Return the plan of each statement on an empty database."""
     connection = connect(":memory:")
     migrations.migrate(SqliteDatabase(connection), migrations.load("sqlite"))
-    found = {name: _plan(connection, statement) for name, statement in sorted(dialect.load().items())}
+    result = {name: _plan(connection, statement) for name, statement in sorted(dialect.load().items())}
     connection.close()
-    return found
+    return result
 
 
-def kept() -> str:
-    """What the file says."""
+def read_snapshot() -> str:
     return FILE.read_text("utf-8")
 
 
-def written(found: dict[str, list[str]]) -> str:
-    """The plans as the file has them."""
-    return "\n".join("\n".join([name, *(f"    {step}" for step in steps), ""]) for name, steps in found.items())
+def format_plans(result: dict[str, list[str]]) -> str:
+    return "\n".join("\n".join([name, *(f"    {step}" for step in steps), ""]) for name, steps in result.items())
 
 
 def _plan(connection: Connection, statement: dialect.Rendered) -> list[str]:
@@ -40,4 +38,4 @@ def _plan(connection: Connection, statement: dialect.Rendered) -> list[str]:
 
 
 if __name__ == "__main__":
-    FILE.write_text(written(plans()), "utf-8")
+    FILE.write_text(format_plans(plans()), "utf-8")

@@ -1,4 +1,4 @@
-"""One transaction: what is refused alone, what a rollback takes back, in rows and in memory."""
+"""Command isolation, rollback and value handling within one transaction."""
 
 import gc
 import weakref
@@ -19,30 +19,24 @@ from tests.support.bundles import complete, new_job, slots
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
 
-TOO_LOW = 2_097_152
-"""A priority that a gateway refuses, and the schema too."""
+INVALID_PRIORITY = 2_097_152
 
 
 def bad(queue: str = "mail", **fields: Any) -> commands.AddJobs:
-    """A command that the schema refuses, after a job that it would take."""
-    return commands.AddJobs([new_job(queue), new_job(queue, priority=TOO_LOW, **fields)])
+    """Return a command whose second job violates a constraint."""
+    return commands.AddJobs([new_job(queue), new_job(queue, priority=INVALID_PRIORITY, **fields)])
 
 
 def outcomes(store: StoreDriver, *batch: commands.Command) -> list[Any]:
-    """What the commands of one transaction come to."""
     return [one.outcome for one in store.batch(*batch)]
 
 
 def good(queue: str = "mail") -> commands.AddJobs:
-    """A command that is taken."""
     return commands.AddJobs([new_job(queue)])
 
 
-# -------------------------------------------------------------------------------------------- refused alone
-
-
 @rule("1.10")
-def test_a_command_that_the_schema_refuses_is_refused_alone(store: StoreDriver) -> None:
+def test_constraint_violation_rejects_only_that_command(store: StoreDriver) -> None:
     first, second, third = outcomes(store, good(), bad(), good())
     assert isinstance(second, Rejection)
     assert (second.reason, "jobs_priority_range" in second.message) == ("INVALID_FIELD", True)
@@ -53,9 +47,9 @@ def test_a_command_that_the_schema_refuses_is_refused_alone(store: StoreDriver) 
 
 
 @rule("1.10")
-def test_a_refused_command_leaves_no_queue_and_its_successor_gets_the_place(store: StoreDriver) -> None:
-    found = outcomes(store, bad("first"), good("second"), bad("third"))
-    assert [isinstance(outcome, Rejection) for outcome in found] == [True, False, True]
+def test_rejected_command_creates_no_queue_and_uses_no_queue_id(store: StoreDriver) -> None:
+    result = outcomes(store, bad("first"), good("second"), bad("third"))
+    assert [isinstance(outcome, Rejection) for outcome in result] == [True, False, True]
     assert list(store.store.cache.queues) == ["second"]
     store.add(new_job("fourth"), new_job("first"))
     ids = {queue.name: queue.id for queue in store.store.cache.queues.values()}
@@ -64,7 +58,7 @@ def test_a_refused_command_leaves_no_queue_and_its_successor_gets_the_place(stor
 
 
 @rule("1.4")
-def test_slots_of_a_run_that_is_replayed_are_handed_out_again(store: StoreDriver) -> None:
+def test_replayed_commands_reuse_their_worker_slots(store: StoreDriver) -> None:
     free = slots(3)
     taken = 0
 
@@ -83,34 +77,34 @@ def test_slots_of_a_run_that_is_replayed_are_handed_out_again(store: StoreDriver
 
 
 @rule("2.1")
-def test_a_key_of_a_refused_command_is_free(store: StoreDriver) -> None:
+def test_rejected_command_does_not_hold_its_key(store: StoreDriver) -> None:
     key = commands.AddJobs([new_job(key="k")])
-    refused, added = outcomes(store, bad(key="k"), key)
-    assert isinstance(refused, Rejection)
+    rejection, added = outcomes(store, bad(key="k"), key)
+    assert isinstance(rejection, Rejection)
     assert (added.first_number, added.earlier) == (1, [])
 
 
 @pytest.mark.parametrize("text", ["a\0b", "a\ud800"])
-def test_a_text_that_would_not_come_back_is_refused_alone(store: StoreDriver, text: str) -> None:
+def test_unstorable_string_rejects_only_that_command(store: StoreDriver, text: str) -> None:
     named = commands.AddJobs([new_job(name=text)])
-    found = outcomes(store, good(), named, good())
-    assert [isinstance(outcome, Rejection) for outcome in found] == [False, True, False]
-    refused, done = (
+    result = outcomes(store, good(), named, good())
+    assert [isinstance(outcome, Rejection) for outcome in result] == [False, True, False]
+    rejection, done = (
         one.outcome for one in store.batch(commands.CancelJob(commands.JobRef(1, store.now_ms), text), good())
     )
-    assert isinstance(refused, Rejection)
+    assert isinstance(rejection, Rejection)
     assert isinstance(done, commands.AddedJobs)
     assert store.state(commands.JobRef(1, store.now_ms)) is State.WAITING
 
 
-def test_commands_of_other_kinds_are_replayed_as_well(store: StoreDriver) -> None:
+def test_invalid_settlement_does_not_affect_the_rest_of_the_batch(store: StoreDriver) -> None:
     store.add(*(new_job() for _ in range(3)))
     running = store.claim(3)
-    said = commands.ErrorInfo("E", "a\0b")
+    error = commands.ErrorInfo("E", "a\0b")
     first, second, third = outcomes(
         store,
         commands.Settle([complete(running[0])]),
-        commands.Settle([bundles.fail(running[1], said)]),
+        commands.Settle([bundles.fail(running[1], error)]),
         commands.Settle([complete(running[2])]),
     )
     assert isinstance(second, Rejection)
@@ -118,17 +112,14 @@ def test_commands_of_other_kinds_are_replayed_as_well(store: StoreDriver) -> Non
     assert store.state(bundles.ref(running[1])) is State.ACTIVE
 
 
-# ---------------------------------------------------------------------------------------------- rollback
-
-
 def rolled_back(store: StoreDriver, do: Callable[[SqlBatch], object]) -> None:
-    """Do something in a batch that is dropped."""
+    """Run an action in a batch, then roll the batch back."""
     batch = store.store.begin(store.now_ms)
     do(batch)
     batch.rollback()
 
 
-def test_a_rolled_back_batch_leaves_neither_rows_nor_memory(store: StoreDriver) -> None:
+def test_rollback_leaves_rows_and_cache_unchanged(store: StoreDriver) -> None:
     store.add(new_job(), new_job(delay_ms=50))
     before, counts = store.rows(), store.store.counts()
     rolled_back(store, lambda batch: batch.apply([good("fresh"), good(), good()], lambda _: None))
@@ -138,13 +129,13 @@ def test_a_rolled_back_batch_leaves_neither_rows_nor_memory(store: StoreDriver) 
     assert store.add(new_job("other"))[0].number == 3
 
 
-def test_a_rolled_back_claim_hides_no_job(store: StoreDriver) -> None:
+def test_job_is_claimable_after_its_claim_is_rolled_back(store: StoreDriver) -> None:
     job = store.add_one()
     rolled_back(store, lambda batch: (batch.claim("mail", slots(5)), batch.next_ready_at("mail")))
     assert store.start().number == job.number
 
 
-def test_a_rolled_back_step_of_the_clock_is_no_step(store: StoreDriver) -> None:
+def test_rollback_undoes_a_clock_adjustment(store: StoreDriver) -> None:
     store.add_one(delay_ms=50)
     job = store.add_one()
     now = store.now_ms
@@ -156,7 +147,7 @@ def test_a_rolled_back_step_of_the_clock_is_no_step(store: StoreDriver) -> None:
     assert store.store.violations() == []
 
 
-def test_there_is_one_batch_at_a_time_and_no_query_beside_it(store: StoreDriver) -> None:
+def test_open_batch_excludes_other_batches_and_queries(store: StoreDriver) -> None:
     batch = store.store.begin(store.now_ms)
     with pytest.raises(RuntimeError, match="one batch at a time"):
         store.store.begin(store.now_ms)
@@ -166,24 +157,21 @@ def test_there_is_one_batch_at_a_time_and_no_query_beside_it(store: StoreDriver)
     batch.commit()
 
 
-def test_a_batch_rolled_back_twice_is_no_error(store: StoreDriver) -> None:
+def test_rollback_is_idempotent(store: StoreDriver) -> None:
     batch = store.store.begin(store.now_ms)
     batch.rollback()
     batch.rollback()
 
 
-# ------------------------------------------------------------------------------------------------- hints
-
-
 @rule("1.3")
-def test_a_cancelled_head_leaves_the_line_clear_for_a_direct_start(store: StoreDriver) -> None:
+def test_job_starts_immediately_after_the_only_waiting_job_is_cancelled(store: StoreDriver) -> None:
     store.cancel(store.add_one())
     store.add_one(idle=slots(1))
     assert store.store.counts()["mail", State.ACTIVE] == 1
 
 
 @rule("1.3")
-def test_a_line_emptied_by_exactly_as_many_slots_is_clear(store: StoreDriver) -> None:
+def test_job_starts_immediately_after_a_claim_empties_the_queue(store: StoreDriver) -> None:
     store.add(new_job(), new_job())
     store.claim(2)
     store.add_one(idle=slots(1))
@@ -191,7 +179,7 @@ def test_a_line_emptied_by_exactly_as_many_slots_is_clear(store: StoreDriver) ->
 
 
 @rule("1.3")
-def test_no_statement_looks_at_a_line_of_which_nothing_is_due(store: StoreDriver) -> None:
+def test_claim_runs_no_statements_when_no_job_is_due(store: StoreDriver) -> None:
     store.add_one(delay_ms=50)
     batch = store.store.begin(store.now_ms)
     batch.db = None
@@ -201,7 +189,7 @@ def test_no_statement_looks_at_a_line_of_which_nothing_is_due(store: StoreDriver
 
 
 @rule("1.3")
-def test_a_step_back_of_the_clock_makes_what_waits_claimable(store: StoreDriver) -> None:
+def test_waiting_jobs_stay_claimable_when_the_clock_is_set_back(store: StoreDriver) -> None:
     delayed = store.add_one(delay_ms=1_000, priority=3)
     waiting = store.add(new_job(), new_job(priority=3), new_job("post"))
     store.clock.set_wall(store.now_ms - 3_600_000)
@@ -214,10 +202,7 @@ def test_a_step_back_of_the_clock_makes_what_waits_claimable(store: StoreDriver)
     assert store.store.cache.queues["post"].next_ready_at in (NEVER, -1)
 
 
-# ------------------------------------------------------------------------------------------- what is kept
-
-
-ODD = [
+UNUSUAL_STRINGS = [
     "\u2028\u2029",
     "\U0001f528 tool",
     "\"quoted\" 'twice' \\ back\\\\slash",
@@ -229,29 +214,29 @@ ODD = [
 
 
 @rule("1.2")
-@pytest.mark.parametrize("text", ODD)
-def test_texts_come_back_as_they_went_in(store: StoreDriver, text: str) -> None:
+@pytest.mark.parametrize("text", UNUSUAL_STRINGS)
+def test_strings_round_trip(store: StoreDriver, text: str) -> None:
     job = store.add_one(name=text, key=text, headers={"h": text}, labels={"l": text}, content_type=text)
     running = store.start(worker_id=text)
     store.send(commands.Report(bundles.lease(running), f'"{text}"', [commands.LogLine(1, text, text)]))
     store.settle(bundles.fail(running, commands.ErrorInfo(text, text, text, text), non_retryable=True))
     store.reopen()
-    found = store.job(job)
-    assert (found.name, found.key, found.content_type, found.worker_id) == (text, text, text, text)
-    assert (found.headers, found.labels, found.progress_json) == ({"h": text}, {"l": text}, f'"{text}"')
-    assert found.attempts[0].error == commands.ErrorInfo(text, text, text, text)
+    result = store.job(job)
+    assert (result.name, result.key, result.content_type, result.worker_id) == (text, text, text, text)
+    assert (result.headers, result.labels, result.progress_json) == ({"h": text}, {"l": text}, f'"{text}"')
+    assert result.attempts[0].error == commands.ErrorInfo(text, text, text, text)
     assert store.query(commands.ListJobLogs(job)).lines == [commands.LogLine(1, text, text, 1)]
     assert store.query(commands.GetReceipt("mail", text, text)).receipt.ref == job
 
 
 @rule("1.2")
 @pytest.mark.parametrize("last", [253_402_300_799_999, 2**53 - 1 - 2**43])
-def test_instants_far_away_come_back_as_they_went_in(store: StoreDriver, last: int) -> None:
+def test_distant_timestamps_round_trip(store: StoreDriver, last: int) -> None:
     far = bundles.policy(lease_ms=3_600_000, attempt_timeout_ms=last, retain_failed_ms=last, receipt_ttl_ms=last)
     job = store.add_one(run_at_ms=last, expires_at_ms=last - 1, key="k", policy=far)
     store.reopen()
-    found = store.job(job)
-    assert (found.due_at_ms, found.expires_at_ms, found.policy and found.policy.receipt_ttl_ms) == (
+    result = store.job(job)
+    assert (result.due_at_ms, result.expires_at_ms, result.policy and result.policy.receipt_ttl_ms) == (
         last,
         last - 1,
         last,
@@ -261,7 +246,7 @@ def test_instants_far_away_come_back_as_they_went_in(store: StoreDriver, last: i
 
 @rule("1.2")
 @pytest.mark.parametrize("data", [b"", b"\0", b"\0" * 100, bytes(range(256)), b"x" * (15 << 20)], ids=len)
-def test_payloads_and_results_come_back_as_they_went_in(store: StoreDriver, data: bytes) -> None:
+def test_payloads_and_results_round_trip(store: StoreDriver, data: bytes) -> None:
     jobs = store.add(new_job(data=data), new_job(data=b"between", headers={"a": "b"}), new_job(data=data))
     running = [store.start() for _ in jobs]
     assert [one.data for one in running] == [data, b"between", data]
@@ -271,16 +256,16 @@ def test_payloads_and_results_come_back_as_they_went_in(store: StoreDriver, data
 
 
 @rule("1.10")
-def test_a_bulk_of_1000_payloads_of_16_kib_keeps_each(store: StoreDriver) -> None:
+def test_bulk_add_preserves_every_payload(store: StoreDriver) -> None:
     payloads = [n.to_bytes(2, "big") * 8_192 for n in range(1_000)]
     store.add(*(new_job(data=data) for data in payloads))
-    kept: list[bytes] = []
+    delivered: list[bytes] = []
     while started := store.claim(1_000):
-        kept += [one.data for one in started]
-    assert kept == payloads
+        delivered += [one.data for one in started]
+    assert delivered == payloads
 
 
-def test_a_claim_of_large_payloads_takes_no_more_than_a_bounded_piece(store: StoreDriver) -> None:
+def test_claim_is_limited_by_total_payload_size(store: StoreDriver) -> None:
     store.add(*(new_job(queue, data=b"x" * (256 << 10)) for queue in ("mail", "post") for _ in range(40)))
     first = store.claim(40)
     assert len(first) == 32
@@ -291,7 +276,7 @@ def test_a_claim_of_large_payloads_takes_no_more_than_a_bounded_piece(store: Sto
 
 
 @rule("1.3")
-def test_a_claim_in_pieces_keeps_the_order_of_classes_and_arrival(store: StoreDriver) -> None:
+def test_successive_claims_preserve_priority_and_arrival_order(store: StoreDriver) -> None:
     jobs = store.add(*(new_job(priority=n % 3, delay_ms=5 * (n % 2)) for n in range(300)))
     store.clock.advance(1)
     due = [job.number for n in (0, 1, 2) for job in jobs[n::3] if job.number % 2]
@@ -300,17 +285,17 @@ def test_a_claim_in_pieces_keeps_the_order_of_classes_and_arrival(store: StoreDr
     assert store.next_ready_at() == store.now_ms + 4
 
 
-def test_progress_does_not_write_the_payload_again(store: StoreDriver, folder: Path) -> None:
+def test_progress_does_not_write_the_payload_again(store: StoreDriver, data_dir: Path) -> None:
     store.add_one(data=b"x" * (1 << 20))
     lease = bundles.lease(store.start())
     store.clock.advance(1_000)
     store.store.maintain(idle=True)
     for n in range(10):
         store.send(commands.Report(lease, str(n)))
-    assert (folder / "db" / "anvilmq.db-wal").stat().st_size < 1 << 20
+    assert (data_dir / "db" / "anvilmq.db-wal").stat().st_size < 1 << 20
 
 
-def test_a_batch_is_freed_when_it_is_over(store: StoreDriver) -> None:
+def test_finished_batch_is_freed_without_garbage_collection(store: StoreDriver) -> None:
     gc.disable()
     try:
         batch = store.store.begin(store.now_ms)
@@ -325,7 +310,7 @@ def test_a_batch_is_freed_when_it_is_over(store: StoreDriver) -> None:
 
 
 @rule("1.4")
-def test_an_abandoned_store_answers_nothing(store: StoreDriver) -> None:
+def test_abandoned_store_rejects_calls(store: StoreDriver) -> None:
     store.store.abandon()
     for call in (lambda: store.add_one(), lambda: store.store.accepts_adds(), lambda: store.rows()):
         with pytest.raises(errors.StoreError, match="not open"):

@@ -1,4 +1,4 @@
-"""The promises of the schema, each broken by hand, and the invariants that speak when one is broken all the same."""
+"""Each schema constraint and invariant check is tested by violating it."""
 
 import re
 from typing import Final
@@ -46,7 +46,7 @@ CHECKS: Final = {
     "dedup_mode_known": "INSERT INTO dedup (queue_id, dedup_id, mode, job_id) VALUES (1, 'd', 9, 1)",
     "events_not_empty": "UPDATE events SET transitions = 0",
 }
-"""By name of a CHECK: a statement that would break it, in the store of the fixture."""
+"""A statement that violates each CHECK constraint."""
 
 OTHERS: Final = {
     "queues.name": "INSERT INTO queues (id, name, created_ms) VALUES (9, 'mail', 1)",
@@ -61,9 +61,9 @@ OTHERS: Final = {
     "jobs.created_ms": "UPDATE jobs SET created_ms = NULL",
     "jobs.run_at": "UPDATE jobs SET run_at = 'soon'",
 }
-"""Likewise unique keys, references, NOT NULL and types, by the name that the driver's text gives."""
+"""Statements that violate unique, foreign key, NOT NULL and type constraints, by reported name."""
 
-BREAKS: Final = {
+INVARIANT_VIOLATIONS: Final = {
     "structural_two_active_in_solo_group": """
         DROP INDEX jobs_group_one_active; UPDATE jobs SET group_id = 'g', order_key = 1, solo = 1 WHERE state = 3""",
     "structural_active_without_token": "UPDATE jobs SET token = NULL WHERE state = 3",
@@ -83,7 +83,7 @@ BREAKS: Final = {
     "derived_receipt_of_open_job_expires": """UPDATE receipts SET expires_at = 1,
         job_id = (SELECT id FROM jobs WHERE state = 1)""",
 }
-"""By name of an invariant: what breaks it, with checks and references off."""
+"""Statements that violate each invariant when constraints are disabled."""
 
 
 @pytest.fixture
@@ -92,7 +92,7 @@ def full(store: StoreDriver) -> SqlStore:
 
 
 def populate(store: StoreDriver) -> SqlStore:
-    """A store with jobs in every state, receipts, attempts, results, a log, a definition that has ticked."""
+    """Create jobs in various states, with receipts, attempts and results, and a scheduler that has fired."""
     store.add(*(new_job(key=f"k{n}") for n in range(6)))
     first, second, third, fourth, _ = store.claim(5)
     store.settle(complete(first, b"r"), fail(second), fail(third, non_retryable=True))
@@ -110,38 +110,31 @@ def populate(store: StoreDriver) -> SqlStore:
 
 @pytest.fixture
 def connection(full: SqlStore) -> Connection:
-    """Its connection."""
     return full.database.connection
-
-
-# ------------------------------------------------------------------------------------------- the schema
 
 
 @rule("1.1")
 @pytest.mark.parametrize("name", CHECKS)
-def test_a_row_that_breaks_a_check_is_refused_by_its_name(connection: Connection, name: str) -> None:
+def test_check_violation_reports_the_constraint_name(connection: Connection, name: str) -> None:
     with pytest.raises(Constraint) as caught:
         connection.execute(CHECKS[name])
     assert caught.value.name == name
 
 
 @pytest.mark.parametrize("name", OTHERS)
-def test_a_row_that_breaks_another_promise_is_refused_too(connection: Connection, name: str) -> None:
+def test_other_violations_report_their_columns_or_kind(connection: Connection, name: str) -> None:
     with pytest.raises(Constraint) as caught:
         connection.execute(OTHERS[name])
     assert caught.value.name == name
 
 
-def test_every_check_of_the_schema_was_broken(connection: Connection) -> None:
+def test_every_check_constraint_has_a_test_case(connection: Connection) -> None:
     schema = "\n".join(row[0] for row in connection.execute("SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL"))
     assert sorted(re.findall(r"CONSTRAINT (\w+) CHECK", schema)) == sorted(CHECKS)
 
 
-# ------------------------------------------------------------------------------------------- invariants
-
-
 def tamper(connection: Connection, text: str) -> None:
-    """Write what the schema would refuse."""
+    """Run SQL with constraints disabled."""
     connection.execute("PRAGMA ignore_check_constraints = ON")
     connection.execute("PRAGMA foreign_keys = OFF")
     for statement in text.split(";"):
@@ -150,48 +143,50 @@ def tamper(connection: Connection, text: str) -> None:
     connection.execute("PRAGMA foreign_keys = ON")
 
 
-@pytest.mark.parametrize("name", BREAKS)
-def test_an_invariant_speaks_when_a_row_breaks_it(full: SqlStore, connection: Connection, name: str) -> None:
-    tamper(connection, BREAKS[name])
-    assert name in {found.partition(":")[0] for found in full.violations()}
+@pytest.mark.parametrize("name", INVARIANT_VIOLATIONS)
+def test_invariant_detects_its_violation(full: SqlStore, connection: Connection, name: str) -> None:
+    tamper(connection, INVARIANT_VIOLATIONS[name])
+    assert name in {result.partition(":")[0] for result in full.violations()}
 
 
-def test_every_invariant_was_broken() -> None:
-    assert sorted(name for name in statements.load() if name.startswith(("structural_", "derived_"))) == sorted(BREAKS)
+def test_every_invariant_has_a_test_case() -> None:
+    assert sorted(name for name in statements.load() if name.startswith(("structural_", "derived_"))) == sorted(
+        INVARIANT_VIOLATIONS
+    )
 
 
-@pytest.mark.parametrize("name", [name for name in BREAKS if name.startswith("structural_")])
-def test_a_broken_structure_refuses_the_start(
+@pytest.mark.parametrize("name", [name for name in INVARIANT_VIOLATIONS if name.startswith("structural_")])
+def test_structural_violation_prevents_startup(
     full: SqlStore, connection: Connection, open_store: OpenStore, name: str
 ) -> None:
-    tamper(connection, BREAKS[name])
+    tamper(connection, INVARIANT_VIOLATIONS[name])
     full.stop()
     with pytest.raises(StartupError, match=f"{name}.*restore a backup") as caught:
         open_store().start()
     assert caught.value.reason == "invariant_broken"
 
 
-@pytest.mark.parametrize("name", [name for name in BREAKS if name.startswith("derived_")])
-def test_a_broken_derived_value_does_not(
+@pytest.mark.parametrize("name", [name for name in INVARIANT_VIOLATIONS if name.startswith("derived_")])
+def test_wrong_derived_value_does_not_prevent_startup(
     full: SqlStore, connection: Connection, open_store: OpenStore, name: str
 ) -> None:
-    tamper(connection, BREAKS[name])
+    tamper(connection, INVARIANT_VIOLATIONS[name])
     full.stop()
     open_store().start()
 
 
-def test_a_hint_in_memory_that_rows_contradict_is_told(full: SqlStore) -> None:
+def test_wrong_cached_ready_time_is_reported(full: SqlStore) -> None:
     full.cache.queues["mail"].next_ready_at = 5
-    assert [found for found in full.violations() if found.startswith("next_ready_at of mail: 5")]
+    assert [result for result in full.violations() if result.startswith("next_ready_at of mail: 5")]
 
 
-def test_structural_ones_are_looked_at_alone_when_asked(full: SqlStore, connection: Connection) -> None:
-    tamper(connection, BREAKS["derived_counts_differ"])
+def test_structural_check_ignores_derived_values(full: SqlStore, connection: Connection) -> None:
+    tamper(connection, INVARIANT_VIOLATIONS["derived_counts_differ"])
     assert invariants.violations(full.database, structural_only=True) == []
 
 
 @rule("1.12")
-def test_nothing_is_broken_by_jobs_with_a_retention_of_their_own(store: StoreDriver) -> None:
+def test_per_job_retention_preserves_invariants(store: StoreDriver) -> None:
     store.add(*(new_job(policy=policy(retain_completed_ms=5, retain_failed_ms=9)) for _ in range(4)))
     running = store.claim(3)
     store.settle(complete(running[0]), fail(running[1], non_retryable=True), complete(running[2]))

@@ -1,7 +1,6 @@
-"""What a command costs does not grow with what is stored: equal steps of the database's machine for 1 000 and 100 000 jobs.
+"""The cost of a command does not depend on the number of stored jobs.
 
-The engine inside the driver tells how many steps a statement took while its cursor lives. A step of a statement that
-looks at one row more is counted; how deep an index is, is not.
+Cost is measured in SQLite virtual machine steps, which count the rows visited but not the depth of an index.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ from tests.support.trees import flat, merge, node, plant
 from tests.unit.store.test_statements import hot
 
 Steps = dict[str, list[tuple[str, int]]]
-"""By what was done: the statements it ran, each with its steps."""
+"""The statements that each operation ran, with their step counts."""
 
 HOUR: Final = 3_600_000
 FILL: Final = (
@@ -56,31 +55,31 @@ FILL: Final = (
 )
 
 
-class Measured:
-    """A connection that notes the steps of each statement; see driver.Connection."""
+class StepRecorder:
+    """Wraps a connection and records the step count of each named statement."""
 
     def __init__(self, inner: Connection) -> None:
         self._connection = inner
-        self._names = {text: name for name, found in dialect.load().items() for text in (found.text, found.single)}
-        self.noted: list[tuple[str, int]] = []
+        self._names = {text: name for name, result in dialect.load().items() for text in (result.text, result.single)}
+        self.recorded: list[tuple[str, int]] = []
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._connection, name)
 
     def execute(self, sql: str, args: Sequence[Any] = ()) -> list[Any]:
-        """Run it, and ask for its steps while its cursor lives."""
+        """Run the statement and read its step count, which is only available while the cursor exists."""
         cursor = self._connection._inner.execute(sql, tuple(args))
         rows = cursor.fetchall() or []
         if sql in self._names:
             ((steps,),) = self._connection.execute("SELECT nstep FROM sqlite_stmt WHERE sql = ?", (sql,))
-            self.noted.append((self._names[sql], steps))
+            self.recorded.append((self._names[sql], steps))
         return rows
 
 
-def filled(folder: Path, jobs: int) -> None:
-    """Lay down a file with so many jobs: of 20 one has ended, 10 are delayed; a few of everything are due for removal."""
-    (folder / "db").mkdir(parents=True)
-    connection = LibsqlConnection(folder / "db" / "anvilmq.db")
+def create_database(data_dir: Path, jobs: int) -> None:
+    """Create a database in which half of the jobs are delayed, 5% are completed, and a few rows have expired."""
+    (data_dir / "db").mkdir(parents=True)
+    connection = LibsqlConnection(data_dir / "db" / "anvilmq.db")
     connection.execute("PRAGMA journal_mode = OFF")
     connection.execute("PRAGMA synchronous = OFF")
     migrations.migrate(SqliteDatabase(connection), migrations.load("sqlite"))
@@ -91,26 +90,26 @@ def filled(folder: Path, jobs: int) -> None:
     connection.close()
 
 
-def measured(folder: Path, jobs: int) -> Steps:
-    """What everything that a broker does costs in a store of so many jobs."""
-    filled(folder, jobs)
-    driver = StoreDriver(lambda: file_store(folder, rng=SeededRandom()), FakeClock())
+def measured(data_dir: Path, jobs: int) -> Steps:
+    """Measure the whole workload on a database of the given size."""
+    create_database(data_dir, jobs)
+    driver = StoreDriver(lambda: file_store(data_dir, rng=SeededRandom()), FakeClock())
     store = driver.store
-    noting = Measured(store.database.connection)
-    store.database.connection = noting
+    recorder = StepRecorder(store.database.connection)
+    store.database.connection = recorder
     recovery.recover(store.database)
     store.database.connection.execute("UPDATE engine SET epoch = epoch - 1")
-    steps: Steps = {"start": noting.noted}
-    noting.noted = []
-    for name in plays(driver):
-        steps[name], noting.noted = noting.noted, []
+    steps: Steps = {"start": recorder.recorded}
+    recorder.recorded = []
+    for name in workload(driver):
+        steps[name], recorder.recorded = recorder.recorded, []
     assert store.violations() == []
     store.stop()
     return steps
 
 
-def plays(store: StoreDriver) -> Iterator[str]:
-    """Everything a broker does; after each thing, its name."""
+def workload(store: StoreDriver) -> Iterator[str]:
+    """Perform every kind of operation, yielding a label after each."""
     post = new_job("post")
     store.add(*(new_job() for _ in range(10)), post, new_job(delay_ms=50), new_job(lifo=True), new_job(priority=5))
     yield "add plain jobs"
@@ -159,7 +158,7 @@ def plays(store: StoreDriver) -> Iterator[str]:
     store.query(commands.GetJob(store.add(*(new_job("few", priority=n % 2) for n in range(9)))[7], wait=True))
     yield "query"
     store.store.waiting_since_ms(store.now_ms)
-    yield "tell how long the oldest job waits"
+    yield "get the longest wait"
     assert store.prune().jobs == 0
     store.store.prune_at_ms()
     yield "prune, with nothing to remove"
@@ -169,15 +168,15 @@ def plays(store: StoreDriver) -> Iterator[str]:
     yield "complete jobs with a retention of their own"
     store.settle(*map(complete, store.claim(20)))
     assert store.prune().jobs == 3 + 18
-    yield "prune what is too many"
+    yield "prune by count"
     store.clock.advance(90_000_000)
     pruned = store.prune()
     assert pruned.rows > pruned.jobs + 8
     store.store.prune_at_ms()
-    yield "prune what is too old"
+    yield "prune by age"
     store.clock.advance(9_000_000_000)
     assert store.prune(20).more
-    yield "prune a slice of much"
+    yield "prune part of a large backlog"
     store.clock.set_wall(store.now_ms - HOUR)
     store.next_ready_at()
     store.send(commands.FollowClock(HOUR))
@@ -185,12 +184,11 @@ def plays(store: StoreDriver) -> Iterator[str]:
     store.add(new_job("soon"), new_job("soon", delay_ms=HOUR))
     assert len(store.claim(5, "soon")) == 1
     yield "claim more than is due"
-    yield from plays_of_definitions(store)
-    yield from plays_of_flows(store)
+    yield from scheduler_workload(store)
+    yield from flow_workload(store)
 
 
-def plays_of_flows(store: StoreDriver) -> Iterator[str]:
-    """Everything about flows."""
+def flow_workload(store: StoreDriver) -> Iterator[str]:
     at: dict[str, Any] = {"queue": "flows"}
     keyed = node("parent", node("a", key="fa", **at), node("b", lifo=True, headers={"h": "v"}, **at), key="fp", **at)
     flow = plant(store, node("root", keyed, node("c", on_failure=3, **at), lifo=True, **at))
@@ -199,7 +197,7 @@ def plays_of_flows(store: StoreDriver) -> Iterator[str]:
     merge(store, node("d", node("e", **at), on_failure=4, **at), key=commands.FlowKey("flows", "parent", "fp"))
     merge(store, node("d", **at), key=commands.FlowKey("flows", "parent", "fp"))
     yield "merge, repeat"
-    running = {it.name: it for it in store.claim(9, "flows")}
+    running = {item.name: item for item in store.claim(9, "flows")}
     store.settle(complete(running["b"]), fail(running["a"], non_retryable=True), complete(running["e"]))
     store.settle(fail(running["c"], non_retryable=True))
     (root,) = store.claim(1, "flows")
@@ -210,7 +208,7 @@ def plays_of_flows(store: StoreDriver) -> Iterator[str]:
     store.settle(*map(complete, store.claim(14, "wide")))
     store.settle(*map(complete, store.claim(1, "wide")))
     store.send(commands.AddFlows([flat(node("idle", node("leaf", queue="idle"), queue="idle"))]), bundles.slots(1))
-    yield "work on a flow of many leaves alike, start a leaf at once"
+    yield "run a wide flow and start a leaf immediately"
     store.add_one(queue="large", data=bytes(64 << 10))
     store.settle(complete(store.start("large")))
     yield "work on a job with a large payload"
@@ -221,9 +219,9 @@ def plays_of_flows(store: StoreDriver) -> Iterator[str]:
     assert store.exists(needing["old"])
     store.settle(*map(complete, store.claim(1, "kept")))
     yield "keep a child for its parent"
-    for query in queries_of_flows(flow.ref):
+    for query in flow_queries(flow.ref):
         store.query(query)
-    yield "ask for flows"
+    yield "query flows"
     store.send(commands.CancelFlow(flow.ref))
     store.send(commands.RetryFlow(flow.ref))
     for retained in (store.add_one(queue="flows", key="s", singleton=True), flow["a"]):
@@ -236,11 +234,10 @@ def plays_of_flows(store: StoreDriver) -> Iterator[str]:
     store.send(commands.DeleteJob(flow["parent"], force=True))
     store.send(commands.DeleteJob(flow.ref, force=True))
     yield "delete flows"
-    yield from plays_of_templates(store)
+    yield from template_workload(store)
 
 
-def plays_of_templates(store: StoreDriver) -> Iterator[str]:
-    """Everything about flow templates."""
+def template_workload(store: StoreDriver) -> Iterator[str]:
     owner = commands.Owner("FlowTemplate", "team", "r", "u1", 1)
     content = commands.TemplateSpec(flat(node("root", node("a"), queue="runs")))
     store.send(commands.UpsertTemplate("report", content, owner))
@@ -260,11 +257,10 @@ def plays_of_templates(store: StoreDriver) -> Iterator[str]:
     store.query(commands.ListDefinitions())
     store.send(commands.ReleaseDefinition("report", owner, 2))
     store.send(commands.DeleteTemplate("report", force=True))
-    yield "ask for templates, release, delete"
+    yield "query templates, release, delete"
 
 
-def queries_of_flows(flow: commands.JobRef) -> Iterator[commands.Query]:
-    """Each query about flows."""
+def flow_queries(flow: commands.JobRef) -> Iterator[commands.Query]:
     yield commands.GetFlow(flow)
     yield commands.GetFlows([flow])
     yield commands.GetChildren(flow)
@@ -274,8 +270,7 @@ def queries_of_flows(flow: commands.JobRef) -> Iterator[commands.Query]:
     yield commands.ListJobs(commands.JobFilter(flow=flow), 5, 1 << 50)
 
 
-def plays_of_definitions(store: StoreDriver) -> Iterator[str]:
-    """Everything about recurring definitions; the first of them has ticks and triggers for each job of the file."""
+def scheduler_workload(store: StoreDriver) -> Iterator[str]:
     owner = commands.Owner("JobScheduler", "team", "r", "u1", 1)
     names = {"allow": 1, "forbid": 2, "replace": 3}
     uids = []
@@ -296,17 +291,17 @@ def plays_of_definitions(store: StoreDriver) -> Iterator[str]:
     store.query(commands.ListSchedulers("a"))
     store.query(commands.ListSchedulers(after="b"))
     store.query(commands.ListDefinitions("team", "JobScheduler"))
-    yield "ask for definitions"
+    yield "query definitions"
     store.send(commands.ReleaseDefinition("allow", owner))
     store.send(commands.SuspendScheduler("allow", True))
     store.send(commands.SuspendScheduler("allow", False))
     store.send(commands.ReanchorSchedulers())
     store.send(commands.DeleteScheduler("allow"))
-    yield "release, suspend, count anew, delete"
+    yield "release, suspend, reanchor, delete"
 
 
 def queries(job: commands.JobRef) -> Iterator[commands.Query]:
-    """Each query that a store answers; lists without a total, which counts up to a bound."""
+    """Yield each kind of query. Lists start from a cursor, because the first page also counts its matches."""
     yield commands.GetJob(job, full=True, wait=True)
     yield commands.GetJob(job, full=False)
     yield commands.ListJobLogs(job)
@@ -320,45 +315,44 @@ def queries(job: commands.JobRef) -> Iterator[commands.Query]:
 
 @pytest.fixture(scope="module")
 def steps(tmp_path_factory: pytest.TempPathFactory) -> tuple[Steps, Steps]:
-    """The same things done in a small store and in a large one."""
-    folder = tmp_path_factory.mktemp("cost")
-    return measured(folder / "small", 1_000), measured(folder / "large", 100_000)
+    data_dir = tmp_path_factory.mktemp("cost")
+    return measured(data_dir / "small", 1_000), measured(data_dir / "large", 100_000)
 
 
-def test_nothing_costs_more_in_a_store_of_100_000_jobs_than_in_one_of_1_000(steps: tuple[Steps, Steps]) -> None:
+def test_cost_is_the_same_with_1000_and_100000_jobs(steps: tuple[Steps, Steps]) -> None:
     small, large = steps
     differing = {
         what: [pair for pair in zip(small[what], large[what], strict=False) if pair[0] != pair[1]]
         for what in small
         if small[what] != large[what]
     }
-    # Once after a long step back of the clock: it looks at all that is delayed, and at all that has ended.
+    # Setting the clock far back is rare, and has to visit every delayed and finished job.
     followed = {small[0] for small, _ in differing.pop("set the clock back")}
     assert followed <= {"rewind_delays", "rewind_finish_times"}
     assert differing == {}
 
 
 def test_every_hot_statement_was_measured(steps: tuple[Steps, Steps]) -> None:
-    measured_names = {name for noted in steps[0].values() for name, _ in noted}
+    measured_names = {name for recorded in steps[0].values() for name, _ in recorded}
     assert sorted(name for name in statements.load() if hot(name) and name not in measured_names) == []
 
 
-def test_nothing_that_a_broker_does_leaves_the_log_pinned(tmp_path: Path) -> None:
-    filled(tmp_path, 1_000)
+def test_no_operation_pins_the_wal(tmp_path: Path) -> None:
+    create_database(tmp_path, 1_000)
     driver = StoreDriver(lambda: file_store(tmp_path, rng=SeededRandom()), FakeClock())
     connection = driver.store.database.connection
-    pinned = [did for did in plays(driver) if connection.execute("PRAGMA wal_checkpoint(TRUNCATE)") != [(0, 0, 0)]]
+    pinned = [did for did in workload(driver) if connection.execute("PRAGMA wal_checkpoint(TRUNCATE)") != [(0, 0, 0)]]
     driver.store.stop()
     assert pinned == []
 
 
-def test_a_walk_of_the_table_would_be_seen(tmp_path: Path) -> None:
-    noted = []
+def test_step_counts_detect_a_table_scan(tmp_path: Path) -> None:
+    recorded = []
     for jobs in (100, 200):
-        filled(tmp_path / str(jobs), jobs)
-        connection = Measured(LibsqlConnection(tmp_path / str(jobs) / "db" / "anvilmq.db"))
+        create_database(tmp_path / str(jobs), jobs)
+        connection = StepRecorder(LibsqlConnection(tmp_path / str(jobs) / "db" / "anvilmq.db"))
         connection._names = {"SELECT count(*) FROM jobs WHERE name = 1": "walk"}
         connection.execute("SELECT count(*) FROM jobs WHERE name = 1")
-        noted += connection.noted
+        recorded += connection.recorded
         connection.close()
-    assert noted[0] != noted[1]
+    assert recorded[0] != recorded[1]

@@ -1,4 +1,4 @@
-"""Every error of the driver is a bare ValueError: its text becomes a class of ours, in one place."""
+"""Translation of driver errors into StoreError subclasses."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -25,7 +25,6 @@ CREATE TABLE t (
 
 @pytest.fixture(params=[LibsqlConnection, StdlibConnection])
 def connection(request, tmp_path: Path) -> Iterator[Connection]:
-    """An open file with one table and one row."""
     opened = request.param(tmp_path / "t.db")
     opened.execute("PRAGMA foreign_keys = ON")
     opened.execute("PRAGMA busy_timeout = 0")
@@ -35,7 +34,7 @@ def connection(request, tmp_path: Path) -> Iterator[Connection]:
     opened.close()
 
 
-def test_trap_every_error_is_a_bare_value_error() -> None:
+def test_libsql_raises_value_error_for_everything() -> None:
     raw = libsql.connect(":memory:", isolation_level=None)
     for text in ("nonsense", "SELECT a FROM nowhere", "SELECT abs(-9223372036854775807 - 1)"):
         with pytest.raises(ValueError) as caught:
@@ -56,13 +55,13 @@ def test_trap_every_error_is_a_bare_value_error() -> None:
         ("INSERT INTO t (a, b, c) VALUES (2, 'y', 9223372036854775808.0)", "t.c"),
     ],
 )
-def test_a_constraint_tells_its_name_or_its_columns(connection: Connection, statement: str, name: str) -> None:
+def test_constraint_error_has_a_name(connection: Connection, statement: str, name: str) -> None:
     with pytest.raises(errors.Constraint) as caught:
         connection.execute(statement)
     assert caught.value.name == name
 
 
-def test_a_refused_row_leaves_the_transaction_open(connection: Connection) -> None:
+def test_constraint_error_leaves_the_transaction_open(connection: Connection) -> None:
     connection.execute("BEGIN IMMEDIATE")
     with pytest.raises(errors.Constraint):
         connection.execute("INSERT INTO t (a, b, c) VALUES (2, 'y', 10)")
@@ -70,7 +69,7 @@ def test_a_refused_row_leaves_the_transaction_open(connection: Connection) -> No
     connection.execute("ROLLBACK")
 
 
-def test_a_file_that_may_not_grow_is_full(connection: Connection) -> None:
+def test_full_database_raises_storage_full(connection: Connection) -> None:
     pages = connection.execute("PRAGMA page_count")[0][0]
     connection.execute(f"PRAGMA max_page_count = {pages}")
     with pytest.raises(errors.StorageFull):
@@ -78,7 +77,7 @@ def test_a_file_that_may_not_grow_is_full(connection: Connection) -> None:
     assert connection.was_full
 
 
-def test_a_file_that_another_connection_writes_is_busy(connection: Connection, tmp_path: Path) -> None:
+def test_locked_database_raises_busy(connection: Connection, tmp_path: Path) -> None:
     other = type(connection)(tmp_path / "t.db")
     other.execute("BEGIN IMMEDIATE")
     with pytest.raises(errors.Busy):
@@ -87,7 +86,7 @@ def test_a_file_that_another_connection_writes_is_busy(connection: Connection, t
     other.close()
 
 
-def test_a_file_that_is_no_database_is_corrupt(tmp_path: Path) -> None:
+def test_invalid_file_raises_corrupt(tmp_path: Path) -> None:
     (tmp_path / "t.db").write_bytes(b"no database" * 1000)
     opened = LibsqlConnection(tmp_path / "t.db")
     with pytest.raises(errors.Corrupt):
@@ -95,7 +94,7 @@ def test_a_file_that_is_no_database_is_corrupt(tmp_path: Path) -> None:
     opened.close()
 
 
-def test_a_file_in_a_folder_that_is_not_there_cannot_be_opened(tmp_path: Path) -> None:
+def test_missing_directory_raises_storage_io(tmp_path: Path) -> None:
     with pytest.raises(errors.StorageIO):
         LibsqlConnection(tmp_path / "nowhere" / "t.db")
 
@@ -114,9 +113,9 @@ def test_a_file_in_a_folder_that_is_not_there_cannot_be_opened(tmp_path: Path) -
         ("malformed database schema (jobs)", errors.Corrupt),
     ],
 )
-def test_a_known_text_has_its_class(text: str, kind: type[errors.StoreError]) -> None:
+def test_known_messages_are_classified(text: str, kind: type[errors.StoreError]) -> None:
     assert type(translate(ValueError(text))) is kind
 
 
-def test_an_unknown_text_is_fatal() -> None:
+def test_unknown_message_is_a_generic_store_error() -> None:
     assert type(translate(ValueError("cannot rollback - no transaction is active"))) is errors.StoreError

@@ -1,4 +1,4 @@
-"""From any earlier schema to this program's, and never back."""
+"""Schema migrations."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -24,26 +24,25 @@ FAILING = Step(
 
 @pytest.fixture
 def connection(tmp_path: Path) -> Iterator[Connection]:
-    """An empty file."""
     opened = LibsqlConnection(tmp_path / "t.db")
     yield opened
     opened.close()
 
 
-def test_the_steps_of_the_package_are_numbered_without_a_gap() -> None:
+def test_migrations_are_numbered_consecutively() -> None:
     steps = migrations.load("sqlite")
     assert [step.version for step in steps] == list(range(1, len(steps) + 1))
     assert all(step.statements and all(step.statements) for step in steps)
 
 
-def test_a_fresh_file_has_the_schema_that_the_steps_come_to_one_by_one(
-    connection: Connection, store: StoreDriver, folder: Path
+def test_incremental_migration_matches_a_new_database(
+    connection: Connection, store: StoreDriver, data_dir: Path
 ) -> None:
     for step in migrations.load("sqlite"):
         migrations.migrate(SqliteDatabase(connection), migrations.load("sqlite")[: step.version])
     schema = connection.execute(SCHEMA)
     store.store.stop()
-    fresh = LibsqlConnection(folder / "db" / "anvilmq.db")
+    fresh = LibsqlConnection(data_dir / "db" / "anvilmq.db")
     assert fresh.execute(SCHEMA) == schema
     fresh.close()
 
@@ -59,7 +58,7 @@ def test_every_table_is_strict_with_a_named_key_and_named_checks(connection: Con
         assert "REAL" not in sql, name
 
 
-def test_only_missing_steps_are_taken(connection: Connection) -> None:
+def test_only_pending_migrations_are_applied(connection: Connection) -> None:
     assert migrations.migrate(SqliteDatabase(connection), [FIRST]) == 1
     connection.execute("UPDATE a SET x = 5")
     assert migrations.migrate(SqliteDatabase(connection), [FIRST, SECOND]) == 2
@@ -68,7 +67,7 @@ def test_only_missing_steps_are_taken(connection: Connection) -> None:
     assert connection.execute("SELECT x, y FROM a") == [(5, 6)]
 
 
-def test_a_step_that_fails_is_undone_whole_with_its_version(connection: Connection) -> None:
+def test_failed_migration_is_rolled_back(connection: Connection) -> None:
     with pytest.raises(Constraint):
         migrations.migrate(SqliteDatabase(connection), [FIRST, SECOND, FAILING])
     assert not connection.in_transaction
@@ -77,7 +76,7 @@ def test_a_step_that_fails_is_undone_whole_with_its_version(connection: Connecti
     assert connection.execute("SELECT name FROM sqlite_schema WHERE name = 'b'") == []
 
 
-def test_a_file_of_a_newer_program_is_refused_and_left_alone(connection: Connection) -> None:
+def test_newer_schema_is_rejected_and_left_unchanged(connection: Connection) -> None:
     connection.execute("CREATE TABLE future (x)")
     connection.execute("PRAGMA user_version = 9")
     with pytest.raises(StartupError, match="has schema 9, but this broker supports up to 2") as caught:
@@ -86,21 +85,18 @@ def test_a_file_of_a_newer_program_is_refused_and_left_alone(connection: Connect
     assert connection.execute("SELECT name FROM sqlite_schema") == [("future",)]
 
 
-def test_a_store_does_not_start_on_a_newer_file_and_starts_again_on_its_own(
-    open_store: OpenStore, store: StoreDriver, folder: Path
-) -> None:
+def test_rejecting_a_newer_schema_preserves_jobs(open_store: OpenStore, store: StoreDriver, data_dir: Path) -> None:
     job = store.add_one()
     store.store.stop()
-    set_version(folder, 77)
+    set_version(data_dir, 77)
     with pytest.raises(StartupError, match="has schema 77"):
         open_store().start()
-    set_version(folder, migrations.load("sqlite")[-1].version)
+    set_version(data_dir, migrations.load("sqlite")[-1].version)
     store.reopen()
     assert store.exists(job)
 
 
-def set_version(folder: Path, version: int) -> None:
-    """Pretend that the file is of this schema."""
-    connection = LibsqlConnection(folder / "db" / "anvilmq.db")
+def set_version(data_dir: Path, version: int) -> None:
+    connection = LibsqlConnection(data_dir / "db" / "anvilmq.db")
     connection.execute(f"PRAGMA user_version = {version}")
     connection.close()

@@ -1,4 +1,4 @@
-"""Retention looks at the queues that it concerns, however many there are, and at each of them in its turn."""
+"""Pruning examines only the queues that are due, and treats them fairly."""
 
 from __future__ import annotations
 
@@ -13,64 +13,60 @@ from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver, file_store
-from tests.unit.store.test_cost import Measured
+from tests.unit.store.test_cost import StepRecorder
 
 DAY = 24 * 3_600_000
 
 
-def opened(folder: Path) -> StoreDriver:
-    """A store in a folder that is made."""
-    folder.mkdir()
-    return StoreDriver(lambda: file_store(folder, rng=SeededRandom()), FakeClock())
+def opened(data_dir: Path) -> StoreDriver:
+    data_dir.mkdir()
+    return StoreDriver(lambda: file_store(data_dir, rng=SeededRandom()), FakeClock())
 
 
-def end_in(store: StoreDriver, *jobs: commands.NewJob) -> None:
-    """Add the jobs, and complete them."""
+def add_and_complete(store: StoreDriver, *jobs: commands.NewJob) -> None:
     store.add(*jobs, idle=slots(len(jobs)))
     store.settle(*(complete(one.delivery) for one in store.effects if hasattr(one, "delivery")))
 
 
-def keep_short(store: StoreDriver) -> None:
-    """One job is over its own retention, in a queue of its own."""
-    end_in(store, new_job("mine", policy=policy(retain_completed_ms=0)))
+def expire_by_job_retention(store: StoreDriver) -> None:
+    add_and_complete(store, new_job("mine", policy=policy(retain_completed_ms=0)))
 
 
-def grow_old(store: StoreDriver) -> None:
-    """The oldest job of one queue is over the queue's retention."""
+def expire_by_queue_retention(store: StoreDriver) -> None:
     store.clock.advance(DAY - 1_000)
-    end_in(store, new_job("q0"))
+    add_and_complete(store, new_job("q0"))
     store.clock.advance(1_001 - 500)
 
 
-def statements(folder: Path, queues: int, due: Callable[[StoreDriver], None]) -> list[str]:
-    """What a look, a slice and another look run, with so many queues that have one ended job each."""
-    store = opened(folder)
-    end_in(store, new_job("q0"))
+def statements(data_dir: Path, queues: int, due: Callable[[StoreDriver], None]) -> list[str]:
+    """Return the statements run by one pruning pass when each queue has a finished job."""
+    store = opened(data_dir)
+    add_and_complete(store, new_job("q0"))
     store.clock.advance(500)
-    end_in(store, *(new_job(f"q{n}") for n in range(1, queues)))
+    add_and_complete(store, *(new_job(f"q{n}") for n in range(1, queues)))
     due(store)
     sql = store.store.database
-    noting = sql.connection = Measured(sql.connection)
+    recorder = sql.connection = StepRecorder(sql.connection)
     at_ms = store.store.prune_at_ms()
     assert at_ms is not None
     assert at_ms <= store.now_ms
     assert store.prune().jobs == 1
     store.store.prune_at_ms()
     store.store.stop()
-    return [name for name, _ in noting.noted]
+    return [name for name, _ in recorder.recorded]
 
 
 @rule("1.12")
-def test_a_slice_runs_no_statement_for_queues_of_which_nothing_is_due(tmp_path: Path) -> None:
-    for due in (keep_short, grow_old):
+def test_queues_that_are_not_due_add_no_statements(tmp_path: Path) -> None:
+    for due in (expire_by_job_retention, expire_by_queue_retention):
         few, many = (statements(tmp_path / f"{due.__name__}-{queues}", queues, due) for queues in (3, 200))
         assert few == many
 
 
 @rule("1.12")
-def test_more_queues_than_a_slice_looks_at_are_pruned_one_after_the_other(tmp_path: Path) -> None:
+def test_many_queues_are_pruned_over_several_passes(tmp_path: Path) -> None:
     store = opened(tmp_path / "store")
-    end_in(store, *(new_job(f"q{n}") for n in range(2 * MAX_KEYS_PER_PASS + 5)))
+    add_and_complete(store, *(new_job(f"q{n}") for n in range(2 * MAX_KEYS_PER_PASS + 5)))
     store.clock.advance(DAY + 1)
     slices = [store.prune() for _ in range(3)]
     assert [(one.jobs, one.more) for one in slices] == [
@@ -83,10 +79,10 @@ def test_more_queues_than_a_slice_looks_at_are_pruned_one_after_the_other(tmp_pa
 
 
 @rule("1.12")
-def test_a_queue_with_much_to_remove_does_not_keep_another_waiting(tmp_path: Path) -> None:
+def test_large_queue_does_not_starve_other_queues(tmp_path: Path) -> None:
     store = opened(tmp_path / "store")
-    end_in(store, *(new_job("full") for _ in range(20)))
-    end_in(store, *(new_job("other") for _ in range(2)))
+    add_and_complete(store, *(new_job("full") for _ in range(20)))
+    add_and_complete(store, *(new_job("other") for _ in range(2)))
     store.clock.advance(DAY + 1)
     store.prune(5)
     store.prune(5)
@@ -94,20 +90,20 @@ def test_a_queue_with_much_to_remove_does_not_keep_another_waiting(tmp_path: Pat
     store.store.stop()
 
 
-def test_after_a_restart_the_moment_is_known_again(tmp_path: Path) -> None:
+def test_retention_timers_are_restored_at_startup(tmp_path: Path) -> None:
     store = opened(tmp_path / "store")
-    end_in(store, new_job())
+    add_and_complete(store, new_job())
     ended_ms = store.now_ms
     store.clock.advance(DAY // 2)
-    end_in(store, new_job(), new_job("other"))
+    add_and_complete(store, new_job(), new_job("other"))
     store.reopen()
     assert store.store.prune_at_ms() == ended_ms + DAY + 1
     store.store.stop()
 
 
-def test_what_a_slice_would_have_removed_is_found_again_after_a_rollback(tmp_path: Path) -> None:
+def test_pruning_is_due_again_after_a_rollback(tmp_path: Path) -> None:
     store = opened(tmp_path / "store")
-    end_in(store, new_job())
+    add_and_complete(store, new_job())
     store.clock.advance(DAY + 1)
     batch = store.store.begin(store.now_ms)
     (applied,) = batch.apply([commands.Prune()], lambda _: None)

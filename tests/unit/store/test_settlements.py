@@ -1,4 +1,4 @@
-"""Settlements in sets: what a batch of them comes to is what they would come to one by one."""
+"""Settling jobs in bulk has the same outcome as settling them one at a time."""
 
 from itertools import zip_longest
 
@@ -19,20 +19,20 @@ from tests.support.store_driver import Rows, StoreDriver
 
 @pytest.fixture
 def model(clock: FakeClock) -> StoreDriver:
-    """The memory store, with the same clock and the same rng."""
+    """A reference store with the same clock and random seed."""
     memory = MemoryStore(rng=SeededRandom())
     return StoreDriver(lambda: memory, clock)
 
 
 def freed(store: StoreDriver) -> list[int]:
-    """Jobs whose lease ended in the last batch, by its effects."""
+    """Return the jobs whose lease ended in the last batch."""
     one_by_one = [effect.number for effect in store.effects if isinstance(effect, protocol.Freed)]
     in_sets = [job[0] for effect in store.effects if isinstance(effect, protocol.Completed) for job in effect.jobs]
     return one_by_one + in_sets
 
 
 @rule("1.4")
-def test_a_settlement_given_twice_in_one_command_ends_its_attempt_once(store: StoreDriver) -> None:
+def test_duplicate_settlement_ends_the_attempt_once(store: StoreDriver) -> None:
     store.add_one()
     done = complete(store.start())
     settled = store.settle(done, done)
@@ -41,7 +41,7 @@ def test_a_settlement_given_twice_in_one_command_ends_its_attempt_once(store: St
 
 
 @rule("1.4")
-def test_of_two_completions_of_an_attempt_the_first_one_s_result_is_kept(store: StoreDriver) -> None:
+def test_first_completion_determines_the_result(store: StoreDriver) -> None:
     job = store.add_one()
     running = store.start()
     first = commands.Settle([complete(running, b"first"), complete(running, b"second")])
@@ -51,7 +51,7 @@ def test_of_two_completions_of_an_attempt_the_first_one_s_result_is_kept(store: 
 
 @rule("1.4")
 @pytest.mark.parametrize("split", [False, True])
-def test_of_a_failure_and_a_completion_of_an_attempt_the_first_wins(store: StoreDriver, split: bool) -> None:
+def test_failure_wins_over_a_later_completion(store: StoreDriver, split: bool) -> None:
     store.add_one()
     running = store.start()
     items = [fail(running), complete(running)]
@@ -61,23 +61,23 @@ def test_of_a_failure_and_a_completion_of_an_attempt_the_first_wins(store: Store
 
 
 @rule("1.4")
-def test_a_settlement_must_name_the_job_whole(store: StoreDriver) -> None:
+def test_settlement_with_the_wrong_creation_time_is_rejected(store: StoreDriver) -> None:
     store.add_one()
     running = store.start()
     settled = store.settle(msgspec.structs.replace(complete(running), created_ms=running.created_ms + 1))
-    assert [refused.reason for refused in settled.refused] == ["LEASE_LOST"]
+    assert [rejection.reason for rejection in settled.refused] == ["LEASE_LOST"]
     assert store.state(bundles.ref(running)) is State.ACTIVE
 
 
 @rule("1.9")
-def test_a_completion_of_a_job_that_is_to_be_cancelled_cancels_it(store: StoreDriver) -> None:
+def test_completion_after_a_cancel_request_cancels_the_job(store: StoreDriver) -> None:
     store.add_one()
     running = store.start()
     store.cancel(bundles.ref(running))
     assert store.settle_one(complete(running)) is State.CANCELLED
 
 
-def test_a_set_may_be_larger_than_any_frame(store: StoreDriver) -> None:
+def test_thousands_of_jobs_complete_in_one_command(store: StoreDriver) -> None:
     for _ in range(3):
         store.add(*(new_job() for _ in range(1_000)))
     running = store.claim(3_000)
@@ -92,16 +92,12 @@ def test_an_empty_result_leaves_no_row(store: StoreDriver) -> None:
     assert (store.job(job).result, store.job(job).result_content_type) == (b"", "")
 
 
-# ---------------------------------------------------------------------------------------- receipts in sets
-
-
 def receipts(store: StoreDriver) -> list[tuple[object, ...]]:
-    """All receipts, as exported."""
     return store.rows()["receipts"]
 
 
 @rule("2.1")
-def test_the_lifetimes_of_many_receipts_start_with_the_set_that_completes_their_jobs(store: StoreDriver) -> None:
+def test_bulk_completion_sets_receipt_expiry(store: StoreDriver) -> None:
     day, minute = policy(), policy(receipt_ttl_ms=60_000)
     store.add(*(new_job(key=f"k{n}", policy=minute if n % 2 else day) for n in range(10)))
     running = store.claim(10)
@@ -113,7 +109,7 @@ def test_the_lifetimes_of_many_receipts_start_with_the_set_that_completes_their_
 
 
 @rule("2.1")
-def test_the_keys_of_many_singletons_are_free_with_the_set_that_completes_their_jobs(store: StoreDriver) -> None:
+def test_bulk_completion_releases_singleton_keys(store: StoreDriver) -> None:
     store.add(*(new_job(key=f"k{n}", singleton=True) for n in range(10)))
     running = store.claim(10)
     store.settle(*map(complete, running[:9]))
@@ -122,7 +118,7 @@ def test_the_keys_of_many_singletons_are_free_with_the_set_that_completes_their_
 
 @rule("2.1")
 @pytest.mark.parametrize("singleton", [False, True])
-def test_a_set_leaves_a_key_to_its_newer_holder(store: StoreDriver, singleton: bool) -> None:
+def test_bulk_completion_does_not_affect_a_reassigned_key(store: StoreDriver, singleton: bool) -> None:
     store.add_one(key="k", singleton=singleton)
     running = store.start()
     store.send(commands.DeleteReceipt("mail", "send", "k"))
@@ -132,7 +128,7 @@ def test_a_set_leaves_a_key_to_its_newer_holder(store: StoreDriver, singleton: b
 
 
 def difference(ours: Rows, theirs: Rows) -> object:
-    """The first row that differs; two whole exports would drown a failure."""
+    """Return the first differing row, which is easier to read than two complete exports."""
     for table, rows in ours.items():
         for pair in zip_longest(rows, theirs[table]):
             if pair[0] != pair[1]:
@@ -141,7 +137,7 @@ def difference(ours: Rows, theirs: Rows) -> object:
 
 
 @rule("2.1")
-def test_sets_keep_what_the_model_keeps(store: StoreDriver, model: StoreDriver) -> None:
+def test_bulk_and_individual_completion_store_the_same_rows(store: StoreDriver, model: StoreDriver) -> None:
     for driver in (store, model):
         driver.add(
             *(

@@ -1,4 +1,4 @@
-"""Starting and stopping: what is set, checked, refused and remembered, and who is fenced."""
+"""Startup, shutdown, fencing and recovery of the file store."""
 
 import gc
 import os
@@ -26,29 +26,25 @@ from tests.unit.store.conftest import OpenStore
 
 
 @contextmanager
-def opened(folder: Path) -> Iterator[Connection]:
-    """The database file, opened beside or without its store."""
-    connection = LibsqlConnection(folder / "db" / "anvilmq.db")
+def opened(data_dir: Path) -> Iterator[Connection]:
+    """Open a second connection to the database file."""
+    connection = LibsqlConnection(data_dir / "db" / "anvilmq.db")
     try:
         yield connection
     finally:
         connection.close()
 
 
-def refusal(store: SqlStore) -> StartupError:
-    """Why it does not start."""
+def startup_error(store: SqlStore) -> StartupError:
     with pytest.raises(StartupError) as caught:
         store.start()
     return caught.value
 
 
-# ----------------------------------------------------------------------------------------------- pragmas
-
-
 @rule("8")
 @pytest.mark.parametrize(("durability", "synchronous"), [("full", 2), ("relaxed", 1)])
 @pytest.mark.parametrize("connect", [LibsqlConnection, StdlibConnection])
-def test_pragmas_are_read_back_as_they_were_set(
+def test_pragmas_are_applied_including_fullfsync(
     connect, open_store: OpenStore, durability: str, synchronous: int
 ) -> None:
     store = open_store(durability=durability, connect=connect)
@@ -58,59 +54,53 @@ def test_pragmas_are_read_back_as_they_were_set(
         assert sql.connection.execute(f"PRAGMA {name}") == [(expected,)], name
 
 
-def test_a_pragma_that_does_not_take_refuses_the_start(open_store: OpenStore, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ineffective_pragma_prevents_startup(open_store: OpenStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(file_database, "PRAGMAS", (("mmap_size", 0, 4096),))
-    assert "PRAGMA mmap_size is 0" in refusal(open_store()).message
+    assert "PRAGMA mmap_size is 0" in startup_error(open_store()).message
 
 
-def test_a_driver_that_was_not_tested_is_refused(open_store: OpenStore, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_untested_libsql_build_is_rejected(open_store: OpenStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(driver, "KNOWN_SOURCE_IDS", frozenset({"another"}))
-    assert refusal(open_store()).reason == "driver_unknown"
+    assert startup_error(open_store()).reason == "driver_unknown"
 
 
-def test_the_installed_driver_is_one_that_was_tested(tmp_path: Path) -> None:
+def test_installed_libsql_build_is_supported(tmp_path: Path) -> None:
     connection = LibsqlConnection(tmp_path / "t.db")
     assert connection.execute("SELECT sqlite_source_id()")[0][0] in driver.KNOWN_SOURCE_IDS
     connection.close()
 
 
-# ------------------------------------------------------------------------------------------------- epoch
-
-
 @rule("8")
-def test_a_broker_whose_epoch_was_taken_writes_nothing_more(store: StoreDriver, folder: Path) -> None:
+def test_fenced_broker_cannot_write(store: StoreDriver, data_dir: Path) -> None:
     job = store.add_one()
-    with opened(folder) as thief:
-        thief.execute("UPDATE engine SET epoch = epoch + 1")
+    with opened(data_dir) as other_broker:
+        other_broker.execute("UPDATE engine SET epoch = epoch + 1")
     for _ in range(2):
         with pytest.raises(errors.Fenced):
             store.add_one()
     assert store.rows()["jobs"][-1][0] == job.number
 
 
-def test_a_batch_that_began_before_the_theft_keeps_the_thief_waiting(store: StoreDriver, folder: Path) -> None:
+def test_open_batch_blocks_a_takeover(store: StoreDriver, data_dir: Path) -> None:
     batch = store.store.begin(store.now_ms)
-    with opened(folder) as thief:
-        thief.execute("PRAGMA busy_timeout = 0")
+    with opened(data_dir) as other_broker:
+        other_broker.execute("PRAGMA busy_timeout = 0")
         with pytest.raises(errors.Busy):
-            thief.execute("UPDATE engine SET epoch = epoch + 1")
+            other_broker.execute("UPDATE engine SET epoch = epoch + 1")
     batch.commit()
 
 
-def test_every_start_takes_a_new_epoch(store: StoreDriver, folder: Path) -> None:
+def test_every_start_increments_the_epoch(store: StoreDriver, data_dir: Path) -> None:
     for _ in range(2):
         store.reopen()
     store.store.stop()
-    with opened(folder) as file:
+    with opened(data_dir) as file:
         assert file.execute("SELECT epoch FROM engine") == [(3,)]
-
-
-# ----------------------------------------------------------------------------------------------- numbers
 
 
 @rule("1.2")
 @pytest.mark.parametrize("crash", [False, True])
-def test_numbers_of_the_last_batch_are_not_used_again(store: StoreDriver, crash: bool) -> None:
+def test_numbers_from_the_last_batch_are_not_reused(store: StoreDriver, crash: bool) -> None:
     before = [store.add_one().number for _ in range(3)]
     events = len(store.rows()["events"])
     if crash:
@@ -122,7 +112,7 @@ def test_numbers_of_the_last_batch_are_not_used_again(store: StoreDriver, crash:
 
 
 @rule("1.2")
-def test_the_number_of_a_job_removed_in_its_own_batch_is_not_used_again(store: StoreDriver) -> None:
+def test_number_of_a_job_created_and_deleted_in_one_batch_is_not_reused(store: StoreDriver) -> None:
     job = store.add_one()
     guessed = commands.JobRef(job.number + 1, store.now_ms)
     gone = commands.AddJobs([new_job(policy=policy(retain_failed_ms=0))])
@@ -132,7 +122,7 @@ def test_the_number_of_a_job_removed_in_its_own_batch_is_not_used_again(store: S
     assert store.add_one().number == guessed.number + 1
 
 
-def test_numbers_of_an_emptied_log_are_not_used_again(store: StoreDriver) -> None:
+def test_event_numbers_are_not_reused_after_pruning(store: StoreDriver) -> None:
     for _ in range(3):
         store.add_one()
     last = store.rows()["events"][-1][0]
@@ -145,102 +135,91 @@ def test_numbers_of_an_emptied_log_are_not_used_again(store: StoreDriver) -> Non
 
 
 @rule("1.7")
-def test_places_at_the_front_are_not_used_again(store: StoreDriver) -> None:
+def test_lifo_order_survives_a_restart(store: StoreDriver) -> None:
     first = store.add_one(lifo=True)
     store.reopen()
     second = store.add_one(lifo=True)
     assert [one.number for one in store.claim(2)] == [second.number, first.number]
 
 
-# ------------------------------------------------------------------------------------------------ checks
-
-
-def test_a_check_that_was_asked_for_is_done_once(store: StoreDriver, open_store: OpenStore, folder: Path) -> None:
+def test_successful_check_removes_the_marker(store: StoreDriver, open_store: OpenStore, data_dir: Path) -> None:
     job = store.add_one()
     store.store.abandon()
-    assert (folder / file_database.CHECK_NEEDED).exists()
+    assert (data_dir / file_database.CHECK_NEEDED).exists()
     store.reopen()
-    assert not (folder / file_database.CHECK_NEEDED).exists()
+    assert not (data_dir / file_database.CHECK_NEEDED).exists()
     assert store.exists(job)
 
 
-def test_a_damaged_file_is_found_when_a_check_is_asked_for(
-    store: StoreDriver, open_store: OpenStore, folder: Path
-) -> None:
-    damage(store, folder)
-    (folder / file_database.CHECK_NEEDED).touch()
-    refused = refusal(open_store())
-    assert refused.reason in ("database_damaged", "database_unusable")
-    assert "restore" in refused.message
-    assert (folder / file_database.CHECK_NEEDED).exists()
+def test_requested_check_detects_corruption(store: StoreDriver, open_store: OpenStore, data_dir: Path) -> None:
+    damage(store, data_dir)
+    (data_dir / file_database.CHECK_NEEDED).touch()
+    rejection = startup_error(open_store())
+    assert rejection.reason in ("database_damaged", "database_unusable")
+    assert "restore" in rejection.message
+    assert (data_dir / file_database.CHECK_NEEDED).exists()
 
 
-def test_a_damaged_file_is_found_when_every_start_checks(
-    store: StoreDriver, open_store: OpenStore, folder: Path
-) -> None:
-    damage(store, folder)
-    assert refusal(open_store(startup_check="always")).reason in ("database_damaged", "database_unusable")
+def test_startup_check_always_detects_corruption(store: StoreDriver, open_store: OpenStore, data_dir: Path) -> None:
+    damage(store, data_dir)
+    assert startup_error(open_store(startup_check="always")).reason in ("database_damaged", "database_unusable")
 
 
-def damage(store: StoreDriver, folder: Path) -> None:
+def damage(store: StoreDriver, data_dir: Path) -> None:
     """Overwrite pages in the middle of the file."""
     store.add(*(new_job(data=b"x" * 2_000) for _ in range(200)))
     store.store.stop()
-    file = folder / "db" / "anvilmq.db"
+    file = data_dir / "db" / "anvilmq.db"
     with file.open("r+b") as damaged:
         damaged.seek(file.stat().st_size // 2)
         damaged.write(os.urandom(8 * 4096))
 
 
-def test_a_file_that_is_no_database_is_refused(open_store: OpenStore, folder: Path) -> None:
-    (folder / "db").mkdir(parents=True)
-    (folder / "db" / "anvilmq.db").write_bytes(b"no database" * 1_000)
-    refused = refusal(open_store())
-    assert refused.reason == "database_unusable"
-    assert "restore it from a backup" in refused.message
+def test_invalid_file_prevents_startup(open_store: OpenStore, data_dir: Path) -> None:
+    (data_dir / "db").mkdir(parents=True)
+    (data_dir / "db" / "anvilmq.db").write_bytes(b"no database" * 1_000)
+    rejection = startup_error(open_store())
+    assert rejection.reason == "database_unusable"
+    assert "restore it from a backup" in rejection.message
 
 
 @pytest.mark.parametrize("left", ["empty", "missing"])
-def test_a_database_that_was_lost_is_refused_and_not_started_anew(
-    store: StoreDriver, open_store: OpenStore, folder: Path, left: str
-) -> None:
+def test_lost_database_is_not_recreated(store: StoreDriver, open_store: OpenStore, data_dir: Path, left: str) -> None:
     store.add_one()
     store.store.stop()
-    path = folder / volume.DATABASE
+    path = data_dir / volume.DATABASE
     path.unlink()
     if left == "empty":
         path.touch()
-    refused = refusal(open_store())
-    assert refused.reason == "database_lost"
-    assert left in refused.message
-    assert str(path) in refused.message
+    rejection = startup_error(open_store())
+    assert rejection.reason == "database_lost"
+    assert left in rejection.message
+    assert str(path) in rejection.message
     assert not path.exists() or path.stat().st_size == 0
 
 
-def test_a_start_that_failed_before_there_was_a_database_may_be_tried_again(
-    open_store: OpenStore, folder: Path
-) -> None:
-    volume.prepare(folder)
-    (folder / volume.LOCK_FILE).write_text("process 1 on node")
-    (folder / volume.DATABASE).touch()
+def test_interrupted_first_start_can_be_retried(open_store: OpenStore, data_dir: Path) -> None:
+    volume.prepare(data_dir)
+    (data_dir / volume.LOCK_FILE).write_text("process 1 on node")
+    (data_dir / volume.DATABASE).touch()
     store = open_store()
     store.start()
     store.stop()
 
 
-def test_a_file_that_another_program_writes_is_refused(
-    store: StoreDriver, open_store: OpenStore, folder: Path, monkeypatch: pytest.MonkeyPatch
+def test_file_locked_by_another_program_prevents_startup(
+    store: StoreDriver, open_store: OpenStore, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store.store.stop()
     quick = tuple(
         (name, 0, 0) if name == "busy_timeout" else (name, value, got) for name, value, got in file_database.PRAGMAS
     )
     monkeypatch.setattr(file_database, "PRAGMAS", quick)
-    with opened(folder) as other:
+    with opened(data_dir) as other:
         other.execute("BEGIN IMMEDIATE")
-        refused = refusal(open_store())
+        rejection = startup_error(open_store())
         other.execute("ROLLBACK")
-    assert refused.reason == "database_in_use"
+    assert rejection.reason == "database_in_use"
 
 
 @pytest.mark.parametrize(
@@ -253,22 +232,19 @@ def test_a_file_that_another_program_writes_is_refused(
         (errors.StoreError("what"), "database_unusable"),
     ],
 )
-def test_each_error_of_a_start_has_its_remedy(error: errors.StoreError, reason: str) -> None:
+def test_store_errors_map_to_startup_reasons(error: errors.StoreError, reason: str) -> None:
     assert FileDatabase(Path("/data")).startup_error(error).reason == reason
 
 
-def test_a_failed_start_leaves_the_folder_to_the_next(open_store: OpenStore, folder: Path) -> None:
-    (folder / "db").mkdir(parents=True)
-    (folder / "db" / "anvilmq.db").write_bytes(b"no database" * 1_000)
-    refusal(open_store())
-    (folder / "db" / "anvilmq.db").unlink()
+def test_failed_start_releases_the_directory(open_store: OpenStore, data_dir: Path) -> None:
+    (data_dir / "db").mkdir(parents=True)
+    (data_dir / "db" / "anvilmq.db").write_bytes(b"no database" * 1_000)
+    startup_error(open_store())
+    (data_dir / "db" / "anvilmq.db").unlink()
     open_store().start()
 
 
-# ------------------------------------------------------------------------------------------ stop, abandon
-
-
-def test_a_store_may_be_stopped_twice_and_unstarted(open_store: OpenStore) -> None:
+def test_stop_is_safe_before_start_and_when_repeated(open_store: OpenStore) -> None:
     store = open_store()
     store.stop()
     store.start()
@@ -279,14 +255,14 @@ def test_a_store_may_be_stopped_twice_and_unstarted(open_store: OpenStore) -> No
         store.begin(1)
 
 
-def test_a_stop_folds_the_log_in(store: StoreDriver, folder: Path) -> None:
+def test_stop_checkpoints_and_removes_the_wal(store: StoreDriver, data_dir: Path) -> None:
     store.add_one()
     store.store.stop()
-    assert [path.name for path in (folder / "db").iterdir()] == ["anvilmq.db"]
+    assert [path.name for path in (data_dir / "db").iterdir()] == ["anvilmq.db"]
 
 
 @rule("8")
-def test_a_stop_drops_an_open_batch(store: StoreDriver) -> None:
+def test_stop_discards_an_open_batch(store: StoreDriver) -> None:
     batch = store.store.begin(store.now_ms)
     batch.apply([commands.AddJobs([new_job()])], lambda _: None)
     store.reopen()
@@ -294,41 +270,38 @@ def test_a_stop_drops_an_open_batch(store: StoreDriver) -> None:
 
 
 @rule("8")
-def test_an_abandoned_file_is_left_as_it_is(store: StoreDriver, folder: Path) -> None:
+def test_abandon_leaves_the_wal_untouched(store: StoreDriver, data_dir: Path) -> None:
     store.add_one()
-    log = (folder / "db" / "anvilmq.db-wal").stat()
+    log = (data_dir / "db" / "anvilmq.db-wal").stat()
     store.store.abandon()
     store.store.stop()
     gc.collect()
-    assert (folder / "db" / "anvilmq.db-wal").stat() == log
-
-
-# ---------------------------------------------------------------------------------------------- memory
+    assert (data_dir / "db" / "anvilmq.db-wal").stat() == log
 
 
 @rule("1.5")
-def test_a_start_tells_all_that_memory_is_rebuilt_from(store: StoreDriver) -> None:
+def test_start_returns_leases_timers_and_counts(store: StoreDriver) -> None:
     store.add(new_job(), new_job("post", delay_ms=7_000, expires_after_ms=9_000), new_job("done"))
     store.settle(complete(store.start("done")))
     running, released = store.start(), store.add_one()
     store.settle(bundles.release(store.start(), delay_ms=500))
     now = store.now_ms
-    found = store.reopen()
-    assert [lease.token for lease in found.leases] == [running.token]
-    assert [(it.number, it.at_ms) for it in found.parked] == [(released.number, now + 500)]
-    assert [(it.number, it.at_ms) for it in found.expires] == [(2, now + 9_000)]
-    assert found.queues == {"mail": None, "post": now + 7_000, "done": None}
-    assert found.counts == {
+    result = store.reopen()
+    assert [lease.token for lease in result.leases] == [running.token]
+    assert [(item.number, item.at_ms) for item in result.parked] == [(released.number, now + 500)]
+    assert [(item.number, item.at_ms) for item in result.expires] == [(2, now + 9_000)]
+    assert result.queues == {"mail": None, "post": now + 7_000, "done": None}
+    assert result.counts == {
         ("mail", State.ACTIVE): 1, ("mail", State.DELAYED): 1, ("post", State.DELAYED): 1, ("done", State.COMPLETED): 1
     }  # fmt: skip
     assert store.store.violations() == []
 
 
 @rule("8")
-def test_a_kept_count_that_is_wrong_stops_nothing(store: StoreDriver, folder: Path) -> None:
+def test_wrong_stored_count_does_not_block_commits(store: StoreDriver, data_dir: Path) -> None:
     store.add(new_job(), new_job())
     store.store.stop()
-    with opened(folder) as file:
+    with opened(data_dir) as file:
         file.execute("UPDATE counts SET jobs = 0")
     store.reopen()
     assert store.settle_one(complete(store.start())) is State.COMPLETED

@@ -1,4 +1,4 @@
-"""The statement files: what the loader makes of them, what it refuses, and how the database carries them out."""
+"""Parsing and rendering of the statement files, and their query plans."""
 
 import ast
 from pathlib import Path
@@ -16,57 +16,52 @@ from tests.unit.store import query_plans
 PACKAGE: Final = Path(anvilmq_broker.store.__file__).parent
 
 COLD: Final = {
-    # At a start, once: of queues, of counts, of definitions, of what partial indexes hold.
     "active_jobs",
     "all_counts",
     "all_due",
     "all_queues",
     "parked_jobs",
 }
-"""Statements that may walk a table. So may invariants and those for export; all others are hot."""
+"""Startup statements, which may scan a table. Invariant checks and exports may also do so."""
 
 
 def parsed(text: str) -> dialect.Rendered:
-    """The only statement of that text."""
-    (found,) = statements.parse(text, "test.sql")
-    return dialect.render(found)
+    (result,) = statements.parse(text, "test.sql")
+    return dialect.render(result)
 
 
 def hot(name: str) -> bool:
-    """Whether the statement is run while the broker serves."""
+    """Return whether the statement runs while the broker is serving."""
     return name not in COLD and not name.startswith(("structural_", "derived_", "export_"))
 
 
-# -------------------------------------------------------------------------------------------- the loader
+def test_only_int_parameters_are_cast() -> None:
+    result = parsed("-- name: a\n-- Test.\n-- params: n int, s small, t text, b blob\nSELECT :b, :n, :s, :t;")
+    assert result.text == "SELECT ?4, CAST(?1 AS INTEGER), ?2, ?3;"
+    assert (tuple(result.source.params), tuple(result.source.row), result.blobs) == (("n", "s", "t", "b"), (), ())
 
 
-def test_integers_stand_under_a_cast_and_other_parameters_bare() -> None:
-    found = parsed("-- name: a\n-- Test.\n-- params: n int, s small, t text, b blob\nSELECT :b, :n, :s, :t;")
-    assert found.text == "SELECT ?4, CAST(?1 AS INTEGER), ?2, ?3;"
-    assert (tuple(found.source.params), tuple(found.source.row), found.blobs) == (("n", "s", "t", "b"), (), ())
-
-
-def test_rows_are_read_from_an_array_with_their_blobs_beside_it() -> None:
+def test_rows_are_bound_as_json_with_separate_blobs() -> None:
     text = "-- name: a\n-- Test.\n-- params: n int\n-- rows: id int, body blob, last text\n"
-    found = parsed(text + "INSERT INTO t SELECT :id, :body, :last, :n FROM rows;")
-    assert found.text == (
+    result = parsed(text + "INSERT INTO t SELECT :id, :body, :last, :n FROM rows;")
+    assert result.text == (
         "INSERT INTO t SELECT (rows.value ->> 0), substr(?3, rows.value ->> 1, rows.value ->> 2), (rows.value ->> 3), "
         "CAST(?1 AS INTEGER) FROM (SELECT value FROM json_each(?2) LIMIT -1) AS rows;"
     )
-    assert (tuple(found.source.row), found.blobs) == (("id", "body", "last"), (1,))
+    assert (tuple(result.source.row), result.blobs) == (("id", "body", "last"), (1,))
 
 
-def test_rows_of_one_field_are_read_as_they_are() -> None:
-    found = parsed("-- name: a\n-- Test.\n-- params: n int\n-- each: id int\nSELECT :id, :n FROM rows;")
-    assert found.text == "SELECT rows.value, CAST(?1 AS INTEGER) FROM json_each(?2) AS rows;"
-    assert (tuple(found.source.row), found.source.shape) == (("id",), "each")
+def test_each_is_bound_as_a_json_array() -> None:
+    result = parsed("-- name: a\n-- Test.\n-- params: n int\n-- each: id int\nSELECT :id, :n FROM rows;")
+    assert result.text == "SELECT rows.value, CAST(?1 AS INTEGER) FROM json_each(?2) AS rows;"
+    assert (tuple(result.source.row), result.source.shape) == (("id",), "each")
 
 
 @pytest.mark.parametrize(("kind", "key"), [("text", "rows.key"), ("int", "CAST(rows.key AS INTEGER)")])
-def test_rows_of_two_fields_are_read_from_the_members_of_an_object(kind: str, key: str) -> None:
-    found = parsed(f"-- name: a\n-- Test.\n-- pairs: k {kind}, v int\nSELECT :k, :v FROM rows;")
-    assert found.text == f"SELECT {key}, rows.value FROM json_each(?1) AS rows;"
-    assert (tuple(found.source.row), found.source.shape) == (("k", "v"), "pairs")
+def test_pairs_are_bound_as_a_json_object(kind: str, key: str) -> None:
+    result = parsed(f"-- name: a\n-- Test.\n-- pairs: k {kind}, v int\nSELECT :k, :v FROM rows;")
+    assert result.text == f"SELECT {key}, rows.value FROM json_each(?1) AS rows;"
+    assert (tuple(result.source.row), result.source.shape) == (("k", "v"), "pairs")
 
 
 @pytest.mark.parametrize(
@@ -89,24 +84,27 @@ def test_rows_of_two_fields_are_read_from_the_members_of_an_object(kind: str, ke
         ("UPDATE t SET a = :n WHERE b IN (SELECT t.b FROM rows CROSS JOIN t ON t.k = :k AND t.v = :v);", ""),
     ],
 )
-def test_one_row_has_a_plainer_text_where_the_statement_has_the_form_for_it(over_rows: str, for_one: str) -> None:
-    found = parsed(f"-- name: a\n-- Test.\n-- params: n small\n-- pairs: k text, v int\n{over_rows}")
-    assert found.single == for_one.format(v="CAST(?3 AS INTEGER)")
+def test_single_row_variant_is_derived_where_possible(over_rows: str, for_one: str) -> None:
+    result = parsed(f"-- name: a\n-- Test.\n-- params: n small\n-- pairs: k text, v int\n{over_rows}")
+    assert result.single == for_one.format(v="CAST(?3 AS INTEGER)")
 
 
-def test_a_file_has_any_number_of_statements_and_a_declaration_any_number_of_lines() -> None:
+def test_multiple_statements_and_multiline_declarations_are_parsed() -> None:
     text = (
         "-- name: a\n-- Test.\nSELECT 1;\n\n-- name: b\n-- Test.\n-- params: x int\n-- params: y int\nSELECT :x, :y;\n"
     )
-    assert [(found.name, (*found.params,)) for found in statements.parse(text, "t")] == [("a", ()), ("b", ("x", "y"))]
+    assert [(result.name, (*result.params,)) for result in statements.parse(text, "t")] == [
+        ("a", ()),
+        ("b", ("x", "y")),
+    ]
 
 
-def test_a_colon_that_belongs_to_something_else_is_no_parameter() -> None:
+def test_colon_in_a_time_literal_is_not_a_parameter() -> None:
     assert parsed("-- name: a\n-- Test.\nSELECT 'at 12:30' FROM t;").source.params == {}
 
 
 @pytest.mark.parametrize(
-    ("text", "complaint"),
+    ("text", "message"),
     [
         ("SELECT 1;", "text before the first"),
         ("-- name: Claim\n-- Test.\nSELECT 1;", "'Claim' is not a valid statement name"),
@@ -133,26 +131,22 @@ def test_a_colon_that_belongs_to_something_else_is_no_parameter() -> None:
         ("-- name: a\n-- Test.\n-- pairs: n int, b blob\nSELECT :n, :b FROM rows;", "only rows carry blobs"),
     ],
 )
-def test_what_breaks_the_rules_is_refused_by_name(text: str, complaint: str) -> None:
-    with pytest.raises(statements.SqlFileError, match=complaint):
+def test_malformed_statement_is_rejected(text: str, message: str) -> None:
+    with pytest.raises(statements.SqlFileError, match=message):
         list(statements.parse(text, "test.sql"))
 
 
-def test_no_name_stands_twice_in_the_files() -> None:
+def test_statement_names_are_unique() -> None:
     names = [
-        found.name
+        result.name
         for file in (PACKAGE / "sql").glob("*.sql")
         if file.name != "columns.sql"
-        for found in statements.parse(file.read_text("utf-8"), file.name)
+        for result in statements.parse(file.read_text("utf-8"), file.name)
     ]
     assert sorted(names) == sorted(statements.load())
 
 
-# ------------------------------------------------------------------------------------ the statements' use
-
-
-def texts_of_the_package() -> list[tuple[str, str]]:
-    """Every literal text of the package's Python, with its file."""
+def string_literals() -> list[tuple[str, str]]:
     return [
         (path.name, node.value)
         for path in PACKAGE.rglob("*.py")
@@ -163,31 +157,27 @@ def texts_of_the_package() -> list[tuple[str, str]]:
 
 
 def test_every_statement_is_used() -> None:
-    used = {text for _, text in texts_of_the_package()}
+    used = {text for _, text in string_literals()}
     assert [name for name in statements.load() if name not in used and not name.startswith(("struct", "derived"))] == []
 
 
-def test_there_is_no_sql_in_python_but_transactions_and_pragmas() -> None:
+def test_only_adapters_contain_inline_sql() -> None:
     words = ("SELECT ", "INSERT ", "UPDATE ", "DELETE ", "REPLACE ", "CREATE ")
-    found = [(file, text) for file, text in texts_of_the_package() if text.startswith(words)]
-    assert found == []
-
-
-# ----------------------------------------------------------------------------------------------- plans
+    result = [(file, text) for file, text in string_literals() if text.startswith(words)]
+    assert result == []
 
 
 @pytest.fixture(scope="module")
 def plans() -> dict[str, list[str]]:
-    """The plan of every statement."""
     return query_plans.plans()
 
 
-def test_the_plans_are_those_on_file(plans: dict[str, list[str]]) -> None:
-    assert query_plans.written(plans) == query_plans.kept()
+def test_query_plans_match_the_snapshot(plans: dict[str, list[str]]) -> None:
+    assert query_plans.format_plans(plans) == query_plans.read_snapshot()
 
 
 @pytest.mark.parametrize("connect", [LibsqlConnection, StdlibConnection])
-def test_no_hot_statement_walks_a_table_or_sorts(connect):
+def test_no_hot_statement_scans_a_table_or_sorts(connect):
     plans = query_plans.plans(connect)
     own = ("SCAN rows", "SCAN json_each VIRTUAL TABLE", "SCAN (subquery", "SCAN CONSTANT ROW", "SCAN reached")
     bad = [
@@ -199,5 +189,5 @@ def test_no_hot_statement_walks_a_table_or_sorts(connect):
     assert bad == []
 
 
-def test_a_statement_that_may_walk_a_table_does(plans: dict[str, list[str]]) -> None:
+def test_every_cold_statement_needs_its_exemption(plans: dict[str, list[str]]) -> None:
     assert [name for name in COLD if not any(step.startswith("SCAN") for step in plans[name])] == []

@@ -1,4 +1,4 @@
-"""The data folder: one writer, a file system that can be trusted, room."""
+"""Locking, file system checks and free space of the data directory."""
 
 import os
 import signal
@@ -31,14 +31,13 @@ MOUNTS = """\
 33 27 0:32 / /mnt/a\\040b\\011c rw - fuse.sshfs me@there rw
 34 27 0:33 / /over rw - ext4 /dev/sdb1 rw
 35 34 0:34 / /over rw - cifs //server/share rw
-a line that is none
+malformed line
 """
 
 
 @contextmanager
-def held_by_another_process(folder: Path) -> Iterator[subprocess.Popen[str]]:
-    """A process that has the folder's lock; killed at the end."""
-    command = [sys.executable, "-c", HOLDER, str(folder)]
+def held_by_another_process(data_dir: Path) -> Iterator[subprocess.Popen[str]]:
+    command = [sys.executable, "-c", HOLDER, str(data_dir)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         assert process.stdout.readline() == "held\n"
@@ -48,10 +47,7 @@ def held_by_another_process(folder: Path) -> Iterator[subprocess.Popen[str]]:
             process.kill()
 
 
-# ------------------------------------------------------------------------------------------------- lock
-
-
-def test_the_refusal_of_a_second_broker_names_the_first(tmp_path: Path) -> None:
+def test_lock_error_names_the_holder(tmp_path: Path) -> None:
     with held_by_another_process(tmp_path) as process, pytest.raises(StartupError) as caught:
         volume.Lock(tmp_path, 0)
     assert caught.value.reason == "data_folder_in_use"
@@ -59,14 +55,14 @@ def test_the_refusal_of_a_second_broker_names_the_first(tmp_path: Path) -> None:
     assert "ANVILMQ_LOCK_WAIT" in caught.value.message
 
 
-def test_the_lock_of_a_killed_process_is_free(tmp_path: Path) -> None:
+def test_lock_is_released_when_its_holder_is_killed(tmp_path: Path) -> None:
     with held_by_another_process(tmp_path) as process:
         process.send_signal(signal.SIGKILL)
         process.wait()
         volume.Lock(tmp_path, 0).close()
 
 
-def test_a_wait_for_the_lock_ends_when_its_holder_does(tmp_path: Path) -> None:
+def test_waiting_succeeds_when_the_holder_exits(tmp_path: Path) -> None:
     waits: list[float] = []
     with held_by_another_process(tmp_path) as process:
 
@@ -79,7 +75,7 @@ def test_a_wait_for_the_lock_ends_when_its_holder_does(tmp_path: Path) -> None:
     assert len(waits) == 1
 
 
-def test_a_wait_for_the_lock_has_an_end(tmp_path: Path) -> None:
+def test_waiting_for_the_lock_times_out(tmp_path: Path) -> None:
     held = volume.Lock(tmp_path, 0)
     passed = 0.0
 
@@ -93,14 +89,14 @@ def test_a_wait_for_the_lock_has_an_end(tmp_path: Path) -> None:
     held.close()
 
 
-def test_a_lock_given_up_is_free_and_may_be_given_up_again(tmp_path: Path) -> None:
+def test_lock_can_be_closed_twice_and_reacquired(tmp_path: Path) -> None:
     for _ in range(2):
         lock = volume.Lock(tmp_path, 0)
         lock.close()
         lock.close()
 
 
-def test_a_store_keeps_a_second_one_out_until_it_is_stopped(open_store: OpenStore) -> None:
+def test_second_store_starts_only_after_the_first_stops(open_store: OpenStore) -> None:
     first, second = open_store(), open_store()
     first.start()
     with pytest.raises(StartupError, match=f"process {os.getpid()}"):
@@ -109,7 +105,7 @@ def test_a_store_keeps_a_second_one_out_until_it_is_stopped(open_store: OpenStor
     second.start()
 
 
-def test_a_process_does_not_hand_the_lock_to_its_children(tmp_path: Path) -> None:
+def test_child_processes_do_not_inherit_the_lock(tmp_path: Path) -> None:
     lock = volume.Lock(tmp_path, 0)
     command = [sys.executable, "-c", "print('up', flush=True); input()"]
     pipe = subprocess.PIPE
@@ -121,42 +117,36 @@ def test_a_process_does_not_hand_the_lock_to_its_children(tmp_path: Path) -> Non
         child.kill()
 
 
-# ----------------------------------------------------------------------------------------------- folder
-
-
-def test_the_folder_is_made_for_its_user_alone(tmp_path: Path) -> None:
+def test_database_directory_is_private(tmp_path: Path) -> None:
     volume.prepare(tmp_path / "a" / "b")
     assert (tmp_path / "a" / "b" / "db").stat().st_mode & 0o777 == 0o700
     volume.prepare(tmp_path / "a" / "b")
 
 
-def test_a_folder_that_cannot_be_made_is_refused(tmp_path: Path) -> None:
+def test_failure_to_create_the_directory_is_reported(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("in the way")
     with pytest.raises(StartupError, match="set ANVILMQ_DATA_DIR") as caught:
         volume.prepare(tmp_path / "file" / "data")
     assert caught.value.reason == "data_folder_unusable"
 
 
-def test_a_folder_that_is_not_writable_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    # The user of a test may be root, who may write anywhere: so the answer of the system is put in its mouth.
+def test_unwritable_directory_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # Fake the permission check, because root can write anywhere.
     monkeypatch.setattr(os, "access", lambda *_: False)
     with pytest.raises(StartupError, match="is not writable by user") as caught:
         volume.prepare(tmp_path)
     assert caught.value.reason == "data_folder_unusable"
 
 
-def test_a_lock_that_cannot_be_made_is_refused(tmp_path: Path) -> None:
+def test_failure_to_create_the_lock_file_is_reported(tmp_path: Path) -> None:
     (tmp_path / volume.LOCK_FILE).mkdir()
     with pytest.raises(StartupError, match="cannot create") as caught:
         volume.Lock(tmp_path, 0)
     assert caught.value.reason == "data_folder_unusable"
 
 
-# ------------------------------------------------------------------------------------------ file systems
-
-
 @pytest.mark.parametrize("path", ["/var/lib/anvilmq", "/srv/disk/data", "/srvx"])
-def test_a_local_file_system_is_taken(path: str) -> None:
+def test_local_file_system_is_accepted(path: str) -> None:
     assert volume.check_mount(Path(path), "", MOUNTS) is None
 
 
@@ -164,7 +154,7 @@ def test_a_local_file_system_is_taken(path: str) -> None:
     ("path", "kind"),
     [("/srv/data", "nfs4"), ("/srv", "nfs4"), ("/mnt/a b\tc/data", "fuse.sshfs"), ("/over/data", "cifs")],
 )
-def test_a_network_file_system_is_refused_unless_it_is_named(path: str, kind: str) -> None:
+def test_network_file_system_is_rejected_unless_allowed(path: str, kind: str) -> None:
     with pytest.raises(StartupError, match=f"ANVILMQ_ALLOW_FILESYSTEM={kind}") as caught:
         volume.check_mount(Path(path), "", MOUNTS)
     assert caught.value.reason == "file_system_unsafe"
@@ -176,36 +166,33 @@ def test_a_network_file_system_is_refused_unless_it_is_named(path: str, kind: st
 @pytest.mark.parametrize(
     "kind", ["nfs", "nfs4", "cifs", "smb3", "fuse", "fuse.new", "9p", "ceph", "glusterfs", "lustre"]
 )
-def test_every_kind_without_trustworthy_locks_or_flushes_is_refused(kind: str) -> None:
+def test_unreliable_file_system_types_are_rejected(kind: str) -> None:
     with pytest.raises(StartupError):
         volume.check_mount(Path("/data"), "", f"30 27 0:30 / / rw - {kind} what rw")
 
 
-def test_a_file_system_in_memory_is_warned_of() -> None:
+def test_tmpfs_produces_a_warning() -> None:
     assert "all data will be lost" in (volume.check_mount(Path("/run/anvilmq"), "", MOUNTS) or "")
 
 
-def test_the_real_mounts_of_this_machine_can_be_read(tmp_path: Path) -> None:
+def test_real_mountinfo_can_be_parsed(tmp_path: Path) -> None:
     volume.check_mount(tmp_path, "")
-
-
-# ------------------------------------------------------------------------------------------------- room
 
 
 @pytest.mark.parametrize(
     ("total", "floor"),
     [(0, 128 << 20), (1 << 30, 128 << 20), (10 << 30, (10 << 30) // 20), (1 << 50, 2 << 30)],
 )
-def test_the_floor_is_a_twentieth_within_bounds(total: int, floor: int) -> None:
+def test_minimum_free_space_is_five_percent_within_limits(total: int, floor: int) -> None:
     assert volume.floor_bytes(total) == floor
 
 
-def test_space_is_what_the_system_says(tmp_path: Path) -> None:
+def test_space_reports_free_and_total_bytes(tmp_path: Path) -> None:
     free, total = volume.space(tmp_path)
     assert 0 < free < total
 
 
-def test_ballast_is_real_blocks_until_it_is_given_up(tmp_path: Path) -> None:
+def test_ballast_allocates_disk_blocks_until_dropped(tmp_path: Path) -> None:
     ballast = volume.Ballast(tmp_path, 1 << 20)
     ballast.create()
     ballast.create()
@@ -214,12 +201,12 @@ def test_ballast_is_real_blocks_until_it_is_given_up(tmp_path: Path) -> None:
     assert not ballast.drop()
 
 
-def test_ballast_of_no_size_is_none(tmp_path: Path) -> None:
+def test_zero_size_disables_the_ballast(tmp_path: Path) -> None:
     volume.Ballast(tmp_path, 0).create()
     assert list(tmp_path.iterdir()) == []
 
 
-def test_ballast_that_does_not_fit_is_none(tmp_path: Path) -> None:
+def test_oversized_ballast_leaves_no_file(tmp_path: Path) -> None:
     volume.Ballast(tmp_path, 1 << 60).create()
     assert list(tmp_path.iterdir()) == []
 

@@ -1,4 +1,7 @@
-"""Adjusts stored deadlines after the wall clock has been set far back."""
+"""Adjusts stored deadlines after the wall clock has been set far back.
+
+Relative delays, relative expiry times and finish times move back with the clock. Absolute times do not.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The check beside a serving store after an unclean stop, with a real child process."""
+"""The background integrity check after an unclean shutdown."""
 
 from __future__ import annotations
 
@@ -33,31 +33,30 @@ driver = StoreDriver(lambda **_: file_store(Path(sys.argv[1]), rng=SeededRandom(
 driver.add(*(new_job(data=b"x" * 2_000) for _ in range(200)))
 driver.store.maintain(idle=False)
 driver.store.database.connection.execute("PRAGMA wal_checkpoint(PASSIVE)")
-# Begins at the head of the log again: what stands in the file is read from there now.
+# This write restarts the WAL, so the earlier pages are now read from the database file.
 driver.add(new_job())
 os._exit(9)
 """
 
 
-def crash(folder: Path) -> None:
-    """Make a data folder whose broker was killed; its log is folded in, and still there."""
-    # The folder of the tests is not on the path of a safe interpreter.
+def crash(data_dir: Path) -> None:
+    """Leave a data directory as a killed broker would, with its WAL file still present."""
+    # PYTHONSAFEPATH keeps the tests package off the child's import path.
     environ = os.environ | {"PYTHONPATH": str(Path(__file__).resolve().parents[3])}
-    ended = subprocess.run([sys.executable, "-c", CRASH, str(folder)], env=environ, timeout=60, check=False)
+    ended = subprocess.run([sys.executable, "-c", CRASH, str(data_dir)], env=environ, timeout=60, check=False)
     assert ended.returncode == 9
-    assert volume.was_left_open(folder)
+    assert volume.was_left_open(data_dir)
 
 
 @pytest.fixture
-def crashed(folder: Path) -> Path:
-    """Such a folder."""
-    crash(folder)
-    return folder
+def crashed(data_dir: Path) -> Path:
+    crash(data_dir)
+    return data_dir
 
 
-def damage(folder: Path) -> None:
-    """Overwrite pages of payloads, which no start looks at."""
-    file = folder / volume.DATABASE
+def damage(data_dir: Path) -> None:
+    """Overwrite payload pages, which startup does not read."""
+    file = data_dir / volume.DATABASE
     with file.open("r+b") as damaged:
         damaged.seek(file.stat().st_size // 2 // 4096 * 4096)
         damaged.write(os.urandom(16 * 4096))
@@ -70,16 +69,16 @@ def _until_checked(store: SqlStore) -> None:
         time.sleep(0.02)
 
 
-def test_after_a_clean_stop_nothing_is_checked(store: StoreDriver, open_store: OpenStore, folder: Path) -> None:
+def test_no_check_runs_after_a_clean_shutdown(store: StoreDriver, open_store: OpenStore, data_dir: Path) -> None:
     store.add_one()
     store.store.stop()
-    assert not volume.was_left_open(folder)
+    assert not volume.was_left_open(data_dir)
     again = open_store(background_check=True)
     again.start()
     assert again.maintain(idle=True) is False
 
 
-def test_after_a_kill_a_good_file_is_checked_while_it_is_written(crashed: Path, open_store: OpenStore) -> None:
+def test_store_accepts_writes_during_the_background_check(crashed: Path, open_store: OpenStore) -> None:
     warnings: list[str] = []
     store = open_store(background_check=True, warn=warnings.append)
     store.start()
@@ -90,9 +89,7 @@ def test_after_a_kill_a_good_file_is_checked_while_it_is_written(crashed: Path, 
     assert warnings == []
 
 
-def test_damage_that_a_start_does_not_see_stops_the_engine_and_refuses_the_next_start(
-    crashed: Path, open_store: OpenStore
-) -> None:
+def test_corruption_stops_the_engine_and_prevents_the_next_start(crashed: Path, open_store: OpenStore) -> None:
     damage(crashed)
     store = open_store(background_check=True)
     store.start()
@@ -101,12 +98,12 @@ def test_damage_that_a_start_does_not_see_stops_the_engine_and_refuses_the_next_
     store.abandon()
     store.stop()
     assert (crashed / file_database.CHECK_NEEDED).exists()
-    with pytest.raises(StartupError) as refused:
+    with pytest.raises(StartupError) as rejection:
         open_store().start()
-    assert refused.value.reason in ("database_damaged", "database_unusable")
+    assert rejection.value.reason in ("database_damaged", "database_unusable")
 
 
-def test_a_check_that_was_killed_is_told_and_stops_nothing(crashed: Path, open_store: OpenStore) -> None:
+def test_killed_check_only_logs_a_warning(crashed: Path, open_store: OpenStore) -> None:
     warnings: list[str] = []
     store = open_store(background_check=True, warn=warnings.append)
     store.start()
@@ -118,14 +115,14 @@ def test_a_check_that_was_killed_is_told_and_stops_nothing(crashed: Path, open_s
     assert "could not be checked" in warnings[0]
 
 
-def test_a_stop_does_not_wait_for_the_check(crashed: Path, open_store: OpenStore) -> None:
+def test_store_stops_cleanly_during_a_check(crashed: Path, open_store: OpenStore) -> None:
     store = open_store(background_check=True)
     store.start()
     store.stop()
     assert not volume.was_left_open(crashed)
 
 
-def test_the_check_holds_the_lock_of_its_folder(crashed: Path) -> None:
+def test_check_holds_the_directory_lock(crashed: Path) -> None:
     lock = volume.Lock(crashed, 0)
     checker = integrity.Checker(crashed / volume.DATABASE, lock.descriptor, lambda _: None)
     assert checker._child is not None
@@ -137,17 +134,17 @@ def test_the_check_holds_the_lock_of_its_folder(crashed: Path) -> None:
     volume.Lock(crashed, 0).close()
 
 
-def test_a_new_job_is_no_damage(store: StoreDriver, folder: Path) -> None:
+def test_healthy_database_passes_the_check(store: StoreDriver, data_dir: Path) -> None:
     store.add(new_job(), new_job())
     store.store.stop()
-    assert integrity.find_damage(folder / volume.DATABASE) == []
+    assert integrity.find_damage(data_dir / volume.DATABASE) == []
 
 
 @pytest.mark.parametrize("connect", [LibsqlConnection, StdlibConnection])
 @pytest.mark.parametrize("name", ["a#b", "a?b", "a%41 é"])
 def test_corruption_is_found_when_the_path_needs_uri_escaping(open_store, clock, tmp_path, monkeypatch, name, connect):
     monkeypatch.setattr(drivers, "connect", connect)
-    store = StoreDriver(lambda: open_store(folder=tmp_path / name, connect=connect), clock)
+    store = StoreDriver(lambda: open_store(data_dir=tmp_path / name, connect=connect), clock)
     store.add(*(new_job(data=b"x" * 2_000) for _ in range(200)))
     store.store.stop()
     assert integrity.find_damage(tmp_path / name / volume.DATABASE) == []

@@ -1,4 +1,4 @@
-"""Definitions in the file: what cannot be read or written stops alone; ticks cost statements by the set, not each."""
+"""A faulty scheduler does not affect the others, and ticks are written in bulk."""
 
 from typing import Any
 
@@ -15,40 +15,37 @@ from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
 
 SECOND = 1_000
-BEYOND = 2_097_152
-"""A priority that the schema refuses; no gateway lets it through."""
+INVALID_PRIORITY = 2_097_152
 
 
 def define(store: StoreDriver, name: str, **fields: Any) -> str:
-    """Make a definition of each second; its uid."""
+    """Create a scheduler that fires every second, and return its UID."""
     spec = commands.SchedulerSpec(**{"every_ms": SECOND, "job": new_job(), **fields})
     return str(store.send(commands.UpsertScheduler(name, spec)).scheduler.uid)
 
 
 def get(store: StoreDriver, name: str) -> commands.SchedulerRecord:
-    """A definition."""
-    found = store.query(commands.GetScheduler(name))
-    assert isinstance(found, commands.SchedulerFound), found
-    return found.scheduler
+    result = store.query(commands.GetScheduler(name))
+    assert isinstance(result, commands.SchedulerFound), result
+    return result.scheduler
 
 
 def connection(store: StoreDriver) -> Connection:
-    """The open database."""
     return store.store.database.connection
 
 
 @rule("6.4")
 @pytest.mark.parametrize("blob", ["x''", "x'c1'", "x'90'", "x'91a3'"])
-def test_content_that_cannot_be_read_stops_its_definition_alone(store: StoreDriver, blob: str) -> None:
+def test_undecodable_spec_stops_only_its_scheduler(store: StoreDriver, blob: str) -> None:
     bad, good = define(store, "bad"), define(store, "good")
     connection(store).execute(f"UPDATE scheduler_specs SET spec = {blob} WHERE name = 'bad'")
     opening = store.reopen()
-    assert [it.due_ms for it in opening.ticks] == [START_MS + SECOND] * 2
+    assert [item.due_ms for item in opening.ticks] == [START_MS + SECOND] * 2
     store.clock.advance(SECOND)
     store.send(commands.FireDue([bad, good], START_MS))
-    told = {it.uid: it for it in store.effects if isinstance(it, protocol.Ticks)}
-    assert told[bad].due_ms is None
-    assert told[good].due_ms == START_MS + 2 * SECOND
+    effects_seen = {item.uid: item for item in store.effects if isinstance(item, protocol.Ticks)}
+    assert effects_seen[bad].due_ms is None
+    assert effects_seen[good].due_ms == START_MS + 2 * SECOND
     assert (get(store, "good").run_count, get(store, "bad").run_count) == (1, 0)
     assert get(store, "bad").problem_reason == "SCHEDULE_INVALID"
     assert len(store.query(commands.ListSchedulers()).schedulers) == 2
@@ -58,17 +55,17 @@ def test_content_that_cannot_be_read_stops_its_definition_alone(store: StoreDriv
 
 
 @rule("6.4")
-def test_a_job_that_the_schema_refuses_is_skipped_and_spoils_no_other(store: StoreDriver) -> None:
-    uids = [define(store, "a"), define(store, "bad", job=new_job(priority=BEYOND)), define(store, "b")]
+def test_constraint_violation_skips_only_that_scheduler(store: StoreDriver) -> None:
+    uids = [define(store, "a"), define(store, "bad", job=new_job(priority=INVALID_PRIORITY)), define(store, "b")]
     store.clock.advance(2 * SECOND)
     store.batch(commands.FireDue(uids, START_MS), idle=bundles.slots(3))
     assert [get(store, name).run_count for name in ("a", "bad", "b")] == [2, 0, 2]
     bad = get(store, "bad")
     assert (bad.skipped_count, bad.problem_reason, bad.next_tick_at_ms) == (2, "INVALID_FIELD", START_MS + 3 * SECOND)
     assert "jobs_priority_range" in bad.problem_message
-    told = {it.uid: it.due_ms for it in store.effects if isinstance(it, protocol.Ticks)}
-    assert told == dict.fromkeys(uids, START_MS + 3 * SECOND)
-    assert len([it for it in store.effects if isinstance(it, protocol.Started)]) == 3
+    effects_seen = {item.uid: item.due_ms for item in store.effects if isinstance(item, protocol.Ticks)}
+    assert effects_seen == dict.fromkeys(uids, START_MS + 3 * SECOND)
+    assert len([item for item in store.effects if isinstance(item, protocol.Started)]) == 3
     assert store.store.violations() == []
     assert store.send(commands.TriggerScheduler("bad")).reason == "INVALID_FIELD"
 
@@ -80,11 +77,11 @@ def test_two_hundred_ticks_cost_as_many_statements_as_two(store: StoreDriver, mo
     for method in ("run", "run_rows"):
         original = getattr(SqliteDatabase, method)
 
-        def noting(self: SqliteDatabase, name: str, *args: Any, original: Any = original) -> Any:
+        def recorder(self: SqliteDatabase, name: str, *args: Any, original: Any = original) -> Any:
             names.append(name)
             return original(self, name, *args)
 
-        monkeypatch.setattr(SqliteDatabase, method, noting)
+        monkeypatch.setattr(SqliteDatabase, method, recorder)
     store.clock.advance(SECOND)
     store.send(commands.FireDue(uids[:2], START_MS))
     few, names[:] = list(names), []
@@ -93,29 +90,27 @@ def test_two_hundred_ticks_cost_as_many_statements_as_two(store: StoreDriver, mo
 
 
 @rule("6.6")
-def test_ticks_that_replace_each_other_cost_no_more_the_more_there_are(
-    store: StoreDriver, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    counted: list[str] = []
-    run, cost = SqliteDatabase.run, dict[int, int]()
+def test_replacing_runs_takes_linear_work(store: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+    counted: list[int] = []
+    run, cost = SqliteDatabase.run_each, dict[int, int]()
 
-    def noting(self: SqliteDatabase, name: str, *args: Any) -> Any:
-        counted.append(name)
+    def recorder(self: SqliteDatabase, name: str, *args: Any) -> Any:
+        counted.append(len(args[0]))
         return run(self, name, *args)
 
-    monkeypatch.setattr(SqliteDatabase, "run", noting)
+    monkeypatch.setattr(SqliteDatabase, "run_each", recorder)
     uid = define(store, "often", concurrency_policy=3, catch_up=3, max_catch_up_runs=1_000)
     for ticks in (20, 200):
         store.clock.advance(ticks * SECOND)
         counted.clear()
         store.send(commands.FireDue([uid], store.clock.wall_ms()))
-        cost[ticks] = counted.count("get_job")
+        cost[ticks] = sum(counted)
     assert get(store, "often").run_count == 220
-    assert cost[200] <= 11 * cost[20]
+    assert 0 < cost[200] <= 11 * cost[20]
 
 
 @rule("6.7")
-def test_a_number_of_a_deleted_definition_does_not_come_back(store: StoreDriver) -> None:
+def test_scheduler_ids_are_not_reused(store: StoreDriver) -> None:
     first = define(store, "s")
     store.clock.advance(SECOND)
     store.send(commands.FireDue([first], START_MS))
@@ -123,5 +118,5 @@ def test_a_number_of_a_deleted_definition_does_not_come_back(store: StoreDriver)
     store.reopen()
     define(store, "s")
     numbers = [row[0] for row in store.rows()["schedulers"]]
-    assert [row[0] for row in store.rows()["ticks"]] not in numbers
+    assert [row[0] for row in store.rows()["ticks"]] == [1]
     assert numbers == [2]
