@@ -26,8 +26,8 @@ def temporary(kind: str) -> Iterator[Callable[[], Database]]:
         from anvilmq_broker.store.db.postgres.database import PostgresDatabase
         from tests.support import postgres
 
-        with postgres.server().schema() as url:
-            yield lambda: PostgresDatabase(url)
+        with postgres.server().recycled_schema() as url:
+            yield lambda: PostgresDatabase(url, durability="relaxed", lock_wait_s=30)
     else:
         connect = {"libsql": drivers.connect, "sqlite3": StdlibConnection}[kind]
         with tempfile.TemporaryDirectory(prefix="anvilmq-") as directory:

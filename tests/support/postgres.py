@@ -21,6 +21,20 @@ from tests.support.broker_process import free_ports
 PASSWORD = "s3cret-test-password"
 _INSTALL_DIR = Path(tempfile.gettempdir()) / f"anvilmq-postgresql-{os.getuid()}"
 _START_TIMEOUT_S = 60
+_DELETE_ALL_DATA = """
+SET lock_timeout = '10s';
+SET synchronous_commit = off;
+SET session_replication_role = replica;  -- Disables foreign key checks.
+DO $$ DECLARE name text; BEGIN
+    FOR name IN SELECT tablename FROM pg_tables WHERE schemaname = current_schema() LOOP
+        EXECUTE CASE name
+            WHEN 'engine' THEN 'UPDATE engine SET now_ms = 0, next_number = 1, next_front = -1, next_event = 1'
+            WHEN 'anvilmq_schema' THEN 'UPDATE anvilmq_schema SET last_scheduler_id = 0'
+            ELSE format('DELETE FROM %I', name)
+        END;
+    END LOOP;
+END $$
+"""
 
 
 def find_binaries() -> Path:
@@ -48,6 +62,7 @@ class Server:
         self._binaries = find_binaries()
         self._directory = Path(tempfile.mkdtemp(prefix="anvilmq-pg-"))
         self._schemas = itertools.count()
+        self._recycled: list[str] = []
         self._process_options = {"cwd": self._directory}
         if os.getuid() == 0:
             user = pwd.getpwnam("nobody")
@@ -70,7 +85,7 @@ class Server:
         self.execute(f"CREATE ROLE broker LOGIN PASSWORD '{PASSWORD}'")
 
     def start(self) -> None:
-        options = f"-h 127.0.0.1 -p {self.port} -k {self._directory} -c autovacuum=off"
+        options = f"-h 127.0.0.1 -p {self.port} -k {self._directory} -c autovacuum=off -c scram_iterations=1"
         self._run("pg_ctl", "start", "-l", "server.log", "-t", str(_START_TIMEOUT_S), "-o", options)
 
     def crash(self) -> None:
@@ -87,10 +102,25 @@ class Server:
     @contextmanager
     def schema(self) -> Iterator[str]:
         """Create an empty schema, and yield a URL that selects it."""
+        name = self._create_schema()
+        yield self._url(name)
+        self.execute(f"SET lock_timeout = '10s'; DROP SCHEMA {name} CASCADE")
+
+    @contextmanager
+    def recycled_schema(self) -> Iterator[str]:
+        """Yield the URL of a schema that has no data. Emptying its tables is much faster than recreating them."""
+        name = self._recycled.pop() if self._recycled else self._create_schema()
+        yield self._url(name)
+        self.execute(f"SET search_path = {name}; {_DELETE_ALL_DATA}")
+        self._recycled.append(name)
+
+    def _create_schema(self) -> str:
         name = f"test_{next(self._schemas)}"
         self.execute(f"CREATE SCHEMA {name} AUTHORIZATION broker")
-        yield f"postgresql://broker:{PASSWORD}@127.0.0.1:{self.port}/postgres?options=-csearch_path%3D{name}"
-        self.execute(f"SET lock_timeout = '10s'; DROP SCHEMA {name} CASCADE")
+        return name
+
+    def _url(self, schema: str) -> str:
+        return f"postgresql://broker:{PASSWORD}@127.0.0.1:{self.port}/postgres?options=-csearch_path%3D{schema}"
 
     def _run(self, program: str, *args: str) -> None:
         subprocess.run(

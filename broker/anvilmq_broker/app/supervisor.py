@@ -134,7 +134,8 @@ class Supervisor:
 
     def _may_try_again(self, start: Start) -> bool:
         """Return whether to retry after a startup error instead of shutting down the broker."""
-        return self._started and start.role == "gateway"
+        # A database server can be unavailable for a while, for example during a failover.
+        return self._started and (start.role == "gateway" or self._settings.store == "postgres")
 
     def _record_startup_error(self, child: Child) -> None:
         self._failed_to_start.add(child.name)

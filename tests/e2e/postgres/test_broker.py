@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import time
 
 import pytest
 
@@ -26,9 +27,15 @@ async def test_acknowledged_jobs_survive_sigkill_and_a_database_crash(url, tmp_p
 
     def crash_database():
         postgres.server().crash()
-        broker.kill_all()
-        postgres.server().start()
-        broker.start()
+        try:
+            deadline = time.monotonic() + 60
+            while "database_unreachable" not in broker.log.read_text():
+                assert time.monotonic() < deadline, broker.tail()
+                time.sleep(0.05)
+            assert not broker.ready()
+        finally:
+            postgres.server().start()
+        broker.wait_ready()
 
     def drop_connection():
         postgres.server().execute("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'broker'")
