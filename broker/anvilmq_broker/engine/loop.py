@@ -86,7 +86,7 @@ class Engine:
         self._time = BrokerTime(self._clock, opening.now_ms)
         self.memory.restore(opening, self._time.now_ms())
         self._maintenance_ms = self._clock.monotonic_ms() + IDLE_MS
-        self._telemetry.serving(self._store.schema_version, len(opening.leases))
+        self._telemetry.serving(self._store.driver, self._store.schema_version, len(opening.leases))
 
     def wait_ms(self, longest_ms: float = MAX_WAIT_MS) -> float:
         """Return how long the loop can sleep, up to `longest_ms`. A result of 0 means that work is pending."""

@@ -71,7 +71,7 @@ def run_engine(config: Config, reporter: Reporter, warn: Callable[[str], None], 
     control = _Control(engine)
     reporter.serve(control)
     engine.start(opening)
-    reporter.ready(facts={"store": config.store, "driver": store.driver, "durability": config.durability})
+    reporter.ready(facts={"store": config.store, "durability": config.durability})
     _tune_gc()
     try:
         while not control.stopping:

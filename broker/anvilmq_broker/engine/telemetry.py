@@ -144,9 +144,9 @@ class Telemetry:
         self._commit.observe(seconds)
         self._batch.observe(commands)
 
-    def serving(self, schema_version: int, active: int) -> None:
+    def serving(self, driver: str, schema_version: int, active: int) -> None:
         """Log that the engine has started."""
-        self._log.info("engine_serving", schema_version=schema_version, active_jobs=active)
+        self._log.info("engine_serving", driver=driver, schema_version=schema_version, active_jobs=active)
 
     def stopped(self) -> None:
         """Log a clean shutdown."""
