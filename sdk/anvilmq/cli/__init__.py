@@ -1,5 +1,4 @@
-"""The command `anvilmq`: one file a noun, and what they share. It does nothing that a program could not do too.
+"""The `anvilmq` command, built on the SDK's admin client.
 
-The files of the nouns hold plain functions; main.py alone makes the command line of them. What costs time to import
-(gRPC, the messages, asyncio, rich) is imported where it is used: `--help` needs none of it.
+Slow imports (gRPC, protobuf, asyncio and rich) are deferred until a command needs them, which keeps `--help` fast.
 """

@@ -1,4 +1,4 @@
-"""`python -m anvilmq.cli` is the command `anvilmq`."""
+"""Runs the CLI with `python -m anvilmq.cli`."""
 
 from anvilmq.cli.main import main
 

@@ -1,4 +1,4 @@
-"""The way to the broker: flags first, then the environment, then localhost:50051."""
+"""Connects to the broker. Options take precedence over environment variables."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class Connection(msgspec.Struct, frozen=True):
-    """What flags say about the way to the broker; None leaves it to the environment. timeout_s: None = by call."""
+    """Connection options from the command line. None selects the environment's value or the default."""
 
     url: str | None = None
     token_file: str | None = None
@@ -26,9 +26,10 @@ class Connection(msgspec.Struct, frozen=True):
 
 @asynccontextmanager
 async def open_admin(connection: Connection) -> AsyncIterator[Admin]:
-    """The calls of the broker that is meant, for as long as the block lasts. Raises SettingInvalid.
+    """Open an admin client. Raises SettingInvalid if a connection setting is invalid.
 
-    Who names a time gives it to a broker that is starting, too; who does not learns at once that none is there.
+    With --timeout, this waits for a broker that is still starting. Without it, an unreachable broker fails
+    immediately.
     """
     from anvilmq import _settings
     from anvilmq._transport.channel import Channel
@@ -44,7 +45,7 @@ async def open_admin(connection: Connection) -> AsyncIterator[Admin]:
 
 
 async def _wait_ready(channel: Channel, within_s: float) -> None:
-    """Return once the broker serves, or after that time: the command's own call then says why it does not."""
+    """Wait for the broker to respond. Errors are ignored because the command's own request will report them."""
     from anvilmq import errors
     from anvilmq._clock import SystemClock
     from anvilmq._transport import retry

@@ -20,32 +20,32 @@ if TYPE_CHECKING:
 OpenAdmin = Callable[[Connection], AbstractAsyncContextManager["Admin"]]
 
 
-class World(msgspec.Struct, frozen=True):
-    """All that a command touches outside itself; tests hand in another."""
+class Environment(msgspec.Struct, frozen=True):
+    """The external dependencies of a command, which tests replace."""
 
     terminal: Terminal
     open_admin: OpenAdmin
-    make_clock: Callable[[], Clock]
+    create_clock: Callable[[], Clock]
 
 
 class Cli:
-    """What a command has in hand."""
+    """Gives a command access to the terminal, the clock and the broker."""
 
-    def __init__(self, world: World, connection: Connection, printer: Printer) -> None:
-        self._world = world
+    def __init__(self, environment: Environment, connection: Connection, printer: Printer) -> None:
+        self._environment = environment
         self.connection = connection
-        self.terminal = world.terminal
+        self.terminal = environment.terminal
         self.printer = printer
 
     @cached_property
     def clock(self) -> Clock:
-        """Waits are measured with it."""
-        return self._world.make_clock()
+        """The clock used for timestamps, timeouts and retries."""
+        return self._environment.create_clock()
 
     def now_ms(self) -> int:
-        """The time, in Unix milliseconds."""
+        """Return the current Unix time in milliseconds."""
         return self.clock.now_ms()
 
     def admin(self) -> AbstractAsyncContextManager[Admin]:
-        """The broker, for as long as the block lasts."""
-        return self._world.open_admin(self.connection)
+        """Return a context manager that connects to the broker."""
+        return self._environment.open_admin(self.connection)

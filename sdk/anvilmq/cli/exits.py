@@ -1,4 +1,4 @@
-"""Exit codes of the command line, and the one table that makes them of gRPC codes."""
+"""Exit codes, their mapping from gRPC status codes, and the exceptions that end a command."""
 
 from __future__ import annotations
 
@@ -7,33 +7,29 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from anvilmq.errors import AnvilError
 
-DONE: Final = 0
+SUCCESS: Final = 0
 FAILED: Final = 1
-"""The job that was waited for failed, a line was refused, or something broke."""
 USAGE: Final = 2
 NOT_FOUND: Final = 3
 CONFLICT: Final = 4
-"""It is there already, or the state of things does not allow it."""
 UNREACHABLE: Final = 5
-"""Nobody answers, or not in time."""
 DENIED: Final = 6
-REFUSED: Final = 7
-"""For load or limits."""
+OVERLOADED: Final = 7
 INTERRUPTED: Final = 130
 
-OF_CODE: Final[dict[int, int]] = {
-    1: UNREACHABLE,  # CANCELLED: not by us, so by a connection that went away
+BY_GRPC_CODE: Final[dict[int, int]] = {
+    1: UNREACHABLE,  # CANCELLED: the connection was lost
     2: FAILED,  # UNKNOWN
     3: USAGE,  # INVALID_ARGUMENT
     4: UNREACHABLE,  # DEADLINE_EXCEEDED
     5: NOT_FOUND,
     6: CONFLICT,  # ALREADY_EXISTS
     7: DENIED,  # PERMISSION_DENIED
-    8: REFUSED,  # RESOURCE_EXHAUSTED
+    8: OVERLOADED,  # RESOURCE_EXHAUSTED
     9: CONFLICT,  # FAILED_PRECONDITION
     10: CONFLICT,  # ABORTED
     11: USAGE,  # OUT_OF_RANGE
-    12: CONFLICT,  # UNIMPLEMENTED: the request is well formed, this broker cannot do it
+    12: CONFLICT,  # UNIMPLEMENTED
     13: FAILED,  # INTERNAL
     14: UNREACHABLE,  # UNAVAILABLE
     15: FAILED,  # DATA_LOSS
@@ -41,40 +37,40 @@ OF_CODE: Final[dict[int, int]] = {
 }
 
 MEANINGS: Final[dict[int, str]] = {
-    DONE: "done",
-    FAILED: "failed: the job under `--wait`, a line that was refused",
-    USAGE: "the command, or a value in it, is not valid",
-    NOT_FOUND: "there is no such thing",
-    CONFLICT: "it exists already, its state does not allow it, or this version cannot do it",
-    UNREACHABLE: "the broker cannot be reached, or it took too long",
-    DENIED: "the token is missing, not valid, or lacks a scope",
-    REFUSED: "refused for load or limits; try again later",
-    INTERRUPTED: "interrupted",
+    SUCCESS: "Success.",
+    FAILED: "The operation failed. For example, the awaited job failed or an input line was rejected.",
+    USAGE: "The command or one of its arguments is invalid.",
+    NOT_FOUND: "The resource was not found.",
+    CONFLICT: "The resource already exists or is in the wrong state, or the broker does not support the operation.",
+    UNREACHABLE: "The broker is unreachable, or the timeout expired.",
+    DENIED: "The token is missing, is invalid or lacks a required scope.",
+    OVERLOADED: "The broker is overloaded or a limit was reached. Try again later.",
+    INTERRUPTED: "The command was interrupted.",
 }
 
 
-class UsageProblem(Exception):
-    """A value on the command line is not valid. `where`: the flag or argument. The message says what to do."""
+class UsageError(Exception):
+    """An option or argument, named by `where`, is invalid."""
 
     def __init__(self, where: str, message: str) -> None:
         super().__init__(f"{where}: {message}" if where else message)
 
 
-class Stopped(Exception):
-    """The command ends with an exit code of its own, and a message that is not empty when there is more to say."""
+class CommandExit(Exception):
+    """Ends the command with a specific exit code and an optional message."""
 
     def __init__(self, exit_code: int, message: str = "") -> None:
         super().__init__(message)
         self.exit_code = exit_code
 
 
-def code_of(error: AnvilError) -> int:
-    """The exit code for an error of the SDK."""
+def for_error(error: AnvilError) -> int:
+    """Return the exit code for an SDK error."""
     from anvilmq import errors
 
     match error:
         case errors.CallError():
-            return OF_CODE.get(error.code, FAILED)
+            return BY_GRPC_CODE.get(error.code, FAILED)
         case errors.WaitTimeout():
             return UNREACHABLE
         case errors.PayloadInvalid() | errors.SettingInvalid():

@@ -1,60 +1,60 @@
-"""The command line as a whole: which commands there are, and how the process starts and ends."""
+"""The CLI entry point and command tree."""
 
 from __future__ import annotations
 
+import inspect
 import sys
 from collections.abc import Sequence
-from contextlib import AbstractAsyncContextManager
+from functools import cache
 from typing import TYPE_CHECKING, Annotated, Any, Final, NoReturn
 
 import typer
 
-from anvilmq.cli import conversion, exits
+from anvilmq.cli import exits
 from anvilmq.cli.commands import add, dev, flow_templates, flows, jobs, load, receipts, schedules, version, workers
-from anvilmq.cli.connections import Connection
-from anvilmq.cli.context import World
+from anvilmq.cli.connections import open_admin
+from anvilmq.cli.context import Environment
+from anvilmq.cli.input.options import option
 from anvilmq.cli.output.terminal import Terminal
-from anvilmq.cli.registration import register, shared_options, with_signature
+from anvilmq.cli.registration import HELP_OPTION, register, shared_options, with_signature
 
 if TYPE_CHECKING:
-    import inspect
-
     from anvilmq._clock import Clock
-    from anvilmq.admin import Admin
 
-_HELP: Final = "AnvilMQ: a job broker that lives inside a Kubernetes namespace."
-# What a wrong use of the command line raises, whichever package of that kind typer is built on.
-_WrongUse: Final[type[Exception]] = typer.BadParameter.__mro__[2]
+_HELP: Final = "Manage jobs, workers, flows and schedules in AnvilMQ, a job broker for Kubernetes."
 
 
 def main() -> NoReturn:
-    """The console script."""
-    sys.exit(run(sys.argv[1:], _real_world()))
+    """Run the `anvilmq` console script."""
+    sys.exit(run(sys.argv[1:], Environment(Terminal(), open_admin, _system_clock)))
 
 
-def run(arguments: Sequence[str], world: World) -> int:
-    """Run one command line, `--help` if it is empty; the exit code."""
-    command = typer.main.get_command(build_app())
-    conversion.install(command)
+def run(arguments: Sequence[str], environment: Environment) -> int:
+    """Run a command line and return its exit code. With no arguments, print the help."""
+    command = _root_command()
     try:
-        code = command.main(list(arguments) or ["--help"], prog_name="anvilmq", standalone_mode=False, obj=world)
-        world.terminal.flush()
-    except _WrongUse as problem:
-        world.terminal.error(_told(problem))
+        code = command.main(list(arguments) or ["--help"], prog_name="anvilmq", standalone_mode=False, obj=environment)
+        environment.terminal.flush()
+    except typer.TyperException as error:
+        environment.terminal.error(_describe_usage_error(error))
         return exits.USAGE
     except (KeyboardInterrupt, typer.Abort):
         return exits.INTERRUPTED
-    except exits.Stopped as stop:
+    except exits.CommandExit as stop:
         if str(stop):
-            world.terminal.error(str(stop))
+            environment.terminal.error(str(stop))
         return stop.exit_code
-    return code if isinstance(code, int) else exits.DONE
+    return code if isinstance(code, int) else exits.SUCCESS
+
+
+@cache
+def _root_command() -> Any:
+    return typer.main.get_command(build_app())
 
 
 def build_app() -> typer.Typer:
-    """The commands, in the order of `--help`."""
-    app = _group(_HELP)
-    app.callback(help=_HELP)(with_signature(_shared, _root_parameters()))
+    """Build the command tree, in the order that `--help` lists it."""
+    app = _group(_HELP, *_root_parameters())
     register(app, "dev", dev.dev, prints_data=False, connects=False)
     register(app, "add", add.add)
     register(app, "load", load.load)
@@ -68,7 +68,7 @@ def build_app() -> typer.Typer:
 
 
 def _jobs() -> typer.Typer:
-    group = _group("List, explain, follow, cancel, retry and remove jobs.")
+    group = _group("Inspect, cancel, retry and delete jobs.")
     register(group, "list", jobs.list_jobs)
     register(group, "get", jobs.get_job)
     register(group, "why", jobs.why)
@@ -89,7 +89,7 @@ def _workers() -> typer.Typer:
 
 
 def _flows() -> typer.Typer:
-    group = _group("Add, draw, watch, retry and cancel flows: trees of jobs.")
+    group = _group("Manage flows, which are trees of dependent jobs.")
     register(group, "add", flows.add)
     register(group, "run", flows.run)
     register(group, "list", flows.list_flows)
@@ -103,7 +103,7 @@ def _flows() -> typer.Typer:
 
 
 def _flow_templates() -> typer.Typer:
-    group = _group("List, make, check and render templates of flows.")
+    group = _group("Manage reusable flow templates.")
     register(group, "list", flow_templates.list_templates)
     register(group, "get", flow_templates.get_template)
     register(group, "apply", flow_templates.apply)
@@ -114,7 +114,7 @@ def _flow_templates() -> typer.Typer:
 
 
 def _schedules() -> typer.Typer:
-    group = _group("Make, list, preview, run and suspend schedules: jobs that come again and again.")
+    group = _group("Manage recurring jobs.")
     register(group, "list", schedules.list_schedules)
     register(group, "get", schedules.get_schedule)
     register(group, "preview", schedules.preview)
@@ -128,7 +128,7 @@ def _schedules() -> typer.Typer:
 
 
 def _receipts() -> typer.Typer:
-    group = _group("Look up and free idempotency keys.")
+    group = _group("Inspect and release idempotency keys.")
     register(group, "list", receipts.list_receipts)
     register(group, "get", receipts.get_receipt)
     register(group, "release", receipts.release)
@@ -136,10 +136,12 @@ def _receipts() -> typer.Typer:
     return group
 
 
-def _group(text: str) -> typer.Typer:
+def _group(text: str, *options: inspect.Parameter) -> typer.Typer:
     return typer.Typer(
         help=text,
-        context_settings={"help_option_names": ["-h", "--help"]},
+        # The command reads group options from the context, so the callback only declares them.
+        callback=with_signature(lambda **_: None, [*options, HELP_OPTION]),
+        context_settings={"help_option_names": []},
         add_completion=False,
         pretty_exceptions_enable=False,
         rich_markup_mode=None,
@@ -147,14 +149,12 @@ def _group(text: str) -> typer.Typer:
 
 
 def _root_parameters() -> list[inspect.Parameter]:
-    import inspect
-
-    version = inspect.Parameter("version", inspect.Parameter.KEYWORD_ONLY, default=False, annotation=_Version)
-    return [*shared_options(), version]
+    version_option = inspect.Parameter("version", inspect.Parameter.KEYWORD_ONLY, default=False, annotation=_Version)
+    return [*shared_options(), version_option]
 
 
-def _print_version(context: typer.Context, asked: bool) -> None:
-    if asked:
+def _print_version(context: typer.Context, requested: bool) -> None:
+    if requested:
         from importlib import metadata
 
         context.obj.terminal.out(f"anvilmq {metadata.version('anvilmq')}")
@@ -163,38 +163,23 @@ def _print_version(context: typer.Context, asked: bool) -> None:
 
 _Version = Annotated[
     bool,
-    typer.Option(
+    option(
         "--version",
-        help="Print the version of this program; `anvilmq version` asks the broker too.",
+        "Print the client version and exit.",
         is_eager=True,
         callback=_print_version,
     ),
 ]
 
 
-def _shared(**options: Any) -> None:
-    """Options before the noun are read by the command itself, see command.py."""
-
-
-def _told(problem: Exception) -> str:
-    """A wrong use in one line, and where to read more."""
-    message = getattr(problem, "format_message", problem.__str__)()
-    context = getattr(problem, "ctx", None)
+def _describe_usage_error(error: typer.TyperException) -> str:
+    message = error.format_message()
+    context = getattr(error, "ctx", None)
     path = context.command_path if context is not None else "anvilmq"
-    return f"error: {' '.join(str(message).split()).rstrip('.')}; see {path} --help"
-
-
-def _real_world() -> World:
-    return World(terminal=Terminal(), open_admin=_open_admin, make_clock=_system_clock)
+    return f"error: {' '.join(message.split()).rstrip('.')}; see {path} --help"
 
 
 def _system_clock() -> Clock:
     from anvilmq._clock import SystemClock
 
     return SystemClock()
-
-
-def _open_admin(connection: Connection) -> AbstractAsyncContextManager[Admin]:
-    from anvilmq.cli import connections
-
-    return connections.open_admin(connection)

@@ -1,7 +1,7 @@
-"""Makes a command of a function: options that all commands share, the loop it runs on, errors as lines and exit codes.
+"""Registers functions as Typer commands, adding shared options and error handling.
 
-A command is a function `(cli, …) -> int | None`, plain or async; what follows `cli` is described for typer. The value
-is the exit code, None means 0.
+A command is a sync or async function that takes a `Cli` followed by its Typer parameters. It returns an exit code,
+or None for success.
 """
 
 from __future__ import annotations
@@ -14,87 +14,85 @@ import typer
 
 from anvilmq.cli import exits
 from anvilmq.cli.connections import Connection
-from anvilmq.cli.context import Cli, World
+from anvilmq.cli.context import Cli, Environment
 from anvilmq.cli.input import times
+from anvilmq.cli.input.options import option
 from anvilmq.cli.output.messages import describe_error
 from anvilmq.cli.output.printer import Format, Printer
 
 if TYPE_CHECKING:
     pass
 
-_SHARED: Final = "Shared options"
 
 Url = Annotated[
     str | None,
-    typer.Option(
-        "--url",
-        metavar="HOST:PORT",
-        help="The broker: host:port, or anvilmqs://host:port for TLS. Else ANVILMQ_URL, else localhost:50051.",
-        rich_help_panel=_SHARED,
+    option(
+        "--url HOST:PORT",
+        "Broker address. Use anvilmqs://HOST:PORT for TLS. Defaults to ANVILMQ_URL or localhost:50051.",
     ),
 ]
 TokenFile = Annotated[
     str | None,
-    typer.Option(
-        "--token-file",
-        metavar="FILE",
-        help="File that holds the token. Else ANVILMQ_TOKEN_FILE, ANVILMQ_TOKEN.",
-        rich_help_panel=_SHARED,
+    option(
+        "--token-file FILE",
+        "File containing the access token. Defaults to ANVILMQ_TOKEN_FILE, or the token in ANVILMQ_TOKEN.",
     ),
 ]
 CaFile = Annotated[
     str | None,
-    typer.Option(
-        "--ca-file",
-        metavar="FILE",
-        help="The only certificates trusted with TLS. Else ANVILMQ_CA_FILE, else those of the system.",
-        rich_help_panel=_SHARED,
+    option(
+        "--ca-file FILE", "CA certificates to trust for TLS. Defaults to ANVILMQ_CA_FILE or the system certificates."
     ),
 ]
 Timeout = Annotated[
     str | None,
-    typer.Option(
-        "--timeout",
-        metavar="DURATION",
-        help="Longest time of a call, such as 10s; of a wait, all of it. Else 5s, 30s for bulk calls; waits without "
-        "end. When given, a broker that does not answer yet has as long to appear; else that ends the command at once.",
-        rich_help_panel=_SHARED,
+    option(
+        "--timeout DURATION",
+        "Time limit for each request, or for the whole wait. Defaults to 5s for requests, 30s for bulk requests "
+        "and no limit for waits. If set, the command also waits this long for the broker to start.",
     ),
 ]
-Quiet = Annotated[
-    bool,
-    typer.Option("-q", "--quiet", help="No progress and no notes, only data and errors.", rich_help_panel=_SHARED),
-]
+Quiet = Annotated[bool, option("-q --quiet", "Print only results and errors.")]
 Output = Annotated[
-    Format | None,
-    typer.Option(
-        "-o",
-        "--output",
-        metavar="table|wide|json|jsonl|yaml|name",
-        help="How data is written. Else table.",
-        rich_help_panel=_SHARED,
-        show_default=False,
-    ),
+    Format | None, option("-o --output table|wide|json|jsonl|yaml|name", "Output format. Defaults to table.")
 ]
+Decode = Annotated[
+    bool,
+    option("--decode", "In JSON and YAML output, show JSON payloads as decodedData and decodedResult, not base64."),
+]
+
+
+def _print_help(context: typer.Context, requested: bool) -> None:
+    # Unlike Typer's built-in option, this reports a closed or unwritable stdout.
+    if requested and not context.resilient_parsing:
+        context.obj.terminal.out(context.get_help())
+        raise typer.Exit
+
+
+Help = Annotated[bool, option("-h --help", "Show this message and exit.", is_eager=True, callback=_print_help)]
+HELP_OPTION: Final = inspect.Parameter("help", inspect.Parameter.KEYWORD_ONLY, default=False, annotation=Help)
+_OUTPUT: Final = {"output": Output, "decode": Decode}
 _CONNECTION: Final = {"url": Url, "token_file": TokenFile, "ca_file": CaFile, "timeout": Timeout}
-_DEFAULTS: Final[dict[str, object]] = {"quiet": False}
+_DEFAULTS: Final[dict[str, object]] = {"quiet": False, "decode": False}
 
 
 Command = Callable[..., Awaitable[int | None] | int | None]
 
 
 def register(app: typer.Typer, name: str, command: Command, *, prints_data: bool = True, connects: bool = True) -> None:
-    """Add a command to an app, with the options that it shares with others, see `shared_options`."""
+    """Add a command to an app, together with the options from `shared_options`."""
     shared = shared_options(prints_data=prints_data, connects=connects)
-    app.command(name, help=inspect.cleandoc(command.__doc__ or ""))(_bound(command, shared))
+    app.command(name, help=inspect.cleandoc(command.__doc__ or ""))(_make_callback(command, shared))
 
 
 def shared_options(*, prints_data: bool = True, connects: bool = True) -> list[inspect.Parameter]:
-    """The options that commands share, as parameters of a function.
+    """Return the shared options as function parameters.
 
-    prints_data: with `-o`. connects: with those about the broker, which has to be there already.
+    Args:
+        prints_data: Include the output format options.
+        connects: Include the broker connection options.
     """
-    options = {**(_CONNECTION if connects else {}), "quiet": Quiet, **({"output": Output} if prints_data else {})}
+    options = {**(_CONNECTION if connects else {}), "quiet": Quiet, **(_OUTPUT if prints_data else {})}
     return [
         inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=_DEFAULTS.get(name), annotation=annotation)
         for name, annotation in options.items()
@@ -102,42 +100,43 @@ def shared_options(*, prints_data: bool = True, connects: bool = True) -> list[i
 
 
 def with_signature(function: Callable[..., Any], parameters: list[inspect.Parameter]) -> Callable[..., Any]:
-    """The function, as typer is to see it."""
-    described: Any = function
-    described.__signature__ = inspect.Signature(parameters)
-    described.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
+    """Set the signature from which Typer reads a function's options."""
+    annotated: Any = function
+    annotated.__signature__ = inspect.Signature(parameters)
+    annotated.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
     return function
 
 
-def _bound(command: Command, shared: list[inspect.Parameter]) -> Callable[..., Any]:
+def _make_callback(command: Command, shared: list[inspect.Parameter]) -> Callable[..., Any]:
     own = _own_parameters(command)
     context = inspect.Parameter("context", inspect.Parameter.POSITIONAL_OR_KEYWORD, annotation=typer.Context)
 
     def call(context: typer.Context, **values: Any) -> None:
-        given = {option.name: values.pop(option.name) for option in shared}
-        before = _of_root(context)
-        if strange := sorted(before.keys() - given.keys()):
-            flag = f"--{strange[0].replace('_', '-')}"
-            raise exits.Stopped(exits.USAGE, f"error: {flag}: {context.command_path} does not take it; leave it out")
-        code = run_command(context.obj, {**before, **_set(given)}, command, values)
+        del values["help"]
+        command_options = {parameter.name: values.pop(parameter.name) for parameter in shared}
+        root_options = _root_options(context)
+        if unsupported := sorted(root_options.keys() - command_options.keys()):
+            flag = f"--{unsupported[0].replace('_', '-')}"
+            raise exits.CommandExit(exits.USAGE, f"error: {flag}: not supported by {context.command_path}")
+        code = run_command(context.obj, {**root_options, **_without_unset(command_options)}, command, values)
         if code:
             raise typer.Exit(code)
 
-    return with_signature(call, [context, *own, *shared])
+    return with_signature(call, [context, *own, *shared, HELP_OPTION])
 
 
 def _own_parameters(command: Command) -> list[inspect.Parameter]:
-    """What the command takes besides `cli`; `**flags: Unpack[SomeTypedDict]` stands for a flag each key."""
-    found: list[inspect.Parameter] = []
+    """Return the parameters after `cli`, expanding `**flags: Unpack[SomeTypedDict]` to one option per key."""
+    parameters: list[inspect.Parameter] = []
     for parameter in list(inspect.signature(command, eval_str=True).parameters.values())[1:]:
         if parameter.kind is inspect.Parameter.VAR_KEYWORD:
-            found.extend(_flags_of(get_args(parameter.annotation)[0]))
+            parameters.extend(_expand_flags(get_args(parameter.annotation)[0]))
         else:
-            found.append(parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY))
-    return found
+            parameters.append(parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY))
+    return parameters
 
 
-def _flags_of(flags: type) -> list[inspect.Parameter]:
+def _expand_flags(flags: type) -> list[inspect.Parameter]:
     return [
         inspect.Parameter(
             name,
@@ -149,32 +148,34 @@ def _flags_of(flags: type) -> list[inspect.Parameter]:
     ]
 
 
-def _of_root(context: typer.Context) -> dict[str, Any]:
-    """What was given before the noun: `anvilmq --url … job list`."""
-    return _set({option.name: context.find_root().params.get(option.name) for option in shared_options()})
+def _root_options(context: typer.Context) -> dict[str, Any]:
+    """Return the options that precede the command name, as in `anvilmq --url HOST:PORT job list`."""
+    return _without_unset(
+        {parameter.name: context.find_root().params.get(parameter.name) for parameter in shared_options()}
+    )
 
 
-def _set(values: dict[str, Any]) -> dict[str, Any]:
+def _without_unset(values: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in values.items() if value is not None and value is not False}
 
 
-def run_command(world: World, shared: dict[str, Any], command: Command, values: dict[str, Any]) -> int:
-    """Run a command, and turn errors into one line on stderr and the exit code. Stopped is left to the caller."""
+def run_command(environment: Environment, shared: dict[str, Any], command: Command, values: dict[str, Any]) -> int:
+    """Run a command, print any usage or SDK error, and return the exit code. CommandExit propagates."""
     from anvilmq.errors import AnvilError
 
-    terminal = world.terminal
+    terminal = environment.terminal
     try:
-        code = _run(command, _cli(world, shared), values)
-    except exits.UsageProblem as problem:
+        code = _run(command, _cli(environment, shared), values)
+    except exits.UsageError as problem:
         terminal.error(f"error: {problem}")
         return exits.USAGE
     except AnvilError as error:
         terminal.error(f"error: {describe_error(error)}")
-        return exits.code_of(error)
-    return code or exits.DONE
+        return exits.for_error(error)
+    return code or exits.SUCCESS
 
 
-def _cli(world: World, shared: dict[str, Any]) -> Cli:
+def _cli(environment: Environment, shared: dict[str, Any]) -> Cli:
     timeout = shared.get("timeout")
     connection = Connection(
         url=shared.get("url"),
@@ -182,8 +183,9 @@ def _cli(world: World, shared: dict[str, Any]) -> Cli:
         ca_file=shared.get("ca_file"),
         timeout_s=times.duration_ms("--timeout", timeout) / 1_000 if timeout else None,
     )
-    world.terminal.quiet = bool(shared.get("quiet"))
-    return Cli(world, connection, Printer(world.terminal, shared.get("output") or Format.TABLE))
+    environment.terminal.quiet = bool(shared.get("quiet"))
+    printer = Printer(environment.terminal, Format(shared.get("output", "table")), decode="decode" in shared)
+    return Cli(environment, connection, printer)
 
 
 def _run(command: Command, cli: Cli, values: dict[str, Any]) -> int | None:

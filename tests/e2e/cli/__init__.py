@@ -1,1 +1,1 @@
-"""The command `anvilmq`, as a user types it, against a real broker."""
+"""CLI tests that run real processes against a real broker."""

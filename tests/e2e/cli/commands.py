@@ -1,4 +1,4 @@
-"""Runs the commands in processes of their own."""
+"""Runs CLI commands as subprocesses."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, NamedTuple, Self
 
-LONGEST_S: Final = 60
+TIMEOUT_S: Final = 60
 APP: Final = """
 import asyncio
 from anvilmq import Anvil
@@ -25,7 +25,7 @@ async def double(job, args: dict[str, int]) -> int:
 
 @app.job(queue="demo", max_attempts=1)
 def fail(job, args: None) -> None:
-    raise ValueError("as it should")
+    raise ValueError("expected failure")
 
 @app.job(queue="drained")
 async def known(job, args: None) -> None: ...
@@ -39,8 +39,8 @@ async def slow(job, args: None) -> str:
 """
 
 
-class Done(NamedTuple):
-    """How a command ended."""
+class Result(NamedTuple):
+    """The exit code and output of a command."""
 
     code: int
     out: str
@@ -48,40 +48,39 @@ class Done(NamedTuple):
 
     @property
     def json(self) -> Any:
-        """Its output as JSON."""
         return json.loads(self.out)
 
 
 class Commands:
-    """Commands for one broker, run in one folder, which holds the app `shop:app`."""
+    """Runs commands against one broker, from a directory that contains the app `shop:app`."""
 
-    def __init__(self, url: str, folder: Path) -> None:
-        (folder / "shop.py").write_text(APP)
-        self.folder = folder
+    def __init__(self, url: str, directory: Path) -> None:
+        (directory / "shop.py").write_text(APP)
+        self.directory = directory
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")}
         self.environment = inherited | {"ANVILMQ_URL": url}
 
-    def run(self, *words: str, stdin: str = "") -> Done:
-        """Run one to its end."""
-        done = subprocess.run(
-            [sys.executable, "-m", "anvilmq.cli", *words],
-            cwd=self.folder, env=self.environment, input=stdin, capture_output=True, text=True, timeout=LONGEST_S,
+    def run(self, *arguments: str, stdin: str = "") -> Result:
+        """Run a command and wait for it to exit."""
+        result = subprocess.run(
+            [sys.executable, "-m", "anvilmq.cli", *arguments],
+            cwd=self.directory, env=self.environment, input=stdin, capture_output=True, text=True, timeout=TIMEOUT_S,
         )  # fmt: skip
-        return Done(done.returncode, done.stdout, done.stderr)
+        return Result(result.returncode, result.stdout, result.stderr)
 
-    def start(self, *words: str) -> Running:
-        """Start one that goes on until it is stopped."""
+    def start(self, *arguments: str) -> Running:
+        """Start a long-running command."""
         return Running(
             subprocess.Popen(
-                [sys.executable, "-m", "anvilmq.cli", *words],
-                cwd=self.folder, env=self.environment, stdin=subprocess.DEVNULL,
+                [sys.executable, "-m", "anvilmq.cli", *arguments],
+                cwd=self.directory, env=self.environment, stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, start_new_session=True,
             )
         )  # fmt: skip
 
 
 class Running:
-    """A command that goes on. As a context manager it is killed at the end, if it still runs."""
+    """A running command. The context manager kills it on exit."""
 
     def __init__(self, process: subprocess.Popen[str]) -> None:
         self.process = process
@@ -96,14 +95,14 @@ class Running:
             self.process.kill()
         self.process.communicate()
 
-    def line_of(self, stream: str) -> str:
-        """The next line on stdout or stderr."""
+    def read_line(self, stream: str) -> str:
+        """Read the next line from "stdout" or "stderr"."""
         line: str = getattr(self.process, stream).readline()
-        assert line, f"it has ended: {self.process.communicate()}"
+        assert line, f"the process exited: {self.process.communicate()}"
         return line.rstrip()
 
-    def stop(self, number: signal.Signals) -> Done:
-        """Send a signal, and wait for its end."""
+    def stop(self, number: signal.Signals) -> Result:
+        """Send a signal and wait for the process to exit."""
         self.process.send_signal(number)
-        out, err = self.process.communicate(timeout=LONGEST_S)
-        return Done(self.process.returncode, out, err)
+        out, err = self.process.communicate(timeout=TIMEOUT_S)
+        return Result(self.process.returncode, out, err)

@@ -1,4 +1,4 @@
-"""One broker for the tests of a module, and commands in a folder of their own for each test."""
+"""Provides one broker per module and one working directory per test."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,12 +11,11 @@ from tests.support.broker_process import BrokerProcess
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
-    """A broker that lets everybody in."""
+    """A broker without authentication."""
     with BrokerProcess(tmp_path_factory.mktemp("broker")) as running:
         yield running
 
 
 @pytest.fixture
 def commands(broker: BrokerProcess, tmp_path: Path) -> Commands:
-    """Commands that find that broker in their environment."""
     return Commands(broker.url, tmp_path)

@@ -1,4 +1,4 @@
-"""Each command about schedules once, over a real broker."""
+"""The `schedule` commands with a real broker."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ spec:
 
 
 @rule("6.7")
-def test_schedules_are_applied_shown_run_stopped_and_deleted(commands: Commands) -> None:
-    (commands.folder / "s.yaml").write_text(DEFINITIONS)
+def test_schedule_lifecycle(commands: Commands) -> None:
+    (commands.directory / "s.yaml").write_text(DEFINITIONS)
     assert commands.run("schedule", "lint", "--server", "s.yaml").code == 0
     assert "created" in commands.run("schedule", "apply", "s.yaml", "--dry-run").out
     assert commands.run("schedule", "list", "--prefix", "cli-", "-o", "name").out == ""
     applied = commands.run("schedule", "apply", "s.yaml", "-o", "json").json["items"]
-    assert [each["outcome"] for each in applied] == ["UPSERT_OUTCOME_CREATED"] * 2
+    assert [item["outcome"] for item in applied] == ["UPSERT_OUTCOME_CREATED"] * 2
     listed = commands.run("schedule", "list", "--queue", "cli", "-o", "yaml")
     assert commands.run("schedule", "list", "--prefix", "cli-", "-o", "name").out.split() == [
         "cli-nightly",
         "cli-refresh",
     ]
     again = commands.run("schedule", "apply", "-", "-o", "json", stdin=listed.out).json["items"]
-    assert [each["outcome"] for each in again] == ["UPSERT_OUTCOME_UNCHANGED"] * 2
+    assert [item["outcome"] for item in again] == ["UPSERT_OUTCOME_UNCHANGED"] * 2
 
     job_id = commands.run("schedule", "run", "cli-nightly", "--run-key", "k").out.strip()
     assert commands.run("schedule", "run", "cli-nightly", "--run-key", "k").out.strip() == job_id
@@ -51,11 +51,11 @@ def test_schedules_are_applied_shown_run_stopped_and_deleted(commands: Commands)
 
 
 @rule("6.8")
-def test_a_schedule_is_previewed_and_a_wrong_one_refused(commands: Commands) -> None:
-    shown = commands.run(
+def test_preview_accepts_valid_and_rejects_invalid_expressions(commands: Commands) -> None:
+    output = commands.run(
         "schedule", "preview", "--cron", "0 2 * * *", "--after", "2027-01-01T00:00:00Z", "--count", "1"
     )
-    assert "2027-01-01T02:00:00+00:00" in shown.out
+    assert "2027-01-01T02:00:00+00:00" in output.out
     wrong = commands.run("schedule", "preview", "--cron", "0 2 * *")
     assert wrong.code == 2
     assert "schedule.cron" in wrong.err

@@ -1,1 +1,1 @@
-"""Schedules over a real broker."""
+"""Schedule tests against a broker process."""

@@ -1,16 +1,15 @@
-"""The command that adds one job."""
+"""The `anvilmq add` command."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Annotated, Unpack
 
-import typer
-
 from anvilmq.cli import exits
 from anvilmq.cli.context import Cli
 from anvilmq.cli.input import job_specs, values
 from anvilmq.cli.input.job_specs import JobFlags
+from anvilmq.cli.input.options import Log, Wait, argument, option
 from anvilmq.cli.output.messages import describe_error
 
 if TYPE_CHECKING:
@@ -19,42 +18,32 @@ if TYPE_CHECKING:
 
 def add(
     cli: Cli,
-    queue: Annotated[
-        str, typer.Argument(metavar="QUEUE", help="The queue; its first job makes it.", show_default=False)
-    ],
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Which handler it is for.", show_default=False)],
+    queue: Annotated[str, argument("QUEUE", "Queue to add the job to. It is created on first use.")],
+    name: Annotated[str, argument("NAME", "Job name, which selects the handler.")],
     *,
     data: Annotated[
-        str | None,
-        typer.Option(
-            "-d", "--data", metavar="JSON|@FILE|-", help="The payload: JSON, a file, or stdin.", show_default=False
-        ),
+        str | None, option("-d --data JSON|@FILE|-", "Job payload. Use @FILE to read a file, or - for stdin.")
     ] = None,
     content_type: Annotated[
-        str | None,
-        typer.Option("--content-type", metavar="TYPE", help="Of the payload, if it is not JSON.", show_default=False),
+        str | None, option("--content-type TYPE", "MIME type of the payload. Defaults to JSON.")
     ] = None,
-    wait: Annotated[
-        bool, typer.Option("--wait", help="Wait for its end; print the result, exit with 1 if it fails.")
-    ] = False,
-    log: Annotated[bool, typer.Option("--log", help="With --wait: show what it logs, on stderr.")] = False,
+    wait: Wait = False,
+    log: Log = False,
     **flags: Unpack[JobFlags],
 ) -> Awaitable[int]:
-    """Add one job, and print its id.
+    """Add a job and print its ID.
 
     \b
     anvilmq add images resize -d '{"url": "https://example.org/cat.png"}' --max-attempts 5
 
-    What is not given is as the queue says, not as the definition in a program says: options that stand there are those
-    of the jobs which that program adds.
+    Unset options use the queue's defaults. Options declared with @app.job apply only to jobs added through that app.
 
-    After a connection that broke in the middle the job may or may not have been added; with --idempotency-key the same
-    command can be run again without adding it twice.
+    If the connection fails, the job may or may not have been added. Use --idempotency-key to make it safe to retry.
     """
     from anvilmq_proto.v1.types_pb2 import JobSpec
 
     if log and not wait:
-        raise exits.UsageProblem("--log", "shows what happens during --wait; add that")
+        raise exits.UsageError("--log", "requires --wait")
     content = content_type or ""
     spec = JobSpec(
         queue=queue,
@@ -73,16 +62,16 @@ async def _add(cli: Cli, spec: JobSpec, *, wait: bool, log: bool) -> int:
 
     async with cli.admin() as admin:
         try:
-            answer = await admin.add_job(AddJobRequest(job=spec))
+            response = await admin.add_job(AddJobRequest(job=spec))
         except InvalidArgument as error:
-            if flag := next(filter(None, map(job_specs.flag_of, error.fields)), ""):
-                raise exits.UsageProblem(flag, describe_error(error)) from error
+            if flag := next(filter(None, map(job_specs.flag_for_field, error.fields)), ""):
+                raise exits.UsageError(flag, describe_error(error)) from error
             raise
-        if answer.existing:
-            cli.terminal.note(f"nothing was added: job {answer.job_id} has the key")
+        if response.existing:
+            cli.terminal.note(f"job {response.job_id} already exists with this idempotency key")
         elif wait:
-            cli.terminal.note(f"added {answer.job_id}")
+            cli.terminal.note(f"added {response.job_id}")
         if wait:
-            return await wait_and_print(cli, admin, answer.job_id, log=log)
-    cli.printer.ids([answer.job_id], answer)
-    return exits.DONE
+            return await wait_and_print(cli, admin, response.job_id, log=log)
+    cli.printer.ids([response.job_id], response)
+    return exits.SUCCESS

@@ -1,55 +1,41 @@
-"""The command that starts a broker for development."""
+"""The `anvilmq dev` command."""
 
 from __future__ import annotations
 
 import importlib.util
 from typing import Annotated
 
-import typer
-
 from anvilmq.cli import exits
 from anvilmq.cli.context import Cli
-
-_NO_BROKER = (
-    "error: the broker is not installed; remedy: install AnvilMQ with its extra: pip install 'CHECKOUT[broker]'"
-)
+from anvilmq.cli.input.options import option
 
 
 async def dev(
     cli: Cli,
     *,
     data: Annotated[
-        str | None,
-        typer.Option(
-            "--data", metavar="DIR", help="Where jobs are kept. Else they are gone at the end.", show_default=False
-        ),
+        str | None, option("--data DIR", "Directory to store jobs in. By default, jobs are deleted on exit.")
     ] = None,
     app: Annotated[
-        str | None,
-        typer.Option(
-            "--app",
-            metavar="MODULE:APP",
-            help="Run the handlers of that app too, as worker run does.",
-            show_default=False,
-        ),
+        str | None, option("--app MODULE:APP", "Also run a worker for this app, such as shop.jobs:app.")
     ] = None,
     port: Annotated[
-        int, typer.Option("--port", metavar="N", min=0, max=65_535, help="Of the broker; 0 is any that is free.")
+        int, option("--port N", "gRPC port to listen on. Use 0 to pick a free port.", min=0, max=65_535)
     ] = 50_051,
     http_port: Annotated[
         int,
-        typer.Option(
-            "--http-port", metavar="N", min=0, max=65_535, help="Of /metrics and probes; 0 is any that is free."
-        ),
+        option("--http-port N", "Port for metrics and health checks. Use 0 to pick a free port.", min=0, max=65_535),
     ] = 0,
 ) -> int:
-    """Start a broker on this machine, open to everyone on it, until Ctrl-C.
+    """Run a local broker for development.
 
-    It is the real broker with its embedded store. At the first Ctrl-C workers let running jobs end, then the broker
-    stops; at the second they hand them back at once.
+    The broker listens on 127.0.0.1 without authentication. Press Ctrl-C to stop after running jobs finish. Press it
+    again to return those jobs to the queue and stop immediately.
     """
-    if importlib.util.find_spec("structlog") is None or importlib.util.find_spec("libsql") is None:
-        raise exits.Stopped(exits.FAILED, _NO_BROKER)
+    if importlib.util.find_spec("structlog") is None or importlib.util.find_spec("croniter") is None:
+        from anvilmq_common.install import install_command
+
+        raise exits.CommandExit(exits.FAILED, f"error: the broker is not installed; run: {install_command('broker')}")
     from anvilmq.cli.operations.dev_processes import DevBroker
 
     return await DevBroker(cli, data=data, app=app, port=port, http_port=http_port).run()

@@ -1,18 +1,23 @@
-"""Commands about flow templates. `lint` and `render` need no broker."""
+"""The `anvilmq flow template` commands."""
 
 from __future__ import annotations
 
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Annotated, Unpack
 
-import typer
-
 from anvilmq import _times
 from anvilmq.cli import exits
 from anvilmq.cli.commands.flows import Parameter, Params
 from anvilmq.cli.context import Cli
 from anvilmq.cli.input import times
-from anvilmq.cli.input.options import Files
+from anvilmq.cli.input.options import (
+    DryRun,
+    File,
+    Files,
+    NamePrefix,
+    argument,
+    option,
+)
 from anvilmq.cli.operations import paging
 from anvilmq.cli.operations.paging import PageFlags
 
@@ -21,46 +26,47 @@ if TYPE_CHECKING:
     from anvilmq.cli.input.documents import Entry
     from anvilmq_proto.v1.flow_template_service_pb2 import FlowTemplate, UpsertFlowTemplateResponse
 
-TemplateName = Annotated[str, typer.Argument(metavar="NAME", help="The template's name.", show_default=False)]
+TemplateName = Annotated[str, argument("NAME", "Template name.")]
 
 
 async def list_templates(
     cli: Cli,
     *,
-    prefix: Annotated[
-        str | None, typer.Option("--prefix", metavar="TEXT", help="Those whose name begins so.", show_default=False)
-    ] = None,
+    prefix: NamePrefix = None,
     **flags: Unpack[PageFlags],
 ) -> None:
-    """List the templates, by name."""
+    """List templates, sorted by name."""
     from anvilmq.cli.output import flow_views
     from anvilmq_proto.v1.flow_template_service_pb2 import ListFlowTemplatesRequest
 
     request = ListFlowTemplatesRequest(name_prefix=prefix or "")
     async with cli.admin() as admin:
         listing = cli.printer.listing(flow_views.template(cli.now_ms()))
-        await paging.fill(listing, flags, admin.list_flow_templates, request, lambda page: page.templates)
+        await paging.print_pages(listing, flags, admin.list_flow_templates, request, lambda page: page.templates)
 
 
 async def get_template(cli: Cli, name: TemplateName) -> None:
-    """Show a template: parameters, tree, owner. `-o yaml` is a file for `apply`."""
+    """Show a template's parameters, nodes and owner.
+
+    The output of `-o yaml` can be passed to `flow template apply`.
+    """
     from anvilmq.cli.output import flow_views
     from anvilmq_proto.v1.flow_template_service_pb2 import GetFlowTemplateRequest
 
     async with cli.admin() as admin:
-        found = (await admin.get_flow_template(GetFlowTemplateRequest(name=name))).template
-    cli.printer.one(found, flow_views.template(cli.now_ms()))
+        template = (await admin.get_flow_template(GetFlowTemplateRequest(name=name))).template
+    cli.printer.one(template, flow_views.template(cli.now_ms()))
 
 
 async def apply(
     cli: Cli,
     files: Files,
     *,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Check only, change nothing.")] = False,
+    dry_run: DryRun = False,
 ) -> int:
-    """Make or change the templates of files. What is unchanged stays; flows that run go on.
+    """Create or update templates from files.
 
-    A file holds FlowTemplate manifests, or what stands in their spec with a name beside it:
+    Running flows are not affected. Each document is either a FlowTemplate manifest or its spec with a name added:
 
     \b
     name: import
@@ -79,8 +85,8 @@ async def apply(
     from anvilmq.cli.output import flow_views
     from anvilmq_proto.v1.flow_template_service_pb2 import UpsertFlowTemplateRequest
 
-    async def upsert(admin: Admin, found: FlowTemplate) -> UpsertFlowTemplateResponse:
-        return await admin.upsert_flow_template(UpsertFlowTemplateRequest(template=found, dry_run=dry_run))
+    async def upsert(admin: Admin, template: FlowTemplate) -> UpsertFlowTemplateResponse:
+        return await admin.upsert_flow_template(UpsertFlowTemplateRequest(template=template, dry_run=dry_run))
 
     return await applying.apply(cli, _entries(cli, files), flow_views.upserted(), upsert, dry_run=dry_run)
 
@@ -90,10 +96,11 @@ async def remove(
     name: TemplateName,
     *,
     force: Annotated[
-        bool, typer.Option("--force", help="Although schedules name it: their ticks are skipped until it is back.")
+        bool,
+        option("--force", "Delete even if schedules use the template. They skip their runs until it is recreated."),
     ] = False,
 ) -> None:
-    """Delete a template; flows that run go on."""
+    """Delete a template. Running flows are not affected."""
     from anvilmq_proto.v1.flow_template_service_pb2 import DeleteFlowTemplateRequest
 
     async with cli.admin() as admin:
@@ -102,61 +109,65 @@ async def remove(
 
 
 def lint(cli: Cli, files: Files) -> int:
-    """Check templates without a broker: the tree, the parameters, every placeholder.
+    """Check template files without contacting a broker.
 
-    Exit code 1 when something is wrong. What only a broker knows, its own bounds, is not checked.
+    Checks the nodes, parameters and placeholders, and exits with code 1 if any are invalid. A broker may be
+    configured with different size limits.
     """
     from anvilmq.cli.input import template_rules
-    from anvilmq.cli.input.documents import Problem
+    from anvilmq.manifests.specs import ManifestError
 
     entries = _entries(cli, files)
     problems: dict[str, list[str]] = {}
     warnings: dict[str, list[str]] = {}
     for entry in entries:
-        if isinstance(entry.found, Problem):
-            problems[entry.where] = [str(entry.found)]
+        if isinstance(entry.value, ManifestError):
+            problems[entry.where] = [str(entry.value)]
             continue
-        problems[entry.where] = template_rules.lint(entry.found)
+        problems[entry.where] = [entry.explain(problem) for problem in template_rules.lint(entry.value)]
         if not problems[entry.where]:
-            warnings[entry.where] = [f"params: {name} stands nowhere" for name in template_rules.unused(entry.found)]
-    _tell(cli, problems, warnings)
-    return exits.FAILED if any(problems.values()) else exits.DONE
+            warnings[entry.where] = [f"params: {name} is never used" for name in template_rules.unused(entry.value)]
+    _print_report(cli, problems, warnings)
+    return exits.FAILED if any(problems.values()) else exits.SUCCESS
 
 
 def render(
     cli: Cli,
-    file: Annotated[str, typer.Argument(metavar="FILE|-", help="One template; - is stdin.", show_default=False)],
+    file: File,
     *,
     param: Parameter = None,
     params: Params = None,
     at: Annotated[
-        str | None,
-        typer.Option("--at", metavar="TIME", help="For $(run.time) and $(run.date); else now.", show_default=False),
+        str | None, option("--at TIME", "Time to use for $(run.time) and $(run.date). Defaults to now.")
     ] = None,
 ) -> None:
-    """Print the tree that a template makes with these parameters, without a broker. $(run.id) is dry-run.
+    """Print the flow that a template file would create.
+
+    This does not contact a broker. The $(run.id) placeholder is replaced with "dry-run".
 
     \b
     anvilmq flow template render import.yaml -p day=2026-11-30 -o yaml
     """
     from anvilmq.cli.input import template_rules
-    from anvilmq.cli.input.documents import Problem
     from anvilmq.cli.operations import template_values
+    from anvilmq.manifests.specs import ManifestError
 
     entries = _entries(cli, [file])
     if len(entries) > 1:
-        raise exits.UsageProblem("FILE", f"has {len(entries)} templates; render takes one")
-    template = entries[0].found
-    if isinstance(template, Problem):
-        raise exits.UsageProblem("FILE", f"{entries[0].where}: {template}")
-    if problems := template_rules.lint(template):
-        raise exits.Stopped(exits.FAILED, "\n".join(f"error: {entries[0].where}: {problem}" for problem in problems))
-    given = template_values.as_text(cli, template.parameters, param, params)
-    at_ms = times.instant_ms("--at", at) if at else cli.now_ms()
+        raise exits.UsageError("FILE", f"expected one template, got {len(entries)}")
+    template = entries[0].value
+    if isinstance(template, ManifestError):
+        raise exits.UsageError("FILE", f"{entries[0].where}: {template}")
+    if problems := [entries[0].explain(problem) for problem in template_rules.lint(template)]:
+        raise exits.CommandExit(
+            exits.FAILED, "\n".join(f"error: {entries[0].where}: {problem}" for problem in problems)
+        )
+    parameters_json = template_values.as_text(cli, template.parameters, param, params)
+    at_ms = times.timestamp_ms("--at", at) if at else cli.now_ms()
     try:
-        root = template_rules.render(template, given, _run_values(at_ms))
-    except Problem as problem:
-        raise exits.UsageProblem("--param", str(problem)) from problem
+        root = template_rules.render(template, parameters_json, _run_values(at_ms))
+    except ManifestError as problem:
+        raise exits.UsageError("--param", entries[0].explain(str(problem))) from problem
     template_values.print_tree(cli, root)
 
 
@@ -166,23 +177,23 @@ def _run_values(at_ms: int) -> dict[str, str]:
 
 
 def _entries(cli: Cli, files: list[str]) -> list[Entry[FlowTemplate]]:
-    from anvilmq.cli.input import flow_files
+    from anvilmq.cli.input import documents, flow_files
 
-    return [entry for file in files for entry in flow_files.read(file, cli.terminal)]
+    return documents.read(files, cli.terminal, flow_files.to_template)
 
 
-def _tell(cli: Cli, problems: dict[str, list[str]], warnings: dict[str, list[str]]) -> None:
-    if not cli.printer.form.is_for_people:
+def _print_report(cli: Cli, problems: dict[str, list[str]], warnings: dict[str, list[str]]) -> None:
+    if not cli.printer.format.is_table:
         items = [
-            {"where": where, "problems": found, "warnings": warnings.get(where, [])}
-            for where, found in problems.items()
+            {"where": where, "problems": messages, "warnings": warnings.get(where, [])}
+            for where, messages in problems.items()
         ]
         cli.printer.value({"items": items})
         return
-    for where, found in problems.items():
-        for problem in found:
+    for where, messages in problems.items():
+        for problem in messages:
             cli.terminal.error(f"error: {where}: {problem}")
-        if not found:
-            cli.terminal.out(f"{where}: good")
+        if not messages:
+            cli.terminal.out(f"{where}: ok")
         for warning in warnings.get(where, ()):
             cli.terminal.out(f"{where}: warning: {warning}")

@@ -1,15 +1,14 @@
-"""Commands about jobs that exist."""
+"""The `anvilmq job` commands."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated, Unpack
 
-import typer
-
 from anvilmq.cli import exits
 from anvilmq.cli.context import Cli
 from anvilmq.cli.input import job_filters
 from anvilmq.cli.input.job_filters import FilterFlags
+from anvilmq.cli.input.options import CancelReason, DryRun, Log, ResetAttempts, argument, option
 from anvilmq.cli.operations import paging
 from anvilmq.cli.operations.paging import PageFlags
 from anvilmq.cli.output.printer import Format
@@ -19,33 +18,29 @@ if TYPE_CHECKING:
     from anvilmq.cli.operations.job_actions import Action
     from anvilmq_proto.v1.types_pb2 import Job
 
-JobId = Annotated[str, typer.Argument(metavar="ID", help="The job's id.", show_default=False)]
-Yes = Annotated[bool, typer.Option("-y", "--yes", help="Do not ask.")]
-DryRun = Annotated[bool, typer.Option("--dry-run", help="Only say how many match.")]
+JobId = Annotated[str, argument("ID", "Job ID.")]
+Yes = Annotated[bool, option("-y --yes", "Skip the confirmation prompt.")]
 
 
 class ListFlags(FilterFlags, PageFlags):
-    """What `job list` takes."""
+    """Filter and paging options for `job list`."""
 
 
 async def list_jobs(
     cli: Cli,
     *,
     search: Annotated[
-        str | None,
-        typer.Option(
-            "--search",
-            metavar="TEXT",
-            help="Part of the id, the name or the idempotency key.",
-            rich_help_panel="Filters (all must hold)",
-            show_default=False,
-        ),
+        str | None, option("--search TEXT", "Match jobs whose ID, name or idempotency key contains this text.")
     ] = None,
-    oldest_first: Annotated[bool, typer.Option("--oldest-first", help="Else the newest come first.")] = False,
-    full: Annotated[bool, typer.Option("--full", help="With data, result, attempts and policy (json, yaml).")] = False,
+    oldest_first: Annotated[bool, option("--oldest-first", "List the oldest jobs first.")] = False,
+    full: Annotated[
+        bool, option("--full", "Include the payload, result, attempts and policy in JSON and YAML output.")
+    ] = False,
     **flags: Unpack[ListFlags],
 ) -> None:
-    """List jobs, the newest first.
+    """List jobs, newest first.
+
+    A job must match every filter to be listed.
 
     \b
     anvilmq job list --queue mail --state failed --since 2h
@@ -61,46 +56,45 @@ async def list_jobs(
     )
     request.filter.search = search or ""
     async with cli.admin() as admin:
-        listing = cli.printer.listing(job_views.shape(now))
-        await paging.fill(listing, flags, admin.list_jobs, request, lambda page: page.jobs)
+        listing = cli.printer.listing(job_views.view(now))
+        await paging.print_pages(listing, flags, admin.list_jobs, request, lambda page: page.jobs)
 
 
 async def get_job(cli: Cli, job_id: JobId) -> None:
-    """Show one job: state, data, result, attempts, and why it waits."""
+    """Show a job's state, payload, result and attempts."""
     from anvilmq.cli.output import job_views
 
     async with cli.admin() as admin:
         job = await _get(admin, job_id)
-    cli.printer.one(job, job_views.shape(cli.now_ms()))
+    cli.printer.one(job, job_views.view(cli.now_ms()))
 
 
 async def why(cli: Cli, job_id: JobId) -> None:
-    """Say in one sentence why a job is where it is: what holds it, since when, until when."""
+    """Explain why a job is in its current state."""
     from anvilmq import _reasons
     from anvilmq.cli.output import job_views
-    from anvilmq.cli.output.printer import as_json
 
     async with cli.admin() as admin:
         job = await _get(admin, job_id)
     sentence = _reasons.sentence(job, cli.now_ms())
-    if cli.printer.form.is_for_people:
+    if cli.printer.format.is_table:
         cli.terminal.out(sentence)
-    elif cli.printer.form is Format.NAME:
+    elif cli.printer.format is Format.NAME:
         cli.terminal.out(job.job_id)
     else:
-        state = job_views.state_of(job)
-        wait = as_json(job.wait) if job.HasField("wait") else None
-        told = {"jobId": job.job_id, "state": state, "why": sentence, "wait": wait}
-        cli.printer.value({key: value for key, value in told.items() if value is not None})
+        state = job_views.state_text(job)
+        wait = cli.printer.as_json(job.wait) if job.HasField("wait") else None
+        fields = {"jobId": job.job_id, "state": state, "why": sentence, "wait": wait}
+        cli.printer.value({key: value for key, value in fields.items() if value is not None})
 
 
 async def logs(
     cli: Cli,
     job_id: JobId,
     *,
-    follow: Annotated[bool, typer.Option("-f", "--follow", help="Go on until the job has ended.")] = False,
+    follow: Annotated[bool, option("-f --follow", "Keep printing new lines until the job finishes.")] = False,
 ) -> None:
-    """Print the lines that a job has logged, oldest first; the last 1000 are kept."""
+    """Print a job's log. The broker keeps the last 1000 lines."""
     from anvilmq.cli.operations.results import print_log
 
     async with cli.admin() as admin:
@@ -111,11 +105,12 @@ async def wait(
     cli: Cli,
     job_id: JobId,
     *,
-    log: Annotated[bool, typer.Option("--log", help="Show what it logs meanwhile, on stderr.")] = False,
+    log: Log = False,
 ) -> int:
-    """Wait until a job has ended, and print its result.
+    """Wait for a job to finish and print its result.
 
-    Exit code 0 when it completed, 1 when it failed or was cancelled, 5 when --timeout is over; the job goes on then.
+    The exit code is 0 if the job completed, 1 if it failed or was cancelled, and 5 if --timeout expired. The job
+    keeps running after a timeout.
     """
     from anvilmq.cli.operations.results import wait_and_print
 
@@ -125,110 +120,104 @@ async def wait(
 
 async def cancel(
     cli: Cli,
-    job_ids: Annotated[
-        list[str] | None, typer.Argument(metavar="ID", help="Jobs to cancel.", show_default=False)
-    ] = None,
+    job_ids: Annotated[list[str] | None, argument("ID", "IDs of the jobs to cancel.")] = None,
     *,
-    because: Annotated[
-        str | None,
-        typer.Option("--reason", metavar="TEXT", help="Why, kept with the job: at most 1 KiB.", show_default=False),
-    ] = None,
+    reason: CancelReason = None,
     yes: Yes = False,
     dry_run: DryRun = False,
     **flags: Unpack[FilterFlags],
 ) -> int:
-    """Cancel jobs: those named, or all that match the filters and have not ended.
+    """Cancel unfinished jobs by ID or by filter.
 
-    What waits ends at once. The worker of an active job is told; the job ends cancelled when the worker has settled it
-    or its lease is over. With filters the matches are counted and you are asked first.
+    Waiting jobs are cancelled immediately. An active job is cancelled when its worker stops it or its lease expires.
+    With filters, the command shows the number of matches and asks for confirmation.
 
     \b
     anvilmq job cancel --queue mail --name newsletter --yes
     """
     from anvilmq.cli.operations import job_actions
 
-    _require_one_way(job_ids, flags, "cancel")
+    _require_ids_or_filters(job_ids, flags, "cancel")
     job_filters.require_not_terminal(flags)
-    return await _act(cli, job_actions.cancel(because or ""), job_ids, flags, ask=not yes, dry_run=dry_run)
+    return await _run_action(cli, job_actions.cancel(reason or ""), job_ids, flags, ask=not yes, dry_run=dry_run)
 
 
 async def retry(
     cli: Cli,
-    job_ids: Annotated[
-        list[str] | None, typer.Argument(metavar="ID", help="Jobs to run again.", show_default=False)
-    ] = None,
+    job_ids: Annotated[list[str] | None, argument("ID", "IDs of the jobs to retry.")] = None,
     *,
-    reset_attempts: Annotated[
-        bool, typer.Option("--reset-attempts", help="With all attempts again, not one more each.")
-    ] = False,
+    reset_attempts: ResetAttempts = False,
     yes: Yes = False,
     dry_run: DryRun = False,
     **flags: Unpack[FilterFlags],
 ) -> int:
-    """Run jobs again that have ended: those named, or all that match the filters.
+    """Retry finished jobs by ID or by filter.
 
-    With filters those that failed are meant, unless --state says otherwise; the matches are counted and you are asked
-    first. A job is left alone when it has not ended, or when another one has its key; exit code 4 then.
+    Filters match failed jobs unless you set --state, and the command asks for confirmation. A job is skipped if it
+    has not finished or another job holds its idempotency key. The exit code is 4 if any job is skipped.
 
-    A parent in a flow waits again for the children that are retried with it. `flow retry` does all of a flow.
+    In a flow, a retried parent waits for the children that are retried with it. Use `flow retry` to retry a whole
+    flow.
 
     \b
     anvilmq job retry --queue mail --since 2h --finish-reason attempts_exhausted
     """
     from anvilmq.cli.operations import job_actions
 
-    _require_one_way(job_ids, flags, "retry")
+    _require_ids_or_filters(job_ids, flags, "retry")
     job_filters.require_terminal(flags)
     action = job_actions.retry(reset_attempts=reset_attempts)
-    return await _act(cli, action, job_ids, flags, ask=not yes, dry_run=dry_run)
+    return await _run_action(cli, action, job_ids, flags, ask=not yes, dry_run=dry_run)
 
 
 async def remove(
     cli: Cli,
-    job_ids: Annotated[
-        list[str] | None, typer.Argument(metavar="ID", help="Jobs to remove.", show_default=False)
-    ] = None,
+    job_ids: Annotated[list[str] | None, argument("ID", "IDs of the jobs to delete.")] = None,
     *,
     force: Annotated[
-        bool, typer.Option("--force", help="Also active ones: their workers are interrupted, what they did is lost.")
+        bool,
+        option("--force", "Also delete active jobs. Their handlers are interrupted and their results are discarded."),
     ] = False,
     yes: Yes = False,
     dry_run: DryRun = False,
     **flags: Unpack[FilterFlags],
 ) -> int:
-    """Remove jobs for good, with data, result and log: those named, or all that match the filters.
+    """Permanently delete jobs by ID or by filter.
 
-    With filters --state must be one of them; the matches are counted and you are asked first. A job is left alone when
-    it is active; exit code 4 then.
+    This also deletes their payloads, results and logs. Filters must include --state, and the command asks for
+    confirmation. Active jobs are skipped unless you set --force. The exit code is 4 if any job is skipped.
 
-    From a flow a job goes with all that is below it, and they count as removed too. Its parent waits for it no longer.
+    Deleting a job in a flow also deletes its descendants, which are included in the count. Its parent stops waiting
+    for it.
 
     \b
     anvilmq job rm --queue mail --state failed --before 7d
     """
     from anvilmq.cli.operations import job_actions
 
-    _require_one_way(job_ids, flags, "remove")
+    _require_ids_or_filters(job_ids, flags, "remove")
     if not job_ids:
         job_filters.require_states(flags)
-    return await _act(cli, job_actions.remove(force=force), job_ids, flags, ask=not yes, dry_run=dry_run)
+    return await _run_action(cli, job_actions.remove(force=force), job_ids, flags, ask=not yes, dry_run=dry_run)
 
 
-def _require_one_way(job_ids: list[str] | None, flags: FilterFlags, verb: str) -> None:
+def _require_ids_or_filters(job_ids: list[str] | None, flags: FilterFlags, verb: str) -> None:
     if job_ids and not job_filters.is_empty(flags):
-        raise exits.UsageProblem("ID", "cannot be given together with filters; leave one of them out")
+        raise exits.UsageError("ID", "cannot be combined with filters")
     if not job_ids and job_filters.is_empty(flags):
-        raise exits.UsageProblem("", f"name the jobs to {verb} by id, or by a filter such as --queue")
+        raise exits.UsageError("", f"select the jobs to {verb} by ID or with a filter such as --queue")
 
 
-async def _act(
+async def _run_action(
     cli: Cli, action: Action, job_ids: list[str] | None, flags: FilterFlags, *, ask: bool, dry_run: bool
 ) -> int:
-    from anvilmq.cli.operations.job_actions import Actor
+    from anvilmq.cli.operations.job_actions import ActionRunner
 
     async with cli.admin() as admin:
-        actor = Actor(cli, admin, action)
-        return await (actor.by_id(job_ids) if job_ids else actor.by_filter(flags, ask=ask, dry_run=dry_run))
+        runner = ActionRunner(cli, admin, action)
+        return await (
+            runner.by_id(job_ids, dry_run=dry_run) if job_ids else runner.by_filter(flags, ask=ask, dry_run=dry_run)
+        )
 
 
 async def _get(admin: Admin, job_id: str) -> Job:

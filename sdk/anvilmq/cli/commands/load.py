@@ -1,86 +1,84 @@
-"""The command that adds the jobs of a file."""
+"""The `anvilmq load` command."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
 from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
-import typer
-
 from anvilmq.cli import exits
 from anvilmq.cli.context import Cli
+from anvilmq.cli.input.options import argument, option
+from anvilmq.cli.output.printer import Format
 
 if TYPE_CHECKING:
     from anvilmq.cli.input.json_lines import Source
-    from anvilmq.cli.operations.loading import Loader, Rejected
+    from anvilmq.cli.operations.loading import Loader, RejectedLines
 
 
 def load(
     cli: Cli,
-    queue: Annotated[str, typer.Argument(metavar="QUEUE", help="The queue of all of them.", show_default=False)],
-    file: Annotated[str, typer.Argument(metavar="FILE|-", help="JSON lines; - is stdin.", show_default=False)],
+    queue: Annotated[str, argument("QUEUE", "Queue to add the jobs to.")],
+    file: Annotated[str, argument("FILE|-", "UTF-8 file containing JSON Lines or a JSON array. Use - for stdin.")],
     *,
     name: Annotated[
-        str | None,
-        typer.Option(
-            "--name", metavar="NAME", help="Each line is the payload of a job of that name.", show_default=False
-        ),
+        str | None, option("--name NAME", "Treat each line as the payload of a job with this name.")
     ] = None,
+    array: Annotated[
+        bool, option("--array", "With --name, treat a one-line JSON array as a list of payloads.")
+    ] = False,
     atomic: Annotated[
-        bool, typer.Option("--atomic", help="All lines in one transaction, or none: at most 1000 lines, 16 MiB.")
+        bool, option("--atomic", "Add all jobs in one transaction. Limited to 1000 jobs and 16 MiB.")
     ] = False,
     rejected: Annotated[
         Path | None,
-        typer.Option(
-            "--rejected",
-            metavar="FILE",
-            help="Where refused lines go, with what is wrong. Else FILE.rejected, stdin.rejected.",
-            show_default=False,
-        ),
+        option("--rejected FILE", "File to write rejected lines to. Defaults to FILE.rejected or stdin.rejected."),
     ] = None,
-) -> Awaitable[int]:
-    """Add a job for each line of a file, in their order.
+) -> int:
+    """Add one job per line of a file, in order.
 
-    Without --name a line is an object: name, data (any JSON) or dataBase64 with contentType, and the other fields of
-    a job in proto JSON, such as priority, delayMs, labels, headers, idempotencyKey, policy.
+    Without --name, each line is an object with a name and either data (any JSON value) or dataBase64 and
+    contentType. It can also set priority, delayMs, labels, headers, idempotencyKey, policy and other JobSpec fields.
+    If the file is a JSON array, each element counts as one line.
 
     \b
     {"name": "resize", "data": {"url": "https://example.org/cat.png"}, "priority": 5}
 
-    What a line does not say is as the queue says, not as the definition in a program says: write the policy into the
-    line.
+    Unset fields use the queue's defaults, not the options declared with @app.job.
 
-    A line without an idempotencyKey gets one, made of the hash of the file and the number of the line: the same file
-    can be loaded again after it was broken off, and adds nothing twice for as long as the receipts are kept (a day
-    after the end of a job, by default). Refused lines are kept with what is wrong; the exit code is 1 then. To send
-    them again:
+    An interrupted load is safe to run again. A line without an idempotencyKey gets one based on the file's hash and
+    the line number. By default, these keys expire one day after the job finishes.
+
+    If any lines are rejected, they are saved with their errors and the exit code is 1. To resubmit them:
 
     \b
     jq -r .input FILE.rejected | anvilmq load QUEUE -
     """
+    import asyncio
+
     from anvilmq.cli.input.json_lines import open_source
 
-    source = open_source(file, cli.terminal)
-    return _load(cli, source, queue, name, rejected or Path(f"{source.name}.rejected"), atomic=atomic)
+    # Read stdin before the event loop starts, because the loop would defer Ctrl-C.
+    with open_source(file, cli.terminal, prefer_array=array or name is None) as source:
+        if source.is_ambiguous:
+            cli.terminal.note("treating the array as one payload; use --array to add one job per element")
+        return asyncio.run(_load(cli, source, queue, name, rejected or Path(f"{source.name}.rejected"), atomic=atomic))
 
 
 async def _load(cli: Cli, source: Source, queue: str, name: str | None, rejected_path: Path, *, atomic: bool) -> int:
-    from anvilmq.cli.operations.loading import Loader, Rejected
+    from anvilmq.cli.operations.loading import Loader, RejectedLines
 
-    rejected = Rejected(rejected_path, cli)
-    with closing(source), closing(rejected):
+    with closing(RejectedLines(rejected_path, cli)) as rejected:
         async with cli.admin() as admin:
             loader = Loader(cli, admin, queue, name, rejected)
-            await (_all_or_nothing(loader, source) if atomic else _each(cli, loader, source))
+            await (_load_atomically(loader, source) if atomic else _load_batches(cli, loader, source))
         if not atomic:
             rejected.remove_stale()
     _print(cli, loader, source, rejected)
-    return exits.FAILED if loader.totals.refused else exits.DONE
+    return exits.FAILED if loader.totals.rejected else exits.SUCCESS
 
 
-async def _each(cli: Cli, loader: Loader, source: Source) -> None:
+async def _load_batches(cli: Cli, loader: Loader, source: Source) -> None:
     from anvilmq.cli.operations.loading import load
     from anvilmq.cli.output.progress import Progress
 
@@ -88,29 +86,28 @@ async def _each(cli: Cli, loader: Loader, source: Source) -> None:
         await load(cli, loader, source, progress)
 
 
-async def _all_or_nothing(loader: Loader, source: Source) -> None:
+async def _load_atomically(loader: Loader, source: Source) -> None:
     from anvilmq import errors
-    from anvilmq.cli.operations.loading import BATCH_JOBS, LineFault
+    from anvilmq.cli.operations.loading import BATCH_JOBS, AtomicLoadError
 
     if source.count > BATCH_JOBS:
-        raise exits.UsageProblem(
+        raise exits.UsageError(
             "--atomic",
-            f"takes at most {BATCH_JOBS} lines, {source.name} has {source.count}; leave it out, or cut the file",
+            f"allows at most {BATCH_JOBS} lines, got {source.count}; split the file or omit this option",
         )
     try:
         await loader.send_atomically(source)
-    except LineFault as fault:
-        code = exits.code_of(fault.error) if isinstance(fault.error, errors.CallError) else exits.USAGE
-        raise exits.Stopped(code, f"error: {fault}") from fault
+    except AtomicLoadError as fault:
+        code = exits.for_error(fault.error) if isinstance(fault.error, errors.CallError) else exits.USAGE
+        raise exits.CommandExit(code, f"error: {fault}") from fault
 
 
-def _print(cli: Cli, loader: Loader, source: Source, rejected: Rejected) -> None:
-    from anvilmq.cli.output.printer import Format
+def _print(cli: Cli, loader: Loader, source: Source, rejected: RejectedLines) -> None:
 
     totals = loader.totals
-    if cli.printer.form.is_for_people:
-        kept = f"; see {rejected.path}" if totals.refused else ""
-        cli.terminal.out(f"{source.count} lines: {totals.text()}{kept}")
-    elif cli.printer.form is not Format.NAME:
-        counts = {"lines": source.count, "added": totals.added, "existing": totals.existing, "refused": totals.refused}
+    if cli.printer.format.is_table:
+        hint = f"; see {rejected.path}" if totals.rejected else ""
+        cli.terminal.out(f"{source.count} lines: {totals.text()}{hint}")
+    elif cli.printer.format is not Format.NAME:
+        counts = {"lines": source.count, "added": totals.added, "existing": totals.existing, "refused": totals.rejected}
         cli.printer.value(counts)

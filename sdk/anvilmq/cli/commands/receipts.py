@@ -1,53 +1,49 @@
-"""Commands about receipts: which idempotency keys are taken, and freeing them."""
+"""The `anvilmq receipt` commands. A receipt records which job holds an idempotency key."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated, Unpack
 
-import typer
-
 from anvilmq.cli import exits
 from anvilmq.cli.context import Cli
+from anvilmq.cli.input.options import argument, option
 from anvilmq.cli.operations import paging
 from anvilmq.cli.operations.paging import PageFlags
+from anvilmq.cli.output.printer import View
+from anvilmq.cli.output.tables import Column
 
 if TYPE_CHECKING:
-    from anvilmq.cli.output.printer import Shape
     from anvilmq_proto.v1.receipt_service_pb2 import Receipt
 
-Queue = Annotated[str, typer.Argument(metavar="QUEUE", help="The queue.", show_default=False)]
-Name = Annotated[str, typer.Argument(metavar="NAME", help="The name of the job.", show_default=False)]
-Key = Annotated[str, typer.Argument(metavar="KEY", help="The idempotency key.", show_default=False)]
+Queue = Annotated[str, argument("QUEUE", "Queue name.")]
+Name = Annotated[str, argument("NAME", "Job name.")]
+Key = Annotated[str, argument("KEY", "Idempotency key.")]
 
 
 async def list_receipts(
     cli: Cli,
     queue: Queue,
     *,
-    name: Annotated[
-        str | None, typer.Option("--name", metavar="NAME", help="Of jobs of that name.", show_default=False)
-    ] = None,
-    prefix: Annotated[
-        str | None, typer.Option("--prefix", metavar="TEXT", help="Keys that begin so.", show_default=False)
-    ] = None,
+    name: Annotated[str | None, option("--name NAME", "Only list receipts for jobs with this name.")] = None,
+    prefix: Annotated[str | None, option("--prefix TEXT", "Only list keys that start with this text.")] = None,
     **flags: Unpack[PageFlags],
 ) -> None:
-    """List the receipts of a queue, by name and key."""
+    """List a queue's receipts, sorted by job name and key."""
     from anvilmq_proto.v1.receipt_service_pb2 import ListReceiptsRequest
 
     request = ListReceiptsRequest(queue=queue, name=name or "", key_prefix=prefix or "")
     async with cli.admin() as admin:
-        listing = cli.printer.listing(_shape(cli.now_ms()))
-        await paging.fill(listing, flags, admin.list_receipts, request, lambda page: page.receipts)
+        listing = cli.printer.listing(_view(cli.now_ms()))
+        await paging.print_pages(listing, flags, admin.list_receipts, request, lambda page: page.receipts)
 
 
 async def get_receipt(cli: Cli, queue: Queue, name: Name, key: Key) -> None:
-    """Show which job has a key, and until when."""
+    """Show which job holds a key and when the key expires."""
     from anvilmq_proto.v1.receipt_service_pb2 import GetReceiptRequest
 
     async with cli.admin() as admin:
-        answer = await admin.get_receipt(GetReceiptRequest(queue=queue, name=name, idempotency_key=key))
-    cli.printer.one(answer.receipt, _shape(cli.now_ms()))
+        response = await admin.get_receipt(GetReceiptRequest(queue=queue, name=name, idempotency_key=key))
+    cli.printer.one(response.receipt, _view(cli.now_ms()))
 
 
 async def release(
@@ -56,53 +52,48 @@ async def release(
     name: Name,
     key: Key,
     *,
-    job_id: Annotated[
-        str, typer.Option("--job-id", metavar="ID", help="Only if that job has the key.", show_default=False)
-    ],
+    job_id: Annotated[str, option("--job-id ID", "ID of the job that is expected to hold the key.")],
 ) -> int:
-    """Free a key if the job that is named has it; the job stays as it is.
+    """Release a key if a specific job holds it.
 
-    Exit code 4 when another job has it, or none.
+    The job is not changed. The exit code is 4 if that job does not hold the key.
     """
-    from anvilmq.cli.output.printer import as_json
     from anvilmq_proto.v1.receipt_service_pb2 import ReleaseReceiptRequest
 
     request = ReleaseReceiptRequest(queue=queue, name=name, idempotency_key=key, expected_job_id=job_id)
     async with cli.admin() as admin:
-        answer = await admin.release_receipt(request)
-    if not cli.printer.form.is_for_people:
-        cli.printer.value(as_json(answer))
-    elif answer.released:
-        cli.terminal.note(f"{key} is free")
-    if answer.released:
-        return exits.DONE
-    holder = f"job {answer.job_id} has it" if answer.job_id else "no job has it"
-    cli.terminal.error(f"error: {key} was not freed: {holder}")
+        response = await admin.release_receipt(request)
+    if not cli.printer.format.is_table:
+        cli.printer.message(response)
+    elif response.released:
+        cli.terminal.note(f"released {key}")
+    if response.released:
+        return exits.SUCCESS
+    holder = f"it is held by job {response.job_id}" if response.job_id else "it is not in use"
+    cli.terminal.error(f"error: cannot release {key}: {holder}")
     return exits.CONFLICT
 
 
 async def remove(cli: Cli, queue: Queue, name: Name, key: Key) -> None:
-    """Free a key whoever has it; the job stays as it is. A key that nobody has is no error.
+    """Release a key regardless of which job holds it.
 
-    Run twice it may hit the next holder: release names the job it is meant for.
+    The job is not changed, and the command succeeds even if the key is not in use. Repeating the command can release
+    the key from a newer job, so prefer `receipt release` in scripts.
     """
-    from anvilmq.cli.output.printer import as_json
     from anvilmq_proto.v1.receipt_service_pb2 import DeleteReceiptRequest
 
     async with cli.admin() as admin:
-        answer = await admin.delete_receipt(DeleteReceiptRequest(queue=queue, name=name, idempotency_key=key))
-    if not cli.printer.form.is_for_people:
-        cli.printer.value(as_json(answer))
-    elif answer.deleted:
-        cli.terminal.note(f"{key} is free; job {answer.job_id} had it")
+        response = await admin.delete_receipt(DeleteReceiptRequest(queue=queue, name=name, idempotency_key=key))
+    if not cli.printer.format.is_table:
+        cli.printer.message(response)
+    elif response.deleted:
+        cli.terminal.note(f"released {key} from job {response.job_id}")
     else:
-        cli.terminal.note(f"{key} was free")
+        cli.terminal.note(f"{key} is not in use")
 
 
-def _shape(now_ms: int) -> Shape[Receipt]:
+def _view(now_ms: int) -> View[Receipt]:
     from anvilmq import _times, _words
-    from anvilmq.cli.output.printer import Shape
-    from anvilmq.cli.output.tables import Column
     from anvilmq_proto.v1 import types_pb2 as types
 
     def mode(receipt: Receipt) -> str:
@@ -111,7 +102,7 @@ def _shape(now_ms: int) -> Shape[Receipt]:
     def state(receipt: Receipt) -> str:
         return _words.shown(types.JobState, receipt.job_state) or "removed"
 
-    return Shape(
+    return View(
         columns=(
             Column("NAME", lambda receipt: receipt.name),
             Column("KEY", lambda receipt: receipt.idempotency_key),
@@ -130,7 +121,7 @@ def _shape(now_ms: int) -> Shape[Receipt]:
             ("Job state", state(receipt)),
             ("Mode", mode(receipt)),
             ("Created", _times.relative(receipt.created_at_ms, now_ms)),
-            ("Expires", _times.relative(receipt.expires_at_ms, now_ms) or "not while its job goes on"),
+            ("Expires", _times.relative(receipt.expires_at_ms, now_ms) or "not until the job finishes"),
             ("Digest", receipt.digest),
         ],
         name=lambda receipt: receipt.idempotency_key,

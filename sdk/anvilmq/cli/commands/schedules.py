@@ -1,18 +1,28 @@
-"""Commands about recurring definitions."""
+"""The `anvilmq schedule` commands."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated, TypedDict, Unpack
 
-import typer
-
 from anvilmq import _times
 from anvilmq.cli import exits
 from anvilmq.cli.context import Cli
-from anvilmq.cli.input import values
-from anvilmq.cli.input.options import Files
+from anvilmq.cli.input import times, values
+from anvilmq.cli.input.options import (
+    DryRun,
+    Files,
+    Log,
+    NamePrefix,
+    Wait,
+    argument,
+    option,
+)
 from anvilmq.cli.operations import paging
 from anvilmq.cli.operations.paging import PageFlags
+from anvilmq.cli.output import tables
+from anvilmq.cli.output.messages import describe_error
+from anvilmq.cli.output.printer import Format
+from anvilmq.cli.output.tables import Column
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -20,87 +30,88 @@ if TYPE_CHECKING:
     from anvilmq.admin import Admin
     from anvilmq_proto.v1.scheduler_service_pb2 import PreviewScheduleResponse, Schedule
 
-Name = Annotated[str, typer.Argument(metavar="NAME", help="The schedule's name.", show_default=False)]
-Names = Annotated[list[str], typer.Argument(metavar="NAME", help="Names of schedules.", show_default=False)]
-
-
-def _option(flag: str, metavar: str, text: str) -> typer.models.OptionInfo:
-    found: typer.models.OptionInfo = typer.Option(flag, metavar=metavar, help=text, show_default=False)
-    return found
+Name = Annotated[str, argument("NAME", "Schedule name.")]
+Names = Annotated[list[str], argument("NAME", "Schedule names.")]
 
 
 class TimingFlags(TypedDict):
-    """When a schedule is due. None: not given."""
+    """Options that describe a schedule to preview."""
 
-    cron: Annotated[str | None, _option("--cron", "EXPR", "Five fields, or six with seconds first, or @daily.")]
-    every: Annotated[str | None, _option("--every", "DURATION", "At least 100ms, counted in UTC.")]
-    offset: Annotated[str | None, _option("--offset", "DURATION", "Shifts --every.")]
-    time_zone: Annotated[str | None, _option("--time-zone", "ZONE", "For --cron, such as Europe/Berlin; else Etc/UTC.")]
+    cron: Annotated[
+        str | None,
+        option(
+            "--cron EXPR", "Cron expression with five fields, six fields (seconds first) or a macro such as @daily."
+        ),
+    ]
+    every: Annotated[
+        str | None,
+        option("--every DURATION", "Interval between runs, aligned to the Unix epoch. The minimum is 100ms."),
+    ]
+    offset: Annotated[str | None, option("--offset DURATION", "Shift each --every run by this amount.")]
+    time_zone: Annotated[
+        str | None, option("--time-zone ZONE", "Time zone for --cron, such as Europe/Berlin. Defaults to Etc/UTC.")
+    ]
 
 
 async def list_schedules(
     cli: Cli,
     *,
-    prefix: Annotated[str | None, _option("--prefix", "TEXT", "Names that begin so.")] = None,
-    queue: Annotated[str | None, _option("--queue", "QUEUE", "Whose jobs go to that queue.")] = None,
+    prefix: NamePrefix = None,
+    queue: Annotated[str | None, option("--queue QUEUE", "Only list schedules that add jobs to this queue.")] = None,
     **flags: Unpack[PageFlags],
 ) -> None:
-    """List the schedules, by name."""
+    """List schedules, sorted by name."""
     from anvilmq.cli.output import schedule_views
     from anvilmq_proto.v1.scheduler_service_pb2 import ListSchedulersRequest
 
     request = ListSchedulersRequest(name_prefix=prefix or "", queue=queue or "")
     async with cli.admin() as admin:
-        listing = cli.printer.listing(schedule_views.shape(cli.now_ms()))
-        await paging.fill(listing, flags, admin.list_schedulers, request, lambda page: page.schedulers)
+        listing = cli.printer.listing(schedule_views.view(cli.now_ms()))
+        await paging.print_pages(listing, flags, admin.list_schedulers, request, lambda page: page.schedulers)
 
 
 async def get_schedule(cli: Cli, name: Name) -> None:
-    """Show one schedule: when it is due, its job, what it has done, and why it cannot run."""
+    """Show a schedule's timing, job, run counts and any problems."""
     from anvilmq.cli.output import schedule_views
     from anvilmq_proto.v1.scheduler_service_pb2 import GetSchedulerRequest
 
     async with cli.admin() as admin:
-        answer = await admin.get_scheduler(GetSchedulerRequest(name=name))
-    cli.printer.one(answer.scheduler, schedule_views.shape(cli.now_ms()))
+        response = await admin.get_scheduler(GetSchedulerRequest(name=name))
+    cli.printer.one(response.scheduler, schedule_views.view(cli.now_ms()))
 
 
 async def preview(
     cli: Cli,
     name: Annotated[
-        str | None,
-        typer.Argument(
-            metavar="NAME", help="A schedule that is there; else say --cron or --every.", show_default=False
-        ),
+        str | None, argument("NAME", "Name of an existing schedule. Omit it to use --cron or --every.")
     ] = None,
     *,
-    after: Annotated[str | None, _option("--after", "TIME", "Ticks later than that; else from now.")] = None,
-    count: Annotated[int, typer.Option("--count", metavar="N", min=1, max=100, help="How many ticks, up to 100.")] = 5,
+    after: Annotated[str | None, option("--after TIME", "Show run times after this time. Defaults to now.")] = None,
+    count: Annotated[int, option("--count N", "Number of run times to show, up to 100.", min=1, max=100)] = 5,
     **flags: Unpack[TimingFlags],
 ) -> None:
-    """Show the next ticks of a schedule, what it says in words, and what daylight saving time does to it.
+    """Show a schedule's next run times.
+
+    Also describes the schedule in plain English and warns about daylight saving changes. Nothing is stored.
 
     \b
     anvilmq schedule preview --cron "30 2 * * *" --time-zone Europe/Berlin
-
-    Nothing is stored.
     """
-    from anvilmq.cli.input import times
     from anvilmq_proto.v1.scheduler_service_pb2 import GetSchedulerRequest, PreviewScheduleRequest
 
     if name is not None and " " in name:
-        raise exits.UsageProblem("NAME", f"no name has a blank; write an expression as --cron {name!r}")
+        raise exits.UsageError("NAME", f"cannot contain spaces; to preview an expression, use --cron {name!r}")
     if (name is None) == all(value is None for value in flags.values()):
-        raise exits.UsageProblem("NAME", "name a schedule, or describe one with --cron or --every, not both")
-    request = PreviewScheduleRequest(count=count, after_at_ms=times.instant_ms("--after", after) if after else 0)
+        raise exits.UsageError("NAME", "specify either a schedule name or --cron/--every, but not both")
+    request = PreviewScheduleRequest(count=count, after_at_ms=times.timestamp_ms("--after", after) if after else 0)
     if name is None:
         request.schedule.CopyFrom(_timing(flags))
     async with cli.admin() as admin:
         if name is not None:
-            found = (await admin.get_scheduler(GetSchedulerRequest(name=name))).scheduler
-            request.schedule.CopyFrom(found.spec.schedule)
-        answer = await admin.preview_schedule(request)
-    _print_preview(cli, answer)
+            scheduler = (await admin.get_scheduler(GetSchedulerRequest(name=name))).scheduler
+            request.schedule.CopyFrom(scheduler.spec.schedule)
+        response = await admin.preview_schedule(request)
+    _print_preview(cli, response)
 
 
 async def run(
@@ -108,61 +119,61 @@ async def run(
     name: Name,
     *,
     run_key: Annotated[
-        str | None, _option("--run-key", "KEY", "The same key again within 24 h gives the same run.")
+        str | None, option("--run-key KEY", "Return the existing run if this key was used in the last 24 hours.")
     ] = None,
-    wait: Annotated[bool, typer.Option("--wait", help="Wait for its end, print its result.")] = False,
-    log: Annotated[bool, typer.Option("--log", help="With --wait: show what it logs, on stderr.")] = False,
+    wait: Wait = False,
+    log: Log = False,
 ) -> int:
-    """Run a schedule once, now, and print the id of its run; also one that is suspended or has ended.
+    """Run a schedule now and print the job or flow ID.
 
-    Its ticks stay as they are. After a connection that broke in the middle there may be a run or not; with --run-key
-    the same command can be run again without a second one.
+    This also works for suspended and finished schedules, and does not affect future runs. If the connection fails,
+    the run may or may not have started. Use --run-key to make it safe to retry.
     """
     from anvilmq.cli.operations.results import wait_and_print
     from anvilmq_proto.v1.scheduler_service_pb2 import TriggerSchedulerRequest
 
     if log and not wait:
-        raise exits.UsageProblem("--log", "shows what happens during --wait; add that")
+        raise exits.UsageError("--log", "requires --wait")
     key = values.key("--run-key", run_key)
     async with cli.admin() as admin:
-        answer = await admin.trigger_scheduler(TriggerSchedulerRequest(name=name, run_key=key))
-        ran = answer.job_id or answer.flow_id
-        if answer.existing:
-            cli.terminal.note(f"nothing was added: {'job' if answer.job_id else 'flow'} {ran} has the run key")
+        response = await admin.trigger_scheduler(TriggerSchedulerRequest(name=name, run_key=key))
+        run_id = response.job_id or response.flow_id
+        if response.existing:
+            cli.terminal.note(f"{'job' if response.job_id else 'flow'} {run_id} already exists with this run key")
         if wait:
-            return await wait_and_print(cli, admin, ran, log=log)
-    cli.printer.ids([ran], answer)
-    return exits.DONE
+            return await wait_and_print(cli, admin, run_id, log=log)
+    cli.printer.ids([run_id], response)
+    return exits.SUCCESS
 
 
 async def suspend(cli: Cli, names: Names) -> int:
-    """Suspend schedules: no ticks until they are resumed, and none of that time is caught up."""
+    """Suspend schedules. Runs missed during the suspension are not made up later."""
     return await _set_suspended(cli, names, suspended=True)
 
 
 async def resume(cli: Cli, names: Names) -> int:
-    """Resume schedules that are suspended; they count from now."""
+    """Resume suspended schedules from the current time."""
     return await _set_suspended(cli, names, suspended=False)
 
 
 async def remove(cli: Cli, names: Names) -> int:
-    """Delete schedules; the jobs they made go on."""
+    """Delete schedules. Jobs that they already created are not affected."""
     from anvilmq_proto.v1.scheduler_service_pb2 import DeleteSchedulerRequest
 
     async def delete(admin: Admin, name: str) -> str:
         await admin.delete_scheduler(DeleteSchedulerRequest(name=name))
         return "deleted"
 
-    return await _each(cli, names, delete)
+    return await _for_each_schedule(cli, names, delete)
 
 
 async def apply(
     cli: Cli,
     files: Files,
     *,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only say what would become of them.")] = False,
+    dry_run: DryRun = False,
 ) -> int:
-    """Make or change the schedules of files; one that is there with the same content is left as it is.
+    """Create or update schedules from files.
 
     \b
     name: nightly-report
@@ -170,8 +181,8 @@ async def apply(
     timeZone: Europe/Berlin
     jobTemplate: {queue: reports, name: nightly-report, data: {format: pdf}}
 
-    A JobScheduler manifest does too, and so does what get prints as YAML or JSON. All files are checked before the
-    first schedule is sent; one that the broker refuses does not hold back the others.
+    JobScheduler manifests and the YAML or JSON output of `schedule get` are also accepted. All files are validated
+    before anything is sent. If the broker rejects a schedule, the others are still applied.
     """
     from anvilmq.cli.operations import schedule_applying
 
@@ -183,13 +194,14 @@ async def lint(
     files: Files,
     *,
     server: Annotated[
-        bool, typer.Option("--server", help="Also ask the broker whether it would take each, and show its warnings.")
+        bool, option("--server", "Also validate each schedule with the broker, without storing it.")
     ] = False,
 ) -> int:
-    """Check files of schedules: keys, names, values, what goes together; without a broker.
+    """Check schedule files for errors.
 
-    What a cron expression or a time zone means, and which templates there are, only the broker knows: --server asks it
-    as `schedule apply --dry-run` does, and stores nothing. Exit code 1 when something is wrong.
+    Checks fields, cron expressions and time zones without contacting a broker, and exits with code 1 if any are
+    invalid. Checking expressions and time zones offline requires the `broker` extra. Use --server to also check that
+    referenced flow templates exist.
     """
     from anvilmq.cli.operations import schedule_applying
 
@@ -203,13 +215,11 @@ async def _set_suspended(cli: Cli, names: list[str], *, suspended: bool) -> int:
         await admin.set_scheduler_suspended(SetSchedulerSuspendedRequest(name=name, suspended=suspended))
         return "suspended" if suspended else "resumed"
 
-    return await _each(cli, names, set_one)
+    return await _for_each_schedule(cli, names, set_one)
 
 
-async def _each(cli: Cli, names: list[str], act: Callable[[Admin, str], Awaitable[str]]) -> int:
-    """Do it to each; the others are done all the same when one fails, whose exit code is that of the command."""
-    from anvilmq.cli.output.messages import describe_error
-    from anvilmq.cli.output.printer import Format
+async def _for_each_schedule(cli: Cli, names: list[str], act: Callable[[Admin, str], Awaitable[str]]) -> int:
+    """Apply an action to every schedule, even if some fail. Return the exit code for the first failure."""
     from anvilmq.errors import CallError
 
     failures: list[CallError] = []
@@ -221,27 +231,26 @@ async def _each(cli: Cli, names: list[str], act: Callable[[Admin, str], Awaitabl
             except CallError as error:
                 cli.terminal.error(f"error: {describe_error(error)}")
                 failures.append(error)
-    form = cli.printer.form
-    if form is Format.NAME:
+    output_format = cli.printer.format
+    if output_format is Format.NAME:
         for name in done:
             cli.terminal.out(name)
-    elif form.is_for_people:
+    elif output_format.is_table:
         for name, word in done.items():
             cli.terminal.note(f"{name} {word}")
     else:
         cli.printer.value(done)
-    return exits.code_of(failures[0]) if failures else exits.DONE
+    return exits.for_error(failures[0]) if failures else exits.SUCCESS
 
 
 def _timing(flags: TimingFlags) -> Schedule:
-    from anvilmq.cli.input import times
     from anvilmq_proto.v1.scheduler_service_pb2 import Schedule
 
     cron, every = flags["cron"], flags["every"]
     if cron is not None and every is not None:
-        raise exits.UsageProblem("--every", "excludes --cron; leave one of them out")
+        raise exits.UsageError("--every", "cannot be combined with --cron")
     if cron is None and every is None:
-        raise exits.UsageProblem("--cron", "say one of --cron and --every")
+        raise exits.UsageError("--cron", "specify either --cron or --every")
     message = Schedule(time_zone=flags["time_zone"] or "")
     if cron is not None:
         message.cron = cron
@@ -252,25 +261,22 @@ def _timing(flags: TimingFlags) -> Schedule:
     return message
 
 
-def _print_preview(cli: Cli, answer: PreviewScheduleResponse) -> None:
-    from anvilmq.cli.output import tables
-    from anvilmq.cli.output.printer import Format, as_json
-    from anvilmq.cli.output.tables import Column
+def _print_preview(cli: Cli, response: PreviewScheduleResponse) -> None:
     from anvilmq_proto.v1.scheduler_service_pb2 import SchedulePreviewTick
 
-    form, now_ms = cli.printer.form, cli.now_ms()
-    if form is Format.NAME:
-        for tick in answer.ticks:
+    output_format, now_ms = cli.printer.format, cli.now_ms()
+    if output_format is Format.NAME:
+        for tick in response.ticks:
             cli.terminal.out(_times.iso(tick.at_ms))
-    elif not form.is_for_people:
-        cli.printer.value(as_json(answer))
+    elif not output_format.is_table:
+        cli.printer.message(response)
     else:
-        cli.terminal.out(answer.description)
+        cli.terminal.out(response.description)
         columns = (
             Column[SchedulePreviewTick]("LOCAL", lambda tick: tick.local),
             Column[SchedulePreviewTick]("UTC", lambda tick: _times.iso(tick.at_ms)),
             Column[SchedulePreviewTick]("IN", lambda tick: _times.short(tick.at_ms - now_ms)),
         )
-        tables.print_table(cli.terminal, columns, answer.ticks)
-        for warning in answer.warnings:
+        tables.print_table(cli.terminal, columns, response.ticks)
+        for warning in response.warnings:
             cli.terminal.out(f"warning: {warning}")

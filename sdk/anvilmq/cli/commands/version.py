@@ -1,14 +1,14 @@
-"""The command that says which versions meet."""
+"""The `anvilmq version` command."""
 
 from __future__ import annotations
 
 from importlib import metadata
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
-
 from anvilmq.cli import exits
 from anvilmq.cli.context import Cli
+from anvilmq.cli.input.options import option
+from anvilmq.cli.output.messages import describe_error
 from anvilmq.cli.output.printer import Format
 
 if TYPE_CHECKING:
@@ -18,43 +18,43 @@ if TYPE_CHECKING:
 async def version(
     cli: Cli,
     *,
-    client: Annotated[bool, typer.Option("--client", help="Do not ask the broker.")] = False,
+    client: Annotated[
+        bool, option("--client", "Print only the client version, without contacting the broker.")
+    ] = False,
 ) -> int:
-    """Print the version of this program and that of the broker; `anvilmq --version` is the first alone.
+    """Print the client and broker versions.
 
-    Exit code 5 when the broker cannot be reached; the version of this program is printed all the same.
+    If the broker is unreachable, the client version is still printed and the exit code is 5.
     """
-    own = metadata.version("anvilmq")
+    client_version = metadata.version("anvilmq")
     if client:
-        _print(cli, own, None)
-        return exits.DONE
+        _print(cli, client_version, None)
+        return exits.SUCCESS
     from anvilmq import errors
-    from anvilmq.cli.output.messages import describe_error
     from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest
 
     try:
         async with cli.admin() as admin:
             info = await admin.get_server_info(GetServerInfoRequest())
     except errors.CallError as error:
-        _print(cli, own, None)
-        raise exits.Stopped(exits.code_of(error), f"error: {describe_error(error)}") from error
-    _print(cli, own, info)
-    return exits.DONE
+        _print(cli, client_version, None)
+        raise exits.CommandExit(exits.for_error(error), f"error: {describe_error(error)}") from error
+    _print(cli, client_version, info)
+    return exits.SUCCESS
 
 
-def _print(cli: Cli, own: str, info: GetServerInfoResponse | None) -> None:
-    from anvilmq.cli.output.printer import as_json
+def _print(cli: Cli, client_version: str, info: GetServerInfoResponse | None) -> None:
 
-    form = cli.printer.form
-    if form is Format.NAME:
-        cli.terminal.out(own)
-    elif form.is_for_people:
-        cli.terminal.out(f"client   {own}")
+    output_format = cli.printer.format
+    if output_format is Format.NAME:
+        cli.terminal.out(client_version)
+    elif output_format.is_table:
+        cli.terminal.out(f"client   {client_version}")
         for line in _server_lines(info) if info is not None else ():
             cli.terminal.out(line)
     else:
-        told: dict[str, Any] = {"client": {"version": own}}
-        cli.printer.value(told | ({"server": as_json(info)} if info is not None else {}))
+        versions: dict[str, Any] = {"client": {"version": client_version}}
+        cli.printer.value(versions | ({"server": cli.printer.as_json(info)} if info is not None else {}))
 
 
 def _server_lines(info: GetServerInfoResponse) -> list[str]:

@@ -1,25 +1,23 @@
-"""Commands about workers: run one, see which there are, send one away."""
+"""The `anvilmq worker` commands."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated, Unpack
 
-import typer
-
 from anvilmq import _times
 from anvilmq.cli import exits
 from anvilmq.cli.context import Cli
 from anvilmq.cli.input import values
+from anvilmq.cli.input.options import argument, option
 from anvilmq.cli.operations import paging
 from anvilmq.cli.operations.paging import PageFlags
+from anvilmq.cli.output.printer import View
+from anvilmq.cli.output.tables import Column
 
 if TYPE_CHECKING:
-    from anvilmq.cli.output.printer import Shape
     from anvilmq_proto.v1.worker_service_pb2 import Worker
 
-Target = Annotated[
-    str, typer.Argument(metavar="MODULE:APP", help="Where the app is, such as shop.jobs:app.", show_default=False)
-]
+Target = Annotated[str, argument("MODULE:APP", "Import path of the app, such as shop.jobs:app.")]
 
 
 def run(
@@ -27,56 +25,38 @@ def run(
     target: Target,
     *,
     queues: Annotated[
-        str | None,
-        typer.Option("--queues", metavar="A,B", help="Which to serve. Else all of the app's.", show_default=False),
+        str | None, option("--queues A,B", "Queues to process. Defaults to all of the app's queues.")
     ] = None,
-    concurrency: Annotated[int, typer.Option("--concurrency", metavar="N", min=1, help="Jobs that run at once.")] = 8,
+    concurrency: Annotated[int, option("--concurrency N", "Maximum number of jobs to run at once.", min=1)] = 8,
     pool: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--pool", metavar="QUEUE=N", help="Slots for that queue alone. May be repeated.", show_default=False
-        ),
+        list[str] | None, option("--pool QUEUE=N", "Give a queue its own pool of N concurrent jobs. Can be repeated.")
     ] = None,
     prefetch: Annotated[
         int | None,
-        typer.Option(
-            "--prefetch",
-            metavar="N",
+        option(
+            "--prefetch N",
+            "Maximum number of jobs to fetch ahead. Use 0 to disable. By default, this adapts to job duration.",
             min=0,
-            help="Most jobs held beyond the free slots; 0 is none. Else as the run times suggest.",
-            show_default=False,
         ),
     ] = None,
     grace: Annotated[
-        str | None,
-        typer.Option(
-            "--grace",
-            metavar="DURATION",
-            help="Time to leave after SIGTERM. Else ANVILMQ_GRACE, else 25s.",
-            show_default=False,
-        ),
+        str | None, option("--grace DURATION", "Time allowed for graceful shutdown. Defaults to ANVILMQ_GRACE or 25s.")
     ] = None,
     http: Annotated[
-        str | None,
-        typer.Option(
-            "--http",
-            metavar="HOST:PORT",
-            help="Serve /healthz, /readyz and /metrics there, such as :8081.",
-            show_default=False,
-        ),
+        str | None, option("--http HOST:PORT", "Address for /healthz, /readyz and /metrics, such as :8081.")
     ] = None,
-    name: Annotated[
-        str | None, typer.Option("--name", metavar="NAME", help="Shown by worker list.", show_default=False)
-    ] = None,
+    name: Annotated[str | None, option("--name NAME", "Name to display in `worker list`.")] = None,
 ) -> int:
-    """Run the handlers of an app until SIGTERM or Ctrl-C.
+    """Run a worker for an app.
 
-    Then it takes no more jobs, lets running ones end within the grace and hands back the rest; a second signal hands
-    back at once. For the last fifth of the grace, at most 5 s, handlers that still run are cancelled and may clean up.
-    The module is looked for in the current folder first.
+    The module is imported from the current directory or from installed packages.
 
     \b
     anvilmq worker run shop.jobs:app --queues images,mail --pool pdf=2
+
+    On SIGTERM or Ctrl-C, the worker stops taking jobs and waits for running ones. In the last fifth of the grace
+    period (at most 5 seconds), it cancels the remaining handlers so that they can clean up. Unfinished jobs then
+    return to the queue. A second signal returns them immediately.
     """
     from anvilmq.cli.operations import worker_runner
 
@@ -84,7 +64,7 @@ def run(
     return worker_runner.run_worker(
         cli,
         target,
-        queues=values.listed("--queues", queues) if queues else None,
+        queues=values.split_list("--queues", queues) if queues else None,
         concurrency=concurrency,
         pools=pools,
         prefetch=prefetch,
@@ -97,45 +77,39 @@ def run(
 async def list_workers(
     cli: Cli,
     *,
-    queue: Annotated[
-        str | None, typer.Option("--queue", metavar="QUEUE", help="Those that serve it.", show_default=False)
-    ] = None,
+    queue: Annotated[str | None, option("--queue QUEUE", "Only list workers that process this queue.")] = None,
     **flags: Unpack[PageFlags],
 ) -> None:
-    """List the workers that are connected, or have asked for jobs lately."""
+    """List connected and recently active workers."""
     from anvilmq_proto.v1.worker_service_pb2 import ListWorkersRequest
 
     request = ListWorkersRequest(queue=queue or "")
     async with cli.admin() as admin:
-        listing = cli.printer.listing(_shape(cli.now_ms()))
-        await paging.fill(listing, flags, admin.list_workers, request, lambda page: page.workers)
+        listing = cli.printer.listing(_view(cli.now_ms()))
+        await paging.print_pages(listing, flags, admin.list_workers, request, lambda page: page.workers)
 
 
 async def drain(
     cli: Cli,
-    worker_id: Annotated[str, typer.Argument(metavar="ID", help="The worker's id.", show_default=False)],
+    worker_id: Annotated[str, argument("ID", "Worker ID.")],
     *,
-    reason: Annotated[
-        str | None, typer.Option("--reason", metavar="TEXT", help="Why, for its log.", show_default=False)
-    ] = None,
+    reason: Annotated[str | None, option("--reason TEXT", "Reason to write to the worker's log.")] = None,
 ) -> None:
-    """Ask a worker to finish what it runs, and leave."""
+    """Ask a worker to finish its running jobs and exit."""
     from anvilmq_proto.v1.worker_service_pb2 import DrainWorkerRequest
 
     async with cli.admin() as admin:
         await admin.drain_worker(DrainWorkerRequest(worker_id=worker_id, reason=reason or ""))
-    cli.terminal.note(f"worker {worker_id} is asked to leave")
+    cli.terminal.note(f"draining worker {worker_id}")
 
 
 def _slots(text: str) -> int:
     if not text.isdecimal() or int(text) < 1:
-        raise exits.UsageProblem("--pool", f"{text!r} is no number of slots; write it as pdf=2")
+        raise exits.UsageError("--pool", f"pool size must be a positive integer, as in pdf=2, got {text!r}")
     return int(text)
 
 
-def _shape(now_ms: int) -> Shape[Worker]:
-    from anvilmq.cli.output.printer import Shape
-    from anvilmq.cli.output.tables import Column
+def _view(now_ms: int) -> View[Worker]:
 
     def queues(worker: Worker) -> str:
         return ",".join(queue for pool in worker.pools for queue in pool.queues)
@@ -146,7 +120,7 @@ def _shape(now_ms: int) -> Shape[Worker]:
     def state(worker: Worker) -> str:
         return "draining" if worker.draining else "session" if worker.session else "polling"
 
-    return Shape(
+    return View(
         columns=(
             Column("ID", lambda worker: worker.identity.worker_id),
             Column("NAME", lambda worker: worker.identity.name),

@@ -1,13 +1,12 @@
-"""Which jobs a command concerns: flags to a JobFilter, and the pages of what it matches."""
+"""The options that select jobs, and their conversion to a JobFilter."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Any, Final, TypedDict
+from typing import TYPE_CHECKING, Annotated, Final, TypedDict
 
-import typer
-
-from anvilmq.cli.exits import UsageProblem
+from anvilmq.cli.exits import UsageError
 from anvilmq.cli.input import times, values
+from anvilmq.cli.input.options import option
 
 if TYPE_CHECKING:
     from anvilmq_proto.v1.job_service_pb2 import JobFilter
@@ -15,34 +14,31 @@ if TYPE_CHECKING:
 _TERMINAL: Final = ("completed", "failed", "cancelled")
 
 
-def _option(flag: str, metavar: str, text: str) -> Any:
-    return typer.Option(flag, metavar=metavar, help=text, rich_help_panel="Filters (all must hold)", show_default=False)
-
-
 class FilterFlags(TypedDict):
-    """What matches a job. None: anything does."""
+    """Job filter options. A job must match every option that is set."""
 
-    queue: Annotated[str | None, _option("--queue", "QUEUE", "In that queue.")]
+    queue: Annotated[str | None, option("--queue QUEUE", "Match jobs in this queue.")]
     state: Annotated[
         list[str] | None,
-        _option(
-            "--state",
-            "A,B",
-            "waiting, delayed, active, waiting_children, completed, failed or cancelled: any of them. May be repeated.",
+        option(
+            "--state A,B",
+            "Match jobs in any of these states: waiting, delayed, active, waiting_children, completed, failed, "
+            "cancelled. Can be repeated.",
         ),
     ]
-    name: Annotated[str | None, _option("--name", "NAME", "Of that name.")]
-    label: Annotated[list[str] | None, _option("--label", "KEY=VALUE", "With that label. May be repeated.")]
-    scheduler: Annotated[str | None, _option("--scheduler", "NAME", "Made by that schedule.")]
-    since: Annotated[str | None, _option("--since", "DURATION", "Added within that time, such as 2h.")]
-    before: Annotated[str | None, _option("--before", "DURATION", "Added longer ago than that, such as 7d.")]
+    name: Annotated[str | None, option("--name NAME", "Match jobs with this name.")]
+    label: Annotated[list[str] | None, option("--label KEY=VALUE", "Match jobs with this label. Can be repeated.")]
+    scheduler: Annotated[str | None, option("--scheduler NAME", "Match jobs created by this schedule.")]
+    since: Annotated[str | None, option("--since DURATION", "Match jobs newer than this age, such as 2h.")]
+    before: Annotated[str | None, option("--before DURATION", "Match jobs older than this age, such as 7d.")]
     finish_reason: Annotated[
-        str | None, _option("--finish-reason", "REASON", "Ended for that reason, such as attempts_exhausted.")
+        str | None,
+        option("--finish-reason REASON", "Match jobs that finished for this reason, such as attempts_exhausted."),
     ]
 
 
 def from_flags(flags: FilterFlags, now_ms: int) -> JobFilter:
-    """The filter that flags describe. UsageProblem names the flag at fault."""
+    """Build a filter from the options. Raises UsageError if one is invalid."""
     from anvilmq_proto.v1 import types_pb2
     from anvilmq_proto.v1.job_service_pb2 import JobFilter
 
@@ -63,29 +59,29 @@ def from_flags(flags: FilterFlags, now_ms: int) -> JobFilter:
 
 
 def is_empty(flags: FilterFlags) -> bool:
-    """Whether the flags match every job."""
+    """Return whether no filter is set."""
     return not any(flags.get(name) for name in FilterFlags.__annotations__)
 
 
 def require_not_terminal(flags: FilterFlags) -> None:
-    """Refuse states of jobs that have ended."""
+    """Raise UsageError if --state includes a finished state."""
     for state in _states(flags):
         if state in _TERMINAL:
-            raise UsageProblem("--state", f"a job that is {state} has ended; leave it out")
+            raise UsageError("--state", f"{state} jobs have already finished; remove this state")
 
 
 def require_terminal(flags: FilterFlags) -> None:
-    """Refuse states of jobs that have not ended."""
+    """Raise UsageError if --state includes an unfinished state."""
     for state in _states(flags):
         if state not in _TERMINAL:
-            raise UsageProblem("--state", f"a job that is {state} has not ended; leave it out")
+            raise UsageError("--state", f"{state} jobs have not finished; remove this state")
 
 
 def require_states(flags: FilterFlags) -> None:
-    """Refuse to take none for all."""
+    """Raise UsageError if --state is missing."""
     if not _states(flags):
-        raise UsageProblem("--state", "say the states of the jobs that are meant, such as --state failed")
+        raise UsageError("--state", "is required when deleting by filter, for example --state failed")
 
 
 def _states(flags: FilterFlags) -> list[str]:
-    return values.listed_again("--state", flags["state"])
+    return values.split_lists("--state", flags["state"])

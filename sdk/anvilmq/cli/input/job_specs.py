@@ -1,4 +1,4 @@
-"""Jobs to be added, made from flags and from the lines of a file."""
+"""Builds job specs from command-line options and from lines of JSON."""
 
 from __future__ import annotations
 
@@ -6,115 +6,127 @@ import base64
 import binascii
 import enum
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Annotated, Any, Final, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, TypedDict, TypeVar
 
 import msgspec
-import typer
 
-from anvilmq.cli.exits import UsageProblem
-from anvilmq.cli.input import times, values
+from anvilmq.cli.exits import UsageError
+from anvilmq.cli.input import files, times, values
+from anvilmq.cli.input.options import option
 
 if TYPE_CHECKING:
     from anvilmq.options import Backoff
     from anvilmq_proto.v1.types_pb2 import JobSpec
 
 T = TypeVar("T")
-_POLICY: Final = "Policy options (else what the queue says)"
 
 
 class IdempotencyMode(enum.StrEnum):
-    """How long an idempotency key stays taken."""
+    """How long a job holds its idempotency key."""
 
     RETAIN = "retain"
     RELEASE_ON_FINISH = "release-on-finish"
 
 
-def _option(flag: str, metavar: str, text: str, panel: str | None = None) -> Any:
-    return typer.Option(flag, metavar=metavar, help=text, rich_help_panel=panel, show_default=False)
-
-
-def _policy(flag: str, metavar: str, text: str) -> Any:
-    return _option(flag, metavar, text, _POLICY)
-
-
 class JobFlags(TypedDict):
-    """The options of a job, named as in the contract without units. None: not given."""
+    """Job options, named after the JobSpec fields without their unit suffixes."""
 
-    priority: Annotated[int | None, _option("--priority", "N", "0, first and the default, to 2097151.")]
-    delay: Annotated[str | None, _option("--delay", "DURATION", "Start no sooner than that from now, such as 5m.")]
-    run_at: Annotated[
-        str | None, _option("--run-at", "TIME", "Start no sooner than that: 2030-01-31T09:30:00Z. Excludes --delay.")
+    priority: Annotated[
+        int | None, option("--priority N", "Priority from 0 (the default) to 2097151. Lower numbers run first.")
     ]
-    lifo: Annotated[bool, typer.Option("--lifo", help="In front of the jobs of its priority.")]
+    delay: Annotated[str | None, option("--delay DURATION", "Time to wait before the job can start, such as 5m.")]
+    run_at: Annotated[
+        str | None,
+        option("--run-at TIME", "Earliest start time, such as 2030-01-31T09:30:00Z. Cannot be combined with --delay."),
+    ]
+    lifo: Annotated[bool, option("--lifo", "Run before other waiting jobs of the same priority.")]
     idempotency_key: Annotated[
         str | None,
-        _option("--idempotency-key", "KEY", "Another add of this name with the same key gives the job of the first."),
+        option(
+            "--idempotency-key KEY", "Return the existing job if one was already added with this queue, name and key."
+        ),
     ]
     idempotency_mode: Annotated[
         IdempotencyMode | None,
-        typer.Option(
-            "--idempotency-mode",
-            metavar="retain|release-on-finish",
-            help="How long the key is taken: for a time after the job ended (retain, the default), or until it ends.",
-            show_default=False,
+        option(
+            "--idempotency-mode retain|release-on-finish",
+            "Whether to keep the key for --receipt-ttl after the job finishes (the default) or release it immediately.",
         ),
     ]
     group_id: Annotated[
-        str | None, _option("--group-id", "ID", "For groups, whose jobs run one after the other; not built yet.")
+        str | None, option("--group-id ID", "Reserved for ordered job groups, which are not supported yet.")
     ]
-    label: Annotated[list[str] | None, _option("--label", "KEY=VALUE", "To find the job by. May be repeated.")]
+    label: Annotated[list[str] | None, option("--label KEY=VALUE", "Label for filtering jobs. Can be repeated.")]
     header: Annotated[
-        list[str] | None, _option("--header", "KEY=VALUE", "For the handler; the key in lower case. May be repeated.")
+        list[str] | None,
+        option("--header KEY=VALUE", "Header to pass to the handler. The key must be lowercase. Can be repeated."),
     ]
     expires_after: Annotated[
-        str | None, _option("--expires-after", "DURATION", "Cancelled if it has not started by then.")
+        str | None, option("--expires-after DURATION", "Cancel the job if it has not started within this time.")
     ]
-    expires_at: Annotated[str | None, _option("--expires-at", "TIME", "The same, as a time. Excludes --expires-after.")]
-    max_attempts: Annotated[int | None, _policy("--max-attempts", "N", "All tries, the first included: 1 to 1000.")]
-    backoff: Annotated[
+    expires_at: Annotated[
         str | None,
-        _policy(
-            "--backoff",
-            "KIND:DELAY",
-            "Before the next try: fixed:5s, or exponential:1s,max=5m; both take ,jitter=0.25 as well.",
+        option(
+            "--expires-at TIME",
+            "Cancel the job if it has not started by this time. Cannot be combined with --expires-after.",
         ),
     ]
-    lease: Annotated[str | None, _policy("--lease", "DURATION", "How long a silent worker keeps the job: 1s to 1h.")]
-    attempt_timeout: Annotated[
-        str | None, _policy("--attempt-timeout", "DURATION", "Longest time of one attempt; 0 is no limit.")
+    max_attempts: Annotated[
+        int | None, option("--max-attempts N", "Maximum number of attempts, including the first (1 to 1000).")
     ]
-    max_stalled: Annotated[int | None, _policy("--max-stalled", "N", "Lost workers that the job survives: 0 to 100.")]
-    max_starts: Annotated[int | None, _policy("--max-starts", "N", "Starts of any cause: up to 10000.")]
+    backoff: Annotated[
+        str | None,
+        option(
+            "--backoff KIND:DELAY",
+            "Delay between attempts, such as fixed:5s or exponential:1s,max=5m. Append ,jitter=0.25 to randomize it.",
+        ),
+    ]
+    lease: Annotated[
+        str | None,
+        option("--lease DURATION", "How long a worker can go without a heartbeat before it loses the job (1s to 1h)."),
+    ]
+    attempt_timeout: Annotated[
+        str | None, option("--attempt-timeout DURATION", "Time limit for each attempt. Use 0 for no limit.")
+    ]
+    max_stalled: Annotated[
+        int | None, option("--max-stalled N", "Number of expired leases to tolerate before the job fails (0 to 100).")
+    ]
+    max_starts: Annotated[
+        int | None, option("--max-starts N", "Maximum number of times the job can start for any reason (up to 10000).")
+    ]
     retain_completed: Annotated[
         str | None,
-        _policy("--retain-completed", "DURATION", "Age at which the completed job is removed; 0 is at once."),
+        option(
+            "--retain-completed DURATION",
+            "How long to keep the job after it completes. Use 0 to delete it immediately.",
+        ),
     ]
     retain_failed: Annotated[
-        str | None, _policy("--retain-failed", "DURATION", "The same for one that failed or was cancelled.")
+        str | None, option("--retain-failed DURATION", "How long to keep the job after it fails or is cancelled.")
     ]
     receipt_ttl: Annotated[
-        str | None, _policy("--receipt-ttl", "DURATION", "How long the idempotency key outlives the job.")
+        str | None, option("--receipt-ttl DURATION", "How long to keep the idempotency key after the job finishes.")
     ]
 
 
 def from_flags(spec: JobSpec, flags: JobFlags) -> None:
-    """Write the flags that are given into a spec. UsageProblem names the flag."""
+    """Apply the options that are set to a spec. Raises UsageError if one is invalid."""
     from anvilmq import options
 
     for name, value in flags.items():
-        # Not by equality: 0 is a value, and equals False.
+        # Compare by identity, because 0 is a valid value and 0 == False.
         if value is None or value is False or value == []:
             continue
         flag = _flag(name)
-        option, converted = _converted(name, flag, value)
+        keyword, converted = _to_sdk_option(name, flag, value)
         try:
-            options.apply(spec, {option: converted})
-        except (TypeError, ValueError) as problem:
-            raise UsageProblem(flag, str(problem).removeprefix(f"{option}: ")) from problem
+            options.apply(spec, {keyword: converted})
+        except (TypeError, ValueError) as error:
+            raise UsageError(flag, str(error).removeprefix(f"{keyword}: ")) from error
 
 
-def flag_of(field: str) -> str:
-    """The flag that sets a field of a job, told by its path such as job.policy.lease_ms; "" when none does."""
+def flag_for_field(field: str) -> str:
+    """Return the option that sets a field such as job.policy.lease_ms, or "" if there is none."""
     for part in field.split("."):
         for name in JobFlags.__annotations__:
             if part in {name, f"{name}_ms", f"{name}s"}:
@@ -126,15 +138,17 @@ def _flag(name: str) -> str:
     return f"--{name.replace('_', '-')}"
 
 
-def _converted(name: str, flag: str, value: Any) -> tuple[str, Any]:
-    """The keyword of the SDK for a flag, and its value there."""
+def _to_sdk_option(name: str, flag: str, value: Any) -> tuple[str, Any]:
+    """Return the SDK keyword and value for an option."""
     match name:
         case "label" | "header":
             return f"{name}s", values.pairs(flag, value)
         case "run_at" | "expires_at":
-            return name, datetime.fromtimestamp(times.instant_ms(flag, value) / 1_000, UTC)
+            return name, datetime.fromtimestamp(times.timestamp_ms(flag, value) / 1_000, UTC)
         case "idempotency_mode":
             return name, value.value.replace("-", "_")
+        case "idempotency_key":
+            return name, values.key(flag, value)
         case "backoff":
             return name, _backoff(flag, value)
         case _:
@@ -147,20 +161,20 @@ def _backoff(flag: str, text: str) -> Backoff:
     kind, _, rest = text.partition(":")
     delay, *more = rest.split(",")
     settings = values.pairs(flag, more)
-    longest, jitter = settings.pop("max", None), settings.pop("jitter", None)
-    if kind not in {"fixed", "exponential"} or not delay or settings or (kind == "fixed" and longest):
-        raise UsageProblem(flag, f"{text!r} is not understood; write fixed:5s, or exponential:1s,max=5m,jitter=0.25")
+    max_delay, jitter = settings.pop("max", None), settings.pop("jitter", None)
+    if kind not in {"fixed", "exponential"} or not delay or settings or (kind == "fixed" and max_delay):
+        raise UsageError(flag, f"expected a value such as fixed:5s or exponential:1s,max=5m,jitter=0.25, got {text!r}")
     try:
-        spread = float(jitter) if jitter is not None else None
+        jitter_fraction = float(jitter) if jitter is not None else None
         if kind == "fixed":
-            return options.fixed(delay, jitter=spread)
-        return options.exponential(delay, max=longest, jitter=spread)
-    except ValueError as problem:
-        raise UsageProblem(flag, str(problem)) from problem
+            return options.fixed(delay, jitter=jitter_fraction)
+        return options.exponential(delay, max=max_delay, jitter=jitter_fraction)
+    except ValueError as error:
+        raise UsageError(flag, str(error)) from error
 
 
-class LineProblem(Exception):
-    """A line of a file is no job. field: where in the line, "" for all of it."""
+class LineError(Exception):
+    """An input line is not a valid job. `field` is empty if the error applies to the whole line."""
 
     def __init__(self, message: str, field: str = "") -> None:
         super().__init__(message)
@@ -168,23 +182,24 @@ class LineProblem(Exception):
 
 
 def from_line(line: bytes, queue: str, name: str | None) -> JobSpec:
-    """The job that a line of JSON describes.
+    """Parse a line of JSON into a job spec. Raises LineError if it is invalid.
 
-    With a name given the line is the payload. Without, it is an object: `name`, `data` (any JSON) or `dataBase64` with
-    `contentType`, and the other fields of the contract's JobSpec in proto JSON, such as `priority`, `delayMs`,
-    `labels`, `policy`. LineProblem says what is wrong.
+    If `name` is set, the line is the payload. Otherwise it is a JobSpec in protobuf JSON, except that `data` holds
+    any JSON value and `dataBase64` holds a binary payload.
     """
+    if wrong_encoding := files.encoding_problem(line):
+        raise LineError(wrong_encoding)
     if name is not None:
         _decode(line, msgspec.Raw)
         return _spec(queue, {"name": name}, line)
     try:
-        # Raw, so that data keeps its bytes: digits of large numbers, order of keys.
+        # Decoding to Raw preserves the payload's key order and number precision.
         fields = _decode(line, dict[str, msgspec.Raw])
-    except msgspec.ValidationError as problem:
-        raise LineProblem("is no JSON object; if each line is a payload, say --name") from problem
+    except msgspec.ValidationError as error:
+        raise LineError("is not a JSON object; use --name if each line is a payload") from error
     data = fields.pop("data", None)
     if data is not None and "dataBase64" in fields:
-        raise LineProblem("excludes data", "dataBase64")
+        raise LineError("cannot be combined with data", "dataBase64")
     rest = {key: msgspec.json.decode(raw) for key, raw in fields.items()}
     return _spec(queue, rest, _from_base64(rest) if data is None else bytes(data))
 
@@ -194,15 +209,15 @@ def _decode(line: bytes, type_: type[T]) -> T:
         return msgspec.json.decode(line, type=type_)
     except msgspec.ValidationError:
         raise
-    except (ValueError, RecursionError) as problem:
-        raise LineProblem(f"is no JSON: {problem}") from problem
+    except (ValueError, RecursionError) as error:
+        raise LineError(f"is not valid JSON: {error}") from error
 
 
 def _from_base64(fields: dict[str, Any]) -> bytes:
     try:
         return base64.b64decode(fields.pop("dataBase64", ""), validate=True)
-    except (binascii.Error, TypeError, ValueError) as problem:
-        raise LineProblem(f"is no base64: {problem}", "dataBase64") from problem
+    except (binascii.Error, TypeError, ValueError) as error:
+        raise LineError(f"is not valid base64: {error}", "dataBase64") from error
 
 
 def _spec(queue: str, fields: dict[str, Any], data: bytes) -> JobSpec:
@@ -211,13 +226,13 @@ def _spec(queue: str, fields: dict[str, Any], data: bytes) -> JobSpec:
     from anvilmq_proto.v1.types_pb2 import JobSpec
 
     if fields.setdefault("queue", queue) != queue:
-        raise LineProblem(f"is {fields['queue']!r}, but the command says {queue!r}; leave it out", "queue")
+        raise LineError(f"must be {queue!r} or omitted, got {fields['queue']!r}", "queue")
     if not isinstance(fields.get("name"), str):
-        raise LineProblem("is missing, or no text", "name")
+        raise LineError("is required and must be a string", "name")
     spec = JobSpec()
     try:
         json_format.ParseDict(fields, spec)
-    except (json_format.ParseError, RecursionError) as problem:
-        raise LineProblem(str(problem).partition("\n")[0]) from problem
+    except (json_format.ParseError, RecursionError) as error:
+        raise LineError(str(error).partition("\n")[0]) from error
     spec.data = data
     return spec

@@ -1,7 +1,6 @@
-"""What a flow template may say, and what it becomes for given parameters: without a broker.
+"""Checks and renders flow templates without a running broker.
 
-The rules of placeholders and parameters are the broker's own, pure modules of the same wheel: written twice they would
-drift. This is the only place of the SDK that imports them.
+This imports the broker's parameter and placeholder rules so that the two cannot diverge.
 """
 
 from __future__ import annotations
@@ -9,7 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, Final
 
-from anvilmq.cli.input.documents import Problem, check_job
+from anvilmq.cli.input.validation import check_job
+from anvilmq.manifests.specs import ManifestError
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import parameters, substitution
 from anvilmq_proto.v1 import flow_template_service_pb2 as pb
@@ -17,48 +17,48 @@ from anvilmq_proto.v1 import types_pb2
 
 MAX_DEPTH: Final = 10
 MAX_NODES: Final = 1_000
-"""What a broker allows if it is not set otherwise."""
+"""MAX_DEPTH and MAX_NODES are the broker's default limits."""
 _JSON: Final = ("", "application/json")
 _RUN_ID: Final = "dry-run"
 
 
 def lint(template: pb.FlowTemplate) -> list[str]:
-    """All that is wrong with it, each with its path; empty: it is good for a broker with the usual bounds."""
-    declared = parameters.check(_declared(template))
-    if declared is not None:
-        return [declared.message]
-    known = {f"params.{it.name}" for it in template.parameters}
+    """Return the template's errors, each prefixed with a field path."""
+    rejection = parameters.check(_declared(template))
+    if rejection is not None:
+        return [rejection.message]
+    known = {f"params.{parameter.name}" for parameter in template.parameters}
     nodes = list(_walk(template.root, "root"))
-    found = [problem for where, _, node in nodes for problem in _faults(node, where, known)]
-    found += [
-        f"{where}: stands on level {level}; a flow has at most {MAX_DEPTH}"
+    problems = [problem for where, _, node in nodes for problem in _node_errors(node, where, known)]
+    problems += [
+        f"{where}: is at depth {level}, but the limit is {MAX_DEPTH}"
         for where, level, _ in nodes
         if level == MAX_DEPTH + 1
     ]
     if len(nodes) > MAX_NODES:
-        found.append(f"nodes: {len(nodes)}; a flow has at most {MAX_NODES}")
+        problems.append(f"nodes: at most {MAX_NODES} are allowed, got {len(nodes)}")
     if template.root.job.idempotency_key:
-        found.append("root.job.idempotencyKey: leave it out; a run's key is --run-key")
-    return found
+        problems.append("root.job.idempotencyKey: cannot be set on the root; use --run-key instead")
+    return problems
 
 
 def unused(template: pb.FlowTemplate) -> list[str]:
-    """Parameters that stand nowhere."""
+    """Return the names of the parameters that no placeholder refers to."""
     used = {name for _, _, node in _walk(template.root, "root") for text in _texts(node) for name in _names(text)}
-    return [it.name for it in template.parameters if f"params.{it.name}" not in used]
+    return [parameter.name for parameter in template.parameters if f"params.{parameter.name}" not in used]
 
 
 def render(template: pb.FlowTemplate, parameters_json: str, run: Mapping[str, str]) -> types_pb2.FlowNode:
-    """The tree for these parameters. run: time and date, such as {"run.time": …, "run.date": …}. Raises Problem."""
+    """Substitute parameters and `run` values such as "run.date" into the tree. Raises ManifestError on failure."""
     bound = parameters.bind(_declared(template), parameters_json, "parameters")
     if isinstance(bound, Rejection):
-        raise Problem(bound.message)
+        raise ManifestError(bound.message)
     values = {"run.id": _RUN_ID, **run, **{f"params.{name}": value for name, value in bound.items()}}
     root = types_pb2.FlowNode()
     root.CopyFrom(template.root)
     for where, level, node in _walk(root, "root"):
         _render_job(node.job, where, values)
-        # What a broker fills in.
+        # Apply the same defaults as the broker.
         node.job.content_type = node.job.content_type or "application/json"
         if level > 1:
             node.on_failure = node.on_failure or types_pb2.CHILD_FAILURE_POLICY_IGNORE
@@ -68,41 +68,41 @@ def render(template: pb.FlowTemplate, parameters_json: str, run: Mapping[str, st
 def _declared(template: pb.FlowTemplate) -> list[parameters.Parameter]:
     return [
         parameters.Parameter(
-            name=it.name,
-            type=it.type,
-            default_json=it.default_json if it.HasField("default_json") else None,
-            description=it.description,
-            enum_json=tuple(it.enum_json),
+            name=parameter.name,
+            type=parameter.type,
+            default_json=parameter.default_json if parameter.HasField("default_json") else None,
+            description=parameter.description,
+            enum_json=tuple(parameter.enum_json),
         )
-        for it in template.parameters
+        for parameter in template.parameters
     ]
 
 
 def _walk(node: types_pb2.FlowNode, where: str, level: int = 1) -> Iterator[tuple[str, int, types_pb2.FlowNode]]:
-    """Each node with its path and level, a parent before its children."""
+    """Yield the path, depth and message of each node, parents first."""
     yield where, level, node
-    for place, child in enumerate(node.children):
-        yield from _walk(child, f"{where}.{child.key or place}", level + 1)
+    for index, child in enumerate(node.children):
+        yield from _walk(child, f"{where}.children[{index}]", level + 1)
 
 
-def _faults(node: types_pb2.FlowNode, where: str, known: Collection[str]) -> Iterator[str]:
+def _node_errors(node: types_pb2.FlowNode, where: str, known: Collection[str]) -> Iterator[str]:
     job = node.job
     try:
         check_job(job, f"{where}.job")
-    except Problem as problem:
+    except ManifestError as problem:
         yield str(problem)
-    for field, text in _plain_texts(job):
-        if (fault := _fault(substitution.check, text, known)) is not None:
+    for field, text in _string_fields(job):
+        if (fault := _placeholder_error(substitution.check, text, known)) is not None:
             yield f"{where}.job.{field}: {fault}"
     if (
         job.data
         and job.content_type in _JSON
-        and (fault := _fault(substitution.check_json, job.data, known)) is not None
+        and (fault := _placeholder_error(substitution.check_json, job.data, known)) is not None
     ):
         yield f"{where}.job.data: {fault}"
 
 
-def _fault(check: Callable[[Any, Any], object], text: object, known: Collection[str]) -> str | None:
+def _placeholder_error(check: Callable[[Any, Any], object], text: object, known: Collection[str]) -> str | None:
     try:
         check(text, known)
     except substitution.SubstitutionError as fault:
@@ -110,8 +110,8 @@ def _fault(check: Callable[[Any, Any], object], text: object, known: Collection[
     return None
 
 
-def _plain_texts(job: types_pb2.JobSpec) -> Iterator[tuple[str, str]]:
-    """The texts beside the data in which placeholders may stand."""
+def _string_fields(job: types_pb2.JobSpec) -> Iterator[tuple[str, str]]:
+    """Yield the fields other than the payload that can contain placeholders."""
     yield "groupId", job.group_id
     yield "idempotencyKey", job.idempotency_key
     yield from ((f"headers.{key}", value) for key, value in sorted(job.headers.items()))
@@ -119,7 +119,7 @@ def _plain_texts(job: types_pb2.JobSpec) -> Iterator[tuple[str, str]]:
 
 
 def _texts(node: types_pb2.FlowNode) -> Iterator[str]:
-    yield from (text for _, text in _plain_texts(node.job))
+    yield from (text for _, text in _string_fields(node.job))
     yield node.job.data.decode(errors="replace")
 
 
@@ -127,7 +127,7 @@ def _names(text: str) -> Iterator[str]:
     try:
         yield from substitution.names(text)
     except substitution.SubstitutionError:
-        # Told by `lint`.
+        # `lint` reports this error.
         return
 
 
@@ -145,4 +145,4 @@ def _render_job(job: types_pb2.JobSpec, where: str, values: Mapping[str, Any]) -
                 field = f"{name}.{key}"
                 texts[key] = substitution.render(texts[key], values)
     except substitution.SubstitutionError as fault:
-        raise Problem(f"{where}.job.{field}: {fault}") from fault
+        raise ManifestError(f"{where}.job.{field}: {fault}") from fault

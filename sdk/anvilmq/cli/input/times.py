@@ -1,27 +1,27 @@
-"""Durations and instants as they are typed. How they are shown: `anvilmq._times`."""
+"""Parses durations and timestamps in option values."""
 
 from __future__ import annotations
 
 from datetime import datetime
 
 from anvilmq import durations
-from anvilmq.cli.exits import UsageProblem
+from anvilmq.cli.exits import UsageError
 
 
 def duration_ms(flag: str, text: str) -> int:
-    """Milliseconds of a duration such as 1h30m. UsageProblem names the flag."""
+    """Parse a duration such as 1h30m into milliseconds. Raises UsageError if it is invalid."""
     try:
         return durations.parse_ms(text)
-    except ValueError as problem:
-        raise UsageProblem(flag, str(problem)) from problem
+    except ValueError as error:
+        raise UsageError(flag, str(error)) from error
 
 
-def instant_ms(flag: str, text: str) -> int:
-    """Unix milliseconds of an ISO 8601 time with its offset. UsageProblem names the flag."""
+def timestamp_ms(flag: str, text: str) -> int:
+    """Parse an ISO 8601 timestamp with a UTC offset into Unix milliseconds. Raises UsageError if it is invalid."""
     try:
         moment = datetime.fromisoformat(text)
-    except ValueError as problem:
-        raise UsageProblem(flag, f"{text!r} is no time; write it as 2030-01-31T09:30:00Z") from problem
+    except ValueError as error:
+        raise UsageError(flag, f"expected a time such as 2030-01-31T09:30:00Z, got {text!r}") from error
     if moment.tzinfo is None:
-        raise UsageProblem(flag, f"{text!r} leaves the time zone open; add Z for UTC, or an offset such as +01:00")
+        raise UsageError(flag, f"{text!r} has no time zone; add Z for UTC or an offset such as +01:00")
     return round(moment.timestamp() * 1_000)

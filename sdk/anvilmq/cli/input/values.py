@@ -1,15 +1,16 @@
-"""Values as they are typed: pairs, payloads, enums. What is wrong raises UsageProblem with the flag and the remedy."""
+"""Parses option values. Each function raises a UsageError that names the option if the value is invalid."""
 
 from __future__ import annotations
 
+from codecs import BOM_UTF8
 from collections.abc import Iterable
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from anvilmq import _words
-from anvilmq.cli.exits import UsageProblem
+from anvilmq.cli.exits import UsageError
+from anvilmq.cli.input import files
 
 if TYPE_CHECKING:
     from google.protobuf.internal.enum_type_wrapper import EnumTypeWrapper
@@ -17,82 +18,82 @@ if TYPE_CHECKING:
     from anvilmq.cli.output.terminal import Terminal
 
 JSON_TYPE: Final = "application/json"
-_TYPED: Final = "the text"
+_INLINE_SOURCE: Final = "the value"
 
 
 def pairs(flag: str, texts: Iterable[str] | None) -> dict[str, str]:
-    """KEY=VALUE texts as a mapping; the value may be empty and may hold further signs of equality."""
-    found: dict[str, str] = {}
+    """Parse KEY=VALUE strings. A value can be empty or contain equals signs."""
+    mapping: dict[str, str] = {}
     for text in texts or ():
-        key, sign, value = text.partition("=")
-        if not sign or not key:
-            raise UsageProblem(flag, f"{text!r} is no pair; write it as key=value")
-        if found.setdefault(key, value) != value:
-            raise UsageProblem(flag, f"{key!r} is given twice, with different values")
-    return found
+        key, separator, value = text.partition("=")
+        if not separator or not key:
+            raise UsageError(flag, f"expected key=value, got {text!r}")
+        if mapping.setdefault(key, value) != value:
+            raise UsageError(flag, f"{key!r} is set twice with different values")
+    return mapping
 
 
 def key(flag: str, text: str | None) -> str:
-    """A key, "" for none given. On the wire "" is none: one that was made of nothing would make repeats unsafe."""
+    """Return a key, or "" if it is unset. An empty key is rejected because it would silently disable deduplication."""
     if text == "":
-        raise UsageProblem(flag, "is empty; give a key, or leave the option out")
+        raise UsageError(flag, "is empty; provide a key or omit the option")
     return text or ""
 
 
-def listed(flag: str, text: str) -> list[str]:
-    """The words of a text that commas stand between."""
+def split_list(flag: str, text: str) -> list[str]:
+    """Split a comma-separated list."""
     words = [word.strip() for word in text.split(",")]
     if not all(words):
-        raise UsageProblem(flag, f"{text!r} has an empty place; write it as one,two")
+        raise UsageError(flag, f"{text!r} contains an empty item; remove the extra comma")
     return words
 
 
-def listed_again(flag: str, texts: Iterable[str] | None) -> list[str]:
-    """The words of an option that may be repeated, and may have several words at a time."""
-    return [word for text in texts or () for word in listed(flag, text)]
+def split_lists(flag: str, texts: Iterable[str] | None) -> list[str]:
+    """Split and combine the values of a repeatable, comma-separated option."""
+    return [word for text in texts or () for word in split_list(flag, text)]
 
 
 def payload(flag: str, text: str | None, content_type: str, terminal: Terminal) -> bytes:
-    """The bytes of a payload: the text itself, @FILE for a file, - for stdin. JSON is checked if it is to be JSON."""
+    """Read a payload from the value itself, from @FILE or from stdin (-). JSON payloads are validated."""
     if text is None:
         return b""
     source, data = _read(flag, text, terminal)
     if content_type in {"", JSON_TYPE}:
-        _check_json(flag, data, source, "quote it for the shell, or name its kind with --content-type")
+        data = data.removeprefix(BOM_UTF8)
+        _check_json(flag, data, source, "check your shell quoting, or set --content-type")
     return data
 
 
 def json_text(flag: str, text: str, terminal: Terminal) -> bytes:
-    """The same of what can only be JSON."""
+    """Read and validate JSON from the value itself, from @FILE or from stdin (-)."""
     source, data = _read(flag, text, terminal)
-    _check_json(flag, data, source, "quote it for the shell" if source == _TYPED else "")
+    data = data.removeprefix(BOM_UTF8)
+    _check_json(flag, data, source, "check your shell quoting" if source == _INLINE_SOURCE else "")
     return data
 
 
 def _read(flag: str, text: str, terminal: Terminal) -> tuple[str, bytes]:
     if text == "-":
-        return "what came on stdin", terminal.read_bytes()
+        return "stdin", files.read(flag, text, terminal)
     if not text.startswith("@"):
-        # What the shell handed on as undecodable bytes goes back to these bytes.
-        return _TYPED, text.encode("utf-8", "surrogateescape")
-    path = Path(text[1:])
-    try:
-        return str(path), path.read_bytes()
-    except OSError as problem:
-        raise UsageProblem(flag, f"{path} cannot be read: {problem.strerror}") from problem
+        # Restore any bytes in the argument that were not valid UTF-8.
+        return _INLINE_SOURCE, text.encode("utf-8", "surrogateescape")
+    return text[1:], files.read(flag, text[1:], terminal)
 
 
 def _check_json(flag: str, data: bytes, source: str, remedy: str) -> None:
+    if wrong_encoding := files.encoding_problem(data):
+        raise UsageError(flag, f"{source} {wrong_encoding}")
     try:
         msgspec.json.decode(data)
-    except (ValueError, RecursionError) as problem:
-        raise UsageProblem(flag, f"{source} is no JSON: {problem}{'; ' if remedy else ''}{remedy}") from problem
+    except (ValueError, RecursionError) as error:
+        raise UsageError(flag, f"{source} is not valid JSON: {error}{'; ' if remedy else ''}{remedy}") from error
 
 
 def enum_name(flag: str, enum: EnumTypeWrapper, word: str) -> str:
-    """The name in the contract of a value typed as a word: JOB_STATE_WAITING of waiting."""
+    """Convert a word such as `waiting` to its protobuf enum name, JOB_STATE_WAITING."""
     known = _words.words(enum)
     number = known.get(word.lower().replace("-", "_"))
     if number is None:
-        raise UsageProblem(flag, f"{word!r} is none of: {', '.join(known)}")
+        raise UsageError(flag, f"must be one of {', '.join(known)}, got {word!r}")
     return enum.Name(number)

@@ -1,4 +1,4 @@
-"""Carries the definitions of files to the broker, of any kind; one that it refuses does not hold back the others."""
+"""Sends schedule and template definitions to the broker."""
 
 from __future__ import annotations
 
@@ -7,15 +7,16 @@ from typing import TYPE_CHECKING, TypeVar
 
 from anvilmq import errors
 from anvilmq.cli import exits
-from anvilmq.cli.input.documents import Entry, Problem
+from anvilmq.cli.input.documents import Entry
 from anvilmq.cli.output.messages import describe_error
+from anvilmq.manifests.specs import ManifestError
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
     from anvilmq.admin import Admin
     from anvilmq.cli.context import Cli
-    from anvilmq.cli.output.printer import Shape
+    from anvilmq.cli.output.printer import View
 
 T = TypeVar("T")
 M = TypeVar("M", bound="Message")
@@ -24,45 +25,45 @@ M = TypeVar("M", bound="Message")
 async def apply(
     cli: Cli,
     entries: Sequence[Entry[T]],
-    shape: Shape[M],
+    view: View[M],
     upsert: Callable[[Admin, T], Awaitable[M]],
     *,
     dry_run: bool,
 ) -> int:
-    """Upsert them, or none when something is wrong with one; the exit code is that of the first refusal.
+    """Upsert each definition and return the exit code for the first one that the broker rejects.
 
-    shape: how the answers are shown. dry_run: say that nothing was changed; the requests of `upsert` see to that.
+    Nothing is sent if any entry is invalid. `dry_run` only adds a note, so `upsert` must set it on the request.
     """
-    good: list[tuple[str, T]] = []
+    valid: list[tuple[Entry[T], T]] = []
     for entry in entries:
-        if isinstance(entry.found, Problem):
-            cli.terminal.error(f"error: {entry.where}: {entry.found}")
+        if isinstance(entry.value, ManifestError):
+            cli.terminal.error(f"error: {entry.where}: {entry.value}")
         else:
-            good.append((entry.where, entry.found))
-    if len(good) < len(entries):
-        raise exits.Stopped(exits.USAGE, "nothing was applied")
-    refused: list[errors.CallError] = []
+            valid.append((entry, entry.value))
+    if len(valid) < len(entries):
+        raise exits.CommandExit(exits.USAGE, "nothing was applied")
+    failures: list[errors.CallError] = []
     applied: list[M] = []
     async with cli.admin() as admin:
         try:
-            for where, found in good:
+            for entry, definition in valid:
                 try:
-                    applied.append(await upsert(admin, found))
+                    applied.append(await upsert(admin, definition))
                 except errors.Unavailable:
                     raise
                 except errors.CallError as error:
-                    cli.terminal.error(f"error: {where}: {describe_error(error)}")
-                    refused.append(error)
+                    cli.terminal.error(f"error: {entry.where}: {entry.explain(describe_error(error))}")
+                    failures.append(error)
         finally:
-            _print(cli, applied, shape)
+            _print(cli, applied, view)
     if dry_run:
-        cli.terminal.note("a dry run: nothing was changed")
-    return exits.code_of(refused[0]) if refused else exits.DONE
+        cli.terminal.note("dry run: nothing was changed")
+    return exits.for_error(failures[0]) if failures else exits.SUCCESS
 
 
-def _print(cli: Cli, applied: Sequence[M], shape: Shape[M]) -> None:
-    """What was applied. When it is nothing, people have read why."""
-    if applied or not cli.printer.form.is_for_people:
-        listing = cli.printer.listing(shape)
+def _print(cli: Cli, applied: Sequence[M], view: View[M]) -> None:
+    """Print the results. An empty table is omitted because the errors already explain it."""
+    if applied or not cli.printer.format.is_table:
+        listing = cli.printer.listing(view)
         listing.add(applied)
         listing.end("")

@@ -1,4 +1,4 @@
-"""The processes of `anvilmq dev`: a broker, and a worker if there is an app. Both are the programs of production."""
+"""Runs the broker and the optional worker for `anvilmq dev` as child processes."""
 
 from __future__ import annotations
 
@@ -21,18 +21,21 @@ if TYPE_CHECKING:
     from anvilmq.cli.context import Cli
 
 HOST: Final = "127.0.0.1"
-READY_WITHIN_S: Final = 60.0
-LEAVE_WITHIN_S: Final = 35.0
-"""How long a process may take to leave before it is killed: more than its own grace."""
-_LOOK_EVERY_S: Final = 0.1
+START_TIMEOUT_S: Final = 60.0
+STOP_TIMEOUT_S: Final = 35.0
+"""Time to wait before killing a process. This is longer than the default grace period."""
+_POLL_INTERVAL_S: Final = 0.1
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 class DevBroker:
-    """Starts the processes, waits until one ends or a signal comes, then stops them: the worker first.
+    """Runs the processes until one exits or a signal arrives, then stops the worker and the broker in that order.
 
-    data: folder of the database, None = a temporary one. app: "module:name" of the app whose handlers run, or None.
-    port, http_port: 0 = any that is free.
+    Args:
+        data: Database directory, or None for a temporary one.
+        app: Import path of the app to run a worker for, or None for no worker.
+        port: gRPC port, or 0 for a free one.
+        http_port: Metrics port, or 0 for a free one.
     """
 
     def __init__(self, cli: Cli, *, data: str | None, app: str | None, port: int, http_port: int) -> None:
@@ -42,16 +45,16 @@ class DevBroker:
         self._port = _free_port("--port", port)
         self._http_port = _free_port("--http-port", http_port)
         self._signalled = asyncio.Event()
-        self._hurry = asyncio.Event()
+        self._forced = asyncio.Event()
 
     async def run(self) -> int:
-        """Until it is over; the exit code: 0 after a signal, else that of the process that ended by itself."""
-        with self._listening(), self._folder() as folder:
-            broker = await self._start_broker(folder)
+        """Run until stopped. Return 0 after a signal, or a failure code if a process exited unexpectedly."""
+        with self._signal_handlers(), self._data_directory() as directory:
+            broker = await self._start_broker(directory)
             try:
-                if not await self._first(self._until_ready(), broker):
-                    return self._ended("the broker", broker)
-                self._print(folder)
+                if not await self._finishes_first(self._until_ready(), broker):
+                    return self._exit_code("the broker", broker)
+                self._print(directory)
                 return await self._serve(broker)
             finally:
                 await self._stop(broker)
@@ -59,16 +62,16 @@ class DevBroker:
     async def _serve(self, broker: Process) -> int:
         worker = await self._start_worker() if self._app is not None else None
         try:
-            await self._first(self._signalled.wait(), *filter(None, (broker, worker)))
+            await self._finishes_first(self._signalled.wait(), *filter(None, (broker, worker)))
             if worker is not None and worker.returncode is not None:
-                return self._ended("the worker", worker)
-            return self._ended("the broker", broker)
+                return self._exit_code("the worker", worker)
+            return self._exit_code("the broker", broker)
         finally:
             if worker is not None:
                 await self._stop(worker)
 
     @contextlib.contextmanager
-    def _listening(self) -> Iterator[None]:
+    def _signal_handlers(self) -> Iterator[None]:
         loop = asyncio.get_running_loop()
         for number in _SIGNALS:
             loop.add_signal_handler(number, self._on_signal)
@@ -80,23 +83,23 @@ class DevBroker:
 
     def _on_signal(self) -> None:
         if self._signalled.is_set():
-            self._hurry.set()
+            self._forced.set()
         else:
-            self._cli.terminal.note("stopping; once more to stop at once")
+            self._cli.terminal.note("stopping; press Ctrl-C again to stop immediately")
             self._signalled.set()
 
     @contextlib.contextmanager
-    def _folder(self) -> Iterator[str]:
+    def _data_directory(self) -> Iterator[str]:
         if self._data is not None:
             yield self._data
             return
-        with tempfile.TemporaryDirectory(prefix="anvilmq-dev-") as folder:
-            yield folder
+        with tempfile.TemporaryDirectory(prefix="anvilmq-dev-") as directory:
+            yield directory
 
-    async def _start_broker(self, folder: str) -> Process:
+    async def _start_broker(self, directory: str) -> Process:
         flags = {
             "--store": "libsql",
-            "--data-dir": folder,
+            "--data-dir": directory,
             "--grpc-address": f"{HOST}:{self._port}",
             "--http-address": f"{HOST}:{self._http_port}",
             "--auth": "none",
@@ -113,65 +116,66 @@ class DevBroker:
         return f"{HOST}:{self._port}"
 
     async def _until_ready(self) -> None:
-        """Return when the broker answers. Raises the last failure when it does not in time."""
-        ends_at = self._cli.clock.monotonic() + READY_WITHIN_S
+        """Poll the broker until it responds. Raise the last error if it does not start in time."""
+        deadline = self._cli.clock.monotonic() + START_TIMEOUT_S
         async with open_admin(Connection(url=self._address)) as admin:
             while True:
                 try:
                     await admin.get_server_info(GetServerInfoRequest(), timeout_s=1.0)
                     return
                 except errors.CallError:
-                    if self._cli.clock.monotonic() > ends_at:
+                    if self._cli.clock.monotonic() > deadline:
                         raise
-                await self._cli.clock.sleep(_LOOK_EVERY_S)
+                await self._cli.clock.sleep(_POLL_INTERVAL_S)
 
-    async def _first(self, awaited: Coroutine[Any, Any, object], *processes: Process) -> bool:
-        """Wait for the coroutine, a process or a signal, whatever comes first; whether it was the coroutine."""
-        wanted = asyncio.ensure_future(awaited)
+    async def _finishes_first(self, awaited: Coroutine[Any, Any, object], *processes: Process) -> bool:
+        """Return True if the coroutine finishes before a process exits or a signal arrives."""
+        task = asyncio.ensure_future(awaited)
         others = [asyncio.ensure_future(process.wait()) for process in processes]
         others.append(asyncio.ensure_future(self._signalled.wait()))
         try:
-            await asyncio.wait([wanted, *others], return_when=asyncio.FIRST_COMPLETED)
-            return wanted.done() and (wanted.result() is not False)
+            await asyncio.wait([task, *others], return_when=asyncio.FIRST_COMPLETED)
+            return task.done() and (task.result() is not False)
         finally:
-            for future in (wanted, *others):
+            for future in (task, *others):
                 future.cancel()
 
-    def _print(self, folder: str) -> None:
-        kept = "kept there" if self._data is not None else "gone at the end"
+    def _print(self, directory: str) -> None:
+        lifetime = "persistent" if self._data is not None else "deleted on exit"
         self._cli.terminal.out(f"broker    {self._address}")
         self._cli.terminal.out(f"metrics   http://{HOST}:{self._http_port}/metrics")
-        self._cli.terminal.out(f"data      {folder} ({kept})")
+        self._cli.terminal.out(f"data      {directory} ({lifetime})")
         self._cli.terminal.flush()
-        self._cli.terminal.note(f"Ctrl-C stops it; in another shell: anvilmq --url {self._address} add demo hello")
+        self._cli.terminal.note(
+            f"Press Ctrl-C to stop. In another shell, try: anvilmq --url {self._address} add demo hello"
+        )
 
-    def _ended(self, what: str, process: Process) -> int:
-        """The exit code, when a process has ended by itself or a signal has come."""
+    def _exit_code(self, name: str, process: Process) -> int:
         if self._signalled.is_set() or process.returncode is None:
-            return exits.DONE
-        self._cli.terminal.error(f"error: {what} has ended by itself, with code {process.returncode}")
-        # A worker that was called wrongly has said so: the flag was ours.
+            return exits.SUCCESS
+        self._cli.terminal.error(f"error: {name} exited unexpectedly with code {process.returncode}")
+        # A usage error in the child means that one of this command's options was invalid.
         return exits.USAGE if process.returncode == exits.USAGE else exits.FAILED
 
     async def _stop(self, process: Process) -> None:
-        """Ask it to leave, a second time when there is a hurry, and kill it when it does not."""
-        left = asyncio.ensure_future(process.wait())
-        hurry = asyncio.ensure_future(self._hurry.wait())
+        """Send SIGTERM, repeat it after a second Ctrl-C, and kill the process if it does not exit."""
+        exited = asyncio.ensure_future(process.wait())
+        forced = asyncio.ensure_future(self._forced.wait())
         try:
             _signal(process, signal.SIGTERM)
-            await asyncio.wait([left, hurry], timeout=LEAVE_WITHIN_S, return_when=asyncio.FIRST_COMPLETED)
-            if not left.done() and hurry.done():
+            await asyncio.wait([exited, forced], timeout=STOP_TIMEOUT_S, return_when=asyncio.FIRST_COMPLETED)
+            if not exited.done() and forced.done():
                 _signal(process, signal.SIGTERM)
-                await asyncio.wait([left], timeout=LEAVE_WITHIN_S)
+                await asyncio.wait([exited], timeout=STOP_TIMEOUT_S)
         finally:
-            hurry.cancel()
-            if not left.done():
+            forced.cancel()
+            if not exited.done():
                 _signal(process, signal.SIGKILL)
-            await left
+            await exited
 
 
 async def _start(module: str, *arguments: str) -> Process:
-    # A session of its own: Ctrl-C reaches us alone, and we say who stops when.
+    # A new session keeps Ctrl-C from reaching the child, so this process controls the shutdown order.
     return await asyncio.create_subprocess_exec(
         sys.executable, "-m", module, *arguments, stdin=DEVNULL, start_new_session=True
     )
@@ -183,13 +187,13 @@ def _signal(process: Process, number: signal.Signals) -> None:
 
 
 def _free_port(flag: str, port: int) -> int:
-    """The port, or any for 0. UsageProblem when somebody listens there: it would answer in place of our broker."""
+    """Return a usable port. Without this check, another broker on the port could be mistaken for ours."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             probe.bind((HOST, port))
-        except OSError as problem:
-            raise exits.UsageProblem(
-                flag, f"{port} is taken ({problem.strerror}); 0 takes any that is free"
-            ) from problem
+        except OSError as error:
+            raise exits.UsageError(
+                flag, f"cannot listen on port {port} ({error.strerror}); use 0 to pick a free port"
+            ) from error
         return int(probe.getsockname()[1])

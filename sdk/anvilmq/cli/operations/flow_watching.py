@@ -1,4 +1,4 @@
-"""Follows a flow until its root has ended: on a terminal the tree, drawn each second; elsewhere a line each 5 s."""
+"""Shows a flow's progress as a live tree on a terminal, or as a line every five seconds otherwise."""
 
 from __future__ import annotations
 
@@ -7,10 +7,9 @@ from typing import TYPE_CHECKING, Final, Self
 
 from anvilmq import _reasons
 from anvilmq.cli import exits
-from anvilmq.cli.operations.results import waiter_of
+from anvilmq.cli.operations.results import create_waiter
 from anvilmq.cli.output import flow_trees, flow_views, tables
-from anvilmq.cli.output.printer import as_json
-from anvilmq.cli.output.terminal import visible
+from anvilmq.cli.output.terminal import escape_controls
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest, GetFlowResponse
 
@@ -20,50 +19,50 @@ if TYPE_CHECKING:
     from anvilmq.admin import Admin
     from anvilmq.cli.context import Cli
 
-EVERY_S: Final = 5.0
+REPORT_INTERVAL_S: Final = 5.0
 
 
 async def watch(cli: Cli, admin: Admin, request: GetFlowRequest) -> int:
-    """Follow the flow of a job; the exit code: 0 when the root completed, 1 when not."""
+    """Follow a flow until it finishes. Return exit code 0 if it completed, or 1 otherwise."""
     first = await admin.get_flow(request)
     root_id = first.root.job.job_id
-    with _View(cli) as view:
+    with _LiveProgress(cli) as view:
         view.show(first)
 
-        async def look() -> None:
+        async def refresh() -> None:
             view.show(await admin.get_flow(request))
 
-        await waiter_of(cli, admin).wait(root_id, look)
+        await create_waiter(cli, admin).wait(root_id, refresh)
     last = view.last
     print_tree(cli, last)
     if last.root.job.state == types.JOB_STATE_COMPLETED:
-        return exits.DONE
+        return exits.SUCCESS
     cli.terminal.error(f"flow {root_id}: {_reasons.sentence(last.root.job, cli.now_ms())}")
     return exits.FAILED
 
 
 def print_tree(cli: Cli, flow: GetFlowResponse, *, fold: bool = True) -> None:
-    """A flow on stdout: drawn for people, whole for programs."""
-    if not cli.printer.form.is_for_people:
-        cli.printer.value(as_json(flow))
+    """Print a flow to stdout in the selected output format."""
+    if not cli.printer.format.is_table:
+        cli.printer.message(flow)
         return
-    room = shutil.get_terminal_size().columns if cli.terminal.out_is_tty else None
+    max_width = shutil.get_terminal_size().columns if cli.terminal.out_is_tty else None
     for line in flow_trees.lines(flow.root, cli.now_ms(), fold=fold):
-        cli.terminal.out(line if room is None else tables.cut(visible(line), room))
-    cli.terminal.out(counted(flow))
+        cli.terminal.out(line if max_width is None else tables.truncate(escape_controls(line), max_width))
+    cli.terminal.out(progress_line(flow))
 
 
-def counted(flow: GetFlowResponse) -> str:
-    """How far it is, in a line."""
-    return f"{flow_views.progress_text(flow.counts)} ended: {flow_views.counts_text(flow.counts)}"
+def progress_line(flow: GetFlowResponse) -> str:
+    """Summarize the flow's progress in one line."""
+    return f"{flow_views.progress_text(flow.counts)} finished: {flow_views.counts_text(flow.counts)}"
 
 
-class _View:
-    """What is shown meanwhile, on stderr. Use it as a context, so that the drawing is taken away."""
+class _LiveProgress:
+    """A context manager that shows progress on stderr and clears it on exit."""
 
     def __init__(self, cli: Cli) -> None:
         self._cli = cli
-        self._told_at = cli.clock.monotonic()
+        self._reported_at = cli.clock.monotonic()
         self._live: rich.live.Live | None = None
         self.last = GetFlowResponse()
 
@@ -81,13 +80,13 @@ class _View:
             self._live.stop()
 
     def show(self, flow: GetFlowResponse) -> None:
-        """The newest that is known."""
+        """Update the display with the flow's latest state."""
         self.last = flow
         if self._live is not None:
             from rich.text import Text
 
-            drawn = [*flow_trees.lines(flow.root, self._cli.now_ms()), counted(flow)]
-            self._live.update(Text(visible("\n".join(drawn)), no_wrap=True, overflow="ellipsis"), refresh=True)
-        elif self._cli.clock.monotonic() - self._told_at >= EVERY_S:
-            self._told_at = self._cli.clock.monotonic()
-            self._cli.terminal.note(f"flow {flow.root.job.job_id}: {counted(flow)}")
+            drawn = [*flow_trees.lines(flow.root, self._cli.now_ms()), progress_line(flow)]
+            self._live.update(Text(escape_controls("\n".join(drawn)), no_wrap=True, overflow="ellipsis"), refresh=True)
+        elif self._cli.clock.monotonic() - self._reported_at >= REPORT_INTERVAL_S:
+            self._reported_at = self._cli.clock.monotonic()
+            self._cli.terminal.note(f"flow {flow.root.job.job_id}: {progress_line(flow)}")

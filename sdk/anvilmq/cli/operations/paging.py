@@ -1,58 +1,40 @@
-"""Lists come in pages: the flags that say how much of one is wanted, and the calls that fetch it."""
+"""Paging options and the loop that fetches pages."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Annotated, Any, Final, Protocol, TypedDict, TypeVar
 
-import typer
+from anvilmq.cli.input.options import option
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
     from anvilmq.cli.output.printer import Listing
 
-_PANEL: Final = "Paging"
 DEFAULT_LIMIT: Final = 100
-LARGEST_PAGE: Final = 1_000
+MAX_PAGE_SIZE: Final = 1_000
 
 
 class PageFlags(TypedDict):
-    """How much of a list is wanted. None: not given."""
+    """Options that select how much of a list to fetch."""
 
-    limit: Annotated[
-        int | None,
-        typer.Option(
-            "--limit",
-            metavar="N",
-            min=1,
-            help="At most that many; else 100.",
-            rich_help_panel=_PANEL,
-            show_default=False,
-        ),
-    ]
-    all: Annotated[bool, typer.Option("--all", help="As many as there are.", rich_help_panel=_PANEL)]
+    limit: Annotated[int | None, option("--limit N", "Maximum number of items to list. Defaults to 100.", min=1)]
+    all: Annotated[bool, option("--all", "List all items.")]
     page_token: Annotated[
-        str | None,
-        typer.Option(
-            "--page-token",
-            metavar="TOKEN",
-            help="Go on where an earlier list ended.",
-            rich_help_panel=_PANEL,
-            show_default=False,
-        ),
+        str | None, option("--page-token TOKEN", "Continue from the token that a previous command printed.")
     ]
 
 
 class PageRequest(Protocol):
-    """A request for a page."""
+    """A list request with paging fields."""
 
     page_size: int
     page_token: str
 
 
 class Page(Protocol):
-    """An answer to it."""
+    """A list response with paging fields."""
 
     next_page_token: str
 
@@ -63,33 +45,33 @@ M = TypeVar("M", bound="Message")
 
 
 async def pages(
-    call: Callable[[Q], Awaitable[P]], request: Q, items_of: Callable[[P], Iterable[Any]], limit: int | None
+    call: Callable[[Q], Awaitable[P]], request: Q, get_items: Callable[[P], Iterable[Any]], limit: int | None
 ) -> AsyncIterator[P]:
-    """The pages from the request's token on, until they hold `limit` items; None = all. The request is used up."""
+    """Yield pages until `limit` items are fetched, or all pages if it is None. This modifies the request."""
     left = limit
     while left is None or left > 0:
-        request.page_size = LARGEST_PAGE if left is None else min(LARGEST_PAGE, left)
+        request.page_size = MAX_PAGE_SIZE if left is None else min(MAX_PAGE_SIZE, left)
         page = await call(request)
         yield page
         if left is not None:
-            left -= sum(1 for _ in items_of(page))
+            left -= sum(1 for _ in get_items(page))
         request.page_token = page.next_page_token
         if not page.next_page_token:
             return
 
 
-async def fill(
+async def print_pages(
     listing: Listing[M],
     flags: PageFlags,
     call: Callable[[Q], Awaitable[P]],
     request: Q,
-    items_of: Callable[[P], Iterable[M]],
+    get_items: Callable[[P], Iterable[M]],
 ) -> None:
-    """Print as much of a list as the flags want."""
+    """Fetch and print the items that the paging options select."""
     request.page_token = flags["page_token"] or ""
     limit = None if flags["all"] else flags["limit"] or DEFAULT_LIMIT
     token = ""
-    async for page in pages(call, request, items_of, limit):
-        listing.add(items_of(page))
+    async for page in pages(call, request, get_items, limit):
+        listing.add(get_items(page))
         token = page.next_page_token
     listing.end(token)

@@ -1,4 +1,4 @@
-"""Calls that are safe to repeat, made again while a broker that was there is away."""
+"""Retries idempotent requests while the broker is temporarily unavailable."""
 
 from __future__ import annotations
 
@@ -13,47 +13,42 @@ if TYPE_CHECKING:
     from anvilmq._clock import Clock
 
 T = TypeVar("T")
-LONGEST_S: Final = 60.0
+RETRY_BUDGET_S: Final = 60.0
 
 
-class Patience:
-    """Gives a broker a minute to come back; one that never answered gets no second try.
+class Retrier:
+    """Retries transient errors for up to a minute, and calls `note` when an outage begins.
 
-    note: told when it is away.
+    If the broker has never responded, the address is probably wrong, so the first error is raised immediately.
     """
 
-    def __init__(self, clock: Clock, note: Callable[[str], None], chance: Callable[[], float] = random.random) -> None:
+    def __init__(self, clock: Clock, note: Callable[[str], None]) -> None:
         self._clock = clock
         self.note = note
-        self._chance = chance
-        self._was_there = False
+        self._has_responded = False
 
-    async def call(self, make: Callable[[], Awaitable[T]], until: float | None = None) -> T:
-        """The answer. `make` starts the call, each time anew.
-
-        until: monotonic seconds after which no further try is made; None = when a minute is over. Raises what the last
-        try raised.
-        """
-        began_at = self._clock.monotonic()
-        ends_at = began_at + LONGEST_S if until is None else min(until, began_at + LONGEST_S)
+    async def call(self, send: Callable[[], Awaitable[T]], until: float | None = None) -> T:
+        """Call `send` until it succeeds, or raise its last error. `until` sets an earlier monotonic deadline."""
+        started_at = self._clock.monotonic()
+        deadline = started_at + RETRY_BUDGET_S if until is None else min(until, started_at + RETRY_BUDGET_S)
         noted = False
         while True:
             try:
-                answer = await make()
+                response = await send()
             except errors.CallError as error:
                 now = self._clock.monotonic()
-                pause_s = retry.delay_s(now - began_at, self._chance(), error)
-                if not self._may_help(error) or now + pause_s > ends_at:
+                pause_s = retry.delay_s(now - started_at, random.random(), error)
+                if not self._should_retry(error) or now + pause_s > deadline:
                     raise
                 if not noted:
                     noted = True
-                    why = error.cause if isinstance(error, errors.Unreachable) else error.message
-                    self.note(f"the broker does not answer ({why}); trying again for a minute")
+                    cause = error.cause if isinstance(error, errors.Unreachable) else error.message
+                    self.note(f"the broker is unavailable ({cause}); retrying for up to a minute")
                 await self._clock.sleep(pause_s)
             else:
-                self._was_there = True
-                return answer
+                self._has_responded = True
+                return response
 
-    def _may_help(self, error: errors.CallError) -> bool:
-        # An error with a reason comes from the broker itself.
-        return (self._was_there or bool(error.reason)) and retry.is_transient(error)
+    def _should_retry(self, error: errors.CallError) -> bool:
+        # Only the broker sets a reason, so an error that has one proves that the address is right.
+        return (self._has_responded or bool(error.reason)) and retry.is_transient(error)

@@ -1,32 +1,40 @@
-"""Carries the schedules of files to the broker, or checks them; what is wrong with one does not hold back the
-others."""
+"""Applies and lints schedule files."""
 
 from __future__ import annotations
 
+import contextlib
 from typing import TYPE_CHECKING, Final
 
 from anvilmq import errors
 from anvilmq.cli import exits
-from anvilmq.cli.input import schedule_files
-from anvilmq.cli.input.documents import Entry, Problem
+from anvilmq.cli.input import documents, schedule_files
+from anvilmq.cli.input.documents import Entry
 from anvilmq.cli.operations import applying
 from anvilmq.cli.output import schedule_views
 from anvilmq.cli.output.messages import describe_error
+from anvilmq.manifests.specs import ManifestError
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
     from anvilmq.cli.context import Cli
 
-_FAULTS: Final = (errors.InvalidArgument, errors.NotFound, errors.FailedPrecondition, errors.Unimplemented)
-"""Refusals for what a definition says, whoever sends it and whenever."""
+_DEFINITION_ERRORS: Final = (errors.InvalidArgument, errors.NotFound, errors.FailedPrecondition, errors.Unimplemented)
+"""Errors caused by the definition itself rather than by permissions or the connection."""
 
 
 async def apply(cli: Cli, files: list[str], *, dry_run: bool) -> int:
-    """Upsert them; the exit code is that of the first refusal."""
+    """Upsert the schedules in the files and return the exit code."""
 
-    async def upsert(admin: Admin, found: pb.Scheduler) -> pb.UpsertSchedulerResponse:
-        return await admin.upsert_scheduler(pb.UpsertSchedulerRequest(scheduler=found, dry_run=dry_run))
+    async def upsert(admin: Admin, scheduler: pb.Scheduler) -> pb.UpsertSchedulerResponse:
+        response = await admin.upsert_scheduler(pb.UpsertSchedulerRequest(scheduler=scheduler, dry_run=dry_run))
+        if scheduler.spec.schedule.cron:
+            # The schedule is already stored, so a failure to fetch its warnings must not fail the command.
+            with contextlib.suppress(errors.CallError):
+                request = pb.PreviewScheduleRequest(schedule=scheduler.spec.schedule, count=1)
+                for warning in (await admin.preview_schedule(request)).warnings:
+                    cli.terminal.note(f"warning: {scheduler.name}: {warning}")
+        return response
 
     return await applying.apply(
         cli, _entries(cli, files), schedule_views.outcomes(cli.now_ms()), upsert, dry_run=dry_run
@@ -34,41 +42,61 @@ async def apply(cli: Cli, files: list[str], *, dry_run: bool) -> int:
 
 
 async def lint(cli: Cli, files: list[str], *, server: bool) -> int:
-    """Tell what is wrong with each; the exit code."""
+    """Report errors and warnings for each schedule and return the exit code."""
     entries = _entries(cli, files)
-    problems = {entry.where: str(entry.found) for entry in entries if isinstance(entry.found, Problem)}
+    problems = {entry.where: str(entry.value) for entry in entries if isinstance(entry.value, ManifestError)}
     warnings: dict[str, list[str]] = {}
     if server:
         async with cli.admin() as admin:
             for entry in entries:
-                if isinstance(entry.found, pb.Scheduler):
-                    await _ask(admin, entry.where, entry.found, problems, warnings)
-    _tell(cli, entries, problems, warnings)
-    if not server and any(isinstance(it.found, pb.Scheduler) and it.found.spec.schedule.cron for it in entries):
-        cli.terminal.note("what cron expressions and time zones mean was not checked: --server asks the broker")
-    return exits.FAILED if problems else exits.DONE
+                if isinstance(entry.value, pb.Scheduler):
+                    await _check_on_server(admin, entry, entry.value, problems, warnings)
+    else:
+        _check_offline(cli, entries, problems, warnings)
+    _print_report(cli, entries, problems, warnings)
+    return exits.FAILED if problems else exits.SUCCESS
 
 
-async def _ask(
-    admin: Admin, where: str, found: pb.Scheduler, problems: dict[str, str], warnings: dict[str, list[str]]
-) -> None:
-    warnings[where] = []
-    try:
-        await admin.upsert_scheduler(pb.UpsertSchedulerRequest(scheduler=found, dry_run=True))
-    except errors.OwnedByCrd as error:
-        # The broker looks at the owner last: the file is good, but for kubectl.
-        warnings[where].append(describe_error(error))
-    except _FAULTS as error:
-        problems[where] = describe_error(error)
-        return
-    answer = await admin.preview_schedule(pb.PreviewScheduleRequest(schedule=found.spec.schedule, count=100))
-    warnings[where].extend(answer.warnings)
-
-
-def _tell(
+def _check_offline(
     cli: Cli, entries: list[Entry[pb.Scheduler]], problems: dict[str, str], warnings: dict[str, list[str]]
 ) -> None:
-    if not cli.printer.form.is_for_people:
+    try:
+        from anvilmq.cli.input import cron_rules
+    except ModuleNotFoundError:
+        cli.terminal.note("cron expressions and time zones were not checked; use --server or install the broker extra")
+        return
+    for entry in entries:
+        if isinstance(entry.value, pb.Scheduler) and (schedule := entry.value.spec.schedule).cron:
+            try:
+                warnings[entry.where] = cron_rules.lint(schedule.cron, schedule.time_zone)
+            except ManifestError as error:
+                problems[entry.where] = entry.explain(str(error))
+
+
+async def _check_on_server(
+    admin: Admin,
+    entry: Entry[pb.Scheduler],
+    scheduler: pb.Scheduler,
+    problems: dict[str, str],
+    warnings: dict[str, list[str]],
+) -> None:
+    warnings[entry.where] = []
+    try:
+        await admin.upsert_scheduler(pb.UpsertSchedulerRequest(scheduler=scheduler, dry_run=True))
+    except errors.OwnedByCrd as error:
+        # The broker checks ownership last, so the file is valid but must be applied with kubectl.
+        warnings[entry.where].append(describe_error(error))
+    except _DEFINITION_ERRORS as error:
+        problems[entry.where] = entry.explain(describe_error(error))
+        return
+    response = await admin.preview_schedule(pb.PreviewScheduleRequest(schedule=scheduler.spec.schedule, count=100))
+    warnings[entry.where].extend(response.warnings)
+
+
+def _print_report(
+    cli: Cli, entries: list[Entry[pb.Scheduler]], problems: dict[str, str], warnings: dict[str, list[str]]
+) -> None:
+    if not cli.printer.format.is_table:
         cli.printer.value(
             {
                 "items": [
@@ -86,17 +114,21 @@ def _tell(
         if entry.where in problems:
             cli.terminal.error(f"error: {entry.where}: {problems[entry.where]}")
             continue
-        cli.terminal.out(f"{entry.where}: good")
+        cli.terminal.out(f"{entry.where}: ok")
         for warning in warnings.get(entry.where, ()):
             cli.terminal.out(f"{entry.where}: warning: {warning}")
 
 
 def _entries(cli: Cli, files: list[str]) -> list[Entry[pb.Scheduler]]:
-    found = [entry for file in files for entry in schedule_files.read(file, cli.terminal)]
+    entries = documents.read(files, cli.terminal, schedule_files.to_scheduler)
     seen: set[str] = set()
-    for place, entry in enumerate(found):
-        name = entry.found.name if isinstance(entry.found, pb.Scheduler) else ""
+    for index, entry in enumerate(entries):
+        name = entry.value.name if isinstance(entry.value, pb.Scheduler) else ""
         if name and name in seen:
-            found[place] = Entry(entry.where, Problem(f"name: {name!r} is there twice; a name stands for one schedule"))
+            entries[index] = Entry(
+                entry.where,
+                ManifestError(f"name: duplicate schedule name {name!r}"),
+                entry.document,
+            )
         seen.add(name)
-    return found
+    return entries

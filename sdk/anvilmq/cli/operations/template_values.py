@@ -1,4 +1,4 @@
-"""Parameters of a template as they are typed, and the tree that they make, printed."""
+"""Parses template parameters from the command line and prints rendered templates."""
 
 from __future__ import annotations
 
@@ -6,10 +6,9 @@ import json
 from typing import TYPE_CHECKING, Any
 
 from anvilmq import _words
-from anvilmq.cli.exits import UsageProblem
+from anvilmq.cli.exits import UsageError
 from anvilmq.cli.input import values
 from anvilmq.cli.output import flow_views
-from anvilmq.cli.output.printer import as_json
 from anvilmq_proto.v1 import flow_template_service_pb2 as pb
 
 if TYPE_CHECKING:
@@ -20,36 +19,36 @@ if TYPE_CHECKING:
     from anvilmq_proto.v1.types_pb2 import FlowNode
 
 
-async def for_run(cli: Cli, admin: Admin, template: str, pairs: list[str] | None, whole: str | None) -> str:
-    """The parameters as JSON. Pairs are read by the types that the template declares, so it is asked for then."""
+async def for_run(cli: Cli, admin: Admin, template: str, pairs: list[str] | None, params_json: str | None) -> str:
+    """Return the parameters as JSON, fetching the template if its parameter types are needed to parse --param."""
     declared: Iterable[pb.FlowParameter] = ()
     if pairs:
-        found = (await admin.get_flow_template(pb.GetFlowTemplateRequest(name=template))).template
-        declared = found.parameters
-    return as_text(cli, declared, pairs, whole)
+        stored = (await admin.get_flow_template(pb.GetFlowTemplateRequest(name=template))).template
+        declared = stored.parameters
+    return as_text(cli, declared, pairs, params_json)
 
 
-def as_text(cli: Cli, declared: Iterable[pb.FlowParameter], pairs: list[str] | None, whole: str | None) -> str:
-    """The parameters as JSON; a pair goes before what --params says. UsageProblem names what cannot be."""
-    given: dict[str, Any] = {}
-    if whole is not None:
-        data = values.json_text("--params", whole, cli.terminal)
-        given = json.loads(data)
-        if not isinstance(given, dict):
-            raise UsageProblem("--params", 'is no JSON object; write {"day": "2026-11-30"}')
+def as_text(cli: Cli, declared: Iterable[pb.FlowParameter], pairs: list[str] | None, params_json: str | None) -> str:
+    """Combine --params and --param into one JSON object. Values from --param take precedence."""
+    parameters: dict[str, Any] = {}
+    if params_json is not None:
+        data = values.json_text("--params", params_json, cli.terminal)
+        parameters = json.loads(data)
+        if not isinstance(parameters, dict):
+            raise UsageError("--params", 'must be a JSON object, such as {"day": "2026-11-30"}')
         if not pairs:
-            # As it was written: a large number keeps its digits.
+            # Pass the text through unchanged to preserve number precision.
             return data.decode()
-    types = {it.name: it.type for it in declared}
+    types = {parameter.name: parameter.type for parameter in declared}
     for name, text in values.pairs("--param", pairs).items():
-        given[name] = _value(name, text, types.get(name, pb.PARAMETER_TYPE_STRING))
-    return json.dumps(given, ensure_ascii=False)
+        parameters[name] = _value(name, text, types.get(name, pb.PARAMETER_TYPE_STRING))
+    return json.dumps(parameters, ensure_ascii=False)
 
 
 def print_tree(cli: Cli, root: FlowNode) -> None:
-    """A rendered tree: drawn with the data of each job for people, whole for programs."""
-    if not cli.printer.form.is_for_people:
-        cli.printer.value({"root": as_json(root)})
+    """Print a rendered template, including each job's payload."""
+    if not cli.printer.format.is_table:
+        cli.printer.value({"root": cli.printer.as_json(root)})
         return
     for line in flow_views.tree_lines(root):
         cli.terminal.out(line)
@@ -71,4 +70,4 @@ def _value(name: str, text: str, type_: int) -> Any:
         return json.loads(text)
     except ValueError:
         kind = _words.shown(pb.ParameterType, type_)
-        raise UsageProblem("--param", f"{name} is of type {kind}, and {text!r} is no JSON") from None
+        raise UsageError("--param", f"{name} must be a JSON {kind}, got {text!r}") from None

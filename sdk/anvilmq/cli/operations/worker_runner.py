@@ -1,4 +1,4 @@
-"""Runs a worker of an app that a user's module holds."""
+"""Imports the user's app and runs a worker for it."""
 
 from __future__ import annotations
 
@@ -37,18 +37,17 @@ def run_worker(
     http: str | None,
     name: str,
 ) -> int:
-    """Run until the worker is told to leave; the exit code."""
-    # The user's module may take long to load. In a container this is process 1, to which the kernel gives no SIGTERM
-    # that nobody handles: the worker would start in a pod that is to end. Nothing is held yet, and `Worker.run` takes
-    # over.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(exits.DONE))
+    """Run a worker until it is stopped, and return the exit code."""
+    # In a container this is PID 1, which ignores SIGTERM unless it has a handler. Install one now so that a pod deleted
+    # during a slow import still exits. `Worker.run` replaces it.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(exits.SUCCESS))
     if grace is not None:
         times.duration_ms("--grace", grace)
     worker_logs.write_to(cli.terminal.stderr)
     app = load_app(target)
-    idle, told = find_strange_queues(app.registry, [*(queues or ()), *pools], target)
-    if idle:  # of some alone the worker itself warns
-        raise exits.UsageProblem("--queues", told)
+    idle, message = find_strange_queues(app.registry, [*(queues or ()), *pools], target)
+    if idle:  # If only some queues lack handlers, the worker logs a warning instead.
+        raise exits.UsageError("--queues", message)
     connect(app, cli.connection)
     try:
         worker = Worker(
@@ -61,57 +60,59 @@ def run_worker(
             grace=grace,
             http=http,
         )
-    except ValueError as problem:
-        raise exits.UsageProblem("", str(problem)) from problem
-    cli.terminal.note(f"worker {worker.id} of {target} at {app.client.settings.address}; Ctrl-C ends it")
+    except ValueError as error:
+        raise exits.UsageError("", str(error)) from error
+    cli.terminal.note(
+        f"worker {worker.id} running {target} against {app.client.settings.address}; press Ctrl-C to stop"
+    )
     worker.run()
-    return exits.DONE
+    return exits.SUCCESS
 
 
 def connect(app: Anvil, connection: Connection) -> None:
-    """Let flags decide where the broker is, if there are any; else the app knows."""
+    """Override the app's connection settings if any connection option is set."""
     if connection.url or connection.token_file or connection.ca_file:
         settings = _settings.read(url=connection.url, token_file=connection.token_file, ca_file=connection.ca_file)
         app.use_client(Client.over_grpc(settings))
 
 
 def load_app(target: str) -> Anvil:
-    """The app that "module:name" names, with the current folder on the path. UsageProblem without it, or its jobs."""
+    """Import an app given as "module:name". Raises UsageError if it is missing or has no jobs."""
     module_name, separator, name = target.partition(":")
     if not module_name or not separator or not name:
-        raise exits.UsageProblem("MODULE:APP", f"{target!r} is not understood; write it as shop.jobs:app")
+        raise exits.UsageError("MODULE:APP", f"expected an import path such as shop.jobs:app, got {target!r}")
     module = _import(module_name)
     app = getattr(module, name, None)
     if isinstance(app, Anvil):
         if not len(app.registry):
-            remedy = "name the module that defines them, such as shop.jobs:app, or import it there"
-            raise exits.UsageProblem("MODULE:APP", f"{target} has no jobs; {remedy}")
+            remedy = "use the module that defines the handlers, or import that module from this one"
+            raise exits.UsageError("MODULE:APP", f"{target} has no jobs; {remedy}")
         return app
     apps = sorted(key for key, value in vars(module).items() if isinstance(value, Anvil))
-    remedy = f"say {module_name}:{apps[0]}" if apps else "make one with anvilmq.Anvil()"
-    what = "is no app" if hasattr(module, name) else "does not exist"
-    raise exits.UsageProblem("MODULE:APP", f"{name!r} of {module_name} {what}; {remedy}")
+    remedy = f"try {module_name}:{apps[0]}" if apps else "create one with anvilmq.Anvil()"
+    reason = "is not an Anvil app" if hasattr(module, name) else "does not exist"
+    raise exits.UsageError("MODULE:APP", f"{target} {reason}; {remedy}")
 
 
 def _import(module_name: str) -> ModuleType:
-    here = str(Path.cwd())
-    if here not in sys.path:
-        sys.path.insert(0, here)
+    cwd = str(Path.cwd())
+    if cwd not in sys.path:
+        sys.path.insert(0, cwd)
     try:
         return importlib.import_module(module_name)
-    except ModuleNotFoundError as problem:
-        if problem.name is None or not f"{module_name}.".startswith(f"{problem.name}."):
-            raise exits.Stopped(exits.FAILED, _fault(module_name, problem)) from problem
-        raise exits.UsageProblem(
-            "MODULE:APP", f"there is no module {problem.name!r} in {here} or among what is installed"
-        ) from problem
-    except Exception as problem:  # the module is the user's: whatever it raises is to be shown
-        raise exits.Stopped(exits.FAILED, _fault(module_name, problem)) from problem
+    except ModuleNotFoundError as error:
+        if error.name is None or not f"{module_name}.".startswith(f"{error.name}."):
+            raise exits.CommandExit(exits.FAILED, _format_import_error(module_name, error)) from error
+        raise exits.UsageError(
+            "MODULE:APP", f"module {error.name!r} not found in {cwd} or in the installed packages"
+        ) from error
+    except Exception as error:  # User code can raise anything.
+        raise exits.CommandExit(exits.FAILED, _format_import_error(module_name, error)) from error
 
 
-def _fault(module_name: str, problem: Exception) -> str:
-    """The stack from the user's module on: ours and that of the import would only be in the way."""
-    frames = traceback.extract_tb(problem.__traceback__)
-    own = [frame for frame in frames if "importlib" not in frame.filename and frame.filename != __file__]
-    lines = [*traceback.format_list(own), *traceback.format_exception_only(problem)]
+def _format_import_error(module_name: str, error: Exception) -> str:
+    """Format an import failure, omitting stack frames from the CLI and importlib."""
+    frames = traceback.extract_tb(error.__traceback__)
+    user_frames = [frame for frame in frames if "importlib" not in frame.filename and frame.filename != __file__]
+    lines = [*traceback.format_list(user_frames), *traceback.format_exception_only(error)]
     return f"error: {module_name} cannot be imported:\n{''.join(lines)}".rstrip()

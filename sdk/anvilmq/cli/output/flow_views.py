@@ -1,60 +1,60 @@
-"""How flows and templates are shown."""
+"""Table columns and detail fields for flows and templates."""
 
 from __future__ import annotations
 
 from anvilmq import _times, _words
 from anvilmq.cli.output import job_views
-from anvilmq.cli.output.printer import Shape
+from anvilmq.cli.output.printer import View
 from anvilmq.cli.output.tables import Column
 from anvilmq_proto.v1 import flow_service_pb2 as flows
 from anvilmq_proto.v1 import flow_template_service_pb2 as templates
 from anvilmq_proto.v1 import types_pb2 as types
 
-_ENDED = ("completed", "failed", "cancelled")
+_FINISHED = ("completed", "failed", "cancelled")
 
 
 def counts_text(counts: types.JobCounts) -> str:
-    """How many nodes are in which state, those that there are: "3 completed, 1 active"."""
+    """Format the nonzero state counts, such as "3 completed, 1 active"."""
     return ", ".join(f"{count} {field.name}" for field, count in counts.ListFields())
 
 
 def progress_text(counts: types.JobCounts) -> str:
-    """How many of all nodes have ended: "3/7"."""
-    told = {field.name: int(count) for field, count in counts.ListFields()}
-    return f"{sum(told.get(name, 0) for name in _ENDED)}/{sum(told.values())}"
+    """Format the number of finished jobs and the total, such as "3/7"."""
+    by_state = {field.name: int(count) for field, count in counts.ListFields()}
+    return f"{sum(by_state.get(name, 0) for name in _FINISHED)}/{sum(by_state.values())}"
 
 
-def summary(now_ms: int) -> Shape[flows.FlowSummary]:
-    """A flow in short."""
-    return Shape(
+def summary(now_ms: int) -> View[flows.FlowSummary]:
+    """Return the view for `flow get`."""
+    return View(
         columns=(
-            Column("ID", lambda it: it.flow_id),
-            Column("STATE", job_views.state_of),
-            Column("ENDED", lambda it: progress_text(it.counts)),
-            Column("AGE", lambda it: _times.age(it.created_at_ms, now_ms)),
+            Column("ID", lambda flow: flow.flow_id),
+            Column("STATE", job_views.state_text),
+            Column("PROGRESS", lambda flow: progress_text(flow.counts)),
+            Column("AGE", lambda flow: _times.age(flow.created_at_ms, now_ms)),
         ),
-        details=lambda it: [
-            ("Id", it.flow_id),
-            ("State", job_views.state_of(it)),
-            ("Reason", job_views.reason_of(it)),
-            ("Ended", f"{progress_text(it.counts)} nodes"),
-            ("Nodes", counts_text(it.counts)),
-            ("Created", _times.relative(it.created_at_ms, now_ms)),
-            ("Started", _times.relative(it.started_at_ms, now_ms)),
-            ("Finished", _times.relative(it.finished_at_ms, now_ms)),
+        details=lambda flow: [
+            ("Id", flow.flow_id),
+            ("State", job_views.state_text(flow)),
+            ("Reason", job_views.reason_text(flow)),
+            ("Progress", f"{progress_text(flow.counts)} nodes"),
+            ("Nodes", counts_text(flow.counts)),
+            ("Created", _times.relative(flow.created_at_ms, now_ms)),
+            ("Started", _times.relative(flow.started_at_ms, now_ms)),
+            ("Finished", _times.relative(flow.finished_at_ms, now_ms)),
         ],
-        name=lambda it: it.flow_id,
+        name=lambda flow: flow.flow_id,
     )
 
 
-def roots(now_ms: int) -> Shape[types.Job]:
-    """A flow by its root."""
-    return Shape(
+def roots(now_ms: int) -> View[types.Job]:
+    """Return the view for `flow list`, which shows each flow's root job."""
+    return View(
         columns=(
             Column("ID", lambda job: job.job_id),
             Column("QUEUE", lambda job: job.queue),
             Column("NAME", lambda job: job.name),
-            Column("STATE", job_views.state_of),
+            Column("STATE", job_views.state_text),
             Column("AGE", lambda job: _times.age(job.created_at_ms, now_ms)),
             Column("PENDING", lambda job: str(job.pending_children or ""), wide=True),
             Column("REASON", lambda job: _words.shown(types.FinishReason, job.finish_reason), wide=True),
@@ -66,63 +66,65 @@ def roots(now_ms: int) -> Shape[types.Job]:
     )
 
 
-def template(now_ms: int) -> Shape[templates.FlowTemplate]:
-    """A template; its tree stands in the formats for programs."""
-    return Shape(
+def template(now_ms: int) -> View[templates.FlowTemplate]:
+    """Return the view for `flow template get` and `flow template list`."""
+    return View(
         columns=(
-            Column("NAME", lambda it: it.name),
-            Column("NODES", lambda it: str(it.node_count)),
-            Column("PARAMETERS", lambda it: ",".join(parameter.name for parameter in it.parameters)),
+            Column("NAME", lambda template: template.name),
+            Column("NODES", lambda template: str(template.node_count)),
+            Column("PARAMETERS", lambda template: ",".join(parameter.name for parameter in template.parameters)),
             Column("OWNER", _owner),
-            Column("AGE", lambda it: _times.age(it.created_at_ms, now_ms)),
-            Column("UPDATED", lambda it: _times.age(it.updated_at_ms, now_ms), wide=True),
-            Column("HASH", lambda it: it.content_hash, wide=True),
+            Column("AGE", lambda template: _times.age(template.created_at_ms, now_ms)),
+            Column("UPDATED", lambda template: _times.age(template.updated_at_ms, now_ms), wide=True),
+            Column("HASH", lambda template: template.content_hash, wide=True),
         ),
-        details=lambda it: [
-            ("Name", it.name),
-            ("Description", it.description),
-            ("Parameters", "\n".join(_parameter(parameter) for parameter in it.parameters)),
-            ("Nodes", str(it.node_count or "")),
-            ("Tree", "\n".join(tree_lines(it.root))),
-            ("Owner", _owner(it)),
-            ("Hash", it.content_hash),
-            ("Created", _times.relative(it.created_at_ms, now_ms)),
-            ("Updated", _times.relative(it.updated_at_ms, now_ms)),
+        details=lambda template: [
+            ("Name", template.name),
+            ("Description", template.description),
+            ("Parameters", "\n".join(_parameter(parameter) for parameter in template.parameters)),
+            ("Nodes", str(template.node_count or "")),
+            ("Tree", "\n".join(tree_lines(template.root))),
+            ("Owner", _owner(template)),
+            ("Hash", template.content_hash),
+            ("Created", _times.relative(template.created_at_ms, now_ms)),
+            ("Updated", _times.relative(template.updated_at_ms, now_ms)),
         ],
-        name=lambda it: it.name,
+        name=lambda template: template.name,
     )
 
 
-def upserted() -> Shape[templates.UpsertFlowTemplateResponse]:
-    """What `flow template apply` came to."""
-    return Shape(
+def upserted() -> View[templates.UpsertFlowTemplateResponse]:
+    """Return the view for `flow template apply`."""
+    return View(
         columns=(
-            Column("NAME", lambda it: it.template.name),
-            Column("OUTCOME", lambda it: _words.shown(types.UpsertOutcome, it.outcome)),
-            Column("NODES", lambda it: str(it.template.node_count)),
+            Column("NAME", lambda response: response.template.name),
+            Column("OUTCOME", lambda response: _words.shown(types.UpsertOutcome, response.outcome)),
+            Column("NODES", lambda response: str(response.template.node_count)),
         ),
         details=lambda _: [],
-        name=lambda it: it.template.name,
+        name=lambda response: response.template.name,
     )
 
 
 def tree_lines(node: types.FlowNode, head: str = "", indent: str = "") -> list[str]:
-    """A tree that is not added yet."""
+    """Draw a template's nodes as a tree."""
     policy = _words.shown(types.ChildFailurePolicy, node.on_failure)
-    told = [f"{node.key}  " if node.key else "", f"{node.job.queue}/{node.job.name}", f"  {policy}" if policy else ""]
-    found = [f"{head}{''.join(told)}"]
-    for place, child in enumerate(node.children):
-        is_last = place == len(node.children) - 1
-        found += tree_lines(child, f"{indent}{'└─ ' if is_last else '├─ '}", f"{indent}{'   ' if is_last else '│  '}")
-    return found
+    parts = [f"{node.key}  " if node.key else "", f"{node.job.queue}/{node.job.name}", f"  {policy}" if policy else ""]
+    lines = [f"{head}{''.join(parts)}"]
+    for index, child in enumerate(node.children):
+        is_last = index == len(node.children) - 1
+        lines += tree_lines(child, f"{indent}{'└─ ' if is_last else '├─ '}", f"{indent}{'   ' if is_last else '│  '}")
+    return lines
 
 
-def _parameter(it: templates.FlowParameter) -> str:
-    kind = _words.shown(templates.ParameterType, it.type) or "string"
-    default = f" = {it.default_json}" if it.HasField("default_json") else ", required"
-    allowed = f", one of {', '.join(it.enum_json)}" if it.enum_json else ""
-    return f"{it.name}: {kind}{default}{allowed}{f' ({it.description})' if it.description else ''}"
+def _parameter(parameter: templates.FlowParameter) -> str:
+    kind = _words.shown(templates.ParameterType, parameter.type) or "string"
+    default = f" = {parameter.default_json}" if parameter.HasField("default_json") else ", required"
+    allowed = f", one of {', '.join(parameter.enum_json)}" if parameter.enum_json else ""
+    return f"{parameter.name}: {kind}{default}{allowed}{f' ({parameter.description})' if parameter.description else ''}"
 
 
-def _owner(it: templates.FlowTemplate) -> str:
-    return f"{it.owner.kind} {it.owner.namespace}/{it.owner.name}" if it.HasField("owner") else ""
+def _owner(template: templates.FlowTemplate) -> str:
+    return (
+        f"{template.owner.kind} {template.owner.namespace}/{template.owner.name}" if template.HasField("owner") else ""
+    )

@@ -1,11 +1,11 @@
-"""How jobs are shown."""
+"""Table columns and detail fields for jobs."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
 from anvilmq import _reasons, _times, _words
-from anvilmq.cli.output.printer import Shape
+from anvilmq.cli.output.printer import View
 from anvilmq.cli.output.tables import Column
 from anvilmq_proto.v1 import types_pb2 as types
 
@@ -17,20 +17,20 @@ if TYPE_CHECKING:
 _STACK_LINES: Final = 12
 
 
-def state_of(it: types.Job | FlowSummary) -> str:
-    """Its state, as a word."""
-    return _words.shown(types.JobState, it.state)
+def state_text(job: types.Job | FlowSummary) -> str:
+    """Return the state as a lowercase word."""
+    return _words.shown(types.JobState, job.state)
 
 
-def reason_of(it: types.Job | FlowSummary) -> str:
-    """Why it ended, as a word and in words; "" while it goes on."""
-    reason = _words.shown(types.FinishReason, it.finish_reason)
-    return ": ".join(part for part in (reason, it.finish_message) if part)
+def reason_text(job: types.Job | FlowSummary) -> str:
+    """Return the finish reason and message, or "" if the job has not finished."""
+    reason = _words.shown(types.FinishReason, job.finish_reason)
+    return ": ".join(part for part in (reason, job.finish_message) if part)
 
 
-def shape(now_ms: int) -> Shape[types.Job]:
-    """Columns, details and name of a job, as seen at that time."""
-    return Shape(
+def view(now_ms: int) -> View[types.Job]:
+    """Return the view for jobs, with times relative to `now_ms`."""
+    return View(
         columns=(
             Column("ID", lambda job: job.job_id),
             Column("QUEUE", lambda job: job.queue),
@@ -55,7 +55,7 @@ def shape(now_ms: int) -> Shape[types.Job]:
 
 
 def details(job: types.Job, now_ms: int) -> list[tuple[str, str]]:
-    """Everything worth reading about one job; a field without a value is left out by who prints it."""
+    """Return the labels and values that `job get` prints."""
     return [
         ("Id", job.job_id),
         ("Queue", job.queue),
@@ -82,7 +82,7 @@ def details(job: types.Job, now_ms: int) -> list[tuple[str, str]]:
         ("Started", _times.relative(job.started_at_ms, now_ms)),
         ("Finished", _times.relative(job.finished_at_ms, now_ms)),
         ("Worker", job.worker_id),
-        ("Lease ends", _times.relative(job.lease_expires_at_ms, now_ms)),
+        ("Lease expires", _times.relative(job.lease_expires_at_ms, now_ms)),
         ("Policy", policy_text(job.policy)),
         ("Data", payload_text(job.data, job.content_type)),
         ("Progress", job.progress_json),
@@ -92,21 +92,21 @@ def details(job: types.Job, now_ms: int) -> list[tuple[str, str]]:
 
 
 def last_error(job: types.Job) -> str:
-    """Type and message of its last failed attempt; "" without one."""
+    """Return the error from the last failed attempt, or "" if there is none."""
     failed = [attempt.error for attempt in job.attempts if attempt.HasField("error")]
     return _words.error_text(failed[-1]) if failed else ""
 
 
 def payload_text(data: bytes, content_type: str) -> str:
-    """A payload for reading: text as it is, else its size and kind."""
+    """Return a text payload unchanged, or the size and content type of a binary one."""
     try:
         return data.decode()
     except UnicodeDecodeError:
-        return f"{len(data)} bytes of {content_type or 'no known kind'}"
+        return f"{len(data)} bytes of {content_type or 'binary data'}"
 
 
 def policy_text(policy: types.JobPolicy) -> str:
-    """What of the policy the job has itself, one field a line, named as the flags of `add`; the rest is the queue's."""
+    """Format the policy fields that are set, one per line, using the option names of `anvilmq add`."""
     lines = [f"backoff {_backoff_text(policy.backoff)}"] if policy.HasField("backoff") else []
     for field, _ in policy.ListFields():
         name, is_duration = field.name.removesuffix("_ms"), field.name.endswith("_ms")
@@ -118,12 +118,12 @@ def policy_text(policy: types.JobPolicy) -> str:
 
 def _backoff_text(backoff: types.Backoff) -> str:
     kind = _words.shown(types.BackoffKind, backoff.kind) or "exponential"
-    longest = f",max={_times.exact(backoff.max_delay_ms)}" if kind == "exponential" else ""
-    return f"{kind}:{_times.exact(backoff.delay_ms)}{longest},jitter={backoff.jitter:g}"
+    max_delay = f",max={_times.exact(backoff.max_delay_ms)}" if kind == "exponential" else ""
+    return f"{kind}:{_times.exact(backoff.delay_ms)}{max_delay},jitter={backoff.jitter:g}"
 
 
 def attempt_text(attempt: types.Attempt, now_ms: int) -> str:
-    """One attempt: how it ended, where, for how long, and the end of its stack."""
+    """Format an attempt's outcome, duration, worker and last stack trace lines."""
     outcome = _words.shown(types.AttemptOutcome, attempt.outcome) or "running"
     took = _times.short((attempt.ended_at_ms or now_ms) - attempt.started_at_ms)
     lines = [f"{outcome} after {took} on {attempt.worker_id}, started {_times.iso(attempt.started_at_ms)}"]
@@ -142,20 +142,20 @@ def _flow(job: types.Job) -> str:
 
 
 def _children(job: types.Job) -> str:
-    waits = f", it waits for {job.pending_children}" if job.pending_children else ""
+    waits = f", {job.pending_children} pending" if job.pending_children else ""
     return f"{job.child_count}{waits}" if job.child_count else ""
 
 
 def _why(job: types.Job, now_ms: int) -> list[tuple[str, str]]:
     if job.finished_at_ms:
-        return [("Reason", reason_of(job))]
+        return [("Reason", reason_text(job))]
     if job.HasField("wait"):
         return [("Why", _reasons.of_wait(job, now_ms))]
     return []
 
 
 def _state_now(job: types.Job) -> str:
-    return f"{state_of(job)}, to be cancelled" if job.cancel_requested and not job.finished_at_ms else state_of(job)
+    return f"{state_text(job)}, cancelling" if job.cancel_requested and not job.finished_at_ms else state_text(job)
 
 
 def _pairs(mapping: Mapping[str, str]) -> str:

@@ -13,11 +13,11 @@ _FLAGS: Final = {
     "ANVILMQ_CA_FILE": "--ca-file (ANVILMQ_CA_FILE)",
     "http": "--http",
 }
-"""How the settings of the SDK are called here."""
+"""Maps SDK setting names to the names that CLI users know."""
 
 
 def describe_error(error: AnvilError) -> str:
-    """An error in one line: what is wrong, with the fields it concerns and the reason to look it up by."""
+    """Format an error on one line, including its field paths and reason code."""
     from anvilmq.errors import CallError, SettingInvalid, Unreachable
 
     text = " ".join(error.message.split())
@@ -26,20 +26,19 @@ def describe_error(error: AnvilError) -> str:
     if not isinstance(error, CallError):
         return text
     if isinstance(error, Unreachable):
-        remedy = "start one with `anvilmq dev`, or name another with --url"
-        return f"no broker answers at {error.address} ({error.cause}); {remedy}"
+        remedy = "start one with `anvilmq dev` or set --url"
+        return f"cannot reach a broker at {error.address} ({error.cause}); {remedy}"
     for setting in ("ANVILMQ_TOKEN_FILE", "ANVILMQ_CA_FILE"):
         text = _with_flag(setting, text)
-    fields = "; ".join(_field_told(path, problem) for path, problem in error.fields.items() if path)
+    fields = "; ".join(_describe_field(path, problem) for path, problem in error.fields.items() if path)
     return " ".join(part for part in (fields or text, f"({error.reason})" if error.reason else "") if part)
 
 
 def _with_flag(setting: str, text: str) -> str:
-    """The text, with the setting that it may name called as it is here."""
     return text.replace(setting, _FLAGS.get(setting, setting), 1)
 
 
-def _field_told(path: str, problem: str) -> str:
-    """A field and what is wrong with it. The broker's text may begin with the end of the path, as items are told."""
+def _describe_field(path: str, problem: str) -> str:
+    """Prefix a message with its field path, without repeating a field name that the message starts with."""
     head, _, rest = problem.partition(": ")
     return f"{path}: {rest if rest and path.endswith(head) else problem}"

@@ -1,19 +1,20 @@
-"""What commands print on stdout, in the format that was asked for.
+"""Prints command results in the format selected with --output.
 
-JSON is proto JSON (bytes in base64, 64-bit integers as texts); a list is {"items": […], "nextPageToken": …}. Programs
-read json, jsonl, yaml and name; table and wide are for people and may change.
+The json, jsonl, yaml and name formats are stable. The table and wide formats can change between releases.
 """
 
 from __future__ import annotations
 
+import contextlib
 import enum
 import json
+import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 import msgspec
 
-from anvilmq.cli.output import tables, yaml_text
+from anvilmq.cli.output import tables
 from anvilmq.cli.output.terminal import Terminal
 
 if TYPE_CHECKING:
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Format(enum.StrEnum):
-    """How data is written."""
+    """An output format."""
 
     TABLE = "table"
     WIDE = "wide"
@@ -31,16 +32,16 @@ class Format(enum.StrEnum):
     NAME = "name"
 
     @property
-    def is_for_people(self) -> bool:
-        """Whether it may change from one version to the next."""
+    def is_table(self) -> bool:
+        """Whether this is a table format rather than a machine-readable one."""
         return self in {Format.TABLE, Format.WIDE}
 
 
 M = TypeVar("M", bound="Message")
 
 
-class Shape(msgspec.Struct, Generic[M], frozen=True):
-    """How a kind of thing is shown: its columns, its fields one below the other, its name. All texts."""
+class View(msgspec.Struct, Generic[M], frozen=True):
+    """Defines the table columns, detail fields and `-o name` value for a message type."""
 
     columns: Sequence[tables.Column[M]]
     details: Callable[[M], Sequence[tuple[str, str]]]
@@ -48,80 +49,107 @@ class Shape(msgspec.Struct, Generic[M], frozen=True):
 
 
 class Printer:
-    """Writes data in one format."""
+    """Prints results to stdout in one format."""
 
-    def __init__(self, terminal: Terminal, form: Format) -> None:
+    def __init__(self, terminal: Terminal, format: Format, *, decode: bool = False) -> None:
+        self._decode = decode
         self._terminal = terminal
-        self.form = form
+        self.format = format
 
-    def one(self, item: M, shape: Shape[M]) -> None:
-        """One thing: its details for people, an object for programs."""
-        match self.form:
+    def one(self, item: M, view: View[M]) -> None:
+        """Print a single resource."""
+        match self.format:
             case Format.TABLE | Format.WIDE:
-                tables.print_details(self._terminal, shape.details(item))
+                tables.print_details(self._terminal, view.details(item))
             case Format.NAME:
-                self._terminal.out(shape.name(item))
+                self._terminal.out(view.name(item))
             case _:
-                self.value(as_json(item))
+                self.message(item)
 
     def value(self, value: Any) -> None:
-        """What json.loads could return; for the formats of programs."""
-        match self.form:
-            case Format.YAML:
-                self._terminal.out(yaml_text.dump(value))
-            case Format.JSONL:
-                self._terminal.out(json.dumps(value, ensure_ascii=False))
-            case _:
-                self._terminal.out(json.dumps(value, ensure_ascii=False, indent=2))
+        """Print a JSON-compatible value as JSON or YAML."""
+        if self.format is Format.YAML:
+            from anvilmq.cli.output import yaml_text
 
-    def ids(self, ids: Iterable[str], answer: Message) -> None:
-        """What was made: its ids, one a line, for people and as names; the whole answer for programs."""
-        if self.form.is_for_people or self.form is Format.NAME:
-            for each in ids:
-                self._terminal.out(each)
+            self._terminal.write(yaml_text.dump(value))
+            return
+        text = json.dumps(value, ensure_ascii=False, indent=None if self.format is Format.JSONL else 2)
+        # JSON allows unescaped C1 control characters, but terminals act on them.
+        self._terminal.write(re.sub("[\x7f-\x9f]", lambda match: f"\\u{ord(match[0]):04x}", text) + "\n")
+
+    def message(self, message: Message) -> None:
+        """Print a protobuf message as JSON or YAML."""
+        self.value(self.as_json(message))
+
+    def as_json(self, message: Message) -> dict[str, Any]:
+        """Convert a message to protobuf JSON, decoding its payloads if --decode is set."""
+        from google.protobuf import json_format
+
+        fields = json_format.MessageToDict(message)
+        if self._decode:
+            _decode_payloads(message, fields)
+        return fields
+
+    def ids(self, ids: Iterable[str], response: Message) -> None:
+        """Print the IDs of new resources, or the whole response in JSON and YAML output."""
+        if self.format.is_table or self.format is Format.NAME:
+            for resource_id in ids:
+                self._terminal.out(resource_id)
         else:
-            self.value(as_json(answer))
+            self.message(response)
 
-    def listing(self, shape: Shape[M]) -> Listing[M]:
-        """A list that is handed over page by page."""
-        return Listing(self, self._terminal, shape)
+    def listing(self, view: View[M]) -> Listing[M]:
+        """Start a list that is filled one page at a time."""
+        return Listing(self, self._terminal, view)
 
 
 class Listing(Generic[M]):
-    """A list under way. Lines are written as they come, what has a frame around it at the end."""
+    """Prints a paged list. The jsonl and name formats are streamed, and the others are buffered until `end`."""
 
-    def __init__(self, printer: Printer, terminal: Terminal, shape: Shape[M]) -> None:
+    def __init__(self, printer: Printer, terminal: Terminal, view: View[M]) -> None:
         self._printer = printer
         self._terminal = terminal
-        self._shape = shape
-        self._held: list[M] = []
+        self._view = view
+        self._buffered: list[M] = []
 
     def add(self, items: Iterable[M]) -> None:
-        """The things of one page."""
-        match self._printer.form:
+        """Add the items of one page."""
+        match self._printer.format:
             case Format.JSONL:
                 for item in items:
-                    self._printer.value(as_json(item))
+                    self._printer.message(item)
             case Format.NAME:
                 for item in items:
-                    self._terminal.out(self._shape.name(item))
+                    self._terminal.out(self._view.name(item))
             case _:
-                self._held.extend(items)
+                self._buffered.extend(items)
 
     def end(self, next_page_token: str) -> None:
-        """No more; the token says where the next page begins, "" that there is none."""
-        form = self._printer.form
-        if form.is_for_people:
-            columns = [column for column in self._shape.columns if not column.wide or form is Format.WIDE]
-            tables.print_table(self._terminal, columns, self._held)
-        elif form in {Format.JSON, Format.YAML}:
-            self._printer.value({"items": [as_json(item) for item in self._held], "nextPageToken": next_page_token})
-        if next_page_token and form not in {Format.JSON, Format.YAML}:
-            self._terminal.note(f"there is more: --page-token {next_page_token}")
+        """Finish the list. The token is empty if there are no more pages."""
+        output_format = self._printer.format
+        if output_format.is_table:
+            columns = [column for column in self._view.columns if not column.wide or output_format is Format.WIDE]
+            tables.print_table(self._terminal, columns, self._buffered)
+        elif output_format in {Format.JSON, Format.YAML}:
+            self._printer.value(
+                {"items": [self._printer.as_json(item) for item in self._buffered], "nextPageToken": next_page_token}
+            )
+        if next_page_token and output_format not in {Format.JSON, Format.YAML}:
+            self._terminal.note(f"more results are available; use --all or --page-token {next_page_token}")
 
 
-def as_json(message: Message) -> dict[str, Any]:
-    """A message in proto JSON."""
-    from google.protobuf import json_format
-
-    return json_format.MessageToDict(message)
+def _decode_payloads(message: Message, fields: dict[str, Any]) -> None:
+    """Replace base64 JSON payloads in place. They get a new key so that a JSON string is never mistaken for base64."""
+    for field, value in message.ListFields():
+        if isinstance(value, bytes) and field.name in {"data", "result"}:
+            content_type = fields.get("contentType" if field.name == "data" else "resultContentType")
+            if content_type in {None, "application/json"}:
+                with contextlib.suppress(ValueError, RecursionError):
+                    fields[f"decoded{field.name.title()}"] = msgspec.json.decode(value)
+                    del fields[field.name]
+        elif field.message_type and not field.message_type.GetOptions().map_entry:
+            nested = fields[field.json_name]
+            for child, child_fields in (
+                zip(value, nested, strict=True) if isinstance(nested, list) else [(value, nested)]
+            ):
+                _decode_payloads(child, child_fields)

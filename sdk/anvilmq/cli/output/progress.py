@@ -1,4 +1,4 @@
-"""How far a long command is, on stderr: a bar for a person, a line each 5 s elsewhere, nothing when quiet."""
+"""Reports progress on stderr as a bar on a terminal, or as a line every five seconds otherwise."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ if TYPE_CHECKING:
     from anvilmq._clock import Clock
     from anvilmq.cli.output.terminal import Terminal
 
-EVERY_S: Final = 5.0
+REPORT_INTERVAL_S: Final = 5.0
 
 
 class Progress:
-    """Counts what is done. total: None when nobody knows. Use it as a context, so that the bar is taken away."""
+    """A context manager that reports progress towards `total`, which is None if unknown."""
 
-    def __init__(self, terminal: Terminal, clock: Clock, what: str, *, unit: str, total: int | None) -> None:
+    def __init__(self, terminal: Terminal, clock: Clock, label: str, *, unit: str, total: int | None) -> None:
         self._terminal = terminal
         self._clock = clock
-        self._what = what
+        self._label = label
         self._unit = unit
         self._total = total
         self._done = 0
-        self._began_at = clock.monotonic()
-        self._told_at = self._began_at
+        self._started_at = clock.monotonic()
+        self._reported_at = self._started_at
         self._bar: rich.progress.Progress | None = None
 
     def __enter__(self) -> Self:
@@ -43,22 +43,22 @@ class Progress:
             self._bar = None
 
     def add(self, count: int) -> None:
-        """That many more are done."""
+        """Record that `count` more items are done."""
         self._done += count
         if self._bar is not None:
             self._bar.update(self._bar.task_ids[0], completed=self._done)
-        elif self._clock.monotonic() - self._told_at >= EVERY_S:
-            self._told_at = self._clock.monotonic()
+        elif self._clock.monotonic() - self._reported_at >= REPORT_INTERVAL_S:
+            self._reported_at = self._clock.monotonic()
             self._terminal.note(self.line())
 
     def line(self) -> str:
-        """Where it stands: "load: 1200 of 5000 lines (24%), 400/s, 9s left"."""
-        took_s = self._clock.monotonic() - self._began_at
+        """Return a status line such as "load: 1200 of 5000 lines (24%), 400/s, 9s left"."""
+        took_s = self._clock.monotonic() - self._started_at
         rate = self._done / took_s if took_s > 0 else 0.0
         parts = [self._count(), f"{rate:.0f}/s"]
         if self._total is not None and rate > 0:
             parts.append(f"{_times.short(round(max(self._total - self._done, 0) / rate * 1_000))} left")
-        return f"{self._what}: {', '.join(parts)}"
+        return f"{self._label}: {', '.join(parts)}"
 
     def _count(self) -> str:
         if self._total is None:
@@ -92,6 +92,6 @@ class Progress:
             console=Console(file=self._terminal.stderr),
             transient=True,
         )
-        bar.add_task(self._what, total=self._total)
+        bar.add_task(self._label, total=self._total)
         bar.start()
         return bar

@@ -1,4 +1,4 @@
-"""Tables and details for people: fitted to the screen on a terminal, uncut and plain elsewhere."""
+"""Formats tables and detail lists. Tables are truncated to fit only when stdout is a terminal."""
 
 from __future__ import annotations
 
@@ -9,19 +9,18 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 import msgspec
 
-from anvilmq.cli.output.terminal import visible
+from anvilmq.cli.output.terminal import escape_controls
 
 if TYPE_CHECKING:
     from anvilmq.cli.output.terminal import Terminal
 
 M = TypeVar("M")
 _GAP: Final = "   "
-_NARROWEST: Final = 8
-"""Places; a column is not cut below them."""
+_MIN_COLUMN_WIDTH: Final = 8
 
 
 class Column(msgspec.Struct, Generic[M], frozen=True):
-    """A column: its title, the text of its cells, and whether only `-o wide` shows it."""
+    """A table column. If `wide` is set, it appears only with `-o wide`."""
 
     title: str
     cell: Callable[[M], str]
@@ -29,9 +28,9 @@ class Column(msgspec.Struct, Generic[M], frozen=True):
 
 
 def print_table(terminal: Terminal, columns: Sequence[Column[M]], items: Sequence[M]) -> None:
-    """One line an item below the titles. Without items a note says so, and stdout stays empty."""
+    """Print a header and one row per item. If there are no items, print only a note to stderr."""
     if not items:
-        terminal.note("none found")
+        terminal.note("no results")
         return
     rows = [[one_line(column.cell(item)) for column in columns] for item in items]
     titles = [column.title for column in columns]
@@ -43,18 +42,18 @@ def print_table(terminal: Terminal, columns: Sequence[Column[M]], items: Sequenc
 
 
 def print_details(terminal: Terminal, fields: Sequence[tuple[str, str]]) -> None:
-    """One field a line, those without a value left out; further lines of a value are indented."""
+    """Print the non-empty fields as aligned labels and values."""
     shown = [(name, value) for name, value in fields if value]
     indent = max((width(name) for name, _ in shown), default=0) + 1 + len(_GAP)
     for name, value in shown:
-        first, *rest = visible(value).splitlines() or [""]
+        first, *rest = escape_controls(value).splitlines() or [""]
         terminal.out(f"{name}:".ljust(indent) + first)
         for line in rest:
             terminal.out(" " * indent + line)
 
 
 def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
-    """Lines whose columns stand below each other, without spaces at the end; an empty cell is a dash."""
+    """Pad cells so that the columns line up. Empty cells become dashes."""
     filled = [[cell or "-" for cell in row] for row in rows]
     widths = [max(map(width, column)) for column in zip(*filled, strict=True)]
     return [
@@ -64,33 +63,30 @@ def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
 
 
 def one_line(text: str) -> str:
-    """Text for a cell: no line ends, no control characters."""
-    return visible(" ".join(text.split())) if not text.isprintable() else text
+    """Collapse line breaks and escape control characters so that text fits in a cell."""
+    return escape_controls(" ".join(text.split())) if not text.isprintable() else text
 
 
 def width(text: str) -> int:
-    """Places on the screen that a text takes."""
+    """Return the number of terminal columns that the text occupies."""
     if text.isascii():
         return len(text)
     return sum(2 if unicodedata.east_asian_width(c) in "WF" else 0 if unicodedata.combining(c) else 1 for c in text)
 
 
-def _fitted(rows: Sequence[Sequence[str]], room: int) -> list[list[str]]:
-    """The rows with their widest columns cut, until a line has room. The first column names the item: it stays whole.
-
-    room: places on the screen.
-    """
+def _fitted(rows: Sequence[Sequence[str]], max_width: int) -> list[list[str]]:
+    """Truncate the widest columns until the rows fit. The first column identifies the item, so it is kept whole."""
     widths = [max(map(width, column)) for column in zip(*rows, strict=True)]
-    excess = sum(widths) + len(_GAP) * (len(widths) - 1) - room
-    while excess > 0 and len(widths) > 1 and max(widths[1:]) > _NARROWEST:
+    excess = sum(widths) + len(_GAP) * (len(widths) - 1) - max_width
+    while excess > 0 and len(widths) > 1 and max(widths[1:]) > _MIN_COLUMN_WIDTH:
         widest = max(range(1, len(widths)), key=widths.__getitem__)
         widths[widest] -= 1
         excess -= 1
-    return [[cut(cell, size) for cell, size in zip(row, widths, strict=True)] for row in rows]
+    return [[truncate(cell, size) for cell, size in zip(row, widths, strict=True)] for row in rows]
 
 
-def cut(cell: str, size: int) -> str:
-    """Text that takes at most that many places on the screen, with a sign at its end when some is left out."""
+def truncate(cell: str, size: int) -> str:
+    """Truncate text to `size` terminal columns, ending with an ellipsis if anything was removed."""
     if width(cell) <= size:
         return cell
     kept = cell[: size - 1]

@@ -1,4 +1,4 @@
-"""The three streams of the command line: data on stdout, everything else on stderr, questions on both."""
+"""Wraps the standard streams. Results go to stdout, and all other messages go to stderr."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal, TextIO
 
-from anvilmq.cli.exits import FAILED, Stopped, UsageProblem
+from anvilmq.cli.exits import FAILED, CommandExit, UsageError
 
 if TYPE_CHECKING:
-    from typing import BinaryIO
+    pass
 
 
 class Terminal:
-    """Streams, and whether people sit before them. `quiet` silences notes and progress, never errors.
+    """The standard streams. `quiet` suppresses notes and progress, but not errors.
 
-    Data that cannot be written ends the command; notes and errors that cannot are lost.
+    A failed write to stdout ends the command. A failed write to stderr is ignored.
     """
 
     def __init__(
@@ -30,93 +30,90 @@ class Terminal:
         *,
         quiet: bool = False,
     ) -> None:
-        # Those of the process are None when it was started without them. Data that is written there is not to be lost.
-        self.stdin = stdin or sys.stdin or _nowhere("r")
-        self.stdout = stdout or sys.stdout or _nowhere("r")
-        self.stderr = stderr or sys.stderr or _nowhere("w")
+        # A stream is None if the process started with it closed. The stdout fallback is read-only so that writes fail
+        # instead of silently discarding results.
+        self.stdin = stdin or sys.stdin or _open_devnull("r")
+        self.stdout = stdout or sys.stdout or _open_devnull("r")
+        self.stderr = stderr or sys.stderr or _open_devnull("w")
         self.quiet = quiet
 
     @property
     def out_is_tty(self) -> bool:
-        """Whether a person reads the data."""
+        """Whether stdout is a terminal."""
         return self.stdout.isatty()
 
     @property
     def err_is_tty(self) -> bool:
-        """Whether a person reads the rest."""
+        """Whether stderr is a terminal."""
         return self.stderr.isatty()
 
     def out(self, line: str) -> None:
-        """One line of data."""
+        """Write a line to stdout, escaping control characters if it is a terminal."""
+        self.write(f"{escape_controls(line) if self.out_is_tty else line}\n")
+
+    def write(self, text: str) -> None:
+        """Write text that is already escaped to stdout."""
         with self._writing():
-            self.stdout.write(f"{line}\n")
+            self.stdout.write(text)
 
     def flush(self) -> None:
-        """Hand on the data that was written."""
+        """Flush stdout."""
         with self._writing():
             self.stdout.flush()
 
     def out_bytes(self, data: bytes) -> None:
-        """Data as it is, such as a result; text ends with a line end."""
+        """Write a payload to stdout. Text ends with a newline, and binary data is never written to a terminal."""
         text = _text(data)
         if text is not None:
-            self.out((visible(text) if self.out_is_tty else text).removesuffix("\n"))
+            self.out(text.removesuffix("\n"))
         elif self.out_is_tty:
-            self.out(f"({len(data)} bytes that are no text; redirect the output to keep them)")
+            self.out(f"({len(data)} bytes of binary data; redirect the output to save it)")
         else:
             with self._writing():
                 self.stdout.flush()
                 self.stdout.buffer.write(data)
 
     def note(self, line: str) -> None:
-        """One line beside the data."""
+        """Write a line to stderr unless --quiet is set."""
         if not self.quiet:
             self.error(line)
 
     def error(self, line: str) -> None:
-        """One line that is always shown."""
+        """Write a line to stderr, escaping control characters."""
         with contextlib.suppress(OSError):
-            self.stderr.write(f"{visible(line)}\n")
+            self.stderr.write(f"{escape_controls(line)}\n")
             self.stderr.flush()
 
-    def read_bytes(self) -> bytes:
-        """All of stdin."""
-        return self.binary_stdin().read()
-
-    def binary_stdin(self) -> BinaryIO:
-        """stdin as bytes."""
-        return self.stdin.buffer
-
     def confirm(self, question: str) -> bool:
-        """Ask on stderr, read a line from stdin. UsageProblem when nobody sits there who could answer."""
+        """Ask a yes-or-no question. Raises UsageError if stdin is not a terminal."""
         if not self.stdin.isatty():
-            raise UsageProblem("", f"{question} Nobody can answer here; say --yes to go on without a question")
+            raise UsageError("", f"{question} Cannot prompt because stdin is not a terminal; use --yes to confirm")
         self.stderr.write(f"{question} [y/N] ")
         self.stderr.flush()
-        with _ending_at_once():
+        with _interruptible():
             return self.stdin.readline().strip().lower() in {"y", "yes"}
 
     @contextlib.contextmanager
     def _writing(self) -> Iterator[None]:
-        """Stopped when the data cannot be written; without a word when whoever read it has gone."""
+        """Turn write errors into CommandExit. A broken pipe exits without a message."""
         try:
             yield
-        except OSError as problem:
-            # Python would complain once more when it flushes at exit.
+        except OSError as error:
+            # Redirect stdout so that Python's final flush does not report the error again.
             os.dup2(os.open(os.devnull, os.O_WRONLY), self.stdout.fileno())
-            if isinstance(problem, BrokenPipeError):
-                raise Stopped(FAILED) from problem
-            told = problem.strerror or "it is closed"
-            raise Stopped(FAILED, f"error: stdout cannot be written: {told}") from problem
+            if isinstance(error, BrokenPipeError):
+                raise CommandExit(FAILED) from error
+            reason = error.strerror or "it is closed"
+            raise CommandExit(FAILED, f"error: stdout cannot be written: {reason}") from error
 
 
-def _nowhere(mode: Literal["r", "w"]) -> TextIO:
+def _open_devnull(mode: Literal["r", "w"]) -> TextIO:
     return Path(os.devnull).open(mode, encoding="utf-8")
 
 
 @contextlib.contextmanager
-def _ending_at_once() -> Iterator[None]:
-    """Let Ctrl-C end a question. A running event loop would keep it for its next turn, which a read does not give."""
+def _interruptible() -> Iterator[None]:
+    """Let Ctrl-C interrupt a blocking read. The event loop's handler would wait until the read returns."""
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         yield
@@ -124,8 +121,8 @@ def _ending_at_once() -> Iterator[None]:
         signal.signal(signal.SIGINT, before)
 
 
-def visible(text: str) -> str:
-    """Text whose control characters cannot move the cursor or colour the screen; tabs and line ends stay."""
+def escape_controls(text: str) -> str:
+    """Escape non-printable characters, except tabs and newlines, so that text cannot control the terminal."""
     if text.isprintable():
         return text
     return "".join(c if c.isprintable() or c in "\n\t" else c.encode("unicode_escape").decode() for c in text)

@@ -1,4 +1,4 @@
-"""The log of a worker process: one line each for people, JSON where nobody watches."""
+"""Formats worker logs as plain text on a terminal and as JSON otherwise."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from anvilmq._worker.logs import JobFields
+from anvilmq.cli.output.terminal import escape_controls
 
 if TYPE_CHECKING:
     from typing import TextIO
@@ -17,7 +18,7 @@ _FIELDS: Final = ("queue", "job_id", "job_name", "attempt", "worker_id", "err_ty
 
 
 def write_to(stream: TextIO) -> None:
-    """Write what is logged from INFO on to a stream, with the job that a handler runs. For a process of its own."""
+    """Configure the root logger to write INFO and above to a stream, tagged with the current job."""
     handler = logging.StreamHandler(stream)
     handler.setFormatter(PlainLines() if stream.isatty() else JsonLines())
     handler.addFilter(JobFields())
@@ -25,10 +26,9 @@ def write_to(stream: TextIO) -> None:
 
 
 class JsonLines(logging.Formatter):
-    """An object a line: ts, level, logger, event, and what is known of the job."""
+    """Formats each record as one JSON object that includes the current job's fields."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """See logging.Formatter."""
         line: dict[str, object] = {
             "ts": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds"),
             "level": record.levelname.lower(),
@@ -42,13 +42,12 @@ class JsonLines(logging.Formatter):
 
 
 class PlainLines(logging.Formatter):
-    """A line for people: time, level, event, job."""
+    """Formats each record as its time, level, message and job ID."""
 
     def __init__(self) -> None:
         super().__init__("%(asctime)s %(levelname)-7s %(message)s%(job)s", "%H:%M:%S")
 
     def format(self, record: logging.LogRecord) -> str:
-        """See logging.Formatter."""
         job_id = getattr(record, "job_id", "")
         record.job = f" [{job_id}]" if job_id and job_id not in record.getMessage() else ""
-        return super().format(record)
+        return escape_controls(super().format(record))

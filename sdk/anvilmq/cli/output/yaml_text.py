@@ -1,53 +1,24 @@
-"""YAML of what JSON can say, so that `-o yaml` needs no library."""
+"""Writes YAML that PyYAML, kubectl and YAML 1.2 parsers all read the same way."""
 
-from __future__ import annotations
-
-import json
 import re
-from typing import Any, Final
+from typing import Any
 
-_PLAIN: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_./-]*")
-# Line breaks and marks to YAML, plain characters to JSON.
-_UNSAFE: Final = re.compile("[\x7f-\x9f\u2028\u2029\ufeff\ufffe\uffff]")
-# Plain, these would be read as booleans, null or numbers by one of the YAML versions in use.
-_NOT_TEXT: Final = frozenset({"true", "false", "yes", "no", "on", "off", "y", "n", "null", "nan", "inf"})
+import yaml
+
+
+class _Dumper(yaml.SafeDumper):
+    pass
+
+
+def _represent_str(dumper: _Dumper, text: str) -> yaml.ScalarNode:
+    # PyYAML would leave `y` and `1e3` unquoted, but other parsers read them as a boolean and a number.
+    needs_quotes = re.match(r"[-+.0-9]|[yYnN]$", text) or not text.isprintable()
+    return dumper.represent_scalar("tag:yaml.org,2002:str", text, style='"' if needs_quotes else None)
+
+
+_Dumper.add_representer(str, _represent_str)
 
 
 def dump(value: Any) -> str:
-    """One document, without a line end after it. Value: what json.loads can return."""
-    return "\n".join(_lines(value))
-
-
-def _lines(value: Any) -> list[str]:
-    if isinstance(value, dict) and value:
-        return [line for key, item in value.items() for line in _entry(f"{_scalar(key)}:", item)]
-    if isinstance(value, list) and value:
-        return [line for item in value for line in _element(item)]
-    return [_scalar(value)]
-
-
-def _entry(key: str, value: Any) -> list[str]:
-    inner = _lines(value)
-    if not _is_block(value):
-        return [f"{key} {inner[0]}"]
-    indent = "" if isinstance(value, list) else "  "
-    return [key, *(f"{indent}{line}" for line in inner)]
-
-
-def _element(value: Any) -> list[str]:
-    first, *rest = _lines(value)
-    return [f"- {first}", *(f"  {line}" for line in rest)]
-
-
-def _is_block(value: Any) -> bool:
-    return isinstance(value, dict | list) and bool(value)
-
-
-def _scalar(value: Any) -> str:
-    if isinstance(value, str) and _PLAIN.fullmatch(value) and value.lower() not in _NOT_TEXT:
-        return value
-    if isinstance(value, float) and "." not in (text := json.dumps(value)):
-        # Without a point, YAML 1.1 reads 1e-06 as a text.
-        return text.replace("e", ".0e")
-    # A JSON scalar is a YAML scalar, but for some characters.
-    return _UNSAFE.sub(lambda found: f"\\u{ord(found[0]):04x}", json.dumps(value, ensure_ascii=False))
+    """Return a JSON-compatible value as a YAML document, without folding long lines."""
+    return yaml.dump(value, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=float("inf"))

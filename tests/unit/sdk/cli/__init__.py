@@ -1,1 +1,1 @@
-"""The command line, against a broker that is made up."""
+"""CLI tests that run against an in-process broker."""

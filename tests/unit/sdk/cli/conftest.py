@@ -1,11 +1,18 @@
-"""What the tests of the command line are handed."""
+"""Fixtures for the CLI tests."""
 
 import pytest
 
+from tests.unit.sdk.cli.broker import Broker
 from tests.unit.sdk.cli.shell import Shell
 
 
 @pytest.fixture
-def shell() -> Shell:
-    """A command line of its own, and the broker it talks to."""
-    return Shell()
+def broker():
+    with Broker() as running:
+        yield running
+
+
+@pytest.fixture
+def shell(broker, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    return Shell(broker)

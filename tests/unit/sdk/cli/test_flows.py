@@ -1,17 +1,11 @@
-"""Flows on the command line: added, run, drawn, followed, retried and cancelled."""
-
-from __future__ import annotations
+"""Adding, running, displaying, retrying and cancelling flows."""
 
 from pathlib import Path
 
 import pytest
 
-from anvilmq import errors
-from anvilmq_proto.v1 import flow_service_pb2 as pb
-from anvilmq_proto.v1 import flow_template_service_pb2 as templates
-from anvilmq_proto.v1 import job_service_pb2, types_pb2
+from anvilmq_proto.v1 import types_pb2
 from tests.support.rules import rule
-from tests.unit.sdk.cli.shell import NOW_MS, Shell
 
 TREE = """
 nodes:
@@ -30,6 +24,21 @@ nodes:
 """
 
 
+TEMPLATE = """
+name: import
+params: [{name: day}, {name: n, type: Integer, default: 2}, {name: tags, type: Array, default: []}]
+nodes:
+- {name: publish, job: {queue: q, name: publish}}
+- {name: load, parent: publish, job: {queue: q, name: load, data: [$(params.day), $(params.n), $(params.tags)]}}
+"""
+
+
+def add_flow(broker, children=1, on_failure="IGNORE"):
+    job = {"queue": "mail", "name": "send", "policy": {"max_attempts": 1}}
+    nodes = [{"job": job, "key": f"p{n}", "on_failure": f"CHILD_FAILURE_POLICY_{on_failure}"} for n in range(children)]
+    return broker.call("AddFlow", root={"job": job, "children": nodes}).flow_id
+
+
 @pytest.fixture
 def file(tmp_path: Path) -> str:
     path = tmp_path / "album.yaml"
@@ -37,351 +46,240 @@ def file(tmp_path: Path) -> str:
     return str(path)
 
 
-def test_the_tree_of_a_file_is_added_as_it_is_written(shell: Shell, file: str) -> None:
-    shell.broker.answer("AddFlow", pb.AddFlowResponse(flow_id="f1"))
-    shown = shell.run("flow", "add", file, "--idempotency-key", "album-7")
-    assert (shown.code, shown.out, shown.err) == (0, "f1\n", "")
-    (request,) = shell.broker.requests("AddFlow")
+def test_add_builds_the_tree_from_a_file(shell, broker, file):
+    result = shell.run("flow", "add", file, "--idempotency-key", "album-7")
+    assert (result.code, result.out, result.err) == (0, f"{broker.jobs()[0].job_id}\n", "")
+    (request,) = broker.requests("AddFlow")
     root = request.root
     assert (root.key, root.job.idempotency_key, root.job.data) == ("", "album-7", b'{"title":"a"}')
     cover, back = root.children
     assert (cover.key, cover.on_failure, cover.job.policy.max_attempts, cover.job.delay_ms) == ("cover", 2, 5, 2_000)
-    assert [(it.key, it.job.data) for it in cover.children] == [("source", b"1")]
+    assert [(node.key, node.job.data) for node in cover.children] == [("source", b"1")]
     assert (back.key, back.on_failure) == ("back", 0)
 
 
-def test_an_empty_key_is_refused_and_not_taken_for_none(shell: Shell, file: str) -> None:
+def test_empty_key_is_rejected(shell, broker, file):
     for words, option in (
         (("flow", "add", file), "--idempotency-key"),
         (("flow", "run", "import"), "--run-key"),
         (("schedule", "run", "nightly"), "--run-key"),
     ):
-        shown = shell.run(*words, option, "")
-        assert shown.code == 2
-        assert f"{option}: is empty" in shown.err
-    assert shell.broker.calls == []
+        result = shell.run(*words, option, "")
+        assert result.code == 2
+        assert f"{option}: is empty" in result.err
+    assert broker.calls == []
 
 
-def test_the_same_tree_under_the_same_key_is_the_earlier_flow(shell: Shell, file: str) -> None:
-    same = errors.IdempotencyKeyReused("in use", metadata={"same_request": "true", "flow_id": "f1"})
-    shell.broker.answer("AddFlow", same, errors.IdempotencyKeyReused("in use", metadata={"flow_id": "f1"}))
-    shown = shell.run("flow", "add", file, "--idempotency-key", "album-7")
-    assert (shown.code, shown.out, shown.err) == (0, "f1\n", "nothing was added: flow f1 has the key\n")
-    assert shell.run("flow", "add", file, "--idempotency-key", "album-7").code == 4
+def test_idempotency_key_matches_only_the_same_tree(shell):
+    command = "flow add - --idempotency-key k"
+    (flow_id,) = shell.run(command, stdin=TREE).lines
+    assert shell.run(command, stdin=TREE) == (
+        0,
+        f"{flow_id}\n",
+        f"flow {flow_id} already exists with this idempotency key\n",
+    )
+    assert shell.run(command, stdin=TREE.replace("fetch", "other")).code == 4
 
 
-def test_several_trees_of_a_file_are_added_all_or_none(shell: Shell) -> None:
-    flows = [pb.AddedFlow(flow_id="f1"), pb.AddedFlow(flow_id="f2")]
-    shell.broker.answer("AddFlowBulk", pb.AddFlowBulkResponse(flows=flows))
-    shown = shell.run("flow", "add", "-", stdin=f"{TREE}---{TREE}")
-    assert (shown.code, shown.out) == (0, "f1\nf2\n")
-    assert shell.run("flow", "add", "-", "--wait", stdin=f"{TREE}---{TREE}").code == 2
+def test_several_flows_are_added_atomically(shell, broker):
+    assert shell.run("flow add -", stdin=f"{TREE}---{TREE.replace('maxAttempts: 5', 'groupId: g')}").code == 4
+    assert shell.run("flow add - --wait", stdin=f"{TREE}---{TREE}").code == 2
+    assert not broker.jobs()
+    assert len(shell.run("flow add -", stdin=f"{TREE}---{TREE}").lines) == 2
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
-        ("nodes: []", "nodes: is empty"),
+        ("nodes: []", "nodes: must contain"),
         ("nodes: [{name: a, parent: b, job: {queue: q, name: n}}]", "nodes[0].parent: the first node is the root"),
-        ("nodes: [{name: a, onFailure: Ignore, job: {queue: q, name: n}}]", "nodes[0].onFailure: speaks to the parent"),
+        (
+            "nodes: [{name: a, onFailure: Ignore, job: {queue: q, name: n}}]",
+            "nodes[0].onFailure: cannot be set on the root",
+        ),
         (
             "nodes: [{name: a, job: {queue: q, nam: n}}]",
-            "nodes[0].job: Object contains unknown field `nam`; known are queue, name, ",
+            "nodes[0].job.nam: unknown field; valid fields are queue, name, ",
         ),
-        (f"{TREE}- name: late\n  parent: nobody\n  job: {{queue: q, name: n}}", "nodes[4].parent: 'nobody' does not"),
-        (f"{TREE}- name: late\n  job: {{queue: q, name: n}}", "nodes[4].parent: is missing"),
+        (f"{TREE}- name: late\n  parent: unknown\n  job: {{queue: q, name: n}}", "nodes[4].parent: 'unknown' must be"),
+        (f"{TREE}- name: late\n  job: {{queue: q, name: n}}", "nodes[4].parent: is required"),
         (
             f"{TREE}- name: cover\n  parent: album\n  job: {{queue: q, name: n}}",
-            "nodes[4].name: 'cover' is there twice",
+            "nodes[4].name: duplicate name",
         ),
-        (f"{TREE}params: [{{name: day}}]", "params: a tree that is added at once has none"),
-        ("kind: JobScheduler", "only FlowTemplate of anvilmq.io/v1alpha1 is read here"),
+        (f"{TREE}params: [{{name: day}}]", "params: not supported"),
+        ("kind: JobScheduler", "expected a FlowTemplate"),
     ],
 )
-def test_a_tree_that_is_none_is_told_with_its_place_and_nothing_is_added(shell: Shell, text: str, said: str) -> None:
-    shown = shell.run("flow", "add", "-", stdin=text)
-    assert shown.code == 2
-    assert said in shown.err
-    assert not shell.broker.calls
+def test_invalid_tree_is_rejected_with_its_field_path(shell, broker, text, message):
+    result = shell.run("flow", "add", "-", stdin=text)
+    assert result.code == 2
+    assert message in result.err
+    assert not broker.calls
 
 
-def test_waiting_for_a_flow_gives_the_result_of_its_root(shell: Shell, file: str) -> None:
-    shell.broker.answer("AddFlow", pb.AddFlowResponse(flow_id="f1"))
-    done = types_pb2.Job(job_id="f1", state="JOB_STATE_COMPLETED", result=b'"3 pages"', finished_at_ms=NOW_MS)
-    shell.broker.answer("WaitJob", job_service_pb2.WaitJobResponse(job=done, finished=True))
-    shown = shell.run("flow", "add", file, "--wait")
-    assert (shown.code, shown.out, shown.err) == (0, '"3 pages"\n', "added f1\n")
+def test_wait_prints_the_result_of_the_root(shell, broker):
+    broker.before("WaitJob", lambda: broker.complete(broker.claim("q"), b"3"))
+    command, text = "flow add - --wait --idempotency-key k", "nodes: [{name: a, job: {queue: q, name: n}}]"
+    assert shell.run(command, stdin=text) == (0, "3\n", f"added {broker.jobs()[0].job_id}\n")
+    again = shell.run(command, stdin=text)
+    assert again[:2] == (0, "3\n")
+    assert "added" not in again.err
 
 
-def test_waiting_for_a_flow_that_was_there_does_not_say_that_it_was_added(shell: Shell, file: str) -> None:
-    shell.broker.answer(
-        "AddFlow", errors.IdempotencyKeyReused("in use", metadata={"same_request": "true", "flow_id": "f1"})
-    )
-    done = types_pb2.Job(job_id="f1", state="JOB_STATE_COMPLETED", finished_at_ms=NOW_MS)
-    shell.broker.answer("WaitJob", job_service_pb2.WaitJobResponse(job=done, finished=True))
-    shown = shell.run("flow", "add", file, "--idempotency-key", "album-7", "--wait")
-    assert (shown.code, shown.err) == (0, "nothing was added: flow f1 has the key\n")
+def test_run_parses_parameters_by_their_declared_types(shell, broker):
+    shell.run("flow template apply -", stdin=TEMPLATE)
+    command = "flow run import -p day=2026 -p n=8 -p tags=[1] --run-key k --header tenant=t1"
+    (flow_id,) = shell.run(command).lines
+    job = broker.jobs()[1]
+    assert (job.data, job.headers["tenant"]) == (b'["2026",8,[1]]', "t1")
+    assert shell.run(command).err == f"flow {flow_id} already exists with this run key\n"
+    assert shell.run("flow run import -p n=many") == (2, "", "error: --param: n must be a JSON integer, got 'many'\n")
 
 
-# ------------------------------------------------------------------------------------------------------- templates
-
-
-def declared() -> templates.GetFlowTemplateResponse:
-    """A template with a parameter of two types."""
-    types = templates
-    parameters = [
-        types.FlowParameter(name="day"),
-        types.FlowParameter(name="parts", type="PARAMETER_TYPE_INTEGER", default_json="2"),
-        types.FlowParameter(name="tags", type="PARAMETER_TYPE_ARRAY"),
-    ]
-    return types.GetFlowTemplateResponse(template=types.FlowTemplate(name="import", parameters=parameters))
-
-
-def test_a_template_is_run_with_parameters_of_the_types_it_declares(shell: Shell) -> None:
-    shell.broker.answer("GetFlowTemplate", declared())
-    shell.broker.answer("RunFlowTemplate", templates.RunFlowTemplateResponse(flow_id="f1", existing=True))
-    shown = shell.run(
-        *("flow", "run", "import", "-p", "day=2026", "-p", "parts=8", "-p", 'tags=["a"]', "--run-key", "k"),
-        *("--header", "tenant=t1"),
-    )
-    assert (shown.code, shown.out, shown.err) == (0, "f1\n", "nothing was added: flow f1 has the run key\n")
-    (request,) = shell.broker.requests("RunFlowTemplate")
-    assert (request.template, request.run_key, dict(request.headers)) == ("import", "k", {"tenant": "t1"})
-    assert request.parameters_json == '{"day": "2026", "parts": 8, "tags": ["a"]}'
-    shown = shell.run("flow", "run", "import", "-p", "parts=many")
-    assert (shown.code, shown.err) == (2, "error: --param: parts is of type integer, and 'many' is no JSON\n")
-
-
-def test_parameters_may_come_as_one_object_which_is_sent_as_written(shell: Shell) -> None:
-    shell.broker.answer("RunFlowTemplate", templates.RunFlowTemplateResponse(flow_id="f1"))
-    assert shell.run("flow", "run", "import", "--params", '{"n": 12345678901234567890}').code == 0
-    assert shell.broker.requests("RunFlowTemplate")[0].parameters_json == '{"n": 12345678901234567890}'
-    assert not shell.broker.requests("GetFlowTemplate")
-    assert "is no JSON object" in shell.run("flow", "run", "import", "--params", "[1]").err
+def test_params_object_is_validated_and_sent_verbatim(shell, broker):
+    shell.run("flow", "run", "import", "--params", '{"n": 12345678901234567890}')
+    assert broker.requests("RunFlowTemplate")[0].parameters_json == '{"n": 12345678901234567890}'
+    assert not broker.requests("GetFlowTemplate")
+    assert "must be a JSON object" in shell.run("flow", "run", "import", "--params", "[1]").err
     typed = shell.run("flow", "run", "import", "--params", "{n: 5}").err
-    assert typed.startswith("error: --params: the text is no JSON")
-    assert typed.endswith("; quote it for the shell\n")
-    assert "quote" not in shell.run("flow", "run", "import", "--params", "-", stdin="{n: 5}").err
+    assert typed.startswith("error: --params: the value is not valid JSON")
+    assert typed.endswith("; check your shell quoting\n")
+    assert "quoting" not in shell.run("flow", "run", "import", "--params", "-", stdin="{n: 5}").err
 
 
-def test_a_dry_run_prints_the_tree(shell: Shell) -> None:
-    child = types_pb2.FlowNode(key="load", job=types_pb2.JobSpec(queue="q", name="load", data=b"1"))
-    root = types_pb2.FlowNode(job=types_pb2.JobSpec(queue="q", name="publish"), children=[child])
-    shell.broker.answer("RunFlowTemplate", templates.RunFlowTemplateResponse(rendered=root))
-    shown = shell.run("flow", "run", "import", "--dry-run")
-    assert shown.out.splitlines() == ["q/publish", "└─ load  q/load", "root: no data", "load: 1"]
-    assert shell.broker.requests("RunFlowTemplate")[0].dry_run
-
-
-# --------------------------------------------------------------------------------------------------------- drawing
-
-
-def node(key: str, state: str, *children: pb.FlowTree, **fields: object) -> pb.FlowTree:
-    """A node of a tree that is there."""
-    job = types_pb2.Job(
-        job_id=f"id-{key or 'root'}",
-        queue="images",
-        name="resize",
-        state=f"JOB_STATE_{state.upper()}",
-        node_key=key,
-        child_count=len(children),
-        **fields,  # type: ignore[arg-type]
-    )
-    return pb.FlowTree(job=job, children=children)
-
-
-def flow(*children: pb.FlowTree, state: str = "waiting_children", **fields: object) -> pb.GetFlowResponse:
-    """A flow with these below its root."""
-    counts = types_pb2.JobCounts(completed=3, active=1, failed=1)
-    return pb.GetFlowResponse(root=node("", state, *children, **fields), counts=counts)
-
-
-def test_a_flow_is_drawn_with_what_each_job_does(shell: Shell) -> None:
-    failed = node(
-        *("source", "failed"),
-        finish_reason="FINISH_REASON_ATTEMPTS_EXHAUSTED",
-        finish_message="ValueError: no",
-        attempt=3,
-        started_at_ms=NOW_MS - 9_000,
-        finished_at_ms=NOW_MS - 4_000,
-    )
-    answer = flow(
-        node("cover", "waiting_children", failed, pending_children=1),
-        node("back", "active", started_at_ms=NOW_MS - 2_000),
-        node("spine", "completed"),
-        pending_children=2,
-    )
-    shell.broker.answer("GetFlow", answer)
-    shown = shell.run("flow", "tree", "id-root")
-    assert shown.out.splitlines() == [
-        "images/resize  waiting_children  waits for 2 of 3  id-root",
-        "├─ cover  images/resize  waiting_children  waits for 1 of 1  id-cover",
-        "│  └─ source  images/resize  failed  attempts_exhausted: ValueError: no, attempt 3, took 5s  id-source",
-        "├─ back  images/resize  active  for 2s  id-back",
-        "└─ spine  images/resize  completed  id-spine",
-        "4/5 ended: 1 active, 3 completed, 1 failed",
+def test_dry_run_prints_the_tree_and_adds_nothing(shell, broker):
+    shell.run("flow template apply -", stdin=TEMPLATE)
+    assert shell.run("flow run import -p day=x --dry-run").lines == [
+        "q/publish",
+        "└─ load q/load ignore",
+        "root: no data",
+        'load: ["x",2,[]]',
     ]
-    assert shell.broker.requests("GetFlow") == [pb.GetFlowRequest(job_id="id-root", from_root=True, max_children=1_000)]
-    assert shell.run("flow", "tree", "id-root", "-o", "json").json["root"]["job"]["jobId"] == "id-root"
-    shell.run("flow", "tree", "id-cover", "--from-here", "--depth", "2", "--max-children", "5")
-    assert shell.broker.requests("GetFlow")[-1] == pb.GetFlowRequest(job_id="id-cover", depth=2, max_children=5)
+    root = shell.run("flow run import -p day=x --dry-run -o json --decode").json["root"]
+    assert root["children"][0]["job"]["decodedData"] == ["x", 2, []]
+    assert not broker.jobs()
+
+
+def test_tree_shows_the_state_of_each_job(shell, broker):
+    (flow_id,) = shell.run("flow add -", stdin=TREE.replace("images, name: fetch", "web, name: fetch")).lines
+    ids = {job.node_key: job.job_id for job in broker.jobs()}
+    broker.fail(broker.claim("web"), retry_after_ms=1)
+    broker.advance(1)
+    broker.claim("web")
+    lease = broker.claim("images")
+    broker.advance(2)
+    broker.complete(lease)
+    assert shell.run("flow tree", ids["back"]).out.splitlines() == [
+        f"albums/album  waiting_children  waiting for 1 of 2  {flow_id}",
+        f"├─ cover  images/resize  waiting_children  waiting for 1 of 1  {ids['cover']}",
+        f"│  └─ source  web/fetch  active  attempt 2, for 2s  {ids['source']}",
+        f"└─ back  images/resize  completed  took 2s  {ids['back']}",
+        "1/4 finished: 1 active, 2 waiting_children, 1 completed",
+    ]
+    root = shell.run("flow tree --from-here --depth 1 -o json", ids["cover"]).json["root"]
+    assert (root["job"]["jobId"], "children" in root) == (ids["cover"], False)
+    assert {f"Flow: {flow_id} as cover, on failure fail_parent", f"Parent: {flow_id}", "Children: 1, 1 pending"} <= set(
+        shell.run("job get", ids["cover"]).lines
+    )
 
 
 @rule("5.3")
-def test_a_job_that_failed_children_block_is_drawn_so(shell: Shell) -> None:
-    blocks = types_pb2.CHILD_FAILURE_POLICY_BLOCK_PARENT
-    children = [node(key, "failed", on_failure=blocks) for key in "ab"]
-    shell.broker.answer("GetFlow", flow(*children[:1], pending_children=1), flow(*children, pending_children=2))
-    assert "  waits for 1 of 1, 1 failed and blocks it  id-root" in shell.run("flow", "tree", "f").out
-    assert "  waits for 2 of 2, 2 failed and block it  id-root" in shell.run("flow", "tree", "f").out
+def test_tree_shows_a_blocked_parent(shell, broker):
+    flow_id = add_flow(broker, 2, "BLOCK_PARENT")
+    for expected in ("1 failed child ", "2 failed children "):
+        broker.fail(broker.claim())
+        assert f"waiting for 2 of 2, blocked by {expected}" in shell.run("flow tree", flow_id).out
 
 
-def test_a_long_error_is_cut_in_the_tree(shell: Shell) -> None:
-    shell.broker.answer("GetFlow", flow(node("a", "failed", finish_message="x" * 1_000)))
-    assert f"failed  {'x' * 199}…  id-a" in shell.run("flow", "tree", "f").out
+def test_tree_truncates_and_escapes_errors(shell, broker):
+    flow_id = add_flow(broker)
+    broker.fail(broker.claim(), "\x1b" + "x" * 500)
+    assert f"attempts_exhausted: ValueError: \\x1b{'x' * 166}…" in shell.run("flow tree", flow_id).out
 
 
-def test_of_many_siblings_those_that_matter_are_drawn_and_the_others_counted(shell: Shell) -> None:
-    children = [node(f"p{n}", "completed") for n in range(30)]
-    children[25] = node("p25", "failed")
-    children[28] = node("p28", "active", started_at_ms=NOW_MS)
-    shell.broker.answer("GetFlow", flow(*children))
-    drawn = shell.run("flow", "tree", "f").out.splitlines()
-    assert len(drawn) == 1 + 19 + 1 + 1
-    keys = [line.split()[1] for line in drawn[1:20]]
-    assert keys == [*(f"p{n}" for n in range(17)), "p25", "p28"]
-    assert drawn[20] == "└─ … 11 more: 11 completed"
-    assert len(shell.run("flow", "tree", "f", "--all").out.splitlines()) == 32
+def test_tree_prefers_failed_and_active_siblings_when_folding(shell, broker):
+    flow_id = add_flow(broker, 30)
+    for _ in range(28):
+        broker.complete(broker.claim())
+    broker.fail(broker.claim())
+    broker.claim()
+    lines = shell.run("flow tree", flow_id).lines
+    assert [line.split()[1] for line in lines[1:20]] == [f"p{n}" for n in (*range(17), 28, 29)]
+    assert lines[20] == "└─ … 11 more: 11 completed"
+    assert len(shell.run("flow tree --all", flow_id).lines) == 32
 
 
-def test_siblings_in_a_state_of_a_newer_broker_are_drawn_last(shell: Shell) -> None:
-    children = [node(f"p{n}", "completed") for n in range(30)]
-    children[0].job.ClearField("state")
-    shell.broker.answer("GetFlow", flow(*children))
-    drawn = shell.run("flow", "tree", "f").out.splitlines()
-    assert [line.split()[1] for line in drawn[1:20]] == [f"p{n}" for n in range(1, 20)]
+def test_tree_folds_unknown_states_first(shell, broker):
+    broker.inject("GetFlow", lambda response: response.root.children[0].job.ClearField("state"))
+    lines = shell.run("flow tree", add_flow(broker, 30)).lines
+    assert [line.split()[1] for line in lines[1:20]] == [f"p{n}" for n in range(1, 20)]
 
 
-def test_children_that_were_not_read_are_told(shell: Shell) -> None:
-    answer = flow(node("a", "completed"))
-    answer.root.job.child_count = 5
-    shell.broker.answer("GetFlow", answer)
-    assert "└─ … 4 more that were not read (--max-children, --depth)" in shell.run("flow", "tree", "f").out
+def test_tree_counts_children_that_were_not_fetched(shell, broker):
+    assert "└─ … 4 more not fetched" in shell.run("flow tree --max-children 1", add_flow(broker, 5)).out
 
 
-def test_a_line_fits_the_screen_where_somebody_watches(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tree_is_truncated_only_on_a_terminal(shell, broker, monkeypatch):
     monkeypatch.setenv("COLUMNS", "30")
-    shell.broker.answer("GetFlow", flow(node("a" * 50, "completed")))
-    assert max(len(line) for line in shell.run("flow", "tree", "f").out.splitlines()) > 30
-    drawn = shell.run("flow", "tree", "f", tty=True).out.splitlines()
-    assert drawn[1] == f"└─ {'a' * 26}…"
-
-
-def test_names_of_others_cannot_move_the_cursor(shell: Shell) -> None:
-    shell.broker.answer("GetFlow", flow(node("a\x1b[2J", "completed")))
-    assert "\x1b" not in shell.run("flow", "tree", "f").out
-
-
-# -------------------------------------------------------------------------------------------------------- following
-
-
-def waits(*finished: bool) -> list[job_service_pb2.WaitJobResponse]:
-    """The answers while a root goes on, and at its end."""
-    return [job_service_pb2.WaitJobResponse(finished=it, job=types_pb2.Job(job_id="id-root")) for it in finished]
+    flow_id = add_flow(broker)
+    assert len(shell.run("flow tree", flow_id).out.splitlines()[0]) > 30
+    assert len(shell.run("flow tree", flow_id, tty=True).out.splitlines()[0]) == 30
 
 
 @pytest.mark.parametrize(("state", "code"), [("completed", 0), ("failed", 1), ("cancelled", 1)])
-def test_a_flow_is_followed_until_its_root_has_ended(shell: Shell, state: str, code: int) -> None:
-    going, over = flow(node("a", "active", started_at_ms=NOW_MS)), flow(node("a", "completed"), state=state)
-    over.root.job.finished_at_ms = NOW_MS
-    shell.broker.answer("GetFlow", going, going, over)
-    shell.broker.answer("WaitJob", *waits(False, True))
-    shown = shell.run("flow", "watch", "id-a")
-    assert shown.code == code
-    assert shown.out.splitlines()[0].startswith(f"images/resize  {state}")
-    assert [request.job_id for request in shell.broker.requests("WaitJob")] == ["id-root", "id-root"]
-    assert ("flow id-root:" in shown.err) == (code == 1)
+def test_watch_follows_the_root_until_it_finishes(shell, broker, state, code):
+    flow_id, child = add_flow(broker), broker.claim()
+    finish = {
+        "completed": lambda: broker.complete(broker.claim()),
+        "failed": lambda: broker.fail(broker.claim()),
+        "cancelled": lambda: broker.call("CancelFlow", flow_id=flow_id),
+    }
+    broker.before("WaitJob", lambda: broker.complete(child), finish[state])
+    result = shell.run("flow watch", child["job_id"])
+    assert result.code == code
+    assert result.lines[0].startswith(f"mail/send {state}")
+    assert (f"flow {flow_id}:" in result.err) == (code == 1)
 
 
-def test_on_a_terminal_the_tree_is_drawn_meanwhile_and_elsewhere_a_line_each_five_seconds(shell: Shell) -> None:
-    going, over = flow(node("a", "active", started_at_ms=NOW_MS)), flow(node("a", "completed"), state="completed")
-
-    def slow(_request: object) -> pb.GetFlowResponse:
-        shell.clock.now += 6
-        return going if len(shell.broker.requests("GetFlow")) < 3 else over
-
-    shell.broker.answer("GetFlow", slow)
-    shell.broker.answer("WaitJob", *waits(False, True))
-    shown = shell.run("flow", "watch", "id-root")
-    assert "flow id-root: 4/5 ended: 1 active, 3 completed, 1 failed" in shown.err.splitlines()
-    other = Shell()
-    other.broker.answer("GetFlow", going, going, over)
-    other.broker.answer("WaitJob", *waits(False, True))
-    assert "└─ a  images/resize  active" in other.run("flow", "watch", "id-root", tty=True).err
-    quiet = Shell()
-    quiet.broker.answer("GetFlow", over)
-    quiet.broker.answer("WaitJob", *waits(True))
-    assert quiet.run("-q", "flow", "watch", "id-root", tty=True).err == ""
+def test_watch_draws_a_tree_on_a_terminal_and_prints_lines_otherwise(shell, broker):
+    command = f"flow watch {add_flow(broker)} --timeout 7s"
+    assert shell.run(command).err.count("0/2 finished") == 1
+    assert "└─ p0  mail/send  waiting" in shell.run(command, tty=True).err
+    assert shell.run(command, "-q", tty=True).err.startswith("error: timed out")
 
 
-def test_a_watch_that_takes_too_long_leaves_the_flow_alone(shell: Shell) -> None:
-    shell.broker.answer("GetFlow", flow(node("a", "waiting")))
-
-    def poll(request: job_service_pb2.WaitJobRequest) -> job_service_pb2.WaitJobResponse:
-        shell.clock.now += request.wait_ms / 1_000
-        return waits(False)[0]
-
-    shell.broker.answer("WaitJob", poll)
-    shell.broker.answer("GetJob", job_service_pb2.GetJobResponse(job=types_pb2.Job(job_id="id-root")))
-    shown = shell.run("flow", "watch", "id-root", "--timeout", "3s")
-    assert shown.code == 5
-    assert "has not ended in time; it is left as it is" in shown.err
+def test_watch_timeout_leaves_the_flow_running(shell, broker):
+    flow_id = add_flow(broker)
+    assert shell.run("flow watch --timeout 3s", flow_id).code == 5
+    assert broker.job(flow_id).state == types_pb2.JOB_STATE_WAITING_CHILDREN
 
 
-# ------------------------------------------------------------------------------------------------------------- rest
+def test_cancel_and_retry_apply_to_the_whole_flow(shell, broker):
+    flow_id = add_flow(broker, 2)
+    assert shell.run("flow cancel --reason old -o json", flow_id).json == {"cancelledCount": 3}
+    assert broker.job(flow_id).finish_message == "old"
+    assert shell.run("flow retry --reset-attempts", flow_id).out == "3 retried\n"
+    assert broker.requests("RetryFlow")[0].reset_attempts
+    broker.claim()
+    assert shell.run("flow cancel", flow_id).out == "2 cancelled, 1 asked to stop\n"
+    assert shell.run("flow retry -o name", flow_id).lines == [flow_id]
 
 
-def test_a_flow_is_retried_and_cancelled_as_a_whole(shell: Shell) -> None:
-    shell.broker.answer("RetryFlow", pb.RetryFlowResponse(retried_count=3))
-    shell.broker.answer("CancelFlow", pb.CancelFlowResponse(cancelled_count=4, signalled_count=1))
-    assert shell.run("flow", "retry", "f1", "--reset-attempts").out == "3 retried\n"
-    assert shell.broker.requests("RetryFlow") == [pb.RetryFlowRequest(flow_id="f1", reset_attempts=True)]
-    assert shell.run("flow", "cancel", "f1", "--reason", "old").out == "4 cancelled, 1 active, their workers are told\n"
-    assert shell.broker.requests("CancelFlow") == [pb.CancelFlowRequest(flow_id="f1", reason="old")]
-    assert shell.run("flow", "cancel", "f1", "-o", "json").json == {"cancelledCount": 4, "signalledCount": 1}
-    assert shell.run("flow", "retry", "f1", "-o", "name").out == "f1\n"
+def test_list_filters_flows_by_their_roots(shell, broker):
+    flow_id = add_flow(broker)
+    assert shell.run("flow list --queue mail --state active,waiting_children --state failed").lines == [
+        "ID QUEUE NAME STATE AGE",
+        f"{flow_id} mail send waiting_children 0ms",
+    ]
+    for flags in ("--queue other", "--template other", "--state failed"):
+        assert shell.run(f"flow list {flags}")[:2] == (0, "")
 
 
-def test_flows_are_listed_by_their_roots(shell: Shell) -> None:
-    root = types_pb2.Job(
-        job_id="f1", queue="albums", name="album", state="JOB_STATE_ACTIVE", created_at_ms=NOW_MS - 61_000
-    )
-    shell.broker.answer("ListFlows", pb.ListFlowsResponse(roots=[root]))
-    shown = shell.run("flow", "list", "--queue", "albums", "--template", "t", "--state", "active,waiting_children")
-    assert shown.out.splitlines() == ["ID   QUEUE    NAME    STATE    AGE", "f1   albums   album   active   1m1s"]
-    (request,) = shell.broker.requests("ListFlows")
-    assert (request.queue, request.template) == ("albums", "t")
-    assert list(request.root_states) == [types_pb2.JOB_STATE_ACTIVE, types_pb2.JOB_STATE_WAITING_CHILDREN]
-
-
-def test_no_state_of_a_list_of_flows_is_forgotten_when_it_is_repeated(shell: Shell) -> None:
-    shell.broker.answer("ListFlows", pb.ListFlowsResponse())
-    shell.run("flow", "list", "--state", "failed", "--state", "completed")
-    (request,) = shell.broker.requests("ListFlows")
-    assert list(request.root_states) == [types_pb2.JOB_STATE_FAILED, types_pb2.JOB_STATE_COMPLETED]
-
-
-def test_a_flow_is_shown_in_short_and_one_that_is_not_there_is_told(shell: Shell) -> None:
-    summary = pb.FlowSummary(
-        flow_id="f1",
-        state="JOB_STATE_FAILED",
-        finish_reason="FINISH_REASON_CHILD_FAILED",
-        finish_message="child 'cover' failed",
-        counts=types_pb2.JobCounts(completed=1, failed=2),
-    )
-    shell.broker.answer("BatchGetFlows", pb.BatchGetFlowsResponse(flows=[summary]), pb.BatchGetFlowsResponse())
-    shown = shell.run("flow", "get", "f1").out.splitlines()
-    assert "Reason:   child_failed: child 'cover' failed" in shown
-    assert "Nodes:    1 completed, 2 failed" in shown
-    gone = shell.run("flow", "get", "f1")
-    assert (gone.code, gone.err) == (3, "error: there is no flow f1 (FLOW_NOT_FOUND)\n")
+def test_get_summarizes_a_flow(shell, broker):
+    flow_id = add_flow(broker, 1, "FAIL_PARENT")
+    broker.fail(broker.claim())
+    result = shell.run("flow get", flow_id)
+    assert {"State: failed", "Nodes: 2 failed"} <= set(result.lines)
+    assert "child_failed: " in result.out
+    assert shell.run("flow get f1") == (3, "", "error: flow f1 not found (FLOW_NOT_FOUND)\n")

@@ -1,7 +1,6 @@
-"""Formats, times and what is seen on a screen."""
+"""YAML, time and table formatting."""
 
-import io
-from typing import Any
+import logging
 
 import pytest
 import yaml
@@ -9,8 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from anvilmq import _times, durations
-from anvilmq.cli.output import tables, yaml_text
-from anvilmq.cli.output.terminal import visible
+from anvilmq.cli.input import yaml_loader
+from anvilmq.cli.output import tables, worker_logs, yaml_text
+from anvilmq.cli.output.terminal import escape_controls
 
 JSON = st.recursive(
     st.none()
@@ -24,43 +24,49 @@ JSON = st.recursive(
 
 
 @given(JSON)
-def test_yaml_reads_back_as_what_was_written(value: Any) -> None:
-    assert yaml.load(io.StringIO(yaml_text.dump(value)), yaml.CSafeLoader) == value
+def test_yaml_round_trips(value):
+    text = yaml_text.dump(value)
+    assert yaml.safe_load(text) == value
+    assert yaml_loader.load_all(text.encode()) == [value]
 
 
-def test_yaml_is_written_in_blocks() -> None:
-    value = {"items": [{"id": "j1", "labels": {"a": "yes"}, "ids": []}, []], "next": ""}
-    assert yaml_text.dump(value) == 'items:\n- id: j1\n  labels:\n    a: "yes"\n  ids: []\n- []\nnext: ""'
+def test_yaml_uses_block_style_and_quotes_ambiguous_strings():
+    assert yaml_text.dump({"items": [{"id": "1e3", "a": "y"}]}) == 'items:\n- id: "1e3"\n  a: "y"\n'
 
 
 @pytest.mark.parametrize(
     ("ms", "text"),
     [(-5, "0ms"), (0, "0ms"), (999, "999ms"), (1_000, "1s"), (61_000, "1m1s"), (3_600_000, "1h"), (90_061_000, "1d1h")],
 )
-def test_lengths_of_time_are_shown_in_two_units(ms: int, text: str) -> None:
+def test_short_durations_use_at_most_two_units(ms, text):
     assert _times.short(ms) == text
 
 
 @given(st.integers(0, 2**50))
-def test_a_length_that_is_shown_exactly_reads_back(ms: int) -> None:
+def test_exact_durations_round_trip(ms):
     assert durations.parse_ms(_times.exact(ms)) == ms
 
 
-def test_instants_are_shown_in_utc_with_their_milliseconds() -> None:
+def test_timestamps_are_utc_with_milliseconds():
     assert _times.iso(1_900_000_000_007) == "2030-03-17T17:46:40.007Z"
     assert _times.iso(0) == ""
 
 
 @given(st.text())
-def test_no_control_character_is_left_in_what_is_shown(text: str) -> None:
-    shown = visible(text)
-    assert all(c.isprintable() or c in "\n\t" for c in shown)
-    assert visible(shown) == shown
+def test_control_characters_are_escaped(text):
+    result = escape_controls(text)
+    assert all(c.isprintable() or c in "\n\t" for c in result)
+    assert escape_controls(result) == result
 
 
-def test_columns_stand_below_each_other_also_with_wide_characters() -> None:
+def test_columns_align_with_wide_characters():
     assert tables.aligned([["名前", "b"], ["c", ""]]) == ["名前   b", "c      -"]
 
 
-def test_a_cell_is_one_line() -> None:
+def test_cell_is_a_single_line():
     assert tables.one_line("a\n b\tc\x1b[1m") == "a b c\\x1b[1m"
+
+
+def test_plain_worker_log_escapes_control_characters():
+    record = logging.makeLogRecord({"msg": "a\x1b[2J", "exc_text": "ValueError: \x07"})
+    assert worker_logs.PlainLines().format(record).endswith("a\\x1b[2J\nValueError: \\x07")

@@ -1,0 +1,52 @@
+"""Translates the protobuf field paths in error messages to the spelling in the user's file."""
+
+import re
+from typing import Any, Final
+
+from anvilmq.cli.input import validation
+from anvilmq.manifests import convert, specs
+
+_PATH: Final = re.compile(r"(?:^|(?<=; ))(?:scheduler\.|template\.|(?=root\b|parameters\[))([^\s:]+)(?=: )")
+_RENAMES: Final = (
+    (r"^spec\.schedule\.cron", "schedule"),
+    (r"^spec\.job", "jobTemplate"),
+    (r"^spec\.(schedule\.)?|policy\.", ""),
+    (r"^flow\.template", "flow.templateRef.name"),
+    (r"parameters", "params"),
+    (r"_json", ""),
+    (r"^catch_up$", "catchUpPolicy"),
+    (r"backoff\.jitter", "backoff.jitterPercent"),
+    (r"retain_\w+", "ttlSecondsAfterFinished"),
+    (r"_at_ms", "Time"),
+    (r"_ms", "Seconds"),
+)
+
+
+def translate(message: str, document: dict[str, Any]) -> str:
+    """Rewrite paths such as `scheduler.spec.schedule.time_zone` to `timeZone`, following the document's format."""
+    return _PATH.sub(lambda match: _translate_path(match[1], document), message)
+
+
+def _translate_path(path: str, document: dict[str, Any]) -> str:
+    # Label and header keys are the user's own text, so they must not be renamed.
+    path, *map_key = re.split(r"(?<=\.labels)|(?<=\.headers)", path, maxsplit=1)
+    is_manifest = "kind" in document
+    if is_manifest or not document.keys() & {"spec", "root"}:
+        spec = document["spec"] if is_manifest else document
+        job = spec.get("jobTemplate") or {}
+        if node_path := re.match(r"root(\.children\[\d+\])*", path):
+            index = convert.node_index(validation.decode(spec["nodes"], list[specs.Node]), path) or 0
+            path = f"nodes[{index}]{path[node_path.end() :].replace('.key', '.name')}"
+            job = spec["nodes"][index]["job"]
+        for pattern, replacement in _RENAMES:
+            path = re.sub(pattern, replacement, path)
+        if path.endswith(".data") and job.get("dataJSON"):
+            path += "JSON"
+        if is_manifest:
+            path = "metadata.name" if path == "name" else f"spec.{path}"
+    return camel_case(path) + "".join(map_key)
+
+
+def camel_case(name: str) -> str:
+    """Convert snake_case to camelCase."""
+    return re.sub(r"_(\w)", lambda match: match[1].upper(), name)

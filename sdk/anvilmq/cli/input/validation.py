@@ -1,0 +1,118 @@
+"""Checks that apply to both schedule files and flow files. In a cluster, the API server does this job.
+
+A document is a Kubernetes manifest, a bare spec with `name` and `description` added, or the protobuf JSON that a `get`
+command prints. Every function here raises ManifestError for invalid input.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from functools import cache
+from typing import Any, Final, TypeVar
+
+import msgspec
+from google.protobuf import json_format
+from google.protobuf.message import Message
+from msgspec import inspect
+
+from anvilmq import _values
+from anvilmq.manifests.specs import JobTemplate, ManifestError
+from anvilmq_proto.v1.types_pb2 import JobSpec
+
+API_VERSION: Final = "anvilmq.io/v1alpha1"
+
+T = TypeVar("T")
+M = TypeVar("M", bound=Message)
+_type_info: Callable[[Any], inspect.Type] = cache(inspect.type_info)
+
+
+def is_manifest(document: Any) -> bool:
+    """Return whether a document has a Kubernetes envelope."""
+    if not isinstance(document, dict):
+        raise ManifestError("expected a mapping of field names to values")
+    return "kind" in document or "apiVersion" in document
+
+
+def from_manifest(document: dict[str, Any], kind: str, spec_type: type[T], build: Callable[[str, T], M]) -> M:
+    """Check a manifest's envelope, then call `build` with its name and spec."""
+    if (document.get("kind"), document.get("apiVersion")) != (kind, API_VERSION):
+        actual = f"{document.get('kind')} ({document.get('apiVersion')})"
+        raise ManifestError(f"expected a {kind} ({API_VERSION}), got {actual}; use kubectl for other resources")
+    _reject_unknown(document, ("apiVersion", "kind", "metadata", "spec", "status"))
+    metadata = document.get("metadata")
+    name = metadata.get("name") if isinstance(metadata, dict) else None
+    if not isinstance(name, str):
+        raise ManifestError("metadata.name: is required and must be a string")
+    spec = decode(document.get("spec"), spec_type, "spec")
+    try:
+        return build(name, spec)
+    except ManifestError as error:
+        raise ManifestError(f"spec.{error}") from error
+
+
+def from_proto_json(document: dict[str, Any], message: M, writable: Collection[str]) -> M:
+    """Fill a message from the writable fields of its JSON form, ignoring the fields that the broker sets."""
+    _reject_unknown(document, [field.json_name for field in message.DESCRIPTOR.fields])
+    try:
+        return json_format.ParseDict({key: document[key] for key in writable if key in document}, message)
+    except json_format.ParseError as error:
+        raise ManifestError(str(error).partition("\n")[0]) from error
+
+
+def decode(value: Any, spec_type: type[T], path: str = "") -> T:
+    """Convert parsed data to a spec type, rejecting unknown fields and treating empty fields as unset."""
+    try:
+        return msgspec.convert(_normalize(value, _type_info(spec_type), path), spec_type)
+    except msgspec.ValidationError as error:
+        message, _, subpath = str(error).partition(" - at `$")
+        raise _error_at(path + subpath.rstrip("`"), message) from error
+
+
+def check_name(name: str, path: str = "name") -> None:
+    """Check the name of a queue, schedule or template."""
+    if not _values.is_queue_name(name):
+        raise _error_at(path, f"{name!r} must be 1-128 characters from A-Z a-z 0-9 _ . : - and not start with . : -")
+
+
+def check_job(job: JobTemplate | JobSpec, path: str) -> None:
+    """Check a job's queue, name and payload."""
+    check_name(job.queue, f"{path}.queue")
+    if not _values.is_job_name(job.name):
+        raise ManifestError(f"{path}.name: {job.name!r} must be 1-128 bytes without control characters")
+    if isinstance(job, JobTemplate) and job.data_json is not None:
+        if job.data is not msgspec.UNSET:
+            raise ManifestError(f"{path}.dataJSON: cannot be combined with data; remove one of them")
+        try:
+            msgspec.json.decode(job.data_json)
+        except (msgspec.DecodeError, RecursionError) as error:
+            raise ManifestError(f"{path}.dataJSON: is not valid JSON: {error}") from error
+
+
+def _normalize(value: Any, schema: inspect.Type, path: str) -> Any:
+    match schema, value:
+        case inspect.UnionType(types=(inner, *_)), _:
+            return _normalize(value, inner, path)
+        case inspect.ListType(item_type=inner), list():
+            return [_normalize(item, inner, f"{path}[{index}]") for index, item in enumerate(value)]
+        case inspect.LiteralType(values=choices), _ if value not in choices:
+            raise _error_at(path, f"must be one of {', '.join(map(str, choices))}, got {value!r}")
+        case inspect.StructType(fields=fields), dict():
+            types = {field.encode_name: field.type for field in fields}
+            _reject_unknown(value, types, path)
+            # Null is a real value in free-form fields such as `data` and `default`.
+            return {
+                key: _normalize(item, types[key], f"{path}.{key}")
+                for key, item in value.items()
+                if item is not None or isinstance(types[key], inspect.AnyType)
+            }
+    return value
+
+
+def _reject_unknown(document: dict[Any, Any], known: Collection[str], path: str = "") -> None:
+    for key in document:
+        if key not in known:
+            raise _error_at(f"{path}.{key}", f"unknown field; valid fields are {', '.join(known)}")
+
+
+def _error_at(path: str, message: str) -> ManifestError:
+    return ManifestError(f"{path.lstrip('.')}: {message}" if path else message)
