@@ -18,6 +18,8 @@ CLUSTER := PYTHONSAFEPATH= $(BIN)/python -m tools.cluster
 TYPED := $(wildcard operator broker sdk proto scripts tools bench examples)
 
 export PYTHONSAFEPATH := 1
+# Without cached bytecode, each process that a test starts would compile all of its imports again.
+unexport PYTHONDONTWRITEBYTECODE
 export UV_PYTHON_DOWNLOADS := never
 # Use the system's root certificates where they exist, so that uv works behind a TLS proxy.
 ifneq ($(wildcard /etc/ssl/certs/ca-certificates.crt /etc/pki/tls/certs/ca-bundle.crt),)
