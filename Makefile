@@ -53,7 +53,7 @@ docs: $(STAMP) ## Build the manual into build/docs and check its links
 	@$(BIN)/mkdocs build --strict
 
 e2e-cluster: $(STAMP) ## Run the Kubernetes tests on a kind cluster
-	@PYTHONSAFEPATH= exec $(BIN)/python -m tests.e2e.kubernetes $(ARGS)
+	@PYTHONSAFEPATH= PYTHONDONTWRITEBYTECODE= exec $(BIN)/python -m tests.e2e.kubernetes $(ARGS)
 
 images: $(STAMP) ## Build the operator, broker and worker images (ARGS=--help)
 	@$(CLUSTER) images $(ARGS)

@@ -19,7 +19,7 @@ def install(tag: str = images.TAG) -> None:
     values = {
         "image": {"repository": images.repository("operator"), "tag": tag, "pullPolicy": "Never"},
         "brokerImage": {"repository": images.repository("broker"), "tag": tag},
-        "brokerDefaults": {"imagePullPolicy": "Never", "storage": {"size": "1Gi"}},
+        "brokerDefaults": {"imagePullPolicy": "Never", "storage": {"size": "1Gi"}, "resources": settings.POD_REQUESTS},
     }
     kubectl = create_namespace(NAMESPACE)
     if kubectl.exists(OPERATOR):

@@ -29,7 +29,7 @@ def broker() -> Object:
     """Return the example Broker without the settings that require a production cluster."""
     manifest = load("broker.yaml")[0]
     spec = manifest["spec"]
-    spec |= {"image": images.reference("broker"), "resources": {"limits": {"memory": "1Gi"}}}
+    spec |= {"image": images.reference("broker"), "resources": settings.POD_REQUESTS | {"limits": {"memory": "1Gi"}}}
     spec["storage"] |= {"storageClassName": settings.STORAGE_CLASS, "accessMode": "ReadWriteOnce"}
     del spec["podTemplate"]["priorityClassName"], spec["podTemplate"]["nodeSelector"]
     return manifest
@@ -58,7 +58,7 @@ def worker(code: str = _REPORT_HANDLER, queues: str = "reports") -> list[Object]
     (container,) = pod["containers"]
     container |= {"image": images.reference("worker"), "imagePullPolicy": "Never"}
     container["command"] = [queues if arg == "reports" else arg for arg in container["command"]]
-    container["resources"] = {"requests": {"cpu": "50m"}}
+    container["resources"] = settings.POD_REQUESTS
     container["volumeMounts"].append({"name": "code", "mountPath": "/app/shop"})
     pod["volumes"].append({"name": "code", "configMap": {"name": "shop"}})
     config_map = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "shop"}, "data": {"reports.py": code}}

@@ -17,6 +17,7 @@ _HOME: Final = settings.CACHE / "podman"
 _NODE_FILES: Final = Path(__file__).with_name("node")
 _VERSION: Final = packages.KUBERNETES_VERSION
 _DEBIAN_RELEASE: Final = "trixie"
+_PYTHON_DEBIAN_PACKAGES: Final = "python3,ca-certificates,libstdc++6"  # grpcio links against libstdc++.
 _NODE_DEBIAN_PACKAGES: Final = (
     "containerd,runc,containernetworking-plugins,iptables,nftables,iproute2,conntrack,mount,etcd-server,tini,tzdata"
 )
@@ -65,7 +66,7 @@ class OfflineEngine(Engine):
             (_HOME / name).write_text(Template((MANIFESTS / name).read_text()).substitute(home=_HOME))
 
     def build(self, tag: str, dockerfile: Path, context: Path) -> None:
-        self._build_on_debian("python3,ca-certificates", "--tag", tag, "--file", dockerfile, context)
+        self._build_on_debian(_PYTHON_DEBIAN_PACKAGES, "--tag", tag, "--file", dockerfile, context)
 
     def cluster_config(self) -> dict[str, Any]:
         config = super().cluster_config()
@@ -77,6 +78,8 @@ class OfflineEngine(Engine):
         return config
 
     def create_cluster(self) -> None:
+        if Path("/sys/fs/cgroup/cgroup.controllers").exists():
+            raise CommandError("the offline engine requires cgroup v1; set CLUSTER_ENGINE to docker or podman")
         if not self._system_images.exists():
             self._build_node_image()
         Path("/lib/modules").mkdir(exist_ok=True)  # kind always mounts this directory.

@@ -15,6 +15,8 @@ AUDIT_LOG: Final = STATE / "audit" / "audit.log"
 
 CLUSTER_NAME: Final = "anvilmq-e2e"
 STORAGE_CLASS: Final = "e2e-local"
+POD_REQUESTS: Final = {"requests": {"cpu": "50m"}}
+"""Resources for test pods. A pod without a CPU request is starved on a busy machine."""
 DOCKER_SOCKET: Final = Path("/var/run/docker.sock")
 
 

@@ -27,6 +27,7 @@ async def slow(job: Job, args: float) -> int:
 """
 _CONTAINER: Final[dict[str, Any]] = {
     "imagePullPolicy": "Never",
+    "resources": settings.POD_REQUESTS,
     "securityContext": {
         "allowPrivilegeEscalation": False,
         "readOnlyRootFilesystem": True,

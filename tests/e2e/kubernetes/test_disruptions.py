@@ -11,6 +11,7 @@ import pytest
 from tests.e2e.kubernetes import load, signals
 from tests.e2e.kubernetes.load import Load
 from tests.e2e.kubernetes.resources import BROKER, POD, STATEFULSET, broker
+from tests.support.history import Answer
 from tools.cluster import chart, examples, images
 from tools.cluster.kubectl import Kubectl, Object
 
@@ -18,7 +19,6 @@ pytestmark = [pytest.mark.deployed, pytest.mark.exclusive]
 
 ADDS: Final = 60
 """Number of acknowledged adds to wait for before and after each disruption."""
-MAX_OUTAGE_S: Final = 30.0
 
 
 @pytest.fixture(scope="module")
@@ -39,7 +39,7 @@ def under_load(kubectl: Kubectl, label: str) -> Iterator[Load]:
         history = traffic.history()
     print(f"{label}: {len(history.adds)} adds, the slowest took {traffic.longest_s:.1f} s")
     assert history.violations() == []
-    assert traffic.longest_s <= MAX_OUTAGE_S
+    assert all(add.answer is Answer.ACKNOWLEDGED for add in history.adds), "the outage exceeded the add timeout"
 
 
 @contextmanager

@@ -68,8 +68,6 @@ class OperatorProcess:
         """Start the process and wait until it is ready."""
         host, port = self._api_server
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")}
-        # Compiling the Kubernetes client on every start takes several seconds.
-        inherited.pop("PYTHONDONTWRITEBYTECODE", None)
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(
                 [sys.executable, "-m", "anvilmq_operator", *self._flags],
