@@ -1,4 +1,4 @@
-"""Startup and shutdown of a gateway process that has no engine."""
+"""Startup, reconnection and shutdown of the gateway process."""
 
 from __future__ import annotations
 
@@ -15,9 +15,13 @@ from anvilmq_broker.gateway.context import Identity
 from anvilmq_broker.gateway.main import Config, Process
 from anvilmq_broker.gateway.server import Binding
 from anvilmq_broker.ipc.reporting import Handler
+from anvilmq_broker.store.memory import MemoryStore
 from anvilmq_proto.v1 import job_service_pb2, types_pb2
 from tests.e2e.grpc.serving import call, reason_of
 from tests.support.broker_process import free_ports
+from tests.support.clock import FakeClock
+from tests.support.rng import SeededRandom
+from tests.support.socket_engine import SocketEngine
 
 
 class RecordingReporter:
@@ -60,7 +64,7 @@ class RecordingReporter:
 
 
 def config(directory: Path, port: int = 0, tokens_file: Path | None = None) -> Config:
-    return Config(0, directory / "no-engine", Binding("127.0.0.1", port), Identity("1"), tokens_file=tokens_file)
+    return Config(0, directory / "engine", Binding("127.0.0.1", port), Identity("1"), tokens_file=tokens_file)
 
 
 async def test_process_without_engine_reports_not_ready_and_exits_cleanly(tmp_path: Path) -> None:
@@ -93,4 +97,27 @@ def test_invalid_tokens_file_prevents_startup(tmp_path: Path) -> None:
     reporter = RecordingReporter()
     with pytest.raises(TokensInvalid):
         Process(config(tmp_path, tokens_file=path), reporter, SystemClock())
+    reporter.close()
+
+
+async def test_process_reconnects_after_engine_restart(tmp_path: Path) -> None:
+    reporter, settings = RecordingReporter(), config(tmp_path)
+    process = Process(settings, reporter, SystemClock())
+    running = asyncio.ensure_future(process.run())
+
+    async def wait_for_readiness(ready: bool) -> None:
+        while reporter.updates[-1:] != [ready]:
+            await asyncio.wait({running}, timeout=0.01)
+            assert not running.done(), running.result()
+
+    for _ in range(2):
+        engine = SocketEngine(MemoryStore(rng=SeededRandom()), FakeClock(), settings.engine_socket)
+        await engine.start()
+        await wait_for_readiness(True)
+        await engine.stop()
+        await wait_for_readiness(False)
+
+    process.stop(0)
+    assert await running == 0
+    assert reporter.updates == [True, False, True, False, "stopping"]
     reporter.close()

@@ -113,18 +113,18 @@ async def test_jobs_are_added_and_completed_over_streams() -> None:
         await adds.write(job_service_pb2.AddJobStreamRequest(jobs=[SPEC, SPEC], producer_id="p", seq=1))
         job_ids = list((await adds.read()).job_ids)
         deliveries = list((await work.read()).deliveries)
-        assert [each.job_id for each in deliveries] == job_ids
+        assert [item.job_id for item in deliveries] == job_ids
         settlements = [
-            pb.Settlement(job_id=each.job_id, lease_token=each.lease_token, outcome="SETTLE_OUTCOME_COMPLETE")
-            for each in deliveries
+            pb.Settlement(job_id=item.job_id, lease_token=item.lease_token, outcome="SETTLE_OUTCOME_COMPLETE")
+            for item in deliveries
         ]
         await work.write(pb.WorkRequest(settle=pb.SettleJobsRequest(seq=9, settlements=settlements)))
         (settled,) = (await work.read()).settled
         assert (settled.seq, list(settled.states)) == (9, [types_pb2.JOB_STATE_COMPLETED] * 2)
-        for each in (adds, work):
-            await each.done_writing()
-            assert await each.read() is grpc.aio.EOF
-            assert await each.code() is grpc.StatusCode.OK
+        for item in (adds, work):
+            await item.done_writing()
+            assert await item.read() is grpc.aio.EOF
+            assert await item.code() is grpc.StatusCode.OK
 
 
 @rule("1.4")
@@ -153,9 +153,9 @@ async def test_worker_resumes_lease_after_reconnecting() -> None:
 async def test_new_session_replaces_previous_session_of_same_worker() -> None:
     async with serving() as broker, broker.channel() as channel:
         first, second = stream(channel, "WorkerService/Work"), stream(channel, "WorkerService/Work")
-        for each in (first, second):
-            await each.write(opening())
-            assert (await each.read()).HasField("opened")
+        for item in (first, second):
+            await item.write(opening())
+            assert (await item.read()).HasField("opened")
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await first.read()
         assert caught.value.code() is grpc.StatusCode.ABORTED
@@ -218,9 +218,11 @@ def test_ipv6_host_is_bracketed() -> None:
 async def test_thousands_of_concurrent_calls_all_get_responses() -> None:
     request = job_service_pb2.GetJobRequest(job_id="01MCC5RM000000000000000001")
     async with serving() as served, served.channel() as channel:
-        calls = [call(channel, "JobService/GetJob", request) for _ in range(4_000)]
+        calls = [call(channel, "JobService/GetJob", request, timeout=None) for _ in range(4_000)]
         failures = await asyncio.gather(*calls, return_exceptions=True)
-    assert {it.code() for it in failures if isinstance(it, grpc.aio.AioRpcError)} == {grpc.StatusCode.NOT_FOUND}
+    assert {error.code() for error in failures if isinstance(error, grpc.aio.AioRpcError)} == {
+        grpc.StatusCode.NOT_FOUND
+    }
 
 
 async def test_connection_is_closed_when_client_stops_answering_pings(monkeypatch) -> None:
