@@ -1,4 +1,4 @@
-"""Builders of commands with defaults that a test does not care about."""
+"""Command builders with defaults for tests."""
 
 import hashlib
 from typing import Any, Final
@@ -14,11 +14,11 @@ QUEUE: Final = "mail"
 NAME: Final = "send"
 WORKER: Final = "worker-1"
 NO_BACKOFF: Final = Backoff(Kind.FIXED, 0, 0, 0)
-"""A failed job joins the tail of its class at once."""
+"""Requeues a failed job immediately."""
 
 
 def new_job(queue: str = QUEUE, name: str = NAME, **fields: Any) -> commands.NewJob:
-    """A job to add. With a key in RETAIN mode and no digest of its own it gets that of its fields, as a gateway does."""
+    """Build a job. Like the gateway, calculate its digest if it has a key and is not a singleton."""
     job = commands.NewJob(queue, name, **fields)
     if job.key and not job.singleton and not job.digest:
         request = msgspec.structs.replace(job, key="")
@@ -27,49 +27,41 @@ def new_job(queue: str = QUEUE, name: str = NAME, **fields: Any) -> commands.New
 
 
 def policy(**fields: Any) -> commands.PolicyPatch:
-    """Options of a job, as sent."""
     return commands.PolicyPatch(**fields)
 
 
 def slots(count: int, worker_id: str = WORKER) -> list[Slot]:
-    """Room for `count` jobs in one worker."""
+    """Return `count` idle slots of one worker."""
     return [Slot(worker_id)] * count
 
 
 def identity(worker_id: str = WORKER) -> commands.WorkerIdentity:
-    """Who works."""
     return commands.WorkerIdentity(worker_id)
 
 
-def ref(of: commands.Delivery | commands.JobRecord) -> commands.JobRef:
-    """The job's name inside the broker."""
-    return commands.JobRef(of.number, of.created_ms)
+def ref(job: commands.Delivery | commands.JobRecord) -> commands.JobRef:
+    return commands.JobRef(job.number, job.created_ms)
 
 
-def lease(of: commands.Delivery) -> commands.LeaseRef:
-    """The right to write for this attempt."""
-    return commands.LeaseRef(of.number, of.created_ms, of.token)
+def lease(delivery: commands.Delivery) -> commands.LeaseRef:
+    return commands.LeaseRef(delivery.number, delivery.created_ms, delivery.token)
 
 
-def complete(of: commands.Delivery, result: bytes = b"", content_type: str = "") -> commands.Settlement:
-    """The attempt succeeded."""
-    return _settlement(of, SettleOutcome.COMPLETE, result=result, result_content_type=content_type)
+def complete(delivery: commands.Delivery, result: bytes = b"", content_type: str = "") -> commands.Settlement:
+    return _settlement(delivery, SettleOutcome.COMPLETE, result=result, result_content_type=content_type)
 
 
-def fail(of: commands.Delivery, error: commands.ErrorInfo | None = None, **fields: Any) -> commands.Settlement:
-    """The attempt failed. fields: non_retryable, retry_after_ms."""
-    return _settlement(of, SettleOutcome.FAIL, error=error, **fields)
+def fail(delivery: commands.Delivery, error: commands.ErrorInfo | None = None, **fields: Any) -> commands.Settlement:
+    return _settlement(delivery, SettleOutcome.FAIL, error=error, **fields)
 
 
-def release(of: commands.Delivery, **fields: Any) -> commands.Settlement:
-    """The job is handed back. fields: delay_ms, reason."""
-    return _settlement(of, SettleOutcome.RELEASE, **fields)
+def release(delivery: commands.Delivery, **fields: Any) -> commands.Settlement:
+    return _settlement(delivery, SettleOutcome.RELEASE, **fields)
 
 
-def await_children(of: commands.Delivery) -> commands.Settlement:
-    """The attempt waits for the children that it has added."""
-    return _settlement(of, SettleOutcome.AWAIT_CHILDREN)
+def await_children(delivery: commands.Delivery) -> commands.Settlement:
+    return _settlement(delivery, SettleOutcome.AWAIT_CHILDREN)
 
 
-def _settlement(of: commands.Delivery, outcome: SettleOutcome, **fields: Any) -> commands.Settlement:
-    return commands.Settlement(of.number, of.created_ms, of.token, int(outcome), **fields)
+def _settlement(delivery: commands.Delivery, outcome: SettleOutcome, **fields: Any) -> commands.Settlement:
+    return commands.Settlement(delivery.number, delivery.created_ms, delivery.token, outcome, **fields)

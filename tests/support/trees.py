@@ -1,4 +1,4 @@
-"""Trees of jobs, written as they look."""
+"""Helpers for building flows as nested calls and adding them to a store."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.store_driver import StoreDriver
 
 
 class Tree(msgspec.Struct, frozen=True):
-    """A node with what is below it."""
+    """A flow node and its descendants."""
 
     job: commands.NewJob
     key: str
@@ -22,27 +22,27 @@ class Tree(msgspec.Struct, frozen=True):
 
 
 def node(name: str, /, *children: Tree, on_failure: int = ChildFailure.IGNORE, **fields: Any) -> Tree:
-    """A node of that key; its job has the same name, unless `name` says otherwise. `key` is its idempotency key."""
+    """Build a node. The first argument is its key and default job name, and `fields` are passed to `new_job`."""
     return Tree(bundles.new_job(**{"name": name, **fields}), name, children, on_failure)
 
 
-def flat(*tops: Tree) -> list[commands.NewNode]:
-    """The nodes in the order of a command."""
-    found: list[commands.NewNode] = []
-    for top in tops:
-        _put(top, -1, found)
-    return found
+def flat(*roots: Tree) -> list[commands.NewNode]:
+    """Flatten trees into the depth-first list that commands expect."""
+    nodes: list[commands.NewNode] = []
+    for root in roots:
+        _append(root, -1, nodes)
+    return nodes
 
 
-def _put(tree: Tree, parent: int, found: list[commands.NewNode]) -> None:
-    place = len(found)
-    found.append(commands.NewNode(tree.job, parent, tree.key, tree.on_failure))
+def _append(tree: Tree, parent: int, nodes: list[commands.NewNode]) -> None:
+    index = len(nodes)
+    nodes.append(commands.NewNode(tree.job, parent, tree.key, tree.on_failure))
     for child in tree.children:
-        _put(child, place, found)
+        _append(child, index, nodes)
 
 
-class Planted:
-    """A flow in a store; its nodes by key."""
+class StoredFlow:
+    """A stored flow whose jobs can be looked up by node key."""
 
     def __init__(self, store: StoreDriver, nodes: list[commands.NewNode], refs: list[commands.JobRef]) -> None:
         self.store = store
@@ -53,25 +53,24 @@ class Planted:
         return self.by_key[key]
 
     def job(self, key: str) -> commands.JobRecord:
-        """The node as it is now."""
+        """Fetch the current record of a node."""
         return self.store.job(self[key])
 
     def states(self) -> dict[str, str]:
-        """State of every node that is there, in lower case."""
+        """Return the lowercase state of each node that still exists."""
         return {key: self.store.state(ref).name.lower() for key, ref in self.by_key.items() if self.store.exists(ref)}
 
 
-def plant(store: StoreDriver, tree: Tree) -> Planted:
-    """Add the flow."""
+def add_flow(store: StoreDriver, tree: Tree) -> StoredFlow:
     nodes = flat(tree)
     added = store.send(commands.AddFlows([nodes]))
     assert isinstance(added, commands.AddedFlows), added
     first = added.first_numbers[0]
-    return Planted(store, nodes, [commands.JobRef(first + n, added.created_ms) for n in range(len(nodes))])
+    return StoredFlow(store, nodes, [commands.JobRef(first + n, added.created_ms) for n in range(len(nodes))])
 
 
 def merge(
-    store: StoreDriver, *tops: Tree, key: commands.FlowKey | None = None, lease: commands.LeaseRef | None = None
+    store: StoreDriver, *roots: Tree, key: commands.FlowKey | None = None, lease: commands.LeaseRef | None = None
 ) -> Any:
-    """Put subtrees under a job; the outcome."""
-    return store.send(commands.MergeFlow(flat(*tops), key, lease))
+    """Attach subtrees to an existing job and return the outcome."""
+    return store.send(commands.MergeFlow(flat(*roots), key, lease))

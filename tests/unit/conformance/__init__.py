@@ -1,1 +1,1 @@
-"""One suite for every store and for the broker: what is promised, with expectations written by hand."""
+"""Conformance tests that run against every database, both directly and through the engine."""

@@ -1,4 +1,4 @@
-"""The broker at its seam: adds and their repetition, receipts, questions, retention and restarts."""
+"""Adds, replays, receipts, queries, retention and restarts, tested through the engine."""
 
 import asyncio
 
@@ -13,18 +13,15 @@ SECOND = 1_000
 DAY = 86_400_000
 
 
-async def count(rig: LabRig, **wanted: object) -> int:
-    """How many jobs a filter lets through."""
-    page = await rig.broker.query(commands.ListJobs(commands.JobFilter(**wanted)))  # type: ignore[arg-type]  # its fields
+async def count(rig: LabRig, **criteria: object) -> int:
+    """Count the jobs that match a filter."""
+    page = await rig.broker.query(commands.ListJobs(commands.JobFilter(**criteria)))
     assert isinstance(page, commands.JobPage)
     return page.total
 
 
-# --------------------------------------------------------------------------------------------------- adding
-
-
 @rule("1.10")
-async def test_a_bulk_is_whole_or_not_at_all(lab: Lab) -> None:
+async def test_batch_is_atomic_unless_disabled(lab: Lab) -> None:
     async with lab.open() as rig:
         await rig.add_one(key="taken")
         bad = [new_job(), new_job(key="taken", data=b"other"), new_job()]
@@ -32,24 +29,24 @@ async def test_a_bulk_is_whole_or_not_at_all(lab: Lab) -> None:
         assert isinstance(refused, Rejection)
         assert (refused.reason, refused.index) == ("IDEMPOTENCY_KEY_REUSED", 1)
         assert await count(rig) == 1
-        answer = await rig.broker.submit(commands.AddJobs(bad, atomic=False))
-        assert isinstance(answer, commands.AddedJobs)
-        assert [one.index for one in answer.refused] == [1]
+        result = await rig.broker.submit(commands.AddJobs(bad, atomic=False))
+        assert isinstance(result, commands.AddedJobs)
+        assert [rejection.index for rejection in result.refused] == [1]
         assert await count(rig) == 3
 
 
 @rule("1.10")
-async def test_a_refused_call_spoils_no_call_that_came_with_it(lab: Lab) -> None:
+async def test_rejected_call_does_not_affect_concurrent_calls(lab: Lab) -> None:
     async with lab.open() as rig:
         await rig.add_one(key="taken")
         calls = [new_job(name="a"), new_job(key="taken", data=b"other"), new_job(name="b")]
-        answers = await asyncio.gather(*(rig.broker.submit(commands.AddJobs([job])) for job in calls))
-        assert [isinstance(answer, Rejection) for answer in answers] == [False, True, False]
+        results = await asyncio.gather(*(rig.broker.submit(commands.AddJobs([job])) for job in calls))
+        assert [isinstance(result, Rejection) for result in results] == [False, True, False]
         assert await count(rig) == 3
 
 
 @rule("1.10")
-async def test_a_frame_sent_again_to_a_restarted_broker_adds_nothing(lab: Lab) -> None:
+async def test_batch_resent_after_a_restart_adds_nothing(lab: Lab) -> None:
     frame = commands.AddJobs([new_job(), new_job()], True, "p1", 7)
     async with lab.open() as rig:
         first = await rig.broker.submit(frame)
@@ -65,7 +62,7 @@ async def test_a_frame_sent_again_to_a_restarted_broker_adds_nothing(lab: Lab) -
 
 
 @rule("1.10")
-async def test_a_frame_sent_again_over_another_gateway_adds_nothing(lab: Lab) -> None:
+async def test_batch_resent_through_another_gateway_adds_nothing(lab: Lab) -> None:
     frame = commands.AddJobs([new_job()], True, "p1", 1)
     async with lab.open() as rig:
         other = await rig.engine.connect()
@@ -78,7 +75,7 @@ async def test_a_frame_sent_again_over_another_gateway_adds_nothing(lab: Lab) ->
 
 
 @rule("2.1")
-async def test_the_same_key_gets_the_first_job_over_a_restart_and_after_its_end(lab: Lab) -> None:
+async def test_idempotency_key_survives_restart_and_completion(lab: Lab) -> None:
     async with lab.open() as rig:
         ref = await rig.add_one(key="k")
         worker = await rig.working()
@@ -91,12 +88,12 @@ async def test_the_same_key_gets_the_first_job_over_a_restart_and_after_its_end(
 
 
 @rule("2.1")
-async def test_racing_adds_with_one_key_make_one_job(lab: Lab) -> None:
+async def test_concurrent_adds_with_one_key_create_one_job(lab: Lab) -> None:
     async with lab.open() as rig:
         job = new_job(key="k", singleton=True)
-        answers = await asyncio.gather(*(rig.broker.submit(commands.AddJobs([job])) for _ in range(10)))
-        made = [answer for answer in answers if isinstance(answer, commands.AddedJobs) and not answer.earlier]
-        assert len(made) == 1
+        results = await asyncio.gather(*(rig.broker.submit(commands.AddJobs([job])) for _ in range(10)))
+        created = [result for result in results if isinstance(result, commands.AddedJobs) and not result.earlier]
+        assert len(created) == 1
         assert await count(rig) == 1
 
 
@@ -104,9 +101,9 @@ async def test_racing_adds_with_one_key_make_one_job(lab: Lab) -> None:
 async def test_receipts_are_found_listed_and_freed(lab: Lab) -> None:
     async with lab.open() as rig:
         one, _ = await rig.add(new_job(key="a-1"), new_job(key="a-2"))
-        found = await rig.broker.query(commands.GetReceipt(QUEUE, NAME, "a-1"))
-        assert isinstance(found, commands.ReceiptFound)
-        assert found.receipt.ref == one
+        result = await rig.broker.query(commands.GetReceipt(QUEUE, NAME, "a-1"))
+        assert isinstance(result, commands.ReceiptFound)
+        assert result.receipt.ref == one
         page = await rig.broker.query(commands.ListReceipts(QUEUE, key_prefix="a-"))
         assert isinstance(page, commands.ReceiptPage)
         assert [receipt.key for receipt in page.receipts] == ["a-1", "a-2"]
@@ -115,21 +112,18 @@ async def test_receipts_are_found_listed_and_freed(lab: Lab) -> None:
         assert await rig.add_one(key="a-1") != one
 
 
-# ------------------------------------------------------------------------------------------------ questions
-
-
 @rule("1.1")
-async def test_a_job_of_a_queue_that_nobody_serves_waits_for_a_worker(lab: Lab) -> None:
+async def test_wait_reason_is_no_worker_until_one_connects(lab: Lab) -> None:
     async with lab.open() as rig:
         ref = await rig.add_one()
         assert (await _wait_reason(rig, ref)) is WaitReason.NO_WORKER
-        # Credit does not count: a worker that is busy is one.
+        # A connected worker counts even if it has no credit.
         await rig.working(credit=0)
         assert (await _wait_reason(rig, ref)) is WaitReason.NEXT
 
 
 @rule("1.1")
-async def test_an_active_job_tells_when_its_lease_ends(lab: Lab) -> None:
+async def test_active_job_reports_its_lease_expiry(lab: Lab) -> None:
     async with lab.open() as rig:
         await rig.working()
         ref = await rig.add_one(policy=policy(lease_ms=7_000))
@@ -137,7 +131,7 @@ async def test_an_active_job_tells_when_its_lease_ends(lab: Lab) -> None:
 
 
 @rule("1.8")
-async def test_whoever_waits_for_a_job_is_answered_by_the_commit_that_ends_it(lab: Lab) -> None:
+async def test_wait_job_returns_when_the_job_finishes(lab: Lab) -> None:
     async with lab.open() as rig:
         worker = await rig.working()
         ref = await rig.add_one()
@@ -145,9 +139,9 @@ async def test_whoever_waits_for_a_job_is_answered_by_the_commit_that_ends_it(la
         await rig.engine.advance(5 * SECOND)
         assert not waiting.done()
         await rig.settle(complete(worker.deliveries[0], b"42"))
-        found = await waiting
-        assert isinstance(found, commands.JobFound)
-        assert (found.job.state, found.job.result) == (State.COMPLETED, b"42")
+        result = await waiting
+        assert isinstance(result, commands.JobFound)
+        assert (result.job.state, result.job.result) == (State.COMPLETED, b"42")
 
 
 @rule("1.8")
@@ -164,11 +158,8 @@ async def test_progress_and_logs_of_a_running_attempt_are_kept(lab: Lab) -> None
         assert page == commands.LogPage([commands.LogLine(5, "info", "hello", 1)], None)
 
 
-# ------------------------------------------------------------------------------------ retention, durability
-
-
 @rule("1.12")
-async def test_retention_acts_on_an_idle_queue(lab: Lab) -> None:
+async def test_retention_prunes_an_idle_queue(lab: Lab) -> None:
     async with lab.open() as rig:
         worker = await rig.working()
         usual, own, kept = await rig.add(
@@ -176,7 +167,7 @@ async def test_retention_acts_on_an_idle_queue(lab: Lab) -> None:
             new_job(policy=policy(retain_completed_ms=0)),
             new_job(policy=policy(retain_completed_ms=9 * DAY)),
         )
-        await rig.settle(*(complete(one) for one in worker.deliveries))
+        await rig.settle(*(complete(delivery) for delivery in worker.deliveries))
         await rig.engine.advance(2 * 60 * SECOND)
         assert await _exist(rig, usual, own, kept) == [True, False, True]
         lab.clock.set_wall(lab.clock.wall_ms() + DAY)
@@ -185,7 +176,7 @@ async def test_retention_acts_on_an_idle_queue(lab: Lab) -> None:
 
 
 @rule("8")
-async def test_everything_that_was_answered_is_there_after_a_restart(lab: Lab) -> None:
+async def test_acknowledged_writes_survive_a_restart(lab: Lab) -> None:
     async with lab.open() as rig:
         worker = await rig.working(credit=2)
         refs = await rig.add(*(new_job(name=f"n{n}", delay_ms=SECOND * (n == 3)) for n in range(5)))
@@ -199,7 +190,7 @@ async def test_everything_that_was_answered_is_there_after_a_restart(lab: Lab) -
         assert states == [State.COMPLETED, State.ACTIVE, State.WAITING, State.DELAYED, State.WAITING]
         again = await rig.working(credit=5, worker_id="w2")
         await rig.engine.advance(SECOND + 5)
-        assert [one.name for one in again.deliveries] == ["n2", "n4", "n3"]
+        assert [delivery.name for delivery in again.deliveries] == ["n2", "n4", "n3"]
 
 
 async def _wait_reason(rig: LabRig, ref: commands.JobRef) -> WaitReason:

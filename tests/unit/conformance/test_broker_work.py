@@ -1,4 +1,4 @@
-"""The broker at its seam: workers' sessions, leases and their ends, on each store and through the socket."""
+"""Worker sessions and leases, tested through the engine on each store and over IPC."""
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.state import FinishReason, InterruptCause, State
@@ -11,7 +11,7 @@ SECOND = 1_000
 
 
 @rule("1.2")
-async def test_what_was_added_is_what_is_delivered(lab: Lab) -> None:
+async def test_delivery_matches_the_added_job(lab: Lab) -> None:
     async with lab.open() as rig:
         worker = await rig.working(credit=2)
         payload, labels = bytes(range(256)) * 4_096, {"täg": "☃"}
@@ -23,42 +23,42 @@ async def test_what_was_added_is_what_is_delivered(lab: Lab) -> None:
 
 
 @rule("1.3")
-async def test_idle_workers_get_the_most_urgent_and_the_oldest_first(lab: Lab) -> None:
+async def test_jobs_are_delivered_in_priority_order(lab: Lab) -> None:
     async with lab.open() as rig:
         await rig.add(*(new_job(name=f"p{priority}", priority=priority) for priority in (5, 0, 2_097_151, 0, 1)))
         worker = await rig.working(credit=1)
         for _ in range(4):
             worker.credit(1)
             await rig.engine.settle()
-        assert [one.name for one in worker.deliveries] == ["p0", "p0", "p1", "p5", "p2097151"]
+        assert [delivery.name for delivery in worker.deliveries] == ["p0", "p0", "p1", "p5", "p2097151"]
 
 
 @rule("1.3")
-async def test_a_due_job_starts_within_five_ms_when_a_worker_is_idle(lab: Lab) -> None:
+async def test_due_job_starts_within_five_ms_when_a_worker_is_idle(lab: Lab) -> None:
     async with lab.open() as rig:
         worker = await rig.working()
         await rig.add(new_job(name="later", delay_ms=60 * SECOND), new_job(name="soon", delay_ms=10 * SECOND))
         await rig.engine.advance(10 * SECOND - 1)
         assert worker.deliveries == []
         await rig.engine.advance(5)
-        assert [one.name for one in worker.deliveries] == ["soon"]
+        assert [delivery.name for delivery in worker.deliveries] == ["soon"]
 
 
 @rule("1.3")
-async def test_an_earlier_due_time_added_later_wakes_a_sleeping_worker(lab: Lab) -> None:
+async def test_earlier_due_time_added_later_wakes_a_sleeping_worker(lab: Lab) -> None:
     async with lab.open() as rig:
         worker = await rig.working()
         await rig.add_one(name="later", delay_ms=60 * SECOND)
         await rig.engine.advance(SECOND)
         await rig.add_one(name="earlier", delay_ms=2 * SECOND)
         await rig.add_one(name="now")
-        assert [one.name for one in worker.deliveries] == ["now"]
+        assert [delivery.name for delivery in worker.deliveries] == ["now"]
         await rig.engine.advance(2 * SECOND)
-        assert [one.name for one in worker.deliveries] == ["now", "earlier"]
+        assert [delivery.name for delivery in worker.deliveries] == ["now", "earlier"]
 
 
 @rule("1.3")
-async def test_a_failed_job_starts_again_when_its_backoff_is_over(lab: Lab) -> None:
+async def test_failed_job_starts_again_when_its_backoff_is_over(lab: Lab) -> None:
     async with lab.open() as rig:
         worker = await rig.working()
         await rig.add_one()
@@ -66,11 +66,11 @@ async def test_a_failed_job_starts_again_when_its_backoff_is_over(lab: Lab) -> N
         await rig.engine.advance(3 * SECOND - 1)
         assert len(worker.deliveries) == 1
         await rig.engine.advance(5)
-        assert [one.attempt for one in worker.deliveries] == [1, 2]
+        assert [delivery.attempt for delivery in worker.deliveries] == [1, 2]
 
 
 @rule("1.4")
-async def test_a_bulk_wakes_as_many_idle_workers_as_it_has_jobs_for(lab: Lab) -> None:
+async def test_batch_wakes_one_idle_worker_per_job(lab: Lab) -> None:
     async with lab.open() as rig:
         workers = [await rig.working(1, f"w{n}") for n in range(5)]
         await rig.add(*(new_job() for _ in range(3)))
@@ -103,7 +103,7 @@ async def test_renewal_protects_a_long_job(lab: Lab) -> None:
 
 
 @rule("1.4")
-async def test_an_attempt_timeout_ends_a_job_that_is_renewed_all_the_same(lab: Lab) -> None:
+async def test_attempt_times_out_despite_renewals(lab: Lab) -> None:
     async with lab.open() as rig:
         worker = await rig.working()
         ref = await rig.add_one(policy=policy(attempt_timeout_ms=50 * SECOND, max_attempts=1))
@@ -114,29 +114,29 @@ async def test_an_attempt_timeout_ends_a_job_that_is_renewed_all_the_same(lab: L
         await rig.engine.advance(11 * SECOND)
         job = await rig.job(ref)
         assert (job.state, job.finish_reason) == (State.FAILED, FinishReason.ATTEMPT_TIMEOUT)
-        assert [(one.token, one.cause) for one in worker.interrupts] == [
+        assert [(item.token, item.cause) for item in worker.interrupts] == [
             (running.token, InterruptCause.ATTEMPT_TIMEOUT)
         ]
-        assert [one.reason for one in (await rig.settle(complete(running))).refused] == ["LEASE_LOST"]
+        assert [item.reason for item in (await rig.settle(complete(running))).refused] == ["LEASE_LOST"]
 
 
 @rule("1.4")
-async def test_a_zombie_s_settlement_is_refused_and_the_holder_is_undisturbed(lab: Lab) -> None:
+async def test_expired_lease_cannot_settle_a_reassigned_job(lab: Lab) -> None:
     async with lab.open() as rig:
         zombie = await rig.working(1, "zombie")
         ref = await rig.add_one()
         (old,) = zombie.deliveries
         await rig.engine.advance(31 * SECOND)
         holder = await rig.working(1, "holder")
-        assert [(one.token, one.cause) for one in zombie.interrupts] == [(old.token, InterruptCause.LEASE_LOST)]
+        assert [(item.token, item.cause) for item in zombie.interrupts] == [(old.token, InterruptCause.LEASE_LOST)]
         settled = await rig.settle(complete(old, b"late"), complete(holder.deliveries[0], b"right"))
-        assert [(one.reason, one.index) for one in settled.refused] == [("LEASE_LOST", 0)]
+        assert [(item.reason, item.index) for item in settled.refused] == [("LEASE_LOST", 0)]
         assert settled.states == bytes([0, State.COMPLETED])
         assert (await rig.job(ref)).result == b"right"
 
 
 @rule("1.4")
-async def test_a_repeated_settlement_gets_the_first_answer(lab: Lab) -> None:
+async def test_repeated_settlement_returns_the_original_result(lab: Lab) -> None:
     async with lab.open() as rig:
         worker = await rig.working()
         await rig.add_one()
@@ -145,7 +145,7 @@ async def test_a_repeated_settlement_gets_the_first_answer(lab: Lab) -> None:
 
 
 @rule("1.4")
-async def test_a_claim_without_a_session_takes_what_is_there_and_the_same_when_asked_again(lab: Lab) -> None:
+async def test_repeated_claim_returns_the_same_jobs(lab: Lab) -> None:
     async with lab.open() as rig:
         await rig.add(*(new_job() for _ in range(3)))
         claim = commands.Claim(bundles.identity("caller"), ["mail"], 2, 0, "c1")
@@ -153,14 +153,14 @@ async def test_a_claim_without_a_session_takes_what_is_there_and_the_same_when_a
         assert isinstance(first, commands.Claimed)
         assert len(first.deliveries) == 2
         assert await rig.broker.submit(claim) == first
-        await rig.settle(*(complete(one) for one in first.deliveries))
+        await rig.settle(*(complete(delivery) for delivery in first.deliveries))
         last = await rig.broker.submit(claim)
         assert isinstance(last, commands.Claimed)
         assert len(last.deliveries) == 1
 
 
 @rule("1.5")
-async def test_a_killed_worker_s_job_runs_again_first_within_a_second_of_its_lease_s_end(lab: Lab) -> None:
+async def test_job_of_a_dead_worker_is_requeued_first_within_a_second_of_lease_expiry(lab: Lab) -> None:
     async with lab.open() as rig:
         await rig.add(new_job(name="first"), new_job(name="second"))
         await rig.working(1, "killed")
@@ -175,7 +175,7 @@ async def test_a_killed_worker_s_job_runs_again_first_within_a_second_of_its_lea
 
 
 @rule("1.5")
-async def test_a_job_that_kills_its_workers_stops(lab: Lab) -> None:
+async def test_job_that_keeps_stalling_fails(lab: Lab) -> None:
     async with lab.open() as rig:
         ref = await rig.add_one()
         workers = [await rig.working(credit=1, worker_id=f"worker-{number}") for number in range(6)]
@@ -187,7 +187,7 @@ async def test_a_job_that_kills_its_workers_stops(lab: Lab) -> None:
 
 
 @rule("1.5")
-async def test_a_broker_that_restarts_grants_every_active_job_a_full_new_lease(lab: Lab) -> None:
+async def test_restart_grants_active_jobs_a_full_lease(lab: Lab) -> None:
     async with lab.open() as rig:
         worker = await rig.working()
         ref = await rig.add_one()
@@ -199,7 +199,7 @@ async def test_a_broker_that_restarts_grants_every_active_job_a_full_new_lease(l
 
 
 @rule("1.5")
-async def test_a_lease_that_nobody_renews_after_a_restart_runs_out(lab: Lab) -> None:
+async def test_unrenewed_lease_expires_after_a_restart(lab: Lab) -> None:
     async with lab.open() as rig:
         await rig.working()
         ref = await rig.add_one()
@@ -210,7 +210,7 @@ async def test_a_lease_that_nobody_renews_after_a_restart_runs_out(lab: Lab) -> 
 
 
 @rule("1.5")
-async def test_what_could_not_be_written_goes_back_without_attempt_or_stall(lab: Lab) -> None:
+async def test_undelivered_job_is_requeued_without_an_attempt_or_stall(lab: Lab) -> None:
     async with lab.open() as rig:
         worker = await rig.working(credit=1)
         ref = await rig.add_one()
@@ -221,7 +221,7 @@ async def test_what_could_not_be_written_goes_back_without_attempt_or_stall(lab:
 
 
 @rule("1.4")
-async def test_a_worker_that_comes_back_keeps_what_it_lists_and_gives_back_the_rest(lab: Lab) -> None:
+async def test_reconnecting_worker_keeps_only_the_leases_it_resumes(lab: Lab) -> None:
     async with lab.open() as rig:
         worker = await rig.working(credit=2)
         kept, lost = await rig.add(new_job(), new_job())
@@ -234,7 +234,7 @@ async def test_a_worker_that_comes_back_keeps_what_it_lists_and_gives_back_the_r
 
 
 @rule("1.4")
-async def test_a_resumed_lease_that_is_lost_is_told_at_the_opening(lab: Lab) -> None:
+async def test_resuming_a_lost_lease_returns_an_interrupt(lab: Lab) -> None:
     async with lab.open() as rig:
         worker = await rig.working(credit=1)
         await rig.add_one()
@@ -243,11 +243,11 @@ async def test_a_resumed_lease_that_is_lost_is_told_at_the_opening(lab: Lab) -> 
         again = rig.worker().open(lease(worker.deliveries[0]))
         await rig.engine.settle()
         (opened,) = again.of(commands.Opened)
-        assert [one.cause for one in opened.interrupts] == [InterruptCause.LEASE_LOST]
+        assert [interrupt.cause for interrupt in opened.interrupts] == [InterruptCause.LEASE_LOST]
 
 
 @rule("1.7")
-async def test_a_drained_worker_gets_nothing_new_and_keeps_what_it_runs(lab: Lab) -> None:
+async def test_drained_worker_keeps_running_jobs_and_gets_no_new_ones(lab: Lab) -> None:
     async with lab.open() as rig:
         worker = await rig.working(credit=2)
         await rig.add_one()
@@ -263,7 +263,7 @@ async def test_a_drained_worker_gets_nothing_new_and_keeps_what_it_runs(lab: Lab
 
 
 @rule("1.7")
-async def test_a_job_released_with_a_delay_goes_first_when_the_delay_is_over(lab: Lab) -> None:
+async def test_job_released_with_a_delay_goes_first_when_the_delay_is_over(lab: Lab) -> None:
     async with lab.open() as rig:
         worker = await rig.working(credit=1)
         await rig.add(new_job(name="first"), new_job(name="second"), new_job(name="third"))
@@ -272,29 +272,29 @@ async def test_a_job_released_with_a_delay_goes_first_when_the_delay_is_over(lab
         await rig.engine.advance(5 * SECOND + 5)
         worker.credit(2)
         await rig.engine.settle()
-        assert [one.name for one in worker.deliveries] == ["first", "second", "first", "third"]
+        assert [delivery.name for delivery in worker.deliveries] == ["first", "second", "first", "third"]
         assert worker.deliveries[2].attempt == 1
 
 
 @rule("1.9")
-async def test_cancelling_an_active_job_tells_its_worker_whose_lease_stays_good(lab: Lab) -> None:
+async def test_cancellation_interrupts_the_worker_and_keeps_the_lease_valid(lab: Lab) -> None:
     async with lab.open() as rig:
         worker = await rig.working()
         ref = await rig.add_one()
         (running,) = worker.deliveries
         assert await rig.broker.submit(commands.CancelJob(ref, "stop")) == commands.CancelledJob(State.ACTIVE, True)
         await rig.engine.settle()
-        told = commands.Interrupt(*_fields(ref), running.token, InterruptCause.CANCEL_REQUESTED, "stop")
-        assert worker.interrupts == [told]
+        interrupt = commands.Interrupt(*_fields(ref), running.token, InterruptCause.CANCEL_REQUESTED, "stop")
+        assert worker.interrupts == [interrupt]
         await rig.engine.advance(20 * SECOND)
-        # Told again, and renewed all the same.
-        assert await rig.renew(running) == [told]
+        # The renewal repeats the interrupt and still extends the lease.
+        assert await rig.renew(running) == [interrupt]
         await rig.engine.advance(20 * SECOND)
         assert (await rig.settle(complete(running))).states == bytes([State.CANCELLED])
 
 
 @rule("1.9")
-async def test_a_cancelled_job_ends_with_its_lease_when_its_worker_is_silent(lab: Lab) -> None:
+async def test_unacknowledged_cancellation_completes_at_lease_expiry(lab: Lab) -> None:
     async with lab.open() as rig:
         await rig.working()
         ref = await rig.add_one()
@@ -304,7 +304,7 @@ async def test_a_cancelled_job_ends_with_its_lease_when_its_worker_is_silent(lab
 
 
 @rule("1.9")
-async def test_a_job_expires_on_time_when_nobody_starts_it(lab: Lab) -> None:
+async def test_unstarted_job_expires_on_time(lab: Lab) -> None:
     async with lab.open() as rig:
         waiting, delayed = await rig.add(
             new_job(expires_after_ms=5 * SECOND), new_job(delay_ms=60 * SECOND, expires_after_ms=5 * SECOND)

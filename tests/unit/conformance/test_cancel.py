@@ -1,4 +1,4 @@
-"""Cancelling, by call and by expiry."""
+"""Job cancellation and expiry."""
 
 from typing import Any
 
@@ -13,21 +13,21 @@ from tests.support.store_driver import StoreDriver
 
 
 @rule("1.9")
-def test_a_waiting_job_is_cancelled_at_once(store: StoreDriver) -> None:
+def test_waiting_job_is_cancelled_immediately(store: StoreDriver) -> None:
     added, _ = store.add(new_job(), new_job(name="stays"))
     assert store.cancel(added, "not wanted") == commands.CancelledJob(State.CANCELLED, False)
-    found = store.job(added)
-    assert (found.state, found.finish_reason, found.finish_message) == (
+    job = store.job(added)
+    assert (job.state, job.finish_reason, job.finish_message) == (
         State.CANCELLED,
         FinishReason.CANCEL_REQUESTED,
         "not wanted",
     )
-    assert found.finished_at_ms == store.now_ms
+    assert job.finished_at_ms == store.now_ms
     assert [delivery.name for delivery in store.claim(9)] == ["stays"]
 
 
 @rule("1.9")
-def test_delayed_retried_and_parked_jobs_are_cancelled_at_once(store: StoreDriver) -> None:
+def test_delayed_retried_and_parked_jobs_are_cancelled_immediately(store: StoreDriver) -> None:
     delayed, retried, parked = store.add(new_job(delay_ms=10), new_job(), new_job())
     failing, releasing = store.claim(2)
     store.settle(fail(failing), release(releasing, delay_ms=10))
@@ -40,7 +40,7 @@ def test_delayed_retried_and_parked_jobs_are_cancelled_at_once(store: StoreDrive
 
 
 @rule("1.9")
-def test_the_engine_is_told_of_a_cancelled_job(store: StoreDriver) -> None:
+def test_cancellation_emits_an_ended_effect(store: StoreDriver) -> None:
     added = store.add_one()
     store.cancel(added)
     assert store.effects == [
@@ -49,33 +49,33 @@ def test_the_engine_is_told_of_a_cancelled_job(store: StoreDriver) -> None:
 
 
 @rule("1.9")
-def test_the_worker_of_an_active_job_is_told_and_keeps_its_lease(store: StoreDriver) -> None:
+def test_cancelling_an_active_job_interrupts_it_and_keeps_the_lease(store: StoreDriver) -> None:
     added = store.add_one()
     running = store.start()
     assert store.cancel(added, "stop") == commands.CancelledJob(State.ACTIVE, True)
     assert store.effects == [
         protocol.Interrupted(added.number, added.created_ms, running.token, InterruptCause.CANCEL_REQUESTED, "stop")
     ]
-    found = store.job(added)
-    assert (found.state, found.cancel_requested) == (State.ACTIVE, True)
+    job = store.job(added)
+    assert (job.state, job.cancel_requested) == (State.ACTIVE, True)
     assert store.send(commands.Report(lease(running), "1")) == commands.Done()
 
 
 @rule("1.9")
 @pytest.mark.parametrize("settle", [complete, fail, release])
-def test_a_cancelled_active_job_ends_cancelled_whatever_its_worker_says(store: StoreDriver, settle: object) -> None:
+def test_cancellation_overrides_the_reported_outcome(store: StoreDriver, settle: object) -> None:
     added = store.add_one()
     running = store.start()
     store.cancel(added, "stop")
-    assert store.settle_one(settle(running)) is State.CANCELLED  # type: ignore[operator]  # one of three builders
-    found = store.job(added)
-    assert (found.finish_reason, found.finish_message) == (FinishReason.CANCEL_REQUESTED, "stop")
-    assert [attempt.outcome for attempt in found.attempts] == [AttemptOutcome.CANCELLED]
-    assert found.result == b""
+    assert store.settle_one(settle(running)) is State.CANCELLED
+    job = store.job(added)
+    assert (job.finish_reason, job.finish_message) == (FinishReason.CANCEL_REQUESTED, "stop")
+    assert [attempt.outcome for attempt in job.attempts] == [AttemptOutcome.CANCELLED]
+    assert job.result == b""
 
 
 @rule("1.9")
-def test_a_cancelled_active_job_ends_cancelled_when_its_lease_ends(store: StoreDriver) -> None:
+def test_cancellation_completes_on_stall_or_timeout(store: StoreDriver) -> None:
     stalling, slow = store.add(new_job(), new_job())
     first, second = store.claim(2)
     store.cancel(stalling)
@@ -88,7 +88,7 @@ def test_a_cancelled_active_job_ends_cancelled_when_its_lease_ends(store: StoreD
 
 
 @rule("1.9")
-def test_a_cancelled_job_whose_delivery_never_left_ends_cancelled(store: StoreDriver) -> None:
+def test_cancellation_completes_if_the_job_was_undelivered(store: StoreDriver) -> None:
     added = store.add_one()
     running = store.start()
     store.cancel(added)
@@ -98,7 +98,7 @@ def test_a_cancelled_job_whose_delivery_never_left_ends_cancelled(store: StoreDr
 
 @rule("1.9")
 @pytest.mark.parametrize("state", [State.COMPLETED, State.FAILED, State.CANCELLED])
-def test_a_job_that_has_ended_is_left_as_it_is(store: StoreDriver, state: State) -> None:
+def test_cancelling_a_finished_job_changes_nothing(store: StoreDriver, state: State) -> None:
     added = store.add_one()
     if state is State.CANCELLED:
         store.cancel(added, "first")
@@ -123,7 +123,7 @@ def test_cancelling_twice_keeps_the_first_reason(store: StoreDriver) -> None:
 
 
 @rule("1.9")
-def test_cancelling_a_job_that_is_not_there_is_refused(store: StoreDriver) -> None:
+def test_cancelling_a_missing_job_is_rejected(store: StoreDriver) -> None:
     added = store.add_one()
     for absent in (commands.JobRef(99, added.created_ms), commands.JobRef(added.number, added.created_ms - 1)):
         assert store.cancel(absent).reason == "JOB_NOT_FOUND"
@@ -131,7 +131,7 @@ def test_cancelling_a_job_that_is_not_there_is_refused(store: StoreDriver) -> No
 
 @rule("1.9")
 @pytest.mark.parametrize("at", [{"expires_after_ms": 1_000}, {"expires_at_ms": 1_000}])
-def test_a_job_not_started_by_its_expiry_is_cancelled(store: StoreDriver, at: dict[str, Any]) -> None:
+def test_job_not_started_by_its_expiry_is_cancelled(store: StoreDriver, at: dict[str, Any]) -> None:
     if "expires_at_ms" in at:
         at = {"expires_at_ms": store.now_ms + at["expires_at_ms"]}
     added = store.add_one(**at)
@@ -142,13 +142,13 @@ def test_a_job_not_started_by_its_expiry_is_cancelled(store: StoreDriver, at: di
     assert store.state(added) is State.WAITING
     store.clock.advance(1)
     store.reap(expired=[added])
-    found = store.job(added)
-    assert (found.state, found.finish_reason, found.expires_at_ms) == (State.CANCELLED, FinishReason.EXPIRED, expires)
+    job = store.job(added)
+    assert (job.state, job.finish_reason, job.expires_at_ms) == (State.CANCELLED, FinishReason.EXPIRED, expires)
     assert store.claim(9) == []
 
 
 @rule("1.9")
-def test_a_delayed_job_expires_too(store: StoreDriver) -> None:
+def test_delayed_job_can_expire(store: StoreDriver) -> None:
     added = store.add_one(delay_ms=5_000, expires_after_ms=1_000)
     store.clock.advance(1_000)
     store.reap(expired=[added])
@@ -156,7 +156,7 @@ def test_a_delayed_job_expires_too(store: StoreDriver) -> None:
 
 
 @rule("1.9")
-def test_expiry_does_not_concern_a_job_that_was_ever_started(store: StoreDriver) -> None:
+def test_job_that_has_started_does_not_expire(store: StoreDriver) -> None:
     options: dict[str, Any] = {"expires_after_ms": 1_000, "policy": policy(backoff=NO_BACKOFF)}
     active, retried, released, stalled = store.add(*(new_job(**options) for _ in range(4)))
     running = {ref(delivery): delivery for delivery in store.claim(4)}
@@ -168,7 +168,7 @@ def test_expiry_does_not_concern_a_job_that_was_ever_started(store: StoreDriver)
 
 
 @rule("1.9")
-def test_an_undelivered_claim_does_not_count_as_a_start_for_expiry(store: StoreDriver) -> None:
+def test_undelivered_claim_does_not_count_as_a_start_for_expiry(store: StoreDriver) -> None:
     added = store.add_one(expires_after_ms=1_000)
     store.reap(undelivered=[lease(store.start())])
     assert protocol.Expires(added.number, added.created_ms, store.now_ms + 1_000) in store.effects
@@ -178,7 +178,7 @@ def test_an_undelivered_claim_does_not_count_as_a_start_for_expiry(store: StoreD
 
 
 @rule("1.9")
-def test_expiries_are_known_again_after_a_restart(store: StoreDriver) -> None:
+def test_expiry_timers_are_restored_after_a_restart(store: StoreDriver) -> None:
     waiting, delayed, started = store.add(
         new_job(expires_after_ms=500),
         new_job(delay_ms=100, expires_after_ms=900),
@@ -187,6 +187,6 @@ def test_expiries_are_known_again_after_a_restart(store: StoreDriver) -> None:
     store.start("other")
     store.add_one()
     at = store.now_ms
-    assert sorted(one.at_ms for one in store.reopen().expires) == [at + 500, at + 900]
-    assert {one.number for one in store.opening.expires} == {waiting.number, delayed.number}
+    assert sorted(effect.at_ms for effect in store.reopen().expires) == [at + 500, at + 900]
+    assert {effect.number for effect in store.opening.expires} == {waiting.number, delayed.number}
     assert store.state(started) is State.ACTIVE

@@ -1,4 +1,4 @@
-"""A wall clock that had run ahead is set right: what was meant to last a while still does, whatever date it began with."""
+"""Durations keep their intended length when a wall clock that ran ahead is set back."""
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.state import State
@@ -6,38 +6,38 @@ from anvilmq_broker.store import protocol
 from tests.support.bundles import complete, fail, policy, release
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
-from tests.support.trees import merge, node, plant
+from tests.support.trees import add_flow, merge, node
 
 DAY = 86_400_000
 
 
 def set_back(store: StoreDriver) -> None:
-    """The clock had been a day ahead, and is set right."""
+    """Set the wall clock back by one day and notify the store."""
     store.clock.set_wall(store.now_ms - DAY)
     assert store.send(commands.FollowClock(DAY)) == commands.Done()
 
 
 @rule("1.3")
 @rule("1.6")
-def test_delays_of_any_kind_last_as_long_as_they_were_meant_to_though_the_clock_is_set_back(store: StoreDriver) -> None:
+def test_delays_keep_their_length(store: StoreDriver) -> None:
     failed, parked = store.add_one(name="failed"), store.add_one(name="parked")
-    store.settle(*(fail(one, retry_after_ms=3_000) for one in store.claim()))
-    store.settle(*(release(one, delay_ms=1_000) for one in store.claim()))
+    store.settle(*(fail(item, retry_after_ms=3_000) for item in store.claim()))
+    store.settle(*(release(item, delay_ms=1_000) for item in store.claim()))
     delayed = store.add_one(name="delayed", delay_ms=2_000)
     set_back(store)
-    assert [store.job(one).due_at_ms - store.now_ms for one in (parked, delayed, failed)] == [1_000, 2_000, 3_000]
+    assert [store.job(item).due_at_ms - store.now_ms for item in (parked, delayed, failed)] == [1_000, 2_000, 3_000]
     assert protocol.Parked(parked.number, parked.created_ms, store.now_ms + 1_000) in store.effects
     assert store.next_ready_at() == store.now_ms + 2_000
     store.clock.advance(1_000)
     store.reap(parked=[parked])
     store.clock.advance(2_000)
-    assert [one.name for one in store.claim(9)] == ["parked", "delayed", "failed"]
+    assert [item.name for item in store.claim(9)] == ["parked", "delayed", "failed"]
 
 
 @rule("1.9")
-def test_a_job_expires_after_its_time_though_the_clock_is_set_back(store: StoreDriver) -> None:
+def test_relative_expiry_keeps_its_length(store: StoreDriver) -> None:
     waiting = store.add_one(expires_after_ms=1_000)
-    flow = plant(store, node("root", node("a")))
+    flow = add_flow(store, node("root", node("a")))
     set_back(store)
     assert store.effects == [protocol.Expires(waiting.number, waiting.created_ms, store.now_ms + 1_000)]
     store.clock.advance(1_000)
@@ -48,7 +48,7 @@ def test_a_job_expires_after_its_time_though_the_clock_is_set_back(store: StoreD
 
 
 @rule("1.3")
-def test_a_time_of_day_stays_what_it_is_though_the_clock_is_set_back(store: StoreDriver) -> None:
+def test_absolute_times_are_unchanged(store: StoreDriver) -> None:
     at = store.now_ms + 1_000
     due, expiring = store.add_one(run_at_ms=at), store.add_one(expires_at_ms=at)
     set_back(store)
@@ -56,7 +56,7 @@ def test_a_time_of_day_stays_what_it_is_though_the_clock_is_set_back(store: Stor
 
 
 @rule("1.3")
-def test_what_was_counted_before_the_clock_ran_ahead_stays_what_it_is(store: StoreDriver) -> None:
+def test_deadlines_set_before_the_clock_ran_ahead_are_unchanged(store: StoreDriver) -> None:
     failed, delayed = store.add_one(), store.add_one(delay_ms=2 * DAY, expires_after_ms=3 * DAY)
     store.settle(fail(store.start(), retry_after_ms=2 * DAY))
     due = store.now_ms + 2 * DAY
@@ -68,20 +68,20 @@ def test_what_was_counted_before_the_clock_ran_ahead_stays_what_it_is(store: Sto
 
 
 @rule("5.2")
-def test_the_delay_of_a_parent_counts_from_the_end_of_its_children_though_the_clock_is_set_back(
+def test_parent_delay_is_measured_from_when_its_children_finished(
     store: StoreDriver,
 ) -> None:
-    flow = plant(store, node("root", node("a"), delay_ms=5_000, expires_after_ms=9_000))
+    flow = add_flow(store, node("root", node("a"), delay_ms=5_000, expires_after_ms=9_000))
     store.clock.advance(DAY)
     store.settle(complete(store.start()))
     set_back(store)
-    found = store.job(flow.ref)
-    assert (found.due_at_ms - store.now_ms, found.expires_at_ms - store.now_ms) == (5_000, 9_000)
+    job = store.job(flow.ref)
+    assert (job.due_at_ms - store.now_ms, job.expires_at_ms - store.now_ms) == (5_000, 9_000)
 
 
 @rule("5.7")
-def test_a_parent_that_was_retried_runs_after_its_children_though_the_clock_is_set_back(store: StoreDriver) -> None:
-    flow = plant(store, node("root", node("a")))
+def test_retried_parent_runs_after_its_children(store: StoreDriver) -> None:
+    flow = add_flow(store, node("root", node("a")))
     store.send(commands.CancelFlow(flow.ref, ""))
     store.clock.advance(DAY)
     store.send(commands.RetryFlow(flow.ref, reset_attempts=True))
@@ -91,7 +91,7 @@ def test_a_parent_that_was_retried_runs_after_its_children_though_the_clock_is_s
 
 
 @rule("5.5")
-def test_what_waited_before_the_clock_was_set_back_waits_since_then(store: StoreDriver) -> None:
+def test_waiting_job_is_not_dated_in_the_future(store: StoreDriver) -> None:
     target = store.add_one(key="k")
     set_back(store)
     assert store.store.waiting_since_ms(store.now_ms) == {"mail": store.now_ms}
@@ -102,7 +102,7 @@ def test_what_waited_before_the_clock_was_set_back_waits_since_then(store: Store
 
 @rule("1.12")
 @rule("2.1")
-def test_what_has_ended_is_kept_no_longer_than_promised_though_the_clock_is_set_back(store: StoreDriver) -> None:
+def test_retention_is_not_extended(store: StoreDriver) -> None:
     short = policy(retain_completed_ms=1_000, receipt_ttl_ms=1_000)
     first = store.add_one(key="k", policy=short)
     store.add_one()

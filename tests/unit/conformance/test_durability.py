@@ -1,4 +1,4 @@
-"""What was answered stays, what was refused or rolled back was never there."""
+"""Committed writes survive restarts. Rejected and rolled-back writes leave no trace."""
 
 from collections.abc import Callable
 
@@ -12,8 +12,8 @@ from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
 
 
-def busy(store: StoreDriver) -> commands.Delivery:
-    """A store with something in every table; the one attempt that runs."""
+def populate(store: StoreDriver) -> commands.Delivery:
+    """Fill the store with jobs in various states, and return the one running attempt."""
     store.add(new_job(key="k"), new_job(), new_job(), new_job(delay_ms=5_000, expires_after_ms=9_000))
     first, second, third = store.claim(3)
     store.send(commands.Report(lease(first), "1", [commands.LogLine(1, "info", "line")]))
@@ -23,8 +23,8 @@ def busy(store: StoreDriver) -> commands.Delivery:
 
 
 @rule("8")
-def test_everything_is_there_after_a_restart(store: StoreDriver) -> None:
-    busy(store)
+def test_all_data_survives_a_restart(store: StoreDriver) -> None:
+    populate(store)
     before, counts = store.store.export(), store.store.counts()
     store.clock.advance(86_400_000)
     opening = store.reopen()
@@ -34,7 +34,7 @@ def test_everything_is_there_after_a_restart(store: StoreDriver) -> None:
 
 
 @rule("8")
-def test_a_restart_tells_the_engine_when_each_line_is_to_be_looked_at(store: StoreDriver) -> None:
+def test_restart_reports_when_each_queue_is_ready(store: StoreDriver) -> None:
     store.add(new_job("now"), new_job("later", delay_ms=700), new_job("later", delay_ms=300), new_job("never"))
     store.settle_one(complete(store.start("never")))
     queues = store.reopen().queues
@@ -45,7 +45,7 @@ def test_a_restart_tells_the_engine_when_each_line_is_to_be_looked_at(store: Sto
 
 
 @rule("8")
-def test_numbers_are_not_used_again_after_a_restart(store: StoreDriver) -> None:
+def test_job_numbers_are_not_reused_after_a_restart(store: StoreDriver) -> None:
     first = store.add_one(policy=policy(retain_completed_ms=0))
     store.settle_one(complete(store.start()))
     store.prune_all()
@@ -54,7 +54,7 @@ def test_numbers_are_not_used_again_after_a_restart(store: StoreDriver) -> None:
 
 
 @rule("8")
-def test_the_number_of_a_job_that_came_and_went_in_one_transaction_is_not_used_again(store: StoreDriver) -> None:
+def test_number_of_a_job_added_and_pruned_in_one_transaction_is_not_reused(store: StoreDriver) -> None:
     gone = commands.JobRef(1, store.now_ms)
     store.batch(
         commands.AddJobs([new_job(policy=policy(retain_failed_ms=0))]), commands.CancelJob(gone), commands.Prune()
@@ -66,7 +66,7 @@ def test_the_number_of_a_job_that_came_and_went_in_one_transaction_is_not_used_a
 
 
 @rule("8")
-def test_the_order_of_a_line_survives_a_restart(store: StoreDriver) -> None:
+def test_queue_order_survives_a_restart(store: StoreDriver) -> None:
     store.add(new_job(name="tail"), new_job(name="front", lifo=True), new_job(name="due", delay_ms=10))
     store.reopen()
     store.add_one(name="newest front", lifo=True)
@@ -75,8 +75,8 @@ def test_the_order_of_a_line_survives_a_restart(store: StoreDriver) -> None:
 
 
 @rule("8")
-def test_a_batch_that_is_rolled_back_leaves_no_trace(store: StoreDriver) -> None:
-    running = busy(store)
+def test_batch_that_is_rolled_back_leaves_no_trace(store: StoreDriver) -> None:
+    running = populate(store)
     before, counts, opened_now = store.store.export(), store.store.counts(), store.now_ms
     store.clock.advance(1_000)
     batch = store.store.begin(store.now_ms)
@@ -98,8 +98,8 @@ def test_a_batch_that_is_rolled_back_leaves_no_trace(store: StoreDriver) -> None
 
 
 @rule("8")
-def test_a_batch_open_at_a_crash_leaves_no_trace(store: StoreDriver) -> None:
-    running = busy(store)
+def test_batch_open_at_a_crash_leaves_no_trace(store: StoreDriver) -> None:
+    running = populate(store)
     before = store.store.export()
     batch = store.store.begin(store.now_ms + 1)
     batch.apply([commands.Settle([complete(running)]), commands.AddJobs([new_job()])], lambda _: None)
@@ -110,57 +110,56 @@ def test_a_batch_open_at_a_crash_leaves_no_trace(store: StoreDriver) -> None:
 
 
 @rule("8")
-def test_a_store_can_be_stopped_twice(store: StoreDriver) -> None:
+def test_store_can_be_stopped_twice(store: StoreDriver) -> None:
     store.store.stop()
     store.store.stop()
 
 
-# -------------------------------------------------------------------------------------- refusals write nothing
-
-
-REFUSED: list[Callable[[commands.Delivery], commands.Command]] = [
+NO_OP_COMMANDS: list[Callable[[commands.Delivery], commands.Command]] = [
     lambda _: commands.AddJobs([new_job("brand new"), new_job(key="k", data=b"other")]),
     lambda _: commands.AddJobs([new_job("brand new")], True, "p1", 0),
-    lambda it: commands.Settle([complete(commands.Delivery(it.number, it.created_ms, "stolen", *[None] * 8))]),  # type: ignore[arg-type]  # no more is looked at
+    lambda delivery: commands.Settle(
+        [complete(commands.Delivery(delivery.number, delivery.created_ms, "stolen", *[None] * 8))]
+    ),
     lambda _: commands.Settle([commands.Settlement(99, 1, "t", 2)]),
-    lambda it: commands.Report(commands.LeaseRef(it.number, it.created_ms, "stolen"), "2"),
+    lambda delivery: commands.Report(commands.LeaseRef(delivery.number, delivery.created_ms, "stolen"), "2"),
     lambda _: commands.CancelJob(commands.JobRef(99, 1)),
     lambda _: commands.ReleaseReceipt(QUEUE, NAME, "k", commands.JobRef(99, 1)),
-    lambda _: commands.DeleteReceipt(QUEUE, NAME, "nobody's"),
-    lambda _: commands.Claim(identity(), ["nobody's"], 5),
-    lambda it: commands.Reap([commands.LeaseRef(it.number, it.created_ms, "stolen")]),
+    lambda _: commands.DeleteReceipt(QUEUE, NAME, "unknown"),
+    lambda _: commands.Claim(identity(), ["unknown"], 5),
+    lambda delivery: commands.Reap([commands.LeaseRef(delivery.number, delivery.created_ms, "stolen")]),
     lambda _: commands.Reap(expired=[commands.JobRef(4, 1)], parked=[commands.JobRef(4, 1)]),
     lambda _: commands.Prune(500),
 ]
 
 
 @rule("7")
-@pytest.mark.parametrize("place", range(len(REFUSED)))
-def test_what_is_refused_or_finds_nothing_writes_nothing(store: StoreDriver, place: int) -> None:
-    running = busy(store)
+@pytest.mark.parametrize("index", range(len(NO_OP_COMMANDS)))
+def test_rejected_and_no_op_commands_write_nothing(store: StoreDriver, index: int) -> None:
+    running = populate(store)
     before, counts = store.rows(), store.store.counts()
-    store.send(REFUSED[place](running))
+    store.send(NO_OP_COMMANDS[index](running))
     assert store.effects == []
     assert store.rows() == before
     assert store.store.counts() == counts
 
 
 @rule("7")
-def test_a_job_that_is_not_there_is_not_found_by_any_question(store: StoreDriver) -> None:
+def test_queries_for_a_missing_job_return_not_found(store: StoreDriver) -> None:
     absent = commands.JobRef(1, store.now_ms)
     for query in (commands.GetJob(absent), commands.GetJob(absent, full=False), commands.ListJobLogs(absent)):
         assert store.query(query).reason == "JOB_NOT_FOUND"
 
 
 @rule("1.1")
-def test_every_change_is_an_event_of_its_own_transaction(store: StoreDriver) -> None:
+def test_add_and_immediate_start_are_both_logged(store: StoreDriver) -> None:
     added = store.add_one(idle=slots(1))
     events = [row for row in store.rows()["events"] if row[2] == added.number]
     assert [(row[5], row[8], row[9]) for row in events] == [(1, State.WAITING, 0), (3, State.ACTIVE, State.WAITING)]
 
 
 @rule("1.1")
-def test_a_claim_by_a_slot_names_the_slot(store: StoreDriver) -> None:
+def test_started_job_reports_its_slot(store: StoreDriver) -> None:
     store.add_one()
     slot = protocol.Slot("w1", "c1", 77)
     batch = store.store.begin(store.now_ms)

@@ -1,4 +1,4 @@
-"""What the failure of a child means for its parents."""
+"""How a failed child affects its ancestors."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from anvilmq_broker.store import protocol
 from tests.support.bundles import complete, fail, lease, policy, ref
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
-from tests.support.trees import Planted, merge, node, plant
+from tests.support.trees import StoredFlow, add_flow, merge, node
 
 FAIL = ChildFailure.FAIL_PARENT
 CONTINUE = ChildFailure.CONTINUE_PARENT
@@ -20,12 +20,12 @@ ONCE = policy(max_attempts=1)
 
 
 def start(store: StoreDriver) -> dict[str, commands.Delivery]:
-    """Everything that can be claimed, by name."""
-    return {it.name: it for it in store.claim(99)}
+    """Claim every ready job and return the deliveries by name."""
+    return {delivery.name: delivery for delivery in store.claim(99)}
 
 
-def fail_in(store: StoreDriver, flow: Planted, key: str, cause: str) -> None:
-    """End the node, which is the only one to claim, without success."""
+def fail_node(store: StoreDriver, flow: StoredFlow, key: str, cause: str) -> None:
+    """Make a node fail or be cancelled for the given cause."""
     if cause == "cancel":
         store.cancel(flow[key])
         return
@@ -43,8 +43,8 @@ def fail_in(store: StoreDriver, flow: Planted, key: str, cause: str) -> None:
 
 
 @rule("5.3")
-def test_a_failed_child_is_ignored_by_default_and_seen(store: StoreDriver) -> None:
-    flow = plant(store, node("root", node("a", policy=ONCE), node("b")))
+def test_failed_child_is_counted_but_ignored_by_default(store: StoreDriver) -> None:
+    flow = add_flow(store, node("root", node("a", policy=ONCE), node("b")))
     running = start(store)
     store.settle(fail(running["a"]))
     assert flow.states()["root"] == "waiting_children"
@@ -56,34 +56,32 @@ def test_a_failed_child_is_ignored_by_default_and_seen(store: StoreDriver) -> No
 
 @rule("5.3")
 @pytest.mark.parametrize("cause", ["attempts", "non-retryable", "stall", "timeout", "cancel", "expiry"])
-def test_fail_parent_climbs_the_flagged_ancestors_in_one_transaction_and_no_further(
-    store: StoreDriver, cause: str
-) -> None:
+def test_fail_parent_propagates_atomically_through_opted_in_ancestors(store: StoreDriver, cause: str) -> None:
     options = policy(max_attempts=1, max_stalled=0, attempt_timeout_ms=5)
     leaf = node("leaf", on_failure=FAIL, policy=options, expires_after_ms=10)
-    flow = plant(store, node("top", node("root", node("middle", leaf, on_failure=FAIL))))
-    fail_in(store, flow, "leaf", cause)
+    flow = add_flow(store, node("top", node("root", node("middle", leaf, on_failure=FAIL))))
+    fail_node(store, flow, "leaf", cause)
     assert (flow.states()["middle"], flow.states()["root"]) == ("failed", "failed")
     middle, root = flow.job("middle"), flow.job("root")
     assert (middle.finish_reason, middle.caused_by) == (FinishReason.CHILD_FAILED, flow["leaf"])
     assert (root.finish_reason, root.caused_by) == (FinishReason.CHILD_FAILED, flow["middle"])
     assert middle.finish_message.startswith("child 'leaf' (")
-    # `root` did not opt in, so for `top` it is a child that has ended.
+    # `root` does not use FAIL_PARENT, so the failure does not propagate to `top`.
     assert flow.states()["top"] == "waiting"
-    ended = [(it.number, it.reason) for it in store.effects if isinstance(it, protocol.Ended)]
+    ended = [(effect.number, effect.reason) for effect in store.effects if isinstance(effect, protocol.Ended)]
     assert [reason for _, reason in ended].count(FinishReason.CHILD_FAILED) == 2
 
 
-def test_a_parent_that_fails_with_its_child_tells_the_cause(store: StoreDriver) -> None:
-    flow = plant(store, node("root", node("middle", node("leaf", on_failure=FAIL), on_failure=FAIL)))
+def test_failed_parent_reports_the_child_error(store: StoreDriver) -> None:
+    flow = add_flow(store, node("root", node("middle", node("leaf", on_failure=FAIL), on_failure=FAIL)))
     store.settle(fail(store.start(), non_retryable=True, error=commands.ErrorInfo("Blot", "on page 3")))
     assert flow.job("root").finish_message.startswith("child 'middle' (")
     assert flow.job("root").finish_message.endswith("failed: Blot: on page 3")
 
 
 @rule("5.3")
-def test_siblings_of_a_child_that_failed_its_parent_go_on(store: StoreDriver) -> None:
-    flow = plant(store, node("root", node("a", on_failure=FAIL, policy=ONCE), node("b"), node("c", on_failure=FAIL)))
+def test_siblings_keep_running_after_the_parent_fails(store: StoreDriver) -> None:
+    flow = add_flow(store, node("root", node("a", on_failure=FAIL, policy=ONCE), node("b"), node("c", on_failure=FAIL)))
     running = start(store)
     store.settle(fail(running["a"]))
     assert flow.states() == {"root": "failed", "a": "failed", "b": "active", "c": "active"}
@@ -93,8 +91,8 @@ def test_siblings_of_a_child_that_failed_its_parent_go_on(store: StoreDriver) ->
 
 
 @rule("5.3")
-def test_continue_parent_releases_at_once_and_only_once(store: StoreDriver) -> None:
-    flow = plant(store, node("root", node("a", on_failure=CONTINUE, policy=ONCE), node("b"), node("c")))
+def test_continue_parent_releases_immediately_and_only_once(store: StoreDriver) -> None:
+    flow = add_flow(store, node("root", node("a", on_failure=CONTINUE, policy=ONCE), node("b"), node("c")))
     running = start(store)
     store.settle(fail(running["a"]))
     root = start(store)["root"]
@@ -108,7 +106,7 @@ def test_continue_parent_releases_at_once_and_only_once(store: StoreDriver) -> N
 
 @rule("5.3")
 def test_block_parent_waits_until_the_child_is_retried_to_success(store: StoreDriver) -> None:
-    flow = plant(store, node("root", node("a", on_failure=BLOCK, policy=ONCE)))
+    flow = add_flow(store, node("root", node("a", on_failure=BLOCK, policy=ONCE)))
     for _ in range(2):
         store.settle(fail(start(store)["a"]))
         assert (flow.states()["root"], flow.job("root").pending_children) == ("waiting_children", 1)
@@ -119,57 +117,59 @@ def test_block_parent_waits_until_the_child_is_retried_to_success(store: StoreDr
 
 @rule("1.1")
 @rule("5.3")
-def test_a_parent_that_a_failed_child_blocks_names_that_child_before_those_that_go_on(store: StoreDriver) -> None:
-    flow = plant(store, node("root", node("a"), node("b", on_failure=BLOCK, policy=ONCE), node("c", on_failure=BLOCK)))
+def test_wait_reason_prefers_the_blocking_child(store: StoreDriver) -> None:
+    flow = add_flow(
+        store, node("root", node("a"), node("b", on_failure=BLOCK, policy=ONCE), node("c", on_failure=BLOCK))
+    )
     running = start(store)
     store.settle(fail(running["b"]))
-    told = flow.job("root").wait
-    assert told is not None
-    assert (told.holder, told.holder_state, told.pending_children) == (flow["b"], State.FAILED, 3)
+    wait = flow.job("root").wait
+    assert wait is not None
+    assert (wait.holder, wait.holder_state, wait.pending_children) == (flow["b"], State.FAILED, 3)
     store.send(commands.RetryJob(flow["b"]))
-    told = flow.job("root").wait
-    assert told is not None
-    assert (told.holder, told.holder_state, told.pending_children) == (flow["a"], 0, 3)
+    wait = flow.job("root").wait
+    assert wait is not None
+    assert (wait.holder, wait.holder_state, wait.pending_children) == (flow["a"], 0, 3)
     store.settle(complete(running["a"]))
     store.cancel(flow["c"])
     assert store.settle_one(complete(running["c"])) is State.CANCELLED
-    told = flow.job("root").wait
-    assert told is not None
-    assert (told.holder, told.holder_state, told.pending_children) == (flow["c"], State.CANCELLED, 2)
+    wait = flow.job("root").wait
+    assert wait is not None
+    assert (wait.holder, wait.holder_state, wait.pending_children) == (flow["c"], State.CANCELLED, 2)
 
 
 @rule("5.3")
 @rule("5.7")
 def test_block_parent_waits_until_the_child_is_removed(store: StoreDriver) -> None:
-    flow = plant(store, node("root", node("a", on_failure=BLOCK, policy=ONCE)))
+    flow = add_flow(store, node("root", node("a", on_failure=BLOCK, policy=ONCE)))
     store.settle(fail(start(store)["a"]))
     assert store.send(commands.DeleteJob(flow["a"])) == commands.DeletedJobs(1)
     assert start(store).keys() == {"root"}
 
 
 @rule("5.3")
-def test_an_active_parent_that_fails_by_a_child_is_fenced(store: StoreDriver) -> None:
+def test_child_failure_revokes_the_lease_of_an_active_parent(store: StoreDriver) -> None:
     parent = store.add_one(name="parent")
     running = store.start()
     added = merge(store, node("a", on_failure=FAIL, policy=ONCE), lease=lease(running))
     child = store.start()
     store.settle(fail(child))
     cause = InterruptCause.CHILD_FAILED
-    told = [it for it in store.effects if isinstance(it, protocol.Interrupted)]
-    assert [(it.number, it.token, it.cause) for it in told] == [(parent.number, running.token, cause)]
+    interrupts = [item for item in store.effects if isinstance(item, protocol.Interrupted)]
+    assert [(item.number, item.token, item.cause) for item in interrupts] == [(parent.number, running.token, cause)]
     settled = store.settle(complete(running))
-    assert [it.reason for it in settled.refused] == ["LEASE_LOST"]
-    found = store.job(parent)
-    assert (found.state, found.finish_reason, found.caused_by) == (
+    assert [item.reason for item in settled.refused] == ["LEASE_LOST"]
+    job = store.job(parent)
+    assert (job.state, job.finish_reason, job.caused_by) == (
         State.FAILED,
         FinishReason.CHILD_FAILED,
         added.nodes[0],
     )
-    assert [it.outcome for it in found.attempts] == [AttemptOutcome.CANCELLED]
+    assert [item.outcome for item in job.attempts] == [AttemptOutcome.CANCELLED]
 
 
 @rule("5.3")
-def test_a_parent_that_is_to_be_cancelled_ends_so_whatever_its_children_say(store: StoreDriver) -> None:
+def test_cancellation_takes_precedence_over_child_failure(store: StoreDriver) -> None:
     parent = store.add_one(name="parent")
     running = store.start()
     merge(store, node("a", on_failure=FAIL, policy=ONCE), lease=lease(running))
@@ -180,12 +180,12 @@ def test_a_parent_that_is_to_be_cancelled_ends_so_whatever_its_children_say(stor
 
 
 @rule("5.3")
-def test_the_end_of_a_child_before_that_of_its_parent_in_one_frame_fences_it(store: StoreDriver) -> None:
-    flow = plant(store, node("root", node("a", on_failure=CONTINUE, policy=ONCE), node("b", on_failure=FAIL)))
+def test_child_failure_is_ignored_after_continue_parent(store: StoreDriver) -> None:
+    flow = add_flow(store, node("root", node("a", on_failure=CONTINUE, policy=ONCE), node("b", on_failure=FAIL)))
     running = start(store)
     store.settle(fail(running["a"]))
     root = start(store)["root"]
-    # The parent has given `b` up: its failure is nothing to it any more.
+    # The parent no longer waits for `b`, so its failure has no effect.
     settled = store.settle(fail(running["b"], non_retryable=True), complete(root))
     assert settled.refused == []
     assert flow.states() == {"root": "completed", "a": "failed", "b": "failed"}
@@ -193,15 +193,15 @@ def test_the_end_of_a_child_before_that_of_its_parent_in_one_frame_fences_it(sto
 
 @rule("1.9")
 @rule("5.3")
-def test_cancelling_a_flow_cancels_every_open_node_and_no_policy_acts(store: StoreDriver) -> None:
+def test_cancelling_a_flow_bypasses_failure_policies(store: StoreDriver) -> None:
     tree = node(
         "root",
         node("a", node("deep", on_failure=FAIL), on_failure=FAIL),
         node("done", priority=1),
         node("runs", priority=0, on_failure=CONTINUE),
     )
-    flow = plant(store, tree)
-    running = {it.name: it for it in store.claim(3)}
+    flow = add_flow(store, tree)
+    running = {delivery.name: delivery for delivery in store.claim(3)}
     store.settle(complete(running["done"]))
     store.reap(undelivered=[lease(running["deep"])])
     assert store.send(commands.CancelFlow(flow.ref, "enough")) == commands.CancelledFlow(3, 1)
@@ -223,9 +223,9 @@ def test_cancelling_a_flow_cancels_every_open_node_and_no_policy_acts(store: Sto
 
 
 @rule("1.9")
-def test_cancelling_a_job_takes_what_is_below_it_only_when_asked(store: StoreDriver) -> None:
-    flow = plant(store, node("root", node("a", node("deep")), node("b")))
-    other = plant(store, node("root", node("a", node("deep")), node("b")))
+def test_descendants_are_cancelled_only_with_cascade(store: StoreDriver) -> None:
+    flow = add_flow(store, node("root", node("a", node("deep")), node("b")))
+    other = add_flow(store, node("root", node("a", node("deep")), node("b")))
     store.cancel(flow["a"])
     assert flow.states() == {"root": "waiting_children", "a": "cancelled", "deep": "waiting", "b": "waiting"}
     store.send(commands.CancelJob(other["a"], "", cascade=True))
@@ -233,8 +233,8 @@ def test_cancelling_a_job_takes_what_is_below_it_only_when_asked(store: StoreDri
 
 
 @rule("5.3")
-def test_transitions_of_a_flow_are_in_the_log(store: StoreDriver) -> None:
-    flow = plant(store, node("root", node("a", on_failure=FAIL)))
+def test_flow_transitions_are_logged(store: StoreDriver) -> None:
+    flow = add_flow(store, node("root", node("a", on_failure=FAIL)))
     store.cancel(flow["a"])
     store.send(commands.RetryFlow(flow.ref))
     store.settle(complete(start(store)["a"]))

@@ -1,4 +1,4 @@
-"""Children put under a job that is there already, and the attempt that waits for its own."""
+"""Adding children to an existing job, including from its own running attempt."""
 
 from typing import Any
 
@@ -13,28 +13,28 @@ from tests.support import bundles
 from tests.support.bundles import NO_BACKOFF, await_children, complete, fail, lease, policy, release
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
-from tests.support.trees import merge, node, plant
+from tests.support.trees import add_flow, merge, node
 
 KEY = commands.FlowKey(bundles.QUEUE, "parent", "k")
 
 
-def refusal(outcome: Any) -> str:
+def rejection_reason(outcome: Any) -> str:
     assert isinstance(outcome, Rejection), outcome
     return outcome.reason
 
 
 @rule("5.5")
 @pytest.mark.parametrize("delay_ms", [0, 60_000])
-def test_a_waiting_or_delayed_job_gets_children_and_waits_for_them(store: StoreDriver, delay_ms: int) -> None:
+def test_waiting_or_delayed_job_gets_children_and_waits_for_them(store: StoreDriver, delay_ms: int) -> None:
     parent = store.add_one(name="parent", key="k", delay_ms=delay_ms)
     due = store.now_ms + delay_ms
     merged = merge(store, node("a", node("deep")), node("b"), key=KEY)
     assert isinstance(merged, commands.MergedFlow)
     assert (merged.flow, merged.target, merged.existing) == (parent, parent, False)
     assert merged.target_state == store.state(parent) == State.WAITING_CHILDREN
-    found = store.job(parent)
-    assert (found.node, found.pending_children) == (commands.Node(parent, "", [], 0, 2, 0), 2)
-    running = {it.name: it for it in store.claim(9)}
+    job = store.job(parent)
+    assert (job.node, job.pending_children) == (commands.Node(parent, "", [], 0, 2, 0), 2)
+    running = {delivery.name: delivery for delivery in store.claim(9)}
     assert running.keys() == {"deep", "b"}
     store.settle(*map(complete, running.values()))
     store.settle(complete(store.start()))
@@ -45,8 +45,8 @@ def test_a_waiting_or_delayed_job_gets_children_and_waits_for_them(store: StoreD
 
 
 @rule("5.5")
-def test_a_node_that_waits_for_children_gets_more(store: StoreDriver) -> None:
-    flow = plant(store, node("root", node("parent", node("a"), key="k"), delay_ms=5))
+def test_merge_adds_to_existing_children(store: StoreDriver) -> None:
+    flow = add_flow(store, node("root", node("parent", node("a"), key="k"), delay_ms=5))
     merged = merge(store, node("b"), key=KEY)
     assert (merged.flow, merged.target) == (flow.ref, flow["parent"])
     assert store.job(merged.nodes[0]).node == commands.Node(flow.ref, "b", [flow["parent"]], ChildFailure.IGNORE)
@@ -59,7 +59,7 @@ def test_a_node_that_waits_for_children_gets_more(store: StoreDriver) -> None:
 
 
 @rule("5.5")
-def test_a_repeated_merge_is_found_by_its_keys_also_when_all_has_ended(store: StoreDriver) -> None:
+def test_repeated_merge_is_detected_even_after_completion(store: StoreDriver) -> None:
     store.add_one(name="parent", key="k")
     first = merge(store, node("a", node("deep")), node("b"), key=KEY)
     before = store.rows()
@@ -73,59 +73,59 @@ def test_a_repeated_merge_is_found_by_its_keys_also_when_all_has_ended(store: St
     ended = merge(store, node("a", node("deep")), node("b"), key=KEY)
     assert (ended.existing, ended.target_state) == (True, State.COMPLETED)
     partly = merge(store, node("a"), node("new"), key=KEY)
-    assert (refusal(partly), partly.field) == ("FLOW_CHILD_EXISTS", "children[0].key")
+    assert (rejection_reason(partly), partly.field) == ("FLOW_CHILD_EXISTS", "children[0].key")
     assert partly.metadata["key"] == "a"
 
 
 @rule("5.5")
-def test_what_cannot_get_children_refuses_them(store: StoreDriver) -> None:
-    assert refusal(merge(store, node("a"), key=KEY)) == "FLOW_TARGET_NOT_FOUND"
+def test_merge_into_an_invalid_target_is_rejected(store: StoreDriver) -> None:
+    assert rejection_reason(merge(store, node("a"), key=KEY)) == "FLOW_TARGET_NOT_FOUND"
     store.add_one(name="parent", key="k")
     running = store.start()
     before = store.rows()
-    assert refusal(merge(store, node("a"), key=KEY)) == "FLOW_TARGET_ACTIVE"
-    stranger = commands.LeaseRef(running.number, running.created_ms, "other")
-    assert refusal(merge(store, node("a"), lease=stranger)) == "LEASE_LOST"
-    assert refusal(merge(store, node("a"), lease=commands.LeaseRef(99, 1, "t"))) == "LEASE_LOST"
+    assert rejection_reason(merge(store, node("a"), key=KEY)) == "FLOW_TARGET_ACTIVE"
+    wrong_lease = commands.LeaseRef(running.number, running.created_ms, "other")
+    assert rejection_reason(merge(store, node("a"), lease=wrong_lease)) == "LEASE_LOST"
+    assert rejection_reason(merge(store, node("a"), lease=commands.LeaseRef(99, 1, "t"))) == "LEASE_LOST"
     assert store.rows() == before
     store.settle(complete(running))
-    assert refusal(merge(store, node("a"), key=KEY)) == "FLOW_TARGET_TERMINAL"
-    assert refusal(merge(store, node("a"), lease=lease(running))) == "LEASE_LOST"
+    assert rejection_reason(merge(store, node("a"), key=KEY)) == "FLOW_TARGET_TERMINAL"
+    assert rejection_reason(merge(store, node("a"), lease=lease(running))) == "LEASE_LOST"
     assert len(store.rows()["jobs"]) == 1
 
 
 @rule("5.5")
 @rule("5.6")
 @pytest.mark.parametrize("bounds", [limits.Limits(max_flow_depth=3, max_flow_nodes=5)])
-def test_bounds_are_those_of_the_resulting_tree_and_nothing_is_written(store: StoreDriver) -> None:
-    plant(store, node("root", node("parent", key="k"), node("other")))
+def test_limits_apply_to_the_merged_tree_and_rejection_writes_nothing(store: StoreDriver) -> None:
+    add_flow(store, node("root", node("parent", key="k"), node("other")))
     before = store.rows()
     deep = merge(store, node("a", node("b")), key=KEY)
-    assert (refusal(deep), deep.metadata) == ("FLOW_TOO_DEEP", {"value": "4", "limit": "3"})
+    assert (rejection_reason(deep), deep.metadata) == ("FLOW_TOO_DEEP", {"value": "4", "limit": "3"})
     large = merge(store, *map(node, "abc"), key=KEY)
-    assert (refusal(large), large.metadata) == ("FLOW_TOO_LARGE", {"value": "6", "limit": "5"})
+    assert (rejection_reason(large), large.metadata) == ("FLOW_TOO_LARGE", {"value": "6", "limit": "5"})
     store.add_one(name="x", key="held")
     before = store.rows()
     held = merge(store, node("a"), node("x", key="held"), key=KEY)
-    assert (refusal(held), held.field) == ("IDEMPOTENCY_KEY_REUSED", "children[1].job.idempotency_key")
+    assert (rejection_reason(held), held.field) == ("IDEMPOTENCY_KEY_REUSED", "children[1].job.idempotency_key")
     assert store.rows() == before
     assert not isinstance(merge(store, node("a"), node("b"), key=KEY), Rejection)
 
 
 @rule("5.5")
-def test_an_attempt_adds_children_and_waits_for_them_without_consuming_an_attempt(store: StoreDriver) -> None:
+def test_attempt_adds_children_and_waits_for_them_without_consuming_an_attempt(store: StoreDriver) -> None:
     parent = store.add_one(name="parent", policy=policy(max_attempts=1))
     running = store.start()
     merged = merge(store, node("a"), lease=lease(running))
     assert merged.target_state == State.ACTIVE
     early = store.settle(complete(running))
-    assert [(it.reason, it.metadata["state"]) for it in early.refused] == [("CHILDREN_PENDING", "ACTIVE")]
+    assert [(item.reason, item.metadata["state"]) for item in early.refused] == [("CHILDREN_PENDING", "ACTIVE")]
     assert store.send(commands.Report(lease(running), "1")) == commands.Done()
     assert store.settle_one(await_children(running)) is State.WAITING_CHILDREN
     assert store.settle_one(await_children(running)) is State.WAITING_CHILDREN
-    found = store.job(parent)
-    assert (found.attempt, found.starts) == (0, 1)
-    assert [it.outcome for it in found.attempts] == [AttemptOutcome.AWAITS_CHILDREN]
+    job = store.job(parent)
+    assert (job.attempt, job.starts) == (0, 1)
+    assert [item.outcome for item in job.attempts] == [AttemptOutcome.AWAITS_CHILDREN]
     store.settle(complete(store.start()))
     again = store.start()
     assert (again.name, again.attempt, again.starts) == ("parent", 1, 2)
@@ -133,7 +133,7 @@ def test_an_attempt_adds_children_and_waits_for_them_without_consuming_an_attemp
 
 
 @rule("5.5")
-def test_an_attempt_whose_children_have_ended_meanwhile_may_complete_or_run_again_at_once(store: StoreDriver) -> None:
+def test_parent_can_complete_or_rerun_if_its_children_already_finished(store: StoreDriver) -> None:
     for settle in (complete, await_children):
         parent = store.add_one(name="parent")
         running = store.start()
@@ -145,7 +145,7 @@ def test_an_attempt_whose_children_have_ended_meanwhile_may_complete_or_run_agai
 
 @rule("5.5")
 @pytest.mark.parametrize("child_first", [True, False])
-def test_the_race_of_the_last_child_and_the_waiting_parent_runs_it_once(store: StoreDriver, child_first: bool) -> None:
+def test_parent_runs_once_when_its_last_child_races_with_await_children(store: StoreDriver, child_first: bool) -> None:
     parent = store.add_one(name="parent")
     running = store.start()
     merge(store, node("a"), lease=lease(running))
@@ -153,13 +153,13 @@ def test_the_race_of_the_last_child_and_the_waiting_parent_runs_it_once(store: S
     both = [complete(child), await_children(running)]
     settled = store.settle(*(both if child_first else both[::-1]))
     assert settled.refused == []
-    assert [it.name for it in store.claim(9)] == ["parent"]
+    assert [delivery.name for delivery in store.claim(9)] == ["parent"]
     assert store.job(parent).starts == 2
 
 
 @rule("5.5")
 @pytest.mark.parametrize("end", ["fail", "stall", "timeout", "release"])
-def test_an_attempt_that_ends_otherwise_waits_for_its_children_too(store: StoreDriver, end: str) -> None:
+def test_unsuccessful_attempt_also_waits_for_its_children(store: StoreDriver, end: str) -> None:
     parent = store.add_one(name="parent", policy=policy(max_attempts=3, backoff=NO_BACKOFF))
     running = store.start()
     merge(store, node("a"), lease=lease(running))
@@ -175,7 +175,7 @@ def test_an_attempt_that_ends_otherwise_waits_for_its_children_too(store: StoreD
 
 
 @rule("5.5")
-def test_a_retry_with_a_backoff_waits_for_both(store: StoreDriver) -> None:
+def test_retry_waits_for_both_backoff_and_children(store: StoreDriver) -> None:
     parent = store.add_one(name="parent")
     running = store.start()
     merge(store, node("a"), lease=lease(running))
@@ -185,7 +185,7 @@ def test_a_retry_with_a_backoff_waits_for_both(store: StoreDriver) -> None:
 
 
 @rule("5.5")
-def test_children_that_continue_parent_gave_up_do_not_stand_in_the_way(store: StoreDriver) -> None:
+def test_continue_parent_allows_completion_with_unfinished_children(store: StoreDriver) -> None:
     store.add_one(name="parent")
     running = store.start()
     once = policy(max_attempts=1)
@@ -196,29 +196,29 @@ def test_children_that_continue_parent_gave_up_do_not_stand_in_the_way(store: St
 
 @rule("1.7")
 @rule("5.5")
-def test_waiting_without_children_is_bounded_by_the_starts(store: StoreDriver) -> None:
+def test_awaiting_without_children_stops_at_max_starts(store: StoreDriver) -> None:
     parent = store.add_one(name="parent", policy=policy(max_attempts=1, max_starts=2))
     assert store.settle_one(await_children(store.start())) is State.WAITING
     assert store.settle_one(await_children(store.start())) is State.FAILED
-    found = store.job(parent)
-    assert found.finish_reason == FinishReason.MAX_STARTS
-    assert found.finish_message == (
+    job = store.job(parent)
+    assert job.finish_reason == FinishReason.MAX_STARTS
+    assert job.finish_message == (
         "the job reached its limit of 2 starts; the last attempt raised AwaitChildren instead of returning"
     )
 
 
 @rule("5.5")
-def test_a_restart_does_not_forget_that_an_active_parent_has_children(store: StoreDriver) -> None:
+def test_pending_children_of_an_active_parent_survive_a_restart(store: StoreDriver) -> None:
     store.add_one(name="parent")
     running = store.start()
     merge(store, node("a"), lease=lease(running))
     store.reopen()
-    assert [it.reason for it in store.settle(complete(running)).refused] == ["CHILDREN_PENDING"]
+    assert [rejection.reason for rejection in store.settle(complete(running)).refused] == ["CHILDREN_PENDING"]
 
 
 @rule("5.8")
-def test_a_merge_is_told_for_the_metrics_and_its_repeat_is_not(store: StoreDriver) -> None:
+def test_repeated_merge_is_counted_once_in_metrics(store: StoreDriver) -> None:
     store.add_one(name="parent", key="k")
-    for told in ([protocol.FlowsAdded(merged_nodes=2)], []):
+    for expected in ([protocol.FlowsAdded(merged_nodes=2)], []):
         merge(store, node("a", node("b")), key=KEY)
-        assert [it for it in store.effects if isinstance(it, protocol.FlowsAdded)] == told
+        assert [effect for effect in store.effects if isinstance(effect, protocol.FlowsAdded)] == expected

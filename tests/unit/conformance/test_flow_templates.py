@@ -1,4 +1,4 @@
-"""Stored trees: edits, runs, and recurring definitions that run them."""
+"""Editing, running and scheduling flow templates."""
 
 import tracemalloc
 from typing import Any
@@ -23,10 +23,10 @@ COUNT = Parameter("count", 2, "7")
 HOUR = 3_600_000
 
 
-def spec(*tops: Any, parameters: tuple[Parameter, ...] = (DAY, COUNT)) -> commands.TemplateSpec:
-    """A template of a root with one child, which speak of the day and the count."""
+def spec(*roots: Any, parameters: tuple[Parameter, ...] = (DAY, COUNT)) -> commands.TemplateSpec:
+    """Build a template. By default it has a root and one child that use the day and count parameters."""
     child = node("load", data=b'{"day":"$(params.day)","n":"$(params.count)","in":"$(run.id)"}')
-    tree = tops[0] if tops else node("root", child, labels={"day": "$(params.day)"})
+    tree = roots[0] if roots else node("root", child, labels={"day": "$(params.day)"})
     return commands.TemplateSpec(flat(tree), list(parameters))
 
 
@@ -38,20 +38,20 @@ def run(store: StoreDriver, parameters_json: str = '{"day":"mon"}', **options: A
     return store.send(commands.RunTemplate("nightly", parameters_json, **options))
 
 
-def refusal(outcome: Any) -> Rejection:
+def expect_rejection(outcome: Any) -> Rejection:
     assert isinstance(outcome, Rejection), outcome
     return outcome
 
 
-def below(store: StoreDriver, root: commands.JobRef) -> list[commands.JobRecord]:
-    """The whole children of a job."""
-    return [store.job(it.ref) for it in store.query(commands.GetChildren(root)).children]
+def children_of(store: StoreDriver, root: commands.JobRef) -> list[commands.JobRecord]:
+    """Return the full records of a job's children."""
+    return [store.job(child.ref) for child in store.query(commands.GetChildren(root)).children]
 
 
 @rule("5.9")
-def test_an_upsert_is_idempotent_by_content(store: StoreDriver) -> None:
-    made = upsert(store, spec())
-    assert (made.outcome, made.template.node_count) == (Outcome.CREATED, 2)
+def test_upsert_is_idempotent_by_content(store: StoreDriver) -> None:
+    created = upsert(store, spec())
+    assert (created.outcome, created.template.node_count) == (Outcome.CREATED, 2)
     before = store.rows()
     store.clock.advance(5)
     assert upsert(store, spec()).outcome == Outcome.UNCHANGED
@@ -60,33 +60,33 @@ def test_an_upsert_is_idempotent_by_content(store: StoreDriver) -> None:
     assert store.rows() == before
     changed = upsert(store, spec(parameters=(DAY, COUNT, Parameter("more"))))
     assert (changed.outcome, changed.template.updated_at_ms) == (Outcome.UPDATED, store.now_ms)
-    assert changed.template.content_hash != made.template.content_hash
+    assert changed.template.content_hash != created.template.content_hash
     assert store.query(commands.GetTemplate("nightly")).template == changed.template
-    assert refusal(store.query(commands.GetTemplate("none"))).reason == "TEMPLATE_NOT_FOUND"
+    assert expect_rejection(store.query(commands.GetTemplate("none"))).reason == "TEMPLATE_NOT_FOUND"
 
 
 @rule("5.9")
 @rule("6.7")
-def test_an_owned_template_is_its_owners_alone(store: StoreDriver) -> None:
+def test_only_the_owner_can_change_an_owned_template(store: StoreDriver) -> None:
     upsert(store, spec())
-    assert refusal(upsert(store, spec(), owner=OWNER)).reason == "NAME_CONFLICT"
+    assert expect_rejection(upsert(store, spec(), owner=OWNER)).reason == "NAME_CONFLICT"
     assert upsert(store, spec(), owner=OWNER, adopt=True).outcome == Outcome.UPDATED
-    owned = refusal(upsert(store, spec()))
+    owned = expect_rejection(upsert(store, spec()))
     assert (owned.reason, "template 'nightly'" in owned.message) == ("OWNED_BY_CRD", True)
     older = commands.Owner("FlowTemplate", "team", "nightly", "u1", 2)
     assert upsert(store, spec(parameters=(DAY, COUNT, Parameter("z"))), owner=older).outcome == Outcome.STALE_GENERATION
     other = commands.Owner("FlowTemplate", "team", "other", "u2", 9)
-    assert refusal(upsert(store, spec(), owner=other)).reason == "NAME_CONFLICT"
-    assert refusal(store.send(commands.DeleteTemplate("nightly"))).reason == "OWNED_BY_CRD"
+    assert expect_rejection(upsert(store, spec(), owner=other)).reason == "NAME_CONFLICT"
+    assert expect_rejection(store.send(commands.DeleteTemplate("nightly"))).reason == "OWNED_BY_CRD"
     assert store.send(commands.DeleteTemplate("nightly", other)) == commands.DeletedTemplate(False)
     listed = store.query(commands.ListDefinitions()).definitions
-    assert [(it.type, it.name, it.owner) for it in listed] == [(2, "nightly", OWNER)]
+    assert [(item.type, item.name, item.owner) for item in listed] == [(2, "nightly", OWNER)]
     assert store.send(commands.ReleaseDefinition("nightly", other, 2)) == commands.ReleasedDefinition(False)
     assert store.send(commands.ReleaseDefinition("nightly", OWNER, 2)) == commands.ReleasedDefinition(True)
     assert store.query(commands.ListDefinitions()).definitions == []
     assert store.send(commands.DeleteTemplate("nightly")) == commands.DeletedTemplate(True)
     assert store.send(commands.DeleteTemplate("nightly", allow_missing=True)) == commands.DeletedTemplate(False)
-    assert refusal(store.send(commands.DeleteTemplate("nightly"))).reason == "TEMPLATE_NOT_FOUND"
+    assert expect_rejection(store.send(commands.DeleteTemplate("nightly"))).reason == "TEMPLATE_NOT_FOUND"
 
 
 @rule("5.9")
@@ -101,9 +101,9 @@ def test_an_owned_template_is_its_owners_alone(store: StoreDriver) -> None:
         (node("root", headers={"h": "$(params.day"}), "root.job.headers.h"),
     ],
 )
-def test_a_template_that_could_not_run_is_refused_with_the_path(store: StoreDriver, tree: Any, field: str) -> None:
+def test_invalid_template_is_rejected_with_the_field_path(store: StoreDriver, tree: Any, field: str) -> None:
     before = store.rows()
-    outcome = refusal(upsert(store, spec(tree)))
+    outcome = expect_rejection(upsert(store, spec(tree)))
     assert (outcome.reason, outcome.field) == ("TEMPLATE_INVALID", field)
     assert store.rows() == before
 
@@ -111,14 +111,14 @@ def test_a_template_that_could_not_run_is_refused_with_the_path(store: StoreDriv
 @rule("5.6")
 @rule("5.9")
 @pytest.mark.parametrize("bounds", [limits.Limits(max_flow_depth=2, max_payload_bytes=1_024)])
-def test_the_bounds_of_flows_hold_for_templates_and_what_they_render(store: StoreDriver) -> None:
-    assert refusal(upsert(store, spec(node("a", node("b", node("c")))))).reason == "FLOW_TOO_DEEP"
+def test_limits_apply_to_templates_and_rendered_flows(store: StoreDriver) -> None:
+    assert expect_rejection(upsert(store, spec(node("a", node("b", node("c")))))).reason == "FLOW_TOO_DEEP"
     upsert(store, spec())
     before = store.rows()
-    long = refusal(run(store, '{"day":"%s"}' % ("x" * 129)))
+    long = expect_rejection(run(store, '{"day":"%s"}' % ("x" * 129)))
     assert (long.reason, long.field) == ("INVALID_FIELD", "root.job.labels.day")
     upsert(store, spec(node("root", node("a", data=b'"$(params.day)"'))))
-    large = refusal(run(store, '{"day":"%s"}' % ("x" * 2_000)))
+    large = expect_rejection(run(store, '{"day":"%s"}' % ("x" * 2_000)))
     assert (large.reason, large.field) == ("PAYLOAD_TOO_LARGE", "root.children[0].job.data")
     assert store.rows()["jobs"] == before["jobs"] == []
 
@@ -130,17 +130,17 @@ def test_the_bounds_of_flows_hold_for_templates_and_what_they_render(store: Stor
     [
         node("root", data=b"[%s]" % b",".join([b'"$(params.day)"'] * 200)),
         node("root", data=b'"%s"' % (b"$(params.day)" * 200)),
-        node("root", *(node(f"n{place}", data=b'"$(params.day)"') for place in range(90))),
+        node("root", *(node(f"n{index}", data=b'"$(params.day)"') for index in range(90))),
         node("root", data=b'"$(params.day)"', headers={"h": "$(params.day)" * 200}),
     ],
 )
-def test_a_run_that_would_be_huge_is_refused_before_it_is_made(store: StoreDriver, tree: Any) -> None:
+def test_oversized_run_is_rejected_with_bounded_memory(store: StoreDriver, tree: Any) -> None:
     upsert(store, spec(tree))
     before = store.rows()
     parameters_json = '{"day":"%s"}' % ("x" * 200_000)
     tracemalloc.start()
     for dry_run in (False, True):
-        outcome = refusal(run(store, parameters_json, dry_run=dry_run))
+        outcome = expect_rejection(run(store, parameters_json, dry_run=dry_run))
         assert (outcome.reason, outcome.field) == ("BATCH_TOO_LARGE", "parameters_json")
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
@@ -149,47 +149,49 @@ def test_a_run_that_would_be_huge_is_refused_before_it_is_made(store: StoreDrive
 
 
 @rule("5.9")
-def test_a_template_that_no_answer_could_hold_is_not_stored(store: StoreDriver) -> None:
+def test_oversized_template_is_rejected(store: StoreDriver) -> None:
     data = b'"%s"' % (b"x" * 1_000_000)
-    outcome = refusal(upsert(store, spec(node("root", *(node(f"n{place}", data=data) for place in range(17))))))
+    outcome = expect_rejection(
+        upsert(store, spec(node("root", *(node(f"n{index}", data=data) for index in range(17)))))
+    )
     assert (outcome.reason, outcome.field) == ("BATCH_TOO_LARGE", "template")
-    assert upsert(store, spec(node("root", *(node(f"n{place}", data=data) for place in range(16))))).template
+    assert upsert(store, spec(node("root", *(node(f"n{index}", data=data) for index in range(16))))).template
 
 
 @rule("5.9")
-def test_a_run_renders_parameters_and_adds_the_flow(store: StoreDriver) -> None:
+def test_run_renders_parameters_and_adds_the_flow(store: StoreDriver) -> None:
     upsert(store, spec())
     ran = run(store, headers={"h": "1"})
     assert (ran.existing, ran.flow is not None) == (False, True)
     root = store.job(ran.flow)
-    (child,) = below(store, ran.flow)
+    (child,) = children_of(store, ran.flow)
     flow_id = ids.encode(ran.flow.created_ms, ran.flow.number)
     assert child.data == b'{"day":"mon","n":7,"in":"%s"}' % flow_id.encode()
     assert (root.labels, root.headers, child.headers) == ({"day": "mon"}, {"h": "1"}, {"h": "1"})
-    assert [ref(it) for it in store.query(commands.ListFlows(template="nightly")).jobs] == [ran.flow]
+    assert [ref(job) for job in store.query(commands.ListFlows(template="nightly")).jobs] == [ran.flow]
     assert store.query(commands.ListFlows(template="other")).jobs == []
     assert protocol.FlowsAdded(1, 2) in store.effects
     for parameters_json, named in (("{}", "day"), ('{"day":1}', "day"), ('{"day":"a","dya":1}', "dya"), ("[]", "")):
-        outcome = refusal(run(store, parameters_json))
+        outcome = expect_rejection(run(store, parameters_json))
         assert (outcome.reason, outcome.metadata["parameter"]) == ("PARAMETER_INVALID", named)
 
 
 @rule("5.9")
 @rule("7")
 @pytest.mark.parametrize("number", [2**64, -(2**63) - 1, 10**300])
-def test_a_number_of_any_size_is_rendered_as_it_is(store: StoreDriver, number: int) -> None:
+def test_large_integers_are_rendered_exactly(store: StoreDriver, number: int) -> None:
     numbers = (Parameter("n", 3), Parameter("o", 5))
     upsert(store, spec(node("root", data=b'["$(params.n)","$(params.o)"]'), parameters=numbers))
     parameters_json = f'{{"n":{number},"o":{{"n":{number}}}}}'
     ran = run(store, parameters_json, run_key="k")
     assert store.job(ran.flow).data == b'[%d,{"n":%d}]' % (number, number)
     assert run(store, parameters_json, run_key="k").existing
-    assert refusal(run(store, '{"n":1,"o":{}}', run_key="k")).reason == "IDEMPOTENCY_KEY_REUSED"
+    assert expect_rejection(run(store, '{"n":1,"o":{}}', run_key="k")).reason == "IDEMPOTENCY_KEY_REUSED"
 
 
 @rule("5.9")
 @rule("7")
-def test_parameters_nested_to_any_depth_are_taken_or_refused(store: StoreDriver) -> None:
+def test_deeply_nested_parameters_never_raise(store: StoreDriver) -> None:
     upsert(store, spec(node("root", data=b'"$(params.o)"'), parameters=(Parameter("o", 5),)))
     for depth in [*range(1, 1_200, 100), *range(880, 1_000)]:
         nested = '{"a":' * depth + "1" + "}" * depth
@@ -198,7 +200,7 @@ def test_parameters_nested_to_any_depth_are_taken_or_refused(store: StoreDriver)
 
 
 @rule("5.9")
-def test_a_dry_run_renders_and_writes_nothing(store: StoreDriver) -> None:
+def test_dry_run_renders_and_writes_nothing(store: StoreDriver) -> None:
     upsert(store, spec())
     before = store.rows()
     ran = run(store, dry_run=True, run_key="k")
@@ -208,17 +210,17 @@ def test_a_dry_run_renders_and_writes_nothing(store: StoreDriver) -> None:
 
 
 @rule("5.9")
-def test_the_same_run_key_and_parameters_are_the_same_flow_whatever_was_edited_since(store: StoreDriver) -> None:
+def test_repeated_run_key_returns_the_same_flow_after_template_edits(store: StoreDriver) -> None:
     upsert(store, spec())
     first = run(store, run_key="k")
     assert run(store, run_key="k").flow == first.flow
-    # Defaults filled in, they are the same parameters.
+    # Passing a default explicitly counts as the same parameters.
     filled = run(store, '{"count":7,"day":"mon"}', run_key="k", expected_spec_hash="other")
     assert (filled.existing, filled.flow) == (True, first.flow)
     upsert(store, spec(node("moved", queue="post"), parameters=(Parameter("day"), Parameter("new", 0, '"x"'))))
     again = run(store, run_key="k")
     assert (again.existing, again.flow, again.content_hash) == (True, first.flow, first.content_hash)
-    outcome = refusal(run(store, '{"day":"tue"}', run_key="k"))
+    outcome = expect_rejection(run(store, '{"day":"tue"}', run_key="k"))
     assert (outcome.reason, outcome.metadata["flow_id"]) == (
         "IDEMPOTENCY_KEY_REUSED",
         ids.encode(first.flow.created_ms, first.flow.number),
@@ -227,11 +229,11 @@ def test_the_same_run_key_and_parameters_are_the_same_flow_whatever_was_edited_s
     assert (receipt.ref, receipt.flow) == (first.flow, first.flow)
     store.send(commands.DeleteTemplate("nightly"))
     assert run(store, run_key="k").flow == first.flow
-    assert refusal(run(store, run_key="other")).reason == "TEMPLATE_NOT_FOUND"
+    assert expect_rejection(run(store, run_key="other")).reason == "TEMPLATE_NOT_FOUND"
 
 
 @rule("5.9")
-def test_a_run_key_is_free_again_when_its_receipt_is_over(store: StoreDriver) -> None:
+def test_run_key_can_be_reused_after_its_receipt_expires(store: StoreDriver) -> None:
     upsert(store, spec(node("root", policy=policy(receipt_ttl_ms=5)), parameters=()))
     first = run(store, "", run_key="k")
     store.settle(complete(store.start()))
@@ -240,55 +242,55 @@ def test_a_run_key_is_free_again_when_its_receipt_is_over(store: StoreDriver) ->
 
 
 @rule("5.9")
-def test_a_caller_may_say_which_version_it_means(store: StoreDriver) -> None:
+def test_run_checks_the_expected_spec_hash(store: StoreDriver) -> None:
     upsert(store, spec(), owner=OWNER)
-    outcome = refusal(run(store, expected_spec_hash="sha:0"))
+    outcome = expect_rejection(run(store, expected_spec_hash="sha:0"))
     assert (outcome.reason, outcome.metadata) == ("REVISION_MISMATCH", {"revision": "sha:1"})
     assert run(store, expected_spec_hash="sha:1").flow is not None
 
 
 @rule("5.9")
-def test_templates_are_listed_by_name_without_nodes_as_far_as_a_token_reaches(store: StoreDriver) -> None:
+def test_template_list_is_sorted_and_omits_nodes_and_unauthorized_templates(store: StoreDriver) -> None:
     for name, queue in (("a1", "mail"), ("a2", "post"), ("b", "mail")):
         tree = node("root", queue=queue)
         store.send(commands.UpsertTemplate(name, spec(tree, parameters=())))
     page = store.query(commands.ListTemplates(limit=2))
-    assert ([it.name for it in page.templates], page.next) == (["a1", "a2"], "a2")
-    assert [it.name for it in store.query(commands.ListTemplates(after="a2")).templates] == ["b"]
-    assert [(it.name, it.node_count, it.spec.nodes) for it in store.query(commands.ListTemplates("a")).templates] == [
+    assert ([template.name for template in page.templates], page.next) == (["a1", "a2"], "a2")
+    assert [template.name for template in store.query(commands.ListTemplates(after="a2")).templates] == ["b"]
+    assert [
+        (template.name, template.node_count, template.spec.nodes)
+        for template in store.query(commands.ListTemplates("a")).templates
+    ] == [
         ("a1", 1, []),
         ("a2", 1, []),
     ]
-    assert [it.name for it in store.query(commands.ListTemplates(allowed=["p*"])).templates] == ["a2"]
+    assert [template.name for template in store.query(commands.ListTemplates(allowed=["p*"])).templates] == ["a2"]
 
 
 @rule("5.9")
-def test_a_page_of_templates_ends_early_when_their_parameters_are_large(store: StoreDriver) -> None:
-    large = tuple(Parameter(f"p{place}", default_json='"%s"' % ("x" * 250_000)) for place in range(12))
+def test_page_of_templates_ends_early_when_their_parameters_are_large(store: StoreDriver) -> None:
+    large = tuple(Parameter(f"p{index}", default_json='"%s"' % ("x" * 250_000)) for index in range(12))
     for name in ("a", "b", "c"):
         store.send(commands.UpsertTemplate(name, spec(node("root"), parameters=large)))
     names, page = [], store.query(commands.ListTemplates())
     while page.next:
-        names.append([it.name for it in page.templates])
+        names.append([template.name for template in page.templates])
         page = store.query(commands.ListTemplates(after=page.next))
-    assert [*names, [it.name for it in page.templates]] == [["a"], ["b"], ["c"]]
-
-
-# ------------------------------------------------------------------------------------- recurring definitions
+    assert [*names, [template.name for template in page.templates]] == [["a"], ["b"], ["c"]]
 
 
 def define(store: StoreDriver, parameters_json: str = '{"day":"$(run.date)"}', **fields: Any) -> Any:
-    """A definition that runs the template each hour."""
+    """Create a scheduler that runs the template every hour."""
     target = commands.FlowTarget("nightly", parameters_json)
     content = commands.SchedulerSpec(every_ms=HOUR, flow=target, **fields)
     return store.send(commands.UpsertScheduler("hourly", content))
 
 
 def tick(store: StoreDriver) -> commands.SchedulerRecord:
-    """Let the next tick fire; the definition afterwards."""
-    found = store.query(commands.GetScheduler("hourly")).scheduler
-    store.clock.advance(found.next_tick_at_ms - store.now_ms)
-    store.send(commands.FireDue([found.uid], 0))
+    """Fire the next tick and return the updated scheduler."""
+    record = store.query(commands.GetScheduler("hourly")).scheduler
+    store.clock.advance(record.next_tick_at_ms - store.now_ms)
+    store.send(commands.FireDue([record.uid], 0))
     scheduler = store.query(commands.GetScheduler("hourly")).scheduler
     assert isinstance(scheduler, commands.SchedulerRecord)
     return scheduler
@@ -296,23 +298,23 @@ def tick(store: StoreDriver) -> commands.SchedulerRecord:
 
 @rule("5.9")
 @rule("6.2")
-def test_a_tick_starts_a_flow_in_its_own_transaction(store: StoreDriver) -> None:
+def test_tick_creates_one_flow(store: StoreDriver) -> None:
     upsert(store, spec())
     define(store)
-    found = tick(store)
-    assert found.last_run is not None
-    assert (found.last_is_flow, found.run_count, found.last_state) == (True, 1, State.WAITING_CHILDREN)
-    root, (child,) = store.job(found.last_run), below(store, found.last_run)
-    assert {(it.scheduler, it.tick_at_ms) for it in (root, child)} == {("hourly", found.last_tick_at_ms)}
+    record = tick(store)
+    assert record.last_run is not None
+    assert (record.last_is_flow, record.run_count, record.last_state) == (True, 1, State.WAITING_CHILDREN)
+    root, (child,) = store.job(record.last_run), children_of(store, record.last_run)
+    assert {(item.scheduler, item.tick_at_ms) for item in (root, child)} == {("hourly", record.last_tick_at_ms)}
     assert root.labels == {"day": "2027-01-15"}
-    added = [it for it in store.effects if isinstance(it, protocol.Added)]
+    added = [item for item in store.effects if isinstance(item, protocol.Added)]
     assert added == [protocol.Added("mail", 2, source="scheduler")]
-    store.send(commands.FireDue([found.uid], 0))
+    store.send(commands.FireDue([record.uid], 0))
     assert store.query(commands.GetScheduler("hourly")).scheduler.run_count == 1
 
 
 @rule("6.6")
-def test_a_flow_goes_on_until_its_last_node_has_ended(store: StoreDriver) -> None:
+def test_forbid_skips_ticks_until_the_whole_flow_finishes(store: StoreDriver) -> None:
     upsert(store, spec())
     define(store, concurrency_policy=Concurrency.FORBID)
     tick(store)
@@ -324,16 +326,16 @@ def test_a_flow_goes_on_until_its_last_node_has_ended(store: StoreDriver) -> Non
 
 @rule("5.5")
 @rule("6.6")
-def test_what_is_merged_into_a_flow_is_of_its_tick_and_goes_on_with_it(store: StoreDriver) -> None:
+def test_merged_nodes_belong_to_the_scheduled_run(store: StoreDriver) -> None:
     upsert(store, spec())
     define(store, concurrency_policy=Concurrency.FORBID)
-    found = tick(store)
-    assert found.last_run is not None
+    record = tick(store)
+    assert record.last_run is not None
     running = store.start()
     merged = merge(store, node("late", node("later")), lease=lease(running))
-    for it in map(store.job, merged.nodes):
-        assert (it.scheduler, it.tick_at_ms) == ("hourly", found.last_tick_at_ms)
-    store.cancel(found.last_run)
+    for item in map(store.job, merged.nodes):
+        assert (item.scheduler, item.tick_at_ms) == ("hourly", record.last_tick_at_ms)
+    store.cancel(record.last_run)
     store.cancel(commands.JobRef(running.number, running.created_ms))
     assert store.settle_one(complete(running)) is State.CANCELLED
     assert tick(store).skipped_count == 1
@@ -346,7 +348,7 @@ def test_what_is_merged_into_a_flow_is_of_its_tick_and_goes_on_with_it(store: St
 
 @rule("5.5")
 @rule("6.7")
-def test_a_flow_can_be_merged_into_after_its_definition_is_gone(store: StoreDriver) -> None:
+def test_merge_works_after_the_scheduler_is_deleted(store: StoreDriver) -> None:
     upsert(store, spec())
     define(store)
     tick(store)
@@ -356,7 +358,7 @@ def test_a_flow_can_be_merged_into_after_its_definition_is_gone(store: StoreDriv
 
 
 @rule("6.6")
-def test_a_flow_that_gives_way_is_cancelled_whole(store: StoreDriver) -> None:
+def test_replace_cancels_the_whole_flow(store: StoreDriver) -> None:
     upsert(store, spec())
     define(store, concurrency_policy=Concurrency.REPLACE)
     first = tick(store).last_run
@@ -368,19 +370,19 @@ def test_a_flow_that_gives_way_is_cancelled_whole(store: StoreDriver) -> None:
 
 
 @rule("6.6")
-def test_a_flow_leaves_its_singleton_keys_to_the_one_that_takes_its_place(store: StoreDriver) -> None:
+def test_replacement_flow_takes_over_singleton_keys(store: StoreDriver) -> None:
     upsert(store, spec(node("root", node("load", key="only one", singleton=True)), parameters=()))
     define(store, "{}", concurrency_policy=Concurrency.REPLACE, catch_up=CatchUp.ALL)
     uid = tick(store).uid
     store.clock.advance(3 * HOUR)
     store.send(commands.FireDue([uid], store.now_ms))
-    found = store.query(commands.GetScheduler("hourly")).scheduler
-    assert (found.run_count, found.skipped_count, found.problem_reason) == (4, 0, "")
+    record = store.query(commands.GetScheduler("hourly")).scheduler
+    assert (record.run_count, record.skipped_count, record.problem_reason) == (4, 0, "")
     assert len(store.claim(9)) == 1
 
 
 @rule("6.6")
-def test_a_flow_that_keeps_its_key_is_not_cancelled_for_one_that_cannot_be_made(store: StoreDriver) -> None:
+def test_flow_is_not_cancelled_if_its_replacement_is_rejected(store: StoreDriver) -> None:
     upsert(store, spec(node("root", node("load", key="only one", singleton=True), node("other")), parameters=()))
     define(store, "{}", concurrency_policy=Concurrency.REPLACE)
     first = tick(store).last_run
@@ -393,7 +395,7 @@ def test_a_flow_that_keeps_its_key_is_not_cancelled_for_one_that_cannot_be_made(
 
 
 @rule("6.7")
-def test_a_trigger_runs_the_template_now_and_repeats_by_key(store: StoreDriver) -> None:
+def test_trigger_runs_the_template_and_is_idempotent_by_key(store: StoreDriver) -> None:
     upsert(store, spec())
     define(store)
     first = store.send(commands.TriggerScheduler("hourly", "k"))
@@ -405,41 +407,41 @@ def test_a_trigger_runs_the_template_now_and_repeats_by_key(store: StoreDriver) 
 
 @rule("5.9")
 @rule("6.4")
-def test_a_tick_without_its_template_is_skipped_and_told_until_it_is_back(store: StoreDriver) -> None:
+def test_ticks_are_skipped_while_the_template_is_missing(store: StoreDriver) -> None:
     upsert(store, spec())
     define(store)
-    in_use = refusal(store.send(commands.DeleteTemplate("nightly")))
+    in_use = expect_rejection(store.send(commands.DeleteTemplate("nightly")))
     assert (in_use.reason, in_use.metadata) == ("TEMPLATE_IN_USE", {"scheduler": "hourly"})
     assert store.send(commands.DeleteTemplate("nightly", force=True)) == commands.DeletedTemplate(True)
-    found = tick(store)
-    assert (found.skipped_count, found.problem_reason) == (1, "TEMPLATE_NOT_FOUND")
-    assert refusal(store.send(commands.TriggerScheduler("hourly"))).reason == "TEMPLATE_NOT_FOUND"
+    record = tick(store)
+    assert (record.skipped_count, record.problem_reason) == (1, "TEMPLATE_NOT_FOUND")
+    assert expect_rejection(store.send(commands.TriggerScheduler("hourly"))).reason == "TEMPLATE_NOT_FOUND"
     upsert(store, spec())
-    found = tick(store)
-    assert (found.run_count, found.problem_reason) == (1, "")
+    record = tick(store)
+    assert (record.run_count, record.problem_reason) == (1, "")
 
 
 @rule("5.9")
-def test_a_definition_names_a_template_that_is_there_with_parameters_that_fit(store: StoreDriver) -> None:
-    missing = refusal(define(store))
+def test_scheduler_requires_an_existing_template_and_valid_parameters(store: StoreDriver) -> None:
+    missing = expect_rejection(define(store))
     assert (missing.reason, missing.field) == ("TEMPLATE_NOT_FOUND", "scheduler.spec.flow.template")
     upsert(store, spec())
     for wrong in ("{}", '{"day":"$(params.day)"}', '{"day":7}'):
-        outcome = refusal(define(store, wrong))
+        outcome = expect_rejection(define(store, wrong))
         assert (outcome.reason, outcome.field) == ("PARAMETER_INVALID", "scheduler.spec.flow.parameters_json")
     assert not isinstance(define(store), Rejection)
-    wanted = commands.ListSchedulers(flow_template="nightly")
-    assert [it.name for it in store.query(wanted).schedulers] == ["hourly"]
+    criteria = commands.ListSchedulers(flow_template="nightly")
+    assert [record.name for record in store.query(criteria).schedulers] == ["hourly"]
     assert store.query(commands.ListSchedulers(flow_template="other")).schedulers == []
     assert store.query(commands.ListSchedulers(allowed=["mail"])).schedulers == []
 
 
 @rule("5.9")
 @rule("7")
-def test_a_date_in_a_zone_that_is_gone_is_refused_and_stops_nothing(store: StoreDriver) -> None:
+def test_unknown_time_zone_rejects_triggers_and_skips_ticks(store: StoreDriver) -> None:
     upsert(store, spec())
     define(store, time_zone="Atlantis/Gone")
-    outcome = refusal(store.send(commands.TriggerScheduler("hourly", "")))
+    outcome = expect_rejection(store.send(commands.TriggerScheduler("hourly", "")))
     assert (outcome.reason, outcome.metadata) == ("TIME_ZONE_UNKNOWN", {"time_zone": "Atlantis/Gone"})
     assert tick(store).skipped_count == 1
     assert store.store.counts() == {}

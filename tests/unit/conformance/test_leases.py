@@ -1,4 +1,4 @@
-"""Claims, lease tokens, attempts' second clock and stalls."""
+"""Claims, lease tokens, attempt timeouts and stalls."""
 
 import msgspec
 import pytest
@@ -24,34 +24,31 @@ from tests.support.store_driver import StoreDriver
 
 
 def claim(store: StoreDriver, claim_id: str, jobs: int = 9, worker_id: str = WORKER) -> list[commands.Delivery]:
-    """A claim by a caller without a session."""
+    """Claim jobs without a session."""
     claimed = store.send(commands.Claim(identity(worker_id), ["mail"], jobs, claim_id=claim_id))
     assert isinstance(claimed, commands.Claimed)
     return claimed.deliveries
 
 
 def assert_lease_lost(store: StoreDriver, item: commands.Settlement) -> None:
-    """The settlement is refused for its token and changes nothing."""
+    """Assert that a settlement is rejected with LEASE_LOST and changes nothing."""
     before = store.rows()
     settled = store.settle(item)
-    assert [(refused.reason, refused.index) for refused in settled.refused] == [("LEASE_LOST", 0)]
+    assert [(rejection.reason, rejection.index) for rejection in settled.refused] == [("LEASE_LOST", 0)]
     assert settled.states == b"\x00"
     assert store.effects == []
     assert store.rows() == before
 
 
-# ------------------------------------------------------------------------------------------------- claims
-
-
 @rule("1.4")
-def test_a_claim_makes_the_job_active_and_counts_the_attempt(store: StoreDriver) -> None:
+def test_claim_makes_the_job_active_and_counts_the_attempt(store: StoreDriver) -> None:
     added = store.add_one()
     delivery = store.start(worker_id="w7")
-    found = store.job(added)
+    job = store.job(added)
     assert (delivery.attempt, delivery.starts, delivery.lease_ms) == (1, 1, 30_000)
-    assert (found.state, found.attempt, found.starts, found.worker_id) == (State.ACTIVE, 1, 1, "w7")
-    assert found.started_at_ms == store.now_ms
-    assert found.attempts == [commands.AttemptRecord(1, 1, "w7", store.now_ms, 0, 0)]
+    assert (job.state, job.attempt, job.starts, job.worker_id) == (State.ACTIVE, 1, 1, "w7")
+    assert job.started_at_ms == store.now_ms
+    assert job.attempts == [commands.AttemptRecord(1, 1, "w7", store.now_ms, 0, 0)]
 
 
 @rule("1.4")
@@ -67,7 +64,7 @@ def test_every_attempt_has_a_fresh_token(store: StoreDriver) -> None:
 
 
 @rule("1.4")
-def test_an_active_job_is_given_to_nobody_else(store: StoreDriver) -> None:
+def test_active_job_cannot_be_claimed_again(store: StoreDriver) -> None:
     store.add_one()
     store.start()
     store.clock.advance(3_600_000)
@@ -75,22 +72,22 @@ def test_an_active_job_is_given_to_nobody_else(store: StoreDriver) -> None:
 
 
 @rule("1.4")
-def test_a_claim_starts_no_more_than_it_asks_for(store: StoreDriver) -> None:
+def test_claim_respects_max_jobs(store: StoreDriver) -> None:
     store.add(*(new_job() for _ in range(5)))
     assert len(claim(store, "", jobs=2)) == 2
     assert len(claim(store, "", jobs=9)) == 3
 
 
 @rule("1.4")
-def test_a_bulk_starts_as_many_jobs_as_there_are_idle_workers(store: StoreDriver) -> None:
-    answer = store.send(commands.AddJobs([new_job() for _ in range(5)]), idle=slots(3))
-    assert list(answer.states).count(State.ACTIVE) == 3
+def test_batch_starts_one_job_per_idle_slot(store: StoreDriver) -> None:
+    result = store.send(commands.AddJobs([new_job() for _ in range(5)]), idle=slots(3))
+    assert list(result.states).count(State.ACTIVE) == 3
     started = [effect for effect in store.effects if isinstance(effect, protocol.Started)]
-    assert [one.delivery.number for one in started] == [answer.first_number + n for n in range(3)]
+    assert [delivery.delivery.number for delivery in started] == [result.first_number + n for n in range(3)]
 
 
 @rule("1.4")
-def test_a_lost_claim_answer_is_answered_with_the_same_jobs(store: StoreDriver) -> None:
+def test_repeated_claim_id_returns_the_same_jobs(store: StoreDriver) -> None:
     store.add(*(new_job() for _ in range(5)))
     first = claim(store, "c1", jobs=2)
     assert claim(store, "c1", jobs=2) == first
@@ -99,7 +96,7 @@ def test_a_lost_claim_answer_is_answered_with_the_same_jobs(store: StoreDriver) 
 
 
 @rule("1.4")
-def test_a_claim_id_is_its_worker_s_own(store: StoreDriver) -> None:
+def test_claim_ids_are_per_worker(store: StoreDriver) -> None:
     store.add(new_job(), new_job())
     mine = claim(store, "c1", jobs=1)
     others = claim(store, "c1", jobs=1, worker_id="another")
@@ -107,7 +104,7 @@ def test_a_claim_id_is_its_worker_s_own(store: StoreDriver) -> None:
 
 
 @rule("1.4")
-def test_a_claim_id_starts_new_jobs_once_none_of_its_leases_lives(store: StoreDriver) -> None:
+def test_claim_id_starts_new_jobs_after_its_leases_end(store: StoreDriver) -> None:
     store.add(new_job(), new_job())
     (first,) = claim(store, "c1", jobs=1)
     store.settle_one(complete(first))
@@ -115,11 +112,8 @@ def test_a_claim_id_starts_new_jobs_once_none_of_its_leases_lives(store: StoreDr
     assert second.number != first.number
 
 
-# ------------------------------------------------------------------------------------------------- tokens
-
-
 @rule("1.4")
-def test_a_foreign_token_is_refused_and_the_holder_is_undisturbed(store: StoreDriver) -> None:
+def test_wrong_token_is_rejected_without_affecting_the_holder(store: StoreDriver) -> None:
     store.add(new_job(), new_job())
     mine, other = store.claim(2)
     stolen = msgspec.structs.replace(mine, token=other.token)
@@ -129,17 +123,17 @@ def test_a_foreign_token_is_refused_and_the_holder_is_undisturbed(store: StoreDr
 
 
 @rule("1.4")
-def test_a_refused_settlement_says_who_holds_the_job_now(store: StoreDriver) -> None:
+def test_lease_lost_reports_the_current_worker(store: StoreDriver) -> None:
     store.add_one()
     zombie = store.start(worker_id="zombie")
     store.stall(zombie)
     store.start(worker_id="holder")
-    (refused,) = store.settle(complete(zombie)).refused
-    assert refused.metadata["worker_id"] == "holder"
+    (rejection,) = store.settle(complete(zombie)).refused
+    assert rejection.metadata["worker_id"] == "holder"
 
 
 @rule("1.4")
-def test_a_zombie_s_settlement_is_refused_and_the_holder_completes(store: StoreDriver) -> None:
+def test_expired_lease_cannot_settle_a_reassigned_job(store: StoreDriver) -> None:
     added = store.add_one()
     zombie = store.start(worker_id="zombie")
     store.stall(zombie)
@@ -151,32 +145,32 @@ def test_a_zombie_s_settlement_is_refused_and_the_holder_completes(store: StoreD
 
 
 @rule("1.4")
-def test_a_lost_lease_concerns_its_item_alone(store: StoreDriver) -> None:
+def test_lost_lease_does_not_affect_other_items(store: StoreDriver) -> None:
     store.add(*(new_job() for _ in range(3)))
     a, b, c = store.claim(3)
     store.stall(b)
     settled = store.settle(complete(a), complete(b), complete(c))
     assert settled.states == bytes([State.COMPLETED, 0, State.COMPLETED])
-    assert [(refused.reason, refused.index) for refused in settled.refused] == [("LEASE_LOST", 1)]
+    assert [(rejection.reason, rejection.index) for rejection in settled.refused] == [("LEASE_LOST", 1)]
 
 
 @rule("1.4")
-def test_progress_and_logs_need_the_token_too(store: StoreDriver) -> None:
+def test_progress_and_logs_require_a_valid_lease(store: StoreDriver) -> None:
     store.add_one()
     zombie = store.start()
     store.stall(zombie)
     before = store.rows()
     lines = [commands.LogLine(store.now_ms, "info", "late")]
-    refused = store.send(commands.Report(lease(zombie), '{"at":1}', lines))
-    assert refused.reason == "LEASE_LOST"
+    rejection = store.send(commands.Report(lease(zombie), '{"at":1}', lines))
+    assert rejection.reason == "LEASE_LOST"
     assert store.rows() == before
 
 
 @rule("1.4")
 @pytest.mark.parametrize("settle", [complete, fail, release])
-def test_a_repeated_settlement_gets_the_first_answer_and_changes_nothing(store: StoreDriver, settle: object) -> None:
+def test_repeated_settlement_returns_the_original_result_and_writes_nothing(store: StoreDriver, settle: object) -> None:
     store.add_one()
-    item = settle(store.start())  # type: ignore[operator]  # one of three builders
+    item = settle(store.start())
     first = store.settle_one(item)
     before = store.rows()
     store.clock.advance(10_000)
@@ -186,7 +180,7 @@ def test_a_repeated_settlement_gets_the_first_answer_and_changes_nothing(store: 
 
 
 @rule("1.4")
-def test_a_settlement_is_answered_the_same_after_later_attempts(store: StoreDriver) -> None:
+def test_settlement_can_be_replayed_after_later_attempts(store: StoreDriver) -> None:
     store.add_one(policy=policy(max_attempts=4, backoff=NO_BACKOFF))
     items = []
     for _ in range(3):
@@ -199,7 +193,7 @@ def test_a_settlement_is_answered_the_same_after_later_attempts(store: StoreDriv
 
 
 @rule("1.4")
-def test_a_settlement_older_than_ten_attempts_is_lost(store: StoreDriver) -> None:
+def test_settlement_older_than_ten_attempts_is_rejected(store: StoreDriver) -> None:
     store.add_one(policy=policy(max_attempts=50, backoff=NO_BACKOFF))
     items = []
     for _ in range(12):
@@ -211,7 +205,7 @@ def test_a_settlement_older_than_ten_attempts_is_lost(store: StoreDriver) -> Non
 
 
 @rule("1.4")
-def test_the_same_token_with_another_outcome_is_lost(store: StoreDriver) -> None:
+def test_same_token_with_a_different_outcome_is_rejected(store: StoreDriver) -> None:
     store.add_one()
     running = store.start()
     store.settle_one(complete(running))
@@ -224,13 +218,13 @@ def test_complete_and_fail_race_with_one_token_and_one_wins(store: StoreDriver) 
     added = store.add_one()
     running = store.start()
     first, second = store.batch(commands.Settle([fail(running)]), commands.Settle([complete(running)]))
-    refused = [len(one.outcome.refused) for one in (first, second)]  # type: ignore[union-attr]  # both Settled
-    assert sorted(refused) == [0, 1]
-    assert store.state(added) is (State.DELAYED if refused == [0, 1] else State.COMPLETED)
+    rejection = [len(item.outcome.refused) for item in (first, second)]
+    assert sorted(rejection) == [0, 1]
+    assert store.state(added) is (State.DELAYED if rejection == [0, 1] else State.COMPLETED)
 
 
 @rule("1.4")
-def test_one_token_twice_in_a_command_is_answered_twice_and_counts_once(store: StoreDriver) -> None:
+def test_duplicate_settlement_in_one_command_counts_once(store: StoreDriver) -> None:
     store.add_one()
     running = store.start()
     assert store.settle(complete(running), complete(running)).states == bytes([State.COMPLETED] * 2)
@@ -238,7 +232,7 @@ def test_one_token_twice_in_a_command_is_answered_twice_and_counts_once(store: S
 
 
 @rule("1.4")
-def test_a_token_of_a_job_that_is_gone_is_lost(store: StoreDriver) -> None:
+def test_settlement_for_a_removed_job_is_rejected(store: StoreDriver) -> None:
     added = store.add_one(policy=policy(retain_completed_ms=0))
     running = store.start()
     store.settle_one(complete(running))
@@ -247,11 +241,8 @@ def test_a_token_of_a_job_that_is_gone_is_lost(store: StoreDriver) -> None:
     assert_lease_lost(store, complete(running))
 
 
-# ----------------------------------------------------------------------------------- the second clock
-
-
 @rule("1.4")
-def test_an_attempt_is_told_when_it_times_out(store: StoreDriver) -> None:
+def test_started_attempt_reports_its_timeout(store: StoreDriver) -> None:
     store.add_one(policy=policy(attempt_timeout_ms=5_000))
     store.clock.advance(100)
     delivery = store.start()
@@ -262,7 +253,7 @@ def test_an_attempt_is_told_when_it_times_out(store: StoreDriver) -> None:
 
 
 @rule("1.4")
-def test_an_attempt_past_its_timeout_is_a_failed_try(store: StoreDriver) -> None:
+def test_timeout_counts_as_a_failed_attempt(store: StoreDriver) -> None:
     added = store.add_one(policy=policy(attempt_timeout_ms=5_000, max_attempts=2, backoff=NO_BACKOFF))
     first = store.start()
     store.reap(timed_out=[lease(first)])
@@ -270,13 +261,13 @@ def test_an_attempt_past_its_timeout_is_a_failed_try(store: StoreDriver) -> None
     second = store.start()
     assert second.attempt == 2
     store.reap(timed_out=[lease(second)])
-    found = store.job(added)
-    assert (found.state, found.finish_reason) == (State.FAILED, FinishReason.ATTEMPT_TIMEOUT)
-    assert [attempt.outcome for attempt in found.attempts] == [AttemptOutcome.TIMED_OUT] * 2
+    job = store.job(added)
+    assert (job.state, job.finish_reason) == (State.FAILED, FinishReason.ATTEMPT_TIMEOUT)
+    assert [attempt.outcome for attempt in job.attempts] == [AttemptOutcome.TIMED_OUT] * 2
 
 
 @rule("1.4")
-def test_an_attempt_that_timed_out_cannot_settle(store: StoreDriver) -> None:
+def test_attempt_that_timed_out_cannot_settle(store: StoreDriver) -> None:
     store.add_one(policy=policy(attempt_timeout_ms=5_000))
     running = store.start()
     store.reap(timed_out=[lease(running)])
@@ -284,7 +275,7 @@ def test_an_attempt_that_timed_out_cannot_settle(store: StoreDriver) -> None:
 
 
 @rule("1.4")
-def test_a_timeout_that_comes_late_changes_nothing(store: StoreDriver) -> None:
+def test_stale_lease_timers_are_ignored(store: StoreDriver) -> None:
     store.add_one()
     running = store.start()
     store.settle_one(complete(running))
@@ -293,23 +284,20 @@ def test_a_timeout_that_comes_late_changes_nothing(store: StoreDriver) -> None:
     assert store.rows() == before
 
 
-# ------------------------------------------------------------------------------------------------- stalls
-
-
 @rule("1.5")
-def test_a_stalled_job_runs_again_first_and_keeps_its_attempt(store: StoreDriver) -> None:
+def test_stalled_job_runs_again_first_and_keeps_its_attempt(store: StoreDriver) -> None:
     added, *_ = store.add(*(new_job(name=f"n{n}") for n in range(3)))
     running = store.start()
     store.clock.advance(30_000)
     store.stall(running)
-    found = store.job(added)
-    assert (found.state, found.attempt, found.stalled) == (State.WAITING, 0, 1)
+    job = store.job(added)
+    assert (job.state, job.attempt, job.stalled) == (State.WAITING, 0, 1)
     again = store.start()
     assert (ref(again), again.attempt, again.stalled, again.starts) == (added, 1, 1, 2)
 
 
 @rule("1.5")
-def test_a_stall_puts_a_job_first_in_its_own_class_alone(store: StoreDriver) -> None:
+def test_stalled_job_goes_first_only_within_its_priority(store: StoreDriver) -> None:
     store.add(new_job(name="low", priority=5), new_job(name="low too", priority=5))
     running = store.start()
     store.add_one(name="high")
@@ -318,7 +306,7 @@ def test_a_stall_puts_a_job_first_in_its_own_class_alone(store: StoreDriver) -> 
 
 
 @rule("1.5")
-def test_stalls_use_up_no_attempt_of_a_job_that_has_one(store: StoreDriver) -> None:
+def test_stalls_do_not_consume_attempts(store: StoreDriver) -> None:
     added = store.add_one(policy=policy(max_attempts=1))
     for _ in range(3):
         store.stall(store.start())
@@ -328,19 +316,19 @@ def test_stalls_use_up_no_attempt_of_a_job_that_has_one(store: StoreDriver) -> N
 
 @rule("1.5")
 @pytest.mark.parametrize("max_stalled", [0, 1, 3])
-def test_one_stall_too_many_fails_the_job(store: StoreDriver, max_stalled: int) -> None:
+def test_exceeding_max_stalled_fails_the_job(store: StoreDriver, max_stalled: int) -> None:
     added = store.add_one(policy=policy(max_stalled=max_stalled))
     for _ in range(max_stalled):
         store.stall(store.start())
         assert store.state(added) is State.WAITING
     store.stall(store.start())
-    found = store.job(added)
-    assert (found.state, found.finish_reason, found.stalled) == (State.FAILED, FinishReason.STALLED, max_stalled + 1)
-    assert found.finished_at_ms == store.now_ms
+    job = store.job(added)
+    assert (job.state, job.finish_reason, job.stalled) == (State.FAILED, FinishReason.STALLED, max_stalled + 1)
+    assert job.finished_at_ms == store.now_ms
 
 
 @rule("1.5")
-def test_a_stalled_attempt_is_kept_in_the_history(store: StoreDriver) -> None:
+def test_stalled_attempt_is_kept_in_the_history(store: StoreDriver) -> None:
     added = store.add_one()
     store.clock.advance(5)
     store.start(worker_id="w1")
@@ -354,7 +342,7 @@ def test_a_stalled_attempt_is_kept_in_the_history(store: StoreDriver) -> None:
 
 
 @rule("1.5")
-def test_the_engine_is_told_that_the_lease_ended_and_the_job_is_back(store: StoreDriver) -> None:
+def test_stall_emits_freed_and_queued_effects(store: StoreDriver) -> None:
     added = store.add_one()
     running = store.start()
     store.stall(running)
@@ -365,26 +353,26 @@ def test_the_engine_is_told_that_the_lease_ended_and_the_job_is_back(store: Stor
 
 
 @rule("1.5")
-def test_a_claim_that_was_never_delivered_is_as_if_it_had_not_been(store: StoreDriver) -> None:
+def test_undelivered_claim_is_undone(store: StoreDriver) -> None:
     added, _ = store.add(new_job(name="first"), new_job(name="second"))
     running = store.start()
     store.reap(undelivered=[lease(running)])
-    found = store.job(added)
-    assert (found.state, found.attempt, found.starts, found.stalled, found.attempts) == (State.WAITING, 0, 0, 0, [])
+    job = store.job(added)
+    assert (job.state, job.attempt, job.starts, job.stalled, job.attempts) == (State.WAITING, 0, 0, 0, [])
     again = store.start()
     assert (again.name, again.attempt, again.starts) == ("first", 1, 1)
     assert_lease_lost(store, complete(running))
 
 
 @rule("1.5")
-def test_a_reopened_store_names_every_lease_that_was_held(store: StoreDriver) -> None:
+def test_reopened_store_reports_every_held_lease(store: StoreDriver) -> None:
     store.add(new_job(policy=policy(lease_ms=7_000, attempt_timeout_ms=60_000)), new_job(), new_job())
     (first,) = claim(store, "c1", jobs=1)
     second = store.start(worker_id="w2")
     store.cancel(ref(second))
     began = store.now_ms
     store.clock.advance(3_600_000)
-    held = {one.token: one for one in store.reopen().leases}
+    held = {item.token: item for item in store.reopen().leases}
     assert held == {
         first.token: protocol.HeldLease(
             first.number, first.created_ms, first.token, "mail", WORKER, "c1", 7_000, began + 60_000, began

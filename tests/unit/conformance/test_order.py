@@ -1,4 +1,4 @@
-"""Identity and order: what an added job carries, and which job is next."""
+"""Job identity, data round trips and delivery order."""
 
 import string
 from typing import Any
@@ -12,7 +12,7 @@ from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
 
 LOWEST = 2_097_151
-AWKWARD_TEXTS = [
+UNUSUAL_STRINGS = [
     "a:b",
     "a/b*?#",
     "'; DROP TABLE jobs;--",
@@ -25,19 +25,19 @@ AWKWARD_TEXTS = [
 
 
 def names(store: StoreDriver, jobs: int = 100, queue: str = "mail") -> list[str]:
-    """Names of the jobs that start now, in the order in which they start."""
+    """Claim the ready jobs and return their names in order."""
     return [delivery.name for delivery in store.claim(jobs, queue)]
 
 
 @rule("1.3")
 @pytest.mark.parametrize("urgent", [{"priority": 1}, {"priority": 5, "lifo": True}])
-def test_the_most_urgent_job_of_a_call_gets_the_only_idle_worker(store: StoreDriver, urgent: dict[str, Any]) -> None:
+def test_most_urgent_job_in_a_batch_starts_first(store: StoreDriver, urgent: dict[str, Any]) -> None:
     store.send(commands.AddJobs([new_job(priority=5), new_job(name="urgent", **urgent)]), idle=slots(1))
     assert names(store, 2) == ["urgent", "send"]
 
 
 @rule("1.2")
-def test_a_delivery_carries_what_was_added(store: StoreDriver) -> None:
+def test_delivery_matches_the_added_job(store: StoreDriver) -> None:
     labels, headers = {"team": "blue"}, {"traceparent": "00-1"}
     store.add_one(data=b"\x00\xff", content_type="image/png", headers=headers, labels=labels, priority=7, key="k")
     delivery = store.start()
@@ -51,25 +51,25 @@ def test_a_delivery_carries_what_was_added(store: StoreDriver) -> None:
 
 
 @rule("1.2")
-def test_a_job_found_again_is_the_job_that_was_added(store: StoreDriver) -> None:
+def test_fetched_job_matches_the_added_job(store: StoreDriver) -> None:
     added = store.add_one(data=b"{}", headers={"a": "b"}, labels={"c": "d"}, priority=3, policy=policy(max_attempts=9))
-    found = store.job(added)
-    assert ref(found) == added
-    assert (found.data, found.headers, found.labels, found.priority) == (b"{}", {"a": "b"}, {"c": "d"}, 3)
-    assert found.policy == commands.Policy(max_attempts=9)
-    assert found.created_ms == store.now_ms
+    job = store.job(added)
+    assert ref(job) == added
+    assert (job.data, job.headers, job.labels, job.priority) == (b"{}", {"a": "b"}, {"c": "d"}, 3)
+    assert job.policy == commands.Policy(max_attempts=9)
+    assert job.created_ms == store.now_ms
 
 
 @rule("1.2")
-def test_payloads_of_any_size_up_to_a_mebibyte_come_back_unchanged(store: StoreDriver) -> None:
+def test_payloads_up_to_one_mebibyte_round_trip(store: StoreDriver) -> None:
     payloads = [b"", b"\x00", bytes(range(256)), bytes(1 << 20)]
     store.add(*(new_job(data=data) for data in payloads))
     assert [delivery.data for delivery in store.claim(9)] == payloads
 
 
 @rule("1.2")
-@pytest.mark.parametrize("text", AWKWARD_TEXTS)
-def test_any_text_comes_back_unchanged_wherever_it_stands(store: StoreDriver, text: str) -> None:
+@pytest.mark.parametrize("text", UNUSUAL_STRINGS)
+def test_unusual_strings_round_trip(store: StoreDriver, text: str) -> None:
     added = store.add_one(name=text, key=text, headers={"h": text}, labels={"l": text})
     found, delivery = store.job(added), store.start()
     assert (found.name, found.key, found.headers, found.labels) == (text, text, {"h": text}, {"l": text})
@@ -82,14 +82,14 @@ def test_ids_sort_by_creation(store: StoreDriver) -> None:
     for _ in range(3):
         added += store.add(new_job(), new_job())
         store.clock.advance(1)
-    texts = [ids.encode(job.created_ms, job.number) for job in added]
-    assert sorted(texts) == texts
-    assert len(set(texts)) == 6
-    assert all(set(text) <= set(string.digits + string.ascii_uppercase) for text in texts)
+    job_ids = [ids.encode(job.created_ms, job.number) for job in added]
+    assert sorted(job_ids) == job_ids
+    assert len(set(job_ids)) == 6
+    assert all(set(text) <= set(string.digits + string.ascii_uppercase) for text in job_ids)
 
 
 @rule("1.2")
-def test_a_job_is_found_by_both_parts_of_its_id_alone(store: StoreDriver) -> None:
+def test_lookup_requires_both_parts_of_the_id(store: StoreDriver) -> None:
     added = store.add_one()
     assert store.exists(added)
     assert not store.exists(commands.JobRef(added.number, added.created_ms + 1))
@@ -97,7 +97,7 @@ def test_a_job_is_found_by_both_parts_of_its_id_alone(store: StoreDriver) -> Non
 
 
 @rule("1.3")
-def test_the_most_urgent_class_goes_first_and_the_last_class_is_served_too(store: StoreDriver) -> None:
+def test_jobs_start_in_priority_order(store: StoreDriver) -> None:
     for priority in (LOWEST, 1, 0, LOWEST - 1, 2, 0):
         store.add_one(name=f"p{priority}", priority=priority)
     assert names(store) == ["p0", "p0", "p1", "p2", f"p{LOWEST - 1}", f"p{LOWEST}"]
@@ -105,7 +105,7 @@ def test_the_most_urgent_class_goes_first_and_the_last_class_is_served_too(store
 
 @rule("1.3")
 @pytest.mark.parametrize("priority", [0, 1, LOWEST])
-def test_jobs_of_a_class_keep_the_order_of_arrival(store: StoreDriver, priority: int) -> None:
+def test_equal_priorities_are_first_in_first_out(store: StoreDriver, priority: int) -> None:
     store.add(*(new_job(name=f"bulk{n}", priority=priority) for n in range(3)))
     store.add_one(name="same ms", priority=priority)
     store.clock.advance(1)
@@ -114,7 +114,7 @@ def test_jobs_of_a_class_keep_the_order_of_arrival(store: StoreDriver, priority:
 
 
 @rule("1.3")
-def test_lifo_puts_the_newest_in_front_but_only_of_its_own_class(store: StoreDriver) -> None:
+def test_lifo_applies_only_within_a_priority(store: StoreDriver) -> None:
     store.add(new_job(name="urgent"), new_job(name="old", priority=5))
     store.add(new_job(name="first lifo", priority=5, lifo=True), new_job(name="second lifo", priority=5, lifo=True))
     store.clock.advance(1)
@@ -123,7 +123,7 @@ def test_lifo_puts_the_newest_in_front_but_only_of_its_own_class(store: StoreDri
 
 
 @rule("1.3")
-def test_queues_do_not_see_each_other(store: StoreDriver) -> None:
+def test_queues_are_independent(store: StoreDriver) -> None:
     store.add(new_job("a", "in a"), new_job("b", "in b"))
     assert names(store, queue="b") == ["in b"]
     assert names(store, queue="a") == ["in a"]
@@ -131,7 +131,7 @@ def test_queues_do_not_see_each_other(store: StoreDriver) -> None:
 
 
 @rule("1.3")
-def test_a_delayed_job_does_not_start_before_its_time_and_starts_at_it(store: StoreDriver) -> None:
+def test_delayed_job_starts_exactly_when_due(store: StoreDriver) -> None:
     added = store.add_one(delay_ms=1_000)
     assert store.state(added) is State.DELAYED
     store.clock.advance(999)
@@ -141,7 +141,7 @@ def test_a_delayed_job_does_not_start_before_its_time_and_starts_at_it(store: St
 
 
 @rule("1.3")
-def test_a_job_due_at_an_instant_starts_at_it(store: StoreDriver) -> None:
+def test_job_starts_exactly_at_run_at(store: StoreDriver) -> None:
     added = store.add_one(run_at_ms=store.now_ms + 500)
     assert store.job(added).due_at_ms == store.now_ms + 500
     store.clock.advance(499)
@@ -151,18 +151,18 @@ def test_a_job_due_at_an_instant_starts_at_it(store: StoreDriver) -> None:
 
 
 @rule("1.3")
-def test_an_instant_in_the_past_is_now(store: StoreDriver) -> None:
+def test_run_at_in_the_past_is_ready_immediately(store: StoreDriver) -> None:
     added = store.add_one(run_at_ms=store.now_ms - 5_000)
     assert store.state(added) is State.WAITING
     assert store.job(added).due_at_ms == 0
 
 
 @rule("1.3")
-def test_the_line_says_when_to_look_again(store: StoreDriver) -> None:
+def test_queue_reports_its_next_ready_time(store: StoreDriver) -> None:
     assert store.next_ready_at() is None
     store.add(new_job(delay_ms=900), new_job(delay_ms=300, priority=4))
     assert store.next_ready_at() == store.now_ms + 300
-    # An earlier due time added later counts.
+    # A newly added job with an earlier due time takes precedence.
     store.add_one(delay_ms=100)
     assert store.next_ready_at() == store.now_ms + 100
     store.clock.advance(100)
@@ -172,24 +172,24 @@ def test_the_line_says_when_to_look_again(store: StoreDriver) -> None:
 
 
 @rule("1.3")
-def test_a_delayed_job_is_not_forgotten_over_one_that_starts_beside_it(store: StoreDriver) -> None:
+def test_delayed_job_is_tracked_when_another_in_its_batch_starts(store: StoreDriver) -> None:
     store.add(new_job(), new_job())
     assert len(store.claim(2)) == 2
     delayed, _ = store.add(new_job(delay_ms=1_000), new_job(), idle=slots(1))
     assert store.next_ready_at() == store.now_ms + 1_000
     store.clock.advance(1_000)
-    assert [ref(one) for one in store.claim()] == [delayed]
+    assert [ref(delivery) for delivery in store.claim()] == [delayed]
 
 
 @rule("1.3")
-def test_an_immediate_job_overtakes_one_that_is_not_due(store: StoreDriver) -> None:
+def test_immediate_job_overtakes_one_that_is_not_due(store: StoreDriver) -> None:
     store.add_one(name="later", delay_ms=10_000)
     store.add_one(name="now", priority=9)
     assert names(store) == ["now"]
 
 
 @rule("1.3")
-def test_a_due_job_joins_the_tail_of_its_class_at_its_due_time(store: StoreDriver) -> None:
+def test_delayed_job_is_ordered_by_its_due_time(store: StoreDriver) -> None:
     store.add(new_job(name="due", delay_ms=100), new_job(name="before"))
     store.clock.advance(50)
     store.add_one(name="before too")
@@ -210,7 +210,7 @@ def test_equal_due_times_keep_the_order_of_arrival(store: StoreDriver) -> None:
 
 
 @rule("1.3")
-def test_a_due_job_goes_ahead_of_one_that_is_retried_after_it(store: StoreDriver) -> None:
+def test_due_job_goes_ahead_of_one_that_is_retried_after_it(store: StoreDriver) -> None:
     store.add(new_job(name="retried"), new_job(name="due", delay_ms=100))
     running = store.start()
     store.clock.advance(150)
@@ -219,7 +219,7 @@ def test_a_due_job_goes_ahead_of_one_that_is_retried_after_it(store: StoreDriver
 
 
 @rule("1.3")
-def test_one_put_back_to_the_front_does_not_shuffle_the_others(store: StoreDriver) -> None:
+def test_release_preserves_the_order_of_other_jobs(store: StoreDriver) -> None:
     store.add(*(new_job(name=f"n{n}") for n in range(4)))
     first = store.start()
     store.settle_one(release(first))
@@ -227,15 +227,15 @@ def test_one_put_back_to_the_front_does_not_shuffle_the_others(store: StoreDrive
 
 
 @rule("1.3")
-def test_an_added_job_starts_at_once_when_a_worker_is_idle(store: StoreDriver) -> None:
-    answer = store.send(commands.AddJobs([new_job(name="a"), new_job(name="b")]), idle=slots(1))
-    assert answer.states == bytes([State.ACTIVE, State.WAITING])
-    assert store.state(commands.JobRef(answer.first_number, answer.created_ms)) is State.ACTIVE
+def test_added_job_starts_immediately_when_a_worker_is_idle(store: StoreDriver) -> None:
+    result = store.send(commands.AddJobs([new_job(name="a"), new_job(name="b")]), idle=slots(1))
+    assert result.states == bytes([State.ACTIVE, State.WAITING])
+    assert store.state(commands.JobRef(result.first_number, result.created_ms)) is State.ACTIVE
     assert names(store) == ["b"]
 
 
 @rule("1.3")
-def test_an_added_job_does_not_overtake_one_that_waits(store: StoreDriver) -> None:
+def test_new_job_does_not_overtake_a_waiting_job(store: StoreDriver) -> None:
     store.add_one(name="waits")
     new = store.add_one(name="new", idle=slots(1))
     assert store.state(new) is State.WAITING
@@ -243,13 +243,13 @@ def test_an_added_job_does_not_overtake_one_that_waits(store: StoreDriver) -> No
 
 
 @rule("1.3")
-def test_a_delayed_job_is_not_started_by_its_add(store: StoreDriver) -> None:
-    answer = store.send(commands.AddJobs([new_job(delay_ms=10)]), idle=slots(1))
-    assert answer.states == bytes([State.DELAYED])
+def test_idle_worker_does_not_start_a_delayed_job(store: StoreDriver) -> None:
+    result = store.send(commands.AddJobs([new_job(delay_ms=10)]), idle=slots(1))
+    assert result.states == bytes([State.DELAYED])
 
 
 @rule("1.3")
-def test_a_clock_set_back_by_hours_does_not_hold_up_what_waits(store: StoreDriver) -> None:
+def test_backward_clock_step_does_not_delay_waiting_jobs(store: StoreDriver) -> None:
     store.add_one(name="waits")
     due = store.add_one(name="due tomorrow", delay_ms=86_400_000)
     store.clock.set_wall(store.now_ms - 3_600_000)

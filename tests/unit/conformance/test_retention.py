@@ -1,4 +1,4 @@
-"""What has ended is removed by age and number, in small slices, also on an idle queue."""
+"""Finished jobs are pruned by age and count, in bounded batches."""
 
 from typing import Any
 
@@ -12,11 +12,11 @@ from tests.support.store_driver import StoreDriver
 
 HOUR = 3_600_000
 DAY = 24 * HOUR
-MOST_COMPLETED = 10_000
+MAX_COMPLETED = 10_000
 
 
 def end(store: StoreDriver, state: State, **fields: Any) -> commands.JobRef:
-    """Add a job and end it in this state."""
+    """Add a job and move it to a terminal state."""
     added = store.add_one(**fields)
     if state is State.CANCELLED:
         store.cancel(added)
@@ -31,7 +31,7 @@ def end(store: StoreDriver, state: State, **fields: Any) -> commands.JobRef:
 @pytest.mark.parametrize(
     ("state", "age"), [(State.COMPLETED, DAY), (State.FAILED, 7 * DAY), (State.CANCELLED, 7 * DAY)]
 )
-def test_a_job_is_kept_for_the_age_of_its_state_and_then_removed(store: StoreDriver, state: State, age: int) -> None:
+def test_retention_age_depends_on_the_terminal_state(store: StoreDriver, state: State, age: int) -> None:
     added = end(store, state)
     store.clock.advance(age - 1)
     assert store.prune_all() == 0
@@ -43,7 +43,7 @@ def test_a_job_is_kept_for_the_age_of_its_state_and_then_removed(store: StoreDri
 
 
 @rule("1.12")
-def test_age_counts_from_the_end_and_not_from_the_add(store: StoreDriver) -> None:
+def test_age_is_measured_from_the_finish_time(store: StoreDriver) -> None:
     added = store.add_one()
     store.clock.advance(30 * DAY)
     running = store.start()
@@ -55,7 +55,7 @@ def test_age_counts_from_the_end_and_not_from_the_add(store: StoreDriver) -> Non
 
 
 @rule("1.12")
-def test_what_has_not_ended_is_never_removed(store: StoreDriver) -> None:
+def test_unfinished_jobs_are_never_pruned(store: StoreDriver) -> None:
     store.add(new_job(delay_ms=1), new_job(name="waits"), new_job("other", delay_ms=400 * DAY), new_job())
     store.start()
     store.clock.advance(365 * DAY)
@@ -69,13 +69,13 @@ def test_what_has_not_ended_is_never_removed(store: StoreDriver) -> None:
 
 
 @rule("1.12")
-def test_a_queue_keeps_its_newest_ten_thousand_completed_jobs(store: StoreDriver) -> None:
+def test_queue_keeps_its_newest_ten_thousand_completed_jobs(store: StoreDriver) -> None:
     store.send(commands.AddJobs([new_job("other")]))
     store.settle_one(complete(store.start("other")))
     for _ in range(11):
         store.clock.advance(1)
         store.send(commands.AddJobs([new_job() for _ in range(1_000)]), idle=slots(1_000))
-        active = [one.delivery for one in store.effects if hasattr(one, "delivery")]
+        active = [effect.delivery for effect in store.effects if hasattr(effect, "delivery")]
         store.send(commands.Settle([complete(delivery) for delivery in active]))
     store.clock.advance(1)
     failed = end(store, State.FAILED)
@@ -83,7 +83,7 @@ def test_a_queue_keeps_its_newest_ten_thousand_completed_jobs(store: StoreDriver
     assert store.prune_all() == 1_000
     assert store.store.counts() == {
         ("other", State.COMPLETED): 1,
-        ("mail", State.COMPLETED): MOST_COMPLETED,
+        ("mail", State.COMPLETED): MAX_COMPLETED,
         ("mail", State.FAILED): 1,
     }
     oldest = store.query(commands.ListJobs(commands.JobFilter(queue="mail"), limit=1, oldest_first=True)).jobs[0]
@@ -92,7 +92,7 @@ def test_a_queue_keeps_its_newest_ten_thousand_completed_jobs(store: StoreDriver
 
 
 @rule("1.12")
-def test_a_job_s_own_retention_binds_it_alone(store: StoreDriver) -> None:
+def test_job_retention_overrides_the_queue_for_that_job(store: StoreDriver) -> None:
     short = end(store, State.COMPLETED, policy=policy(retain_completed_ms=1_000))
     usual = end(store, State.COMPLETED)
     long = end(store, State.COMPLETED, policy=policy(retain_completed_ms=30 * DAY))
@@ -109,7 +109,7 @@ def test_a_job_s_own_retention_binds_it_alone(store: StoreDriver) -> None:
 
 @rule("1.12")
 @pytest.mark.parametrize("state", [State.FAILED, State.CANCELLED])
-def test_a_job_s_own_retention_of_failure_concerns_its_failure_alone(store: StoreDriver, state: State) -> None:
+def test_failure_retention_does_not_apply_to_completed_jobs(store: StoreDriver, state: State) -> None:
     own = policy(retain_failed_ms=1_000)
     failed = end(store, state, policy=own)
     completed = end(store, State.COMPLETED, policy=own)
@@ -119,7 +119,7 @@ def test_a_job_s_own_retention_of_failure_concerns_its_failure_alone(store: Stor
 
 
 @rule("1.12")
-def test_a_job_that_is_not_to_be_kept_goes_with_the_next_slice(store: StoreDriver) -> None:
+def test_zero_retention_removes_the_job_at_the_next_prune(store: StoreDriver) -> None:
     added = end(store, State.COMPLETED, policy=policy(retain_completed_ms=0))
     assert store.exists(added)
     assert store.prune() == commands.Pruned(1, 1, False)
@@ -127,16 +127,16 @@ def test_a_job_that_is_not_to_be_kept_goes_with_the_next_slice(store: StoreDrive
 
 
 @rule("1.12")
-def test_a_slice_is_bounded_and_says_when_there_is_more(store: StoreDriver) -> None:
+def test_prune_is_bounded_and_reports_remaining_work(store: StoreDriver) -> None:
     for _ in range(5):
         end(store, State.COMPLETED, policy=policy(retain_completed_ms=0))
     first, second, third = store.prune(2), store.prune(2), store.prune(2)
-    assert [slice_.jobs for slice_ in (first, second, third)] == [2, 2, 1]
+    assert [pruned.jobs for pruned in (first, second, third)] == [2, 2, 1]
     assert (first.more, second.more, third.more) == (True, True, False)
 
 
 @rule("1.12")
-def test_no_kind_of_row_waits_until_another_is_gone(store: StoreDriver) -> None:
+def test_prune_limit_applies_to_each_kind_of_row(store: StoreDriver) -> None:
     for number in range(5):
         end(store, State.COMPLETED, key=f"k{number}", policy=policy(retain_completed_ms=0))
         end(store, State.COMPLETED)
@@ -149,7 +149,7 @@ def test_no_kind_of_row_waits_until_another_is_gone(store: StoreDriver) -> None:
 
 
 @rule("1.12")
-def test_all_that_hangs_on_a_job_goes_with_it(store: StoreDriver) -> None:
+def test_attempts_and_logs_are_pruned_with_their_job(store: StoreDriver) -> None:
     store.add_one(policy=policy(retain_completed_ms=0, backoff=None), labels={"a": "b"})
     running = store.start()
     store.send(commands.Report(lease(running), "1", [commands.LogLine(1, "info", "line")]))
@@ -161,7 +161,7 @@ def test_all_that_hangs_on_a_job_goes_with_it(store: StoreDriver) -> None:
 
 
 @rule("1.12")
-def test_events_and_receipts_are_removed_when_their_time_is_over(store: StoreDriver) -> None:
+def test_expired_events_and_receipts_are_pruned(store: StoreDriver) -> None:
     end(store, State.COMPLETED, key="k")
     assert (len(store.rows()["receipts"]), len(store.rows()["events"])) == (1, 3)
     store.clock.advance(DAY + 1)
@@ -171,7 +171,7 @@ def test_events_and_receipts_are_removed_when_their_time_is_over(store: StoreDri
 
 
 @rule("1.12")
-def test_an_idle_queue_is_pruned_after_a_restart_too(store: StoreDriver) -> None:
+def test_idle_queue_is_pruned_after_a_restart(store: StoreDriver) -> None:
     end(store, State.COMPLETED)
     store.reopen()
     store.clock.advance(DAY + 1)

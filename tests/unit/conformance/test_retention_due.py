@@ -1,4 +1,4 @@
-"""The moment from which on retention finds something is known beforehand, whatever it removes."""
+"""The store predicts when the next row of any kind can be pruned."""
 
 from collections.abc import Callable
 
@@ -22,7 +22,7 @@ def _failed(store: StoreDriver) -> None:
     end(store, State.FAILED)
 
 
-def _own(store: StoreDriver) -> None:
+def _custom_retention(store: StoreDriver) -> None:
     end(store, State.COMPLETED, policy=policy(retain_completed_ms=HOUR))
 
 
@@ -35,12 +35,12 @@ def _producer(store: StoreDriver) -> None:
 
 
 @rule("1.12")
-@pytest.mark.parametrize("make", [_completed, _failed, _own, _receipt, _producer])
-def test_nothing_is_found_before_the_moment_and_something_from_it_on(
-    store: StoreDriver, make: Callable[[StoreDriver], None]
+@pytest.mark.parametrize("populate", [_completed, _failed, _custom_retention, _receipt, _producer])
+def test_prune_finds_rows_exactly_at_the_predicted_time(
+    store: StoreDriver, populate: Callable[[StoreDriver], None]
 ) -> None:
     assert store.store.prune_at_ms() is None
-    make(store)
+    populate(store)
     for _ in range(4):
         at = store.store.prune_at_ms()
         if at is None:

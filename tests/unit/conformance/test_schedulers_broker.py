@@ -1,4 +1,4 @@
-"""Recurring definitions at the broker's seam: fired on time by the engine's own timers, on each store and through the socket."""
+"""Schedulers fired by the engine's timers, on each store and over IPC."""
 
 import asyncio
 from typing import Any
@@ -13,7 +13,7 @@ from tests.unit.conformance.scheduling import DAY, HOUR, MINUTE, SECOND, spec
 
 
 async def define(rig: LabRig, name: str = "s", **fields: Any) -> commands.SchedulerRecord:
-    """Make or change a definition."""
+    """Create or update a scheduler."""
     outcome = await rig.broker.submit(commands.UpsertScheduler(name, spec(**fields)))
     assert isinstance(outcome, commands.UpsertedScheduler), outcome
     await rig.engine.settle()
@@ -21,46 +21,48 @@ async def define(rig: LabRig, name: str = "s", **fields: Any) -> commands.Schedu
 
 
 async def get(rig: LabRig, name: str = "s") -> commands.SchedulerRecord:
-    """A definition."""
-    found = await rig.broker.query(commands.GetScheduler(name))
-    assert isinstance(found, commands.SchedulerFound), found
-    return found.scheduler
+    result = await rig.broker.query(commands.GetScheduler(name))
+    assert isinstance(result, commands.SchedulerFound), result
+    return result.scheduler
 
 
 async def runs(rig: LabRig, name: str = "s") -> list[commands.JobRecord]:
-    """What it made, oldest first."""
-    wanted = commands.JobFilter(scheduler=name)
-    page = await rig.broker.query(commands.ListJobs(wanted, limit=1_000, oldest_first=True))
+    """Return the jobs that a scheduler created, oldest first."""
+    criteria = commands.JobFilter(scheduler=name)
+    page = await rig.broker.query(commands.ListJobs(criteria, limit=1_000, oldest_first=True))
     assert isinstance(page, commands.JobPage), page
     return page.jobs
 
 
 @rule("6.3")
-async def test_an_idle_broker_fires_each_tick_on_its_millisecond(lab: Lab) -> None:
+async def test_idle_broker_fires_each_tick_exactly_on_time(lab: Lab) -> None:
     async with lab.open() as rig:
         worker = await rig.working(credit=99)
         await define(rig)
         await define(rig, "odd", every_ms=800)
         await rig.engine.advance(7 * SECOND)
-        ticks = [(one.scheduler, one.tick_at_ms - START_MS, one.created_ms - START_MS) for one in worker.deliveries]
+        ticks = [
+            (delivery.scheduler, delivery.tick_at_ms - START_MS, delivery.created_ms - START_MS)
+            for delivery in worker.deliveries
+        ]
         assert sorted(ticks) == sorted(
             [("s", n * 1_000, n * 1_000) for n in range(1, 8)] + [("odd", n * 800, n * 800) for n in range(1, 9)]
         )
 
 
 @rule("6.3")
-async def test_a_definition_that_is_due_earlier_wakes_the_broker(lab: Lab) -> None:
+async def test_new_scheduler_with_an_earlier_tick_wakes_the_broker(lab: Lab) -> None:
     async with lab.open() as rig:
         worker = await rig.working()
         await define(rig, "late", every_ms=HOUR)
         await rig.engine.advance(SECOND)
         await define(rig, "soon", every_ms=2 * SECOND)
         await rig.engine.advance(SECOND)
-        assert [one.scheduler for one in worker.deliveries] == ["soon"]
+        assert [delivery.scheduler for delivery in worker.deliveries] == ["soon"]
 
 
 @rule("6.7")
-async def test_an_edit_and_a_delete_move_the_timer(lab: Lab) -> None:
+async def test_edit_and_a_delete_move_the_timer(lab: Lab) -> None:
     async with lab.open() as rig:
         await define(rig, every_ms=MINUTE)
         await define(rig, every_ms=HOUR)
@@ -75,7 +77,7 @@ async def test_an_edit_and_a_delete_move_the_timer(lab: Lab) -> None:
 
 
 @rule("6.2")
-async def test_ticks_go_on_after_a_restart_and_the_missed_are_caught_up(lab: Lab) -> None:
+async def test_schedulers_catch_up_and_continue_after_a_restart(lab: Lab) -> None:
     async with lab.open() as rig:
         await define(rig, "latest", every_ms=MINUTE)
         await define(rig, "all", every_ms=MINUTE, catch_up=int(CatchUp.ALL))
@@ -84,42 +86,42 @@ async def test_ticks_go_on_after_a_restart_and_the_missed_are_caught_up(lab: Lab
     lab.clock.advance(5 * MINUTE + 1)
     async with lab.open() as rig:
         await rig.engine.settle()
-        made = {
+        created = {
             name: [run.tick_at_ms - START_MS for run in await runs(rig, name)] for name in ("latest", "all", "none")
         }
-        assert made == {
+        assert created == {
             "latest": [MINUTE, 6 * MINUTE],
             "all": [n * MINUTE for n in range(1, 7)],
             "none": [MINUTE],
         }
         await rig.engine.advance(MINUTE)
-        assert [len(await runs(rig, name)) for name in made] == [3, 7, 2]
+        assert [len(await runs(rig, name)) for name in created] == [3, 7, 2]
 
 
 @rule("6.5")
-async def test_a_wall_clock_set_forward_is_a_downtime(lab: Lab) -> None:
+async def test_forward_clock_step_counts_as_downtime(lab: Lab) -> None:
     async with lab.open() as rig:
         await define(rig)
         await rig.engine.advance(SECOND)
         lab.clock.set_wall(lab.clock.wall_ms() + DAY + 1)
         await rig.engine.advance(SECOND)
-        found = await get(rig)
-        assert (found.run_count, found.missed_count) == (3, DAY // SECOND - 1)
+        record = await get(rig)
+        assert (record.run_count, record.missed_count) == (3, DAY // SECOND - 1)
 
 
 @rule("6.5")
-async def test_a_pause_of_a_few_seconds_is_none(lab: Lab) -> None:
+async def test_short_pause_does_not_count_as_downtime(lab: Lab) -> None:
     async with lab.open() as rig:
         await define(rig, catch_up=int(CatchUp.NONE))
         await rig.engine.advance(SECOND)
         lab.clock.advance(9 * SECOND)
         await rig.engine.advance(1)
-        found = await get(rig)
-        assert (found.run_count, found.missed_count) == (10, 0)
+        record = await get(rig)
+        assert (record.run_count, record.missed_count) == (10, 0)
 
 
 @rule("6.4")
-async def test_a_wall_clock_set_back_far_silences_no_definition(lab: Lab) -> None:
+async def test_schedulers_keep_firing_after_a_large_backward_clock_step(lab: Lab) -> None:
     async with lab.open() as rig:
         lab.clock.set_wall(START_MS + 30 * DAY)
         await rig.engine.advance(1)
@@ -136,22 +138,22 @@ async def test_a_wall_clock_set_back_far_silences_no_definition(lab: Lab) -> Non
 
 
 @rule("6.2")
-async def test_a_thousand_definitions_of_one_moment_all_fire_once(lab: Lab) -> None:
+async def test_thousand_simultaneous_schedulers_each_fire_once(lab: Lab) -> None:
     async with lab.open() as rig:
         specs = [spec(every_ms=MINUTE, job=new_job(f"q{n % 7}")) for n in range(1_000)]
-        upserts = (commands.UpsertScheduler(f"s{n}", one) for n, one in enumerate(specs))
+        upserts = (commands.UpsertScheduler(f"s{n}", item) for n, item in enumerate(specs))
         await asyncio.gather(*(rig.broker.submit(upsert) for upsert in upserts))
         await rig.engine.settle()
-        # A turn takes some of them, and a millisecond of this clock.
+        # Each loop iteration fires one batch and takes a millisecond on the fake clock.
         await rig.engine.advance(MINUTE + 20)
-        found: list[commands.JobRecord] = []
+        collected: list[commands.JobRecord] = []
         after: int | None = 0
         while after is not None:
             page = await rig.broker.query(commands.ListJobs(commands.JobFilter(), 500, after, oldest_first=True))
             assert isinstance(page, commands.JobPage)
-            found, after = found + page.jobs, page.next
-        assert sorted(one.scheduler for one in found) == sorted(f"s{n}" for n in range(1_000))
-        assert {one.tick_at_ms for one in found} == {START_MS + MINUTE}
+            collected, after = collected + page.jobs, page.next
+        assert sorted(item.scheduler for item in collected) == sorted(f"s{n}" for n in range(1_000))
+        assert {item.tick_at_ms for item in collected} == {START_MS + MINUTE}
         assert rig.metric("anvilmq_scheduler_ticks_total", "fired") == 1_000
         assert rig.metric("anvilmq_scheduler_tick_lag_seconds") == 1_000
         assert rig.metric("anvilmq_schedulers", "active") == 1_000
@@ -159,27 +161,29 @@ async def test_a_thousand_definitions_of_one_moment_all_fire_once(lab: Lab) -> N
 
 
 @rule("6.6")
-async def test_the_worker_of_a_replaced_run_is_told(lab: Lab) -> None:
+async def test_worker_of_a_replaced_run_is_interrupted(lab: Lab) -> None:
     async with lab.open() as rig:
         worker = await rig.working()
         await define(rig, concurrency_policy=int(Concurrency.REPLACE), every_ms=10 * SECOND)
         await rig.engine.advance(20 * SECOND)
         first, second = worker.deliveries
-        assert [(one.token, one.cause) for one in worker.interrupts] == [(first.token, InterruptCause.CANCEL_REQUESTED)]
+        assert [(interrupt.token, interrupt.cause) for interrupt in worker.interrupts] == [
+            (first.token, InterruptCause.CANCEL_REQUESTED)
+        ]
         await rig.settle(complete(first), complete(second))
         states = [(run.state, run.finish_reason) for run in await runs(rig)]
         assert states == [(State.CANCELLED, FinishReason.REPLACED), (State.COMPLETED, FinishReason.COMPLETED)]
 
 
 @rule("6.6")
-async def test_caught_up_runs_that_replace_each_other_reach_workers_in_order(lab: Lab) -> None:
+async def test_catch_up_with_replace_leaves_the_latest_run_active(lab: Lab) -> None:
     async with lab.open() as rig:
         await define(rig, concurrency_policy=int(Concurrency.REPLACE), every_ms=MINUTE, catch_up=int(CatchUp.ALL))
     lab.clock.advance(3 * MINUTE + 1)
     async with lab.open() as rig:
         worker = await rig.working()
         await rig.engine.advance(1)
-        assert [one.tick_at_ms - START_MS for one in worker.deliveries][-1] == 3 * MINUTE
+        assert [delivery.tick_at_ms - START_MS for delivery in worker.deliveries][-1] == 3 * MINUTE
         assert (
             await rig.state(commands.JobRef(worker.deliveries[-1].number, worker.deliveries[-1].created_ms))
         ) is State.ACTIVE

@@ -1,4 +1,4 @@
-"""Ticks that fell due while no broker served: caught up as the definition says, found without walking them."""
+"""Catching up on ticks that became due while the broker was down."""
 
 from typing import Any
 
@@ -15,7 +15,7 @@ from tests.unit.conformance.scheduling import DAY, HOUR, MINUTE, SECOND, Schedul
 
 @rule("6.5")
 @pytest.mark.parametrize(
-    ("fields", "made", "missed"),
+    ("fields", "fired", "missed"),
     [
         ({}, [60], 59),
         ({"catch_up": CatchUp.LATEST}, [60], 59),
@@ -26,20 +26,20 @@ from tests.unit.conformance.scheduling import DAY, HOUR, MINUTE, SECOND, Schedul
         ({"catch_up": CatchUp.ALL, "limit": 2}, [1, 2], 0),
     ],
 )
-def test_a_downtime_is_caught_up_as_the_definition_says(
-    schedules: Schedules, store: StoreDriver, fields: dict[str, Any], made: list[int], missed: int
+def test_downtime_follows_the_catch_up_policy(
+    schedules: Schedules, store: StoreDriver, fields: dict[str, Any], fired: list[int], missed: int
 ) -> None:
     schedules.define(every_ms=MINUTE, **fields)
     schedules.down(HOUR + SECOND)
-    assert schedules.ticks() == [START_MS + n * MINUTE for n in made]
-    found = schedules.get()
-    assert (found.run_count, found.missed_count, found.skipped_count) == (len(made), missed, 0)
+    assert schedules.ticks() == [START_MS + n * MINUTE for n in fired]
+    record = schedules.get()
+    assert (record.run_count, record.missed_count, record.skipped_count) == (len(fired), missed, 0)
     if "limit" not in fields:
-        assert found.next_tick_at_ms == START_MS + HOUR + MINUTE
+        assert record.next_tick_at_ms == START_MS + HOUR + MINUTE
 
 
 @rule("6.5")
-def test_the_default_bound_of_all_is_a_hundred(schedules: Schedules) -> None:
+def test_catch_up_all_defaults_to_100_runs(schedules: Schedules) -> None:
     schedules.define(catch_up=int(CatchUp.ALL))
     schedules.down(HOUR + 1)
     assert len(schedules.runs()) == 100
@@ -47,7 +47,7 @@ def test_the_default_bound_of_all_is_a_hundred(schedules: Schedules) -> None:
 
 
 @rule("6.5")
-def test_years_of_missed_seconds_are_found_at_once(schedules: Schedules) -> None:
+def test_years_of_missed_ticks_are_counted(schedules: Schedules) -> None:
     schedules.define()
     schedules.define("cron", cron="* * * * * *", time_zone="Europe/Berlin")
     schedules.down(900 * DAY + 1)
@@ -57,7 +57,7 @@ def test_years_of_missed_seconds_are_found_at_once(schedules: Schedules) -> None
 
 
 @rule("6.5")
-def test_what_is_caught_up_is_not_caught_up_again(schedules: Schedules) -> None:
+def test_catch_up_is_not_repeated(schedules: Schedules) -> None:
     schedules.define(every_ms=MINUTE, catch_up=int(CatchUp.ALL))
     schedules.down(10 * MINUTE)
     schedules.down(0)
@@ -68,7 +68,7 @@ def test_what_is_caught_up_is_not_caught_up_again(schedules: Schedules) -> None:
 
 
 @rule("6.5")
-def test_a_late_look_of_a_broker_that_serves_misses_nothing(schedules: Schedules, store: StoreDriver) -> None:
+def test_late_ticks_all_fire_if_the_broker_was_running(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define(catch_up=int(CatchUp.NONE))
     store.clock.advance(7 * SECOND)
     effects = schedules.fire()
@@ -91,14 +91,14 @@ def test_suspended_time_and_time_before_an_edit_are_never_caught_up(schedules: S
 
 
 @rule("6.5")
-def test_the_store_tells_at_its_start_when_each_definition_is_due(schedules: Schedules, store: StoreDriver) -> None:
+def test_reopened_store_reports_when_each_scheduler_is_due(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define("a", every_ms=MINUTE)
     schedules.define("b", suspended=True)
     schedules.define("c", limit=1)
     schedules.after(SECOND)
     opening = store.reopen()
-    standings = {schedules.get(name).uid: name for name in "abc"}
-    assert {standings[it.uid]: (it.due_ms, it.status) for it in opening.ticks} == {
+    names = {schedules.get(name).uid: name for name in "abc"}
+    assert {names[timer.uid]: (timer.due_ms, timer.status) for timer in opening.ticks} == {
         "a": (START_MS + MINUTE, "active"),
         "b": (None, "suspended"),
         "c": (None, "ended"),

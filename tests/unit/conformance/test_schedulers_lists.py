@@ -1,4 +1,4 @@
-"""Lists of definitions: in order, filtered, in pages that never stand still."""
+"""Ordering, filtering and pagination of scheduler lists."""
 
 from typing import Any
 
@@ -17,23 +17,23 @@ NAMES = ["A", "a", "a%b", "a_b", "ab", "b", "ä", "\U0001f600"]
 
 
 def names(store: StoreDriver, **fields: Any) -> list[str]:
-    """Names of a list, page by page."""
-    found: list[str] = []
+    """Return the scheduler names from all pages."""
+    collected: list[str] = []
     after = ""
     while True:
         page = store.query(commands.ListSchedulers(after=after, **fields))
         assert isinstance(page, commands.SchedulerPage)
         assert len(page.schedulers) <= fields.get("limit", 100)
-        found += [one.name for one in page.schedulers]
+        collected += [record.name for record in page.schedulers]
         if not page.next:
-            return found
+            return collected
         assert page.next > after
         after = page.next
 
 
 @pytest.fixture
 def named(schedules: Schedules) -> Schedules:
-    """Definitions of those names, made in another order."""
+    """Create a scheduler for each of NAMES, in reverse order."""
     for n, name in enumerate(sorted(NAMES, reverse=True)):
         schedules.define(name, job=bundles.new_job(f"q{n % 2}"))
     return schedules
@@ -41,7 +41,7 @@ def named(schedules: Schedules) -> Schedules:
 
 @rule("6.7")
 @pytest.mark.parametrize("limit", [1, 3, 100])
-def test_definitions_are_listed_by_name_each_once(named: Schedules, store: StoreDriver, limit: int) -> None:
+def test_schedulers_are_listed_once_in_name_order(named: Schedules, store: StoreDriver, limit: int) -> None:
     assert names(store, limit=limit) == NAMES
     page = store.query(commands.ListSchedulers(limit=limit))
     assert page.schedulers[0] == named.get("A")
@@ -49,32 +49,28 @@ def test_definitions_are_listed_by_name_each_once(named: Schedules, store: Store
 
 @rule("6.7")
 @pytest.mark.parametrize(
-    ("fields", "found"),
+    ("fields", "expected"),
     [
         ({"name_prefix": "a"}, ["a", "a%b", "a_b", "ab"]),
         ({"name_prefix": "a_"}, ["a_b"]),
         ({"name_prefix": "a%"}, ["a%b"]),
         ({"name_prefix": "ä"}, ["ä"]),
-        ({"queue": "q1"}, ["a", "a_b", "b", "\U0001f600"][::1]),
+        ({"queue": "q1"}, ["A", "a%b", "ab", "ä"]),
         ({"queue": "q"}, []),
         ({"flow_template": "t"}, []),
-        ({"allowed": ["q1"], "name_prefix": "a"}, ["a", "a_b"]),
+        ({"allowed": ["q1"], "name_prefix": "a"}, ["a%b", "ab"]),
         ({"allowed": ["q*"]}, NAMES),
         ({"allowed": []}, []),
     ],
 )
-def test_filters_are_joined(named: Schedules, store: StoreDriver, fields: dict[str, Any], found: list[str]) -> None:
-    queues = {name: named.get(name).spec.job for name in NAMES}
-    if ("queue" in fields and found) or ("allowed" in fields and "name_prefix" in fields):
-        wanted = fields.get("queue", "q1")
-        prefix = fields.get("name_prefix", "")
-        found = [n for n in NAMES if n.startswith(prefix) and (job := queues[n]) is not None and job.queue == wanted]
-        assert found
-    assert names(store, limit=2, **fields) == found
+def test_all_filters_must_match(
+    named: Schedules, store: StoreDriver, fields: dict[str, Any], expected: list[str]
+) -> None:
+    assert names(store, limit=2, **fields) == expected
 
 
 @rule("6.7")
-def test_a_page_ends_before_its_data_grows_too_large(schedules: Schedules, store: StoreDriver) -> None:
+def test_page_ends_before_its_data_grows_too_large(schedules: Schedules, store: StoreDriver) -> None:
     for name in "abc":
         schedules.define(name, job=bundles.new_job(data=bytes(scheduler_queries.PAGE_BYTES // 2)))
     schedules.define("d", job=bundles.new_job(data=bytes(scheduler_queries.PAGE_BYTES + 1)))
@@ -82,14 +78,14 @@ def test_a_page_ends_before_its_data_grows_too_large(schedules: Schedules, store
     after = ""
     while True:
         page = store.query(commands.ListSchedulers(after=after))
-        pages.append([one.name for one in page.schedulers])
+        pages.append([record.name for record in page.schedulers])
         if not (after := page.next):
             break
     assert pages == [["a", "b"], ["c"], ["d"]]
 
 
 @rule("6.7")
-def test_the_parameters_of_flows_and_headers_count_for_a_page_too(store: StoreDriver) -> None:
+def test_page_size_includes_flow_parameters_and_headers(store: StoreDriver) -> None:
     store.send(commands.UpsertTemplate("t", commands.TemplateSpec(flat(node("root")), [Parameter("x")])))
     half = "x" * (scheduler_queries.PAGE_BYTES // 2)
     flow = commands.SchedulerSpec(every_ms=1_000, flow=commands.FlowTarget("t", f'{{"x":"{half}"}}'))
@@ -100,12 +96,12 @@ def test_the_parameters_of_flows_and_headers_count_for_a_page_too(store: StoreDr
     after = ""
     while (page := store.query(commands.ListSchedulers(after=after))).next:
         after = page.next
-        pages.append([one.name for one in page.schedulers])
-    assert [*pages, [one.name for one in page.schedulers]] == [["a"], ["b"], ["c"]]
+        pages.append([record.name for record in page.schedulers])
+    assert [*pages, [record.name for record in page.schedulers]] == [["a"], ["b"], ["c"]]
 
 
 @rule("6.7")
-def test_owners_lists_hold_what_has_an_owner_by_its_name(schedules: Schedules, store: StoreDriver) -> None:
+def test_owned_definitions_are_ordered_and_filtered_by_owner(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define("free")
     resources = [("B", "n", "r"), ("A", "n", "s"), ("A", "n", "r"), ("A", "m", "z")]
     for n, (kind, namespace, name) in enumerate(resources):
@@ -119,33 +115,33 @@ def test_owners_lists_hold_what_has_an_owner_by_its_name(schedules: Schedules, s
     assert owned(store, namespace="n", limit=1) == ["d2", "e2", "d1", "d0"]
     assert owned(store, manager="m1", limit=1) == ["d3", "d1"]
     assert owned(store, kind="C") == owned(store, manager="m") == []
-    # Behind all definitions of that type of an owner; before all of it.
+    # These cursors point after and before all the schedulers of one owner.
     assert owned(store, after=("A", "n", "r", 2, "")) == ["d1", "d0"]
     assert owned(store, after=("A", "n", "r", 0, "zzz")) == ["d2", "e2", "d1", "d0"]
 
 
 @rule("6.7")
-def test_an_owned_definition_tells_where_it_stands(schedules: Schedules, store: StoreDriver) -> None:
-    of = owner(generation=7, spec_hash="h", manager="m", retain=True)
-    schedules.upsert(of=of, job=None)
+def test_owned_definition_reports_its_status(schedules: Schedules, store: StoreDriver) -> None:
+    resource = owner(generation=7, spec_hash="h", manager="m", retain=True)
+    schedules.upsert(of=resource, job=None)
     schedules.upsert("runs", owner("u2", name="zz"))
     schedules.after(SECOND)
     bad, good = store.query(commands.ListDefinitions()).definitions
-    assert (bad.type, bad.name, bad.owner, bad.problem_reason) == (1, "s", of, "TEMPLATE_NOT_FOUND")
-    found = schedules.get("runs")
-    assert (good.next_tick_at_ms, good.last_tick_at_ms) == (found.next_tick_at_ms, found.last_tick_at_ms)
-    assert good.last_run == found.last_run is not None
+    assert (bad.type, bad.name, bad.owner, bad.problem_reason) == (1, "s", resource, "TEMPLATE_NOT_FOUND")
+    record = schedules.get("runs")
+    assert (good.next_tick_at_ms, good.last_tick_at_ms) == (record.next_tick_at_ms, record.last_tick_at_ms)
+    assert good.last_run == record.last_run is not None
 
 
 def owned(store: StoreDriver, **fields: Any) -> list[str]:
-    """Names of definitions with an owner, page by page."""
-    found: list[str] = []
+    """Return the names of the owned definitions from all pages."""
+    collected: list[str] = []
     after = fields.pop("after", None)
     while True:
         page = store.query(commands.ListDefinitions(after=after, **fields))
         assert isinstance(page, commands.DefinitionPage)
-        found += [one.name for one in page.definitions]
+        collected += [record.name for record in page.definitions]
         if page.next is None:
-            return found
+            return collected
         assert after is None or page.next > after
         after = page.next

@@ -1,4 +1,4 @@
-"""What a tick does when the run before it goes on; runs made by hand count too."""
+"""Concurrency policies and manual triggers."""
 
 import pytest
 
@@ -19,7 +19,7 @@ REPLACE = int(Concurrency.REPLACE)
 
 
 def states(schedules: Schedules) -> list[State]:
-    """Stored states of the runs, oldest first."""
+    """Return the stored states of the runs, oldest first."""
     return [State(run.state) for run in schedules.runs()]
 
 
@@ -31,9 +31,7 @@ def test_allow_lets_runs_overlap(schedules: Schedules, store: StoreDriver) -> No
 
 
 @rule("6.6")
-def test_forbid_skips_ticks_until_the_last_run_has_ended_its_retries_included(
-    schedules: Schedules, store: StoreDriver
-) -> None:
+def test_forbid_skips_ticks_until_the_run_and_its_retries_finish(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define(concurrency_policy=FORBID, job=new_job(policy=policy(max_attempts=2)))
     schedules.after(2 * SECOND)
     running = store.start()
@@ -49,40 +47,38 @@ def test_forbid_skips_ticks_until_the_last_run_has_ended_its_retries_included(
 
 
 @rule("6.6")
-def test_replace_cancels_a_run_that_waits_and_names_the_one_that_takes_its_place(
-    schedules: Schedules, store: StoreDriver
-) -> None:
+def test_replace_cancels_a_waiting_run_and_records_its_replacement(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define(concurrency_policy=REPLACE)
     schedules.after(2 * SECOND)
     first, second = schedules.runs()
     assert (first.state, first.finish_reason, first.caused_by) == (State.CANCELLED, FinishReason.REPLACED, ref(second))
     assert (second.state, second.caused_by) == (State.WAITING, None)
-    assert [one.number for one in store.claim(5)] == [second.number]
+    assert [delivery.number for delivery in store.claim(5)] == [second.number]
 
 
 @rule("6.6")
-def test_replace_asks_a_run_that_is_active_and_does_not_wait_for_it(schedules: Schedules, store: StoreDriver) -> None:
+def test_replace_interrupts_an_active_run_without_waiting(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define(concurrency_policy=REPLACE)
     schedules.after(SECOND)
     running = store.start()
     store.clock.advance(SECOND)
     effects = schedules.fire()
-    told = protocol.Interrupted(running.number, running.created_ms, running.token, InterruptCause.CANCEL_REQUESTED)
-    assert told in effects
+    interrupt = protocol.Interrupted(running.number, running.created_ms, running.token, InterruptCause.CANCEL_REQUESTED)
+    assert interrupt in effects
     assert states(schedules) == [State.ACTIVE, State.WAITING]
     assert store.job(ref(running)).cancel_requested
     assert store.send(commands.Report(lease(running), "1")) == commands.Done()
-    # A second tick does not ask again.
+    # The next tick does not repeat the interrupt.
     store.clock.advance(SECOND)
-    assert told not in schedules.fire()
+    assert interrupt not in schedules.fire()
     assert store.settle_one(complete(running)) is State.CANCELLED
-    found = store.job(ref(running))
-    assert (found.finish_reason, found.caused_by) == (FinishReason.REPLACED, ref(schedules.runs()[1]))
+    job = store.job(ref(running))
+    assert (job.finish_reason, job.caused_by) == (FinishReason.REPLACED, ref(schedules.runs()[1]))
 
 
 @rule("6.6")
 @pytest.mark.parametrize("end", ["stall", "time out", "undeliver", "fail", "release"])
-def test_a_replaced_run_ends_as_replaced_however_its_attempt_ends(
+def test_replaced_run_ends_as_replaced_however_its_attempt_ends(
     schedules: Schedules, store: StoreDriver, end: str
 ) -> None:
     schedules.define(concurrency_policy=REPLACE, every_ms=MINUTE)
@@ -93,30 +89,30 @@ def test_a_replaced_run_ends_as_replaced_however_its_attempt_ends(
         store.settle_one(getattr(bundles, end)(running))
     else:
         store.reap(**{{"stall": "stalled", "time out": "timed_out", "undeliver": "undelivered"}[end]: [lease(running)]})
-    found = store.job(ref(running))
-    assert (found.state, found.finish_reason) == (State.CANCELLED, FinishReason.REPLACED)
+    job = store.job(ref(running))
+    assert (job.state, job.finish_reason) == (State.CANCELLED, FinishReason.REPLACED)
 
 
 @rule("6.6")
-def test_a_cancel_by_hand_stays_one_after_a_replacement(schedules: Schedules, store: StoreDriver) -> None:
+def test_replace_keeps_an_earlier_cancellation_reason(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define(concurrency_policy=REPLACE)
     schedules.after(SECOND)
     running = store.start()
     store.cancel(ref(running), "by hand")
     schedules.after(SECOND)
     store.settle_one(complete(running))
-    found = store.job(ref(running))
-    assert (found.finish_reason, found.finish_message) == (FinishReason.CANCEL_REQUESTED, "by hand")
+    job = store.job(ref(running))
+    assert (job.finish_reason, job.finish_message) == (FinishReason.CANCEL_REQUESTED, "by hand")
 
 
 @rule("6.6")
-def test_every_run_that_goes_on_counts_not_only_the_last(schedules: Schedules, store: StoreDriver) -> None:
+def test_forbid_considers_every_unfinished_run(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define(concurrency_policy=FORBID)
     schedules.after(SECOND)
     first = store.start()
-    by_hand = schedules.trigger()
+    manual_run = schedules.trigger()
     store.settle_one(complete(store.start()))
-    assert store.state(by_hand) is State.COMPLETED
+    assert store.state(manual_run) is State.COMPLETED
     schedules.after(SECOND)
     assert len(schedules.runs()) == 2
     store.settle_one(complete(first))
@@ -125,18 +121,18 @@ def test_every_run_that_goes_on_counts_not_only_the_last(schedules: Schedules, s
 
 
 @rule("6.6")
-def test_a_run_by_hand_counts_for_forbid_and_for_replace(schedules: Schedules, store: StoreDriver) -> None:
+def test_manual_runs_count_for_forbid_and_replace(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define("forbids", concurrency_policy=FORBID)
     schedules.define("replaces", concurrency_policy=REPLACE)
     schedules.trigger("forbids")
-    by_hand = schedules.trigger("replaces")
+    manual_run = schedules.trigger("replaces")
     schedules.after(SECOND)
     assert (len(schedules.runs("forbids")), schedules.get("forbids").skipped_count) == (1, 1)
-    assert store.job(by_hand).finish_reason == FinishReason.REPLACED
+    assert store.job(manual_run).finish_reason == FinishReason.REPLACED
 
 
 @rule("6.6")
-def test_caught_up_ticks_follow_the_policy_one_after_the_other(schedules: Schedules, store: StoreDriver) -> None:
+def test_policy_applies_to_each_caught_up_tick(schedules: Schedules, store: StoreDriver) -> None:
     for name, kind in (("forbids", FORBID), ("replaces", REPLACE)):
         schedules.define(name, every_ms=MINUTE, catch_up=3, concurrency_policy=kind)
     schedules.down(3 * MINUTE)
@@ -150,7 +146,9 @@ def test_caught_up_ticks_follow_the_policy_one_after_the_other(schedules: Schedu
 
 @rule("6.6")
 @pytest.mark.parametrize("bounds", [limits.Limits(max_queue_jobs=1)])
-def test_a_run_is_not_cancelled_for_one_that_finds_no_room(schedules: Schedules, store: StoreDriver) -> None:
+def test_run_is_not_cancelled_if_the_queue_cannot_hold_its_replacement(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     schedules.define(concurrency_policy=REPLACE)
     schedules.after(SECOND)
     running = store.start()
@@ -161,9 +159,7 @@ def test_a_run_is_not_cancelled_for_one_that_finds_no_room(schedules: Schedules,
 
 @rule("6.6")
 @pytest.mark.parametrize("bounds", [limits.Limits(max_queue_jobs=1)])
-def test_a_run_that_waits_leaves_its_room_to_the_one_that_takes_its_place(
-    schedules: Schedules, store: StoreDriver
-) -> None:
+def test_replacing_a_waiting_run_frees_queue_capacity(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define(concurrency_policy=REPLACE)
     schedules.after(2 * SECOND)
     assert states(schedules) == [State.CANCELLED, State.WAITING]
@@ -171,7 +167,7 @@ def test_a_run_that_waits_leaves_its_room_to_the_one_that_takes_its_place(
 
 
 @rule("6.6")
-def test_what_other_definitions_do_does_not_count(schedules: Schedules, store: StoreDriver) -> None:
+def test_policy_ignores_unrelated_jobs(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define("a", concurrency_policy=FORBID)
     schedules.define("b", concurrency_policy=FORBID)
     store.add_one()
@@ -179,24 +175,21 @@ def test_what_other_definitions_do_does_not_count(schedules: Schedules, store: S
     assert len(schedules.runs("a")) == len(schedules.runs("b")) == 1
 
 
-# ------------------------------------------------------------------------------------------------- triggers
-
-
 @rule("6.7")
-def test_a_trigger_makes_a_run_now_whatever_the_definition_says(schedules: Schedules, store: StoreDriver) -> None:
+def test_trigger_ignores_suspension_limit_and_policy(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define(every_ms=HOUR, suspended=True, limit=1, concurrency_policy=FORBID)
     store.clock.advance(5)
     runs = [schedules.trigger(), schedules.trigger()]
     assert [ref(run) for run in schedules.runs()] == runs
     assert schedules.ticks() == [store.now_ms] * 2
-    found = schedules.get()
-    assert (found.run_count, found.last_tick_at_ms, found.next_tick_at_ms) == (0, 0, 0)
-    assert (found.last_run, found.last_state) == (runs[1], State.WAITING)
+    record = schedules.get()
+    assert (record.run_count, record.last_tick_at_ms, record.next_tick_at_ms) == (0, 0, 0)
+    assert (record.last_run, record.last_state) == (runs[1], State.WAITING)
     assert store.start().scheduler == "s"
 
 
 @rule("6.7")
-def test_a_trigger_leaves_the_ticks_as_they_are(schedules: Schedules, store: StoreDriver) -> None:
+def test_trigger_does_not_affect_ticks(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define(every_ms=MINUTE, limit=1)
     store.clock.advance(MINUTE)
     schedules.trigger()
@@ -205,7 +198,7 @@ def test_a_trigger_leaves_the_ticks_as_they_are(schedules: Schedules, store: Sto
 
 
 @rule("6.7")
-def test_the_same_run_key_gets_the_same_run_for_a_day(schedules: Schedules, store: StoreDriver) -> None:
+def test_same_run_key_gets_the_same_run_for_a_day(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define(every_ms=HOUR)
     schedules.define("other", every_ms=HOUR)
     run = schedules.trigger(run_key="k")
@@ -228,11 +221,11 @@ def test_the_same_run_key_gets_the_same_run_for_a_day(schedules: Schedules, stor
 
 @rule("6.7")
 @pytest.mark.parametrize("bounds", [limits.Limits(max_queue_jobs=1)])
-def test_a_trigger_without_room_is_refused_and_writes_nothing(schedules: Schedules, store: StoreDriver) -> None:
+def test_trigger_into_a_full_queue_is_rejected_and_writes_nothing(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define()
     store.add_one()
     rows = store.rows()
-    refused = schedules.send(commands.TriggerScheduler("s", "k"))
-    assert isinstance(refused, Rejection)
-    assert refused.reason == "QUEUE_FULL"
+    rejection = schedules.send(commands.TriggerScheduler("s", "k"))
+    assert isinstance(rejection, Rejection)
+    assert rejection.reason == "QUEUE_FULL"
     assert store.rows() == rows

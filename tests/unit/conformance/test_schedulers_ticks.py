@@ -1,4 +1,4 @@
-"""Ticks and the jobs they make: one transaction, once each, never early, whatever restarts and clocks do."""
+"""Each tick creates its job exactly once and never early, even across restarts and clock steps."""
 
 import pytest
 
@@ -18,11 +18,11 @@ ONE_JOB = limits.Limits(max_queue_jobs=1)
 
 
 @rule("6.2")
-def test_a_tick_makes_the_job_of_the_template(schedules: Schedules, store: StoreDriver) -> None:
+def test_tick_creates_the_configured_job(schedules: Schedules, store: StoreDriver) -> None:
     job = bundles.new_job(
         "reports", "n", data=b"\x00", labels={"l": "1"}, headers={"h": "1"}, priority=7, content_type="t/t"
     )
-    made = schedules.define(job=job)
+    created = schedules.define(job=job)
     schedules.after(SECOND)
     (run,) = schedules.runs()
     assert (run.created_ms, run.tick_at_ms, run.scheduler) == (store.now_ms, START_MS + SECOND, "s")
@@ -30,14 +30,14 @@ def test_a_tick_makes_the_job_of_the_template(schedules: Schedules, store: Store
     assert (delivery.name, delivery.data, delivery.content_type, delivery.priority) == ("n", b"\x00", "t/t", 7)
     assert (delivery.labels, delivery.headers) == ({"l": "1"}, {"h": "1"})
     assert (delivery.scheduler, delivery.tick_at_ms) == ("s", START_MS + SECOND)
-    found = schedules.get()
-    assert (found.run_count, found.last_run, found.last_tick_at_ms) == (1, ref(run), START_MS + SECOND)
-    assert (found.last_state, found.next_tick_at_ms) == (State.ACTIVE, START_MS + 2 * SECOND)
-    assert found.uid == made.uid
+    record = schedules.get()
+    assert (record.run_count, record.last_run, record.last_tick_at_ms) == (1, ref(run), START_MS + SECOND)
+    assert (record.last_state, record.next_tick_at_ms) == (State.ACTIVE, START_MS + 2 * SECOND)
+    assert record.uid == created.uid
 
 
 @rule("6.2")
-def test_the_engine_is_told_of_jobs_and_of_the_next_tick(schedules: Schedules, store: StoreDriver) -> None:
+def test_tick_emits_job_and_timer_effects(schedules: Schedules, store: StoreDriver) -> None:
     uid = schedules.define().uid
     store.clock.advance(SECOND + 5)
     effects = schedules.fire()
@@ -48,11 +48,11 @@ def test_the_engine_is_told_of_jobs_and_of_the_next_tick(schedules: Schedules, s
 
 
 @rule("6.2")
-def test_a_run_that_meets_an_idle_worker_starts_at_once(schedules: Schedules, store: StoreDriver) -> None:
+def test_run_starts_immediately_on_an_idle_worker(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define()
     store.clock.advance(SECOND)
     effects = schedules.fire(idle=bundles.slots(1))
-    (started,) = (one for one in effects if isinstance(one, protocol.Started))
+    (started,) = (effect for effect in effects if isinstance(effect, protocol.Started))
     assert (started.delivery.scheduler, started.delivery.tick_at_ms) == ("s", START_MS + SECOND)
     assert store.settle_one(complete(started.delivery)) is State.COMPLETED
     assert schedules.get().last_state == State.COMPLETED
@@ -72,29 +72,29 @@ def test_no_tick_fires_before_its_time(schedules: Schedules, store: StoreDriver)
 
 @rule("6.3")
 def test_jitter_delays_a_run_by_the_same_time_after_a_restart(schedules: Schedules, store: StoreDriver) -> None:
-    made = schedules.define(every_ms=HOUR, jitter_ms=10 * MINUTE)
-    due = schedules.due[made.uid]
+    created = schedules.define(every_ms=HOUR, jitter_ms=10 * MINUTE)
+    due = schedules.due[created.uid]
     assert due is not None
-    assert made.next_tick_at_ms <= due <= made.next_tick_at_ms + 10 * MINUTE
+    assert created.next_tick_at_ms <= due <= created.next_tick_at_ms + 10 * MINUTE
     schedules.down(0)
-    assert schedules.due[made.uid] == due
+    assert schedules.due[created.uid] == due
     store.clock.set_wall(due - 1)
-    schedules.fire(made.uid)
+    schedules.fire(created.uid)
     assert schedules.runs() == []
     store.clock.advance(1)
     assert protocol.Ticked([0]) in schedules.fire()
-    assert schedules.ticks() == [made.next_tick_at_ms]
+    assert schedules.ticks() == [created.next_tick_at_ms]
 
 
 @rule("6.1")
-def test_runs_do_not_drift_however_late_they_are_looked_at(schedules: Schedules, store: StoreDriver) -> None:
+def test_late_firing_does_not_cause_drift(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define(offset_ms=300)
     schedules.after(10_300, step_ms=730)
     assert schedules.ticks() == [START_MS + 300 + n * SECOND for n in range(11)]
 
 
 @rule("6.1")
-def test_start_end_and_limit_are_kept(schedules: Schedules, store: StoreDriver) -> None:
+def test_start_end_and_limit_are_respected(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define("started", start_at_ms=START_MS + 3 * SECOND)
     schedules.define("ended", end_at_ms=START_MS + 2 * SECOND)
     schedules.define("limited", limit=2)
@@ -107,11 +107,8 @@ def test_start_end_and_limit_are_kept(schedules: Schedules, store: StoreDriver) 
     assert schedules.get("limited").problem_reason == ""
 
 
-# ------------------------------------------------------------------------------------------------ once each
-
-
 @rule("6.2")
-def test_a_tick_that_is_fired_again_makes_no_second_job(schedules: Schedules, store: StoreDriver) -> None:
+def test_repeated_tick_creates_no_second_job(schedules: Schedules, store: StoreDriver) -> None:
     uid = schedules.define().uid
     store.clock.advance(SECOND)
     command = commands.FireDue([uid, uid], schedules.serving_since_ms)
@@ -122,7 +119,7 @@ def test_a_tick_that_is_fired_again_makes_no_second_job(schedules: Schedules, st
 
 
 @rule("6.2")
-def test_a_rolled_back_tick_leaves_nothing_and_fires_again(schedules: Schedules, store: StoreDriver) -> None:
+def test_rolled_back_tick_leaves_nothing_and_fires_again(schedules: Schedules, store: StoreDriver) -> None:
     uid = schedules.define().uid
     store.clock.advance(SECOND)
     rows = store.rows()
@@ -136,7 +133,7 @@ def test_a_rolled_back_tick_leaves_nothing_and_fires_again(schedules: Schedules,
 
 @rule("6.2")
 @pytest.mark.parametrize("back_ms", [90 * SECOND, 3 * HOUR])
-def test_a_clock_set_back_and_forth_fires_no_tick_twice(schedules: Schedules, store: StoreDriver, back_ms: int) -> None:
+def test_clock_set_back_and_forth_fires_no_tick_twice(schedules: Schedules, store: StoreDriver, back_ms: int) -> None:
     schedules.define(every_ms=30 * SECOND)
     schedules.after(4 * HOUR, 30 * SECOND)
     fired = schedules.ticks()
@@ -147,25 +144,28 @@ def test_a_clock_set_back_and_forth_fires_no_tick_twice(schedules: Schedules, st
 
 
 @rule("6.4")
-def test_a_clock_that_ran_ahead_and_is_set_back_silences_nothing(schedules: Schedules, store: StoreDriver) -> None:
+def test_schedulers_keep_firing_after_a_backward_clock_step(schedules: Schedules, store: StoreDriver) -> None:
     store.clock.set_wall(START_MS + 30 * DAY)
     for name, fields in (("a", {}), ("b", {"limit": 1, "start_at_ms": START_MS}), ("c", {"suspended": True})):
         schedules.define(name, **fields)
     store.clock.set_wall(START_MS)
-    after, told = "", []
+    after, effects = "", []
     while True:
         outcome = schedules.send(commands.ReanchorSchedulers(after, 1))
-        told += store.effects
+        effects += store.effects
         after = outcome.next
         if not after:
             break
-    assert sorted(it.due_ms for it in told if isinstance(it, protocol.Ticks) and it.due_ms) == [START_MS + SECOND] * 2
+    assert (
+        sorted(effect.due_ms for effect in effects if isinstance(effect, protocol.Ticks) and effect.due_ms)
+        == [START_MS + SECOND] * 2
+    )
     schedules.after(SECOND)
     assert [len(schedules.runs(name)) for name in ("a", "b", "c")] == [1, 1, 0]
 
 
 @rule("6.4")
-def test_counting_anew_leaves_a_tick_that_comes_in_time(schedules: Schedules, store: StoreDriver) -> None:
+def test_reanchoring_keeps_a_correct_next_tick(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define(every_ms=HOUR)
     store.clock.advance(10 * MINUTE)
     rows = store.rows()
@@ -175,7 +175,7 @@ def test_counting_anew_leaves_a_tick_that_comes_in_time(schedules: Schedules, st
 
 
 @rule("6.2")
-def test_retrying_the_job_of_a_tick_makes_no_second_tick(schedules: Schedules, store: StoreDriver) -> None:
+def test_job_retry_does_not_count_as_another_run(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define(every_ms=MINUTE, job=bundles.new_job(policy=policy(max_attempts=3)))
     schedules.after(MINUTE, MINUTE)
     store.settle_one(fail(store.start(), retry_after_ms=5))
@@ -186,12 +186,9 @@ def test_retrying_the_job_of_a_tick_makes_no_second_tick(schedules: Schedules, s
     assert (len(schedules.runs()), schedules.get().run_count) == (1, 1)
 
 
-# ------------------------------------------------------------------------------------- what cannot be added
-
-
 @rule("6.4")
 @pytest.mark.parametrize("bounds", [ONE_JOB])
-def test_a_tick_that_a_full_queue_refuses_is_skipped_and_told_until_one_succeeds(
+def test_full_queue_skips_ticks_and_reports_a_problem_until_one_succeeds(
     schedules: Schedules, store: StoreDriver
 ) -> None:
     uid = schedules.define().uid
@@ -200,20 +197,20 @@ def test_a_tick_that_a_full_queue_refuses_is_skipped_and_told_until_one_succeeds
     effects = schedules.fire()
     assert protocol.Ticked([], skipped=1) in effects
     assert protocol.Ticks(uid, START_MS + 2 * SECOND, "problem") in effects
-    found = schedules.get()
-    assert (found.skipped_count, found.run_count, found.problem_reason) == (1, 0, "QUEUE_FULL")
-    assert "mail" in found.problem_message
-    assert (found.last_tick_at_ms, found.next_tick_at_ms) == (0, START_MS + 2 * SECOND)
+    record = schedules.get()
+    assert (record.skipped_count, record.run_count, record.problem_reason) == (1, 0, "QUEUE_FULL")
+    assert "mail" in record.problem_message
+    assert (record.last_tick_at_ms, record.next_tick_at_ms) == (0, START_MS + 2 * SECOND)
     store.settle_one(complete(store.start()))
     schedules.after(SECOND)
-    found = schedules.get()
-    assert (found.run_count, found.problem_reason, found.problem_message) == (1, "", "")
+    record = schedules.get()
+    assert (record.run_count, record.problem_reason, record.problem_message) == (1, "", "")
     assert schedules.ticks() == [START_MS + 2 * SECOND]
 
 
 @rule("6.4")
 @pytest.mark.parametrize("bounds", [limits.Limits(max_queue_jobs=3)])
-def test_a_full_queue_takes_as_many_of_the_due_as_it_has_room_for(schedules: Schedules, store: StoreDriver) -> None:
+def test_simultaneous_ticks_fill_a_queue_to_its_limit(schedules: Schedules, store: StoreDriver) -> None:
     for n in range(5):
         schedules.define(f"s{n}")
     schedules.define("elsewhere", job=bundles.new_job("post"))
@@ -223,11 +220,11 @@ def test_a_full_queue_takes_as_many_of_the_due_as_it_has_room_for(schedules: Sch
 
 
 @rule("6.4")
-def test_a_definition_without_a_job_skips_its_ticks_and_says_so(schedules: Schedules, store: StoreDriver) -> None:
+def test_scheduler_without_a_target_skips_ticks_with_a_problem(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define(job=None)
     schedules.after(2 * SECOND)
-    found = schedules.get()
-    assert (found.skipped_count, found.problem_reason) == (2, "TEMPLATE_NOT_FOUND")
+    record = schedules.get()
+    assert (record.skipped_count, record.problem_reason) == (2, "TEMPLATE_NOT_FOUND")
 
 
 @rule("6.4")
@@ -235,7 +232,7 @@ def test_a_definition_without_a_job_skips_its_ticks_and_says_so(schedules: Sched
     ("fields", "reason"),
     [({"cron": "no cron"}, "SCHEDULE_INVALID"), ({"cron": "* * * * *", "time_zone": "Gone/Away"}, "TIME_ZONE_UNKNOWN")],
 )
-def test_a_schedule_that_cannot_be_counted_stands_still_and_stops_no_other(
+def test_invalid_schedule_does_not_affect_other_schedulers(
     schedules: Schedules, store: StoreDriver, fields: dict[str, str], reason: str
 ) -> None:
     bad = schedules.define("bad", **fields)
@@ -252,9 +249,7 @@ def test_a_schedule_that_cannot_be_counted_stands_still_and_stops_no_other(
 
 
 @rule("6.4")
-def test_a_schedule_whose_zone_is_back_goes_on_from_now_when_it_is_tried_again(
-    schedules: Schedules, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_scheduler_recovers_when_its_time_zone_returns(schedules: Schedules, monkeypatch: pytest.MonkeyPatch) -> None:
     known = frozenset({"Etc/UTC"})
     monkeypatch.setattr(localtime, "available_timezones", lambda: known)
     localtime.refresh_zone_names()
@@ -266,22 +261,19 @@ def test_a_schedule_whose_zone_is_back_goes_on_from_now_when_it_is_tried_again(
     monkeypatch.undo()
     localtime.refresh_zone_names()
     schedules.fire(bad.uid)
-    found = schedules.get()
-    assert (found.problem_reason, found.run_count, found.missed_count) == ("", 0, 0)
-    assert found.next_tick_at_ms > START_MS
+    record = schedules.get()
+    assert (record.problem_reason, record.run_count, record.missed_count) == ("", 0, 0)
+    assert record.next_tick_at_ms > START_MS
     schedules.after(MINUTE)
     assert len(schedules.runs()) == 1
 
 
 @rule("6.2")
-def test_definitions_that_are_gone_are_passed_over(schedules: Schedules, store: StoreDriver) -> None:
+def test_missing_schedulers_are_ignored(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define()
     store.clock.advance(SECOND)
     schedules.fire("gone", *schedules.due, "also gone")
     assert len(schedules.runs()) == 1
-
-
-# ------------------------------------------------------------------------------------------ what else is kept
 
 
 @rule("6.2")
@@ -299,7 +291,7 @@ def test_ticks_are_kept_for_eight_days_after_their_firing(schedules: Schedules, 
 
 
 @rule("6.2")
-def test_the_log_tells_what_definitions_did(schedules: Schedules, store: StoreDriver) -> None:
+def test_scheduler_events_are_logged(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define(concurrency_policy=2)
     schedules.after(2 * SECOND)
     schedules.send(commands.DeleteScheduler("s"))
@@ -313,3 +305,17 @@ def test_the_log_tells_what_definitions_did(schedules: Schedules, store: StoreDr
     ]
     ticked = store.rows()["events"][2]
     assert {"s", START_MS + SECOND, "mail", schedules.runs()[0].number} <= set(ticked)
+
+
+@rule("6.1")
+@pytest.mark.parametrize("cron", ["@manual", "0 0 31 2 *"])
+def test_manual_scheduler_runs_only_when_triggered_until_it_gets_a_schedule(schedules: Schedules, cron: str) -> None:
+    schedules.define(cron=cron)
+    schedules.down(400 * DAY)
+    record = schedules.get()
+    assert (record.next_tick_at_ms, record.problem_reason, record.missed_count) == (0, "", 0)
+    triggered = schedules.trigger()
+    assert [run.number for run in schedules.runs()] == [triggered.number]
+    schedules.define(cron="@every 1m30s")
+    schedules.after(3 * MINUTE, MINUTE)
+    assert schedules.get().run_count == 2

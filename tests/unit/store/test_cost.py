@@ -23,7 +23,7 @@ from tests.support.bundles import complete, fail, new_job, policy, release
 from tests.support.clock import START_MS, FakeClock
 from tests.support.rng import SeededRandom
 from tests.support.store_driver import StoreDriver, file_store
-from tests.support.trees import flat, merge, node, plant
+from tests.support.trees import add_flow, flat, merge, node
 from tests.unit.store.test_statements import hot
 
 Steps = dict[str, list[tuple[str, int]]]
@@ -191,7 +191,7 @@ def workload(store: StoreDriver) -> Iterator[str]:
 def flow_workload(store: StoreDriver) -> Iterator[str]:
     at: dict[str, Any] = {"queue": "flows"}
     keyed = node("parent", node("a", key="fa", **at), node("b", lifo=True, headers={"h": "v"}, **at), key="fp", **at)
-    flow = plant(store, node("root", keyed, node("c", on_failure=3, **at), lifo=True, **at))
+    flow = add_flow(store, node("root", keyed, node("c", on_failure=3, **at), lifo=True, **at))
     store.send(commands.AddFlows([flat(keyed)]))
     yield "add flows"
     merge(store, node("d", node("e", **at), on_failure=4, **at), key=commands.FlowKey("flows", "parent", "fp"))
@@ -204,7 +204,7 @@ def flow_workload(store: StoreDriver) -> Iterator[str]:
     merge(store, node("f", **at), lease=bundles.lease(root))
     store.settle(complete(root), bundles.await_children(root))
     yield "work on flows"
-    plant(store, node("wide", *(node(f"leaf-{n}", name="leaf", queue="wide") for n in range(14)), queue="wide"))
+    add_flow(store, node("wide", *(node(f"leaf-{n}", name="leaf", queue="wide") for n in range(14)), queue="wide"))
     store.settle(*map(complete, store.claim(14, "wide")))
     store.settle(*map(complete, store.claim(1, "wide")))
     store.send(commands.AddFlows([flat(node("idle", node("leaf", queue="idle"), queue="idle"))]), bundles.slots(1))
@@ -213,7 +213,7 @@ def flow_workload(store: StoreDriver) -> Iterator[str]:
     store.settle(complete(store.start("large")))
     yield "work on a job with a large payload"
     old = node("old", policy=policy(retain_completed_ms=0), queue="kept")
-    needing = plant(store, node("needs", old, queue="kept"))
+    needing = add_flow(store, node("needs", old, queue="kept"))
     store.settle(*map(complete, store.claim(1, "kept")))
     store.prune(1)
     assert store.exists(needing["old"])

@@ -53,6 +53,6 @@ def _settle_one(tx: Transaction, item: commands.Settlement, changes: ChangeBuffe
         return int(change.job.state)
     if (response := execution.replayed_state(job, item)) is not None:
         return response
-    if earlier := tx.db.scalar("settled_attempt", item.number, item.token, item.outcome):
+    if earlier := tx.db.scalar("settled_attempt", item.number, item.token, int(item.outcome)):
         return int(earlier)
     return rejections.lease_lost(item, job)

@@ -1,15 +1,15 @@
-"""Since when the longest waiting job of a queue has waited."""
+"""The age of the oldest waiting job in each queue."""
 
 from tests.support.clock import START_MS
 from tests.support.store_driver import StoreDriver
 
 
 def since(store: StoreDriver) -> dict[str, int]:
-    """By queue: how long after the start the longest waiting job came."""
+    """Return when each queue's oldest job started waiting, relative to START_MS."""
     return {queue: at - START_MS for queue, at in store.store.waiting_since_ms(store.now_ms).items()}
 
 
-def test_the_longest_waiting_job_counts_whatever_its_priority_and_its_place(store: StoreDriver) -> None:
+def test_oldest_job_is_found_across_priorities(store: StoreDriver) -> None:
     assert since(store) == {}
     for priority, lifo in ((7, False), (7, False), (0, False), (0, True), (3, True)):
         store.add_one(priority=priority, lifo=lifo)
@@ -19,7 +19,7 @@ def test_the_longest_waiting_job_counts_whatever_its_priority_and_its_place(stor
     assert since(store) == {"mail": 0, "other": 5_000}
 
 
-def test_of_jobs_that_go_to_the_front_the_first_one_counts(store: StoreDriver) -> None:
+def test_oldest_job_is_found_among_lifo_jobs(store: StoreDriver) -> None:
     for _ in range(3):
         store.clock.advance(1_000)
         store.add_one(lifo=True)
@@ -31,7 +31,7 @@ def test_of_jobs_that_go_to_the_front_the_first_one_counts(store: StoreDriver) -
     assert since(store) == {}
 
 
-def test_a_job_counts_from_when_it_was_due_and_not_before(store: StoreDriver) -> None:
+def test_delayed_job_ages_from_its_due_time(store: StoreDriver) -> None:
     store.add_one(delay_ms=5_000)
     assert since(store) == {}
     store.clock.advance(6_000)

@@ -1,4 +1,4 @@
-"""What a token that reaches some queues of a flow is shown of it, and may do to it."""
+"""Access to a flow by a token that is authorized for only some of its queues."""
 
 from __future__ import annotations
 
@@ -12,31 +12,31 @@ from anvilmq_broker.domain.state import State
 from tests.support.bundles import complete, fail
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
-from tests.support.trees import node, plant
+from tests.support.trees import add_flow, node
 
 TREE = node("root", node("ours", node("below", queue="a-2"), queue="a-1"), node("theirs", node("hidden"), queue="b"))
-"""The root and the node that is hidden below another are of the queue mail."""
+"""The nodes "root" and "hidden" are in the default queue, mail."""
 
 
 def keys(tree: commands.FlowTree) -> list[str]:
-    """The keys that are shown, a parent before its children; that of a root is empty."""
-    shown = tree.job.node
-    assert shown is not None
-    return [shown.key, *(key for child in tree.children for key in keys(child))]
+    """Return the node keys in depth-first order. The root's key is empty."""
+    position = tree.job.node
+    assert position is not None
+    return [position.key, *(key for child in tree.children for key in keys(child))]
 
 
 @rule("5.1")
-def test_nodes_of_other_queues_are_left_out_with_what_is_below_them(store: StoreDriver) -> None:
-    flow = plant(store, TREE).ref
-    found = store.query(commands.GetFlow(flow, allowed=["mail", "a-*"]))
-    assert isinstance(found, commands.FlowFound)
-    assert keys(found.root) == ["", "ours", "below"]
-    assert found.root.truncated
-    assert not found.root.children[0].truncated
+def test_unauthorized_subtrees_are_omitted(store: StoreDriver) -> None:
+    flow = add_flow(store, TREE).ref
+    result = store.query(commands.GetFlow(flow, allowed=["mail", "a-*"]))
+    assert isinstance(result, commands.FlowFound)
+    assert keys(result.root) == ["", "ours", "below"]
+    assert result.root.truncated
+    assert not result.root.children[0].truncated
     everything = store.query(commands.GetFlow(flow))
     assert isinstance(everything, commands.FlowFound)
     assert keys(everything.root) == ["", "ours", "below", "theirs", "hidden"]
-    assert found.counts == everything.counts
+    assert result.counts == everything.counts
 
 
 @rule("5.1")
@@ -50,10 +50,10 @@ def test_nodes_of_other_queues_are_left_out_with_what_is_below_them(store: Store
     ],
     ids=["cancel flow", "retry flow", "cancel job", "delete job"],
 )
-def test_what_concerns_a_node_of_another_queue_is_done_to_no_node(
+def test_one_unauthorized_node_rejects_the_whole_command(
     store: StoreDriver, command: Callable[[commands.JobRef, list[str]], commands.Command]
 ) -> None:
-    flow = plant(store, TREE).ref
+    flow = add_flow(store, TREE).ref
     store.settle(fail(store.start(queue="a-2"), non_retryable=True))
     before = store.rows()
     assert store.send(command(flow, ["mail", "a-*"])) == rejections.queue_not_authorized("b")
@@ -63,16 +63,16 @@ def test_what_concerns_a_node_of_another_queue_is_done_to_no_node(
 
 
 @rule("1.9")
-def test_a_job_is_cancelled_alone_whatever_is_below_it(store: StoreDriver) -> None:
-    flow = plant(store, TREE)
+def test_cancel_without_cascade_ignores_the_queues_of_descendants(store: StoreDriver) -> None:
+    flow = add_flow(store, TREE)
     store.send(commands.CancelJob(flow.ref, allowed=["mail"]))
     assert store.state(flow.ref) is State.CANCELLED
     assert store.state(flow["theirs"]) is State.WAITING_CHILDREN
 
 
 @rule("5.4")
-def test_the_values_of_children_are_their_parents_to_read_whatever_their_queue(store: StoreDriver) -> None:
-    flow = plant(store, node("root", node("theirs", queue="b"))).ref
+def test_child_results_are_readable_across_queues(store: StoreDriver) -> None:
+    flow = add_flow(store, node("root", node("theirs", queue="b"))).ref
     store.settle(complete(store.start(queue="b"), b"1"))
     page = store.query(commands.GetChildren(flow))
     assert isinstance(page, commands.ChildPage)
