@@ -96,7 +96,7 @@ def _claim(batch: protocol.Batch, options: argparse.Namespace) -> list[protocol.
 def _settle(batch: protocol.Batch, started: list[protocol.Started]) -> None:
     [applied] = batch.apply([commands.Settle(storage.completions(started))], protocol.no_slot)
     assert isinstance(applied.outcome, commands.Settled)
-    assert not applied.outcome.refused
+    assert not applied.outcome.rejected
 
 
 def _now_ms() -> int:

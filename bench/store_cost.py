@@ -95,7 +95,7 @@ class _Steady:
         if self._held:
             [applied] = batch.apply([commands.Settle(self._held)], protocol.no_slot)
             assert isinstance(applied.outcome, commands.Settled)
-            assert not applied.outcome.refused
+            assert not applied.outcome.rejected
             self.settled += len(self._held)
             self._held = []
         at = self._spend("settle_us", at)

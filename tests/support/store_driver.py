@@ -86,7 +86,7 @@ class StoreDriver:
     def settle_one(self, item: commands.Settlement) -> State:
         """Settle an attempt that has a valid lease, and return the job's new state."""
         settled = self.settle(item)
-        assert not settled.refused, settled.refused
+        assert not settled.rejected, settled.rejected
         return State(settled.states[0])
 
     def reap(self, **lists: Any) -> None:
@@ -143,7 +143,7 @@ class StoreDriver:
 
 def refs(added: commands.AddedJobs, items: int) -> list[commands.JobRef]:
     """Return the job reference for each of the `items` jobs that were sent."""
-    assert not added.refused, added.refused
+    assert not added.rejected, added.rejected
     existing = {earlier.index: earlier.ref for earlier in added.earlier}
     numbers = iter(range(added.first_number, added.first_number + items))
     return [

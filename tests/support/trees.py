@@ -18,10 +18,10 @@ class Tree(msgspec.Struct, frozen=True):
     job: commands.NewJob
     key: str
     children: tuple[Tree, ...] = ()
-    on_failure: int = ChildFailure.IGNORE
+    on_failure: ChildFailure = ChildFailure.IGNORE
 
 
-def node(name: str, /, *children: Tree, on_failure: int = ChildFailure.IGNORE, **fields: Any) -> Tree:
+def node(name: str, /, *children: Tree, on_failure: ChildFailure = ChildFailure.IGNORE, **fields: Any) -> Tree:
     """Build a node. The first argument is its key and default job name, and `fields` are passed to `new_job`."""
     return Tree(bundles.new_job(**{"name": name, **fields}), name, children, on_failure)
 

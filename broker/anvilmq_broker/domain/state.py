@@ -117,3 +117,27 @@ class Concurrency(IntEnum):
     ALLOW = 1
     FORBID = 2
     REPLACE = 3
+
+
+class UpsertOutcome(IntEnum):
+    """The effect of an upsert."""
+
+    CREATED = 1
+    UPDATED = 2
+    UNCHANGED = 3
+    STALE_GENERATION = 4
+
+
+class DefinitionType(IntEnum):
+    """The kinds of definition that a custom resource can own."""
+
+    SCHEDULER = 1
+    TEMPLATE = 2
+
+
+# These hold an enum value, or 0 when unset. msgspec cannot decode a union of an IntEnum and a literal 0.
+StateOrZero = int
+FinishReasonOrZero = int
+SettleOutcomeOrZero = int
+AttemptOutcomeOrZero = int
+ChildFailureOrZero = int

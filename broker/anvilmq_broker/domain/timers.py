@@ -14,38 +14,38 @@ _SLACK: Final = 1_024
 class Timers(Generic[K]):
     """Holds one deadline per key. Setting a deadline takes O(log n) time."""
 
-    __slots__ = ("_heap", "_order", "moments")
+    __slots__ = ("_heap", "_order", "deadlines")
 
     def __init__(self) -> None:
-        self.moments: dict[K, tuple[float, int]] = {}
+        self.deadlines: dict[K, tuple[float, int]] = {}
         """Maps each key to (deadline, insertion order). Hot paths read it directly, but must not modify it."""
         self._heap: list[tuple[float, int, K]] = []
         self._order = 0
 
     def __len__(self) -> int:
-        return len(self.moments)
+        return len(self.deadlines)
 
     def __bool__(self) -> bool:
-        return bool(self.moments)
+        return bool(self.deadlines)
 
     def set(self, key: K, at_ms: float) -> None:
         """Set the deadline for `key`, replacing any previous one."""
         self._order += 1
-        self.moments[key] = (at_ms, self._order)
+        self.deadlines[key] = (at_ms, self._order)
         heapq.heappush(self._heap, (at_ms, self._order, key))
-        if len(self._heap) > 2 * len(self.moments) + _SLACK:
+        if len(self._heap) > 2 * len(self.deadlines) + _SLACK:
             self._compact()
 
     def drop(self, key: K) -> None:
         """Remove the deadline for `key`, if it has one."""
-        self.moments.pop(key, None)
+        self.deadlines.pop(key, None)
 
     def next_ms(self) -> float | None:
         """Return the earliest deadline, or None if there are no timers."""
         heap = self._heap
         while heap:
             at_ms, order, key = heap[0]
-            if self.moments.get(key) == (at_ms, order):
+            if self.deadlines.get(key) == (at_ms, order):
                 return at_ms
             heapq.heappop(heap)
         return None
@@ -55,11 +55,11 @@ class Timers(Generic[K]):
         due: list[K] = []
         while len(due) < limit and (at_ms := self.next_ms()) is not None and at_ms <= now_ms:
             key = heapq.heappop(self._heap)[2]
-            del self.moments[key]
+            del self.deadlines[key]
             due.append(key)
         return due
 
     def _compact(self) -> None:
         """Remove stale heap entries. Most timers are dropped before they fire, so these would otherwise accumulate."""
-        self._heap = [(at_ms, order, key) for key, (at_ms, order) in self.moments.items()]
+        self._heap = [(at_ms, order, key) for key, (at_ms, order) in self.deadlines.items()]
         heapq.heapify(self._heap)

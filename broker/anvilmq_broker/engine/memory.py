@@ -213,7 +213,7 @@ class Memory:
             slot, delivery = effect.slot, effect.delivery
             if effect.timeout_at_ms:
                 self._timeouts.set(delivery.token, mono + effect.timeout_at_ms - now_ms)
-            if expiries.moments:
+            if expiries.deadlines:
                 expiries.drop((delivery.number, delivery.created_ms))
             handle = slot.handle
             if handle in targets:
@@ -242,7 +242,7 @@ class Memory:
     def _complete(self, effect: protocol.Completed, now_ms: int) -> None:
         jobs, timeouts = effect.jobs, self._timeouts
         self.leases.end_all([job[2] for job in jobs])
-        if timeouts.moments or self._expiries.moments or self._parked.moments or self.watches:
+        if timeouts.deadlines or self._expiries.deadlines or self._parked.deadlines or self.watches:
             for number, created_ms, token, _ in jobs:
                 timeouts.drop(token)
                 self._ended(number, created_ms)
@@ -298,7 +298,7 @@ class Memory:
                 else:
                     self.leases.end(effect.token)
 
-    def _interrupt(self, lease: Lease, cause: int, reason: str, out: _Outgoing) -> None:
+    def _interrupt(self, lease: Lease, cause: InterruptCause, reason: str, out: _Outgoing) -> None:
         session = self.sessions.by_lease(lease)
         if session is not None:
             interrupt = commands.Interrupt(lease.number, lease.created_ms, lease.token, cause, reason)

@@ -96,7 +96,7 @@ class Interrupted(msgspec.Struct, frozen=True):
     number: int
     created_ms: int
     token: str
-    cause: int
+    cause: InterruptCause
     reason: str = ""
 
 

@@ -53,7 +53,7 @@ def update(cache: Cache, staged: Staged, now_ms: int) -> None:
     for key in staged.counts:
         if slot_of(key) in TERMINAL and (prunable := prunable_count(cache, key)) > 0:
             at_ms = _due_ms(key, now_ms, prunable, cache.rules(key))
-            if key not in retained.moments or at_ms < retained.moments[key][0]:
+            if key not in retained.deadlines or at_ms < retained.deadlines[key][0]:
                 retained.set(key, at_ms)
 
 

@@ -31,7 +31,7 @@ async def test_batch_is_atomic_unless_disabled(lab: Lab) -> None:
         assert await count(rig) == 1
         result = await rig.broker.submit(commands.AddJobs(bad, atomic=False))
         assert isinstance(result, commands.AddedJobs)
-        assert [rejection.index for rejection in result.refused] == [1]
+        assert [rejection.index for rejection in result.rejected] == [1]
         assert await count(rig) == 3
 
 

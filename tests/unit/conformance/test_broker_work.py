@@ -98,7 +98,7 @@ async def test_renewal_protects_a_long_job(lab: Lab) -> None:
         for _ in range(10):
             await rig.engine.advance(20 * SECOND)
             assert await rig.renew(*worker.deliveries) == []
-        assert (await rig.settle(complete(worker.deliveries[0]))).refused == []
+        assert (await rig.settle(complete(worker.deliveries[0]))).rejected == []
         assert (await rig.job(ref)).stalled == 0
 
 
@@ -117,7 +117,7 @@ async def test_attempt_times_out_despite_renewals(lab: Lab) -> None:
         assert [(item.token, item.cause) for item in worker.interrupts] == [
             (running.token, InterruptCause.ATTEMPT_TIMEOUT)
         ]
-        assert [item.reason for item in (await rig.settle(complete(running))).refused] == ["LEASE_LOST"]
+        assert [item.reason for item in (await rig.settle(complete(running))).rejected] == ["LEASE_LOST"]
 
 
 @rule("1.4")
@@ -130,7 +130,7 @@ async def test_expired_lease_cannot_settle_a_reassigned_job(lab: Lab) -> None:
         holder = await rig.working(1, "holder")
         assert [(item.token, item.cause) for item in zombie.interrupts] == [(old.token, InterruptCause.LEASE_LOST)]
         settled = await rig.settle(complete(old, b"late"), complete(holder.deliveries[0], b"right"))
-        assert [(item.reason, item.index) for item in settled.refused] == [("LEASE_LOST", 0)]
+        assert [(item.reason, item.index) for item in settled.rejected] == [("LEASE_LOST", 0)]
         assert settled.states == bytes([0, State.COMPLETED])
         assert (await rig.job(ref)).result == b"right"
 
@@ -195,7 +195,7 @@ async def test_restart_grants_active_jobs_a_full_lease(lab: Lab) -> None:
     async with lab.open() as rig:
         await rig.engine.advance(29 * SECOND)
         assert await rig.state(ref) is State.ACTIVE
-        assert (await rig.settle(complete(worker.deliveries[0]))).refused == []
+        assert (await rig.settle(complete(worker.deliveries[0]))).rejected == []
 
 
 @rule("1.5")
@@ -230,7 +230,7 @@ async def test_reconnecting_worker_keeps_only_the_leases_it_resumes(lab: Lab) ->
         await rig.engine.settle()
         assert [notice.interrupts for notice in again.of(commands.Opened)] == [[]]
         assert [await rig.state(ref) for ref in (kept, lost)] == [State.ACTIVE, State.WAITING]
-        assert (await rig.settle(complete(worker.deliveries[0]))).refused == []
+        assert (await rig.settle(complete(worker.deliveries[0]))).rejected == []
 
 
 @rule("1.4")

@@ -57,7 +57,7 @@ def test_rejected_batch_consumes_no_job_numbers(store: StoreDriver) -> None:
 def test_non_atomic_batch_reports_each_item(store: StoreDriver) -> None:
     batch = conflicting_batch(store)
     result = store.send(commands.AddJobs([*batch.jobs, new_job(key="taken")], atomic=False))
-    assert [(rejection.reason, rejection.index) for rejection in result.refused] == [("IDEMPOTENCY_KEY_REUSED", 2)]
+    assert [(rejection.reason, rejection.index) for rejection in result.rejected] == [("IDEMPOTENCY_KEY_REUSED", 2)]
     assert [(earlier.index, earlier.ref.number) for earlier in result.earlier] == [(4, 1)]
     assert result.states == bytes([State.WAITING] * 3)
     created = [store.job(commands.JobRef(result.first_number + n, result.created_ms)).name for n in range(3)]
@@ -122,8 +122,8 @@ def test_replayed_result_includes_duplicates_and_rejections(store: StoreDriver) 
     batch = conflicting_batch(store)
     sent = commands.AddJobs([*batch.jobs, new_job(key="taken")], False, "p1", 4)
     first, again = store.send(sent), store.send(sent)
-    assert (again.earlier, again.refused) == (first.earlier, first.refused)
-    assert len(again.refused) == 1
+    assert (again.earlier, again.rejected) == (first.earlier, first.rejected)
+    assert len(again.rejected) == 1
 
 
 @rule("1.10")
@@ -211,7 +211,7 @@ def test_queue_limit_counts_earlier_items_in_the_batch(store: StoreDriver, bound
     rejection = store.send(commands.AddJobs([new_job() for _ in range(4)]))
     assert (rejection.reason, rejection.index) == ("QUEUE_FULL", 3)
     result = store.send(commands.AddJobs([new_job() for _ in range(5)], atomic=False))
-    assert [rejection.index for rejection in result.refused] == [3, 4]
+    assert [rejection.index for rejection in result.rejected] == [3, 4]
     assert store.store.counts() == {("mail", State.WAITING): 3}
 
 

@@ -158,7 +158,7 @@ def test_child_failure_revokes_the_lease_of_an_active_parent(store: StoreDriver)
     interrupts = [item for item in store.effects if isinstance(item, protocol.Interrupted)]
     assert [(item.number, item.token, item.cause) for item in interrupts] == [(parent.number, running.token, cause)]
     settled = store.settle(complete(running))
-    assert [item.reason for item in settled.refused] == ["LEASE_LOST"]
+    assert [item.reason for item in settled.rejected] == ["LEASE_LOST"]
     job = store.job(parent)
     assert (job.state, job.finish_reason, job.caused_by) == (
         State.FAILED,
@@ -187,7 +187,7 @@ def test_child_failure_is_ignored_after_continue_parent(store: StoreDriver) -> N
     root = start(store)["root"]
     # The parent no longer waits for `b`, so its failure has no effect.
     settled = store.settle(fail(running["b"], non_retryable=True), complete(root))
-    assert settled.refused == []
+    assert settled.rejected == []
     assert flow.states() == {"root": "completed", "a": "failed", "b": "failed"}
 
 

@@ -119,7 +119,7 @@ def test_attempt_adds_children_and_waits_for_them_without_consuming_an_attempt(s
     merged = merge(store, node("a"), lease=lease(running))
     assert merged.target_state == State.ACTIVE
     early = store.settle(complete(running))
-    assert [(item.reason, item.metadata["state"]) for item in early.refused] == [("CHILDREN_PENDING", "ACTIVE")]
+    assert [(item.reason, item.metadata["state"]) for item in early.rejected] == [("CHILDREN_PENDING", "ACTIVE")]
     assert store.send(commands.Report(lease(running), "1")) == commands.Done()
     assert store.settle_one(await_children(running)) is State.WAITING_CHILDREN
     assert store.settle_one(await_children(running)) is State.WAITING_CHILDREN
@@ -152,7 +152,7 @@ def test_parent_runs_once_when_its_last_child_races_with_await_children(store: S
     child = store.start()
     both = [complete(child), await_children(running)]
     settled = store.settle(*(both if child_first else both[::-1]))
-    assert settled.refused == []
+    assert settled.rejected == []
     assert [delivery.name for delivery in store.claim(9)] == ["parent"]
     assert store.job(parent).starts == 2
 
@@ -213,7 +213,7 @@ def test_pending_children_of_an_active_parent_survive_a_restart(store: StoreDriv
     running = store.start()
     merge(store, node("a"), lease=lease(running))
     store.reopen()
-    assert [rejection.reason for rejection in store.settle(complete(running)).refused] == ["CHILDREN_PENDING"]
+    assert [rejection.reason for rejection in store.settle(complete(running)).rejected] == ["CHILDREN_PENDING"]
 
 
 @rule("5.8")

@@ -169,7 +169,7 @@ def test_deleting_an_active_job_requires_force(store: StoreDriver) -> None:
     assert store.claim(9) == []
     assert store.send(commands.DeleteJob(running_ref, force=True)) == commands.DeletedJobs(1)
     assert [item.cause for item in store.effects if isinstance(item, protocol.Interrupted)] == [InterruptCause.REMOVED]
-    assert [item.reason for item in store.settle(complete(running)).refused] == ["LEASE_LOST"]
+    assert [item.reason for item in store.settle(complete(running)).rejected] == ["LEASE_LOST"]
     assert rejection_reason(store.send(commands.DeleteJob(waiting))) == "JOB_NOT_FOUND"
     assert store.send(commands.DeleteJob(waiting, allow_missing=True)) == commands.DeletedJobs(0)
     assert store.store.counts() == {}
@@ -213,7 +213,7 @@ def test_deleting_a_parent_deletes_its_descendants_atomically(store: StoreDriver
     assert store.send(commands.DeleteJob(flow.ref, force=True)) == commands.DeletedJobs(4)
     assert flow.states() == {}
     assert store.rows()["edges"] == store.rows()["flows"] == []
-    assert [item.reason for item in store.settle(complete(running["deep"])).refused] == ["LEASE_LOST"]
+    assert [item.reason for item in store.settle(complete(running["deep"])).rejected] == ["LEASE_LOST"]
 
 
 @rule("5.7")

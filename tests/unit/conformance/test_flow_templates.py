@@ -9,8 +9,7 @@ from anvilmq_broker.domain import commands, ids
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows.parameters import Parameter
 from anvilmq_broker.domain.queues import limits
-from anvilmq_broker.domain.schedules.definitions import Outcome
-from anvilmq_broker.domain.state import CatchUp, Concurrency, State
+from anvilmq_broker.domain.state import CatchUp, Concurrency, State, UpsertOutcome
 from anvilmq_broker.store import protocol
 from tests.support.bundles import complete, lease, policy, ref
 from tests.support.rules import rule
@@ -51,15 +50,17 @@ def children_of(store: StoreDriver, root: commands.JobRef) -> list[commands.JobR
 @rule("5.9")
 def test_upsert_is_idempotent_by_content(store: StoreDriver) -> None:
     created = upsert(store, spec())
-    assert (created.outcome, created.template.node_count) == (Outcome.CREATED, 2)
+    assert (created.outcome, created.template.node_count) == (UpsertOutcome.CREATED, 2)
     before = store.rows()
     store.clock.advance(5)
-    assert upsert(store, spec()).outcome == Outcome.UNCHANGED
-    assert upsert(store, spec(), dry_run=True).outcome == Outcome.UNCHANGED
-    assert upsert(store, spec(parameters=(DAY, COUNT, Parameter("more"))), dry_run=True).outcome == Outcome.UPDATED
+    assert upsert(store, spec()).outcome == UpsertOutcome.UNCHANGED
+    assert upsert(store, spec(), dry_run=True).outcome == UpsertOutcome.UNCHANGED
+    assert (
+        upsert(store, spec(parameters=(DAY, COUNT, Parameter("more"))), dry_run=True).outcome == UpsertOutcome.UPDATED
+    )
     assert store.rows() == before
     changed = upsert(store, spec(parameters=(DAY, COUNT, Parameter("more"))))
-    assert (changed.outcome, changed.template.updated_at_ms) == (Outcome.UPDATED, store.now_ms)
+    assert (changed.outcome, changed.template.updated_at_ms) == (UpsertOutcome.UPDATED, store.now_ms)
     assert changed.template.content_hash != created.template.content_hash
     assert store.query(commands.GetTemplate("nightly")).template == changed.template
     assert expect_rejection(store.query(commands.GetTemplate("none"))).reason == "TEMPLATE_NOT_FOUND"
@@ -70,11 +71,14 @@ def test_upsert_is_idempotent_by_content(store: StoreDriver) -> None:
 def test_only_the_owner_can_change_an_owned_template(store: StoreDriver) -> None:
     upsert(store, spec())
     assert expect_rejection(upsert(store, spec(), owner=OWNER)).reason == "NAME_CONFLICT"
-    assert upsert(store, spec(), owner=OWNER, adopt=True).outcome == Outcome.UPDATED
+    assert upsert(store, spec(), owner=OWNER, adopt=True).outcome == UpsertOutcome.UPDATED
     owned = expect_rejection(upsert(store, spec()))
     assert (owned.reason, "template 'nightly'" in owned.message) == ("OWNED_BY_CRD", True)
     older = commands.Owner("FlowTemplate", "team", "nightly", "u1", 2)
-    assert upsert(store, spec(parameters=(DAY, COUNT, Parameter("z"))), owner=older).outcome == Outcome.STALE_GENERATION
+    assert (
+        upsert(store, spec(parameters=(DAY, COUNT, Parameter("z"))), owner=older).outcome
+        == UpsertOutcome.STALE_GENERATION
+    )
     other = commands.Owner("FlowTemplate", "team", "other", "u2", 9)
     assert expect_rejection(upsert(store, spec(), owner=other)).reason == "NAME_CONFLICT"
     assert expect_rejection(store.send(commands.DeleteTemplate("nightly"))).reason == "OWNED_BY_CRD"

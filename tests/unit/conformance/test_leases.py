@@ -34,7 +34,7 @@ def assert_lease_lost(store: StoreDriver, item: commands.Settlement) -> None:
     """Assert that a settlement is rejected with LEASE_LOST and changes nothing."""
     before = store.rows()
     settled = store.settle(item)
-    assert [(rejection.reason, rejection.index) for rejection in settled.refused] == [("LEASE_LOST", 0)]
+    assert [(rejection.reason, rejection.index) for rejection in settled.rejected] == [("LEASE_LOST", 0)]
     assert settled.states == b"\x00"
     assert store.effects == []
     assert store.rows() == before
@@ -128,7 +128,7 @@ def test_lease_lost_reports_the_current_worker(store: StoreDriver) -> None:
     zombie = store.start(worker_id="zombie")
     store.stall(zombie)
     store.start(worker_id="holder")
-    (rejection,) = store.settle(complete(zombie)).refused
+    (rejection,) = store.settle(complete(zombie)).rejected
     assert rejection.metadata["worker_id"] == "holder"
 
 
@@ -151,7 +151,7 @@ def test_lost_lease_does_not_affect_other_items(store: StoreDriver) -> None:
     store.stall(b)
     settled = store.settle(complete(a), complete(b), complete(c))
     assert settled.states == bytes([State.COMPLETED, 0, State.COMPLETED])
-    assert [(rejection.reason, rejection.index) for rejection in settled.refused] == [("LEASE_LOST", 1)]
+    assert [(rejection.reason, rejection.index) for rejection in settled.rejected] == [("LEASE_LOST", 1)]
 
 
 @rule("1.4")
@@ -218,7 +218,7 @@ def test_complete_and_fail_race_with_one_token_and_one_wins(store: StoreDriver) 
     added = store.add_one()
     running = store.start()
     first, second = store.batch(commands.Settle([fail(running)]), commands.Settle([complete(running)]))
-    rejection = [len(item.outcome.refused) for item in (first, second)]
+    rejection = [len(item.outcome.rejected) for item in (first, second)]
     assert sorted(rejection) == [0, 1]
     assert store.state(added) is (State.DELAYED if rejection == [0, 1] else State.COMPLETED)
 

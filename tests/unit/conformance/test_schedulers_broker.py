@@ -80,8 +80,8 @@ async def test_edit_and_a_delete_move_the_timer(lab: Lab) -> None:
 async def test_schedulers_catch_up_and_continue_after_a_restart(lab: Lab) -> None:
     async with lab.open() as rig:
         await define(rig, "latest", every_ms=MINUTE)
-        await define(rig, "all", every_ms=MINUTE, catch_up=int(CatchUp.ALL))
-        await define(rig, "none", every_ms=MINUTE, catch_up=int(CatchUp.NONE))
+        await define(rig, "all", every_ms=MINUTE, catch_up=CatchUp.ALL)
+        await define(rig, "none", every_ms=MINUTE, catch_up=CatchUp.NONE)
         await rig.engine.advance(MINUTE)
     lab.clock.advance(5 * MINUTE + 1)
     async with lab.open() as rig:
@@ -112,7 +112,7 @@ async def test_forward_clock_step_counts_as_downtime(lab: Lab) -> None:
 @rule("6.5")
 async def test_short_pause_does_not_count_as_downtime(lab: Lab) -> None:
     async with lab.open() as rig:
-        await define(rig, catch_up=int(CatchUp.NONE))
+        await define(rig, catch_up=CatchUp.NONE)
         await rig.engine.advance(SECOND)
         lab.clock.advance(9 * SECOND)
         await rig.engine.advance(1)
@@ -164,7 +164,7 @@ async def test_thousand_simultaneous_schedulers_each_fire_once(lab: Lab) -> None
 async def test_worker_of_a_replaced_run_is_interrupted(lab: Lab) -> None:
     async with lab.open() as rig:
         worker = await rig.working()
-        await define(rig, concurrency_policy=int(Concurrency.REPLACE), every_ms=10 * SECOND)
+        await define(rig, concurrency_policy=Concurrency.REPLACE, every_ms=10 * SECOND)
         await rig.engine.advance(20 * SECOND)
         first, second = worker.deliveries
         assert [(interrupt.token, interrupt.cause) for interrupt in worker.interrupts] == [
@@ -178,7 +178,7 @@ async def test_worker_of_a_replaced_run_is_interrupted(lab: Lab) -> None:
 @rule("6.6")
 async def test_catch_up_with_replace_leaves_the_latest_run_active(lab: Lab) -> None:
     async with lab.open() as rig:
-        await define(rig, concurrency_policy=int(Concurrency.REPLACE), every_ms=MINUTE, catch_up=int(CatchUp.ALL))
+        await define(rig, concurrency_policy=Concurrency.REPLACE, every_ms=MINUTE, catch_up=CatchUp.ALL)
     lab.clock.advance(3 * MINUTE + 1)
     async with lab.open() as rig:
         worker = await rig.working()

@@ -40,7 +40,7 @@ def test_downtime_follows_the_catch_up_policy(
 
 @rule("6.5")
 def test_catch_up_all_defaults_to_100_runs(schedules: Schedules) -> None:
-    schedules.define(catch_up=int(CatchUp.ALL))
+    schedules.define(catch_up=CatchUp.ALL)
     schedules.down(HOUR + 1)
     assert len(schedules.runs()) == 100
     assert schedules.get().missed_count == 3_500
@@ -58,7 +58,7 @@ def test_years_of_missed_ticks_are_counted(schedules: Schedules) -> None:
 
 @rule("6.5")
 def test_catch_up_is_not_repeated(schedules: Schedules) -> None:
-    schedules.define(every_ms=MINUTE, catch_up=int(CatchUp.ALL))
+    schedules.define(every_ms=MINUTE, catch_up=CatchUp.ALL)
     schedules.down(10 * MINUTE)
     schedules.down(0)
     schedules.down(0)
@@ -69,7 +69,7 @@ def test_catch_up_is_not_repeated(schedules: Schedules) -> None:
 
 @rule("6.5")
 def test_late_ticks_all_fire_if_the_broker_was_running(schedules: Schedules, store: StoreDriver) -> None:
-    schedules.define(catch_up=int(CatchUp.NONE))
+    schedules.define(catch_up=CatchUp.NONE)
     store.clock.advance(7 * SECOND)
     effects = schedules.fire()
     assert schedules.ticks() == [START_MS + n * SECOND for n in range(1, 8)]
@@ -79,12 +79,12 @@ def test_late_ticks_all_fire_if_the_broker_was_running(schedules: Schedules, sto
 @rule("6.5")
 def test_suspended_time_and_time_before_an_edit_are_never_caught_up(schedules: Schedules, store: StoreDriver) -> None:
     for name in ("suspended", "edited"):
-        schedules.define(name, every_ms=MINUTE, catch_up=int(CatchUp.ALL))
+        schedules.define(name, every_ms=MINUTE, catch_up=CatchUp.ALL)
     schedules.send(commands.SuspendScheduler("suspended", True))
     store.clock.advance(10 * MINUTE)
     store.reopen()
     schedules.send(commands.SuspendScheduler("suspended", False))
-    schedules.define("edited", every_ms=2 * MINUTE, catch_up=int(CatchUp.ALL))
+    schedules.define("edited", every_ms=2 * MINUTE, catch_up=CatchUp.ALL)
     schedules.down(4 * MINUTE)
     assert schedules.ticks("suspended") == [START_MS + n * MINUTE for n in (11, 12, 13, 14)]
     assert schedules.ticks("edited") == [START_MS + n * MINUTE for n in (12, 14)]

@@ -6,7 +6,7 @@ import pytest
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.schedules.definitions import Outcome
+from anvilmq_broker.domain.state import UpsertOutcome
 from anvilmq_broker.store import protocol
 from tests.support import bundles
 from tests.support.rules import rule
@@ -35,7 +35,7 @@ def test_new_scheduler_is_stored_and_waits_for_its_first_tick(schedules: Schedul
         concurrency_policy=2, catch_up=3, max_catch_up_runs=7, starting_deadline_ms=3, suspended=False, description="täglich",
     )  # fmt: skip
     created = schedules.send(commands.UpsertScheduler("n", requested))
-    assert created.outcome == Outcome.CREATED
+    assert created.outcome == UpsertOutcome.CREATED
     record = schedules.get("n")
     assert (record, record.spec, record.name, record.owner) == (created.scheduler, requested, "n", None)
     assert record.next_tick_at_ms == store.now_ms + 18 * HOUR
@@ -53,7 +53,7 @@ def test_unchanged_upsert_writes_nothing(schedules: Schedules, store: StoreDrive
     schedules.after(5 * SECOND)
     rows = store.rows()
     again = schedules.upsert()
-    assert (again.outcome, again.scheduler) == (Outcome.UNCHANGED, schedules.get())
+    assert (again.outcome, again.scheduler) == (UpsertOutcome.UNCHANGED, schedules.get())
     assert store.effects == []
     assert store.rows() == rows
 
@@ -73,7 +73,7 @@ def test_concurrent_upserts_create_one_scheduler(schedules: Schedules, store: St
 @rule("6.7")
 def test_explicit_defaults_do_not_count_as_a_change(schedules: Schedules) -> None:
     schedules.define()
-    assert schedules.upsert(catch_up=1, concurrency_policy=1, suspended=False).outcome == Outcome.UNCHANGED
+    assert schedules.upsert(catch_up=1, concurrency_policy=1, suspended=False).outcome == UpsertOutcome.UNCHANGED
 
 
 @rule("6.5")
@@ -84,7 +84,7 @@ def test_editing_the_timing_restarts_from_now(schedules: Schedules, store: Store
     schedules.define()
     store.clock.advance(10 * MINUTE + 500)
     edited = schedules.upsert(**change)
-    assert edited.outcome == Outcome.UPDATED
+    assert edited.outcome == UpsertOutcome.UPDATED
     assert store.now_ms < edited.scheduler.next_tick_at_ms <= store.now_ms + 7 * SECOND
     schedules.fire()
     assert schedules.runs() == []
@@ -98,7 +98,7 @@ def test_editing_the_job_keeps_the_next_tick_and_affects_only_later_runs(
     first = schedules.define(every_ms=MINUTE, job=bundles.new_job(data=b"old"))
     schedules.after(MINUTE, MINUTE)
     changed = schedules.upsert(every_ms=MINUTE, job=bundles.new_job(data=b"new"))
-    assert changed.outcome == Outcome.UPDATED
+    assert changed.outcome == UpsertOutcome.UPDATED
     assert changed.scheduler.next_tick_at_ms == first.next_tick_at_ms + MINUTE
     assert changed.scheduler.uid == first.uid
     assert changed.scheduler.run_count == 1
@@ -109,13 +109,13 @@ def test_editing_the_job_keeps_the_next_tick_and_affects_only_later_runs(
 @rule("6.7")
 def test_dry_run_returns_the_result_and_writes_nothing(schedules: Schedules, store: StoreDriver) -> None:
     created = schedules.upsert(dry_run=True)
-    assert (created.outcome, created.scheduler.next_tick_at_ms) == (Outcome.CREATED, store.now_ms + SECOND)
+    assert (created.outcome, created.scheduler.next_tick_at_ms) == (UpsertOutcome.CREATED, store.now_ms + SECOND)
     assert store.effects == []
     assert store.rows()["schedulers"] == []
     schedules.define()
     rows = store.rows()
     edited = schedules.upsert(every_ms=MINUTE, dry_run=True)
-    assert (edited.outcome, edited.scheduler.spec.every_ms) == (Outcome.UPDATED, MINUTE)
+    assert (edited.outcome, edited.scheduler.spec.every_ms) == (UpsertOutcome.UPDATED, MINUTE)
     assert store.rows() == rows
 
 
@@ -146,7 +146,7 @@ def test_suspending_twice_writes_nothing(schedules: Schedules, store: StoreDrive
 def test_upsert_preserves_suspension_by_default(schedules: Schedules) -> None:
     schedules.define()
     schedules.send(commands.SuspendScheduler("s", True))
-    assert schedules.upsert().outcome == Outcome.UNCHANGED
+    assert schedules.upsert().outcome == UpsertOutcome.UNCHANGED
     assert schedules.upsert(every_ms=MINUTE).scheduler.spec.suspended is True
     assert schedules.upsert(every_ms=MINUTE, suspended=False).scheduler.spec.suspended is False
 
@@ -187,9 +187,9 @@ def test_adoption_keeps_the_next_tick(schedules: Schedules, store: StoreDriver) 
     before = schedules.define(every_ms=MINUTE)
     store.clock.advance(MINUTE // 2)
     adopted = schedules.upsert(of=owner(), adopt=True, every_ms=MINUTE)
-    assert (adopted.outcome, adopted.scheduler.owner) == (Outcome.UPDATED, owner())
+    assert (adopted.outcome, adopted.scheduler.owner) == (UpsertOutcome.UPDATED, owner())
     assert adopted.scheduler.next_tick_at_ms == before.next_tick_at_ms
-    assert schedules.upsert(of=owner(), adopt=True, every_ms=MINUTE).outcome == Outcome.UNCHANGED
+    assert schedules.upsert(of=owner(), adopt=True, every_ms=MINUTE).outcome == UpsertOutcome.UNCHANGED
 
 
 @rule("6.7")
@@ -197,9 +197,9 @@ def test_lower_generation_of_the_same_owner_is_ignored(schedules: Schedules, sto
     schedules.upsert(of=owner(generation=5))
     rows = store.rows()
     stale = schedules.upsert(of=owner(generation=4), every_ms=MINUTE)
-    assert (stale.outcome, stale.scheduler) == (Outcome.STALE_GENERATION, schedules.get())
+    assert (stale.outcome, stale.scheduler) == (UpsertOutcome.STALE_GENERATION, schedules.get())
     assert store.rows() == rows
-    assert schedules.upsert(of=owner(generation=5), every_ms=MINUTE).outcome == Outcome.UPDATED
+    assert schedules.upsert(of=owner(generation=5), every_ms=MINUTE).outcome == UpsertOutcome.UPDATED
 
 
 @rule("6.7")
@@ -208,11 +208,11 @@ def test_new_generation_with_the_same_content_updates_only_the_owner(schedules: 
     store.clock.advance(10)
     newer = owner(generation=2, spec_hash="h", retain=True)
     again = schedules.upsert(of=newer)
-    assert again.outcome == Outcome.UNCHANGED
+    assert again.outcome == UpsertOutcome.UNCHANGED
     after = schedules.get()
     assert after.owner == newer
     assert (after.next_tick_at_ms, after.updated_at_ms) == (before.next_tick_at_ms, before.updated_at_ms)
-    assert schedules.upsert(of=owner(generation=1)).outcome == Outcome.STALE_GENERATION
+    assert schedules.upsert(of=owner(generation=1)).outcome == UpsertOutcome.STALE_GENERATION
 
 
 @rule("6.7")
@@ -224,7 +224,7 @@ def test_only_the_owner_can_release_ownership(schedules: Schedules, store: Store
     assert schedules.get().owner is None
     schedules.after(SECOND)
     assert len(schedules.runs()) == 1
-    assert schedules.upsert(every_ms=MINUTE).outcome == Outcome.UPDATED
+    assert schedules.upsert(every_ms=MINUTE).outcome == UpsertOutcome.UPDATED
 
 
 @rule("6.7")

@@ -14,8 +14,8 @@ from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
 from tests.unit.conformance.scheduling import HOUR, MINUTE, SECOND, Schedules
 
-FORBID = int(Concurrency.FORBID)
-REPLACE = int(Concurrency.REPLACE)
+FORBID = Concurrency.FORBID
+REPLACE = Concurrency.REPLACE
 
 
 def states(schedules: Schedules) -> list[State]:

@@ -72,8 +72,8 @@ def test_due_job_is_stored_as_delayed_until_it_is_claimed(store: StoreDriver) ->
     store.add_one(delay_ms=10)
     store.clock.advance(10)
     assert store.store.counts() == {("mail", State.DELAYED): 1}
-    assert find(store, states=[int(State.WAITING)]) == ["send"]
-    assert find(store, states=[int(State.DELAYED)]) == []
+    assert find(store, states=[State.WAITING]) == ["send"]
+    assert find(store, states=[State.DELAYED]) == []
 
 
 @rule("1.1")
@@ -147,8 +147,8 @@ def test_wait_reason_is_included_only_on_request(store: StoreDriver) -> None:
 )
 def test_filter_by_state(store: StoreDriver, state: State) -> None:
     add_job_per_state(store)
-    assert find(store, queue="mail", states=[int(state)]) == [state.name.lower()]
-    assert find(store, states=[int(state)]) == [state.name.lower()]
+    assert find(store, queue="mail", states=[state]) == [state.name.lower()]
+    assert find(store, states=[state]) == [state.name.lower()]
 
 
 @rule("1.1")

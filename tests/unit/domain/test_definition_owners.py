@@ -8,7 +8,8 @@ from msgspec.structs import replace
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.schedules import definitions, scheduler
-from anvilmq_broker.domain.schedules.definitions import Outcome, Upserted
+from anvilmq_broker.domain.schedules.definitions import Upserted
+from anvilmq_broker.domain.state import UpsertOutcome
 from tests.support.clock import START_MS
 from tests.support.rules import rule
 
@@ -33,7 +34,7 @@ def test_recreated_resource_takes_over_regardless_of_generation() -> None:
     recreated = replace(OWNER, uid="u-2", generation=1)
     result = upsert(stored(OWNER), recreated)
     assert isinstance(result, Upserted)
-    assert (result.outcome, result.after.owner) == (Outcome.UNCHANGED, recreated)
+    assert (result.outcome, result.after.owner) == (UpsertOutcome.UNCHANGED, recreated)
 
 
 @rule("6.7")
@@ -42,8 +43,11 @@ def test_older_generation_is_ignored_and_newer_is_recorded() -> None:
     newer = upsert(stored(OWNER), replace(OWNER, generation=6, spec_hash="new"))
     assert isinstance(older, Upserted)
     assert isinstance(newer, Upserted)
-    assert (older.outcome, older.after) == (Outcome.STALE_GENERATION, stored(OWNER))
-    assert (newer.outcome, newer.after.owner) == (Outcome.UNCHANGED, replace(OWNER, generation=6, spec_hash="new"))
+    assert (older.outcome, older.after) == (UpsertOutcome.STALE_GENERATION, stored(OWNER))
+    assert (newer.outcome, newer.after.owner) == (
+        UpsertOutcome.UNCHANGED,
+        replace(OWNER, generation=6, spec_hash="new"),
+    )
 
 
 @rule("6.7")
@@ -60,7 +64,7 @@ def test_adoption_is_explicit_and_only_the_owner_can_edit() -> None:
     assert isinstance(rejection, Rejection)
     assert rejection.reason == "NAME_CONFLICT"
     assert isinstance(adopted, Upserted)
-    assert (adopted.outcome, adopted.after.next_tick_ms) == (Outcome.UPDATED, stored(None).next_tick_ms)
+    assert (adopted.outcome, adopted.after.next_tick_ms) == (UpsertOutcome.UPDATED, stored(None).next_tick_ms)
     direct_edit = upsert(stored(OWNER), None)
     assert isinstance(direct_edit, Rejection)
     assert direct_edit.reason == "OWNED_BY_CRD"

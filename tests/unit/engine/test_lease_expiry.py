@@ -56,8 +56,8 @@ async def test_stale_token_cannot_settle_a_reassigned_job() -> None:
         await rig.engine.advance(0)
         old, new = worker.deliveries
         settled = await rig.settle(bundles.complete(old))
-        assert [item.reason for item in settled.refused] == ["LEASE_LOST"]
-        assert (await rig.settle(bundles.complete(new))).refused == []
+        assert [item.reason for item in settled.rejected] == ["LEASE_LOST"]
+        assert (await rig.settle(bundles.complete(new))).rejected == []
         assert await rig.state(ref) is State.COMPLETED
 
 

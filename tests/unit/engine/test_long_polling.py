@@ -158,7 +158,7 @@ async def test_retried_claim_keeps_its_jobs_when_the_first_response_is_discarded
         await rig.engine.settle()
         assert first.cancelled()
         await gateway.close()
-        assert (await rig.settle(bundles.complete(delivery))).refused == []
+        assert (await rig.settle(bundles.complete(delivery))).rejected == []
 
 
 @rule("1.4")
@@ -178,7 +178,7 @@ async def test_claim_cancelled_and_retried_in_one_batch_keeps_its_jobs() -> None
         await adding
         (delivery,) = _deliveries(await second)
         await rig.engine.settle()
-        assert (await rig.settle(bundles.complete(delivery))).refused == []
+        assert (await rig.settle(bundles.complete(delivery))).rejected == []
 
 
 async def test_gateway_disconnect_removes_its_waiting_claims() -> None:

@@ -41,7 +41,7 @@ async def test_resume_keeps_listed_leases_and_requeues_the_others() -> None:
         assert (await rig.job(kept)).state == State.ACTIVE
         back = await rig.job(lost)
         assert (back.state, back.attempt, back.starts) == (State.WAITING, 0, 0)
-        assert (await rig.settle(bundles.complete(worker.deliveries[0]))).refused == []
+        assert (await rig.settle(bundles.complete(worker.deliveries[0]))).rejected == []
 
 
 async def test_resuming_a_lost_lease_returns_an_interrupt() -> None:

@@ -177,7 +177,7 @@ async def test_worker_resumes_its_leases_after_a_restart() -> None:
         again = rig.worker().open(bundles.lease(worker.deliveries[0]))
         await rig.engine.settle()
         assert again.interrupts == []
-        assert (await rig.settle(bundles.complete(worker.deliveries[0]))).refused == []
+        assert (await rig.settle(bundles.complete(worker.deliveries[0]))).rejected == []
         assert await rig.state(ref) is State.COMPLETED
 
 

@@ -65,7 +65,7 @@ def test_settlement_with_the_wrong_creation_time_is_rejected(store: StoreDriver)
     store.add_one()
     running = store.start()
     settled = store.settle(msgspec.structs.replace(complete(running), created_ms=running.created_ms + 1))
-    assert [rejection.reason for rejection in settled.refused] == ["LEASE_LOST"]
+    assert [rejection.reason for rejection in settled.rejected] == ["LEASE_LOST"]
     assert store.state(bundles.ref(running)) is State.ACTIVE
 
 

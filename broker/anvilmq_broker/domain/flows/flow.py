@@ -28,7 +28,7 @@ class Edge(msgspec.Struct, frozen=True):
     """The link from a parent to a child. `held` is true while the parent is waiting for the child."""
 
     key: str
-    policy: int
+    policy: ChildFailure
     held: bool = True
 
 

@@ -15,10 +15,9 @@ from anvilmq_broker.domain import commands, ids, ownership, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import flow, parameters, substitution
 from anvilmq_broker.domain.queues import limits
-from anvilmq_broker.domain.schedules import definitions, localtime
+from anvilmq_broker.domain.schedules import localtime
+from anvilmq_broker.domain.state import DefinitionType, UpsertOutcome
 
-TEMPLATE_TYPE: Final = 2
-"""The value of `DefinitionRecord.type` for a template."""
 DRY_RUN: Final = "dry-run"
 MAX_BYTES: Final = 16 << 20
 """Maximum size of a stored template or a rendered flow. Each must fit in one IPC frame."""
@@ -48,7 +47,7 @@ class Template(msgspec.Struct, frozen=True):
 class Upserted(msgspec.Struct, frozen=True):
     """The result of an upsert. If nothing needs to be written, `after` is the same object as the stored template."""
 
-    outcome: definitions.Outcome
+    outcome: UpsertOutcome
     after: Template
 
 
@@ -119,18 +118,18 @@ def upsert(stored: Template | None, command: commands.UpsertTemplate, now_ms: in
     hashed = content_hash(command.spec)
     if stored is None:
         created = Template(command.name, command.spec, hashed, now_ms, now_ms, command.owner)
-        return Upserted(definitions.Outcome.CREATED, created)
+        return Upserted(UpsertOutcome.CREATED, created)
     rejection = ownership.check_upsert("template", stored.name, stored.owner, command.owner, adopt=command.adopt)
     if rejection is not None:
         return rejection
     if ownership.is_stale(stored.owner, command.owner):
-        return Upserted(definitions.Outcome.STALE_GENERATION, stored)
+        return Upserted(UpsertOutcome.STALE_GENERATION, stored)
     after = stored if command.owner == stored.owner else replace(stored, owner=command.owner)
     if hashed != stored.content_hash:
         changed = replace(after, spec=command.spec, content_hash=hashed, updated_ms=now_ms)
-        return Upserted(definitions.Outcome.UPDATED, changed)
+        return Upserted(UpsertOutcome.UPDATED, changed)
     adopted = stored.owner is None and after.owner is not None
-    return Upserted(definitions.Outcome.UPDATED if adopted else definitions.Outcome.UNCHANGED, after)
+    return Upserted(UpsertOutcome.UPDATED if adopted else UpsertOutcome.UNCHANGED, after)
 
 
 def record(template: Template, *, nodes: bool = True) -> commands.TemplateRecord:
@@ -149,7 +148,7 @@ def record(template: Template, *, nodes: bool = True) -> commands.TemplateRecord
 
 def owned_record(template: Template, owner: commands.Owner) -> commands.DefinitionRecord:
     """Return the summary that the operator compares with the owning resource."""
-    return commands.DefinitionRecord(TEMPLATE_TYPE, template.name, owner)
+    return commands.DefinitionRecord(DefinitionType.TEMPLATE, template.name, owner)
 
 
 def listed_size(record: commands.TemplateRecord) -> int:

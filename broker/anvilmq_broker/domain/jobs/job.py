@@ -8,7 +8,13 @@ from typing import Final
 import msgspec
 
 from anvilmq_broker.domain import commands, events
-from anvilmq_broker.domain.state import State
+from anvilmq_broker.domain.state import (
+    AttemptOutcomeOrZero,
+    FinishReasonOrZero,
+    SettleOutcomeOrZero,
+    State,
+    StateOrZero,
+)
 
 FRONT_READY_AT: Final = 0
 """The `ready_at_ms` of jobs at the front of their priority. A decreasing `ready_seq` puts the newest first."""
@@ -88,12 +94,12 @@ class Job(msgspec.Struct, frozen=True):
     started_at_ms: int = 0
     timeout_at_ms: int = 0
     finished_at_ms: int = 0
-    finish_reason: int = 0
+    finish_reason: FinishReasonOrZero = 0
     finish_message: str = ""
     cancel_requested: bool = False
     last_token: str = ""
-    last_outcome: int = 0
-    last_state: int = 0
+    last_outcome: SettleOutcomeOrZero = 0
+    last_state: StateOrZero = 0
     key: str = ""
     singleton: bool = False
     revision: int = 0
@@ -140,8 +146,8 @@ class AttemptEnd(msgspec.Struct, frozen=True):
 
     record: commands.AttemptRecord
     token: str
-    settle_outcome: int = 0
-    answer_state: int = 0
+    settle_outcome: SettleOutcomeOrZero = 0
+    answer_state: StateOrZero = 0
 
 
 class Change(msgspec.Struct, frozen=True):
@@ -151,7 +157,7 @@ class Change(msgspec.Struct, frozen=True):
     job: Job
     event: events.Kind
     attempt_end: AttemptEnd | None = None
-    attempt_outcome: int = 0
+    attempt_outcome: AttemptOutcomeOrZero = 0
     result: bytes = b""
     result_content_type: str = ""
 

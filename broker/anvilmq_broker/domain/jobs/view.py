@@ -203,7 +203,7 @@ def child(key: str, job: Job, body: Body, past_attempts: Sequence[commands.Attem
         ref=job.ref,
         queue=job.queue,
         name=job.name,
-        state=int(job.state),
+        state=job.state,
         value=body.result if job.state is State.COMPLETED else b"",
         value_content_type=body.result_content_type if job.state is State.COMPLETED else "",
         finish_reason=job.finish_reason,

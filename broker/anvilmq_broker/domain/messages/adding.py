@@ -7,6 +7,7 @@ import msgspec
 from anvilmq_broker.domain.backoff import Backoff
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.common import JobRef, Value
+from anvilmq_broker.domain.state import StateOrZero
 
 
 class PolicyPatch(Value, frozen=True):
@@ -65,7 +66,7 @@ class Earlier(Value, frozen=True):
 
     index: int
     ref: JobRef
-    state: int
+    state: StateOrZero
     matched_by: int = 1
 
 
@@ -95,5 +96,5 @@ class AddedJobs(msgspec.Struct, frozen=True, array_like=True, tag=101):
     first_number: int
     created_ms: int
     earlier: list[Earlier] = []
-    refused: list[Rejection] = []
+    rejected: list[Rejection] = []
     states: bytes = b""

@@ -6,6 +6,7 @@ import msgspec
 
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.common import LeaseRef, Node, Value
+from anvilmq_broker.domain.state import InterruptCause, SettleOutcome
 
 
 class WorkerIdentity(Value, frozen=True):
@@ -91,7 +92,7 @@ class Settlement(Value, frozen=True):
     number: int
     created_ms: int
     token: str
-    outcome: int
+    outcome: SettleOutcome
     result: bytes = b""
     result_content_type: str = ""
     error: ErrorInfo | None = None
@@ -118,7 +119,7 @@ class Settled(msgspec.Struct, frozen=True, array_like=True, tag=103):
     """The state of each job after settlement, one byte per item. Rejected items have state 0."""
 
     states: bytes
-    refused: list[Rejection] = []
+    rejected: list[Rejection] = []
 
 
 class Renew(msgspec.Struct, frozen=True, array_like=True, tag=4):
@@ -134,7 +135,7 @@ class Interrupt(Value, frozen=True):
     number: int
     created_ms: int
     token: str
-    cause: int
+    cause: InterruptCause
     reason: str = ""
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from anvilmq_broker.domain.state import ChildFailureOrZero
+
 
 class Value(msgspec.Struct, frozen=True, array_like=True):
     """Base class for immutable values inside messages."""
@@ -36,7 +38,7 @@ class Node(Value, frozen=True):
     flow: JobRef
     key: str = ""
     parents: list[JobRef] = []
-    on_failure: int = 0
+    on_failure: ChildFailureOrZero = 0
     child_count: int = 0
     failed_children: int = 0
 

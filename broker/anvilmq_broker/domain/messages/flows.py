@@ -12,6 +12,7 @@ from anvilmq_broker.domain.messages.common import JobRef, LeaseRef, Value
 from anvilmq_broker.domain.messages.jobs import (
     JobRecord,
 )
+from anvilmq_broker.domain.state import ChildFailure, FinishReasonOrZero, State
 
 
 class NewNode(Value, frozen=True):
@@ -26,7 +27,7 @@ class NewNode(Value, frozen=True):
     job: NewJob
     parent: int = -1
     key: str = ""
-    on_failure: int = 1
+    on_failure: ChildFailure = ChildFailure.IGNORE
 
 
 class AddFlows(msgspec.Struct, frozen=True, array_like=True, tag=18):
@@ -76,7 +77,7 @@ class MergedFlow(msgspec.Struct, frozen=True, array_like=True, tag=116):
 
     flow: JobRef
     target: JobRef
-    target_state: int
+    target_state: State
     nodes: list[JobRef | None]
     existing: bool = False
 
@@ -180,10 +181,10 @@ class Child(Value, frozen=True):
     ref: JobRef
     queue: str
     name: str
-    state: int
+    state: State
     value: bytes = b""
     value_content_type: str = ""
-    finish_reason: int = 0
+    finish_reason: FinishReasonOrZero = 0
     finish_message: str = ""
     error: ErrorInfo | None = None
 
@@ -203,7 +204,7 @@ class ListFlows(msgspec.Struct, frozen=True, array_like=True, tag=64):
 
     queue: str = ""
     template: str = ""
-    states: list[int] = []
+    states: list[State] = []
     limit: int = 100
     after: int | None = None
     allowed: list[str] | None = None

@@ -10,6 +10,7 @@ from anvilmq_broker.domain.messages.attempts import (
     LogLine,
 )
 from anvilmq_broker.domain.messages.common import JobRef, Node, Value
+from anvilmq_broker.domain.state import AttemptOutcomeOrZero, FinishReasonOrZero, State, StateOrZero, WaitReason
 
 
 class CancelJob(msgspec.Struct, frozen=True, array_like=True, tag=8):
@@ -32,7 +33,7 @@ class CancelledJob(msgspec.Struct, frozen=True, array_like=True, tag=108):
         ended_before: Whether the job had already finished.
     """
 
-    state: int
+    state: State
     signalled: bool
     ended_before: bool = False
 
@@ -53,7 +54,7 @@ class RetryJob(msgspec.Struct, frozen=True, array_like=True, tag=21):
 class RetriedJob(msgspec.Struct, frozen=True, array_like=True, tag=118):
     """The job's state after RetryJob."""
 
-    state: int
+    state: State
 
 
 class DeleteJob(msgspec.Struct, frozen=True, array_like=True, tag=23):
@@ -99,7 +100,7 @@ class AttemptRecord(Value, frozen=True):
     worker_id: str
     started_at_ms: int
     ended_at_ms: int
-    outcome: int
+    outcome: AttemptOutcomeOrZero
     error: ErrorInfo | None = None
 
 
@@ -109,7 +110,7 @@ class Wait(Value, frozen=True):
     `holder` is the job that it is waiting for. `holder_state` is set only if that is a finished child that blocks it.
     """
 
-    reason: int
+    reason: WaitReason
     holder: JobRef | None = None
     holder_worker_id: str = ""
     since_at_ms: int = 0
@@ -117,7 +118,7 @@ class Wait(Value, frozen=True):
     jobs_ahead: int = 0
     pending_children: int = 0
     by_group: bool = False
-    holder_state: int = 0
+    holder_state: StateOrZero = 0
 
 
 class JobRecord(Value, frozen=True):
@@ -136,7 +137,7 @@ class JobRecord(Value, frozen=True):
     created_ms: int
     queue: str
     name: str
-    state: int
+    state: State
     priority: int
     attempt: int
     starts: int
@@ -146,7 +147,7 @@ class JobRecord(Value, frozen=True):
     finished_at_ms: int
     expires_at_ms: int
     worker_id: str
-    finish_reason: int
+    finish_reason: FinishReasonOrZero
     finish_message: str
     cancel_requested: bool
     revision: int
@@ -209,13 +210,13 @@ class JobFilter(Value, frozen=True):
     """
 
     queue: str = ""
-    states: list[int] = []
+    states: list[State] = []
     name: str = ""
     labels: dict[str, str] = {}
     created_after_ms: int = 0
     created_before_ms: int = 0
     finished_before_ms: int = 0
-    finish_reason: int = 0
+    finish_reason: FinishReasonOrZero = 0
     search: str = ""
     group_id: str = ""
     allowed: list[str] | None = None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from anvilmq_broker.domain.messages.common import JobRef, Value
+from anvilmq_broker.domain.state import DefinitionType
 
 
 class Owner(Value, frozen=True):
@@ -25,7 +26,7 @@ class ReleaseDefinition(msgspec.Struct, frozen=True, array_like=True, tag=17):
 
     name: str
     owner: Owner
-    kind: int = 1
+    kind: DefinitionType = DefinitionType.SCHEDULER
 
 
 class ReleasedDefinition(msgspec.Struct, frozen=True, array_like=True, tag=114):
@@ -37,7 +38,7 @@ class ReleasedDefinition(msgspec.Struct, frozen=True, array_like=True, tag=114):
 class DefinitionRecord(Value, frozen=True):
     """The owner and status of a definition, without its spec."""
 
-    type: int
+    type: DefinitionType
     name: str
     owner: Owner
     next_tick_at_ms: int = 0

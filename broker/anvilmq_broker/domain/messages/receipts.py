@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from anvilmq_broker.domain.messages.common import JobRef, Value
+from anvilmq_broker.domain.state import StateOrZero
 
 
 class ReleaseReceipt(msgspec.Struct, frozen=True, array_like=True, tag=9):
@@ -39,7 +40,7 @@ class ReceiptRecord(Value, frozen=True):
     key: str
     singleton: bool
     ref: JobRef
-    job_state: int
+    job_state: StateOrZero
     digest: bytes
     created_at_ms: int
     expires_at_ms: int

@@ -9,6 +9,7 @@ from anvilmq_broker.domain.messages.common import JobRef, Value
 from anvilmq_broker.domain.messages.owners import (
     Owner,
 )
+from anvilmq_broker.domain.state import CatchUp, Concurrency, StateOrZero, UpsertOutcome
 
 
 class FlowTarget(Value, frozen=True):
@@ -34,8 +35,8 @@ class SchedulerSpec(Value, frozen=True):
     limit: int = 0
     jitter_ms: int = 0
     job: NewJob | None = None
-    concurrency_policy: int = 1
-    catch_up: int = 1
+    concurrency_policy: Concurrency = Concurrency.ALLOW
+    catch_up: CatchUp = CatchUp.LATEST
     max_catch_up_runs: int = 100
     starting_deadline_ms: int = 0
     suspended: bool | None = None
@@ -59,7 +60,7 @@ class SchedulerRecord(Value, frozen=True):
     next_tick_at_ms: int
     last_tick_at_ms: int
     last_run: JobRef | None
-    last_state: int
+    last_state: StateOrZero
     run_count: int
     skipped_count: int
     missed_count: int
@@ -91,7 +92,7 @@ class UpsertedScheduler(msgspec.Struct, frozen=True, array_like=True, tag=110):
     """The scheduler after an upsert. A request from a stale generation returns it unchanged."""
 
     scheduler: SchedulerRecord
-    outcome: int
+    outcome: UpsertOutcome
 
 
 class DeleteScheduler(msgspec.Struct, frozen=True, array_like=True, tag=12):

@@ -12,6 +12,7 @@ from anvilmq_broker.domain.messages.flows import (
 from anvilmq_broker.domain.messages.owners import (
     Owner,
 )
+from anvilmq_broker.domain.state import UpsertOutcome
 
 
 class TemplateSpec(Value, frozen=True):
@@ -51,7 +52,7 @@ class UpsertedTemplate(msgspec.Struct, frozen=True, array_like=True, tag=121):
     """The template after an upsert."""
 
     template: TemplateRecord
-    outcome: int
+    outcome: UpsertOutcome
 
 
 class DeleteTemplate(msgspec.Struct, frozen=True, array_like=True, tag=25):

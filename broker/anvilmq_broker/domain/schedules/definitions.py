@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from enum import IntEnum
 from typing import Final
 
 import msgspec
@@ -14,25 +13,15 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.ownership import check_upsert, is_stale
 from anvilmq_broker.domain.schedules import scheduler
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
+from anvilmq_broker.domain.state import DefinitionType, UpsertOutcome
 
 DRY_RUN_UID: Final = "dry-run"
-SCHEDULER_TYPE: Final = 1
-"""The value of `DefinitionRecord.type` for a scheduler."""
-
-
-class Outcome(IntEnum):
-    """The effect of an upsert. The values match the gRPC API."""
-
-    CREATED = 1
-    UPDATED = 2
-    UNCHANGED = 3
-    STALE_GENERATION = 4
 
 
 class Upserted(msgspec.Struct, frozen=True):
     """The result of an upsert. If nothing needs to be written, `after` is the same object as the stored scheduler."""
 
-    outcome: Outcome
+    outcome: UpsertOutcome
     after: Scheduler
 
 
@@ -42,22 +31,24 @@ def upsert(
     """Create or update a scheduler idempotently (rule 6.7). `new_uid` is called only if one is actually created."""
     if stored is None:
         uid = DRY_RUN_UID if command.dry_run else new_uid()
-        return Upserted(Outcome.CREATED, _create(command, uid, now_ms))
+        return Upserted(UpsertOutcome.CREATED, _create(command, uid, now_ms))
     rejection = check_upsert("scheduler", stored.name, stored.owner, command.owner, adopt=command.adopt)
     if rejection is not None:
         return rejection
     if is_stale(stored.owner, command.owner):
-        return Upserted(Outcome.STALE_GENERATION, stored)
+        return Upserted(UpsertOutcome.STALE_GENERATION, stored)
     suspended = stored.suspended if command.spec.suspended is None else command.spec.suspended
     after = stored if command.owner == stored.owner else replace(stored, owner=command.owner)
     if scheduler.content_hash(command.spec, suspended) != stored.content_hash:
-        return Upserted(Outcome.UPDATED, scheduler.edited(after, _without_suspension(command.spec), suspended, now_ms))
+        return Upserted(
+            UpsertOutcome.UPDATED, scheduler.edited(after, _without_suspension(command.spec), suspended, now_ms)
+        )
     if stored.next_tick_ms is None and stored.problem_reason:
         # The cause of the problem, such as a missing time zone, may have been fixed.
         recovered = scheduler.edited(after, _without_suspension(command.spec), suspended, now_ms)
         if recovered.next_tick_ms is not None:
-            return Upserted(Outcome.UPDATED, recovered)
-    return Upserted(Outcome.UPDATED if stored.owner is None and after.owner else Outcome.UNCHANGED, after)
+            return Upserted(UpsertOutcome.UPDATED, recovered)
+    return Upserted(UpsertOutcome.UPDATED if stored.owner is None and after.owner else UpsertOutcome.UNCHANGED, after)
 
 
 def suspend(stored: Scheduler, suspended: bool, now_ms: int) -> Scheduler | Rejection:
@@ -111,7 +102,7 @@ def record(stored: Scheduler, last_state: int) -> commands.SchedulerRecord:
 def owned_record(stored: Scheduler, owner: commands.Owner) -> commands.DefinitionRecord:
     """Return the summary that the operator compares with the owning resource."""
     return commands.DefinitionRecord(
-        SCHEDULER_TYPE,
+        DefinitionType.SCHEDULER,
         stored.name,
         owner,
         stored.next_tick_ms or 0,

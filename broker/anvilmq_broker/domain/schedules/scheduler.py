@@ -223,7 +223,7 @@ def _catch_up(scheduler: Scheduler, timing: schedule.Timing, first_ms: int, last
     """Apply the catch-up policy to a period of downtime. Return the ticks to fire and the number missed."""
     total = timing.count(first_ms - 1, last_ms)
     max_runs = {CatchUp.LATEST: 1, CatchUp.NONE: 0, CatchUp.ALL: scheduler.spec.max_catch_up_runs}[
-        CatchUp(scheduler.spec.catch_up)
+        scheduler.spec.catch_up
     ]
     ticks: list[int] = []
     end = last_ms

@@ -19,7 +19,7 @@ from anvilmq_broker.gateway.errors import Rejected, invalid, required, with_pref
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
-_IGNORE: Final = int(ChildFailure.IGNORE)
+_IGNORE: Final = ChildFailure.IGNORE
 _JOB: Final = types_pb2.FlowNode.JOB_FIELD_NUMBER
 _CHILDREN: Final = types_pb2.FlowNode.CHILDREN_FIELD_NUMBER
 _KEY: Final = types_pb2.FlowNode.KEY_FIELD_NUMBER
@@ -84,7 +84,7 @@ class FlowParser:
             raise Rejected(with_prefix(error.rejection, f"{_format_path(path)}.job.")) from None
         policy = node.on_failure
         on_failure = policy and enum_or_default(types_pb2.ChildFailurePolicy, policy)
-        self._nodes.append(commands.NewNode(job, parent, key, on_failure or _IGNORE))
+        self._nodes.append(commands.NewNode(job, parent, key, ChildFailure(on_failure) if on_failure else _IGNORE))
         # This must equal canonical_content(node), which cannot be used because the payload has been cleared.
         content: Content = [_JOB, (job_content(spec, job.data),)]
         if node.children:

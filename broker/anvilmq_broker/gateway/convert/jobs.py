@@ -31,7 +31,7 @@ def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | No
         validate.instant(getattr(message, field), f"filter.{field}")
     return commands.JobFilter(
         queue=message.queue,
-        states=list(message.states),
+        states=[State(state) for state in message.states],
         name=message.name,
         labels=validate.labels(message.labels, "filter.labels"),
         created_after_ms=message.created_after_at_ms,

@@ -40,8 +40,10 @@ def parse_scheduler_spec(message: pb.SchedulerSpec, field: str, bounds: limits.L
         timing,
         job=_parse_job_target(message, field, bounds) if message.WhichOneof("target") != "flow" else None,
         flow=_parse_flow_target(message.flow, f"{field}.flow") if message.WhichOneof("target") == "flow" else None,
-        concurrency_policy=enum_or_default(pb.ConcurrencyPolicy, message.concurrency_policy) or int(Concurrency.ALLOW),
-        catch_up=enum_or_default(pb.CatchUpPolicy, message.catch_up) or int(CatchUp.LATEST),
+        concurrency_policy=Concurrency(
+            enum_or_default(pb.ConcurrencyPolicy, message.concurrency_policy) or Concurrency.ALLOW
+        ),
+        catch_up=CatchUp(enum_or_default(pb.CatchUpPolicy, message.catch_up) or CatchUp.LATEST),
         max_catch_up_runs=validate.number(runs, f"{field}.max_catch_up_runs", 1, MAX_CATCH_UP_RUNS),
         starting_deadline_ms=validate.duration(message.starting_deadline_ms, f"{field}.starting_deadline_ms"),
         suspended=message.suspended if message.HasField("suspended") else None,

@@ -5,12 +5,13 @@ from __future__ import annotations
 from typing import Any, Final
 
 from anvilmq_broker.domain import commands, ids
+from anvilmq_broker.domain.state import SettleOutcome
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import JSON
 from anvilmq_broker.gateway.errors import invalid, lease_lost, payload_too_large, required
 from anvilmq_proto.v1 import types_pb2, worker_service_pb2
 
-_COMPLETE: Final = int(worker_service_pb2.SETTLE_OUTCOME_COMPLETE)
+_COMPLETE: Final = SettleOutcome.COMPLETE
 
 
 def parse_lease(item: Any) -> commands.LeaseRef:
@@ -38,7 +39,8 @@ class SettlementParser:
 
     def parse(self, item: worker_service_pb2.Settlement) -> commands.Settlement:
         """Parse one settlement. Fields that do not apply to its outcome are ignored."""
-        job_id, token, outcome = item.job_id, item.lease_token, item.outcome
+        job_id, token = item.job_id, item.lease_token
+        outcome: int = item.outcome
         stem, offset = job_id[: ids.STEM], ids.PLACES.get(job_id[ids.STEM :])
         if stem != self._stem and (decoded := ids.decode_stem(stem)) is not None:
             self._stem, (self._created_ms, self._first) = stem, decoded
@@ -67,14 +69,16 @@ def _parse_other_outcome(
             retry_after = validate.duration(item.retry_after_ms, "retry_after_ms", limits.MAX_BACKOFF_MS)
         error = _parse_error(item.error) if item.HasField("error") else None
         return commands.Settlement(
-            ref.number, ref.created_ms, ref.token, outcome, b"", "", error, item.non_retryable, retry_after
+            ref.number, ref.created_ms, ref.token, SettleOutcome.FAIL, b"", "", error, item.non_retryable, retry_after
         )
     if outcome == worker_service_pb2.SETTLE_OUTCOME_RELEASE:
         delay = validate.duration(item.delay_ms, "delay_ms")
         reason = validate.text(item.reason, "reason", limits.MAX_REASON_BYTES)
-        return commands.Settlement(ref.number, ref.created_ms, ref.token, outcome, delay_ms=delay, reason=reason)
+        return commands.Settlement(
+            ref.number, ref.created_ms, ref.token, SettleOutcome.RELEASE, delay_ms=delay, reason=reason
+        )
     if outcome == worker_service_pb2.SETTLE_OUTCOME_AWAIT_CHILDREN:
-        return commands.Settlement(ref.number, ref.created_ms, ref.token, outcome)
+        return commands.Settlement(ref.number, ref.created_ms, ref.token, SettleOutcome.AWAIT_CHILDREN)
     raise invalid("outcome", "must be COMPLETE, FAIL, RELEASE or AWAIT_CHILDREN")
 
 

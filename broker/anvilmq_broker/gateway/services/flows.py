@@ -179,7 +179,7 @@ async def list_flows(context: Context, call: Call, request: pb.ListFlowsRequest)
     query = commands.ListFlows(
         validate.queue(request.queue) if request.queue else "",
         validate.queue(request.template, "template") if request.template else "",
-        [int(state) for state in request.root_states],
+        [State(state) for state in request.root_states],
         validate.page_size(request.page_size),
         context.pages.position(request, int),
         None if request.queue else call.caller.patterns(call.scopes),

@@ -139,12 +139,12 @@ def batch_rejection(batch: Batch, rejection: Rejection) -> BatchRejected:
 
 def fill(response: Any, batch: Batch, added: commands.AddedJobs) -> None:
     """Write job IDs, duplicates and item errors to an AddJobBulkResponse or AddJobStreamResponse."""
-    if not (added.earlier or added.refused or batch.rejections):
+    if not (added.earlier or added.rejected or batch.rejections):
         response.job_ids.extend(ids.encode_run(added.created_ms, added.first_number, batch.count))
         return
     rejections = [
         *batch.rejections,
-        *(with_index(rejection, _request_index(batch, rejection.index)) for rejection in added.refused),
+        *(with_index(rejection, _request_index(batch, rejection.index)) for rejection in added.rejected),
     ]
     rejections.sort(key=lambda rejection: rejection.index)
     earlier = {_request_index(batch, duplicate.index): duplicate for duplicate in added.earlier}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.state import DefinitionType
 from anvilmq_broker.gateway import features, limits, validate
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import proto_enum
@@ -57,7 +58,7 @@ async def release_definition(
     name = parse_scheduler_name(request.name)
     if not request.HasField("owner"):
         raise required("owner")
-    command = commands.ReleaseDefinition(name, parse_owner(request.owner, "owner"), int(request.type))
+    command = commands.ReleaseDefinition(name, parse_owner(request.owner, "owner"), DefinitionType(request.type))
     result = await context.submit(command, commands.ReleasedDefinition)
     return pb.ReleaseDefinitionResponse(released=result.released)
 

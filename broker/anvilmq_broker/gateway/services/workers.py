@@ -43,14 +43,14 @@ class SettleBatch(msgspec.Struct):
         """Merge the engine's result with the validation errors, in request order."""
         if self.request_indexes is None:
             response = pb.SettleJobsResponse(seq=self.seq, states=proto_enum(outcome.states))
-            response.errors.extend(status.item_error(rejection, rejection.index) for rejection in outcome.refused)
+            response.errors.extend(status.item_error(rejection, rejection.index) for rejection in outcome.rejected)
             return response
         states = [0] * self.count
         for index, state in zip(self.request_indexes, outcome.states, strict=True):
             states[index] = state
         errors = [
             *self.rejections,
-            *(with_index(rejection, self.request_indexes[rejection.index]) for rejection in outcome.refused),
+            *(with_index(rejection, self.request_indexes[rejection.index]) for rejection in outcome.rejected),
         ]
         errors.sort(key=lambda rejection: rejection.index)
         response = pb.SettleJobsResponse(seq=self.seq, states=proto_enum(states))

@@ -190,7 +190,7 @@ class Writer:
             db.run_rows("put_producers", stored, now)
             self._tx.staged.producers |= {
                 # Responses that list duplicates or rejections can be large, so they are not cached.
-                name: None if response.earlier or response.refused else (seq, response)
+                name: None if response.earlier or response.rejected else (seq, response)
                 for name, (seq, response) in self._new_responses.items()
             }
         self._receipt_rows.clear()

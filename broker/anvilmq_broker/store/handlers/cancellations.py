@@ -28,7 +28,7 @@ def cancel_job(tx: Transaction, command: commands.CancelJob) -> Applied:
     effects += cascaded
     after = tx.load(command.ref) if effects else job
     assert after is not None
-    return Applied(commands.CancelledJob(int(after.state), after.state is State.ACTIVE, job.terminal), effects)
+    return Applied(commands.CancelledJob(after.state, after.state is State.ACTIVE, job.terminal), effects)
 
 
 def cancel_all(

@@ -27,7 +27,7 @@ def merge(tx: Transaction, command: commands.MergeFlow) -> Applied:
         return Applied(existing, [])
     root = target.flow or target.ref
     if existing is not None:
-        return Applied(commands.MergedFlow(root, target.ref, int(target.state), existing, existing=True), [])
+        return Applied(commands.MergedFlow(root, target.ref, target.state, existing, existing=True), [])
     writer = adds.Writer(tx)
     rejection = flow.check_target(target, command) or _check_size(tx, target, command.nodes)
     if rejection is None:
@@ -75,4 +75,4 @@ def _attach(tx: Transaction, writer: adds.Writer, target: Job, nodes: Nodes) -> 
     effects += flows.added_effects(nodes)
     effects.append(protocol.FlowsAdded(merged_nodes=len(nodes)))
     refs: list[commands.JobRef | None] = [commands.JobRef(first + n, tx.now_ms) for n in range(len(nodes))]
-    return Applied(commands.MergedFlow(root, target.ref, int(gated.state), refs), effects)
+    return Applied(commands.MergedFlow(root, target.ref, gated.state, refs), effects)

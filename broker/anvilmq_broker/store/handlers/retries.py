@@ -26,7 +26,7 @@ def retry_job(tx: Transaction, command: commands.RetryJob) -> Applied:
     if (rejection := _check_keys(tx, [job])) is not None:
         return Applied(rejection, [])
     state, effects = _retry(tx, job, command.reset_attempts)
-    return Applied(commands.RetriedJob(int(state)), effects)
+    return Applied(commands.RetriedJob(state), effects)
 
 
 def retry_flow(tx: Transaction, command: commands.RetryFlow) -> Applied:

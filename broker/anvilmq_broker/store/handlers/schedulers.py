@@ -6,9 +6,9 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain import commands, events, ownership, rejections
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.flows import template
 from anvilmq_broker.domain.schedules import definitions
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
+from anvilmq_broker.domain.state import DefinitionType, UpsertOutcome
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers import templates
 from anvilmq_broker.store.protocol import Applied, Effect
@@ -32,7 +32,7 @@ def upsert(tx: Transaction, command: commands.UpsertScheduler) -> Applied:
             scheduler_rows.insert(tx.db, decision.after)
         else:
             scheduler_rows.save(tx.db, stored, decision.after)
-        if decision.outcome is not definitions.Outcome.UNCHANGED:
+        if decision.outcome is not UpsertOutcome.UNCHANGED:
             tx.log.add_tick(events.Kind.SCHEDULER_CHANGED, command.name)
     return Applied(commands.UpsertedScheduler(_record(tx, decision.after), decision.outcome), effects)
 
@@ -68,7 +68,7 @@ def suspend(tx: Transaction, command: commands.SuspendScheduler) -> Applied:
 
 def release(tx: Transaction, command: commands.ReleaseDefinition) -> Applied:
     """Remove the owner of a scheduler or template."""
-    if command.kind == template.TEMPLATE_TYPE:
+    if command.kind == DefinitionType.TEMPLATE:
         return templates.release(tx, command)
     stored = scheduler_rows.find(tx.db, command.name)
     if stored is None or not ownership.is_owner(stored.definition.owner, command.owner):

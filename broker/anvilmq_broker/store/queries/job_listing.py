@@ -117,11 +117,11 @@ def _number(job: Candidate) -> int:
     return job.number
 
 
-def _stored_states(reported: list[int]) -> list[int]:
+def _stored_states(reported: list[State]) -> list[int]:
     if not reported:
         return [int(state) for state in State]
     # A delayed job that is due is reported as waiting.
-    return sorted({*reported, *([int(State.DELAYED)] if State.WAITING in reported else [])})
+    return sorted({*map(int, reported), *([int(State.DELAYED)] if State.WAITING in reported else [])})
 
 
 def _pages(

@@ -9,11 +9,10 @@ from typing import Any, Final
 
 from anvilmq_broker.domain import commands, filters, rejections
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.flows import template
 from anvilmq_broker.domain.jobs import view
 from anvilmq_broker.domain.schedules import definitions
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
-from anvilmq_broker.domain.state import State
+from anvilmq_broker.domain.state import DefinitionType, State
 from anvilmq_broker.store import schema
 from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.rows import scheduler_rows
@@ -75,8 +74,8 @@ def list_definitions(db: Database, query: commands.ListDefinitions) -> commands.
     page: list[commands.DefinitionRecord] = []
     last: Cursor = ("", "", "", 0, "")
     rows = heapq.merge(
-        _owned(db, query, "list_owned", definitions.SCHEDULER_TYPE),
-        _owned(db, query, "list_owned_templates", template.TEMPLATE_TYPE),
+        _owned(db, query, "list_owned", DefinitionType.SCHEDULER),
+        _owned(db, query, "list_owned_templates", DefinitionType.TEMPLATE),
         key=itemgetter(0),
     )
     for scanned, (cursor, (packed_owner, *row)) in enumerate(rows):
@@ -115,11 +114,11 @@ def _start_cursor(query: commands.ListDefinitions, type_: int) -> tuple[str, str
 
 def _owned_record(cursor: Cursor, row: Sequence[Any], owner: commands.Owner) -> commands.DefinitionRecord:
     *_, type_, name = cursor
-    if type_ == template.TEMPLATE_TYPE:
-        return commands.DefinitionRecord(template.TEMPLATE_TYPE, name, owner)
+    if type_ == DefinitionType.TEMPLATE:
+        return commands.DefinitionRecord(DefinitionType.TEMPLATE, name, owner)
     next_tick, last_tick, run, run_created_ms, reason, message, is_flow = row
     return commands.DefinitionRecord(
-        definitions.SCHEDULER_TYPE,
+        DefinitionType.SCHEDULER,
         name,
         owner,
         next_tick or 0,
