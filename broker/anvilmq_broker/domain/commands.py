@@ -150,7 +150,6 @@ __all__ = [
     "AddJobs",
     "AddedFlows",
     "AddedJobs",
-    "Answer",
     "AttemptRecord",
     "CancelFlow",
     "CancelJob",
@@ -237,6 +236,7 @@ __all__ = [
     "Prune",
     "Pruned",
     "Query",
+    "QueryResult",
     "RanTemplate",
     "ReanchorSchedulers",
     "Reanchored",
@@ -357,7 +357,7 @@ Query = (
     | FlowQuery
     | TemplateQuery
 )
-Answer = (
+QueryResult = (
     JobFound
     | JobPage
     | LogPage

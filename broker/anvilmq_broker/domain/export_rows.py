@@ -9,7 +9,7 @@ import msgspec
 
 from anvilmq_broker.domain import commands, events
 from anvilmq_broker.domain.flows import flow, template
-from anvilmq_broker.domain.jobs.job import AttemptEnd, Job
+from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.jobs.view import (
     Body,
 )
@@ -18,10 +18,6 @@ from anvilmq_broker.domain.schedules.scheduler import Scheduler
 
 def job_row(job: Job, body: Body) -> tuple[object, ...]:
     return (*msgspec.structs.astuple(job), *msgspec.structs.astuple(body))
-
-
-def attempt_row(number: int, end: AttemptEnd) -> tuple[object, ...]:
-    return (number, *msgspec.structs.astuple(end.record), end.token, end.settle_outcome, end.answer_state)
 
 
 def log_row(number: int, line_number: int, line: commands.LogLine) -> tuple[object, ...]:

@@ -25,7 +25,7 @@ class Reader:
         self._sessions = sessions
         self._durability = durability
 
-    def execute(self, query: commands.Query, now_ms: int) -> commands.Answer:
+    def execute(self, query: commands.Query, now_ms: int) -> commands.QueryResult:
         """Return the result of a query without blocking. WaitJob is treated as GetJob."""
         match query:
             case commands.ListWorkers():
@@ -41,11 +41,11 @@ class Reader:
             case _:
                 return self._store.query(query, now_ms)
 
-    def must_wait(self, query: commands.WaitJob, response: commands.Answer) -> bool:
+    def must_wait(self, query: commands.WaitJob, response: commands.QueryResult) -> bool:
         """Return whether the job is unfinished and the caller asked to wait for it."""
         return isinstance(response, commands.JobFound) and response.job.state not in TERMINAL and query.wait_ms > 0
 
-    def _annotate_job(self, response: commands.Answer) -> commands.Answer:
+    def _annotate_job(self, response: commands.QueryResult) -> commands.QueryResult:
         if not isinstance(response, commands.JobFound):
             return response
         job = response.job
@@ -57,7 +57,7 @@ class Reader:
             return commands.JobFound(msgspec.structs.replace(job, wait=wait))
         return response
 
-    def _annotate_page(self, response: commands.Answer) -> commands.Answer:
+    def _annotate_page(self, response: commands.QueryResult) -> commands.QueryResult:
         if not isinstance(response, commands.JobPage):
             return response
         jobs, after = _truncate(response.jobs, response.next)

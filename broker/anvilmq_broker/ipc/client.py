@@ -65,8 +65,8 @@ class FramedBroker:
     def ask(self, command: commands.Command, source: str = "") -> asyncio.Future[commands.Outcome]:
         return cast("asyncio.Future[commands.Outcome]", self._start_call(command, source).future)
 
-    async def query(self, query: commands.Query) -> commands.Answer:
-        return cast("commands.Answer", await self._await_response(self._start_call(query)))
+    async def query(self, query: commands.Query) -> commands.QueryResult:
+        return cast("commands.QueryResult", await self._await_response(self._start_call(query)))
 
     def attach(self, message: link.SessionMessage, on_notice: OnNotice | None = None) -> None:
         session = message.session

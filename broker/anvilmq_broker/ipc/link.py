@@ -78,7 +78,7 @@ class Broker(Protocol):
         Messages sent with `ask` and `attach` reach the engine in the order of the calls.
         """
 
-    async def query(self, query: commands.Query) -> commands.Answer:
+    async def query(self, query: commands.Query) -> commands.QueryResult:
         """Run a query against committed state. Raises EngineLost if the connection is lost."""
 
     def attach(self, message: SessionMessage, on_notice: Callable[[commands.Notice], None] | None = None) -> None:
@@ -90,7 +90,7 @@ class Broker(Protocol):
 
 
 Message = commands.Command | commands.Query | SessionMessage | commands.DrainWorker | Forget
-Reply = commands.Outcome | commands.Answer | commands.Notice | Hello
+Reply = commands.Outcome | commands.QueryResult | commands.Notice | Hello
 
 MAX_FRAME_BYTES: Final = 20 * 1024 * 1024
 MAX_IN_FLIGHT_BYTES: Final = 8 * 1024 * 1024

@@ -310,7 +310,7 @@ class Store(Protocol):
     def begin(self, now_ms: int) -> Batch:
         """Begin a batch at the given time. Raise Fenced if another broker has taken over the database."""
 
-    def query(self, query: commands.Query, now_ms: int) -> commands.Answer:
+    def query(self, query: commands.Query, now_ms: int) -> commands.QueryResult:
         """Run a query against committed state.
 
         The engine handles WaitJob, ListWorkers and GetInfo itself. The store does not know about workers, so it reports

@@ -61,7 +61,7 @@ class SqlStore:
             raise
         return batch
 
-    def query(self, query: commands.Query, now_ms: int) -> commands.Answer:
+    def query(self, query: commands.Query, now_ms: int) -> commands.QueryResult:
         db = self._require_open()
         if db.in_transaction:
             raise RuntimeError("cannot run a query while a batch is open")

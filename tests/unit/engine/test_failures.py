@@ -243,7 +243,7 @@ async def test_idle_queue_is_pruned() -> None:
 class OversizedResponseStore(MemoryStore):
     """An in-memory store that returns a template list too large for one frame."""
 
-    def query(self, query: commands.Query, now_ms: int) -> commands.Answer:
+    def query(self, query: commands.Query, now_ms: int) -> commands.QueryResult:
         if isinstance(query, commands.ListTemplates):
             return commands.TemplatePage([], "x" * (MAX_FRAME_BYTES + 1))
         return super().query(query, now_ms)

@@ -140,14 +140,14 @@ class Job(msgspec.Struct, frozen=True):
 class AttemptEnd(msgspec.Struct, frozen=True):
     """An attempt that ended without completing the job.
 
-    `settle_outcome` and `answer_state` hold the worker's settlement and the response to it, for replay. Both are 0 if
+    `settle_outcome` and `settled_state` hold the worker's settlement and the response to it, for replay. Both are 0 if
     the worker did not settle the attempt.
     """
 
     record: commands.AttemptRecord
     token: str
     settle_outcome: SettleOutcomeOrZero = 0
-    answer_state: StateOrZero = 0
+    settled_state: StateOrZero = 0
 
 
 class Change(msgspec.Struct, frozen=True):

@@ -25,7 +25,7 @@ _PAGE: Final = 100
 _ROWS: Final = 500
 
 
-def execute(cache: Cache, db: Database, query: commands.FlowQuery, now_ms: int) -> commands.Answer:
+def execute(cache: Cache, db: Database, query: commands.FlowQuery, now_ms: int) -> commands.QueryResult:
     match query:
         case commands.GetFlow():
             return _get(cache, db, query, now_ms)

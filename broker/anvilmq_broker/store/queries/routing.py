@@ -15,7 +15,7 @@ from anvilmq_broker.store.queries import (
 )
 
 
-def execute(cache: Cache, db: Database, query: commands.Query, now_ms: int) -> commands.Answer:
+def execute(cache: Cache, db: Database, query: commands.Query, now_ms: int) -> commands.QueryResult:
     """Execute a query. Raise TypeError for queries that the engine must handle itself."""
     match query:
         case commands.GetJob():

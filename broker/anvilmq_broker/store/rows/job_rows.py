@@ -270,7 +270,7 @@ def attempt_row(number: int, end: AttemptEnd) -> tuple[Scalar, ...]:
         int(record.outcome),
         end.token,
         int(end.settle_outcome),
-        int(end.answer_state),
+        int(end.settled_state),
         error.type or None,
         error.message or None,
         error.stack or None,
