@@ -215,7 +215,9 @@ def test_ipv6_host_is_bracketed() -> None:
     assert Binding("127.0.0.1", 5).address == "127.0.0.1:5"
 
 
-async def test_thousands_of_concurrent_calls_all_get_responses() -> None:
+async def test_thousands_of_concurrent_calls_all_get_responses(monkeypatch) -> None:
+    # gRPC cancels calls that have been queued for 30 seconds, which can happen on a heavily loaded machine.
+    monkeypatch.setattr(server, "OPTIONS", (*server.OPTIONS, ("grpc.server_max_unrequested_time_in_server", 600)))
     request = job_service_pb2.GetJobRequest(job_id="01MCC5RM000000000000000001")
     async with serving() as served, served.channel() as channel:
         calls = [call(channel, "JobService/GetJob", request, timeout=None) for _ in range(4_000)]
