@@ -1,0 +1,35 @@
+"""The token bucket behind rate limits (rule 4.1).
+
+The state is a `level` and the time `at_ms` when it was measured. Each start raises the level by `window_ms`, and it
+falls by `max` per millisecond. A level of 0 therefore means that every token is available, and nothing is rounded.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+MAX_STARTS: Final = 100_000_000
+"""The largest `max`. It keeps the level below 2^53."""
+MAX_WINDOW_MS: Final = 86_400_000
+
+
+class RateLimit(msgspec.Struct, frozen=True, array_like=True):
+    """Allows `max` starts per window. A `max` of 0 means no limit, and the methods must not be called then."""
+
+    max: int = 0
+    window_ms: int = 0
+
+    def level_after(self, level: int, at_ms: int, now_ms: int, starts: int) -> int:
+        """Return the level at `now_ms`, after `starts` more jobs have started."""
+        return max(0, level - max(0, now_ms - at_ms) * self.max) + starts * self.window_ms
+
+    def next_token_at(self, level: int, at_ms: int) -> int:
+        """Return when the next job may start, or 0 if a token was left at `at_ms`."""
+        excess = level - (self.max - 1) * self.window_ms
+        return self.refilled_at(excess, at_ms) if excess > 0 else 0
+
+    def refilled_at(self, level: int, at_ms: int) -> int:
+        """Return when every token will be available again."""
+        return at_ms + (level + self.max - 1) // self.max
