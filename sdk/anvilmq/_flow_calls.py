@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple, cast
 import msgspec
 from google.protobuf.internal.containers import RepeatedCompositeFieldContainer
 
-from anvilmq import _words, errors
+from anvilmq import _convert, errors
 from anvilmq._producer.client import Client
 from anvilmq._specs import JobRef, Spec, not_a_spec_error, require_children
 from anvilmq.admin import Admin
@@ -128,7 +128,7 @@ def _put(node: types_pb2.FlowNode, spec: Spec[Any]) -> None:
     job.MergeFromString(spec.job.spec)
     job.data = spec.job.data
     if spec.on_failure is not None:
-        known = _words.words(types_pb2.ChildFailurePolicy)
+        known = _convert.enum_values(types_pb2.ChildFailurePolicy)
         if spec.on_failure not in known:
             raise ValueError(f"on_failure: must be one of {', '.join(known)}, got {spec.on_failure!r}")
         node.on_failure = cast("types_pb2.ChildFailurePolicy", known[spec.on_failure])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING, Final
 
-from anvilmq import _times, _words, errors
+from anvilmq import _convert, _times, errors
 from anvilmq_proto.v1 import job_service_pb2
 from anvilmq_proto.v1 import types_pb2 as types
 
@@ -16,33 +16,35 @@ LOOKUP_TIMEOUT_S: Final = 1.0
 """The lookup is brief because the caller's own timeout has already expired."""
 
 
-async def ask(admin: Admin, job_id: str, now_ms: int) -> str:
+async def fetch_explanation(admin: Admin, job_id: str, now_ms: int) -> str:
     """Fetch a job and explain its state. Return an empty string if the lookup fails."""
     request = job_service_pb2.GetJobRequest(job_id=job_id, view=types.JOB_VIEW_FULL)
     with contextlib.suppress(errors.AnvilError):
-        return sentence((await admin.get_job(request, timeout_s=LOOKUP_TIMEOUT_S)).job, now_ms)
+        return explain_state((await admin.get_job(request, timeout_s=LOOKUP_TIMEOUT_S)).job, now_ms)
     return ""
 
 
-def sentence(job: types.Job, now_ms: int) -> str:
+def explain_state(job: types.Job, now_ms: int) -> str:
     """Return the job's state followed by the reason for it."""
-    state = _words.shown(types.JobState, job.state)
+    state = _convert.enum_label(types.JobState, job.state)
     if job.state == types.JOB_STATE_ACTIVE:
         return f"active on worker {job.worker_id}, lease expires {_when(job.lease_expires_at_ms, now_ms)}"
     if job.finished_at_ms:
-        reason = _words.shown(types.FinishReason, job.finish_reason)
+        reason = _convert.enum_label(types.FinishReason, job.finish_reason)
         because = f" ({reason})" if reason and reason != state else ""
         text = f": {job.finish_message}" if job.finish_message else ""
         return f"{state} {_times.short(now_ms - job.finished_at_ms)} ago{because}{text}"
-    return f"{state}: {of_wait(job, now_ms)}"
+    return f"{state}: {explain_wait(job, now_ms)}"
 
 
-def of_wait(job: types.Job, now_ms: int) -> str:
+def explain_wait(job: types.Job, now_ms: int) -> str:
     """Explain why a job is waiting."""
     wait = job.wait
     if wait.reason == types.WAIT_REASON_CHILDREN and wait.holder_state:
         return _blocked(wait)
-    message = _WAIT_MESSAGES.get(wait.reason, _words.shown(types.WaitReason, wait.reason) or "reason unknown").format(
+    message = _WAIT_MESSAGES.get(
+        wait.reason, _convert.enum_label(types.WaitReason, wait.reason) or "reason unknown"
+    ).format(
         job=wait.holder_job_id or "another job",
         worker=wait.holder_worker_id or "another worker",
         ahead=_ahead(wait.jobs_ahead),
@@ -65,7 +67,7 @@ def _blocked(wait: types.WaitInfo) -> str:
 def _last_release(job: types.Job) -> str:
     # A worker releases a job with a delay if it has no handler for it. Reporting only the delay would hide that.
     last = job.attempts[-1] if job.attempts else types.Attempt()
-    reason = _words.error_text(last.error) if last.outcome == types.ATTEMPT_OUTCOME_RELEASED else ""
+    reason = _convert.error_text(last.error) if last.outcome == types.ATTEMPT_OUTCOME_RELEASED else ""
     return f"; last released: {reason}" if reason else ""
 
 

@@ -10,7 +10,7 @@ from typing import Any, Final, TypeVar, overload
 
 import msgspec
 
-from anvilmq import _flow_calls, _words, flows
+from anvilmq import _convert, _flow_calls, flows
 from anvilmq._attempts import Attempt, Cause
 from anvilmq._specs import Spec
 from anvilmq._stubs import stub_attempt
@@ -139,12 +139,12 @@ class Job:
     @property
     def tick_at(self) -> datetime | None:
         """The scheduled fire time in UTC, if a scheduler added the job."""
-        return _words.instant(self._attempt.delivery.tick_at_ms)
+        return _convert.to_datetime(self._attempt.delivery.tick_at_ms)
 
     @property
     def deadline(self) -> datetime | None:
         """The approximate UTC time at which `attempt_timeout` expires, or None if there is no timeout."""
-        return _words.instant(self._attempt.deadline_ms)
+        return _convert.to_datetime(self._attempt.deadline_ms)
 
     @property
     def last_progress(self) -> Any:

@@ -7,7 +7,7 @@ from typing import Any, Generic, TypeVar, cast
 
 import msgspec
 
-from anvilmq import _codec, _flow_calls, _words, errors
+from anvilmq import _codec, _convert, _flow_calls, errors
 from anvilmq._producer.client import Client
 from anvilmq._protocols import JobType
 from anvilmq._transport.iothread import forbid_on_loop
@@ -270,9 +270,9 @@ def _node(tree: pb.FlowTree) -> Node:
         queue=job.queue,
         name=job.name,
         state=state_of(job.state),
-        on_failure=cast("OnFailure", _words.word(types_pb2.ChildFailurePolicy, policy)),
+        on_failure=cast("OnFailure", _convert.enum_name(types_pb2.ChildFailurePolicy, policy)),
         attempt=job.attempt,
-        finish_reason=_words.word(types_pb2.FinishReason, job.finish_reason) if job.finish_reason else "",
+        finish_reason=_convert.enum_name(types_pb2.FinishReason, job.finish_reason) if job.finish_reason else "",
         finish_message=job.finish_message,
         pending_children=job.pending_children,
         child_count=job.child_count,
@@ -301,8 +301,8 @@ def _child(child: pb.ChildValue, type_: Any, codec: _codec.Codec | None) -> Chil
 
 
 def _error(child: pb.ChildValue) -> errors.JobEnded:
-    reason = _words.word(types_pb2.FinishReason, child.finish_reason)
-    detail = _words.error_text(child.error)
+    reason = _convert.enum_name(types_pb2.FinishReason, child.finish_reason)
+    detail = _convert.error_text(child.error)
     if child.state == types_pb2.JOB_STATE_CANCELLED:
         text = f"child {child.key!r} was cancelled: {detail or reason}"
         return errors.JobCancelled(text, job_id=child.job_id, finish_reason=reason, attempts=0)

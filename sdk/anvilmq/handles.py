@@ -8,7 +8,7 @@ from typing import Final, Generic, Literal, TypeVar, cast
 
 import msgspec
 
-from anvilmq import _codec, _reasons, _words, durations, errors
+from anvilmq import _codec, _convert, _reasons, durations, errors
 from anvilmq._producer.client import Client
 from anvilmq._protocols import JobType
 from anvilmq._transport import retry
@@ -230,7 +230,7 @@ async def _wait(client: Client, job_id: str, timeout_s: float | None) -> types_p
         if response.finished:
             return response.job
         if client.clock.monotonic() >= until:
-            why = await _reasons.ask(Admin(client.transport()), job_id, client.clock.now_ms())
+            why = await _reasons.fetch_explanation(Admin(client.transport()), job_id, client.clock.now_ms())
             raise errors.WaitTimeout(f"job {job_id} is {why or state_of(response.job.state)}")
 
 
@@ -241,13 +241,13 @@ def _read_result(job: types_pb2.Job, ref: JobType[R]) -> R:
         except errors.PayloadInvalid as problem:
             text = f"the result of job {job.job_id}: {problem.message}"
             raise errors.PayloadInvalid(problem.path, text) from problem
-    reason = _words.word(types_pb2.FinishReason, job.finish_reason)
+    reason = _convert.enum_name(types_pb2.FinishReason, job.finish_reason)
     if job.state == types_pb2.JOB_STATE_CANCELLED:
         text = f"job {job.job_id} was cancelled: {job.finish_message or reason}"
         raise errors.JobCancelled(text, job_id=job.job_id, finish_reason=reason, attempts=job.attempt)
     failed = [attempt.error for attempt in job.attempts if attempt.HasField("error")]
     last = failed[-1] if failed else types_pb2.JobError()
-    detail = _words.error_text(last) or job.finish_message
+    detail = _convert.error_text(last) or job.finish_message
     raise errors.JobFailed(
         f"job {job.job_id} failed ({reason}){': ' if detail else ''}{detail}",
         job_id=job.job_id,
@@ -261,11 +261,11 @@ def _read_result(job: types_pb2.Job, ref: JobType[R]) -> R:
 
 def _read_wait(wait: types_pb2.WaitInfo) -> Wait:
     return Wait(
-        reason=_words.word(types_pb2.WaitReason, wait.reason),
+        reason=_convert.enum_name(types_pb2.WaitReason, wait.reason),
         holder_job_id=wait.holder_job_id,
         holder_worker_id=wait.holder_worker_id,
-        since=_words.instant(wait.since_at_ms),
-        until=_words.instant(wait.until_at_ms),
+        since=_convert.to_datetime(wait.since_at_ms),
+        until=_convert.to_datetime(wait.until_at_ms),
         jobs_ahead=wait.jobs_ahead,
         pending_children=wait.pending_children,
         holder_state=state_of(wait.holder_state) if wait.holder_state else None,
@@ -274,4 +274,4 @@ def _read_wait(wait: types_pb2.WaitInfo) -> Wait:
 
 def state_of(state: int) -> State:
     """Convert a protobuf job state to its name."""
-    return cast("State", _words.word(types_pb2.JobState, state))
+    return cast("State", _convert.enum_name(types_pb2.JobState, state))

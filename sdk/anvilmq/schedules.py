@@ -9,7 +9,7 @@ from typing import Any, Final, Literal, TypedDict, cast
 
 import msgspec
 
-from anvilmq import _values, _words, durations
+from anvilmq import _convert, _values, durations
 from anvilmq._producer.client import Client
 from anvilmq._specs import Spec, not_a_spec_error
 from anvilmq.durations import Duration
@@ -176,7 +176,7 @@ async def upsert(client: Client, name: str, spec: Spec[Any], options: ScheduleOp
         scheduler=pb.Scheduler(name=name, spec=build_spec(spec, options)), dry_run=dry_run
     )
     response = await client.call(pb.UpsertSchedulerResponse, request)
-    outcome = cast("UpsertOutcome", _words.word(types_pb2.UpsertOutcome, response.outcome))
+    outcome = cast("UpsertOutcome", _convert.enum_name(types_pb2.UpsertOutcome, response.outcome))
     return read(response.scheduler, outcome)
 
 
@@ -254,29 +254,29 @@ def read(message: pb.Scheduler, outcome: UpsertOutcome | None = None) -> Schedul
         every=timedelta(milliseconds=schedule.every_ms) if schedule.every_ms else None,
         offset=timedelta(milliseconds=schedule.offset_ms),
         time_zone=schedule.time_zone,
-        start=_words.instant(schedule.start_at_ms),
-        end=_words.instant(schedule.end_at_ms),
+        start=_convert.to_datetime(schedule.start_at_ms),
+        end=_convert.to_datetime(schedule.end_at_ms),
         limit=schedule.limit or None,
         jitter=timedelta(milliseconds=schedule.jitter_ms),
-        concurrency_policy=_words.word(pb.ConcurrencyPolicy, spec.concurrency_policy),
-        catch_up=_words.word(pb.CatchUpPolicy, spec.catch_up),
+        concurrency_policy=_convert.enum_name(pb.ConcurrencyPolicy, spec.concurrency_policy),
+        catch_up=_convert.enum_name(pb.CatchUpPolicy, spec.catch_up),
         max_catch_up_runs=spec.max_catch_up_runs,
         starting_deadline=timedelta(milliseconds=spec.starting_deadline_ms) if spec.starting_deadline_ms else None,
         suspended=spec.suspended,
         description=spec.description,
         owner=Owner(owner.kind, owner.namespace, owner.name) if message.HasField("owner") else None,
         uid=message.uid,
-        next_tick_at=_words.instant(message.next_tick_at_ms),
-        last_tick_at=_words.instant(message.last_tick_at_ms),
+        next_tick_at=_convert.to_datetime(message.next_tick_at_ms),
+        last_tick_at=_convert.to_datetime(message.last_tick_at_ms),
         last_job_id=message.last_job_id or None,
-        last_state=_words.word(types_pb2.JobState, message.last_state) if message.last_state else None,
+        last_state=_convert.enum_name(types_pb2.JobState, message.last_state) if message.last_state else None,
         run_count=message.run_count,
         skipped_count=message.skipped_count,
         missed_count=message.missed_count,
         problem_reason=message.problem_reason,
         problem_message=message.problem_message,
-        created_at=_words.instant(message.created_at_ms),
-        updated_at=_words.instant(message.updated_at_ms),
+        created_at=_convert.to_datetime(message.created_at_ms),
+        updated_at=_convert.to_datetime(message.updated_at_ms),
         outcome=outcome,
         template=spec.flow.template,
         last_flow_id=message.last_flow_id or None,

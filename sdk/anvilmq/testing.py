@@ -20,7 +20,7 @@ from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final, Literal, Self, cast
 
-from anvilmq import _words, durations
+from anvilmq import _convert, durations
 from anvilmq._attempts import Attempt, AttemptResult
 from anvilmq._clock import ManualClock
 from anvilmq._producer.client import Client
@@ -332,7 +332,7 @@ class _DeadlockDetector(Loopback):
         job = (await Admin(self).get_job(wire.GetJobRequest(job_id=job_id))).job
         due = f" until {datetime.fromtimestamp(job.due_at_ms / 1_000, UTC):%H:%M:%S}" if job.due_at_ms else ""
         return (
-            f"{job.queue}/{job.name} {job_id} is {_words.word(types.JobState, job.state)}{due} and no handler is running."
+            f"{job.queue}/{job.name} {job_id} is {_convert.enum_name(types.JobState, job.state)}{due} and no handler is running."
             ' The test clock is frozen, so call `await env.advance("...")` before waiting for the result.'
         )
 

@@ -147,7 +147,7 @@ class FaultyTransport:
                 forwarding.cancel()
                 await asyncio.wait([forwarding])
 
-    async def wait_back(self):
+    async def wait_reachable(self):
         await self.reconnected.wait()
 
     async def close(self):

@@ -73,7 +73,7 @@ class Transport(Protocol):
         half-closed. Closing the returned generator cancels the call.
         """
 
-    async def wait_back(self) -> None:
+    async def wait_reachable(self) -> None:
         """Wait until an unreachable broker becomes reachable.
 
         This never returns if the connection has not failed. It may raise after the transport is closed.

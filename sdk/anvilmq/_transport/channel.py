@@ -90,7 +90,7 @@ class Channel:
             if isinstance(requests, AsyncGenerator):
                 await requests.aclose()
 
-    async def wait_back(self) -> None:
+    async def wait_reachable(self) -> None:
         failing = grpc.ChannelConnectivity.TRANSIENT_FAILURE
         if self._channel.get_state() is not failing:
             await asyncio.Event().wait()

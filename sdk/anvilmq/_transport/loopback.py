@@ -63,7 +63,7 @@ class Loopback:
             except Exception as error:
                 raise _translate_error(error) from error
 
-    async def wait_back(self) -> None:
+    async def wait_reachable(self) -> None:
         await asyncio.Event().wait()
 
     async def close(self) -> None: ...

@@ -41,7 +41,7 @@ async def pause(seconds: float, clock: Clock, transport: Transport) -> None:
     if seconds <= 0:
         await clock.sleep(seconds)
         return
-    reconnected = asyncio.ensure_future(transport.wait_back())
+    reconnected = asyncio.ensure_future(transport.wait_reachable())
     timer = clock.call_later(seconds, reconnected.cancel)
     try:
         await asyncio.wait([reconnected])

@@ -92,7 +92,7 @@ class _Connection:
     def stream(self, method: Any, requests: Any) -> Any:
         raise NotImplementedError
 
-    async def wait_back(self) -> None:
+    async def wait_reachable(self) -> None:
         raise NotImplementedError
 
     async def close(self) -> None:

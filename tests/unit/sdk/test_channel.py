@@ -336,12 +336,12 @@ async def test_large_messages_round_trip() -> None:
         assert [len(response.job_ids[0]) async for response in responses] == [16 << 20]
 
 
-async def test_wait_back_returns_when_the_server_starts() -> None:
+async def test_wait_reachable_returns_when_the_server_starts() -> None:
     port = unused_port()
     async with connected(f"127.0.0.1:{port}") as channel:
         with pytest.raises(errors.Unavailable):
             await get(channel)
-        waiting = [asyncio.create_task(channel.wait_back()) for _ in range(2)]
+        waiting = [asyncio.create_task(channel.wait_reachable()) for _ in range(2)]
         await asyncio.sleep(0)
         assert not any(wait.done() for wait in waiting)
         waiting[0].cancel()
@@ -350,19 +350,19 @@ async def test_wait_back_returns_when_the_server_starts() -> None:
             assert await get(channel) == "1"
 
 
-async def test_wait_back_ends_on_close() -> None:
+async def test_wait_reachable_ends_on_close() -> None:
     async with connected(f"127.0.0.1:{unused_port()}") as channel:
         with pytest.raises(errors.Unavailable):
             await get(channel)
-        waiting = asyncio.create_task(channel.wait_back())
+        waiting = asyncio.create_task(channel.wait_reachable())
         await asyncio.sleep(0)
     await asyncio.wait([waiting])
 
 
-async def test_wait_back_blocks_while_connected() -> None:
+async def test_wait_reachable_blocks_while_connected() -> None:
     async with serving() as url, connected(url) as channel:
         await get(channel)
-        waiting = asyncio.create_task(channel.wait_back())
+        waiting = asyncio.create_task(channel.wait_reachable())
         await get(channel)
         assert not waiting.done()
         waiting.cancel()

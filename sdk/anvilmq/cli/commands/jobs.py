@@ -76,7 +76,7 @@ async def why(cli: Cli, job_id: JobId) -> None:
 
     async with cli.admin() as admin:
         job = await _get(admin, job_id)
-    sentence = _reasons.sentence(job, cli.now_ms())
+    sentence = _reasons.explain_state(job, cli.now_ms())
     if cli.printer.format.is_table:
         cli.terminal.out(sentence)
     elif cli.printer.format is Format.NAME:

@@ -93,14 +93,14 @@ async def remove(cli: Cli, queue: Queue, name: Name, key: Key) -> None:
 
 
 def _view(now_ms: int) -> View[Receipt]:
-    from anvilmq import _times, _words
+    from anvilmq import _convert, _times
     from anvilmq_proto.v1 import types_pb2 as types
 
     def mode(receipt: Receipt) -> str:
-        return _words.shown(types.IdempotencyMode, receipt.mode).replace("_", "-")
+        return _convert.enum_label(types.IdempotencyMode, receipt.mode).replace("_", "-")
 
     def state(receipt: Receipt) -> str:
-        return _words.shown(types.JobState, receipt.job_state) or "removed"
+        return _convert.enum_label(types.JobState, receipt.job_state) or "removed"
 
     return View(
         columns=(

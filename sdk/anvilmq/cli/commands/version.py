@@ -58,10 +58,10 @@ def _print(cli: Cli, client_version: str, info: GetServerInfoResponse | None) ->
 
 
 def _server_lines(info: GetServerInfoResponse) -> list[str]:
-    from anvilmq import _times, _words
+    from anvilmq import _convert, _times
     from anvilmq_proto.v1 import system_service_pb2 as system
 
-    durability = _words.shown(system.Durability, info.durability)
+    durability = _convert.enum_label(system.Durability, info.durability)
     facts = {
         "durability": durability,
         "namespace": info.namespace,

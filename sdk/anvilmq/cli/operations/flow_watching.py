@@ -37,7 +37,7 @@ async def watch(cli: Cli, admin: Admin, request: GetFlowRequest) -> int:
     print_tree(cli, last)
     if last.root.job.state == types.JOB_STATE_COMPLETED:
         return exits.SUCCESS
-    cli.terminal.error(f"flow {root_id}: {_reasons.sentence(last.root.job, cli.now_ms())}")
+    cli.terminal.error(f"flow {root_id}: {_reasons.explain_state(last.root.job, cli.now_ms())}")
     return exits.FAILED
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from anvilmq import _times, _words
+from anvilmq import _convert, _times
 from anvilmq.cli import exits
 from anvilmq.cli.operations.retrying import Retrier
 from anvilmq.cli.operations.waiting import LogReader, Waiter
@@ -59,7 +59,7 @@ def print_outcome(cli: Cli, job: types.Job) -> int:
         cli.terminal.out_bytes(job.result)
     if job.state == types.JOB_STATE_COMPLETED:
         return exits.SUCCESS
-    reason = _words.shown(types.FinishReason, job.finish_reason)
+    reason = _convert.enum_label(types.FinishReason, job.finish_reason)
     why = job.finish_message or job_views.last_error(job)
     cli.terminal.error(
         ": ".join(part for part in (f"job {job.job_id} {job_views.state_text(job)}", reason, why) if part)

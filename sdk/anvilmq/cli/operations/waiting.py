@@ -82,7 +82,7 @@ class Waiter:
             if response.finished:
                 return response.job
             if self._remaining_ms(self._deadline, POLL_MS) == 0:
-                why = await _reasons.ask(self._admin, job_id, self._clock.now_ms())
+                why = await _reasons.fetch_explanation(self._admin, job_id, self._clock.now_ms())
                 raise errors.WaitTimeout(f"timed out waiting for job {job_id}{', which is still ' if why else ''}{why}")
             if self._remaining_ms(self._note_at, POLL_MS) == 0:
                 self._note_at = None
@@ -95,7 +95,7 @@ class Waiter:
     async def _explain(self, job: Job) -> None:
         # The attempt number is 0 until the job really starts, even if a worker received and released it.
         if job.state in {JOB_STATE_WAITING, JOB_STATE_DELAYED} and not job.attempt:
-            why = await _reasons.ask(self._admin, job.job_id, self._clock.now_ms())
+            why = await _reasons.fetch_explanation(self._admin, job.job_id, self._clock.now_ms())
             if why:
                 self._retrier.note(f"job {job.job_id} is {why}")
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from anvilmq import _times, _words
+from anvilmq import _convert, _times
 from anvilmq.cli.output import job_views
 from anvilmq.cli.output.printer import View
 from anvilmq.cli.output.tables import Column
@@ -57,7 +57,7 @@ def roots(now_ms: int) -> View[types.Job]:
             Column("STATE", job_views.state_text),
             Column("AGE", lambda job: _times.age(job.created_at_ms, now_ms)),
             Column("PENDING", lambda job: str(job.pending_children or ""), wide=True),
-            Column("REASON", lambda job: _words.shown(types.FinishReason, job.finish_reason), wide=True),
+            Column("REASON", lambda job: _convert.enum_label(types.FinishReason, job.finish_reason), wide=True),
             Column("KEY", lambda job: job.idempotency_key, wide=True),
             Column("SCHEDULE", lambda job: job.scheduler, wide=True),
         ),
@@ -98,7 +98,7 @@ def upserted() -> View[templates.UpsertFlowTemplateResponse]:
     return View(
         columns=(
             Column("NAME", lambda response: response.template.name),
-            Column("OUTCOME", lambda response: _words.shown(types.UpsertOutcome, response.outcome)),
+            Column("OUTCOME", lambda response: _convert.enum_label(types.UpsertOutcome, response.outcome)),
             Column("NODES", lambda response: str(response.template.node_count)),
         ),
         details=lambda _: [],
@@ -108,7 +108,7 @@ def upserted() -> View[templates.UpsertFlowTemplateResponse]:
 
 def tree_lines(node: types.FlowNode, head: str = "", indent: str = "") -> list[str]:
     """Draw a template's nodes as a tree."""
-    policy = _words.shown(types.ChildFailurePolicy, node.on_failure)
+    policy = _convert.enum_label(types.ChildFailurePolicy, node.on_failure)
     parts = [f"{node.key}  " if node.key else "", f"{node.job.queue}/{node.job.name}", f"  {policy}" if policy else ""]
     lines = [f"{head}{''.join(parts)}"]
     for index, child in enumerate(node.children):
@@ -118,7 +118,7 @@ def tree_lines(node: types.FlowNode, head: str = "", indent: str = "") -> list[s
 
 
 def _parameter(parameter: templates.FlowParameter) -> str:
-    kind = _words.shown(templates.ParameterType, parameter.type) or "string"
+    kind = _convert.enum_label(templates.ParameterType, parameter.type) or "string"
     default = f" = {parameter.default_json}" if parameter.HasField("default_json") else ", required"
     allowed = f", one of {', '.join(parameter.enum_json)}" if parameter.enum_json else ""
     return f"{parameter.name}: {kind}{default}{allowed}{f' ({parameter.description})' if parameter.description else ''}"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from anvilmq import _reasons, _times, _words
+from anvilmq import _convert, _reasons, _times
 from anvilmq.cli.output.printer import View
 from anvilmq.cli.output.tables import Column
 from anvilmq_proto.v1 import types_pb2 as types
@@ -19,12 +19,12 @@ _STACK_LINES: Final = 12
 
 def state_text(job: types.Job | FlowSummary) -> str:
     """Return the state as a lowercase word."""
-    return _words.shown(types.JobState, job.state)
+    return _convert.enum_label(types.JobState, job.state)
 
 
 def reason_text(job: types.Job | FlowSummary) -> str:
     """Return the finish reason and message, or "" if the job has not finished."""
-    reason = _words.shown(types.FinishReason, job.finish_reason)
+    reason = _convert.enum_label(types.FinishReason, job.finish_reason)
     return ": ".join(part for part in (reason, job.finish_message) if part)
 
 
@@ -43,7 +43,7 @@ def view(now_ms: int) -> View[types.Job]:
             Column("DUE", lambda job: _times.iso(job.due_at_ms), wide=True),
             Column("STARTED", lambda job: _times.iso(job.started_at_ms), wide=True),
             Column("FINISHED", lambda job: _times.iso(job.finished_at_ms), wide=True),
-            Column("REASON", lambda job: _words.shown(types.FinishReason, job.finish_reason), wide=True),
+            Column("REASON", lambda job: _convert.enum_label(types.FinishReason, job.finish_reason), wide=True),
             Column("WORKER", lambda job: job.worker_id, wide=True),
             Column("KEY", lambda job: job.idempotency_key, wide=True),
             Column("SCHEDULE", lambda job: job.scheduler, wide=True),
@@ -94,7 +94,7 @@ def details(job: types.Job, now_ms: int) -> list[tuple[str, str]]:
 def last_error(job: types.Job) -> str:
     """Return the error from the last failed attempt, or "" if there is none."""
     failed = [attempt.error for attempt in job.attempts if attempt.HasField("error")]
-    return _words.error_text(failed[-1]) if failed else ""
+    return _convert.error_text(failed[-1]) if failed else ""
 
 
 def payload_text(data: bytes, content_type: str) -> str:
@@ -117,25 +117,25 @@ def policy_text(policy: types.JobPolicy) -> str:
 
 
 def _backoff_text(backoff: types.Backoff) -> str:
-    kind = _words.shown(types.BackoffKind, backoff.kind) or "exponential"
+    kind = _convert.enum_label(types.BackoffKind, backoff.kind) or "exponential"
     max_delay = f",max={_times.exact(backoff.max_delay_ms)}" if kind == "exponential" else ""
     return f"{kind}:{_times.exact(backoff.delay_ms)}{max_delay},jitter={backoff.jitter:g}"
 
 
 def attempt_text(attempt: types.Attempt, now_ms: int) -> str:
     """Format an attempt's outcome, duration, worker and last stack trace lines."""
-    outcome = _words.shown(types.AttemptOutcome, attempt.outcome) or "running"
+    outcome = _convert.enum_label(types.AttemptOutcome, attempt.outcome) or "running"
     took = _times.short((attempt.ended_at_ms or now_ms) - attempt.started_at_ms)
     lines = [f"{outcome} after {took} on {attempt.worker_id}, started {_times.iso(attempt.started_at_ms)}"]
     if attempt.HasField("error"):
-        lines.append(_words.error_text(attempt.error))
+        lines.append(_convert.error_text(attempt.error))
         lines.extend(attempt.error.stack.splitlines()[-_STACK_LINES:])
     return "\n".join(lines)
 
 
 def _flow(job: types.Job) -> str:
     key = f"as {job.node_key}" if job.node_key else ""
-    policy = _words.shown(types.ChildFailurePolicy, job.on_failure)
+    policy = _convert.enum_label(types.ChildFailurePolicy, job.on_failure)
     return ", ".join(
         part for part in (f"{job.flow_id} {key}".strip(), f"on failure {policy}" if policy else "") if part
     )
@@ -150,7 +150,7 @@ def _why(job: types.Job, now_ms: int) -> list[tuple[str, str]]:
     if job.finished_at_ms:
         return [("Reason", reason_text(job))]
     if job.HasField("wait"):
-        return [("Why", _reasons.of_wait(job, now_ms))]
+        return [("Why", _reasons.explain_wait(job, now_ms))]
     return []
 
 

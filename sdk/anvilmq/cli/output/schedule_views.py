@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from anvilmq import _times, _words
+from anvilmq import _convert, _times
 from anvilmq.cli.output import job_views
 from anvilmq.cli.output.printer import View
 from anvilmq.cli.output.tables import Column
@@ -23,7 +23,9 @@ def view(now_ms: int) -> View[pb.Scheduler]:
             Column("NEXT", lambda scheduler: _until(scheduler.next_tick_at_ms, now_ms)),
             Column("LAST", lambda scheduler: _times.age(scheduler.last_tick_at_ms, now_ms)),
             Column("LAST JOB", lambda scheduler: scheduler.last_job_id, wide=True),
-            Column("LAST STATE", lambda scheduler: _words.shown(types_pb2.JobState, scheduler.last_state), wide=True),
+            Column(
+                "LAST STATE", lambda scheduler: _convert.enum_label(types_pb2.JobState, scheduler.last_state), wide=True
+            ),
             Column("RUNS", lambda scheduler: str(scheduler.run_count), wide=True),
             Column("SKIPPED", lambda scheduler: str(scheduler.skipped_count), wide=True),
             Column("MISSED", lambda scheduler: str(scheduler.missed_count), wide=True),
@@ -40,7 +42,8 @@ def outcomes(now_ms: int) -> View[pb.UpsertSchedulerResponse]:
         columns=(
             Column("NAME", lambda response: response.scheduler.name),
             Column(
-                "OUTCOME", lambda response: _words.shown(types_pb2.UpsertOutcome, response.outcome).replace("_", " ")
+                "OUTCOME",
+                lambda response: _convert.enum_label(types_pb2.UpsertOutcome, response.outcome).replace("_", " "),
             ),
             Column("NEXT", lambda response: _times.relative(response.scheduler.next_tick_at_ms, now_ms)),
         ),
@@ -73,7 +76,7 @@ def details(scheduler: pb.Scheduler, now_ms: int) -> list[tuple[str, str]]:
         ("Runs", f"{scheduler.run_count} of {schedule.limit}" if schedule.limit else str(scheduler.run_count)),
         ("Skipped", str(scheduler.skipped_count or "")),
         ("Missed", str(scheduler.missed_count or "")),
-        ("Concurrency", _words.shown(pb.ConcurrencyPolicy, spec.concurrency_policy)),
+        ("Concurrency", _convert.enum_label(pb.ConcurrencyPolicy, spec.concurrency_policy)),
         ("Catch up", _catch_up(spec)),
         ("Deadline", _times.exact(spec.starting_deadline_ms) if spec.starting_deadline_ms else ""),
         ("Queue", spec.job.queue),
@@ -125,9 +128,9 @@ def _until(at_ms: int, now_ms: int) -> str:
 def _last_state(scheduler: pb.Scheduler) -> str:
     if not scheduler.last_job_id and not scheduler.last_flow_id:
         return ""
-    return f"({_words.shown(types_pb2.JobState, scheduler.last_state) or 'removed'})"
+    return f"({_convert.enum_label(types_pb2.JobState, scheduler.last_state) or 'removed'})"
 
 
 def _catch_up(spec: pb.SchedulerSpec) -> str:
-    word = _words.shown(pb.CatchUpPolicy, spec.catch_up)
+    word = _convert.enum_label(pb.CatchUpPolicy, spec.catch_up)
     return f"{word}, at most {spec.max_catch_up_runs}" if spec.catch_up == pb.CATCH_UP_POLICY_ALL else word

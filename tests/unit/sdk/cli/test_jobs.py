@@ -155,12 +155,12 @@ def test_why_explains_each_stage_of_a_job(shell, broker):
 def test_explanation_includes_the_wait_details(reason, fields, phrases):
     job = types.Job(wait={"reason": f"WAIT_REASON_{reason}", "holder_job_id": "j9", **fields})
     for phrase in phrases:
-        assert phrase in _reasons.sentence(job, NOW_MS)
+        assert phrase in _reasons.explain_state(job, NOW_MS)
 
 
 @pytest.mark.parametrize("reason", types.WaitReason.keys()[1:])
 def test_every_wait_reason_has_an_explanation(reason):
-    explanation = _reasons.sentence(types.Job(wait={"reason": reason}), NOW_MS)
+    explanation = _reasons.explain_state(types.Job(wait={"reason": reason}), NOW_MS)
     assert len(explanation.split()) > 2
     assert "{" not in explanation
 

@@ -9,27 +9,27 @@ if TYPE_CHECKING:
     from anvilmq_proto.v1 import types_pb2
 
 
-def word(enum: Any, number: int) -> str:
+def enum_name(enum: Any, number: int) -> str:
     """Return an enum value's short name, such as "waiting". Unknown values become "unspecified"."""
     names = enum.DESCRIPTOR.values_by_number
     name: str = names.get(number, names[0]).name
     return name.removeprefix(_prefix(enum)).lower()
 
 
-def shown(enum: Any, number: int) -> str:
+def enum_label(enum: Any, number: int) -> str:
     """Format an enum value for display. Unspecified values are blank, and unknown values appear as numbers."""
     if number == 0:
         return ""
-    return word(enum, number) if number in enum.DESCRIPTOR.values_by_number else str(number)
+    return enum_name(enum, number) if number in enum.DESCRIPTOR.values_by_number else str(number)
 
 
-def words(enum: Any) -> dict[str, int]:
+def enum_values(enum: Any) -> dict[str, int]:
     """Map an enum's short names to their numbers, excluding the unspecified value."""
     prefix = _prefix(enum)
     return {value.name.removeprefix(prefix).lower(): value.number for value in enum.DESCRIPTOR.values if value.number}
 
 
-def instant(at_ms: int) -> datetime | None:
+def to_datetime(at_ms: int) -> datetime | None:
     """Convert Unix milliseconds to a UTC datetime, or to None if the value is 0."""
     return datetime.fromtimestamp(at_ms / 1_000, UTC) if at_ms else None
 
