@@ -5,11 +5,11 @@ Requests and responses are protobuf messages from `anvilmq_proto.v1`. To add and
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from google.protobuf.message import Message
 
-from anvilmq._transport import Method, Resp, Transport, method, method_returning
+from anvilmq._transport import Resp, Transport, method, method_returning
 from anvilmq_proto.v1 import flow_service_pb2 as flow
 from anvilmq_proto.v1 import flow_template_service_pb2 as template
 from anvilmq_proto.v1 import job_service_pb2 as job
@@ -44,7 +44,7 @@ class Admin:
     async def _call(
         self, response_type: type[Resp], request: Message, timeout_s: float | None, default_s: float = CALL_S
     ) -> Resp:
-        rpc: Method[Any, Resp] = method_returning(response_type)
+        rpc = method_returning(response_type)
         chosen = timeout_s if timeout_s is not None else self._timeout_s
         return await self._transport.unary(rpc, request, timeout_s=default_s if chosen is None else chosen)
 

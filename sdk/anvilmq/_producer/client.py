@@ -16,7 +16,7 @@ from anvilmq import errors
 from anvilmq._producer.adds import AddBatcher
 from anvilmq._producer.bulks import Lanes
 from anvilmq._settings import Settings
-from anvilmq._transport import Method, Resp, Transport, method_returning, retry
+from anvilmq._transport import Resp, Transport, method_returning, retry
 from anvilmq._transport.iothread import SHARED, Io, Reply
 from anvilmq.admin import CALL_S
 
@@ -88,7 +88,7 @@ class Client:
 
     def call(self, response_type: type[Resp], request: Message, *, timeout_s: float = CALL_S) -> Reply[Resp]:
         """Call the idempotent RPC that returns `response_type`, retrying transient errors until the timeout."""
-        method: Method[Any, Resp] = method_returning(response_type)
+        method = method_returning(response_type)
 
         async def send() -> Resp:
             deadline = self.clock.monotonic() + timeout_s

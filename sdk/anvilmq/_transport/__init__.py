@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import functools
 from collections.abc import AsyncGenerator, AsyncIterator
 from typing import Any, Generic, Protocol, TypeVar
 
@@ -48,11 +47,10 @@ def method(service: str, name: str, request: type[Req], response: type[Resp]) ->
     )
 
 
-@functools.cache
-def method_returning(response: type[Message]) -> Method[Any, Any]:
+def method_returning(response: type[Resp]) -> Method[Any, Resp]:
     """Look up an RPC by its response type. Every RPC has its own, named after the RPC."""
     (service,) = response.DESCRIPTOR.file.services_by_name.values()
-    rpc = service.methods_by_name[response.DESCRIPTOR.name.removesuffix("Response")]
+    rpc: Any = service.methods_by_name[response.DESCRIPTOR.name.removesuffix("Response")]
     return method(service.name, rpc.name, GetMessageClass(rpc.input_type), response)
 
 
