@@ -7,6 +7,7 @@ import libsql
 import pytest
 
 from anvilmq_broker.domain import errors
+from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.db.libsql.driver import LibsqlConnection
 from anvilmq_broker.store.db.sqlite.connection import Connection, translate
 from anvilmq_broker.store.db.sqlite.stdlib import StdlibConnection
@@ -119,3 +120,7 @@ def test_known_messages_are_classified(text: str, kind: type[errors.StoreError])
 
 def test_unknown_message_is_a_generic_store_error() -> None:
     assert type(translate(ValueError("cannot rollback - no transaction is active"))) is errors.StoreError
+
+
+def test_enum_arguments_are_bound_as_integers(connection):
+    assert connection.execute("SELECT typeof(?1), ?1", (State.ACTIVE,)) == [("integer", 3)]

@@ -297,11 +297,11 @@ def test_libsql_has_no_interrupt_or_backup() -> None:
 
 
 def test_libsql_does_not_check_the_calling_thread(raw: Any) -> None:
-    answers: list[Any] = []
-    thread = threading.Thread(target=lambda: answers.append(raw.execute("SELECT 1").fetchall()))
+    results: list[Any] = []
+    thread = threading.Thread(target=lambda: results.append(raw.execute("SELECT 1").fetchall()))
     thread.start()
     thread.join()
-    assert answers == [[(1,)]]
+    assert results == [[(1,)]]
 
 
 def test_connection_rejects_other_threads(safe: Connection) -> None:

@@ -96,9 +96,7 @@ class Writer:
     def check_capacity(self, queue: str, new: int = 0) -> Rejection | None:
         """Return a rejection if the queue cannot take another job in addition to `new` jobs not yet buffered."""
         limit = self._tx.limits.max_queue_jobs
-        existing = self._tx.find_queue(queue) if limit else None
-        unfinished = self._tx.open_jobs(existing) + self._inserts.open_jobs(existing) if existing else 0
-        return limits.queue_full(queue, limit) if limit and unfinished + new >= limit else None
+        return limits.queue_full(queue, limit) if limit and self._unfinished(queue) + new >= limit else None
 
     def add_run(self, new: commands.NewJob, origin: Origin, effects: list[Effect]) -> commands.JobRef:
         """Buffer a job created by a scheduler."""
@@ -243,12 +241,13 @@ class Writer:
         if not limit:
             return None
         if queue not in capacity:
-            existing = self._tx.find_queue(queue)
-            capacity[queue] = limit - (
-                self._tx.open_jobs(existing) + self._inserts.open_jobs(existing) if existing else 0
-            )
+            capacity[queue] = limit - self._unfinished(queue)
         capacity[queue] -= 1
         return limits.queue_full(queue, limit) if capacity[queue] < 0 else None
+
+    def _unfinished(self, name: str) -> int:
+        queue = self._tx.find_queue(name)
+        return self._tx.open_jobs(queue) + self._inserts.open_jobs(queue) if queue else 0
 
     def _match_key(
         self, new: commands.NewJob, siblings: dict[ReceiptKey, receipt.Receipt]
@@ -286,11 +285,8 @@ class Writer:
                     states.append(self._create(new, number, effects))
                     kind = None
                     continue
-                kind, may_start, notified = (
-                    inserts.kind(target_queue, name, priority),
-                    tx.has_no_ready_jobs(target_queue),
-                    False,
-                )
+                kind = inserts.kind(target_queue, name, priority)
+                may_start, notified = tx.has_no_ready_jobs(target_queue), False
             slot = take(queue) if may_start else None
             if slot is None:
                 may_start = False

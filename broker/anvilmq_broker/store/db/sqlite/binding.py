@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from enum import IntEnum
 from typing import Final
 
 import msgspec
@@ -64,8 +65,9 @@ def split_blobs(rows: Sequence[Row], blob_indexes: tuple[int, ...]) -> tuple[lis
 
 def check_arguments(args: Sequence[Scalar]) -> None:
     if not _BINDABLE.issuperset(map(type, args)):
-        wrong = next(arg for arg in args if type(arg) not in _BINDABLE)
-        raise TypeError(f"cannot bind {type(wrong).__name__}: expected int, str, bytes or None")
+        for arg in args:
+            if type(arg) not in _BINDABLE and not isinstance(arg, IntEnum):
+                raise TypeError(f"cannot bind {type(arg).__name__}: expected int, str, bytes or None")
     for arg in args:
         if type(arg) is int and not -_EXACT < arg < _EXACT:
             raise OverflowError("cannot bind an integer of 2^53 or more: the driver would round it")
