@@ -4,6 +4,8 @@ If a `test_libsql_*` test fails after an upgrade, the matching workaround may no
 """
 
 import math
+import os
+import subprocess
 import sys
 import threading
 import time
@@ -317,3 +319,10 @@ def test_connection_rejects_other_threads(safe: Connection) -> None:
     thread.start()
     thread.join()
     assert "another thread" in str(caught[0])
+
+
+def test_close_does_not_use_freed_memory():
+    # glibc then fills freed memory with SQLite's "connection is open" marker, so a second close crashes reliably.
+    environ = os.environ | {"GLIBC_TUNABLES": "glibc.malloc.tcache_count=0:glibc.malloc.perturb=118"}
+    program = f"from {LibsqlConnection.__module__} import LibsqlConnection; LibsqlConnection(':memory:').close()"
+    assert subprocess.run([sys.executable, "-c", program], env=environ).returncode == 0

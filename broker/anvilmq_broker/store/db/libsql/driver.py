@@ -27,7 +27,9 @@ class LibsqlConnection(Connection):
     def _connect(self, path: str) -> Any:
         self._thread = None if path == ":memory:" else threading.get_ident()
         connection = libsql.connect(path, isolation_level=None)
-        ((source_id,),) = connection.execute("SELECT sqlite_source_id()").fetchall()
+        # libsql closes its handle twice, which can crash the process, unless a statement outlives the connection.
+        self._last_statement = connection.execute("SELECT sqlite_source_id()")
+        ((source_id,),) = self._last_statement.fetchall()
         if source_id not in KNOWN_SOURCE_IDS:
             connection.close()
             raise StartupError(
@@ -36,6 +38,10 @@ class LibsqlConnection(Connection):
                 "version that anvilmq pins",
             )
         return connection
+
+    def close(self) -> None:
+        super().close()
+        self._last_statement = None
 
     def _fetch(self, sql: str, args: Sequence[Scalar]) -> list[Row]:
         if threading.get_ident() != self._thread and self._thread is not None:
