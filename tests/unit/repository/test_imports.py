@@ -1,0 +1,12 @@
+"""No modules import each other in a cycle, including through type-only and deferred imports."""
+
+from graphlib import TopologicalSorter
+
+import grimp
+
+
+def test_import_graph_has_no_cycles():
+    graph = grimp.build_graph("anvilmq", "anvilmq_broker", "anvilmq_common", "anvilmq_operator", cache_dir=None)
+    imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
+    # Sorting raises CycleError, which lists the modules in the cycle.
+    assert set(TopologicalSorter(imports).static_order()) == graph.modules
