@@ -27,6 +27,12 @@ class Kind(IntEnum):
     RETRIED = 15
     CANCEL_REQUESTED = 16
     REMOVED = 17
+    QUEUE_PAUSED = 18
+    QUEUE_RESUMED = 19
+    QUEUE_UPDATED = 20
+    GROUP_PAUSED = 21
+    GROUP_HALTED = 22
+    GROUP_RESUMED = 23
     SCHEDULER_TICKED = 24
     SCHEDULER_SKIPPED = 25
     SCHEDULER_CHANGED = 26
@@ -55,6 +61,7 @@ class Run(msgspec.Struct, array_like=True):
     error: tuple[str, str] | None = None
     scheduler: str = ""
     tick_ms: int = 0
+    group_id: str = ""
 
 
 class Log:
@@ -127,6 +134,12 @@ class Log:
         self.count += 1
         self._last = ()
         self.runs.append(Run(kind, queue, name, 0, 0, [*job, 0], scheduler=scheduler, tick_ms=tick_ms))
+
+    def add_control(self, kind: Kind, queue: str, group_id: str = "", job: tuple[int, int] = (0, 0)) -> None:
+        """Append an event about a queue or group. `job` is the number and creation time of the job that caused it."""
+        self.count += 1
+        self._last = ()
+        self.runs.append(Run(kind, queue, "", 0, 0, [*job, 0], group_id=group_id))
 
     def mark(self) -> tuple[int, int, int]:
         """Return a savepoint that can be passed to `reset`."""
