@@ -15,5 +15,6 @@ export VIRTUAL_ENV=$PWD/build/lowest
     tests/compatibility \
     tests/e2e/docs/test_documents.py \
     tests/unit/domain/test_schedule_accepted.py \
+    tests/unit/operator_/test_kube.py \
     tests/unit/operator_/test_program.py \
     tests/unit/sdk/cli/test_help.py
