@@ -2,6 +2,8 @@
 
 import copy
 
+from tools.cluster.kubectl import Object
+
 BROKER = "broker/default"
 STATEFULSET = "statefulset/anvilmq"
 POD = "pod/anvilmq-0"
@@ -10,33 +12,33 @@ BINDING = "secret/anvilmq-binding"
 JOB = {"queue": "reports", "name": "build"}
 
 
-def resource(kind, name, spec):
+def resource(kind: str, name: str, spec: Object) -> Object:
     return {"apiVersion": "anvilmq.io/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": copy.deepcopy(spec)}
 
 
-def reference(manifest):
+def reference(manifest: Object) -> str:
     """Return the object's name in kubectl's kind/name form."""
     return f"{manifest['kind'].lower()}/{manifest['metadata']['name']}"
 
 
-def broker(name="default", **spec):
+def broker(name: str = "default", **spec: object) -> Object:
     return resource("Broker", name, spec)
 
 
-def scheduler(name="example", **spec):
+def scheduler(name: str = "example", **spec: object) -> Object:
     """Return a JobScheduler that rarely fires. Fields set to None are omitted."""
     spec = {"schedule": "0 2 29 2 *", "jobTemplate": JOB, **spec}
     return resource("JobScheduler", name, {key: value for key, value in spec.items() if value is not None})
 
 
-def job(**fields):
+def job(**fields: object) -> Object:
     """Return a JobScheduler whose job template has these additional fields."""
     return scheduler(jobTemplate=JOB | fields)
 
 
-def template(*nodes, name="example", **spec):
+def template(*nodes: Object, name: str = "example", **spec: object) -> Object:
     return resource("FlowTemplate", name, {"nodes": [{"job": JOB, **node} for node in nodes], **spec})
 
 
-def run(name="example", **spec):
+def run(name: str = "example", **spec: object) -> Object:
     return resource("FlowRun", name, {"templateRef": {"name": "example"}, **spec})

@@ -1,11 +1,12 @@
 """Polling for conditions that `kubectl wait` cannot express."""
 
 import time
+from collections.abc import Callable
 
 from tools.cluster.commands import CommandError
 
 
-def wait_until(predicate, description, timeout=120):
+def wait_until(predicate: Callable[[], object], description: str, timeout: float = 120) -> None:
     """Poll until the predicate is true. kubectl errors are retried, because the object may not exist yet."""
     deadline = time.monotonic() + timeout
     while True:
