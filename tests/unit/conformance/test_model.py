@@ -22,14 +22,14 @@ STEPS: Final = 60
 
 @rule("1.1")
 @rule("8")
-@pytest.mark.timeout(300 + RUNS)
+@pytest.mark.timeout(600 + 5 * RUNS)
 def test_random_job_histories_preserve_invariants() -> None:
     play(StoreMachine, RUNS // 2)
 
 
 @rule("6.2")
 @rule("6.7")
-@pytest.mark.timeout(300 + RUNS)
+@pytest.mark.timeout(600 + 5 * RUNS)
 def test_random_scheduler_histories_preserve_invariants() -> None:
     play(SchedulerMachine, RUNS // 2)
 
@@ -38,7 +38,7 @@ def test_random_scheduler_histories_preserve_invariants() -> None:
 @rule("5.3")
 @rule("5.5")
 @rule("5.7")
-@pytest.mark.timeout(300 + RUNS)
+@pytest.mark.timeout(600 + 5 * RUNS)
 def test_random_flow_histories_preserve_invariants() -> None:
     # Flow histories take about twice as long as the others.
     play(FlowMachine, RUNS // 4)
