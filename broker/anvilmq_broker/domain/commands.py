@@ -13,6 +13,7 @@ Structs are encoded as arrays, and some are stored or hashed, so field order is 
 from __future__ import annotations
 
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages import groups
 from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs, Earlier, NewJob, PolicyPatch
 from anvilmq_broker.domain.messages.attempts import (
     Claim,
@@ -290,6 +291,7 @@ __all__ = [
     "WorkerRecord",
 ]
 
+GroupCommand = groups.PauseGroup | groups.ResumeGroup | groups.UpdateGroup | groups.LimitGroup
 JobCommand = RetryJob | DeleteJob
 JobOutcome = RetriedJob | DeletedJobs
 FlowCommand = AddFlows | MergeFlow | CancelFlow | RetryFlow
@@ -321,6 +323,7 @@ Command = (
     | ReleaseReceipt
     | DeleteReceipt
     | JobCommand
+    | GroupCommand
     | FlowCommand
     | TemplateCommand
     | SchedulerCommand
@@ -335,6 +338,8 @@ Outcome = (
     | CancelledJob
     | FreedReceipt
     | JobOutcome
+    | groups.GroupFound
+    | groups.LimitedGroup
     | FlowOutcome
     | TemplateOutcome
     | SchedulerOutcome
@@ -347,6 +352,8 @@ Query = (
     | WaitJob
     | ListJobs
     | ListJobLogs
+    | groups.GetGroup
+    | groups.ListGroups
     | GetReceipt
     | ListReceipts
     | ListWorkers
@@ -361,6 +368,8 @@ QueryResult = (
     JobFound
     | JobPage
     | LogPage
+    | groups.GroupFound
+    | groups.GroupPage
     | ReceiptFound
     | ReceiptPage
     | WorkerPage

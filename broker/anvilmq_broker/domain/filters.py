@@ -50,7 +50,7 @@ def matches(query: commands.JobFilter, job: Listed, labels: dict[str, str] | Non
         and query.flow in (None, job.flow)
         and _in_time_range(query, job)
         and (not query.labels or query.labels.items() <= (labels or {}).items())
-        and not query.group_id
+        and query.group_id in ("", job.group_id)
         and (not query.search or _matches_search(query.search, job))
         and queue_scope.allowed(job.queue, query.allowed)
     )

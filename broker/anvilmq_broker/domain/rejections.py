@@ -15,6 +15,11 @@ def job_not_found(ref: commands.JobRef) -> Rejection:
     )
 
 
+def group_not_found(queue: str, group_id: str) -> Rejection:
+    message = f"group {group_id!r} not found in queue {queue!r}; it has no unfinished jobs and no settings"
+    return Rejection("GROUP_NOT_FOUND", message, "group_id", {"queue": queue, "group_id": group_id})
+
+
 def lease_lost(lease: commands.LeaseRef | commands.Settlement, holder: Job | None, index: int = 0) -> Rejection:
     """Reject a token that does not belong to a running attempt. `holder` is the job, or None if it was removed."""
     job_id = ids.encode(lease.created_ms, lease.number)

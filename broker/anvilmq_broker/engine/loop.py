@@ -145,7 +145,13 @@ class Engine:
         ages = {queue: now_ms - since for queue, since in self._store.waiting_since_ms(now_ms).items()}
         state_counts = memory.scheduler.state_counts()
         return self._telemetry.snapshot(
-            self._store.counts(), ages, self._store.sizes(), memory.sessions, memory.leases, state_counts
+            self._store.counts(),
+            ages,
+            self._store.sizes(),
+            memory.sessions,
+            memory.leases,
+            state_counts,
+            self._store.group_counts(),
         )
 
     def _transact(self, iteration: Iteration, chunks: Iterable[list[Item]]) -> None:

@@ -9,6 +9,7 @@ import structlog
 
 from anvilmq_broker import metrics
 from anvilmq_broker.domain.client_ids import unscoped
+from anvilmq_broker.domain.queues.groups import GroupState
 from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, State
 from anvilmq_broker.engine.leases import Lease
 from anvilmq_broker.engine.sessions import Session, Sessions
@@ -193,6 +194,7 @@ class Telemetry:
         sessions: Sessions,
         held: Iterable[Lease],
         definitions: dict[str, int],
+        groups: dict[tuple[str, GroupState], int],
     ) -> metrics.Snapshot:
         """Return the accumulated metrics together with gauges for the current state.
 
@@ -203,6 +205,7 @@ class Telemetry:
             sessions: The connected workers.
             held: The current leases.
             definitions: The number of schedulers by state.
+            groups: The number of groups by queue and state.
         """
         jobs = Gauge("anvilmq_jobs", "Current number of jobs in each state.", "queue", "state")
         for (queue, state), number in counts.items():
@@ -215,6 +218,7 @@ class Telemetry:
         families: list[Counter | Histogram] = [
             jobs,
             self._oldest(ages),
+            self._group_gauge(groups),
             *self._worker_gauges(sessions, held),
             self._added,
             self._existing,
@@ -237,6 +241,12 @@ class Telemetry:
             *(_volume_gauges(sizes) if sizes is not None else ()),
         ]
         return [family.family() for family in families]
+
+    def _group_gauge(self, counts: dict[tuple[str, GroupState], int]) -> Gauge:
+        gauge = Gauge("anvilmq_groups", "Current number of groups in each state.", "queue", "state")
+        for (queue, state), number in counts.items():
+            gauge.add((self._queues(queue), state.name.lower()), number)
+        return gauge
 
     def _oldest(self, ages: dict[str, int]) -> Gauge:
         oldest = Gauge(

@@ -10,12 +10,11 @@ from google.protobuf.message import Message
 from anvilmq_broker.gateway.errors import unsupported_field
 
 UNSUPPORTED_FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
-    "anvilmq.v1.JobSpec": ("group_id", "order_key", "deduplication"),
-    "anvilmq.v1.JobFilter": ("group_id",),
+    "anvilmq.v1.JobSpec": ("deduplication",),
 }
-"""Fields that belong to job groups and deduplication, by message name."""
+"""Fields that belong to deduplication, by message name."""
 
-SUPPORTED: Final[tuple[str, ...]] = ("schedulers", "flows", "flow_merge", "templates")
+SUPPORTED: Final[tuple[str, ...]] = ("schedulers", "flows", "flow_merge", "templates", "groups")
 """Features that are advertised by GetServerInfo and at the start of a worker session."""
 
 

@@ -19,7 +19,7 @@ from anvilmq_broker.gateway.auth.tokens import Authenticator, Caller
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.errors import Rejected, draining, malformed, token_invalid, unimplemented
 from anvilmq_broker.gateway.methods import METHODS, Method
-from anvilmq_broker.gateway.services import flows, jobs, receipts, schedulers, system, templates, workers
+from anvilmq_broker.gateway.services import flows, groups, jobs, receipts, schedulers, system, templates, workers
 from anvilmq_broker.gateway.streams.adds import AddStream
 from anvilmq_broker.gateway.streams.session import Session
 from anvilmq_broker.gateway.streams.wire import Broken, Wire
@@ -60,6 +60,11 @@ HANDLERS: Final[Mapping[str, Handler]] = {
     "/anvilmq.v1.WorkerService/AppendJobLogs": workers.append_job_logs,
     "/anvilmq.v1.WorkerService/ListWorkers": workers.list_workers,
     "/anvilmq.v1.WorkerService/DrainWorker": workers.drain_worker,
+    "/anvilmq.v1.QueueService/ListGroups": groups.list_groups,
+    "/anvilmq.v1.QueueService/GetGroup": groups.get_group,
+    "/anvilmq.v1.QueueService/UpdateGroup": groups.update_group,
+    "/anvilmq.v1.QueueService/PauseGroup": groups.pause_group,
+    "/anvilmq.v1.QueueService/ResumeGroup": groups.resume_group,
     "/anvilmq.v1.ReceiptService/GetReceipt": receipts.get_receipt,
     "/anvilmq.v1.ReceiptService/ListReceipts": receipts.list_receipts,
     "/anvilmq.v1.ReceiptService/ReleaseReceipt": receipts.release_receipt,

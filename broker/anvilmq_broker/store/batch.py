@@ -12,6 +12,7 @@ import msgspec
 
 from anvilmq_broker.domain import commands, rejections
 from anvilmq_broker.domain.errors import Constraint
+from anvilmq_broker.domain.messages import groups as group_messages
 from anvilmq_broker.store import protocol, retention_timers
 from anvilmq_broker.store.handlers import (
     adds,
@@ -19,6 +20,8 @@ from anvilmq_broker.store.handlers import (
     claims,
     clock_steps,
     flows,
+    group_gate,
+    groups,
     merges,
     pruning,
     receipts,
@@ -57,6 +60,10 @@ _HANDLERS: dict[type, Handler] = {
     commands.Prune: pruning.prune,
     commands.RetryJob: _each(retries.retry_job),
     commands.DeleteJob: _each(removals.delete_job),
+    group_messages.PauseGroup: _each(groups.pause),
+    group_messages.ResumeGroup: _each(groups.resume),
+    group_messages.UpdateGroup: _each(groups.update),
+    group_messages.LimitGroup: _each(groups.limit_for),
     commands.AddFlows: flows.add,
     commands.MergeFlow: _each(merges.merge),
     commands.CancelFlow: _each(cancellations.cancel_flow),
@@ -81,10 +88,19 @@ class SqlBatch(Transaction):
         """Execute the commands in order. After a constraint violation, replay them to find the one at fault."""
         self._slots = SlotPool(take_slot)
         self.take_slot = self._slots.take
-        groups = [(_HANDLERS[kind], list(group)) for kind, group in groupby(batch, type)]
+        results = self._execute(batch)
+        if self.staged.touched_groups:
+            self._pristine = False
+            group_gate.refresh(self)
+        if self.staged.queued_heads and results:
+            results[-1].effects.extend(group_gate.take_effects(self))
+        return results
+
+    def _execute(self, batch: Sequence[commands.Command]) -> list[Applied]:
+        runs = [(_HANDLERS[kind], list(group)) for kind, group in groupby(batch, type)]
         with suppress(Constraint):
-            return self.attempt(lambda: [applied for handler, group in groups for applied in handler(self, group)])
-        return [applied for handler, group in groups for applied in self._replay(handler, group)]
+            return self.attempt(lambda: [applied for handler, group in runs for applied in handler(self, group)])
+        return [applied for handler, group in runs for applied in self._replay(handler, group)]
 
     def claim(self, queue: str, slots: Sequence[Slot]) -> list[protocol.Started]:
         cached = self.find_queue(queue)
@@ -110,6 +126,8 @@ class SqlBatch(Transaction):
             self.staged.next_event += self.log.count
         if changed := [key for key, change in self.staged.counts.items() if change]:
             self.db.run_pairs("set_counts", {key: self.jobs_in(key) for key in changed})
+        if self.staged.group_counts:
+            self.db.run_pairs("set_group_counts", self.staged.group_counts)
         if self.staged.next_front != self.cache.next_front or self._deleted:
             # Startup recovers the counters from the rows, which is impossible for deleted jobs and front positions.
             self.db.run("set_counters", self.staged.next_number, self.staged.next_front)

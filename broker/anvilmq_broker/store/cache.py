@@ -43,6 +43,9 @@ class Staged(msgspec.Struct):
         pinned: Total number of finished jobs that are kept for a parent.
         new: Queues created by this transaction.
         counts: Change in each job count, by count key.
+        touched_groups: Groups to recompute, by queue ID, each with the change in its number of unfinished jobs.
+        queued_heads: Earliest ready time among the newly queued group heads, by queue name.
+        group_counts: New number of groups, by the count key of a queue and a group state.
         started: New attempts that are eligible for bulk completion, by lease token.
         ended: Lease tokens that are no longer eligible.
         producers: Latest response per producer. None evicts the producer from the cache.
@@ -58,6 +61,9 @@ class Staged(msgspec.Struct):
     new: dict[str, Queue] = {}
     next_ready_at: dict[int, int] = {}
     counts: dict[int, int] = {}
+    touched_groups: dict[int, dict[str, int]] = {}
+    queued_heads: dict[str, int] = {}
+    group_counts: dict[int, int] = {}
     started: dict[str, Running] = {}
     ended: set[str] = set()
     producers: dict[str, LastResponse | None] = {}
@@ -76,6 +82,9 @@ class Staged(msgspec.Struct):
             new=dict(self.new),
             next_ready_at=dict(self.next_ready_at),
             counts=dict(self.counts),
+            touched_groups={queue_id: dict(groups) for queue_id, groups in self.touched_groups.items()},
+            queued_heads=dict(self.queued_heads),
+            group_counts=dict(self.group_counts),
             started=dict(self.started),
             ended=set(self.ended),
             producers=dict(self.producers),
@@ -102,6 +111,7 @@ class Cache:
         self.queues: dict[str, Queue] = {}
         self.queue_names: dict[int, str] = {}
         self.counts: dict[int, int] = {}
+        self.group_counts: dict[int, int] = {}
         self.running: dict[str, Running] = {}
         self.producers: dict[str, LastResponse] = {}
         self.retained: Timers[int] = Timers()
@@ -121,6 +131,7 @@ class Cache:
             self.add_queue(queue)
         for key, change in staged.counts.items():
             self.counts[key] = max(0, self.counts.get(key, 0) + change)
+        self.group_counts |= staged.group_counts
         self.running.update(staged.started)
         for token in staged.ended:
             self.running.pop(token, None)

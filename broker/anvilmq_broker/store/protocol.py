@@ -14,6 +14,7 @@ import msgspec
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.jobs.job import Change
+from anvilmq_broker.domain.queues.groups import GroupState
 from anvilmq_broker.domain.schedules import scheduler
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.state import FinishReason, InterruptCause, State
@@ -212,9 +213,9 @@ def effects_of(change: Change) -> list[Effect]:
         effects.append(Freed(after.queue, after.number, before.token, outcome, before.started_at_ms))
     if change.ended:
         effects.append(Ended(after.queue, after.number, after.created_ms, int(after.state), after.finish_reason))
-    elif after.ready_at_ms is not None:
+    elif after.ready_at_ms is not None and not after.group_id:
         effects.append(Queued(after.queue, after.ready_at_ms))
-    elif after.state is State.DELAYED:
+    elif after.state is State.DELAYED and not after.group_id:
         effects.append(Parked(after.number, after.created_ms, after.run_at_ms))
     if after.expires_at_ms and not after.starts and (before.starts or not before.expires_at_ms):
         # Restart the expiry timer after an undelivered claim, or start it when a flow node is released.
@@ -319,6 +320,9 @@ class Store(Protocol):
 
     def counts(self) -> dict[tuple[str, int], int]:
         """Return the committed number of jobs per (queue, state), without querying the database."""
+
+    def group_counts(self) -> dict[tuple[str, GroupState], int]:
+        """Return the committed number of groups per (queue, state), without querying the database."""
 
     def waiting_since_ms(self, now_ms: int) -> dict[str, int]:
         """Return, for each queue with ready jobs, the time at which its longest-waiting job became ready.

@@ -48,6 +48,7 @@ def _load_cache(db: Database, engine_row: Row) -> Cache:
         rules = retention.QueueRules(max_completed=max_completed, max_failed=max_failed)
         cache.add_queue(Queue(queue_id, name, defaults, find_next_ready_at(db, queue_id), rules))
     cache.counts = dict(db.run("all_counts"))
+    cache.group_counts = dict(db.run("all_group_counts"))
     pinned_slots = {schema.pinned_slot(state) for state in TERMINAL}
     cache.pinned = sum(jobs for key, jobs in cache.counts.items() if slot_of(key) in pinned_slots)
     retention_timers.restore(cache, db)

@@ -6,12 +6,13 @@ from contextlib import suppress
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import StoreError
+from anvilmq_broker.domain.queues.groups import GroupState
 from anvilmq_broker.domain.queues.limits import Limits
 from anvilmq_broker.store import invariants, protocol, ready_queue, recovery, retention_timers
 from anvilmq_broker.store.batch import SqlBatch
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
-from anvilmq_broker.store.queries import exports, routing
+from anvilmq_broker.store.queries import exports, group_queries, routing
 
 
 class SqlStore:
@@ -69,6 +70,9 @@ class SqlStore:
 
     def counts(self) -> dict[tuple[str, int], int]:
         return self.cache.job_counts()
+
+    def group_counts(self) -> dict[tuple[str, GroupState], int]:
+        return group_queries.counts(self.cache)
 
     def waiting_since_ms(self, now_ms: int) -> dict[str, int]:
         return ready_queue.waiting_since_ms(self._require_open(), self.cache.queues, now_ms)

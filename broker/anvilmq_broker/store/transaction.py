@@ -9,6 +9,7 @@ from anvilmq_broker.domain import commands, events
 from anvilmq_broker.domain.errors import Constraint, Fenced, Rejection
 from anvilmq_broker.domain.jobs.job import Context, Job
 from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.domain.queues.groups import GroupState
 from anvilmq_broker.domain.queues.limits import Limits
 from anvilmq_broker.domain.state import TERMINAL, State
 from anvilmq_broker.store import protocol, ready_queue, schema
@@ -80,7 +81,7 @@ class Transaction:
 
     def has_no_ready_jobs(self, queue: Queue) -> bool:
         """Return whether no job is ready, in which case a new job may start immediately."""
-        return self._ready_at(queue) > self.now_ms
+        return queue.id not in self.staged.touched_groups and self._ready_at(queue) > self.now_ms
 
     def set_next_ready_at(self, queue: Queue, at_ms: int) -> None:
         """Stage the queue's next ready time, which may be NEVER or UNKNOWN."""
@@ -112,6 +113,27 @@ class Transaction:
         """Return the count under a count key, including staged changes."""
         # Clamp to zero, so that a wrong count cannot violate a constraint and block every commit.
         return max(0, self.cache.jobs_in(key) + self.staged.counts.get(key, 0))
+
+    def touch_group(self, queue_id: int, group_id: str, change: int = 0) -> None:
+        """Have a group recomputed before the next claim, and adjust its number of unfinished jobs by `change`."""
+        touched = self.staged.touched_groups.setdefault(queue_id, {})
+        touched[group_id] = touched.get(group_id, 0) + change
+
+    def groups_in(self, key: int) -> int:
+        """Return the number of groups under a count key, including staged changes."""
+        return self.staged.group_counts.get(key, self.cache.group_counts.get(key, 0))
+
+    def has_groups(self, queue_id: int) -> bool:
+        """Return whether the queue had any groups when they were last recomputed."""
+        if not self.cache.group_counts and not self.staged.group_counts:
+            return False
+        return any(self.groups_in(count_key(queue_id, state)) for state in GroupState)
+
+    def skip_numbers(self, count: int) -> range:
+        """Reserve job numbers that no job will have."""
+        self.staged.next_number += count
+        self.mark_deleted()
+        return range(self.staged.next_number - count, self.staged.next_number)
 
     def rules(self, key: int) -> retention.QueueRules:
         """Return the retention rules for a count key's queue."""
@@ -155,7 +177,9 @@ class Transaction:
         return [by_number[number] for number in numbers if number in by_number]
 
     def mark_dequeued(self, queue: Queue, job: Job) -> None:
-        """Invalidate the queue's next ready time if the deleted job was in the ready queue."""
+        """Record that a job is being deleted, which may unblock its group or change the queue's next ready time."""
+        if job.group_id and not job.terminal:
+            self.touch_group(queue.id, job.group_id, -1)
         if job.ready_at_ms is not None:
             self.set_next_ready_at(queue, UNKNOWN)
 

@@ -50,6 +50,13 @@ def store(open_store: OpenStore, clock: FakeClock) -> Iterator[StoreDriver]:
     driver.store.stop()
 
 
+@pytest.fixture
+def consistent_store(store: StoreDriver) -> Iterator[None]:
+    """Check the store's invariants after the test."""
+    yield
+    assert store.store.violations() == []
+
+
 @pytest.fixture(params=[*databases.SELECTED, f"{databases.SELECTED[-1]}-socket"])
 def lab(request, rng) -> Iterator[Lab]:
     """An in-process engine on each database, and one that is reached through its Unix socket."""

@@ -63,14 +63,11 @@ def test_expected_rpcs_are_implemented() -> None:
 
 async def test_server_info_lists_supported_features(harness) -> None:
     info = await harness.call("SystemService/GetServerInfo", system_service_pb2.GetServerInfoRequest())
-    assert list(info.features) == ["schedulers", "flows", "flow_merge", "templates"]
+    assert list(info.features) == ["schedulers", "flows", "flow_merge", "templates", "groups"]
 
 
 UNSUPPORTED_FIELDS: dict[tuple[str, str], dict[str, Any]] = {
-    ("anvilmq.v1.JobSpec", "group_id"): {"group_id": "g"},
-    ("anvilmq.v1.JobSpec", "order_key"): {"order_key": 0},
     ("anvilmq.v1.JobSpec", "deduplication"): {"deduplication": types_pb2.Deduplication(id="d")},
-    ("anvilmq.v1.JobFilter", "group_id"): {"group_id": "g"},
 }
 
 
@@ -104,7 +101,7 @@ VALID: dict[str, Message] = {
     ),
     "SchedulerService/UpsertScheduler": upsert({"cron": "@daily"}),
 }
-UNSUPPORTED = frozenset({"group_id", "order_key", "deduplication"})
+UNSUPPORTED = frozenset({"deduplication"})
 WIDE = frozenset({FieldDescriptor.TYPE_INT64, FieldDescriptor.TYPE_UINT64})
 
 

@@ -186,10 +186,9 @@ async def test_invalid_scheduled_job_is_rejected(start, reason: str, field: str,
     assert harness.link.sent == []
 
 
-async def test_group_id_in_scheduled_job_is_unsupported(harness) -> None:
-    error = await harness.rejection(UPSERT, upsert(DAILY, job=spec(group_id="g")))
-    assert (error.code, error.reason) == (12, "FEATURE_NOT_BUILT")
-    assert error.metadata["field"] == "scheduler.spec.job.group_id"
+async def test_order_key_in_scheduled_job_is_rejected(harness) -> None:
+    error = await harness.rejection(UPSERT, upsert(DAILY, job=spec(group_id="g", order_key=1)))
+    assert error.message.startswith("scheduler.spec.job.order_key: is not allowed")
 
 
 SPECS: list[tuple[str, dict[str, Any], dict[str, Any]]] = [

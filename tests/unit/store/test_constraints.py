@@ -71,6 +71,11 @@ INVARIANT_VIOLATIONS: Final = {
     "structural_singleton_without_holder": "UPDATE receipts SET singleton = 1, job_id = 777",
     "structural_scheduler_without_spec": "DELETE FROM scheduler_specs",
     "derived_job_without_body": "DELETE FROM job_bodies WHERE job_id = 1",
+    "derived_group_counts_differ": "INSERT INTO group_counts VALUES (18, 1)",
+    "derived_group_members_differ": "INSERT INTO groups (queue_id, group_id, members) VALUES (1, 'g', 1)",
+    "derived_group_head_misplaced": """
+        UPDATE jobs SET group_id = 'g', order_key = 1, ready_at = NULL, ready_seq = NULL WHERE state = 1;
+        INSERT INTO groups (queue_id, group_id, members) SELECT 1, 'g', count(*) FROM jobs WHERE state = 1""",
     "derived_counts_differ": "UPDATE counts SET jobs = jobs + 1 WHERE id = 16 + 1",
     "derived_counts_too_many": "INSERT INTO counts VALUES (99 * 16 + 1, 5)",
     "derived_own_retention_count": "UPDATE jobs SET prune_at = 1 WHERE state = 5",

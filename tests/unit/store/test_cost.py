@@ -12,12 +12,14 @@ from typing import Any, Final
 import pytest
 
 from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages import groups
 from anvilmq_broker.store import recovery
 from anvilmq_broker.store.db import migrations, statements
 from anvilmq_broker.store.db.libsql.driver import LibsqlConnection
 from anvilmq_broker.store.db.sqlite import dialect
 from anvilmq_broker.store.db.sqlite.connection import Connection
 from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
+from anvilmq_broker.store.handlers import group_gate
 from tests.support import bundles
 from tests.support.bundles import complete, fail, new_job, policy, release
 from tests.support.clock import START_MS, FakeClock
@@ -186,6 +188,28 @@ def workload(store: StoreDriver) -> Iterator[str]:
     yield "claim more than is due"
     yield from scheduler_workload(store)
     yield from flow_workload(store)
+    yield from group_workload(store)
+
+
+def group_workload(store: StoreDriver) -> Iterator[str]:
+    *_, last = store.add(*(new_job("grouped", group_id=group) for group in "abab"))
+    store.job(last)
+    first, second = store.claim(2, "grouped")
+    store.query(groups.ListGroups("grouped"))
+    store.store.database.execute("UPDATE queues SET group_failure_policy = 2 WHERE name = 'grouped'")
+    store.settle(complete(first), fail(second, non_retryable=True))
+    store.send(groups.PauseGroup("grouped", "a"))
+    store.query(groups.GetGroup("grouped", "b"))
+    yield "run, halt and pause groups"
+    store.batch(groups.ResumeGroup("grouped", "a"), groups.ResumeGroup("grouped", "b"))
+    batch = store.store.begin(store.now_ms)
+    queue = batch.find_queue("grouped")
+    group_gate.follow_clock(batch, queue, HOUR)
+    group_gate.refresh_queue(batch, queue, refill=True)
+    group_gate.forget_queue(batch, queue)
+    batch.rollback()
+    store.settle(*map(complete, store.claim(2, "grouped")))
+    yield "recompute and empty groups"
 
 
 def flow_workload(store: StoreDriver) -> Iterator[str]:

@@ -259,6 +259,9 @@ def render(
         except substitution.SubstitutionError as error:
             path = path_by_key(template.spec.nodes, index)
             return Rejection("PARAMETER_INVALID", f"{path}.job: {error}", "parameters_json", {"parameter": ""})
+        if node.job.group_id and not job.group_id:
+            empty = _invalid_field("group_id", "must not be empty after rendering; give its parameter a value")
+            return flow.with_node_path(empty, template.spec.nodes, index)
         if (rejection := _check_rendered_job(job, bounds)) is not None:
             return flow.with_node_path(rejection, template.spec.nodes, index)
         remaining -= len(_encode(job))

@@ -42,10 +42,12 @@ def create(
         state=State.DELAYED if run_at > now else State.WAITING,
         priority=new.priority,
         run_at_ms=run_at,
-        ready_at_ms=FRONT_READY_AT if new.lifo else run_at,
-        ready_seq=context.front() if new.lifo else number,
+        ready_at_ms=None if new.group_id else FRONT_READY_AT if new.lifo else run_at,
+        ready_seq=None if new.group_id else context.front() if new.lifo else number,
         policy=policy,
         expires_at_ms=expires,
+        group_id=new.group_id,
+        order_key=_order_key(new, now) if new.group_id else 0,
         key=new.key,
         singleton=new.singleton,
         origin=origin,
@@ -79,6 +81,8 @@ def create_node(
         ready_seq=None,
         policy=policy,
         expires_at_ms=new.expires_at_ms,
+        group_id=new.group_id,
+        order_key=_order_key(new, now) if new.group_id else 0,
         key=new.key,
         singleton=new.singleton,
         origin=origin,
@@ -88,3 +92,7 @@ def create_node(
         gate=None if gate == Gate() else gate,
         dated=bool(new.run_at_ms or new.expires_at_ms),
     )
+
+
+def _order_key(new: commands.NewJob, now_ms: int) -> int:
+    return now_ms if new.order_key is None else new.order_key

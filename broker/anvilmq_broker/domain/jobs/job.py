@@ -72,6 +72,8 @@ class Job(msgspec.Struct, frozen=True):
         pending: Number of children that the job is waiting for.
         past_starts: Number of starts before the last manual retry.
         dated: Whether the producer gave an absolute start or expiry time.
+        group_id: The job's group, if any. The group then decides the job's position in the ready queue, so the store
+            ignores any position that a transition sets.
     """
 
     number: int
@@ -111,6 +113,8 @@ class Job(msgspec.Struct, frozen=True):
     gate: Gate | None = None
     past_starts: int = 0
     dated: bool = False
+    group_id: str = ""
+    order_key: int = 0
 
     @property
     def scheduler(self) -> str:

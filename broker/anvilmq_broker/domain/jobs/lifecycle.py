@@ -24,7 +24,7 @@ from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, State
 
 def unpark(job: Job, context: Context) -> Change | None:
     """Requeue a released job once its delay has passed (rule 1.7). Return None if the timer no longer applies."""
-    if job.state is not State.DELAYED or job.ready_at_ms is not None or job.run_at_ms > context.now_ms:
+    if job.group_id or job.state is not State.DELAYED or job.ready_at_ms is not None or job.run_at_ms > context.now_ms:
         return None
     return Change(job, requeue_at_front(job, context), events.Kind.RELEASED)
 

@@ -38,6 +38,8 @@ class Listed(Protocol):
     @property
     def key(self) -> str: ...
     @property
+    def group_id(self) -> str: ...
+    @property
     def scheduler(self) -> str: ...
     @property
     def flow(self) -> commands.JobRef | None: ...
@@ -91,6 +93,8 @@ def record(job: Job, body: Body, node: commands.Node | None = None) -> commands.
         labels=body.labels,
         key=job.key,
         singleton=job.singleton,
+        group_id=job.group_id,
+        order_key=job.order_key,
         scheduler=job.scheduler,
         tick_at_ms=job.origin.tick_ms if job.origin else 0,
         caused_by=job.caused_by,
@@ -186,6 +190,8 @@ def delivery(job: Job, body: Body, node: commands.Node | None = None) -> command
         labels=body.labels,
         priority=job.priority,
         key=job.key,
+        group_id=job.group_id,
+        order_key=job.order_key,
         starts=job.starts,
         stalled=job.stalled,
         progress_json=body.progress_json,

@@ -53,7 +53,7 @@ def parse_job_spec(
         return new
     spec.data = data
     job = _parse_fields(spec, data, in_flow)
-    if not job.key and job.headers is None and len(shape) <= MAX_SHAPE_BYTES:
+    if not job.key and job.headers is None and job.order_key is None and len(shape) <= MAX_SHAPE_BYTES:
         if len(shapes) >= MAX_SHAPES:
             shapes.clear()
         shapes[shape] = msgspec.structs.replace(job, data=b"")
@@ -61,7 +61,10 @@ def parse_job_spec(
 
 
 def _parse_fields(spec: types_pb2.JobSpec, data: bytes, in_flow: bool) -> commands.NewJob:
-    if spec.group_id or spec.HasField("order_key") or spec.HasField("deduplication"):
+    group_id, order_key = spec.group_id, spec.order_key if spec.HasField("order_key") else None
+    if group_id or order_key is not None:
+        _validate_group(spec)
+    if spec.HasField("deduplication"):
         features.reject_unsupported(spec)
     content_type, priority, key = spec.content_type, spec.priority, spec.idempotency_key
     delay_ms, run_at_ms = spec.delay_ms, spec.run_at_ms
@@ -95,7 +98,18 @@ def _parse_fields(spec: types_pb2.JobSpec, data: bytes, in_flow: bool) -> comman
         validate.headers(spec.headers) if len(spec.headers) else None,
         validate.labels(spec.labels) if len(spec.labels) else None,
         parse_policy(spec.policy) if spec.HasField("policy") else None,
+        group_id,
+        order_key,
     )
+
+
+def _validate_group(spec: types_pb2.JobSpec) -> None:
+    if not spec.group_id:
+        raise invalid("order_key", "orders jobs within a group; set group_id too, or omit order_key")
+    validate.key(spec.group_id, "group_id")
+    validate.instant(spec.order_key, "order_key")
+    if spec.lifo:
+        raise invalid("lifo", "cannot be combined with group_id; use a lower order_key to run a job earlier")
 
 
 def _validate_times(spec: types_pb2.JobSpec) -> None:

@@ -7,7 +7,7 @@ from typing import Final
 from anvilmq_broker.domain import commands, ids
 from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.gateway import features, limits, validate
+from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import JSON, enum_or_default, format_job_id, proto_enum
 from anvilmq_broker.gateway.convert.job_specs import idempotency_mode_of
 from anvilmq_broker.gateway.convert.policies import policy_message
@@ -19,7 +19,6 @@ _STATES: Final = frozenset(State)
 
 def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | None) -> commands.JobFilter:
     """Parse a ListJobs filter. `allowed` holds the caller's queue patterns, or None for all queues."""
-    features.reject_unsupported(message, "filter.")
     if message.queue:
         validate.queue(message.queue, "filter.queue")
     if message.name:
@@ -39,6 +38,7 @@ def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | No
         finished_before_ms=message.finished_before_at_ms,
         finish_reason=enum_or_default(types_pb2.FinishReason, message.finish_reason),
         search=validate.text(message.search, "filter.search", limits.MAX_KEY_BYTES),
+        group_id=validate.plain_text(message.group_id, "filter.group_id", limits.MAX_KEY_BYTES),
         allowed=allowed,
         scheduler=validate.queue(message.scheduler, "filter.scheduler") if message.scheduler else "",
         flow=_parse_flow_id(message.flow_id, "filter.flow_id") if message.flow_id else None,
@@ -93,7 +93,7 @@ def job_message(record: commands.JobRecord, now_ms: int, *, full: bool) -> types
     if full:
         _set_full_view_fields(message, record)
     if record.wait is not None:
-        message.wait.CopyFrom(_wait_message(record.wait))
+        message.wait.CopyFrom(wait_message(record.wait))
     return message
 
 
@@ -142,7 +142,7 @@ def _attempt_message(record: commands.AttemptRecord) -> types_pb2.Attempt:
     return message
 
 
-def _wait_message(record: commands.Wait) -> types_pb2.WaitInfo:
+def wait_message(record: commands.Wait) -> types_pb2.WaitInfo:
     return types_pb2.WaitInfo(
         reason=proto_enum(record.reason),
         holder_job_id=format_job_id(record.holder),

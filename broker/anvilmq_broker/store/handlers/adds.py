@@ -363,6 +363,9 @@ class Writer:
             job = creation.create_node(new, number, policy, tx.context, position, origin)
         due = job.run_at_ms if job.state is State.DELAYED else 0
         tx.log.add(events.Kind.ADDED, job.queue, job.name, job.state, 0, number, job.created_ms, 0, due_at_ms=due)
+        if job.group_id:
+            # This also prevents a direct start, because an earlier member may still be buffered.
+            tx.touch_group(queue.id, job.group_id, 1)
         # Check the backlog even for a delayed job. An unknown ready time must be read from the database before any rows
         # are buffered for that queue.
         if slot is None and tx.has_no_ready_jobs(queue) and job.state is State.WAITING:

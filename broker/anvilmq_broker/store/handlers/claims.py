@@ -13,6 +13,7 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol, ready_queue, schema
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.db.protocol import Database
+from anvilmq_broker.store.handlers import group_gate
 from anvilmq_broker.store.protocol import Applied, Slot
 from anvilmq_broker.store.ready_queue import BEFORE_FIRST_PRIORITY, NEVER, UNKNOWN
 from anvilmq_broker.store.rows import job_rows
@@ -33,6 +34,8 @@ def claim(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[protocol
     started: list[protocol.Started] = []
     earliest, above, now = NEVER, BEFORE_FIRST_PRIORITY, tx.now_ms
     size = min(tx.claimed_bytes, MAX_CLAIMED_BYTES - 1)
+    if tx.staged.touched_groups:
+        group_gate.refresh(tx)
     if not slots or tx.ready_hint(queue) > now:
         return started
     while len(started) < len(slots) and size < MAX_CLAIMED_BYTES:
@@ -46,6 +49,11 @@ def claim(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[protocol
             size = sizes[len(heads)]
             _fetch_large_payloads(tx.db, heads)
             started += _start(tx, queue, heads, free)
+            group_ids = [head.group_id for head in heads if head.group_id]
+            if group_ids and group_gate.record_starts(tx, queue, group_ids) != NEVER:
+                # A group with spare concurrency has queued its next job, which can have any priority.
+                above = BEFORE_FIRST_PRIORITY
+                continue
             if is_full or size >= MAX_CLAIMED_BYTES:
                 continue
         first = ready_queue.next_priority_head(tx.db, queue.id, above)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.state import TERMINAL, State
 from anvilmq_broker.store import protocol
+from anvilmq_broker.store.handlers import group_gate
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.ready_queue import UNKNOWN
 from anvilmq_broker.store.schema import count_key
@@ -24,6 +25,7 @@ def _follow_one(tx: Transaction, back_ms: int) -> list[Effect]:
     for queue in tx.all_queues():
         for state in (State.DELAYED, State.WAITING_CHILDREN):
             tx.db.run("rewind_delays", queue.id, int(state), back_ms, now)
+        group_gate.follow_clock(tx, queue, back_ms)
         tx.set_next_ready_at(queue, UNKNOWN)
     tx.db.run("rewind_expiries", back_ms, now)
     tx.db.run("rewind_receipts", back_ms, now)

@@ -10,7 +10,7 @@ from anvilmq_broker.domain.state import FinishReason, SettleOutcome, State
 from anvilmq_broker.store import protocol, schema
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.db.protocol import Row
-from anvilmq_broker.store.handlers import pins, saving
+from anvilmq_broker.store.handlers import group_gate, pins, saving
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.transaction import Transaction
 
@@ -93,6 +93,8 @@ class Completions:
             )  # fmt: skip
             tx.count(queue_id, State.ACTIVE, -(len(jobs) // 3))
             tx.count(queue_id, State.COMPLETED, len(jobs) // 3)
+        if any(tx.has_groups(queue_id) for queue_id, _, _ in self._event_groups):
+            group_gate.record_completions(tx, self._numbers)
         if self._results:
             db.run_rows("insert_results", self._results)
         if self._retained:
@@ -129,7 +131,7 @@ def _count_down(tx: Transaction, freed: dict[int, int]) -> list[Effect]:
     """Decrement the parents that need no special handling on release, and remove them from `freed`."""
     effects: list[Effect] = []
     now = tx.now_ms
-    for number, created_ms, queue_id, name, state, attempt in (
+    for number, created_ms, queue_id, name, state, attempt, group_id in (
         tx.db.run_pairs("count_down", freed, now) if freed else ()
     ):
         del freed[number]
@@ -140,6 +142,9 @@ def _count_down(tx: Transaction, freed: dict[int, int]) -> list[Effect]:
             )
             tx.count(queue_id, State.WAITING_CHILDREN, -1)
             tx.count(queue_id, State.WAITING, 1)
-            tx.mark_queued(queue, now)
-            effects.append(protocol.Queued(queue.name, now))
+            if group_id:
+                tx.touch_group(queue_id, group_id)
+            else:
+                tx.mark_queued(queue, now)
+                effects.append(protocol.Queued(queue.name, now))
     return effects

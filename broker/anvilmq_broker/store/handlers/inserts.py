@@ -83,6 +83,7 @@ class Inserts:
         self._kinds: dict[tuple[str, str, int], Kind] = {}
         self._bodies: dict[str, Bodies] = {}
         self._waiting: list[Row] = []
+        self._grouped: list[Row] = []
         self._runs: list[Row] = []
         self._full: list[Row] = []
         self._full_bodies: list[Row] = []
@@ -117,8 +118,10 @@ class Inserts:
         """Buffer a job with any options. The caller records its events and updates the counts."""
         if job.flow is not None:
             self._put_node(job, queue)
-        elif not job_rows.is_plain(job):
+        elif not job_rows.is_plain(job) or (job.group_id and job.origin is not None):
             self._full.append(job_rows.full_row(job, queue.id))
+        elif job.group_id:
+            self._grouped.append(job_rows.grouped_row(job, queue.id))
         elif job.origin is not None:
             self._runs.append((*job_rows.plain_row(job, queue.id), *job_rows.origin_columns(job)))
         else:
@@ -174,6 +177,9 @@ class Inserts:
         self._flush_kinds()
         if self._waiting:
             db.run_rows("insert_waiting_jobs", self._waiting, now)
+        if self._grouped:
+            db.run_rows("insert_grouped_jobs", self._grouped, now)
+            self._grouped.clear()
         if self._runs:
             db.run_rows("insert_runs", self._runs, now)
         if self._full:

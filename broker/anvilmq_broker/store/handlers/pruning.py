@@ -49,6 +49,7 @@ def _prune_one(tx: Transaction, limit: int) -> commands.Pruned:
     now, first_kept = tx.now_ms, tx.staged.next_event - retention.EVENTS_MAX
     more |= len(own) > limit or any(at_ms is not None and at_ms <= now for at_ms in next_due.values())
     for find, delete, args in (
+        ("expired_groups", "delete_groups", (now,)),
         ("expired_receipts", "delete_receipts", (now,)),
         ("idle_producers", "delete_producers", (now - retention.PRODUCER_IDLE_MS,)),
         ("excess_events", "delete_events", (first_kept,)),

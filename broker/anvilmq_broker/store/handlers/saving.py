@@ -12,7 +12,7 @@ from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol, schema
 from anvilmq_broker.store.cache import Queue
-from anvilmq_broker.store.handlers import pins, receipts
+from anvilmq_broker.store.handlers import group_gate, pins, receipts
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.ready_queue import UNKNOWN
 from anvilmq_broker.store.rows import job_rows
@@ -44,6 +44,8 @@ def save_all(tx: Transaction, changes: Sequence[Change]) -> list[Effect]:
     for change in changes:
         _update_derived_state(tx, change)
         effects += protocol.effects_of(change)
+    if failed := [one.job for one in changes if one.job.group_id and one.ended and one.job.state is State.FAILED]:
+        group_gate.record_failures(tx, failed)
     return effects
 
 
@@ -57,6 +59,12 @@ def _write(tx: Transaction, pairs: list[tuple[Job, Job]]) -> None:
     if len(saved) != len(pairs):
         raise AssertionError("a job changed between being loaded and being saved")
     tx.staged.ended.update(before.token for before, _ in pairs if before.token is not None)
+    for before, after in pairs:
+        if after.group_id:
+            # The job was saved outside the ready queue. If it is the head, the group gate puts it back.
+            queue = tx.get_or_create_queue(after.queue)
+            tx.mark_dequeued(queue, before)
+            tx.touch_group(queue.id, after.group_id, 0 if after.terminal else 1)
 
 
 def _update_derived_state(tx: Transaction, change: Change) -> None:
@@ -75,7 +83,7 @@ def _update_derived_state(tx: Transaction, change: Change) -> None:
     else:
         if before.terminal:
             _count_own(tx, queue, before, -1)
-        if after.ready_at_ms is not None:
+        if after.ready_at_ms is not None and not after.group_id:
             tx.mark_queued(queue, after.ready_at_ms)
 
 

@@ -52,6 +52,7 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
             export_rows.edge_row(parent, child, flow.Edge(key, policy, bool(held)))
             for parent, child, key, policy, held in db.run("export_edges")
         ],
+        "groups": db.run("export_groups"),
         "flows": db.run("export_flows"),
         "templates": [export_rows.template_row(template_rows.to_template(row)) for row in db.run("export_templates")],
         "engine": [(cache.now_ms, cache.next_number, cache.next_front, cache.next_event)],

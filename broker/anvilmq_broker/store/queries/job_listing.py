@@ -37,6 +37,7 @@ class Candidate(msgspec.Struct, gc=False):
     labels: dict[str, str] | None
     scheduler: str = ""
     flow: commands.JobRef | None = None
+    group_id: str = ""
 
     @property
     def terminal(self) -> bool:
@@ -145,10 +146,12 @@ def _pages(
             scheduler,
             flow,
             flow_created_ms,
+            group_id,
         ) in rows:
             yield Candidate(
                 number, created, cache.queue_names[queue_id], job_name, _STATES[state], run_at, finished or 0, reason or 0,
                 key or "", job_rows.unpack_strings(labels), scheduler or "", None if flow is None else commands.JobRef(flow, flow_created_ms),
+                group_id or "",
             )  # fmt: skip
         if len(rows) < page:
             return

@@ -8,10 +8,12 @@ from anvilmq_broker.domain import commands, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs import view
 from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.state import WaitReason
 from anvilmq_broker.store import ready_queue
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
-from anvilmq_broker.store.queries import flow_queries, records
+from anvilmq_broker.store.queries import flow_queries, group_queries, records
+from anvilmq_broker.store.rows import group_rows
 
 
 def get_job(cache: Cache, db: Database, query: commands.GetJob, now_ms: int) -> commands.JobFound | Rejection:
@@ -31,7 +33,23 @@ def _wait(
     cache: Cache, db: Database, job: Job, attempts: list[commands.AttemptRecord], now_ms: int
 ) -> commands.Wait | None:
     held = flow_queries.held_child(cache, db, job) if job.pending else None
-    return view.wait(job, attempts, _ahead(cache, db, job, now_ms), now_ms, held)
+    wait = view.wait(job, attempts, _ahead(cache, db, job, now_ms), now_ms, held)
+    if job.group_id and wait is not None and wait.reason is WaitReason.NEXT:
+        wait = _wait_in_group(cache, db, job, now_ms)
+    return wait
+
+
+def _wait_in_group(cache: Cache, db: Database, job: Job, now_ms: int) -> commands.Wait:
+    queue_id = cache.queues[job.queue].id
+    (group,) = group_rows.load(db, queue_id, [job.group_id])
+    due_at = group.due_at(job.run_at_ms, job.order_key)
+    if (blocked := group_queries.explain(db, queue_id, group, job.ref, due_at, now_ms)) is not None:
+        return blocked
+    head = records.find_job(cache, db, group_queries.head_of(db, group) or job.ref)
+    ahead = _ahead(cache, db, head or job, now_ms)
+    position = (job.group_id, job.order_key, job.number)
+    ahead += db.scalar("group_members_before", queue_id, *position, view.MAX_JOBS_AHEAD - ahead)
+    return commands.Wait(WaitReason.NEXT, since_at_ms=due_at, jobs_ahead=ahead)
 
 
 def _ahead(cache: Cache, db: Database, job: Job, now_ms: int) -> int:

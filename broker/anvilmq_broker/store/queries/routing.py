@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages import groups as group_messages
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries import (
     flow_queries,
+    group_queries,
     job_listing,
     job_queries,
     receipt_queries,
@@ -24,6 +26,10 @@ def execute(cache: Cache, db: Database, query: commands.Query, now_ms: int) -> c
             return job_listing.list_jobs(cache, db, query, now_ms)
         case commands.ListJobLogs():
             return job_queries.list_logs(cache, db, query)
+        case group_messages.GetGroup():
+            return group_queries.get_group(cache, db, query, now_ms)
+        case group_messages.ListGroups():
+            return group_queries.list_groups(cache, db, query, now_ms)
         case commands.GetReceipt():
             return receipt_queries.get_receipt(cache, db, query, now_ms)
         case commands.ListReceipts():

@@ -53,6 +53,11 @@ def plain_row(job: Job, queue_id: int) -> tuple[Scalar, ...]:
     )  # fmt: skip
 
 
+def grouped_row(job: Job, queue_id: int) -> tuple[Scalar, ...]:
+    """Build a row for `insert_grouped_jobs`."""
+    return job.number, queue_id, job.name, int(job.state), job.priority, job.run_at_ms, job.group_id, job.order_key
+
+
 def origin_columns(job: Job) -> tuple[Scalar, ...]:
     """Return the ID, name and tick of the scheduler that created the job."""
     origin = job.origin
@@ -67,7 +72,7 @@ def to_job(row: Row, queue_name: Callable[[int], str]) -> Job:
         cancel_requested, last_token, last_outcome, last_state, max_attempts, lease_ms, attempt_timeout_ms,
         max_stalled, max_starts, retain_completed_ms, retain_failed_ms, receipt_ttl_ms, flags, revision,
         packed_backoff, key, scheduler_id, scheduler, tick_ms, caused_by, caused_by_created_ms, flow_id,
-        flow_created_ms, level, pending, gate, past_starts,
+        flow_created_ms, level, pending, gate, past_starts, group_id, order_key,
     ) = row  # fmt: skip
     own_backoff = _unpack_backoff(packed_backoff) if packed_backoff else backoff.DEFAULT
     policy = commands.Policy(
@@ -118,6 +123,8 @@ def to_job(row: Row, queue_name: Callable[[int], str]) -> Job:
         pending=pending,
         gate=None if gate is None else _unpack_gate(gate),
         past_starts=past_starts,
+        group_id=group_id or "",
+        order_key=order_key or 0,
         dated=bool(flags & schema.DATED),
     )
 
@@ -133,6 +140,7 @@ def is_plain_node(job: Job) -> bool:
         and job.token is None
         and job.origin is None
         and job.gate is None
+        and not job.group_id
     )
 
 
@@ -202,6 +210,8 @@ def full_row(job: Job, queue_id: int) -> tuple[Scalar, ...]:
         policy.retain_failed_ms,
         policy.receipt_ttl_ms,
         job.expires_at_ms or None,
+        job.group_id or None,
+        job.order_key if job.group_id else None,
         *origin_columns(job),
     )
 
@@ -228,8 +238,8 @@ def changed_row(before: Job, after: Job) -> tuple[Scalar, ...]:
         before.token,
         int(after.state),
         after.run_at_ms,
-        after.ready_at_ms,
-        after.ready_seq,
+        None if after.group_id else after.ready_at_ms,
+        None if after.group_id else after.ready_seq,
         after.attempt,
         after.starts,
         after.stalled,
@@ -316,6 +326,8 @@ class DeliveryRow(msgspec.Struct, gc=False):
     tick_ms: int | None
     flags: int
     priority: int
+    group_id: str | None
+    order_key: int | None
     size: int
     data: bytes | None
 
@@ -325,5 +337,6 @@ class DeliveryRow(msgspec.Struct, gc=False):
             self.number, self.created_ms, token, queue, self.name, self.data, self.content_type or "", self.attempt,
             self.max_attempts, self.lease_ms, self.attempt_timeout_ms, unpack_strings(self.headers), unpack_strings(self.labels),
             self.priority, self.key or "", self.starts, self.stalled, self.progress or "",
+            group_id=self.group_id or "", order_key=self.order_key or 0,
             scheduler=self.scheduler or "", tick_at_ms=self.tick_ms or 0, node=node,
         )  # fmt: skip

@@ -5,12 +5,12 @@ j.id, j.created_ms, j.queue_id, j.name, j.state, j.priority, j.run_at, j.ready_a
     j.finish_message, j.cancel_requested, j.last_token, j.last_outcome, j.last_answer, j.max_attempts, j.lease_ms,
     j.attempt_timeout_ms, j.max_stalled, j.max_starts, j.retain_completed_ms, j.retain_failed_ms, j.receipt_ttl_ms,
     j.traits, j.revision, b.backoff, b.idempotency_key, j.scheduler_id, j.scheduler, j.tick_ms, j.caused_by,
-    j.caused_by_created_ms, j.flow_id, j.flow_created_ms, j.level, j.pending, j.gate, j.past_starts
+    j.caused_by_created_ms, j.flow_id, j.flow_created_ms, j.level, j.pending, j.gate, j.past_starts, j.group_id, j.order_key
 
 -- define: LISTING_COLUMNS
 -- The columns that job list filters need.
 j.id, j.created_ms, j.queue_id, j.name, j.state, j.run_at, j.finished_at, j.finish_reason, b.idempotency_key, b.labels,
-    j.scheduler, j.flow_id, j.flow_created_ms
+    j.scheduler, j.flow_id, j.flow_created_ms, j.group_id
 
 -- define: SCHEDULER_COLUMNS
 -- The columns that scheduler_rows.to_stored reads.
@@ -28,4 +28,8 @@ id, flow_id IS NOT NULL AND EXISTS (
 -- The fields of job_rows.DeliveryRow, except for the payload, which comes last.
 j.id, j.created_ms, j.name, j.state, j.attempt, j.max_attempts, j.lease_ms, j.attempt_timeout_ms, j.starts, j.stalled,
     b.content_type, b.headers, b.labels, b.idempotency_key, p.progress, j.run_at, j.scheduler, j.tick_ms, j.traits,
-    j.priority, length(b.data)
+    j.priority, j.group_id, j.order_key, length(b.data)
+
+-- define: GROUP_HEAD
+-- The condition that a job must meet to be the head of its group. It matches the jobs_group_head index.
+group_id IS NOT NULL AND state IN (WAITING, DELAYED)

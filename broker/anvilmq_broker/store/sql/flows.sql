@@ -36,18 +36,19 @@ FROM rows WHERE true;
 -- rows: ready_seq int, traits small, attempt small, starts small, token text, worker_id text, claim_id text
 -- rows: started_at int, timeout_at int, max_attempts small, lease_ms int, attempt_timeout_ms int, max_stalled small
 -- rows: max_starts small, jitter_permille small, retain_completed_ms int, retain_failed_ms int
--- rows: receipt_ttl_ms int, expires_at int, scheduler_id int, scheduler text, tick_ms int
+-- rows: receipt_ttl_ms int, expires_at int, group_id text, order_key int, scheduler_id int, scheduler text, tick_ms int
 -- rows: flow_id int, flow_created_ms int, level small, pending small, gate text
 INSERT INTO jobs (
     id, created_ms, queue_id, name, state, priority, run_at, ready_at, ready_seq, traits, attempt, starts, token, worker_id,
     claim_id, started_at, timeout_at, max_attempts, lease_ms, attempt_timeout_ms, max_stalled, max_starts, jitter_permille,
-    retain_completed_ms, retain_failed_ms, receipt_ttl_ms, expires_at, scheduler_id, scheduler, tick_ms, flow_id,
+    retain_completed_ms, retain_failed_ms, receipt_ttl_ms, expires_at, group_id, order_key,
+    scheduler_id, scheduler, tick_ms, flow_id,
     flow_created_ms, level, pending, gate
 )
 SELECT :id, :created_ms, :queue_id, :name, :state, :priority, :run_at, :ready_at, :ready_seq, :traits, :attempt, :starts,
     :token, :worker_id, :claim_id, :started_at, :timeout_at, :max_attempts, :lease_ms, :attempt_timeout_ms, :max_stalled,
-    :max_starts, :jitter_permille, :retain_completed_ms, :retain_failed_ms, :receipt_ttl_ms, :expires_at, :scheduler_id,
-    :scheduler, :tick_ms, :flow_id, :flow_created_ms, :level, :pending, :gate
+    :max_starts, :jitter_permille, :retain_completed_ms, :retain_failed_ms, :receipt_ttl_ms, :expires_at, :group_id,
+    :order_key, :scheduler_id, :scheduler, :tick_ms, :flow_id, :flow_created_ms, :level, :pending, :gate
 FROM rows WHERE true;
 
 -- name: insert_edges
@@ -89,9 +90,10 @@ UPDATE edges SET held = 0 WHERE child_id IN (SELECT :id FROM rows) AND held = 1 
 UPDATE jobs SET
     pending = pending - :freed, state = CASE WHEN pending = :freed THEN WAITING ELSE WAITING_CHILDREN END,
     run_at = CASE WHEN pending = :freed THEN :now_ms ELSE run_at END,
-    ready_at = CASE WHEN pending = :freed THEN :now_ms END, ready_seq = CASE WHEN pending = :freed THEN jobs.id END
+    ready_at = CASE WHEN pending = :freed AND group_id IS NULL THEN :now_ms END,
+    ready_seq = CASE WHEN pending = :freed AND group_id IS NULL THEN jobs.id END
 FROM rows WHERE jobs.id = :id AND state = WAITING_CHILDREN AND gate IS NULL AND run_at <= :now_ms
-RETURNING id, created_ms, queue_id, name, state, attempt;
+RETURNING id, created_ms, queue_id, name, state, attempt, group_id;
 
 -- name: set_pending
 -- Set the number of children that each parent is waiting for.

@@ -97,6 +97,7 @@ SELECT k.key, (
 -- name: oldest_kept
 -- Get the oldest timestamp of every other kind of row that expires, and the first event number.
 SELECT
+    (SELECT min(expires_at) FROM groups WHERE expires_at IS NOT NULL),
     (SELECT min(prune_at) FROM jobs WHERE prune_at IS NOT NULL AND pinned = 0),
     (SELECT min(expires_at) FROM receipts WHERE expires_at IS NOT NULL),
     (SELECT min(used_at) FROM producers),

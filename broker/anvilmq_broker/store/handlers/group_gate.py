@@ -1,0 +1,157 @@
+"""Keeps the head of each unblocked group in the ready queue, and every other grouped job out of it (rule 3.6).
+
+Handlers only record which groups they touched. `refresh` then recomputes those groups from their jobs, with a fixed
+number of statements per queue. There is no lock that a crash or a removal could leave behind.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from itertools import islice
+from typing import Final
+
+from anvilmq_broker.domain import events
+from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.queues.groups import Group, GroupState
+from anvilmq_broker.store import protocol
+from anvilmq_broker.store.cache import Queue
+from anvilmq_broker.store.db.protocol import Row
+from anvilmq_broker.store.ready_queue import NEVER, UNKNOWN
+from anvilmq_broker.store.rows import group_rows
+from anvilmq_broker.store.schema import count_key
+from anvilmq_broker.store.transaction import Transaction
+
+_PAGE_SIZE: Final = 1_000
+
+
+def refresh(tx: Transaction) -> None:
+    """Recompute the touched groups. Buffered rows must be written first."""
+    touched, tx.staged.touched_groups = tx.staged.touched_groups, {}
+    for queue_id, changes in touched.items():
+        _recompute(tx, tx.get_or_create_queue(tx.queue_name(queue_id)), changes, {})
+
+
+def take_effects(tx: Transaction) -> list[protocol.Effect]:
+    """Return the effects that notify the dispatcher of the heads that were queued since the last call."""
+    queued, tx.staged.queued_heads = tx.staged.queued_heads, {}
+    return [protocol.Queued(queue, at_ms) for queue, at_ms in queued.items()]
+
+
+def record_starts(tx: Transaction, queue: Queue, group_ids: Sequence[str]) -> int:
+    """Recompute groups whose heads just started. Return when the first new head is ready, or NEVER."""
+    # Taking sequence numbers from the job counter lets groups and ungrouped jobs alternate within one millisecond.
+    served = dict(zip(group_ids, tx.skip_numbers(len(group_ids)), strict=True))
+    return _recompute(tx, queue, dict.fromkeys(group_ids, 0), served)
+
+
+def record_completions(tx: Transaction, numbers: Sequence[int]) -> None:
+    """Touch the groups of jobs that were completed without being loaded."""
+    for queue_id, group_id in tx.db.run_each("groups_of_jobs", numbers):
+        tx.touch_group(queue_id, group_id, -1)
+
+
+def record_failures(tx: Transaction, failed: Sequence[Job]) -> None:
+    """Halt the groups of permanently failed jobs, in the queues that are configured to do so (rule 3.2)."""
+    first: dict[tuple[int, str], Job] = {}
+    for job in failed:
+        first.setdefault((tx.get_or_create_queue(job.queue).id, job.group_id), job)
+    rows = [(*key, job.number, job.created_ms) for key, job in first.items()]
+    for key in sorted(tx.db.run_rows("halt_groups", rows, tx.now_ms)):
+        job = first[key]
+        tx.log.add_control(events.Kind.GROUP_HALTED, job.queue, job.group_id, (job.number, job.created_ms))
+
+
+def refresh_queue(tx: Transaction, queue: Queue, *, refill: bool = False) -> None:
+    """Recompute all of a queue's groups after its group settings change. Set `refill` if the rate limit changed."""
+    if refill:
+        tx.db.run("refill_group_buckets", queue.id)
+    refresh(tx)
+    groups = group_rows.scan(tx.db, queue.id, "", _PAGE_SIZE)
+    while page := {group_id: 0 for group_id, _ in islice(groups, _PAGE_SIZE)}:
+        _recompute(tx, queue, page, {})
+
+
+def forget_queue(tx: Transaction, queue: Queue) -> None:
+    """Delete the groups of a queue that has no jobs left, including their settings."""
+    tx.staged.touched_groups.pop(queue.id, None)
+    tx.db.run("delete_groups_of_queue", queue.id)
+    for state in GroupState:
+        if tx.groups_in(key := count_key(queue.id, state)):
+            tx.staged.group_counts[key] = 0
+
+
+def follow_clock(tx: Transaction, queue: Queue, back_ms: int) -> None:
+    """Keep a queue's groups running and in order after the clock was set back."""
+    tx.db.run("rewind_groups", queue.id, back_ms, tx.now_ms)
+    if tx.has_groups(queue.id):
+        tx.db.run("rewind_waiting_members", queue.id, tx.now_ms)
+        tx.db.run("rewind_order_keys", queue.id, tx.now_ms)
+    refresh_queue(tx, queue)
+
+
+def _recompute(tx: Transaction, queue: Queue, changes: Mapping[str, int], served: Mapping[str, int]) -> int:
+    """Apply each group's change in members and any start. Return when the first newly queued head is ready."""
+    now, writes = tx.now_ms, _Writes(tx, queue)
+    for group in group_rows.load(tx.db, queue.id, list(changes)):
+        group.members += changes[group.group_id]
+        if served:
+            group.record_start(now, served[group.group_id])
+        state, position = group.evaluate(now)
+        writes.place_head(group, position)
+        writes.save(group, state)
+    writes.flush()
+    return writes.earliest
+
+
+class _Writes:
+    """Buffers the changes to one queue's groups."""
+
+    def __init__(self, tx: Transaction, queue: Queue) -> None:
+        self._tx = tx
+        self._queue = queue
+        self._dequeued: list[int] = []
+        self._enqueued: list[Row] = []
+        self._saved: list[Row] = []
+        self._deleted: list[Row] = []
+        self._count_changes = [0] * len(GroupState)
+        self.earliest = NEVER
+
+    def place_head(self, group: Group, position: tuple[int, int] | None) -> None:
+        if group.queued is not None:
+            if group.queued == group.head and position == (group.queued_at, group.queued_seq):
+                return
+            self._dequeued.append(group.queued)
+        if position is not None:
+            ready_at, ready_seq = position
+            self._enqueued.append((group.head, ready_at, ready_seq, int(group.concurrency == 1)))
+            self.earliest = min(self.earliest, ready_at)
+
+    def save(self, group: Group, state: GroupState) -> None:
+        self._count_changes[group.state] -= 1
+        self._count_changes[state] += 1
+        expires_at = group.expires_at() if state is GroupState.EMPTY else None
+        if expires_at is not None and expires_at <= self._tx.now_ms:
+            self._deleted.append((self._queue.id, group.group_id))
+        else:
+            self._saved.append((
+                group.group_id, group.members, int(state), group.served_at, group.served_seq, group.rate_level,
+                group.rate_at, expires_at,
+            ))  # fmt: skip
+
+    def flush(self) -> None:
+        tx, queue, staged = self._tx, self._queue, self._tx.staged
+        if self._dequeued:
+            tx.db.run_each("dequeue_heads", self._dequeued)
+            tx.set_next_ready_at(queue, UNKNOWN)
+        if self._enqueued:
+            tx.db.run_rows("enqueue_heads", self._enqueued)
+            tx.mark_queued(queue, self.earliest)
+            staged.queued_heads[queue.name] = min(self.earliest, staged.queued_heads.get(queue.name, NEVER))
+        if self._saved:
+            tx.db.run_rows("save_groups", self._saved, queue.id)
+        if self._deleted:
+            tx.db.run_rows("delete_groups", self._deleted)
+        for state, change in enumerate(self._count_changes):
+            if change and state != GroupState.EMPTY:
+                key = count_key(queue.id, state)
+                staged.group_counts[key] = tx.groups_in(key) + change

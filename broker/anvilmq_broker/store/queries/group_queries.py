@@ -1,0 +1,113 @@
+"""Lists groups and explains what blocks them."""
+
+from __future__ import annotations
+
+from itertools import takewhile
+
+from anvilmq_broker.domain import commands, filters, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages import groups as messages
+from anvilmq_broker.domain.queues.groups import BLOCKED, Group, GroupState
+from anvilmq_broker.domain.state import WaitReason
+from anvilmq_broker.store.cache import Cache
+from anvilmq_broker.store.db.protocol import Database
+from anvilmq_broker.store.rows import group_rows
+from anvilmq_broker.store.schema import count_key, queue_of, slot_of
+
+
+def counts(cache: Cache) -> dict[tuple[str, GroupState], int]:
+    """Return the number of groups per (queue, state)."""
+    return {
+        (cache.queue_names[queue_of(key)], GroupState(slot_of(key))): total
+        for key, total in cache.group_counts.items()
+        if queue_of(key) in cache.queue_names
+    }
+
+
+def totals(cache: Cache, queue_id: int) -> tuple[int, int]:
+    """Return the number of groups in a queue, and how many of them are blocked."""
+    by_state = {state: cache.group_counts.get(count_key(queue_id, state), 0) for state in GroupState}
+    return sum(by_state.values()), sum(by_state[state] for state in BLOCKED)
+
+
+def get_group(cache: Cache, db: Database, query: messages.GetGroup, now_ms: int) -> messages.GroupFound | Rejection:
+    if (queue := cache.queues.get(query.queue)) is not None:
+        (group,) = group_rows.load(db, queue.id, [query.group_id])
+        if group.state != GroupState.EMPTY:
+            return messages.GroupFound(to_record(db, queue.id, group, now_ms))
+    return rejections.group_not_found(query.queue, query.group_id)
+
+
+def list_groups(cache: Cache, db: Database, query: messages.ListGroups, now_ms: int) -> messages.GroupPage:
+    queue = cache.queues.get(query.queue)
+    if queue is None:
+        return messages.GroupPage([], None)
+    group_ids, cursor = _page(db, queue.id, query)
+    groups = group_rows.load(db, queue.id, group_ids) if group_ids else []
+    if query.blocked_only:
+        # A group that is stored as delayed may have become due since.
+        groups = [group for group in groups if group.evaluate(now_ms)[0] in BLOCKED]
+    groups.sort(key=lambda group: group.group_id)
+    return messages.GroupPage([to_record(db, queue.id, group, now_ms) for group in groups], cursor)
+
+
+def _page(db: Database, queue_id: int, query: messages.ListGroups) -> tuple[list[str], str | None]:
+    """Return the matching IDs and the ID at which the next page starts."""
+    group_ids: list[str] = []
+    rows = group_rows.scan(db, queue_id, query.after or query.prefix, max(query.limit + 1, 100))
+    for scanned, (group_id, state) in enumerate(takewhile(lambda row: row[0].startswith(query.prefix), rows)):
+        if len(group_ids) == query.limit or scanned == filters.MAX_SCANNED_ROWS:
+            return group_ids, group_id
+        if state in BLOCKED if query.blocked_only else state != GroupState.EMPTY:
+            group_ids.append(group_id)
+    return group_ids, None
+
+
+def to_record(db: Database, queue_id: int, group: Group, now_ms: int) -> messages.GroupRecord:
+    head, wait, age_ms = head_of(db, group), None, 0
+    if head is not None:
+        due_at = group.due_at(group.head_run_at, group.head_order_key)
+        wait = explain(db, queue_id, group, head, due_at, now_ms) or commands.Wait(WaitReason.NEXT, since_at_ms=due_at)
+        age_ms = max(0, now_ms - due_at)
+    return messages.GroupRecord(
+        group_id=group.group_id,
+        head=head,
+        head_wait=wait,
+        pending=group.members - group.active,
+        active=group.active,
+        head_age_ms=age_ms,
+        paused=group.paused_at is not None,
+        halted_by=_halted_by(db, queue_id, group),
+        concurrency=group.concurrency,
+        rate_limit=group.rate_limit,
+    )
+
+
+def explain(
+    db: Database, queue_id: int, group: Group, member: commands.JobRef, due_at: int, now_ms: int
+) -> commands.Wait | None:
+    """Explain how the group holds back a member that is due at `due_at`, or return None if it does not."""
+    if due_at > now_ms:
+        return commands.Wait(WaitReason.DELAY, since_at_ms=member.created_ms, until_at_ms=due_at)
+    state, _ = group.evaluate(now_ms)
+    if state in (GroupState.PAUSED, GroupState.HALTED):
+        since = group.halted_at or group.paused_at or 0
+        return commands.Wait(WaitReason.GROUP_PAUSED, _halted_by(db, queue_id, group), since_at_ms=since)
+    if state is GroupState.BUSY:
+        ((number, created_ms, worker_id, started_at),) = db.run("group_active_job", queue_id, group.group_id)
+        return commands.Wait(WaitReason.GROUP_BUSY, commands.JobRef(number, created_ms), worker_id, started_at)
+    if (head_due_at := group.due_at(group.head_run_at, group.head_order_key)) > now_ms:
+        return commands.Wait(WaitReason.GROUP_BACKOFF, head_of(db, group), since_at_ms=due_at, until_at_ms=head_due_at)
+    if (until := group.rate_limited_until()) > now_ms:
+        return commands.Wait(WaitReason.RATE_LIMITED, since_at_ms=due_at, until_at_ms=until, by_group=True)
+    return None
+
+
+def head_of(db: Database, group: Group) -> commands.JobRef | None:
+    return None if group.head is None else commands.JobRef(group.head, db.scalar("group_head_created", group.head))
+
+
+def _halted_by(db: Database, queue_id: int, group: Group) -> commands.JobRef | None:
+    if group.halted_at is None:
+        return None
+    return commands.JobRef(*db.run("group_halted_by", queue_id, group.group_id)[0])

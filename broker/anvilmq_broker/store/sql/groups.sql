@@ -1,0 +1,201 @@
+-- name: insert_grouped_jobs
+-- Insert grouped jobs that otherwise have default options. They enter the ready queue through `enqueue_heads`.
+-- params: created_ms int
+-- rows: id int, queue_id small, name text, state small, priority small, run_at int, group_id text, order_key int
+INSERT INTO jobs (id, created_ms, queue_id, name, state, priority, run_at, group_id, order_key)
+SELECT :id, :created_ms, :queue_id, :name, :state, :priority, :run_at, :group_id, :order_key
+FROM rows WHERE true;
+
+-- name: group_defaults
+-- Get the settings that a queue applies to its groups.
+-- params: queue_id small
+SELECT group_concurrency, ordering_delay_ms, group_rate_max, group_rate_window_ms FROM queues WHERE id = :queue_id;
+
+-- name: get_groups
+-- Get the fields of domain.queues.groups.Group. The columns of `g` are NULL for a group that has no row.
+-- params: queue_id small
+-- each: group_id text
+SELECT
+    :group_id,
+    (SELECT count(*) FROM jobs WHERE queue_id = :queue_id AND group_id = :group_id AND state = ACTIVE),
+    h.id, coalesce(h.run_at, 0), coalesce(h.order_key, 0), q.id, q.ready_at, q.ready_seq,
+    g.members, g.state, g.served_at, g.served_seq, g.rate_level, g.rate_at, g.paused_at, g.halted_at, g.limited_until,
+    g.concurrency, g.rate_max, g.rate_window_ms
+FROM rows
+LEFT JOIN groups AS g ON g.queue_id = :queue_id AND g.group_id = :group_id
+LEFT JOIN jobs AS q ON q.queue_id = :queue_id AND q.group_id = :group_id AND q.ready_at IS NOT NULL
+LEFT JOIN jobs AS h ON h.id = (
+    SELECT m.id FROM jobs AS m WHERE queue_id = :queue_id AND group_id = :group_id AND GROUP_HEAD
+    ORDER BY m.order_key, m.id LIMIT 1
+);
+
+-- name: groups_of_jobs
+-- Get the group of each job that has one.
+-- each: id int
+SELECT j.queue_id, j.group_id FROM rows CROSS JOIN jobs AS j ON j.id = :id WHERE j.order_key IS NOT NULL;
+
+-- name: dequeue_heads
+-- Take jobs out of the ready queue. This must precede `enqueue_heads`, because uniqueness is checked row by row.
+-- each: id int
+UPDATE jobs SET ready_at = NULL, ready_seq = NULL WHERE id IN (SELECT :id FROM rows);
+
+-- name: enqueue_heads
+-- Put group heads in the ready queue. If `solo` is set, a unique index also prevents a second active job.
+-- rows: id int, ready_at int, ready_seq int, solo small
+UPDATE jobs SET ready_at = :ready_at, ready_seq = :ready_seq, solo = :solo FROM rows WHERE jobs.id = :id;
+
+-- name: save_groups
+-- Save the columns that change as jobs are added, started and finished.
+-- params: queue_id small
+-- rows: group_id text, members int, state small, served_at int, served_seq int, rate_level int, rate_at int
+-- rows: expires_at int
+INSERT INTO groups (queue_id, group_id, members, state, served_at, served_seq, rate_level, rate_at, expires_at)
+SELECT :queue_id, :group_id, :members, :state, :served_at, :served_seq, :rate_level, :rate_at, :expires_at
+FROM rows WHERE true
+ON CONFLICT (queue_id, group_id) DO UPDATE SET
+    members = excluded.members, state = excluded.state, served_at = excluded.served_at, served_seq = excluded.served_seq,
+    rate_level = excluded.rate_level, rate_at = excluded.rate_at, expires_at = excluded.expires_at;
+
+-- name: save_group_controls
+-- Save the columns that clients control. `halted_by` is ignored once `halted_at` is NULL.
+-- params: queue_id small, group_id text, paused_at int, halted_at int, limited_until int, concurrency small
+-- params: rate_max int, rate_window_ms int, rate_level int
+INSERT INTO groups (queue_id, group_id, paused_at, limited_until, concurrency, rate_max, rate_window_ms)
+VALUES (:queue_id, :group_id, :paused_at, :limited_until, :concurrency, :rate_max, :rate_window_ms)
+ON CONFLICT (queue_id, group_id) DO UPDATE SET
+    paused_at = :paused_at, halted_at = :halted_at, limited_until = :limited_until, concurrency = :concurrency,
+    rate_max = :rate_max, rate_window_ms = :rate_window_ms, rate_level = :rate_level, expires_at = NULL;
+
+-- name: halt_groups
+-- Halt the groups of failed jobs if their queue's failure policy is HALT (2). Return the newly halted groups.
+-- params: now_ms int
+-- rows: queue_id small, group_id text, job_id int, created_ms int
+INSERT INTO groups (queue_id, group_id, halted_by, halted_by_created_ms, halted_at)
+SELECT :queue_id, :group_id, :job_id, :created_ms, :now_ms
+FROM rows CROSS JOIN queues AS q ON q.id = :queue_id WHERE q.group_failure_policy = 2
+ON CONFLICT (queue_id, group_id) DO UPDATE SET
+    halted_by = excluded.halted_by, halted_by_created_ms = excluded.halted_by_created_ms, halted_at = excluded.halted_at,
+    expires_at = NULL
+WHERE groups.halted_at IS NULL
+RETURNING queue_id, group_id;
+
+-- name: expired_groups
+-- List the empty groups whose rate limits have ended.
+-- params: now_ms int, page small
+SELECT queue_id, group_id FROM groups WHERE expires_at IS NOT NULL AND expires_at <= :now_ms
+ORDER BY expires_at LIMIT :page;
+
+-- name: delete_groups
+-- Delete groups.
+-- rows: queue_id small, group_id text
+DELETE FROM groups WHERE rowid IN (
+    SELECT g.rowid FROM rows CROSS JOIN groups AS g ON g.queue_id = :queue_id AND g.group_id = :group_id
+);
+
+-- name: delete_groups_of_queue
+-- Delete all of a queue's groups.
+-- params: queue_id small
+DELETE FROM groups WHERE queue_id = :queue_id;
+
+-- name: refill_group_buckets
+-- Refill the token buckets of the groups that use their queue's rate limit.
+-- params: queue_id small
+UPDATE groups SET rate_level = 0 WHERE queue_id = :queue_id AND rate_max IS NULL AND rate_level > 0;
+
+-- name: groups_from
+-- Get a page of a queue's groups, starting at the given ID.
+-- params: queue_id small, first text, page small
+SELECT group_id, state FROM groups WHERE queue_id = :queue_id AND group_id >= :first ORDER BY group_id LIMIT :page;
+
+-- name: group_head_created
+-- Get the creation time of a group's head, which is part of its public ID.
+-- params: id int
+SELECT created_ms FROM jobs WHERE id = :id;
+
+-- name: group_active_job
+-- Get a group's oldest active job.
+-- params: queue_id small, group_id text
+SELECT id, created_ms, worker_id, started_at FROM jobs WHERE id = (
+    SELECT min(id + 0) FROM jobs WHERE queue_id = :queue_id AND group_id = :group_id AND state = ACTIVE
+);
+
+-- name: group_halted_by
+-- Get the job whose failure halted a group.
+-- params: queue_id small, group_id text
+SELECT halted_by, halted_by_created_ms FROM groups WHERE queue_id = :queue_id AND group_id = :group_id;
+
+-- name: group_members_before
+-- Count the jobs ahead of a position in a group, up to a limit.
+-- params: queue_id small, group_id text, order_key int, id int, max_rows small
+SELECT count(*) FROM (
+    SELECT 1 FROM jobs
+    WHERE queue_id = :queue_id AND group_id = :group_id AND GROUP_HEAD AND (order_key, id) < (:order_key, :id)
+    LIMIT :max_rows
+);
+
+-- name: set_group_counts
+-- Store the number of groups by count key.
+-- pairs: id int, total int
+INSERT INTO group_counts (id, total) SELECT :id, :total
+FROM rows WHERE true
+ON CONFLICT (id) DO UPDATE SET total = excluded.total;
+
+-- name: all_group_counts
+-- Load the group counts at startup.
+SELECT id, total FROM group_counts WHERE id > 0 ORDER BY id;
+
+-- name: rewind_groups
+-- After the clock is set back, shift the times that would hold a queue's groups back.
+-- params: queue_id small, back_ms int, now_ms int
+UPDATE groups SET
+    served_at = CASE WHEN served_at > :now_ms THEN :now_ms ELSE served_at END,
+    rate_at = CASE WHEN rate_at > :now_ms THEN rate_at - :back_ms ELSE rate_at END,
+    limited_until = limited_until - :back_ms
+WHERE queue_id = :queue_id;
+
+-- name: rewind_waiting_members
+-- After the clock is set back, keep the waiting jobs behind each head due.
+-- params: queue_id small, now_ms int
+UPDATE jobs SET run_at = :now_ms
+WHERE queue_id = :queue_id AND state = WAITING AND group_id IS NOT NULL AND run_at > :now_ms;
+
+-- name: rewind_order_keys
+-- After the clock is set back, cap default order keys at the current time, so that new jobs still sort after them.
+-- params: queue_id small, now_ms int
+UPDATE jobs SET order_key = :now_ms, order_rewound = 1
+WHERE queue_id = :queue_id AND order_key > :now_ms AND (order_key = created_ms OR order_rewound = 1);
+
+-- name: export_groups
+-- Export all groups.
+SELECT
+    queue_id, group_id, members, state, served_at, served_seq, rate_level, rate_at, paused_at, halted_at, halted_by,
+    limited_until, concurrency, rate_max, rate_window_ms, expires_at
+FROM groups ORDER BY queue_id, group_id;
+
+-- name: derived_group_members_differ
+-- Count the groups whose stored number of unfinished jobs disagrees with the rows.
+SELECT count(*) FROM (
+    SELECT 1 FROM (
+        SELECT queue_id, group_id, members FROM groups
+        UNION ALL
+        SELECT queue_id, group_id, -1 FROM jobs WHERE group_id IS NOT NULL AND state < COMPLETED
+    ) GROUP BY queue_id, group_id HAVING sum(members) <> 0
+);
+
+-- name: derived_group_counts_differ
+-- Count the stored group counts that disagree with the rows.
+SELECT count(*) FROM (
+    SELECT 1 FROM (
+        SELECT id, total FROM group_counts UNION ALL SELECT queue_id * 16 + state, -1 FROM groups WHERE state > 0
+    ) GROUP BY id HAVING sum(total) <> 0
+);
+
+-- name: derived_group_head_misplaced
+-- Count the groups that have the wrong job in the ready queue, or none although one could start.
+SELECT count(*) FROM groups AS g CROSS JOIN queues AS q ON q.id = g.queue_id
+WHERE coalesce((SELECT id FROM jobs WHERE queue_id = g.queue_id AND group_id = g.group_id AND ready_at IS NOT NULL), 0)
+<> coalesce(CASE WHEN g.paused_at IS NULL AND g.halted_at IS NULL AND coalesce(g.concurrency, q.group_concurrency) > (
+    SELECT count(*) FROM jobs WHERE queue_id = g.queue_id AND group_id = g.group_id AND state = ACTIVE
+) THEN (
+    SELECT id FROM jobs WHERE queue_id = g.queue_id AND group_id = g.group_id AND GROUP_HEAD ORDER BY order_key, id LIMIT 1
+) END, 0);

@@ -1,0 +1,122 @@
+"""Pausing, halting, limiting and listing groups."""
+
+import pytest
+
+from anvilmq_broker.domain import commands, events
+from anvilmq_broker.domain.messages.groups import GetGroup, LimitGroup, ListGroups, PauseGroup, ResumeGroup, UpdateGroup
+from anvilmq_broker.domain.queues.token_bucket import RateLimit
+from anvilmq_broker.domain.state import WaitReason
+from tests.support.bundles import QUEUE, fail, new_job
+from tests.support.rules import rule
+from tests.unit.conformance.grouping import configure, group, member, members, names, run_all
+
+pytestmark = pytest.mark.usefixtures("consistent_store")
+
+
+@rule("3.5")
+def test_pause_applies_to_later_jobs_and_survives_a_restart(store):
+    store.send(PauseGroup(QUEUE, "a"))
+    held, *_ = store.add(*members("a1 b1 c1"))
+    store.send(PauseGroup(QUEUE, "b"))
+    store.reopen()
+    assert run_all(store) == "c1"
+    assert store.job(held).wait.reason == WaitReason.GROUP_PAUSED
+    store.send(ResumeGroup(QUEUE, "a"))
+    assert run_all(store) == "a1"
+    assert store.query(GetGroup(QUEUE, "a")).reason == "GROUP_NOT_FOUND"
+
+
+@rule("3.2")
+def test_halted_group_runs_the_retried_job_first_once_resumed(store):
+    configure(store, group_failure_policy=2)
+    failed, held, _ = store.add(*members("a1 a2 b1"))
+    store.settle(fail(store.start(), non_retryable=True))
+    store.reopen()
+    assert group(store).halted_by == store.job(held).wait.holder == failed
+    store.send(commands.RetryJob(failed))
+    assert run_all(store) == "b1"
+    store.batch(ResumeGroup(QUEUE, "a"), ResumeGroup(QUEUE, "a"))
+    assert group(store).halted_by is None
+    assert run_all(store) == "a1 a2"
+    logged = [events.Kind(kind).name for _, _, _, _, _, kind, *_ in store.rows()["events"]]
+    assert [kind for kind in logged if "GROUP" in kind] == ["GROUP_HALTED", "GROUP_RESUMED"]
+
+
+@rule("3.5")
+def test_own_concurrency_overrides_the_queue_until_it_is_cleared(store):
+    assert store.send(UpdateGroup(QUEUE, "a", concurrency=2)).group.concurrency == 2
+    store.add(*members("a1 a2 a3 b1 b2"))
+    assert names(store.claim(9)) == "a1 b1 a2"
+    record = store.send(UpdateGroup(QUEUE, "a", concurrency=0)).group
+    assert (record.concurrency, record.active, record.pending) == (1, 2, 1)
+
+
+@rule("3.5")
+def test_rate_limit_allows_a_burst_and_then_refills_evenly(store):
+    limit = UpdateGroup(QUEUE, "a", concurrency=9, rate_limit=RateLimit(2, 1_000))
+    store.send(limit)
+    *_, last = store.add(*members("a1 a2 a3 a4"))
+    assert names(store.claim(9)) == "a1 a2"
+    store.send(limit)
+    store.reopen()
+    store.clock.advance(499)
+    assert store.claim(9) == []
+    wait = store.job(last).wait
+    assert (wait.reason, wait.by_group, wait.until_at_ms) == (WaitReason.RATE_LIMITED, True, store.now_ms + 1)
+    store.clock.advance(1)
+    assert names(store.claim(9)) == "a3"
+    store.send(UpdateGroup(QUEUE, "a", rate_limit=RateLimit(1, 9_000)))
+    assert names(store.claim(9)) == "a4"
+
+
+@rule("3.5")
+def test_emptying_a_group_does_not_reset_its_rate_limit(store):
+    configure(store, group_rate_max=1, group_rate_window_ms=1_000)
+    store.add(member("a1"))
+    assert run_all(store) == "a1"
+    assert store.query(ListGroups(QUEUE)).groups == []
+    store.prune_all()
+    store.add(*members("a2 b1"))
+    assert run_all(store) == "b1"
+    store.clock.advance(1_000)
+    assert run_all(store) == "a2"
+    store.clock.advance(1_000)
+    assert store.store.prune_at_ms() <= store.now_ms
+    store.prune_all()
+    assert store.rows()["groups"] == []
+
+
+@rule("3.5")
+def test_temporary_limit_ends_on_time_or_when_lifted(store):
+    for group_id in "ab":
+        assert store.send(LimitGroup(QUEUE, group_id, 100)).until_ms == store.now_ms + 100
+    store.add(*members("a1 b1"))
+    store.reopen()
+    store.send(LimitGroup(QUEUE, "b", 0))
+    assert run_all(store) == "b1"
+    store.clock.advance(100)
+    assert run_all(store) == "a1"
+
+
+@rule("3.5")
+def test_blocked_listing_explains_each_group(store):
+    store.add(*members("a1 a2 b1 c1"), member("d1", delay_ms=9), member("e1", delay_ms=1))
+    store.start()
+    store.send(PauseGroup(QUEUE, "b"))
+    store.clock.advance(1)
+    blocked = store.query(ListGroups(QUEUE, blocked_only=True)).groups
+    assert {one.group_id: one.head_wait.reason.name for one in blocked} == {
+        "a": "GROUP_BUSY",
+        "b": "GROUP_PAUSED",
+        "d": "DELAY",
+    }
+
+
+@rule("3.5")
+def test_listing_pages_through_a_prefix(store):
+    matching = ["t%", 't%"', "t%1", "t%é", "t%\U0010ffff!"]
+    store.add(*(new_job(group_id=group_id) for group_id in ("t1", "s", *reversed(matching))))
+    first = store.query(ListGroups(QUEUE, "t%", limit=3))
+    second = store.query(ListGroups(QUEUE, "t%", limit=3, after=first.next))
+    assert [one.group_id for one in first.groups + second.groups] == matching
+    assert second.next is None
