@@ -108,6 +108,11 @@ class Histogram:
         buckets.counts[bisect_left(self.bounds, value)] += times
         buckets.sum += value * times
 
+    def counts(self, labels: Labels) -> list[int]:
+        """Return the number of observations in each bucket."""
+        buckets = self.samples.get(labels)
+        return buckets.counts if buckets else [0] * (len(self.bounds) + 1)
+
     def family(self) -> Family:
         """Return a serializable copy of the current values."""
         samples = [Sample(list(labels), b.sum, list(b.counts)) for labels, b in self.samples.items()]
@@ -121,6 +126,13 @@ class QueueNames:
 
     def __init__(self) -> None:
         self._names: dict[str, str] = {}
+
+    def __contains__(self, queue: str) -> bool:
+        return queue in self._names
+
+    def has_own_label(self, queue: str) -> bool:
+        """Return whether all of the queue's activity so far was recorded under its own name."""
+        return queue in self._names or len(self._names) < MAX_QUEUES
 
     def __call__(self, queue: str) -> str:
         """Return the label value for a queue."""

@@ -30,6 +30,11 @@ def policy(**fields: Any) -> commands.PolicyPatch:
     return commands.PolicyPatch(**fields)
 
 
+def configure(queue: str = QUEUE, **settings: Any) -> commands.UpdateQueue:
+    """Build a command that changes the given queue settings."""
+    return commands.UpdateQueue(queue, commands.QueueSettings(**settings), list(settings))
+
+
 def slots(count: int, worker_id: str = WORKER) -> list[Slot]:
     """Return `count` idle slots of one worker."""
     return [Slot(worker_id)] * count

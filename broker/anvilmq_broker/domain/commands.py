@@ -82,6 +82,22 @@ from anvilmq_broker.domain.messages.owners import (
     ReleasedDefinition,
     ReleaseDefinition,
 )
+from anvilmq_broker.domain.messages.queues import (
+    ApplyQueue,
+    GetQueue,
+    GetQueueMetrics,
+    LimitQueue,
+    ListQueues,
+    QueueChanged,
+    QueueControls,
+    QueueMetricPoint,
+    QueueMetrics,
+    QueuePage,
+    QueueRecord,
+    QueueSettings,
+    ResetQueue,
+    UpdateQueue,
+)
 from anvilmq_broker.domain.messages.receipts import (
     DeleteReceipt,
     FreedReceipt,
@@ -151,6 +167,7 @@ __all__ = [
     "AddJobs",
     "AddedFlows",
     "AddedJobs",
+    "ApplyQueue",
     "AttemptRecord",
     "CancelFlow",
     "CancelJob",
@@ -196,6 +213,8 @@ __all__ = [
     "GetFlows",
     "GetInfo",
     "GetJob",
+    "GetQueue",
+    "GetQueueMetrics",
     "GetReceipt",
     "GetScheduler",
     "GetTemplate",
@@ -211,10 +230,12 @@ __all__ = [
     "JobRecord",
     "JobRef",
     "LeaseRef",
+    "LimitQueue",
     "ListDefinitions",
     "ListFlows",
     "ListJobLogs",
     "ListJobs",
+    "ListQueues",
     "ListReceipts",
     "ListSchedulers",
     "ListTemplates",
@@ -238,6 +259,13 @@ __all__ = [
     "Pruned",
     "Query",
     "QueryResult",
+    "QueueChanged",
+    "QueueControls",
+    "QueueMetricPoint",
+    "QueueMetrics",
+    "QueuePage",
+    "QueueRecord",
+    "QueueSettings",
     "RanTemplate",
     "ReanchorSchedulers",
     "Reanchored",
@@ -251,6 +279,7 @@ __all__ = [
     "Renew",
     "Renewed",
     "Report",
+    "ResetQueue",
     "RetriedFlow",
     "RetriedJob",
     "RetryFlow",
@@ -279,6 +308,7 @@ __all__ = [
     "TriggerScheduler",
     "TriggeredScheduler",
     "Undeliver",
+    "UpdateQueue",
     "UpsertScheduler",
     "UpsertTemplate",
     "UpsertedScheduler",
@@ -296,6 +326,7 @@ JobCommand = RetryJob | DeleteJob
 JobOutcome = RetriedJob | DeletedJobs
 FlowCommand = AddFlows | MergeFlow | CancelFlow | RetryFlow
 FlowOutcome = AddedFlows | MergedFlow | CancelledFlow | RetriedFlow
+QueueCommand = UpdateQueue | ApplyQueue | ResetQueue | LimitQueue
 TemplateCommand = UpsertTemplate | DeleteTemplate | RunTemplate
 TemplateOutcome = UpsertedTemplate | DeletedTemplate | RanTemplate
 SchedulerCommand = (
@@ -325,6 +356,7 @@ Command = (
     | JobCommand
     | GroupCommand
     | FlowCommand
+    | QueueCommand
     | TemplateCommand
     | SchedulerCommand
 )
@@ -341,6 +373,7 @@ Outcome = (
     | groups.GroupFound
     | groups.LimitedGroup
     | FlowOutcome
+    | QueueChanged
     | TemplateOutcome
     | SchedulerOutcome
     | Rejection
@@ -357,6 +390,9 @@ Query = (
     | GetReceipt
     | ListReceipts
     | ListWorkers
+    | GetQueue
+    | ListQueues
+    | GetQueueMetrics
     | GetInfo
     | GetScheduler
     | ListSchedulers
@@ -373,6 +409,8 @@ QueryResult = (
     | ReceiptFound
     | ReceiptPage
     | WorkerPage
+    | QueuePage
+    | QueueMetrics
     | Info
     | SchedulerFound
     | SchedulerPage

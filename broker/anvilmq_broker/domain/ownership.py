@@ -1,4 +1,4 @@
-"""Decide who can change a scheduler or template that a custom resource manages (rule 6.7).
+"""Decide who can change a scheduler, template or queue that a custom resource manages (rule 6.7).
 
 Only the owning resource can change such a definition. A resource that is recreated with the same kind, namespace and
 name takes over, even though its uid is new.
@@ -28,7 +28,7 @@ def check_upsert(
     """Return a rejection if the caller is not allowed to change an existing definition.
 
     Args:
-        kind: "scheduler" or "template".
+        kind: "scheduler", "template" or "queue".
         stored: The definition's current owner.
         caller: The owner named in the request.
         adopt: Whether the caller can take over a definition that has no owner.

@@ -181,6 +181,22 @@ def receipt_not_found(queue: str, name: str, key: str) -> Rejection:
     )
 
 
+def queue_not_found(queue: str) -> Rejection:
+    message = f"queue {queue!r} not found; run `anvilmq queue list` to see the existing queues"
+    return Rejection("QUEUE_NOT_FOUND", message, "queue", {"queue": queue})
+
+
+def queue_revision_mismatch(queue: str, revision: int) -> Rejection:
+    message = f"queue {queue!r} is now at revision {revision}; fetch it again and retry"
+    return Rejection("REVISION_MISMATCH", message, "if_revision", {"revision": str(revision)})
+
+
+def queue_has_settings(queue: str) -> Rejection:
+    """Reject a resource that would overwrite settings that were made through the API."""
+    message = f"queue {queue!r} already has different settings; run `anvilmq queue reset {queue}`, or set adopt"
+    return Rejection("NAME_CONFLICT", message, "queue", {"kind": "", "namespace": "", "name": ""})
+
+
 def scheduler_not_found(name: str) -> Rejection:
     return Rejection("SCHEDULER_NOT_FOUND", f"scheduler {name!r} not found", "name", {"name": name})
 
@@ -190,7 +206,7 @@ def owned_by_crd(name: str, owner: commands.Owner, verb: str, kind: str = "sched
 
     Args:
         verb: "edit", "delete", "suspend" or "resume".
-        kind: "scheduler" or "template".
+        kind: "scheduler", "template" or "queue".
     """
     resource = f"{owner.kind.lower()} {owner.name}"
     prefix = f"kubectl -n {owner.namespace}"

@@ -133,6 +133,7 @@ class DefinitionType(IntEnum):
 
     SCHEDULER = 1
     TEMPLATE = 2
+    QUEUE = 3
 
 
 # These hold an enum value, or 0 when unset. msgspec cannot decode a union of an IntEnum and a literal 0.

@@ -38,11 +38,20 @@ class Inbox:
     therefore deferred until the next write, for at most `linger_ms`. A value of 0 disables this.
     """
 
-    def __init__(self, hub: Hub, memory: Memory, clock: Clock, telemetry: Telemetry, linger_ms: int = 0) -> None:
+    def __init__(
+        self,
+        hub: Hub,
+        memory: Memory,
+        clock: Clock,
+        telemetry: Telemetry,
+        limits_concurrency: Callable[[str], bool],
+        linger_ms: int = 0,
+    ) -> None:
         self._hub = hub
         self._memory = memory
         self._clock = clock
         self._telemetry = telemetry
+        self._limits_concurrency = limits_concurrency
         self._linger_ms = linger_ms
         self._deferred: list[Item] = []
         self._linger_deadline_ms = 0.0
@@ -126,13 +135,15 @@ class Inbox:
         return not any(self._is_awaited(cast("commands.Settle", item.command)) for item in settlements)
 
     def _is_awaited(self, command: commands.Settle) -> bool:
-        """Return whether a client or a parent job may be waiting for this settlement."""
+        """Return whether a client or another job may be waiting for this settlement."""
         if not command.patient:
             return True
         find, is_watched = self._memory.leases.find, self._memory.watches.is_watched
         for item in command.items:
             lease = find(item.token)
             if item.outcome != _COMPLETE or lease is None or lease.awaited or is_watched(item.number):
+                return True
+            if self._limits_concurrency(lease.queue):
                 return True
         return False
 

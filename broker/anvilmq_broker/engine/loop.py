@@ -74,8 +74,8 @@ class Engine:
         self._telemetry = telemetry
         self._time = BrokerTime(clock)
         self.memory = Memory(clock, telemetry)
-        self._inbox = Inbox(hub, self.memory, clock, telemetry, linger_ms)
-        self._reader = Reader(store, self.memory.leases, self.memory.sessions, durability)
+        self._inbox = Inbox(hub, self.memory, clock, telemetry, store.limits_concurrency, linger_ms)
+        self._reader = Reader(store, self.memory.leases, self.memory.sessions, telemetry, durability)
         self._pruner = Pruner(clock, store.prune_at_ms)
         self._maintenance_ms: float | None = None
         self._iteration_ms = 0.0
@@ -152,7 +152,7 @@ class Engine:
             memory.leases,
             state_counts,
             self._store.group_counts(),
-        )
+        ) + self._telemetry.queue_limits(self._store.queue_controls(), now_ms)
 
     def _transact(self, iteration: Iteration, chunks: Iterable[list[Item]]) -> None:
         now_ms = iteration.now_ms = self._time.now_ms()

@@ -80,6 +80,7 @@ class Memory:
     def restore(self, opening: protocol.Opening, now_ms: int) -> None:
         """Load the state found in the store at startup. Every active job gets a full new lease (rule 1.5)."""
         mono = self._clock.monotonic_ms()
+        self._telemetry.history.advance(now_ms)
         self.scheduler.restore(opening.ticks, now_ms)
         for held in opening.leases:
             self.leases.restore(held, mono)
@@ -185,6 +186,7 @@ class Memory:
     def apply_commit(self, iteration: Iteration, now_ms: int) -> None:
         """Apply a committed batch's effects to leases, timers, watches and metrics, and queue the session notices."""
         mono, out = self._clock.monotonic_ms(), _Outgoing()
+        self._telemetry.history.advance(now_ms)
         starts: list[protocol.Started] = []
         for effect in iteration.effects:
             kind = type(effect)

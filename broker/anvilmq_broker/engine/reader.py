@@ -11,6 +11,7 @@ from anvilmq_broker.domain.jobs import view
 from anvilmq_broker.domain.state import TERMINAL, State, WaitReason
 from anvilmq_broker.engine.leases import Leases
 from anvilmq_broker.engine.sessions import Sessions
+from anvilmq_broker.engine.telemetry import Telemetry
 from anvilmq_broker.store import protocol
 
 MAX_PAGE_BYTES: Final = 4 << 20
@@ -19,10 +20,13 @@ MAX_PAGE_BYTES: Final = 4 << 20
 class Reader:
     """Executes queries. It is only used between batches, so it sees only committed state."""
 
-    def __init__(self, store: protocol.Store, leases: Leases, sessions: Sessions, durability: int) -> None:
+    def __init__(
+        self, store: protocol.Store, leases: Leases, sessions: Sessions, telemetry: Telemetry, durability: int
+    ) -> None:
         self._store = store
         self._leases = leases
         self._sessions = sessions
+        self._telemetry = telemetry
         self._durability = durability
 
     def execute(self, query: commands.Query, now_ms: int) -> commands.QueryResult:
@@ -32,6 +36,10 @@ class Reader:
                 return self._sessions.list_workers(query)
             case commands.GetInfo():
                 return commands.Info(now_ms, self._store.schema_version, self._durability)
+            case commands.GetQueue() | commands.ListQueues():
+                return self._annotate_queues(self._store.query(query, now_ms))
+            case commands.GetQueueMetrics():
+                return self._queue_metrics(query, now_ms)
             case commands.WaitJob():
                 return self._annotate_job(self._store.query(commands.GetJob(query.ref, query.full), now_ms))
             case commands.GetJob():
@@ -64,6 +72,24 @@ class Reader:
         if any(job.state == State.ACTIVE for job in jobs):
             jobs = [self._with_lease(job) if job.state == State.ACTIVE else job for job in jobs]
         return msgspec.structs.replace(response, jobs=jobs, next=after)
+
+    def _annotate_queues(self, response: commands.QueryResult) -> commands.QueryResult:
+        if not isinstance(response, commands.QueuePage):
+            return response
+        workers, activity = self._sessions.worker_counts(), self._telemetry.queue_totals()
+        queues = []
+        for queue in response.queues:
+            added, completed, failed, *_ = activity.get(queue.name, [0, 0, 0])
+            totals = (added, completed, failed) if self._telemetry.tracks(queue.name) else None
+            queues.append(msgspec.structs.replace(queue, workers=workers[queue.name], totals=totals))
+        return commands.QueuePage(queues, response.next)
+
+    def _queue_metrics(self, query: commands.GetQueueMetrics, now_ms: int) -> commands.QueryResult:
+        response = self._store.query(commands.GetQueue(query.queue), now_ms)
+        if not isinstance(response, commands.QueuePage):
+            return response
+        telemetry = self._telemetry
+        return commands.QueueMetrics(telemetry.history.points(query, now_ms) if telemetry.tracks(query.queue) else [])
 
     def _with_lease(self, job: commands.JobRecord) -> commands.JobRecord:
         return msgspec.structs.replace(job, lease_expires_at_ms=self._leases.expires_at_ms(job.number))

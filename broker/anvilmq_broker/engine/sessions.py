@@ -6,6 +6,7 @@ added to `PendingNotices` to be sent after the commit.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from itertools import count
 from typing import Final
@@ -211,6 +212,12 @@ class Sessions:
     def is_served(self, queue: str) -> bool:
         """Return whether a session or a recent ClaimJobs caller serves the queue (rule 9.9)."""
         return self._dispatcher.is_served(queue) or any(queue in caller.queues for caller in self._recent_callers())
+
+    def worker_counts(self) -> Counter[str]:
+        """Count the sessions and recent ClaimJobs callers that serve each queue."""
+        workers = {(queue, session.worker.worker_id) for queue, session in self.by_queue()}
+        workers |= {(queue, caller.worker.worker_id) for caller in self._recent_callers() for queue in caller.queues}
+        return Counter(queue for queue, _ in workers)
 
     def by_queue(self) -> Iterator[tuple[str, Session]]:
         """Yield a (queue, session) pair for each queue of each pool."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final
 
@@ -9,9 +10,12 @@ import structlog
 
 from anvilmq_broker import metrics
 from anvilmq_broker.domain.client_ids import unscoped
+from anvilmq_broker.domain.commands import QueueControls
+from anvilmq_broker.domain.queues import throttling
 from anvilmq_broker.domain.queues.groups import GroupState
 from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, State
 from anvilmq_broker.engine.leases import Lease
+from anvilmq_broker.engine.queue_history import Activity, QueueHistory
 from anvilmq_broker.engine.sessions import Session, Sessions
 from anvilmq_broker.metrics import Counter, Gauge, Histogram, Labels
 from anvilmq_broker.store import protocol
@@ -28,6 +32,7 @@ class Telemetry:
     def __init__(self) -> None:
         self._log = structlog.get_logger("anvilmq.engine")
         self._queues = metrics.QueueNames()
+        self.history = QueueHistory(self.queue_totals)
         self._added = Counter("anvilmq_jobs_added_total", "Jobs added.", "queue", "source")
         self._existing = Counter(
             "anvilmq_jobs_existing_total",
@@ -247,6 +252,42 @@ class Telemetry:
         for (queue, state), number in counts.items():
             gauge.add((self._queues(queue), state.name.lower()), number)
         return gauge
+
+    def tracks(self, queue: str) -> bool:
+        """Return whether the queue has its own metrics."""
+        return self._queues.has_own_label(queue)
+
+    def queue_totals(self) -> dict[str, Activity]:
+        """Return each queue's cumulative activity since startup."""
+        jobs: defaultdict[tuple[str, str], int] = defaultdict(int)
+        for (queue, _), count in self._added.values.items():
+            jobs[queue, "added"] += int(count)
+        for (queue, state, _), count in self._finished.values.items():
+            jobs[queue, state] += int(count)
+        return {
+            queue: [
+                *(jobs[queue, change] for change in ("added", "completed", "failed")),
+                *self._wait.counts((queue,)),
+                *self._run.counts((queue,)),
+            ]
+            for queue in {labels[0] for labels in (*jobs, *self._wait.samples, *self._run.samples)}
+        }
+
+    def queue_limits(self, queues: dict[str, QueueControls], now_ms: int) -> metrics.Snapshot:
+        """Return gauges for the queues' pauses and limits."""
+        paused = Gauge("anvilmq_queue_paused", "1 if the queue is paused, and 0 otherwise.", "queue")
+        limited = Gauge("anvilmq_queue_rate_limited", "1 if a rate limit is stopping jobs from starting.", "queue")
+        max_active = Gauge("anvilmq_queue_max_active", "Concurrency limit, for queues that have one.", "queue")
+        for queue, controls in queues.items():
+            # An idle queue without limits must not use up one of the label values.
+            if not (queue in self._queues or throttling.applies(controls, now_ms)):
+                continue
+            labels = (self._queues(queue),)
+            paused.add(labels, controls.paused)
+            limited.add(labels, bool(throttling.rate_limited_until(controls, now_ms)))
+            if controls.settings.max_active:
+                max_active.add(labels, controls.settings.max_active)
+        return [paused.family(), limited.family(), max_active.family()]
 
     def _oldest(self, ages: dict[str, int]) -> Gauge:
         oldest = Gauge(

@@ -19,7 +19,17 @@ from anvilmq_broker.gateway.auth.tokens import Authenticator, Caller
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.errors import Rejected, draining, malformed, token_invalid, unimplemented
 from anvilmq_broker.gateway.methods import METHODS, Method
-from anvilmq_broker.gateway.services import flows, groups, jobs, receipts, schedulers, system, templates, workers
+from anvilmq_broker.gateway.services import (
+    flows,
+    groups,
+    jobs,
+    queues,
+    receipts,
+    schedulers,
+    system,
+    templates,
+    workers,
+)
 from anvilmq_broker.gateway.streams.adds import AddStream
 from anvilmq_broker.gateway.streams.session import Session
 from anvilmq_broker.gateway.streams.wire import Broken, Wire
@@ -53,6 +63,15 @@ HANDLERS: Final[Mapping[str, Handler]] = {
     "/anvilmq.v1.FlowTemplateService/ListFlowTemplates": templates.list_flow_templates,
     "/anvilmq.v1.FlowTemplateService/DeleteFlowTemplate": templates.delete_flow_template,
     "/anvilmq.v1.FlowTemplateService/RunFlowTemplate": templates.run_flow_template,
+    "/anvilmq.v1.QueueService/ListQueues": queues.list_queues,
+    "/anvilmq.v1.QueueService/GetQueue": queues.get_queue,
+    "/anvilmq.v1.QueueService/UpdateQueue": queues.update_queue,
+    "/anvilmq.v1.QueueService/ApplyQueue": queues.apply_queue,
+    "/anvilmq.v1.QueueService/ResetQueue": queues.reset_queue,
+    "/anvilmq.v1.QueueService/PauseQueue": queues.pause_queue,
+    "/anvilmq.v1.QueueService/ResumeQueue": queues.resume_queue,
+    "/anvilmq.v1.QueueService/RateLimitFor": queues.rate_limit_for,
+    "/anvilmq.v1.QueueService/GetQueueMetrics": queues.get_queue_metrics,
     "/anvilmq.v1.WorkerService/ClaimJobs": workers.claim_jobs,
     "/anvilmq.v1.WorkerService/SettleJobs": workers.settle_jobs,
     "/anvilmq.v1.WorkerService/RenewLeases": workers.renew_leases,

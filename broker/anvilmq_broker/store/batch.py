@@ -24,6 +24,8 @@ from anvilmq_broker.store.handlers import (
     groups,
     merges,
     pruning,
+    queue_limits,
+    queues,
     receipts,
     removals,
     reports,
@@ -68,6 +70,10 @@ _HANDLERS: dict[type, Handler] = {
     commands.MergeFlow: _each(merges.merge),
     commands.CancelFlow: _each(cancellations.cancel_flow),
     commands.RetryFlow: _each(retries.retry_flow),
+    commands.UpdateQueue: _each(queues.update),
+    commands.ApplyQueue: _each(queues.apply),
+    commands.ResetQueue: _each(queues.reset),
+    commands.LimitQueue: _each(queues.limit),
     commands.UpsertTemplate: templates.upsert,
     commands.DeleteTemplate: templates.delete,
     commands.RunTemplate: _each(templates.run),
@@ -94,6 +100,8 @@ class SqlBatch(Transaction):
             group_gate.refresh(self)
         if self.staged.queued_heads and results:
             results[-1].effects.extend(group_gate.take_effects(self))
+        if results and (self.cache.concurrency_limited or self.staged.controls):
+            results[-1].effects.extend(queue_limits.wakeups(self))
         return results
 
     def _execute(self, batch: Sequence[commands.Command]) -> list[Applied]:
@@ -112,6 +120,8 @@ class SqlBatch(Transaction):
         if cached is None:
             return None
         ready_at = self._ready_at(cached)
+        if self.is_throttled(cached):
+            ready_at = max(ready_at, queue_limits.next_start_at(self, cached))
         return None if ready_at == NEVER else 0 if ready_at <= self.now_ms else ready_at
 
     def commit(self) -> None:

@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.queues import controls as queue_controls
 from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.domain.timers import Timers
@@ -19,14 +20,16 @@ MAX_CACHED_PRODUCERS: Final = 4_096
 class Queue(msgspec.Struct):
     """A cached queue.
 
-    `next_ready_at` is the exact time at which its first job becomes claimable, or NEVER, or UNKNOWN.
+    `next_ready_at` is the exact time at which its first job becomes claimable, or NEVER, or UNKNOWN. It ignores
+    pauses and limits. `defaults` and `rules` are derived from the committed `controls`.
     """
 
     id: int
     name: str
-    defaults: commands.PolicyPatch | None
     next_ready_at: int
-    rules: retention.QueueRules
+    controls: commands.QueueControls = queue_controls.DEFAULT
+    defaults: commands.PolicyPatch | None = None
+    rules: retention.QueueRules = retention.DEFAULT
 
 
 Running = tuple[int, int, Queue, str, int, str, int, int, str]
@@ -42,6 +45,7 @@ class Staged(msgspec.Struct):
     Attributes:
         pinned: Total number of finished jobs that are kept for a parent.
         new: Queues created by this transaction.
+        controls: Changed queue controls, by queue ID.
         counts: Change in each job count, by count key.
         touched_groups: Groups to recompute, by queue ID, each with the change in its number of unfinished jobs.
         queued_heads: Earliest ready time among the newly queued group heads, by queue name.
@@ -59,6 +63,7 @@ class Staged(msgspec.Struct):
     next_queue: int
     pinned: int = 0
     new: dict[str, Queue] = {}
+    controls: dict[int, commands.QueueControls] = {}
     next_ready_at: dict[int, int] = {}
     counts: dict[int, int] = {}
     touched_groups: dict[int, dict[str, int]] = {}
@@ -80,6 +85,7 @@ class Staged(msgspec.Struct):
         return msgspec.structs.replace(
             self,
             new=dict(self.new),
+            controls=dict(self.controls),
             next_ready_at=dict(self.next_ready_at),
             counts=dict(self.counts),
             touched_groups={queue_id: dict(groups) for queue_id, groups in self.touched_groups.items()},
@@ -110,6 +116,8 @@ class Cache:
         self.pinned = 0
         self.queues: dict[str, Queue] = {}
         self.queue_names: dict[int, str] = {}
+        self.concurrency_limited: set[str] = set()
+        self.size_limited: set[str] = set()
         self.counts: dict[int, int] = {}
         self.group_counts: dict[int, int] = {}
         self.running: dict[str, Running] = {}
@@ -129,6 +137,8 @@ class Cache:
         self.pinned = staged.pinned
         for queue in staged.new.values():
             self.add_queue(queue)
+        for queue_id, controls in staged.controls.items():
+            self.set_controls(self.queues[self.queue_names[queue_id]], controls)
         for key, change in staged.counts.items():
             self.counts[key] = max(0, self.counts.get(key, 0) + change)
         self.group_counts |= staged.group_counts
@@ -143,6 +153,19 @@ class Cache:
         self.queues[queue.name] = queue
         self.queue_names[queue.id] = queue.name
         self.next_queue = max(self.next_queue, queue.id + 1)
+
+    def set_controls(self, queue: Queue, controls: commands.QueueControls) -> None:
+        """Replace a queue's controls and the values that are derived from them."""
+        if (settings := controls.settings) != queue.controls.settings:
+            queue.defaults = queue_controls.job_defaults(settings)
+            queue.rules = queue_controls.retention_rules(settings)
+            for names, limit in (self.concurrency_limited, settings.max_active), (self.size_limited, settings.max_jobs):
+                if limit:
+                    names.add(queue.name)
+                else:
+                    names.discard(queue.name)
+        if controls != queue.controls:
+            queue.controls = controls
 
     def job_counts(self) -> dict[tuple[str, int], int]:
         """Return the number of jobs per (queue, state)."""

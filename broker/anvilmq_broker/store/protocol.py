@@ -246,11 +246,14 @@ class Batch(Protocol):
     def claim(self, queue: str, slots: Sequence[Slot]) -> list[Started]:
         """Start the queue's next ready jobs in order, up to one per slot.
 
-        Fewer jobs are returned if no more are ready or the batch has claimed 8 MiB of payloads.
+        Fewer jobs are returned if no more are ready, a limit is reached, or the batch has claimed 8 MiB of payloads.
         """
 
     def next_ready_at(self, queue: str) -> int | None:
-        """Return when the queue's first job becomes ready: 0 if one is ready now, or None if the queue is empty."""
+        """Return when the queue's next job can start, or 0 if one can start now.
+
+        Return None if the queue is empty, paused or at its concurrency limit. A Queued effect follows when that changes.
+        """
 
     def commit(self) -> None:
         """Commit the batch. After a StoreError the outcome is unknown, and the engine must stop."""
@@ -323,6 +326,12 @@ class Store(Protocol):
 
     def group_counts(self) -> dict[tuple[str, GroupState], int]:
         """Return the committed number of groups per (queue, state), without querying the database."""
+
+    def queue_controls(self) -> dict[str, commands.QueueControls]:
+        """Return the committed controls of every queue, without querying the database."""
+
+    def limits_concurrency(self, queue: str) -> bool:
+        """Return whether the queue has a concurrency limit, without querying the database."""
 
     def waiting_since_ms(self, now_ms: int) -> dict[str, int]:
         """Return, for each queue with ready jobs, the time at which its longest-waiting job became ready.

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from anvilmq_broker.domain.errors import StartupError
-from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.state import TERMINAL
 from anvilmq_broker.store import invariants, protocol, retention_timers, schema
 from anvilmq_broker.store.cache import Cache, Queue
 from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.ready_queue import NEVER, find_next_ready_at
-from anvilmq_broker.store.rows import job_rows
+from anvilmq_broker.store.rows import queue_rows
 from anvilmq_broker.store.schema import slot_of
 
 
@@ -43,10 +42,9 @@ def _load_cache(db: Database, engine_row: Row) -> Cache:
     # The counters are saved when a batch begins, so they do not include the numbers that the last batch used.
     cache.next_number = max(cache.next_number, db.scalar("highest_job_id") + 1)
     cache.next_event = max(cache.next_event, db.scalar("highest_event") or 1)
-    for queue_id, name, max_completed, max_failed, packed_defaults in db.run("all_queues"):
-        defaults = job_rows.unpack_policy_patch(packed_defaults) if packed_defaults else None
-        rules = retention.QueueRules(max_completed=max_completed, max_failed=max_failed)
-        cache.add_queue(Queue(queue_id, name, defaults, find_next_ready_at(db, queue_id), rules))
+    for queue_id, name, controls in queue_rows.load_all(db):
+        cache.add_queue(queue := Queue(queue_id, name, find_next_ready_at(db, queue_id)))
+        cache.set_controls(queue, controls)
     cache.counts = dict(db.run("all_counts"))
     cache.group_counts = dict(db.run("all_group_counts"))
     pinned_slots = {schema.pinned_slot(state) for state in TERMINAL}

@@ -74,6 +74,12 @@ class SqlStore:
     def group_counts(self) -> dict[tuple[str, GroupState], int]:
         return group_queries.counts(self.cache)
 
+    def queue_controls(self) -> dict[str, commands.QueueControls]:
+        return {name: queue.controls for name, queue in self.cache.queues.items()}
+
+    def limits_concurrency(self, queue: str) -> bool:
+        return queue in self.cache.concurrency_limited
+
     def waiting_since_ms(self, now_ms: int) -> dict[str, int]:
         return ready_queue.waiting_since_ms(self._require_open(), self.cache.queues, now_ms)
 

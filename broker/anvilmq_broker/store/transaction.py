@@ -8,7 +8,8 @@ from typing import Final, TypeVar
 from anvilmq_broker.domain import commands, events
 from anvilmq_broker.domain.errors import Constraint, Fenced, Rejection
 from anvilmq_broker.domain.jobs.job import Context, Job
-from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.domain.queues import controls as queue_controls
+from anvilmq_broker.domain.queues import retention, throttling
 from anvilmq_broker.domain.queues.groups import GroupState
 from anvilmq_broker.domain.queues.limits import Limits
 from anvilmq_broker.domain.state import TERMINAL, State
@@ -55,14 +56,14 @@ class Transaction:
             self._rewind_ready_times(cache.now_ms)
 
     def find_queue(self, name: str) -> Queue | None:
-        """Return the queue, or None if it has never had a job."""
+        """Return the queue, or None if it does not exist."""
         return self.staged.new.get(name) or self.cache.queues.get(name)
 
     def get_or_create_queue(self, name: str) -> Queue:
         queue = self.find_queue(name)
         if queue is None:
             self.db.run("insert_queue", self.staged.next_queue, name, self.now_ms)
-            queue = Queue(self.staged.next_queue, name, None, NEVER, retention.QueueRules())
+            queue = Queue(self.staged.next_queue, name, NEVER)
             self.staged.next_queue += 1
             self.staged.new[name] = queue
         return queue
@@ -75,13 +76,37 @@ class Transaction:
         name = self.cache.queue_names.get(queue_id)
         return name if name is not None else next(q.name for q in self.staged.new.values() if q.id == queue_id)
 
+    def controls(self, queue: Queue) -> commands.QueueControls:
+        """Return the queue's controls, including staged changes."""
+        return self.staged.controls.get(queue.id, queue.controls)
+
+    def is_throttled(self, queue: Queue) -> bool:
+        """Return whether the queue is paused or has a concurrency or rate limit."""
+        controls = self.staged.controls.get(queue.id, queue.controls)
+        return controls is not queue_controls.DEFAULT and throttling.applies(controls, self.now_ms)
+
+    def size_limit(self, name: str) -> int:
+        """Return the maximum number of unfinished jobs in a queue, or 0 if there is no limit."""
+        queue = self.find_queue(name) if name in self.cache.size_limited else None
+        own, shared = queue.controls.settings.max_jobs if queue else 0, self.limits.max_queue_jobs
+        return min(own, shared) or own or shared
+
+    def has_size_limit(self, jobs: Sequence[commands.NewJob]) -> bool:
+        """Return whether any of the jobs is for a queue with a size limit."""
+        limited = self.cache.size_limited
+        return bool(self.limits.max_queue_jobs or (limited and any(job.queue in limited for job in jobs)))
+
     def ready_hint(self, queue: Queue) -> int:
         """Return a lower bound for the queue's next ready time, without querying the database."""
         return self.staged.next_ready_at.get(queue.id, queue.next_ready_at)
 
     def has_no_ready_jobs(self, queue: Queue) -> bool:
-        """Return whether no job is ready, in which case a new job may start immediately."""
-        return queue.id not in self.staged.touched_groups and self._ready_at(queue) > self.now_ms
+        """Return whether a new job may skip the ready queue, because no job is ahead of it and no limit applies."""
+        return (
+            queue.id not in self.staged.touched_groups
+            and self._ready_at(queue) > self.now_ms
+            and not self.is_throttled(queue)
+        )
 
     def set_next_ready_at(self, queue: Queue, at_ms: int) -> None:
         """Stage the queue's next ready time, which may be NEVER or UNKNOWN."""
@@ -137,7 +162,8 @@ class Transaction:
 
     def rules(self, key: int) -> retention.QueueRules:
         """Return the retention rules for a count key's queue."""
-        return self.cache.rules(key)
+        staged = self.staged.controls.get(schema.queue_of(key))
+        return queue_controls.retention_rules(staged.settings) if staged else self.cache.rules(key)
 
     def past_retention(self, limit: int) -> list[int]:
         """Return the count keys whose retention is due, least recently examined first."""

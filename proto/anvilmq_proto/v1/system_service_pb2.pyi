@@ -19,12 +19,14 @@ class DefinitionType(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     DEFINITION_TYPE_UNSPECIFIED: _ClassVar[DefinitionType]
     DEFINITION_TYPE_SCHEDULER: _ClassVar[DefinitionType]
     DEFINITION_TYPE_FLOW_TEMPLATE: _ClassVar[DefinitionType]
+    DEFINITION_TYPE_QUEUE: _ClassVar[DefinitionType]
 DURABILITY_UNSPECIFIED: Durability
 DURABILITY_FULL: Durability
 DURABILITY_RELAXED: Durability
 DEFINITION_TYPE_UNSPECIFIED: DefinitionType
 DEFINITION_TYPE_SCHEDULER: DefinitionType
 DEFINITION_TYPE_FLOW_TEMPLATE: DefinitionType
+DEFINITION_TYPE_QUEUE: DefinitionType
 
 class Limits(_message.Message):
     __slots__ = ("max_message_bytes", "max_payload_bytes", "max_result_bytes", "max_progress_bytes", "max_log_line_bytes", "max_bulk_jobs", "max_bulk_bytes", "max_flow_depth", "max_flow_nodes", "max_flow_bulk", "max_settle_batch", "max_page_size", "max_admin_batch", "max_wait_ms")

@@ -91,6 +91,13 @@ class Rig:
         await self.engine.settle()
         return worker
 
+    async def send(self, command: commands.Command) -> Any:
+        """Run a command that must succeed, and return its result."""
+        outcome = await self.broker.submit(command)
+        assert not isinstance(outcome, errors.Rejection), outcome
+        await self.engine.settle()
+        return outcome
+
     async def add(self, *jobs: commands.NewJob) -> list[commands.JobRef]:
         """Add the jobs atomically."""
         added = await self.broker.submit(commands.AddJobs(list(jobs)))

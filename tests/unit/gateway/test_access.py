@@ -20,6 +20,7 @@ from anvilmq_proto.v1 import (
     flow_service_pb2,
     flow_template_service_pb2,
     job_service_pb2,
+    queue_service_pb2,
     receipt_service_pb2,
     scheduler_service_pb2,
     system_service_pb2,
@@ -65,6 +66,14 @@ IN_QUEUE_Q: dict[str, Message] = {
     "FlowTemplateService/GetFlowTemplate": flow_template_service_pb2.GetFlowTemplateRequest(name="report"),
     "FlowTemplateService/DeleteFlowTemplate": flow_template_service_pb2.DeleteFlowTemplateRequest(name="report"),
     "FlowTemplateService/RunFlowTemplate": flow_template_service_pb2.RunFlowTemplateRequest(template="report"),
+    "QueueService/GetQueue": queue_service_pb2.GetQueueRequest(queue="q"),
+    "QueueService/UpdateQueue": queue_service_pb2.UpdateQueueRequest(queue="q"),
+    "QueueService/ApplyQueue": queue_service_pb2.ApplyQueueRequest(queue="q"),
+    "QueueService/ResetQueue": queue_service_pb2.ResetQueueRequest(queue="q"),
+    "QueueService/PauseQueue": queue_service_pb2.PauseQueueRequest(queue="q"),
+    "QueueService/ResumeQueue": queue_service_pb2.ResumeQueueRequest(queue="q"),
+    "QueueService/RateLimitFor": queue_service_pb2.RateLimitForRequest(queue="q"),
+    "QueueService/GetQueueMetrics": queue_service_pb2.GetQueueMetricsRequest(queue="q"),
     "WorkerService/ClaimJobs": worker_service_pb2.ClaimJobsRequest(worker=WORKER, queues=["q"], max_jobs=1),
     "WorkerService/ListWorkers": worker_service_pb2.ListWorkersRequest(queue="q"),
     "WorkerService/DrainWorker": worker_service_pb2.DrainWorkerRequest(worker_id="w"),
@@ -100,6 +109,7 @@ ANYWHERE: dict[str, Message] = {
         schedule=scheduler_service_pb2.Schedule(cron="@daily")
     ),
     "FlowTemplateService/ListFlowTemplates": flow_template_service_pb2.ListFlowTemplatesRequest(),
+    "QueueService/ListQueues": queue_service_pb2.ListQueuesRequest(),
     "SystemService/ListDefinitions": system_service_pb2.ListDefinitionsRequest(),
     "SystemService/ReleaseDefinition": system_service_pb2.ReleaseDefinitionRequest(
         type=system_service_pb2.DEFINITION_TYPE_SCHEDULER, name="nightly", owner=OWNER_MESSAGE

@@ -13,6 +13,7 @@ import pytest
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.messages import groups
+from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.store import recovery
 from anvilmq_broker.store.db import migrations, statements
 from anvilmq_broker.store.db.libsql.driver import LibsqlConnection
@@ -161,6 +162,11 @@ def workload(store: StoreDriver) -> Iterator[str]:
     yield "query"
     store.store.waiting_since_ms(store.now_ms)
     yield "get the longest wait"
+    store.send(commands.UpdateQueue("mail", commands.QueueSettings(rate_limit=RateLimit(2, HOUR)), ["rate_limit"]))
+    assert len(store.claim(5)) == 2
+    store.query(commands.ListQueues())
+    store.send(commands.UpdateQueue("mail", fields=["rate_limit"]))
+    yield "claim under a rate limit"
     assert store.prune().jobs == 0
     store.store.prune_at_ms()
     yield "prune, with nothing to remove"

@@ -7,6 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.queues.retention import QueueRules
 
 DEFAULT: Final = commands.Policy()
 
@@ -29,3 +30,12 @@ def merge(patch: commands.PolicyPatch | None, queue: commands.PolicyPatch | None
     if merged.max_starts < merged.max_attempts:
         merged = replace(merged, max_starts=merged.max_attempts)
     return merged
+
+
+def with_retention(policy: commands.Policy, rules: QueueRules) -> commands.Policy:
+    """Fill in the queue's current retention wherever the job does not set its own."""
+    return replace(
+        policy,
+        retain_completed_ms=rules.completed_ms if policy.retain_completed_ms is None else policy.retain_completed_ms,
+        retain_failed_ms=rules.failed_ms if policy.retain_failed_ms is None else policy.retain_failed_ms,
+    )

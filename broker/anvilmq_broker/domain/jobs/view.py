@@ -8,7 +8,9 @@ from typing import Final, Protocol
 import msgspec
 
 from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.jobs import policies
 from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.queues.retention import QueueRules
 from anvilmq_broker.domain.state import State, WaitReason
 
 _ROW_BYTES: Final = 512
@@ -120,6 +122,7 @@ def full_record(
     job: Job,
     body: Body,
     past_attempts: Sequence[commands.AttemptRecord],
+    rules: QueueRules,
     wait: commands.Wait | None = None,
     node: commands.Node | None = None,
 ) -> commands.JobRecord:
@@ -129,7 +132,7 @@ def full_record(
         data=body.data,
         content_type=body.content_type,
         headers=body.headers,
-        policy=job.policy,
+        policy=policies.with_retention(job.policy, rules),
         result=body.result,
         result_content_type=body.result_content_type,
         progress_json=body.progress_json,

@@ -1,4 +1,4 @@
-"""Messages about definitions (schedulers and flow templates) that custom resources manage."""
+"""Messages about definitions (schedulers, flow templates and queue settings) that custom resources manage."""
 
 from __future__ import annotations
 

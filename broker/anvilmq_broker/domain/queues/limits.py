@@ -32,10 +32,11 @@ NONE: Final = Limits()
 
 
 def queue_full(queue: str, limit: int) -> Rejection:
-    """Reject a job because its queue has reached `max_queue_jobs`."""
+    """Reject a job because its queue has reached its own size limit or the broker's."""
     return Rejection(
         "QUEUE_FULL",
-        f"queue {queue!r} is at its limit of {limit} unfinished jobs; retry later, or raise ANVILMQ_MAX_QUEUE_JOBS",
+        f"queue {queue!r} is at its limit of {limit} unfinished jobs; "
+        "retry later, or raise the queue's max_jobs or ANVILMQ_MAX_QUEUE_JOBS",
         metadata={"queue": queue, "limit": str(limit)},
         retry_after_ms=_RETRY_AFTER_MS,
     )

@@ -25,6 +25,10 @@ class RateLimit(msgspec.Struct, frozen=True, array_like=True):
         """Return the level at `now_ms`, after `starts` more jobs have started."""
         return max(0, level - max(0, now_ms - at_ms) * self.max) + starts * self.window_ms
 
+    def tokens(self, level: int, at_ms: int, now_ms: int) -> int:
+        """Return how many jobs may start at `now_ms`."""
+        return (self.max * self.window_ms - self.level_after(level, at_ms, now_ms, 0)) // self.window_ms
+
     def next_token_at(self, level: int, at_ms: int) -> int:
         """Return when the next job may start, or 0 if a token was left at `at_ms`."""
         excess = level - (self.max - 1) * self.window_ms

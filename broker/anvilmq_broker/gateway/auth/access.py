@@ -101,6 +101,8 @@ _TABLE: Final[Mapping[str, Mapping[str, Rule]]] = {
         "ListQueues": Rule(READ, QueueCheck.LIST, ""),
         "GetQueue": Rule(READ, QueueCheck.QUEUE),
         "UpdateQueue": Rule(ADMIN, QueueCheck.QUEUE),
+        "ApplyQueue": Rule(ADMIN, QueueCheck.QUEUE, override=_OWNED),
+        "ResetQueue": Rule(ADMIN, QueueCheck.QUEUE, override=_OWNED),
         "PauseQueue": Rule(ADMIN, QueueCheck.QUEUE),
         "ResumeQueue": Rule(ADMIN, QueueCheck.QUEUE),
         "RateLimitFor": Rule(("work", "admin"), QueueCheck.QUEUE),

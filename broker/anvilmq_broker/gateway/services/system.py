@@ -34,7 +34,7 @@ async def get_server_info(context: Context, _call: Call, _request: pb.GetServerI
 async def list_definitions(
     context: Context, _call: Call, request: pb.ListDefinitionsRequest
 ) -> pb.ListDefinitionsResponse:
-    """Return a page of the schedulers and templates that are owned by Kubernetes resources."""
+    """Return a page of the schedulers, templates and queues that are owned by Kubernetes resources."""
     query = commands.ListDefinitions(
         parse_owner_filter(request.owner_namespace, "owner_namespace"),
         parse_owner_filter(request.owner_kind, "owner_kind"),
@@ -52,8 +52,8 @@ async def list_definitions(
 async def release_definition(
     context: Context, _call: Call, request: pb.ReleaseDefinitionRequest
 ) -> pb.ReleaseDefinitionResponse:
-    """Remove the owner from a scheduler or template, which stays in effect."""
-    if request.type not in (pb.DEFINITION_TYPE_SCHEDULER, pb.DEFINITION_TYPE_FLOW_TEMPLATE):
+    """Remove the owner from a scheduler, template or queue, which stays in effect."""
+    if request.type not in set(DefinitionType):
         raise required("type")
     name = parse_scheduler_name(request.name)
     if not request.HasField("owner"):

@@ -95,7 +95,7 @@ class Writer:
 
     def check_capacity(self, queue: str, new: int = 0) -> Rejection | None:
         """Return a rejection if the queue cannot take another job in addition to `new` jobs not yet buffered."""
-        limit = self._tx.limits.max_queue_jobs
+        limit = self._tx.size_limit(queue)
         return limits.queue_full(queue, limit) if limit and self._unfinished(queue) + new >= limit else None
 
     def add_run(self, new: commands.NewJob, origin: Origin, effects: list[Effect]) -> commands.JobRef:
@@ -211,7 +211,7 @@ class Writer:
     def _classify(
         self, command: commands.AddJobs
     ) -> tuple[list[commands.NewJob], list[commands.Earlier], list[Rejection]] | Rejection:
-        if not self._keyed and not self._tx.limits.max_queue_jobs:
+        if not self._keyed and not self._tx.has_size_limit(command.jobs):
             return command.jobs, [], []
         new_jobs: list[commands.NewJob] = []
         earlier: list[commands.Earlier] = []
@@ -237,7 +237,7 @@ class Writer:
         return new_jobs, earlier, rejected
 
     def _reserve_capacity(self, queue: str, capacity: dict[str, int]) -> Rejection | None:
-        limit = self._tx.limits.max_queue_jobs
+        limit = self._tx.size_limit(queue)
         if not limit:
             return None
         if queue not in capacity:

@@ -13,7 +13,7 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol, ready_queue, schema
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.db.protocol import Database
-from anvilmq_broker.store.handlers import group_gate
+from anvilmq_broker.store.handlers import group_gate, queue_limits
 from anvilmq_broker.store.protocol import Applied, Slot
 from anvilmq_broker.store.ready_queue import BEFORE_FIRST_PRIORITY, NEVER, UNKNOWN
 from anvilmq_broker.store.rows import job_rows
@@ -27,6 +27,15 @@ _PAGE_SIZE: Final = 256
 
 
 def claim(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[protocol.Started]:
+    """Start up to one job per slot, within the queue's limits."""
+    if not tx.is_throttled(queue):
+        return _claim_ready(tx, queue, slots)
+    started = _claim_ready(tx, queue, slots[: queue_limits.allowance(tx, queue, len(slots))])
+    queue_limits.record_starts(tx, queue, len(started))
+    return started
+
+
+def _claim_ready(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[protocol.Started]:
     """Start up to one job per slot and update the queue's next ready time.
 
     Slots remain unused if no more jobs are ready or the payload budget is spent.

@@ -1,14 +1,15 @@
 """Adjusts stored deadlines after the wall clock has been set far back.
 
-Relative delays, relative expiry times and finish times move back with the clock. Absolute times do not.
+Relative delays, relative expiry times, rate limits and finish times move back with the clock. Absolute times do not.
 """
 
 from __future__ import annotations
 
 from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.queues import throttling
 from anvilmq_broker.domain.state import TERMINAL, State
 from anvilmq_broker.store import protocol
-from anvilmq_broker.store.handlers import group_gate
+from anvilmq_broker.store.handlers import group_gate, queues
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.ready_queue import UNKNOWN
 from anvilmq_broker.store.schema import count_key
@@ -23,6 +24,7 @@ def follow(tx: Transaction, group: list[commands.FollowClock]) -> list[Applied]:
 def _follow_one(tx: Transaction, back_ms: int) -> list[Effect]:
     now = tx.now_ms
     for queue in tx.all_queues():
+        queues.save(tx, queue, throttling.rewind(tx.controls(queue), back_ms))
         for state in (State.DELAYED, State.WAITING_CHILDREN):
             tx.db.run("rewind_delays", queue.id, int(state), back_ms, now)
         group_gate.follow_clock(tx, queue, back_ms)

@@ -74,7 +74,7 @@ class Validator:
 
     def check(self, nodes: Nodes, field: str) -> Rejection | None:
         """Return a rejection if the nodes cannot be added. `field` is the request field that contains them."""
-        bounded = self._tx.limits.max_queue_jobs
+        bounded = self._tx.limits.max_queue_jobs or self._tx.cache.size_limited
         for index, node in enumerate(nodes):
             new = node.job
             if new.key and (rejection := self._check_key(new)) is not None:

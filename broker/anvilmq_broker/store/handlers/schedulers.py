@@ -10,7 +10,7 @@ from anvilmq_broker.domain.schedules import definitions
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.state import DefinitionType, UpsertOutcome
 from anvilmq_broker.store import protocol
-from anvilmq_broker.store.handlers import templates
+from anvilmq_broker.store.handlers import queues, templates
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.queries import scheduler_queries
 from anvilmq_broker.store.rows import scheduler_rows
@@ -67,7 +67,9 @@ def suspend(tx: Transaction, command: commands.SuspendScheduler) -> Applied:
 
 
 def release(tx: Transaction, command: commands.ReleaseDefinition) -> Applied:
-    """Remove the owner of a scheduler or template."""
+    """Remove the owner of a scheduler, template or queue."""
+    if command.kind == DefinitionType.QUEUE:
+        return queues.release(tx, command)
     if command.kind == DefinitionType.TEMPLATE:
         return templates.release(tx, command)
     stored = scheduler_rows.find(tx.db, command.name)

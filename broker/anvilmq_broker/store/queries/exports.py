@@ -11,7 +11,7 @@ from anvilmq_broker.domain.flows import flow
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries import records
-from anvilmq_broker.store.rows import job_rows, scheduler_rows, template_rows
+from anvilmq_broker.store.rows import job_rows, queue_rows, scheduler_rows, template_rows
 
 _ALL_LINES = 1_000_000
 _unpack_response = msgspec.msgpack.Decoder(commands.AddedJobs).decode
@@ -53,6 +53,7 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
             for parent, child, key, policy, held in db.run("export_edges")
         ],
         "groups": db.run("export_groups"),
+        "queues": list(queue_rows.load_all(db)),
         "flows": db.run("export_flows"),
         "templates": [export_rows.template_row(template_rows.to_template(row)) for row in db.run("export_templates")],
         "engine": [(cache.now_ms, cache.next_number, cache.next_front, cache.next_event)],

@@ -79,7 +79,9 @@ def _to_record(cache: Cache, db: Database, query: commands.ListJobs, job: Candid
     assert loaded is not None
     if query.full:
         body, attempts = records.body_of(db, loaded), records.attempts_of(db, loaded)
-        return view.full_record(loaded, body, attempts, node=records.node_of(db, loaded))
+        return view.full_record(
+            loaded, body, attempts, cache.queues[loaded.queue].rules, node=records.node_of(db, loaded)
+        )
     return view.record(loaded, view.Body(labels=job.labels), records.node_of(db, loaded))
 
 

@@ -12,7 +12,7 @@ from anvilmq_broker.domain.state import WaitReason
 from anvilmq_broker.store import ready_queue
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
-from anvilmq_broker.store.queries import flow_queries, group_queries, records
+from anvilmq_broker.store.queries import flow_queries, group_queries, queue_queries, records
 from anvilmq_broker.store.rows import group_rows
 
 
@@ -22,9 +22,12 @@ def get_job(cache: Cache, db: Database, query: commands.GetJob, now_ms: int) -> 
         return rejections.job_not_found(query.ref)
     attempts = records.attempts_of(db, job) if query.full or query.wait else []
     wait = _wait(cache, db, job, attempts, now_ms) if query.wait else None
+    if wait is not None:
+        wait = queue_queries.explain_wait(cache, job.queue, wait, now_ms)
     node = records.node_of(db, job)
     if query.full:
-        return commands.JobFound(view.full_record(job, records.body_of(db, job), attempts, wait, node))
+        rules = cache.queues[job.queue].rules
+        return commands.JobFound(view.full_record(job, records.body_of(db, job), attempts, rules, wait, node))
     record = view.record(job, view.Body(labels=records.labels_of(db, job)), node)
     return commands.JobFound(msgspec.structs.replace(record, wait=wait) if wait else record)
 

@@ -11,6 +11,7 @@ from anvilmq_broker.store.queries import (
     group_queries,
     job_listing,
     job_queries,
+    queue_queries,
     receipt_queries,
     scheduler_queries,
     template_queries,
@@ -39,7 +40,11 @@ def execute(cache: Cache, db: Database, query: commands.Query, now_ms: int) -> c
         case commands.ListSchedulers():
             return scheduler_queries.list_schedulers(db, query, now_ms)
         case commands.ListDefinitions():
-            return scheduler_queries.list_definitions(db, query)
+            return scheduler_queries.list_definitions(cache, db, query)
+        case commands.GetQueue():
+            return queue_queries.get_queue(cache, db, query, now_ms)
+        case commands.ListQueues():
+            return queue_queries.list_queues(cache, db, query, now_ms)
         case commands.GetTemplate():
             return template_queries.get_template(db, query)
         case commands.ListTemplates():

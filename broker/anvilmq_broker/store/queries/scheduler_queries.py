@@ -14,6 +14,7 @@ from anvilmq_broker.domain.schedules import definitions
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.state import DefinitionType, State
 from anvilmq_broker.store import schema
+from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.rows import scheduler_rows
 
@@ -69,19 +70,19 @@ def _names(db: Database, query: commands.ListSchedulers) -> Iterator[Row]:
         after, *_ = rows[-1]
 
 
-def list_definitions(db: Database, query: commands.ListDefinitions) -> commands.DefinitionPage:
-    """Return a page of the schedulers and templates that have an owner, ordered by owner."""
+def list_definitions(cache: Cache, db: Database, query: commands.ListDefinitions) -> commands.DefinitionPage:
+    """Return a page of the schedulers, templates and queues that have an owner, ordered by owner."""
     page: list[commands.DefinitionRecord] = []
     last: Cursor = ("", "", "", 0, "")
     rows = heapq.merge(
         _owned(db, query, "list_owned", DefinitionType.SCHEDULER),
         _owned(db, query, "list_owned_templates", DefinitionType.TEMPLATE),
+        _owned_queues(cache, query),
         key=itemgetter(0),
     )
-    for scanned, (cursor, (packed_owner, *row)) in enumerate(rows):
+    for scanned, (cursor, (owner, *row)) in enumerate(rows):
         if len(page) == query.limit or scanned == filters.MAX_SCANNED_ROWS:
             return commands.DefinitionPage(page, last)
-        owner = scheduler_rows.decode_owner(packed_owner)
         if filters.owner_matches(query, owner):
             page.append(_owned_record(cursor, row, owner))
         last = cursor
@@ -92,13 +93,22 @@ def _owned(db: Database, query: commands.ListDefinitions, name: str, type_: int)
     """Yield the owned definitions of one type, from the cursor to the end of the requested kind and namespace."""
     cursor = _start_cursor(query, type_)
     while rows := db.run(name, *cursor, _ROWS):
-        for kind, namespace, owner_name, definition, *details in rows:
+        for kind, namespace, owner_name, definition, owner, *details in rows:
             if query.kind and (kind != query.kind or (query.namespace and namespace > query.namespace)):
                 return
-            yield (kind, namespace, owner_name, type_, definition), tuple(details)
+            yield (kind, namespace, owner_name, type_, definition), (scheduler_rows.decode_owner(owner), *details)
         if len(rows) < _ROWS:
             return
         cursor = (kind, namespace, owner_name, definition)
+
+
+def _owned_queues(cache: Cache, query: commands.ListDefinitions) -> list[tuple[Cursor, Row]]:
+    owners = {
+        (owner.kind, owner.namespace, owner.name, int(DefinitionType.QUEUE), name): owner
+        for name, queue in cache.queues.items()
+        if (owner := queue.controls.owner) and filters.owner_matches(query, owner)
+    }
+    return [(cursor, (owners[cursor],)) for cursor in sorted(owners) if query.after is None or cursor > query.after]
 
 
 def _start_cursor(query: commands.ListDefinitions, type_: int) -> tuple[str, str, str, str]:
@@ -107,15 +117,15 @@ def _start_cursor(query: commands.ListDefinitions, type_: int) -> tuple[str, str
         return first
     kind, namespace, owner, after_type, name = query.after
     if after_type != type_:
-        # The cursor is on the other type, so either skip or include all of this owner's definitions of this type.
+        # The cursor is on another type, so either skip or include all of this owner's definitions of this type.
         name = schema.MAX_TEXT if after_type > type_ else ""
     return max(first, (kind, namespace, owner, name))
 
 
 def _owned_record(cursor: Cursor, row: Sequence[Any], owner: commands.Owner) -> commands.DefinitionRecord:
     *_, type_, name = cursor
-    if type_ == DefinitionType.TEMPLATE:
-        return commands.DefinitionRecord(DefinitionType.TEMPLATE, name, owner)
+    if type_ != DefinitionType.SCHEDULER:
+        return commands.DefinitionRecord(DefinitionType(type_), name, owner)
     next_tick, last_tick, run, run_created_ms, reason, message, is_flow = row
     return commands.DefinitionRecord(
         DefinitionType.SCHEDULER,

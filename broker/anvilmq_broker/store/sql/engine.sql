@@ -41,10 +41,6 @@ ON CONFLICT (id) DO UPDATE SET jobs = excluded.jobs;
 -- Load the job counts at startup.
 SELECT id, jobs FROM counts ORDER BY id;
 
--- name: all_queues
--- Load the queues at startup.
-SELECT id, name, max_completed, max_failed, defaults FROM queues ORDER BY id;
-
 -- name: insert_queue
 -- Create a queue.
 -- params: id small, name text, created_ms int

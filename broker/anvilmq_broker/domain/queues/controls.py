@@ -1,0 +1,80 @@
+"""Rules for changing a queue's settings, pauses and owner (rules 4.1 and 6.7)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from anvilmq_broker.domain import commands, ownership, rejections
+from anvilmq_broker.domain.commands import QueueControls, QueueSettings
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.queues import retention
+
+DEFAULT: Final = QueueControls()
+
+
+def update(current: QueueControls, command: commands.UpdateQueue, now_ms: int) -> QueueControls | Rejection:
+    """Change individual settings. A queue that has an owner can only be paused and resumed."""
+    if command.if_revision and command.if_revision != current.revision:
+        return rejections.queue_revision_mismatch(command.queue, current.revision)
+    ends_declared_pause = command.paused is False and current.declared_pause_at_ms is not None
+    if current.owner and (command.fields or ends_declared_pause):
+        return rejections.owned_by_crd(command.queue, current.owner, "edit", "queue")
+    changes = {field: getattr(command.settings, field) for field in command.fields}
+    updated = _with_settings(current, replace(current.settings, **changes))
+    if command.paused is None:
+        return updated
+    if command.paused:
+        return pause(updated, command.pause_reason, now_ms)
+    return replace(updated, paused_at_ms=None, pause_reason="", declared_pause_at_ms=None)
+
+
+def pause(current: QueueControls, reason: str, now_ms: int) -> QueueControls:
+    """Pause a queue manually. Pausing it again can only change the reason."""
+    return replace(current, paused_at_ms=current.paused_at_ms or now_ms, pause_reason=reason or current.pause_reason)
+
+
+def apply(current: QueueControls, command: commands.ApplyQueue, now_ms: int) -> QueueControls | Rejection:
+    """Replace everything that a manifest declares. Manual pauses and temporary limits stay in effect."""
+    # Adding a job creates its queue, so an existing queue needs `adopt` only if its settings would be lost.
+    adopt = command.adopt or current.settings in (DEFAULT.settings, command.settings)
+    if command.owner and not current.owner and not adopt:
+        return rejections.queue_has_settings(command.queue)
+    if rejection := ownership.check_upsert("queue", command.queue, current.owner, command.owner, adopt=adopt):
+        return replace(rejection, field="queue") if rejection.field else rejection
+    paused_at_ms = (current.declared_pause_at_ms or now_ms) if command.paused else None
+    return replace(_with_settings(current, command.settings), owner=command.owner, declared_pause_at_ms=paused_at_ms)
+
+
+def reset(current: QueueControls, command: commands.ResetQueue) -> QueueControls | Rejection:
+    """Remove everything that a manifest can declare. A request from a former owner changes nothing."""
+    if rejection := ownership.check_delete("queue", command.queue, current.owner, command.owner):
+        return rejection
+    if command.owner and not ownership.is_owner(current.owner, command.owner):
+        return current
+    return replace(_with_settings(current, DEFAULT.settings), owner=None, declared_pause_at_ms=None)
+
+
+def job_defaults(settings: QueueSettings) -> commands.PolicyPatch | None:
+    """Return the options to copy to new jobs. Retention is left out, so that changing it affects existing jobs."""
+    defaults = replace(settings.defaults, retain_completed_ms=None, retain_failed_ms=None)
+    return None if defaults == DEFAULT.settings.defaults else defaults
+
+
+def retention_rules(settings: QueueSettings) -> retention.QueueRules:
+    """Return the retention for jobs that do not set their own."""
+    completed_ms, failed_ms = settings.defaults.retain_completed_ms, settings.defaults.retain_failed_ms
+    return retention.QueueRules(
+        settings.max_completed,
+        settings.max_failed,
+        retention.DEFAULT.completed_ms if completed_ms is None else completed_ms,
+        retention.DEFAULT.failed_ms if failed_ms is None else failed_ms,
+    )
+
+
+def _with_settings(current: QueueControls, settings: QueueSettings) -> QueueControls:
+    if settings.rate_limit == current.settings.rate_limit:
+        return replace(current, settings=settings)
+    # A new rate limit starts with all of its tokens.
+    return replace(current, settings=settings, rate_level=0, rate_at_ms=0)

@@ -1,0 +1,82 @@
+"""Conversion of queues and their settings."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.queues import groups
+from anvilmq_broker.gateway import limits, validate
+from anvilmq_broker.gateway.convert.common import enum_or_default, proto_enum
+from anvilmq_broker.gateway.convert.flows import counts_message
+from anvilmq_broker.gateway.convert.owners import owner_message
+from anvilmq_broker.gateway.convert.policies import parse_policy, policy_message
+from anvilmq_broker.gateway.convert.rate_limits import parse_rate_limit, rate_limit_message
+from anvilmq_broker.gateway.errors import Rejected
+from anvilmq_proto.v1 import queue_service_pb2 as pb
+from anvilmq_proto.v1 import types_pb2
+
+_RANGES: Final = {
+    "max_active": (0, 1_000_000),
+    "group_concurrency": (1, groups.MAX_CONCURRENCY),
+    "ordering_delay_ms": (0, limits.MAX_DURATION_MS),
+    "max_completed": (0, limits.MAX_INTEGER),
+    "max_failed": (0, limits.MAX_INTEGER),
+    "max_jobs": (0, limits.MAX_INTEGER),
+}
+
+
+def parse_settings(config: pb.QueueConfig) -> tuple[commands.QueueSettings, list[str]]:
+    """Return the settings, with defaults for unset fields, and the names of the fields that were set."""
+    values: dict[str, Any] = {
+        name: validate.number(getattr(config, name), f"config.{name}", low, high)
+        for name, (low, high) in _RANGES.items()
+        if config.HasField(name)
+    }
+    for name in ("rate_limit", "group_rate_limit"):
+        if config.HasField(name):
+            values[name] = parse_rate_limit(getattr(config, name), f"config.{name}")
+    if policy := enum_or_default(pb.GroupFailurePolicy, config.on_group_failure):
+        values["on_group_failure"] = policy
+    if config.HasField("defaults"):
+        values["defaults"] = _parse_defaults(config.defaults)
+    return commands.QueueSettings(**values), list(values)
+
+
+def _parse_defaults(defaults: types_pb2.JobPolicy) -> commands.PolicyPatch:
+    try:
+        return parse_policy(defaults)
+    except Rejected as error:
+        rejection = error.rejection
+        field = "config.defaults" + rejection.field.removeprefix("policy")
+        message = rejection.message.replace(rejection.field, field)
+        raise Rejected(replace(rejection, field=field, message=message)) from None
+
+
+def queue_message(record: commands.QueueRecord) -> pb.Queue:
+    controls, settings = record.controls, record.controls.settings
+    message = pb.Queue(
+        queue=record.name,
+        config=pb.QueueConfig(
+            rate_limit=rate_limit_message(settings.rate_limit),
+            group_rate_limit=rate_limit_message(settings.group_rate_limit),
+            on_group_failure=proto_enum(settings.on_group_failure),
+            defaults=policy_message(settings.defaults),
+            paused=controls.paused,
+            **{name: getattr(settings, name) for name in _RANGES},
+        ),
+        counts=counts_message(record.counts),
+        pause_reason=controls.pause_reason,
+        oldest_waiting_age_ms=record.oldest_waiting_age_ms,
+        connected_workers=record.workers,
+        group_count=record.groups,
+        blocked_group_count=record.blocked_groups,
+        rate_limited_until_at_ms=record.rate_limited_until_ms,
+        revision=controls.revision,
+        owner=owner_message(controls.owner) if controls.owner else None,
+    )
+    if record.totals is not None:
+        message.totals.added, message.totals.completed, message.totals.failed = record.totals
+    return message

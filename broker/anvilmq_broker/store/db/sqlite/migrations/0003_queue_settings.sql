@@ -1,0 +1,7 @@
+ALTER TABLE queues ADD COLUMN max_jobs INTEGER NOT NULL DEFAULT 0;
+-- next
+ALTER TABLE queues ADD COLUMN declared_pause_at INTEGER;
+-- next
+ALTER TABLE queues ADD COLUMN owner BLOB;
+-- next
+ALTER TABLE queues ADD COLUMN obliterated INTEGER NOT NULL DEFAULT 0;

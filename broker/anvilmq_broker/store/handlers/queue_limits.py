@@ -1,0 +1,52 @@
+"""Applies a queue's pause and limits to claims, and reports when claiming can continue (rule 4.1).
+
+Limited jobs stay in the ready queue untouched, so they keep their order and their attempts.
+"""
+
+from __future__ import annotations
+
+from anvilmq_broker.domain.queues import throttling
+from anvilmq_broker.domain.state import State
+from anvilmq_broker.store.cache import Queue
+from anvilmq_broker.store.protocol import Queued
+from anvilmq_broker.store.ready_queue import NEVER
+from anvilmq_broker.store.schema import count_key, queue_of, slot_of
+from anvilmq_broker.store.transaction import Transaction
+
+
+def allowance(tx: Transaction, queue: Queue, requested: int) -> int:
+    """Return how many of the requested jobs can start now."""
+    return throttling.allowance(tx.controls(queue), _active(tx, queue), requested, tx.now_ms)
+
+
+def record_starts(tx: Transaction, queue: Queue, starts: int) -> None:
+    """Count started jobs against the queue's rate limit."""
+    if starts and tx.controls(queue).settings.rate_limit.max:
+        after = tx.staged.controls[queue.id] = throttling.spend_tokens(tx.controls(queue), starts, tx.now_ms)
+        tx.db.run("save_queue_tokens", queue.id, after.rate_level, after.rate_at_ms)
+
+
+def next_start_at(tx: Transaction, queue: Queue) -> int:
+    """Return when the limits will next allow a job to start, or NEVER if that depends on another command."""
+    if throttling.is_blocked(tx.controls(queue), _active(tx, queue)):
+        return NEVER
+    return throttling.rate_limited_until(tx.controls(queue), tx.now_ms)
+
+
+def wakeups(tx: Transaction) -> list[Queued]:
+    """Return an effect for each queue that may have dropped below its concurrency limit.
+
+    This reads the job counts, so it covers every way in which a job can stop being active.
+    """
+    effects = []
+    for key in tx.staged.counts:
+        queue = tx.find_queue(tx.queue_name(queue_of(key))) if slot_of(key) == State.ACTIVE else None
+        if queue and tx.controls(queue).settings.max_active:
+            at_ms = max(tx.ready_hint(queue), next_start_at(tx, queue))
+            if at_ms != NEVER:
+                effects.append(Queued(queue.name, at_ms))
+    return effects
+
+
+def _active(tx: Transaction, queue: Queue) -> int:
+    return tx.jobs_in(count_key(queue.id, State.ACTIVE))

@@ -1,0 +1,46 @@
+"""Reads and writes the controls in the `queues` table."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import msgspec
+
+from anvilmq_broker.domain.commands import PolicyPatch, QueueControls, QueueSettings
+from anvilmq_broker.domain.queues.token_bucket import RateLimit
+from anvilmq_broker.store.db.protocol import Database
+from anvilmq_broker.store.rows.job_rows import unpack_policy_patch
+from anvilmq_broker.store.rows.scheduler_rows import decode_owner
+
+
+def load_all(db: Database) -> Iterator[tuple[int, str, QueueControls]]:
+    """Yield the ID, name and controls of every queue."""
+    for (
+        queue_id, name, revision, max_active, rate_max, rate_window_ms, group_concurrency, group_rate_max,
+        group_rate_window_ms, on_group_failure, ordering_delay_ms, defaults, max_completed, max_failed, max_jobs,
+        paused_at, pause_reason, declared_pause_at, rate_level, rate_at, limited_until, owner, obliterated,
+    ) in db.run("all_queues"):  # fmt: skip
+        settings = QueueSettings(
+            max_active, RateLimit(rate_max, rate_window_ms), group_concurrency,
+            RateLimit(group_rate_max, group_rate_window_ms), on_group_failure, ordering_delay_ms,
+            unpack_policy_patch(defaults) if defaults else PolicyPatch(), max_completed, max_failed, max_jobs,
+        )  # fmt: skip
+        controls = QueueControls(
+            settings, revision, decode_owner(owner) if owner else None, paused_at, pause_reason or "",
+            declared_pause_at, rate_level, rate_at, limited_until or 0, bool(obliterated),
+        )  # fmt: skip
+        yield queue_id, name, controls
+
+
+def save(db: Database, queue_id: int, controls: QueueControls) -> None:
+    """Overwrite a queue's controls."""
+    settings, encode = controls.settings, msgspec.msgpack.encode
+    rate, group_rate = settings.rate_limit, settings.group_rate_limit
+    db.run(
+        "save_queue", queue_id, controls.revision, settings.max_active, rate.max, rate.window_ms,
+        settings.group_concurrency, group_rate.max, group_rate.window_ms, int(settings.on_group_failure),
+        settings.ordering_delay_ms, encode(settings.defaults), settings.max_completed, settings.max_failed,
+        settings.max_jobs, controls.paused_at_ms, controls.pause_reason, controls.declared_pause_at_ms,
+        controls.rate_level, controls.rate_at_ms, controls.limited_until_ms,
+        encode(controls.owner) if controls.owner else None, int(controls.obliterated),
+    )  # fmt: skip
