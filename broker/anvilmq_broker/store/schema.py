@@ -18,6 +18,7 @@ OWN_RETENTION: Final = 8
 SQL_CONSTANTS: Final[dict[str, int]] = {
     **State.__members__,
     "BLOCK_PARENT": ChildFailure.BLOCK_PARENT,
+    "FAIL_PARENT": ChildFailure.FAIL_PARENT,
     "REASON_COMPLETED": FinishReason.COMPLETED,
     "SETTLE_COMPLETE": SettleOutcome.COMPLETE,
     "FLAG_DATED": DATED,

@@ -64,8 +64,3 @@ def reused(receipt: Receipt, new: commands.NewJob, flow: commands.JobRef | None 
 def reacquire(retried: job.Job, now_ms: int) -> Receipt:
     """Create the receipt with which a retried job takes back its singleton key (rule 1.5)."""
     return Receipt(retried.queue, retried.name, retried.key, True, retried.number, retried.created_ms, b"", now_ms)
-
-
-def expires_at_ms(finished: job.Job, now_ms: int) -> int | None:
-    """Return when the receipt of a finished or removed job expires, or None to release a singleton key immediately."""
-    return None if finished.singleton else now_ms + finished.policy.receipt_ttl_ms

@@ -115,13 +115,16 @@ def _release_parents(tx: Transaction, numbers: list[int]) -> list[Effect]:
         freed[parent] = freed.get(parent, 0) + 1
         last[parent] = max(last.get(parent, 0), order[child])
     effects = _count_down(tx, freed)
+    released = []
     waiting: dict[int, int] = {}
     for parent_job in sorted(tx.load_many(list(freed)), key=lambda job: last[job.number]):
         step = flow.dropped(parent_job, freed[parent_job.number], tx.context)
         if step.change is not None:
-            effects += saving.save(tx, step.change)
+            released.append(step.change)
         else:
             waiting[parent_job.number] = step.parent.pending
+    if released:
+        effects += saving.save_all(tx, released)
     if waiting:
         db.run_pairs("set_pending", waiting)
     return effects

@@ -39,6 +39,6 @@ def unpin_children(tx: Transaction, parents: list[int]) -> bool:
     return bool(rows)
 
 
-def unpin(tx: Transaction, number: int) -> None:
-    """Unpin a job that is about to be retried."""
-    count_pinned(tx, tx.db.run("unpin_job", number), -1)
+def unpin(tx: Transaction, numbers: list[int]) -> None:
+    """Unpin jobs that are about to be retried."""
+    count_pinned(tx, tx.db.run_each("unpin_jobs", numbers), -1)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from anvilmq_broker.domain import commands
+from collections.abc import Sequence
+
+from anvilmq_broker.domain import commands, rejections
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.queues import receipt
-from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.protocol import Applied
 from anvilmq_broker.store.rows import job_rows
 from anvilmq_broker.store.transaction import Transaction
@@ -42,12 +44,39 @@ def find_receipt(tx: Transaction, queue: str, name: str, key: str) -> receipt.Re
     return held if held is not None and held.live(tx.now_ms) else None
 
 
-def end_receipt(tx: Transaction, ended: Job, queue: Queue) -> None:
-    """Release a finished job's singleton key, or start the lifetime of its receipt (rule 2.1)."""
-    if not ended.key:
-        return
-    expires = receipt.expires_at_ms(ended, tx.now_ms)
-    if expires is None:
-        tx.db.run("free_receipt", queue.id, ended.name, ended.key, ended.number)
-    else:
-        tx.db.run("set_receipt_expiry", queue.id, ended.name, ended.key, ended.number, expires)
+def end_receipts(tx: Transaction, jobs: Sequence[Job]) -> None:
+    """Release the singleton keys of finished jobs, and start the lifetimes of their other receipts (rule 2.1)."""
+    if singletons := [(*_key_of(tx, job), job.number) for job in jobs if job.key and job.singleton]:
+        tx.db.run_rows("free_receipts", singletons)
+    if retained := [(*_key_of(tx, job), job.number) for job in jobs if job.key and not job.singleton]:
+        tx.db.run_rows("set_receipt_expiries", retained, tx.now_ms)
+
+
+def restore_receipts(tx: Transaction, jobs: Sequence[Job]) -> None:
+    """Reacquire the singleton keys of retried jobs, and keep their other receipts from expiring."""
+    if singletons := [(*_key_of(tx, job), job.number, job.created_ms) for job in jobs if job.key and job.singleton]:
+        tx.db.run_rows("reacquire_keys", singletons, tx.now_ms, b"")
+    if retained := [(*_key_of(tx, job), job.number) for job in jobs if job.key and not job.singleton]:
+        tx.db.run_rows("clear_receipt_expiries", retained)
+
+
+def key_conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
+    """Return a rejection for each job whose singleton key is held, or is needed by an earlier job in the list."""
+    singletons = [(_key_of(tx, job), job) for job in jobs if job.key and job.singleton]
+    if not singletons:
+        return {}
+    holders: dict[tuple[int, str, str], commands.JobRef] = {}
+    for queue_id, name, key, *columns in tx.db.run_rows("get_receipts", [key for key, _ in singletons]):
+        held = job_rows.to_receipt(columns, tx.queue_name(queue_id), name, key)
+        if held.live(tx.now_ms):
+            holders[queue_id, name, key] = commands.JobRef(held.number, held.job_created_ms)
+    conflicts = {}
+    for key, job in singletons:
+        holder = holders.setdefault(key, job.ref)
+        if holder != job.ref:
+            conflicts[job.number] = rejections.key_held(job, holder)
+    return conflicts
+
+
+def _key_of(tx: Transaction, job: Job) -> tuple[int, str, str]:
+    return tx.get_or_create_queue(job.queue).id, job.name, job.key

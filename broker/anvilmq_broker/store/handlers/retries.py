@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 
 from anvilmq_broker.domain import commands, rejections
@@ -11,7 +12,7 @@ from anvilmq_broker.domain.jobs import lifecycle
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store.handlers import flows, pins, receipts, saving
+from anvilmq_broker.store.handlers import flows, pins, receipts, saving, subtrees
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.transaction import Transaction
 
@@ -25,8 +26,8 @@ def retry_job(tx: Transaction, command: commands.RetryJob) -> Applied:
         return Applied(rejections.job_state(job, "finished jobs"), [])
     if (rejection := _check_keys(tx, [job])) is not None:
         return Applied(rejection, [])
-    state, effects = _retry(tx, job, command.reset_attempts)
-    return Applied(commands.RetriedJob(state), effects)
+    (retried,), effects = retry_all(tx, [job], reset_attempts=command.reset_attempts)
+    return Applied(commands.RetriedJob(retried.state), effects)
 
 
 def retry_flow(tx: Transaction, command: commands.RetryFlow) -> Applied:
@@ -38,57 +39,28 @@ def retry_flow(tx: Transaction, command: commands.RetryFlow) -> Applied:
     rejection = queue_scope.check(nodes, command.allowed) or _check_keys(tx, failed)
     if rejection is not None:
         return Applied(rejection, [])
-    effects: list[Effect] = []
-    for job in failed:
-        _, retried = _retry(tx, job, command.reset_attempts)
-        effects += retried
+    _, effects = retry_all(tx, failed, reset_attempts=command.reset_attempts)
     return Applied(commands.RetriedFlow(len(failed)), effects)
 
 
 def _check_keys(tx: Transaction, jobs: Sequence[Job]) -> Rejection | None:
-    """Reject the retry if a singleton key is held by another job, or is needed by two of these jobs."""
-    taken: dict[tuple[str, str, str], commands.JobRef] = {}
-    for job in (one for one in jobs if one.key and one.singleton):
-        held = receipts.find_receipt(tx, job.queue, job.name, job.key)
-        if held is not None and held.number != job.number:
-            return rejections.key_held(job, commands.JobRef(held.number, held.job_created_ms))
-        key = (job.queue, job.name, job.key)
-        if key in taken:
-            return rejections.key_held(job, taken[key])
-        taken[key] = job.ref
-    return None
+    return next(iter(receipts.key_conflicts(tx, jobs).values()), None)
 
 
-def _retry(tx: Transaction, job: Job, reset_attempts: bool) -> tuple[State, list[Effect]]:
-    db, held = tx.db, list[int]()
-    if job.flow is not None:
-        children = db.run("edges_of_parent", job.number)
-        held = [child for child, policy, state in children if flow.waits_for(State(state), policy)]
-        if held:
-            db.run_each("hold_edges", held, job.number)
-        pins.unpin(tx, job.number)
-    change = lifecycle.retry(job, len(held), tx.context, reset_attempts=reset_attempts)
-    effects = saving.save(tx, change)
-    db.run("drop_result", job.number)
-    if job.key:
-        _hold_key(tx, job)
-    if job.flow is not None:
-        _block_parents(tx, job)
-    return change.job.state, effects
-
-
-def _hold_key(tx: Transaction, job: Job) -> None:
-    """Reacquire a singleton key, or keep the job's receipt from expiring during the retry."""
-    queue = tx.get_or_create_queue(job.queue)
-    if job.singleton:
-        tx.db.run("reacquire_key", queue.id, job.name, job.key, job.number, job.created_ms, tx.now_ms, b"")
-    else:
-        tx.db.run("clear_receipt_expiry", queue.id, job.name, job.key, job.number)
-
-
-def _block_parents(tx: Transaction, job: Job) -> None:
-    for parent, held in tx.db.run("edges_of_child", job.number):
-        (parent_job,) = tx.load_many([parent])
-        if parent_job.state is State.WAITING_CHILDREN and not held:
-            tx.db.run_each("hold_edges", [job.number], parent)
-            tx.db.run_pairs("set_pending", {parent: parent_job.pending + 1})
+def retry_all(tx: Transaction, jobs: Sequence[Job], *, reset_attempts: bool) -> tuple[list[Job], list[Effect]]:
+    """Retry finished jobs that have no key conflicts. Return the updated jobs and the effects."""
+    changes = saving.ChangeBuffer(tx, jobs)
+    pending = Counter[int]()
+    if nodes := {job.number for job in jobs if job.flow is not None}:
+        pins.unpin(tx, sorted(nodes))
+        for parent, child, policy, state in tx.db.run_each("child_edges", sorted(nodes), subtrees.NO_LIMIT):
+            if child in nodes or flow.waits_for(State(state), policy):
+                pending[parent] += 1
+                changes.held[parent, child] = True
+    for job in jobs:
+        changes.apply(lifecycle.retry(job, pending[job.number], tx.context, reset_attempts=reset_attempts))
+    effects = changes.write()
+    if jobs:
+        tx.db.run_each("drop_results", [job.number for job in jobs])
+    receipts.restore_receipts(tx, jobs)
+    return [changes.jobs[job.number] for job in jobs], effects

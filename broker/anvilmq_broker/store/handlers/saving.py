@@ -6,10 +6,11 @@ from collections.abc import Sequence
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.flows import flow
+from anvilmq_broker.domain.flows.propagation import JobGraph
 from anvilmq_broker.domain.jobs import lifecycle
 from anvilmq_broker.domain.jobs.job import Change, Job
 from anvilmq_broker.domain.queues import retention
-from anvilmq_broker.domain.state import State
+from anvilmq_broker.domain.state import ChildFailure, State
 from anvilmq_broker.store import protocol, schema
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.handlers import group_gate, pins, receipts
@@ -21,21 +22,22 @@ from anvilmq_broker.store.transaction import Transaction
 
 def save(tx: Transaction, change: Change) -> list[Effect]:
     """Save one change, propagate it through the job's flow, and return the effects."""
-    effects = save_all(tx, [change])
-    if change.ended and change.job.flow is not None:
-        effects += _propagate_finish(tx, change.job)
-    return effects
+    changes = ChangeBuffer(tx, [change.before])
+    changes.apply(change)
+    return changes.write()
 
 
 def save_all(tx: Transaction, changes: Sequence[Change]) -> list[Effect]:
-    """Save changes to distinct jobs in bulk. Unlike `save`, this does not update parents."""
-    _write(tx, [(change.before, change.job) for change in changes])
+    """Save changes in bulk. Unlike `save`, this does not update parents."""
+    stored = {change.job.number: change.before for change in reversed(changes)}
+    latest = {change.job.number: change.job for change in changes}
+    _write(tx, [(stored[number], job) for number, job in latest.items()])
+    receipts.end_receipts(tx, [change.job for change in changes if change.ended])
     ends = [(change.job, change.attempt_end) for change in changes if change.attempt_end is not None]
     if ends:
         tx.db.run_rows("insert_attempts", [job_rows.attempt_row(after.number, end) for after, end in ends])
-        for after, _ in ends:
-            if after.starts > retention.ATTEMPTS_KEPT:
-                tx.db.run("trim_attempts", after.number, retention.ATTEMPTS_KEPT)
+        if long_histories := [after.number for after, _ in ends if after.starts > retention.ATTEMPTS_KEPT]:
+            tx.db.run_each("trim_attempts", long_histories, retention.ATTEMPTS_KEPT)
     if results := [
         (change.job.number, change.result_content_type or None, change.result) for change in changes if change.result
     ]:
@@ -68,7 +70,7 @@ def _write(tx: Transaction, pairs: list[tuple[Job, Job]]) -> None:
 
 
 def _update_derived_state(tx: Transaction, change: Change) -> None:
-    """Update the counts, event log, ready time and receipt for a saved change."""
+    """Update the counts, event log and ready time for a saved change."""
     before, after = change.before, change.job
     queue = tx.get_or_create_queue(after.queue)
     if before.state is not after.state:
@@ -78,7 +80,6 @@ def _update_derived_state(tx: Transaction, change: Change) -> None:
     if before.ready_at_ms is not None:
         tx.set_next_ready_at(queue, UNKNOWN)
     if change.ended:
-        receipts.end_receipt(tx, after, queue)
         _count_own(tx, queue, after, 1)
     else:
         if before.terminal:
@@ -93,64 +94,33 @@ def _count_own(tx: Transaction, queue: Queue, ended: Job, change: int) -> None:
         tx.count(queue.id, schema.own_slot(ended.state), change)
 
 
-def _propagate_finish(tx: Transaction, ended: Job) -> list[Effect]:
-    """Release a finished node's children and update its parents."""
-    tx.db.run("free_all_edges", ended.number)
-    if ended.state is State.COMPLETED:
-        pins.unpin_children(tx, [ended.number])
-    effects: list[Effect] = []
-    for parent, key, policy in tx.db.run("held_edges_of_child", ended.number):
-        step = flow.on_child_finished(tx.load_many([parent])[0], ended, flow.Edge(key, policy), tx.context)
-        effects += update_parent(tx, step, ended.number)
-    return effects
+class ChangeBuffer(JobGraph):
+    """Collects changes to the given jobs, and saves them with a fixed number of statements."""
 
-
-def update_parent(tx: Transaction, step: flow.Step, child: int) -> list[Effect]:
-    """Save the effect of a finished or deleted child on its parent."""
-    parent = step.parent.number
-    if step.clears.all:
-        tx.db.run("free_all_edges", parent)
-    elif step.clears.this:
-        tx.db.run("free_edge", parent, child)
-    if step.change is not None:
-        return save(tx, step.change)
-    tx.db.run_pairs("set_pending", {parent: step.parent.pending})
-    return []
-
-
-class ChangeBuffer:
-    """Loads and saves many jobs in bulk. `refs` lists the jobs to prefetch.
-
-    Flow nodes are handled one at a time, because changing one node can change others.
-    """
-
-    def __init__(
-        self, tx: Transaction, refs: Sequence[commands.JobRef | commands.LeaseRef | commands.Settlement]
-    ) -> None:
+    def __init__(self, tx: Transaction, jobs: Sequence[Job]) -> None:
         self._tx = tx
-        jobs = tx.load_many([ref.number for ref in refs])
-        self._prefetched = {job.number: job for job in jobs if job.flow is None or len(refs) == 1}
-        self._buffered: list[Change] = []
-        self.effects: list[Effect] = []
+        edges: dict[int, dict[int, flow.Edge]] = {}
+        if children := [job.number for job in jobs if job.level > 1]:
+            for parent, child, key, policy, held in tx.db.run_each("ancestor_edges", children):
+                edges.setdefault(child, {})[parent] = flow.Edge(key, ChildFailure(policy), bool(held))
+        ancestors = {parent for parents in edges.values() for parent in parents} - {job.number for job in jobs}
+        super().__init__([*jobs, *tx.load_many(sorted(ancestors))], edges, tx.context)
 
-    def load(self, ref: commands.JobRef | commands.LeaseRef | commands.Settlement) -> Job | None:
+    def find(self, ref: commands.JobRef | commands.LeaseRef | commands.Settlement) -> Job | None:
         """Return the job's current state, including buffered changes."""
-        job = self._prefetched.pop(ref.number, None)
-        if job is not None and job.created_ms == ref.created_ms:
-            return job
-        # The job is a flow node or was loaded before, so it may have changed.
-        self.write()
-        return self._tx.load(ref)
+        job = self.jobs.get(ref.number)
+        return job if job is not None and job.created_ms == ref.created_ms else None
 
-    def save(self, change: Change) -> None:
-        """Buffer a change, or save it immediately if the job is a flow node."""
-        if change.before.flow is None:
-            self._buffered.append(change)
-        else:
-            self.effects += save(self._tx, change)
-
-    def write(self) -> None:
-        """Save the buffered changes."""
-        if self._buffered:
-            self.effects += save_all(self._tx, self._buffered)
-            self._buffered = []
+    def write(self) -> list[Effect]:
+        """Save everything and return the effects. The buffer must not be used afterwards."""
+        tx = self._tx
+        effects = save_all(tx, self.changes) if self.changes else []
+        if self.pending:
+            tx.db.run_pairs("set_pending", self.pending)
+        if self.held:
+            tx.db.run_rows("set_edges_held", [(*edge, int(held)) for edge, held in self.held.items()])
+        if self.released:
+            tx.db.run_each("free_all_edges", sorted(self.released))
+        nodes = (change.job for change in self.changes if change.job.flow is not None)
+        pins.unpin_children(tx, [job.number for job in nodes if job.state is State.COMPLETED])
+        return effects

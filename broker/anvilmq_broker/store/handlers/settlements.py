@@ -30,26 +30,25 @@ def _settle_rest(
     if not rest:
         return Applied(commands.Settled(bytes(states), []), effects)
     rejected: list[Rejection] = []
-    changes = ChangeBuffer(tx, [command.items[index] for index in rest])
+    changes = ChangeBuffer(tx, tx.load_many([command.items[index].number for index in rest]))
     for index in rest:
         response = _settle_one(tx, command.items[index], changes)
         if isinstance(response, Rejection):
             rejected.append(msgspec.structs.replace(response, index=index))
         else:
             states[index] = response
-    changes.write()
-    return Applied(commands.Settled(bytes(states), rejected), effects + changes.effects)
+    return Applied(commands.Settled(bytes(states), rejected), effects + changes.write())
 
 
 def _settle_one(tx: Transaction, item: commands.Settlement, changes: ChangeBuffer) -> int | Rejection:
-    job = changes.load(item)
+    job = changes.find(item)
     if job is None:
         return rejections.lease_lost(item, None)
     if job.token == item.token:
         if execution.must_await(job, item):
             return rejections.children_pending(job)
         change = execution.settle(job, item, tx.context)
-        changes.save(change)
+        changes.apply(change)
         return int(change.job.state)
     if (response := execution.replayed_state(job, item)) is not None:
         return response

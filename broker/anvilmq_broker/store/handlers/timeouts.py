@@ -16,23 +16,23 @@ def reap(tx: Transaction, group: list[commands.Reap]) -> list[Applied]:
 
 def _reap_one(tx: Transaction, command: commands.Reap) -> list[Effect]:
     leases = [*command.undelivered, *command.timed_out, *command.stalled]
-    changes = ChangeBuffer(tx, [*leases, *command.expired, *command.parked])
+    numbers = [lease.number for lease in leases] + [ref.number for ref in (*command.expired, *command.parked)]
+    changes = ChangeBuffer(tx, tx.load_many(numbers))
     for decide, expired_leases in (
         (execution.undeliver, command.undelivered),
         (execution.time_out, command.timed_out),
         (execution.stall, command.stalled),
     ):
         for lease in expired_leases:
-            job = changes.load(lease)
+            job = changes.find(lease)
             if job is not None and job.token == lease.token:
-                changes.save(decide(job, tx.context))
+                changes.apply(decide(job, tx.context))
     for ref in command.expired:
-        job = changes.load(ref)
+        job = changes.find(ref)
         if job is not None and (change := lifecycle.expire(job, tx.now_ms)) is not None:
-            changes.save(change)
+            changes.apply(change)
     for ref in command.parked:
-        job = changes.load(ref)
+        job = changes.find(ref)
         if job is not None and (change := lifecycle.unpark(job, tx.context)) is not None:
-            changes.save(change)
-    changes.write()
-    return changes.effects
+            changes.apply(change)
+    return changes.write()

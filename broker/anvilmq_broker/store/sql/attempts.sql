@@ -29,10 +29,11 @@ SELECT
 FROM rows WHERE true;
 
 -- name: trim_attempts
--- Delete all but a job's most recent attempts.
--- params: job_id int, kept small
-DELETE FROM attempts WHERE job_id = :job_id AND start <= (
-    SELECT start FROM attempts WHERE job_id = :job_id ORDER BY start DESC LIMIT 1 OFFSET :kept
+-- Delete all but the most recent attempts of each job.
+-- params: kept small
+-- each: job_id int
+DELETE FROM attempts WHERE job_id IN (SELECT :job_id FROM rows) AND start <= (
+    SELECT a.start FROM attempts AS a WHERE a.job_id = attempts.job_id ORDER BY a.start DESC LIMIT 1 OFFSET :kept
 );
 
 -- name: settled_attempt

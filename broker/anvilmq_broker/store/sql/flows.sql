@@ -100,57 +100,39 @@ RETURNING id, created_ms, queue_id, name, state, attempt, group_id;
 -- pairs: id int, pending int
 UPDATE jobs SET pending = :pending FROM rows WHERE jobs.id = :id;
 
--- name: held_edges_of_child
--- List the parents that are waiting for a job.
--- params: child_id int
-SELECT parent_id, key, policy FROM edges WHERE child_id = :child_id AND held = 1;
+-- name: ancestor_edges
+-- List the edges from jobs to their parents, and the further edges that a failure could propagate along.
+-- each: id int
+WITH RECURSIVE reached (parent_id, child_id, key, policy, held) AS (
+    SELECT e.parent_id, e.child_id, e.key, e.policy, e.held FROM rows CROSS JOIN edges AS e ON e.child_id = :id
+    UNION
+    SELECT e.parent_id, e.child_id, e.key, e.policy, e.held
+    FROM reached CROSS JOIN edges AS e ON e.child_id = reached.parent_id
+    WHERE reached.policy = FAIL_PARENT AND reached.held = 1
+)
+SELECT parent_id, child_id, key, policy, held FROM reached;
 
--- name: edges_of_child
--- List a job's parents.
--- params: child_id int
-SELECT parent_id, held FROM edges WHERE child_id = :child_id;
-
--- name: edges_of_parent
--- List a job's children with their failure policy and state.
--- params: parent_id int
-SELECT e.child_id, e.policy, c.state FROM edges AS e CROSS JOIN jobs AS c ON c.id = e.child_id
-WHERE e.parent_id = :parent_id ORDER BY e.child_id;
-
--- name: free_edge
--- Stop one child from blocking its parent.
--- params: parent_id int, child_id int
-UPDATE edges SET held = 0 WHERE parent_id = :parent_id AND child_id = :child_id;
+-- name: child_edges
+-- List the children of several jobs with their failure policy and state.
+-- params: page small
+-- each: parent_id int
+SELECT e.parent_id, e.child_id, e.policy, c.state
+FROM rows CROSS JOIN edges AS e ON e.parent_id = :parent_id CROSS JOIN jobs AS c ON c.id = e.child_id LIMIT :page;
 
 -- name: free_all_edges
--- Stop all children from blocking their parent.
--- params: parent_id int
-UPDATE edges SET held = 0 WHERE parent_id = :parent_id AND held = 1;
+-- Stop these parents from waiting for any of their children.
+-- each: parent_id int
+UPDATE edges SET held = 0 WHERE parent_id IN (SELECT :parent_id FROM rows) AND held = 1;
 
--- name: hold_edges
--- Make a parent wait for these children again.
--- params: parent_id int
--- each: child_id int
-UPDATE edges SET held = 1 WHERE parent_id = :parent_id AND child_id IN (SELECT :child_id FROM rows);
-
--- name: delete_edge
--- Detach a child from its parent.
--- params: parent_id int, child_id int
-DELETE FROM edges WHERE parent_id = :parent_id AND child_id = :child_id;
+-- name: set_edges_held
+-- Set whether each parent is waiting for its child.
+-- rows: parent_id int, child_id int, held small
+UPDATE edges SET held = :held FROM rows WHERE edges.parent_id = :parent_id AND edges.child_id = :child_id;
 
 -- name: children_of
 -- List the IDs of a job's children.
 -- params: parent_id int
 SELECT child_id FROM edges WHERE parent_id = :parent_id ORDER BY child_id;
-
--- name: descendants
--- List all descendants of a job.
--- params: id int
-WITH RECURSIVE reached (id) AS (
-    SELECT child_id FROM edges WHERE parent_id = :id
-    UNION
-    SELECT e.child_id FROM reached CROSS JOIN edges AS e ON e.parent_id = reached.id
-)
-SELECT id FROM reached;
 
 -- name: child_by_key
 -- Find a child by its key.

@@ -93,10 +93,10 @@ WHERE expires_at IS NOT NULL AND starts = 0 AND state IN (WAITING, DELAYED, WAIT
 SELECT JOB_COLUMNS
 FROM rows CROSS JOIN jobs AS j ON j.id = :id CROSS JOIN job_bodies AS b ON b.job_id = j.id;
 
--- name: drop_result
--- Delete the result of a job that is being retried.
--- params: job_id int
-DELETE FROM results WHERE job_id = :job_id;
+-- name: drop_results
+-- Delete the results of jobs that are being retried.
+-- each: job_id int
+DELETE FROM results WHERE job_id IN (SELECT :job_id FROM rows);
 
 -- name: save_jobs
 -- Save every mutable column, provided that the job's state and token have not changed since it was loaded.

@@ -18,22 +18,20 @@ WHERE r.queue_id = :queue_id AND r.name = :name AND r.key = :key;
 REPLACE INTO receipts (queue_id, name, key, singleton, job_id, job_created_ms, digest, created_ms)
 SELECT :queue_id, :name, :key, :singleton, :job_id, :created_ms, :digest, :created_ms FROM rows WHERE true;
 
--- name: set_receipt_expiry
--- Set a receipt's expiry time, unless the key now belongs to another job.
--- params: queue_id small, name text, key text, job_id int, expires_at int
-UPDATE receipts SET expires_at = :expires_at
-WHERE queue_id = :queue_id AND name = :name AND key = :key AND job_id = :job_id;
+-- name: clear_receipt_expiries
+-- Clear the expiry times of receipts, except for keys that now belong to another job.
+-- rows: queue_id small, name text, key text, job_id int
+UPDATE receipts SET expires_at = NULL WHERE rowid IN (
+    SELECT r.rowid FROM rows CROSS JOIN receipts AS r
+    ON r.queue_id = :queue_id AND r.name = :name AND r.key = :key AND r.job_id = :job_id
+);
 
--- name: clear_receipt_expiry
--- Clear a receipt's expiry time, unless the key now belongs to another job.
--- params: queue_id small, name text, key text, job_id int
-UPDATE receipts SET expires_at = NULL WHERE queue_id = :queue_id AND name = :name AND key = :key AND job_id = :job_id;
-
--- name: reacquire_key
--- Reacquire a singleton key for a retry, replacing an expired receipt.
--- params: queue_id small, name text, key text, job_id int, job_created_ms int, created_ms int, digest blob
-INSERT INTO receipts (queue_id, name, key, singleton, job_id, job_created_ms, digest, created_ms, expires_at)
-VALUES (:queue_id, :name, :key, 1, :job_id, :job_created_ms, :digest, :created_ms, NULL)
+-- name: reacquire_keys
+-- Reacquire singleton keys for retries, replacing expired receipts.
+-- params: created_ms int, digest blob
+-- rows: queue_id small, name text, key text, job_id int, job_created_ms int
+INSERT INTO receipts (queue_id, name, key, singleton, job_id, job_created_ms, digest, created_ms)
+SELECT :queue_id, :name, :key, 1, :job_id, :job_created_ms, :digest, :created_ms FROM rows WHERE true
 ON CONFLICT (queue_id, name, key) DO UPDATE SET
     singleton = 1, job_id = excluded.job_id, job_created_ms = excluded.job_created_ms, digest = excluded.digest,
     created_ms = excluded.created_ms, expires_at = NULL, content_hash = NULL;

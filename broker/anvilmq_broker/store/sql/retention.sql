@@ -36,10 +36,10 @@ UPDATE jobs SET pinned = 0
 WHERE id IN (SELECT e.child_id FROM rows CROSS JOIN edges AS e ON e.parent_id = :parent_id) AND pinned = 1
 RETURNING queue_id, state, prune_at;
 
--- name: unpin_job
--- Unpin a job that is being retried.
--- params: id int
-UPDATE jobs SET pinned = 0 WHERE id = :id AND pinned = 1 RETURNING queue_id, state, prune_at;
+-- name: unpin_jobs
+-- Unpin jobs that are being retried.
+-- each: id int
+UPDATE jobs SET pinned = 0 WHERE id IN (SELECT :id FROM rows) AND pinned = 1 RETURNING queue_id, state, prune_at;
 
 -- name: remove_jobs
 -- Delete jobs in any state. Foreign keys delete their related rows.
