@@ -13,6 +13,7 @@ from anvilmq._transport import Resp, Transport, method, method_returning
 from anvilmq_proto.v1 import flow_service_pb2 as flow
 from anvilmq_proto.v1 import flow_template_service_pb2 as template
 from anvilmq_proto.v1 import job_service_pb2 as job
+from anvilmq_proto.v1 import queue_service_pb2 as queue
 from anvilmq_proto.v1 import receipt_service_pb2 as receipt
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler
 from anvilmq_proto.v1 import system_service_pb2 as system
@@ -137,6 +138,60 @@ class Admin:
             FailedPrecondition: The job is running and `force` is not set.
         """
         return await self._call(job.DeleteJobResponse, request, timeout_s)
+
+    async def update_job(
+        self, request: job.UpdateJobRequest, *, timeout_s: float | None = None
+    ) -> job.UpdateJobResponse:
+        """Change the payload, priority or due time of a job that is waiting to run."""
+        return await self._call(job.UpdateJobResponse, request, timeout_s)
+
+    async def promote_job(
+        self, request: job.PromoteJobRequest, *, timeout_s: float | None = None
+    ) -> job.PromoteJobResponse:
+        """Make a delayed job due now."""
+        return await self._call(job.PromoteJobResponse, request, timeout_s)
+
+    async def retry_jobs(
+        self, request: job.RetryJobsRequest, *, timeout_s: float | None = None
+    ) -> job.RetryJobsResponse:
+        """Retry a batch of matching jobs. Continue with `next_page_token` while `more` is true."""
+        return await self._call(job.RetryJobsResponse, request, timeout_s, BULK_S)
+
+    async def promote_jobs(
+        self, request: job.PromoteJobsRequest, *, timeout_s: float | None = None
+    ) -> job.PromoteJobsResponse:
+        """Promote a batch of matching jobs. Continue with `next_page_token` while `more` is true."""
+        return await self._call(job.PromoteJobsResponse, request, timeout_s, BULK_S)
+
+    async def cancel_jobs(
+        self, request: job.CancelJobsRequest, *, timeout_s: float | None = None
+    ) -> job.CancelJobsResponse:
+        """Cancel a batch of matching jobs. Continue with `next_page_token` while `more` is true."""
+        return await self._call(job.CancelJobsResponse, request, timeout_s, BULK_S)
+
+    async def delete_jobs(
+        self, request: job.DeleteJobsRequest, *, timeout_s: float | None = None
+    ) -> job.DeleteJobsResponse:
+        """Delete a batch of matching jobs. Continue with `next_page_token` while `more` is true."""
+        return await self._call(job.DeleteJobsResponse, request, timeout_s, BULK_S)
+
+    async def drain_queue(
+        self, request: queue.DrainQueueRequest, *, timeout_s: float | None = None
+    ) -> queue.DrainQueueResponse:
+        """Delete a batch of jobs that have never started. Continue with `next_page_token` while `more` is true."""
+        return await self._call(queue.DrainQueueResponse, request, timeout_s, BULK_S)
+
+    async def clean_queue(
+        self, request: queue.CleanQueueRequest, *, timeout_s: float | None = None
+    ) -> queue.CleanQueueResponse:
+        """Delete a batch of jobs by state and age. Continue with `next_page_token` while `more` is true."""
+        return await self._call(queue.CleanQueueResponse, request, timeout_s, BULK_S)
+
+    async def obliterate_queue(
+        self, request: queue.ObliterateQueueRequest, *, timeout_s: float | None = None
+    ) -> queue.ObliterateQueueResponse:
+        """Run the next step of deleting a queue. Continue with `next_page_token` while `more` is true."""
+        return await self._call(queue.ObliterateQueueResponse, request, timeout_s, BULK_S)
 
     # Workers
 

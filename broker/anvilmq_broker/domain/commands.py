@@ -15,6 +15,15 @@ from __future__ import annotations
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages import groups
 from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs, Earlier, NewJob, PolicyPatch
+from anvilmq_broker.domain.messages.admin import (
+    BulkAction,
+    BulkBatch,
+    BulkCursor,
+    BulkResult,
+    EditedJob,
+    PromoteJob,
+    UpdateJob,
+)
 from anvilmq_broker.domain.messages.attempts import (
     Claim,
     Claimed,
@@ -169,6 +178,10 @@ __all__ = [
     "AddedJobs",
     "ApplyQueue",
     "AttemptRecord",
+    "BulkAction",
+    "BulkBatch",
+    "BulkCursor",
+    "BulkResult",
     "CancelFlow",
     "CancelJob",
     "CancelledFlow",
@@ -195,6 +208,7 @@ __all__ = [
     "DrainWorker",
     "Drained",
     "Earlier",
+    "EditedJob",
     "ErrorInfo",
     "FireDue",
     "FlowCommand",
@@ -255,6 +269,7 @@ __all__ = [
     "Policy",
     "PolicyPatch",
     "Pool",
+    "PromoteJob",
     "Prune",
     "Pruned",
     "Query",
@@ -308,6 +323,7 @@ __all__ = [
     "TriggerScheduler",
     "TriggeredScheduler",
     "Undeliver",
+    "UpdateJob",
     "UpdateQueue",
     "UpsertScheduler",
     "UpsertTemplate",
@@ -322,8 +338,8 @@ __all__ = [
 ]
 
 GroupCommand = groups.PauseGroup | groups.ResumeGroup | groups.UpdateGroup | groups.LimitGroup
-JobCommand = RetryJob | DeleteJob
-JobOutcome = RetriedJob | DeletedJobs
+JobCommand = RetryJob | DeleteJob | UpdateJob | PromoteJob | BulkBatch
+JobOutcome = RetriedJob | DeletedJobs | EditedJob | BulkResult
 FlowCommand = AddFlows | MergeFlow | CancelFlow | RetryFlow
 FlowOutcome = AddedFlows | MergedFlow | CancelledFlow | RetriedFlow
 QueueCommand = UpdateQueue | ApplyQueue | ResetQueue | LimitQueue

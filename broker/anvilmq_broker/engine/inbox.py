@@ -27,6 +27,8 @@ MAX_BYTES: Final = 8 << 20
 """Maximum total size of the frames read in one loop iteration."""
 LINGER_MS: Final = 5
 """How long a completion can be deferred so that it shares a commit with other writes."""
+_BULK_COMMANDS: Final = frozenset({commands.BulkBatch, commands.CancelFlow, commands.RetryFlow})
+"""Commands that can change hundreds of jobs, and therefore end their chunk."""
 _QUERIES: Final = get_args(commands.Query)
 _COMPLETE: Final = int(SettleOutcome.COMPLETE)
 
@@ -103,7 +105,7 @@ class Inbox:
                 reports.append(Item(peer, call, message))
                 size += 1
             else:
-                size += 1
+                size += CHUNK_ITEMS if type(message) in _BULK_COMMANDS else 1
                 handler = handlers.get(type(message))
                 if handler is None:
                     others.append(Item(peer, call, cast("commands.Command", message)))

@@ -288,6 +288,8 @@ class Memory:
                 self._telemetry.ticked(effect)
             case protocol.Removed(number, created_ms):
                 self._ended(number, created_ms)
+            case protocol.Administered():
+                self._telemetry.administered(effect)
             case protocol.FlowsAdded():
                 self._telemetry.flows_added(effect)
             case protocol.Interrupted():

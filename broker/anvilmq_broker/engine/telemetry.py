@@ -59,6 +59,12 @@ class Telemetry:
         self._tick_lag = Histogram(
             "anvilmq_scheduler_tick_lag_seconds", "Time from when a scheduled run was due until it fired."
         )
+        self._administered = Counter(
+            "anvilmq_admin_jobs_total",
+            "Jobs that were updated, promoted, retried or removed on request.",
+            "queue",
+            "action",
+        )
         self._flows = Counter("anvilmq_flows_created_total", "Flows added.")
         self._flow_nodes = Counter("anvilmq_flow_nodes_created_total", "Jobs created as part of new flows.")
         self._parent_failures = Counter(
@@ -92,6 +98,10 @@ class Telemetry:
         if effect.merged_nodes:
             self._merges.add()
             self._merge_nodes.add((), effect.merged_nodes)
+
+    def administered(self, effect: protocol.Administered) -> None:
+        """Count the jobs that an administrative request changed."""
+        self._administered.add((self._queues(effect.queue), effect.action), effect.count)
 
     def ticked(self, effect: protocol.Ticked) -> None:
         """Count scheduled runs and record how late they fired."""
@@ -235,6 +245,7 @@ class Telemetry:
             schedulers,
             self._ticks,
             self._tick_lag,
+            self._administered,
             self._flows,
             self._flow_nodes,
             waiting,

@@ -20,8 +20,10 @@ from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.errors import Rejected, draining, malformed, token_invalid, unimplemented
 from anvilmq_broker.gateway.methods import METHODS, Method
 from anvilmq_broker.gateway.services import (
+    bulk_actions,
     flows,
     groups,
+    job_edits,
     jobs,
     queues,
     receipts,
@@ -49,6 +51,15 @@ HANDLERS: Final[Mapping[str, Handler]] = {
     "/anvilmq.v1.JobService/CancelJob": jobs.cancel_job,
     "/anvilmq.v1.JobService/RetryJob": jobs.retry_job,
     "/anvilmq.v1.JobService/DeleteJob": jobs.delete_job,
+    "/anvilmq.v1.JobService/UpdateJob": job_edits.update_job,
+    "/anvilmq.v1.JobService/PromoteJob": job_edits.promote_job,
+    "/anvilmq.v1.JobService/RetryJobs": bulk_actions.retry_jobs,
+    "/anvilmq.v1.JobService/PromoteJobs": bulk_actions.promote_jobs,
+    "/anvilmq.v1.JobService/CancelJobs": bulk_actions.cancel_jobs,
+    "/anvilmq.v1.JobService/DeleteJobs": bulk_actions.delete_jobs,
+    "/anvilmq.v1.QueueService/DrainQueue": bulk_actions.drain_queue,
+    "/anvilmq.v1.QueueService/CleanQueue": bulk_actions.clean_queue,
+    "/anvilmq.v1.QueueService/ObliterateQueue": bulk_actions.obliterate_queue,
     "/anvilmq.v1.FlowService/AddFlow": flows.add_flow,
     "/anvilmq.v1.FlowService/AddFlowBulk": flows.add_flow_bulk,
     "/anvilmq.v1.FlowService/AddFlowMerge": flows.add_flow_merge,

@@ -16,9 +16,11 @@ from anvilmq_broker.domain.messages import groups as group_messages
 from anvilmq_broker.store import protocol, retention_timers
 from anvilmq_broker.store.handlers import (
     adds,
+    bulk_actions,
     cancellations,
     claims,
     clock_steps,
+    edits,
     flows,
     group_gate,
     groups,
@@ -66,6 +68,9 @@ _HANDLERS: dict[type, Handler] = {
     group_messages.ResumeGroup: _each(groups.resume),
     group_messages.UpdateGroup: _each(groups.update),
     group_messages.LimitGroup: _each(groups.limit_for),
+    commands.UpdateJob: _each(edits.update_job),
+    commands.PromoteJob: _each(edits.promote_job),
+    commands.BulkBatch: _each(bulk_actions.run_batch),
     commands.AddFlows: flows.add,
     commands.MergeFlow: _each(merges.merge),
     commands.CancelFlow: _each(cancellations.cancel_flow),

@@ -7,13 +7,14 @@ deterministic, because the caller supplies the time and the random source.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
 
 import msgspec
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.jobs.job import Change
+from anvilmq_broker.domain.jobs.job import Change, Job
 from anvilmq_broker.domain.queues.groups import GroupState
 from anvilmq_broker.domain.schedules import scheduler
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
@@ -140,6 +141,14 @@ class Removed(msgspec.Struct, frozen=True):
     created_ms: int
 
 
+class Administered(msgspec.Struct, frozen=True):
+    """Counts the jobs that an administrative request changed, for metrics."""
+
+    queue: str
+    action: str
+    count: int
+
+
 class FlowsAdded(msgspec.Struct, frozen=True):
     """Counts new flows and merged nodes for metrics."""
 
@@ -180,10 +189,16 @@ Effect = (
     | Queued
     | Added
     | Removed
+    | Administered
     | FlowsAdded
     | Ticks
     | Ticked
 )
+
+
+def administered(action: str, jobs: Sequence[Job]) -> list[Effect]:
+    """Return the effects that count an administrative action on these jobs."""
+    return [Administered(queue, str(action), count) for queue, count in Counter(job.queue for job in jobs).items()]
 
 
 def ticks_of(definition: Scheduler) -> Ticks:

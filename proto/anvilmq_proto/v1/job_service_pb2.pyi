@@ -299,83 +299,129 @@ class DeleteJobResponse(_message.Message):
     def __init__(self, deleted_count: _Optional[int] = ...) -> None: ...
 
 class RetryJobsRequest(_message.Message):
-    __slots__ = ("filter", "reset_attempts", "limit", "dry_run")
+    __slots__ = ("filter", "reset_attempts", "limit", "dry_run", "page_token", "all_queues")
     FILTER_FIELD_NUMBER: _ClassVar[int]
     RESET_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    ALL_QUEUES_FIELD_NUMBER: _ClassVar[int]
     filter: JobFilter
     reset_attempts: bool
     limit: int
     dry_run: bool
-    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., reset_attempts: bool = ..., limit: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
+    page_token: str
+    all_queues: bool
+    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., reset_attempts: bool = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., all_queues: bool = ...) -> None: ...
 
 class RetryJobsResponse(_message.Message):
-    __slots__ = ("retried_count", "skipped_count", "more")
+    __slots__ = ("retried_count", "skipped_count", "more", "next_page_token", "skip_reasons")
+    class SkipReasonsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     RETRIED_COUNT_FIELD_NUMBER: _ClassVar[int]
     SKIPPED_COUNT_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    SKIP_REASONS_FIELD_NUMBER: _ClassVar[int]
     retried_count: int
     skipped_count: int
     more: bool
-    def __init__(self, retried_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: bool = ...) -> None: ...
+    next_page_token: str
+    skip_reasons: _containers.ScalarMap[str, str]
+    def __init__(self, retried_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class PromoteJobsRequest(_message.Message):
-    __slots__ = ("filter", "limit", "dry_run")
+    __slots__ = ("filter", "limit", "dry_run", "page_token", "all_queues")
     FILTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    ALL_QUEUES_FIELD_NUMBER: _ClassVar[int]
     filter: JobFilter
     limit: int
     dry_run: bool
-    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., limit: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
+    page_token: str
+    all_queues: bool
+    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., all_queues: bool = ...) -> None: ...
 
 class PromoteJobsResponse(_message.Message):
-    __slots__ = ("promoted_count", "more")
+    __slots__ = ("promoted_count", "more", "next_page_token")
     PROMOTED_COUNT_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     promoted_count: int
     more: bool
-    def __init__(self, promoted_count: _Optional[int] = ..., more: bool = ...) -> None: ...
+    next_page_token: str
+    def __init__(self, promoted_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
 class CancelJobsRequest(_message.Message):
-    __slots__ = ("filter", "reason", "limit", "dry_run")
+    __slots__ = ("filter", "reason", "limit", "dry_run", "page_token", "all_queues")
     FILTER_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    ALL_QUEUES_FIELD_NUMBER: _ClassVar[int]
     filter: JobFilter
     reason: str
     limit: int
     dry_run: bool
-    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., reason: _Optional[str] = ..., limit: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
+    page_token: str
+    all_queues: bool
+    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., reason: _Optional[str] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., all_queues: bool = ...) -> None: ...
 
 class CancelJobsResponse(_message.Message):
-    __slots__ = ("cancelled_count", "signalled_count", "more")
+    __slots__ = ("cancelled_count", "signalled_count", "more", "next_page_token", "skipped_count")
     CANCELLED_COUNT_FIELD_NUMBER: _ClassVar[int]
     SIGNALLED_COUNT_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    SKIPPED_COUNT_FIELD_NUMBER: _ClassVar[int]
     cancelled_count: int
     signalled_count: int
     more: bool
-    def __init__(self, cancelled_count: _Optional[int] = ..., signalled_count: _Optional[int] = ..., more: bool = ...) -> None: ...
+    next_page_token: str
+    skipped_count: int
+    def __init__(self, cancelled_count: _Optional[int] = ..., signalled_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skipped_count: _Optional[int] = ...) -> None: ...
 
 class DeleteJobsRequest(_message.Message):
-    __slots__ = ("filter", "limit", "dry_run")
+    __slots__ = ("filter", "limit", "dry_run", "page_token", "all_queues", "force")
     FILTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    ALL_QUEUES_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
     filter: JobFilter
     limit: int
     dry_run: bool
-    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., limit: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
+    page_token: str
+    all_queues: bool
+    force: bool
+    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., all_queues: bool = ..., force: bool = ...) -> None: ...
 
 class DeleteJobsResponse(_message.Message):
-    __slots__ = ("deleted_count", "skipped_count", "more")
+    __slots__ = ("deleted_count", "skipped_count", "more", "next_page_token", "skip_reasons")
+    class SkipReasonsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     DELETED_COUNT_FIELD_NUMBER: _ClassVar[int]
     SKIPPED_COUNT_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    SKIP_REASONS_FIELD_NUMBER: _ClassVar[int]
     deleted_count: int
     skipped_count: int
     more: bool
-    def __init__(self, deleted_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: bool = ...) -> None: ...
+    next_page_token: str
+    skip_reasons: _containers.ScalarMap[str, str]
+    def __init__(self, deleted_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ...) -> None: ...

@@ -202,27 +202,42 @@ class RateLimitForResponse(_message.Message):
     def __init__(self, until_at_ms: _Optional[int] = ...) -> None: ...
 
 class DrainQueueRequest(_message.Message):
-    __slots__ = ("queue", "include_delayed", "limit", "dry_run")
+    __slots__ = ("queue", "include_delayed", "limit", "dry_run", "page_token")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     INCLUDE_DELAYED_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     queue: str
     include_delayed: bool
     limit: int
     dry_run: bool
-    def __init__(self, queue: _Optional[str] = ..., include_delayed: bool = ..., limit: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
+    page_token: str
+    def __init__(self, queue: _Optional[str] = ..., include_delayed: bool = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ...) -> None: ...
 
 class DrainQueueResponse(_message.Message):
-    __slots__ = ("removed_count", "more")
+    __slots__ = ("removed_count", "more", "next_page_token", "skipped_count", "skip_reasons")
+    class SkipReasonsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     REMOVED_COUNT_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    SKIPPED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    SKIP_REASONS_FIELD_NUMBER: _ClassVar[int]
     removed_count: int
     more: bool
-    def __init__(self, removed_count: _Optional[int] = ..., more: bool = ...) -> None: ...
+    next_page_token: str
+    skipped_count: int
+    skip_reasons: _containers.ScalarMap[str, str]
+    def __init__(self, removed_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skipped_count: _Optional[int] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class CleanQueueRequest(_message.Message):
-    __slots__ = ("queue", "states", "older_than_ms", "name", "group_id", "limit", "dry_run")
+    __slots__ = ("queue", "states", "older_than_ms", "name", "group_id", "limit", "dry_run", "page_token")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     STATES_FIELD_NUMBER: _ClassVar[int]
     OLDER_THAN_MS_FIELD_NUMBER: _ClassVar[int]
@@ -230,6 +245,7 @@ class CleanQueueRequest(_message.Message):
     GROUP_ID_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     queue: str
     states: _containers.RepeatedScalarFieldContainer[_types_pb2.JobState]
     older_than_ms: int
@@ -237,37 +253,55 @@ class CleanQueueRequest(_message.Message):
     group_id: str
     limit: int
     dry_run: bool
-    def __init__(self, queue: _Optional[str] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., older_than_ms: _Optional[int] = ..., name: _Optional[str] = ..., group_id: _Optional[str] = ..., limit: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
+    page_token: str
+    def __init__(self, queue: _Optional[str] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., older_than_ms: _Optional[int] = ..., name: _Optional[str] = ..., group_id: _Optional[str] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ...) -> None: ...
 
 class CleanQueueResponse(_message.Message):
-    __slots__ = ("removed_count", "skipped_count", "more")
+    __slots__ = ("removed_count", "skipped_count", "more", "next_page_token", "skip_reasons")
+    class SkipReasonsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     REMOVED_COUNT_FIELD_NUMBER: _ClassVar[int]
     SKIPPED_COUNT_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    SKIP_REASONS_FIELD_NUMBER: _ClassVar[int]
     removed_count: int
     skipped_count: int
     more: bool
-    def __init__(self, removed_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: bool = ...) -> None: ...
+    next_page_token: str
+    skip_reasons: _containers.ScalarMap[str, str]
+    def __init__(self, removed_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class ObliterateQueueRequest(_message.Message):
-    __slots__ = ("queue", "confirm", "force", "limit")
+    __slots__ = ("queue", "confirm", "force", "limit", "page_token", "dry_run")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     CONFIRM_FIELD_NUMBER: _ClassVar[int]
     FORCE_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     queue: str
     confirm: str
     force: bool
     limit: int
-    def __init__(self, queue: _Optional[str] = ..., confirm: _Optional[str] = ..., force: bool = ..., limit: _Optional[int] = ...) -> None: ...
+    page_token: str
+    dry_run: bool
+    def __init__(self, queue: _Optional[str] = ..., confirm: _Optional[str] = ..., force: bool = ..., limit: _Optional[int] = ..., page_token: _Optional[str] = ..., dry_run: bool = ...) -> None: ...
 
 class ObliterateQueueResponse(_message.Message):
-    __slots__ = ("removed_count", "more")
+    __slots__ = ("removed_count", "more", "next_page_token")
     REMOVED_COUNT_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     removed_count: int
     more: bool
-    def __init__(self, removed_count: _Optional[int] = ..., more: bool = ...) -> None: ...
+    next_page_token: str
+    def __init__(self, removed_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
 class GetQueueMetricsRequest(_message.Message):
     __slots__ = ("queue", "start_at_ms", "end_at_ms", "step_ms")

@@ -49,6 +49,15 @@ IN_QUEUE_Q: dict[str, Message] = {
     "JobService/CancelJob": job_service_pb2.CancelJobRequest(job_id=JOB_ID, cascade=True),
     "JobService/RetryJob": job_service_pb2.RetryJobRequest(job_id=JOB_ID),
     "JobService/DeleteJob": job_service_pb2.DeleteJobRequest(job_id=JOB_ID),
+    "JobService/UpdateJob": job_service_pb2.UpdateJobRequest(job_id=JOB_ID, priority=1),
+    "JobService/PromoteJob": job_service_pb2.PromoteJobRequest(job_id=JOB_ID),
+    "JobService/RetryJobs": job_service_pb2.RetryJobsRequest(filter={"queue": "q"}),
+    "JobService/PromoteJobs": job_service_pb2.PromoteJobsRequest(filter={"queue": "q"}),
+    "JobService/CancelJobs": job_service_pb2.CancelJobsRequest(filter={"queue": "q"}),
+    "JobService/DeleteJobs": job_service_pb2.DeleteJobsRequest(filter={"queue": "q", "states": ["JOB_STATE_FAILED"]}),
+    "QueueService/DrainQueue": queue_service_pb2.DrainQueueRequest(queue="q"),
+    "QueueService/CleanQueue": queue_service_pb2.CleanQueueRequest(queue="q", states=["JOB_STATE_FAILED"]),
+    "QueueService/ObliterateQueue": queue_service_pb2.ObliterateQueueRequest(queue="q", confirm="q"),
     "FlowService/AddFlow": flow_service_pb2.AddFlowRequest(root=TREE),
     "FlowService/AddFlowBulk": flow_service_pb2.AddFlowBulkRequest(roots=[TREE]),
     "FlowService/AddFlowMerge": flow_service_pb2.AddFlowMergeRequest(
@@ -131,6 +140,9 @@ async def populated(harness, method):
     await harness.admin.call("AddFlow", root=node(node(), job=spec(idempotency_key="k")))
     for name in ("FlowTemplateService/UpsertFlowTemplate", "SchedulerService/UpsertScheduler"):
         await harness.admin.call(name, IN_QUEUE_Q[name])
+    if "Promote" in method:
+        await harness.admin.call("DrainQueue", queue="q")
+        await harness.admin.call("UpdateJob", job_id=JOB_ID, delay_ms=1_000)
     if "Retry" in method:
         await harness.admin.call("CancelFlow", flow_id=JOB_ID)
     async with Streaming(harness.admin, "WorkerService/Work") as stream:

@@ -50,20 +50,14 @@ async def test_unimplemented_rpc_returns_feature_not_built(harness, path: str) -
 
 
 def test_expected_rpcs_are_implemented() -> None:
-    assert {path for path in UNIMPLEMENTED if "/anvilmq.v1.JobService/" in path} == {
-        f"/anvilmq.v1.JobService/{verb}"
-        for verb in (
-            *("UpdateJob", "PromoteJob"),
-            *("RetryJobs", "PromoteJobs", "CancelJobs", "DeleteJobs"),
-        )
-    }
+    assert not [path for path in UNIMPLEMENTED if "/anvilmq.v1.JobService/" in path]
     values = ("WorkerService", "ReceiptService", "SchedulerService", "/anvilmq.v1.FlowService/", "FlowTemplateService")
     assert not [path for path in UNIMPLEMENTED if any(service in path for service in values)]
 
 
 async def test_server_info_lists_supported_features(harness) -> None:
     info = await harness.call("SystemService/GetServerInfo", system_service_pb2.GetServerInfoRequest())
-    assert list(info.features) == ["schedulers", "flows", "flow_merge", "templates", "groups", "queues"]
+    assert list(info.features) == ["schedulers", "flows", "flow_merge", "templates", "admin", "groups", "queues"]
 
 
 UNSUPPORTED_FIELDS: dict[tuple[str, str], dict[str, Any]] = {

@@ -22,6 +22,7 @@ from anvilmq_broker.store.db.sqlite.connection import Connection
 from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
 from anvilmq_broker.store.handlers import group_gate
 from tests.support import bundles
+from tests.support.bulk_actions import run_bulk
 from tests.support.bundles import complete, fail, new_job, policy, release
 from tests.support.clock import START_MS, FakeClock
 from tests.support.rng import SeededRandom
@@ -194,6 +195,21 @@ def workload(store: StoreDriver) -> Iterator[str]:
     yield "claim more than is due"
     yield from scheduler_workload(store)
     yield from flow_workload(store)
+    yield from admin_workload(store)
+
+
+def admin_workload(store: StoreDriver) -> Iterator[str]:
+    job = store.add_one(queue="admin", key="k")
+    store.send(commands.UpdateJob(job, b"x", "text/plain", priority=3, delay_ms=HOUR))
+    store.send(commands.PromoteJob(job))
+    yield "update, promote"
+    assert store.send(commands.BulkBatch(commands.BulkAction.CANCEL, commands.JobFilter("mail", [1]), 5)).changed == 5
+    yield "cancel part of a large backlog"
+    flow = add_flow(store, node("root", node("child", queue="other"), queue="admin"))
+    store.send(commands.CancelFlow(flow.ref))
+    assert run_bulk(store, "retry", "admin", states=[7]).changed == 1
+    assert run_bulk(store, "obliterate", "admin").changed == 3
+    yield "retry by filter, obliterate"
     yield from group_workload(store)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from anvilmq_broker.domain import commands, rejections
+from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs.job import Job, log_removal
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import InterruptCause
@@ -21,12 +22,27 @@ def delete_job(tx: Transaction, command: commands.DeleteJob) -> Applied:
         missing = commands.DeletedJobs(0)
         return Applied(missing if command.allow_missing else rejections.job_not_found(command.ref), [])
     deleted = subtrees.load(tx, [target]).jobs
-    if (rejection := queue_scope.check(deleted, command.allowed)) is not None:
+    if (rejection := check(deleted, command.allowed, force=command.force)) is not None:
         return Applied(rejection, [])
-    active = next((job for job in deleted if job.token is not None), None)
-    if active is not None and not command.force:
-        return Applied(rejections.job_active(active), [])
-    return Applied(commands.DeletedJobs(len(deleted)), delete_all(tx, deleted))
+    effects = delete_all(tx, deleted) + protocol.administered("delete", deleted)
+    return Applied(commands.DeletedJobs(len(deleted)), effects)
+
+
+def check(jobs: Sequence[Job], allowed: list[str] | None, *, force: bool) -> Rejection | None:
+    """Return a rejection if one of the jobs is in an unauthorized queue, or is active and `force` is not set."""
+    active = (job for job in jobs if job.token is not None and not force)
+    return queue_scope.check(jobs, allowed) or next(map(rejections.job_active, active), None)
+
+
+def find_blocked(trees: subtrees.Subtrees, allowed: list[str] | None, *, force: bool) -> dict[int, Rejection]:
+    """Return a rejection for each job that cannot be deleted, or that has a descendant that cannot."""
+    blocked: dict[int, Rejection] = {}
+    for job in reversed(trees.jobs):
+        if rejection := check([job], allowed, force=force) or blocked.get(job.number):
+            blocked[job.number] = rejection
+            if job.number in trees.parents:
+                blocked[trees.parents[job.number]] = rejection
+    return blocked
 
 
 def delete_all(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:

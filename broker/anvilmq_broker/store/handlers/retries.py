@@ -13,7 +13,7 @@ from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.handlers import flows, pins, receipts, saving, subtrees
-from anvilmq_broker.store.protocol import Applied, Effect
+from anvilmq_broker.store.protocol import Applied, Effect, administered
 from anvilmq_broker.store.transaction import Transaction
 
 
@@ -63,4 +63,4 @@ def retry_all(tx: Transaction, jobs: Sequence[Job], *, reset_attempts: bool) -> 
     if jobs:
         tx.db.run_each("drop_results", [job.number for job in jobs])
     receipts.restore_receipts(tx, jobs)
-    return [changes.jobs[job.number] for job in jobs], effects
+    return [changes.jobs[job.number] for job in jobs], effects + administered("retry", jobs)

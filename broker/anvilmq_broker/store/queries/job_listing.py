@@ -13,7 +13,7 @@ from anvilmq_broker.domain.jobs import view
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import schema
 from anvilmq_broker.store.cache import Cache
-from anvilmq_broker.store.db.protocol import Database
+from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.queries import records
 from anvilmq_broker.store.rows import job_rows
 
@@ -38,6 +38,7 @@ class Candidate(msgspec.Struct, gc=False):
     scheduler: str = ""
     flow: commands.JobRef | None = None
     group_id: str = ""
+    starts: int = 0
 
     @property
     def terminal(self) -> bool:
@@ -51,7 +52,7 @@ def list_jobs(cache: Cache, db: Database, query: commands.ListJobs, now_ms: int)
     page: list[commands.JobRecord] = []
     total, size, last = 0, 0, query.after
     more = capped = False
-    for scanned, job in enumerate(_scan(cache, db, query)):
+    for scanned, job in enumerate(scan(cache, db, query)):
         if scanned == filters.MAX_SCANNED_ROWS:
             more = capped = True
             break
@@ -98,7 +99,7 @@ def _known_total(cache: Cache, job_filter: commands.JobFilter) -> int | None:
     )
 
 
-def _scan(cache: Cache, db: Database, query: commands.ListJobs) -> Iterator[Candidate]:
+def scan(cache: Cache, db: Database, query: commands.ListJobs) -> Iterator[Candidate]:
     """Yield candidates in page order, using the narrowest index that the filter allows."""
     job_filter = query.filter
     if job_filter.flow is not None:
@@ -134,30 +135,31 @@ def _pages(
     # Start with just enough rows for an unfiltered page.
     page = min(query.limit + 1, _ROWS)
     while rows := db.run(name, *scope, after, page):
-        for (
-            number,
-            created,
-            queue_id,
-            job_name,
-            state,
-            run_at,
-            finished,
-            reason,
-            key,
-            labels,
-            scheduler,
-            flow,
-            flow_created_ms,
-            group_id,
-        ) in rows:
-            yield Candidate(
-                number, created, cache.queue_names[queue_id], job_name, _STATES[state], run_at, finished or 0, reason or 0,
-                key or "", job_rows.unpack_strings(labels), scheduler or "", None if flow is None else commands.JobRef(flow, flow_created_ms),
-                group_id or "",
-            )  # fmt: skip
+        for row in rows:
+            job = _to_candidate(cache, row)
+            yield job
         if len(rows) < page:
             return
-        after, page = number, _ROWS
+        after, page = job.number, _ROWS
+
+
+def load_candidates(cache: Cache, db: Database, numbers: list[int]) -> list[Candidate]:
+    """Load the fields that filters need for the given jobs."""
+    return [_to_candidate(cache, row) for row in db.run_each("get_candidates", numbers)] if numbers else []
+
+
+def _to_candidate(cache: Cache, row: Row) -> Candidate:
+    (
+        number, created, queue_id, name, state, run_at, finished, reason, key, labels, scheduler, flow_id,
+        flow_created_ms, group_id, starts,
+    ) = row  # fmt: skip
+    # A bulk action can see, but never selects, a job whose queue was created by the open transaction.
+    queue = cache.queue_names.get(queue_id, "")
+    flow = None if flow_id is None else commands.JobRef(flow_id, flow_created_ms)
+    return Candidate(
+        number, created, queue, name, _STATES[state], run_at, finished or 0, reason or 0, key or "",
+        job_rows.unpack_strings(labels), scheduler or "", flow, group_id or "", starts,
+    )  # fmt: skip
 
 
 _STATES: Final = (State.WAITING, *State)

@@ -10,7 +10,7 @@ j.id, j.created_ms, j.queue_id, j.name, j.state, j.priority, j.run_at, j.ready_a
 -- define: LISTING_COLUMNS
 -- The columns that job list filters need.
 j.id, j.created_ms, j.queue_id, j.name, j.state, j.run_at, j.finished_at, j.finish_reason, b.idempotency_key, b.labels,
-    j.scheduler, j.flow_id, j.flow_created_ms, j.group_id
+    j.scheduler, j.flow_id, j.flow_created_ms, j.group_id, j.starts
 
 -- define: SCHEDULER_COLUMNS
 -- The columns that scheduler_rows.to_stored reads.

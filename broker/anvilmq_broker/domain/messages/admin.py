@@ -1,0 +1,109 @@
+"""Messages for editing jobs, and for acting on all jobs that match a filter (rule 1.11)."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+import msgspec
+
+from anvilmq_broker.domain.messages.common import JobRef, Value
+from anvilmq_broker.domain.messages.jobs import JobFilter, JobRecord
+
+
+class UpdateJob(msgspec.Struct, frozen=True, array_like=True, tag=400):
+    """Change the fields of an unfinished job that are not None. An active job requires its lease token.
+
+    Returns EditedJob, or rejects with JOB_NOT_FOUND, JOB_STATE, LEASE_LOST, REVISION_MISMATCH or INVALID_FIELD.
+    """
+
+    ref: JobRef
+    data: bytes | None = None
+    content_type: str | None = None
+    priority: int | None = None
+    lifo: bool = False
+    delay_ms: int | None = None
+    run_at_ms: int | None = None
+    if_revision: int = 0
+    token: str = ""
+
+
+class PromoteJob(msgspec.Struct, frozen=True, array_like=True, tag=401):
+    """Make a delayed job due now. Returns Done, or rejects with JOB_NOT_FOUND or JOB_STATE."""
+
+    ref: JobRef
+
+
+class EditedJob(msgspec.Struct, frozen=True, array_like=True, tag=410):
+    """The job after UpdateJob."""
+
+    job: JobRecord
+
+
+class BulkAction(StrEnum):
+    """An operation on matching jobs. The values are used as metric labels."""
+
+    RETRY = "retry"
+    PROMOTE = "promote"
+    CANCEL = "cancel"
+    DELETE = "delete"
+    DRAIN = "drain"
+    CLEAN = "clean"
+    OBLITERATE = "obliterate"
+
+
+class BulkCursor(Value, frozen=True):
+    """The position of a bulk action that takes several batches.
+
+    Attributes:
+        after: Number of the last job that was examined.
+        last: Number of the last job to examine. Leaving out newer jobs ensures that the action terminates.
+        started_ms: Time of the first batch.
+        verified: Whether OBLITERATE has finished checking that it can delete every job.
+    """
+
+    after: int
+    last: int
+    started_ms: int
+    verified: bool = False
+
+
+class BulkBatch(msgspec.Struct, frozen=True, array_like=True, tag=402):
+    """Apply an action to at most `limit` matching jobs, oldest first. The store may process fewer to bound its work.
+
+    Returns BulkResult. The three queue actions can reject with QUEUE_NOT_FOUND, and OBLITERATE can also reject with
+    JOB_ACTIVE, OWNED_BY_CRD or SCOPE_MISSING.
+
+    Attributes:
+        cursor: The `next` of the previous batch.
+        reason: The reason for a cancellation.
+        force: Whether active jobs may be deleted.
+        older_than_ms: The minimum age for CLEAN.
+    """
+
+    action: BulkAction
+    filter: JobFilter
+    limit: int = 1_000
+    cursor: BulkCursor | None = None
+    dry_run: bool = False
+    reset_attempts: bool = False
+    reason: str = ""
+    force: bool = False
+    older_than_ms: int = 0
+
+
+class BulkResult(msgspec.Struct, frozen=True, array_like=True, tag=411):
+    """The result of a BulkBatch.
+
+    Attributes:
+        changed: Number of changed jobs, including descendants. In a dry run, it is the number of matches.
+        signalled: Number of active jobs whose workers were asked to stop.
+        skipped: Number of matching jobs that were left unchanged.
+        skip_reasons: One example message for each error reason that caused a job to be skipped.
+        next: The position to continue from, or None if the action is complete.
+    """
+
+    changed: int = 0
+    signalled: int = 0
+    skipped: int = 0
+    skip_reasons: dict[str, str] = {}
+    next: BulkCursor | None = None

@@ -1,0 +1,156 @@
+"""Handlers for the RPCs that act on all matching jobs.
+
+Each call sends the engine a series of short commands, so other clients are served between them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from anvilmq_broker.domain.commands import BulkAction, BulkBatch, BulkCursor, BulkResult, JobFilter
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.state import TERMINAL, State
+from anvilmq_broker.gateway import limits, validate
+from anvilmq_broker.gateway.context import Call, Context
+from anvilmq_broker.gateway.convert.jobs import parse_job_filter
+from anvilmq_broker.gateway.errors import Rejected, invalid
+from anvilmq_broker.gateway.services.jobs import submit_authorized
+from anvilmq_proto.v1 import job_service_pb2 as job_pb
+from anvilmq_proto.v1 import queue_service_pb2 as queue_pb
+
+MAX_CALL_MS: Final = 10_000
+"""Time after which a call returns a page token, even if it has not found enough matching jobs."""
+
+_UNFINISHED: Final = sorted(set(State) - TERMINAL)
+_INACTIVE: Final = sorted(set(State) - {State.ACTIVE})
+
+FilterRequest = (
+    job_pb.RetryJobsRequest | job_pb.PromoteJobsRequest | job_pb.CancelJobsRequest | job_pb.DeleteJobsRequest
+)
+QueueRequest = queue_pb.DrainQueueRequest | queue_pb.CleanQueueRequest | queue_pb.ObliterateQueueRequest
+
+
+async def retry_jobs(context: Context, call: Call, request: job_pb.RetryJobsRequest) -> job_pb.RetryJobsResponse:
+    """Retry the finished jobs that match a filter."""
+    states = _parse_states(request.filter.states or [State.FAILED], TERMINAL)
+    command = BulkBatch(BulkAction.RETRY, _job_filter(call, request, states), reset_attempts=request.reset_attempts)
+    result, page = await _run(context, call, request, command)
+    return job_pb.RetryJobsResponse(retried_count=result.changed, **_skip_fields(result), **page)
+
+
+async def promote_jobs(context: Context, call: Call, request: job_pb.PromoteJobsRequest) -> job_pb.PromoteJobsResponse:
+    """Promote the delayed jobs that match a filter."""
+    command = BulkBatch(BulkAction.PROMOTE, _job_filter(call, request, [State.DELAYED]))
+    result, page = await _run(context, call, request, command)
+    return job_pb.PromoteJobsResponse(promoted_count=result.changed, **page)
+
+
+async def cancel_jobs(context: Context, call: Call, request: job_pb.CancelJobsRequest) -> job_pb.CancelJobsResponse:
+    """Cancel the unfinished jobs that match a filter."""
+    states = _parse_states(request.filter.states or _UNFINISHED, _UNFINISHED)
+    reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
+    command = BulkBatch(BulkAction.CANCEL, _job_filter(call, request, states), reason=reason)
+    result, page = await _run(context, call, request, command)
+    return job_pb.CancelJobsResponse(
+        cancelled_count=result.changed, signalled_count=result.signalled, skipped_count=result.skipped, **page
+    )
+
+
+async def delete_jobs(context: Context, call: Call, request: job_pb.DeleteJobsRequest) -> job_pb.DeleteJobsResponse:
+    """Delete the jobs that match a filter, and their descendants."""
+    states = _parse_states(request.filter.states, list(State) if request.force else _INACTIVE)
+    command = BulkBatch(BulkAction.DELETE, _job_filter(call, request, states), force=request.force)
+    result, page = await _run(context, call, request, command)
+    return job_pb.DeleteJobsResponse(deleted_count=result.changed, **_skip_fields(result), **page)
+
+
+async def drain_queue(context: Context, call: Call, request: queue_pb.DrainQueueRequest) -> queue_pb.DrainQueueResponse:
+    """Delete the jobs in a queue that have never started."""
+    states = [State.WAITING, State.DELAYED] if request.include_delayed else [State.WAITING]
+    result, page = await _run(context, call, request, BulkBatch(BulkAction.DRAIN, _queue_filter(call, request, states)))
+    return queue_pb.DrainQueueResponse(removed_count=result.changed, **_skip_fields(result), **page)
+
+
+async def clean_queue(context: Context, call: Call, request: queue_pb.CleanQueueRequest) -> queue_pb.CleanQueueResponse:
+    """Delete the jobs in a queue by state and age."""
+    job_filter = replace(
+        _queue_filter(call, request, _parse_states(request.states, _INACTIVE, "states")),
+        name=request.name and validate.name(request.name),
+        group_id=request.group_id and validate.key(request.group_id, "group_id"),
+    )
+    age_ms = validate.duration(request.older_than_ms, "older_than_ms")
+    result, page = await _run(context, call, request, BulkBatch(BulkAction.CLEAN, job_filter, older_than_ms=age_ms))
+    return queue_pb.CleanQueueResponse(removed_count=result.changed, **_skip_fields(result), **page)
+
+
+async def obliterate_queue(
+    context: Context, call: Call, request: queue_pb.ObliterateQueueRequest
+) -> queue_pb.ObliterateQueueResponse:
+    """Delete a queue and everything in it."""
+    command = BulkBatch(BulkAction.OBLITERATE, _queue_filter(call, request, []), force=request.force)
+    if request.confirm != request.queue:
+        raise Rejected(Rejection("CONFIRMATION_MISMATCH", f"must be the queue's name, {request.queue!r}", "confirm"))
+    result, page = await _run(context, call, request, command)
+    return queue_pb.ObliterateQueueResponse(removed_count=result.changed, **page)
+
+
+async def _run(
+    context: Context, call: Call, request: FilterRequest | QueueRequest, command: BulkBatch
+) -> tuple[BulkResult, dict[str, Any]]:
+    """Run batches until the request's limit is reached. Return their totals and the paging fields of the response.
+
+    Skipped jobs do not count towards the limit, so a client that repeats the call without the token still advances.
+    """
+    limit = min(validate.number(request.limit, "limit", 0, limits.MAX_INTEGER), limits.MAX_ADMIN_BATCH)
+    limit = limit or (limits.MAX_INTEGER if request.dry_run else limits.MAX_ADMIN_BATCH)
+    started_ms = context.clock.monotonic_ms()
+    deadline_ms = started_ms + call.wait_ms(MAX_CALL_MS, started_ms)
+    total = BulkResult(next=context.pages.position(request, BulkCursor))
+    while (remaining := limit - total.changed - total.signalled) > 0:
+        command = replace(command, limit=remaining, cursor=total.next, dry_run=request.dry_run)
+        batch = await submit_authorized(context, call, command, BulkResult)
+        total = BulkResult(
+            total.changed + batch.changed,
+            total.signalled + batch.signalled,
+            total.skipped + batch.skipped,
+            batch.skip_reasons | total.skip_reasons,
+            batch.next,
+        )
+        if total.next is None or context.clock.monotonic_ms() >= deadline_ms:
+            break
+    return total, {"more": total.next is not None, "next_page_token": context.pages.token(request, total.next)}
+
+
+def _skip_fields(result: BulkResult) -> dict[str, Any]:
+    return {"skipped_count": result.skipped, "skip_reasons": result.skip_reasons}
+
+
+def _job_filter(call: Call, request: FilterRequest, states: list[State]) -> JobFilter:
+    if not (request.filter.queue or request.all_queues):
+        raise invalid("filter.queue", "is required unless all_queues is set")
+    if request.filter.queue and request.all_queues:
+        raise invalid("all_queues", "cannot be combined with filter.queue; set only one of them")
+    if request.filter.search:
+        raise invalid("filter.search", "is supported only by ListJobs; filter by name or labels instead")
+    job_filter = parse_job_filter(request.filter, call.caller.patterns(call.scopes))
+    if job_filter.finish_reason != request.filter.finish_reason:
+        # Ignoring an unknown value, as ListJobs does, would change more jobs than the client selected.
+        raise invalid("filter.finish_reason", "must be a valid finish reason")
+    return replace(job_filter, states=states)
+
+
+def _queue_filter(call: Call, request: QueueRequest, states: list[State]) -> JobFilter:
+    return JobFilter(queue=validate.queue(request.queue), states=states, allowed=call.caller.patterns(call.scopes))
+
+
+def _parse_states(states: Sequence[int], accepted: Collection[State], field: str = "filter.states") -> list[State]:
+    names = ", ".join(state.name.lower() for state in sorted(accepted))
+    if not states:
+        raise invalid(field, f"is required; set one or more of {names}")
+    for index, state in enumerate(states):
+        if state not in accepted:
+            raise invalid(f"{field}[{index}]", f"must be one of {names}")
+    return sorted(set(map(State, states)))

@@ -1,0 +1,62 @@
+"""Handlers for UpdateJob and PromoteJob."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from anvilmq_broker.domain import commands
+from anvilmq_broker.gateway import limits, validate
+from anvilmq_broker.gateway.context import Call, Context
+from anvilmq_broker.gateway.convert.common import JSON
+from anvilmq_broker.gateway.convert.jobs import job_message
+from anvilmq_broker.gateway.errors import invalid, payload_too_large
+from anvilmq_broker.gateway.services.jobs import find_ref
+from anvilmq_proto.v1 import job_service_pb2 as pb
+from anvilmq_proto.v1 import types_pb2
+
+_POSITION_FIELDS: Final = ("priority", "delay_ms", "run_at_ms")
+_EDITABLE_FIELDS: Final = ("data", "content_type", *_POSITION_FIELDS)
+
+
+async def update_job(context: Context, call: Call, request: pb.UpdateJobRequest) -> pb.UpdateJobResponse:
+    """Change the fields that are set."""
+    _validate_values(request, context.limits)
+    _validate_combination(request)
+    fields = {name: getattr(request, name) for name in _EDITABLE_FIELDS if request.HasField(name)}
+    if request.content_type == JSON:
+        fields["content_type"] = ""
+    ref = await find_ref(context, call, request.job_id)
+    command = commands.UpdateJob(
+        ref, lifo=request.lifo, if_revision=request.if_revision, token=request.lease_token, **fields
+    )
+    result = await context.submit(command, commands.EditedJob, call.source)
+    return pb.UpdateJobResponse(job=job_message(result.job, context.clock.wall_ms(), full=True))
+
+
+async def promote_job(context: Context, call: Call, request: pb.PromoteJobRequest) -> pb.PromoteJobResponse:
+    """Make a delayed job due now."""
+    await context.submit(commands.PromoteJob(await find_ref(context, call, request.job_id)), commands.Done)
+    return pb.PromoteJobResponse(state=types_pb2.JOB_STATE_WAITING)
+
+
+def _validate_values(request: pb.UpdateJobRequest, bounds: limits.Limits) -> None:
+    if (size := len(request.data)) > bounds.max_payload_bytes:
+        raise payload_too_large("data", size, bounds.max_payload_bytes)
+    validate.plain_text(request.content_type, "content_type", limits.MAX_CONTENT_TYPE_BYTES)
+    validate.number(request.priority, "priority", 0, limits.MAX_PRIORITY)
+    validate.duration(request.delay_ms, "delay_ms")
+    validate.instant(request.run_at_ms, "run_at_ms")
+    validate.number(request.if_revision, "if_revision", 0, limits.MAX_INTEGER)
+    validate.text(request.lease_token, "lease_token", limits.MAX_LEASE_TOKEN_BYTES)
+
+
+def _validate_combination(request: pb.UpdateJobRequest) -> None:
+    if request.HasField("delay_ms") and request.HasField("run_at_ms"):
+        raise invalid("run_at_ms", "cannot be combined with delay_ms; set only one of them")
+    if request.lifo and not request.HasField("priority"):
+        raise invalid("lifo", "requires a priority; set it to the job's current priority to keep that")
+    if not any(map(request.HasField, _EDITABLE_FIELDS)):
+        raise invalid("data", "is required unless content_type, priority, delay_ms or run_at_ms is set")
+    for name in _POSITION_FIELDS:
+        if request.lease_token and request.HasField(name):
+            raise invalid(name, "cannot be changed while the job is active; set only data and content_type")

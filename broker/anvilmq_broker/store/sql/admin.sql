@@ -1,0 +1,33 @@
+-- name: set_priority_and_revision
+-- Save the columns that only UpdateJob changes.
+-- params: id int, priority small, revision int
+UPDATE jobs SET priority = :priority, revision = :revision WHERE id = :id;
+
+-- name: set_payload
+-- Replace a job's payload.
+-- params: job_id int, data blob
+UPDATE job_bodies SET data = :data WHERE job_id = :job_id;
+
+-- name: set_content_type
+-- Replace a job's content type. NULL means JSON.
+-- params: job_id int, content_type text
+UPDATE job_bodies SET content_type = :content_type WHERE job_id = :job_id;
+
+-- name: get_candidates
+-- Load the columns that filters need, by job ID.
+-- each: id int
+SELECT LISTING_COLUMNS
+FROM rows CROSS JOIN jobs AS j ON j.id = :id CROSS JOIN job_bodies AS b ON b.job_id = j.id;
+
+-- name: delete_receipts_of_queue
+-- Delete a limited number of a queue's receipts.
+-- params: queue_id small, page small
+DELETE FROM receipts WHERE rowid IN (SELECT r.rowid FROM receipts AS r WHERE r.queue_id = :queue_id LIMIT :page)
+RETURNING job_id;
+
+-- name: delete_dedup_of_queue
+-- Delete a limited number of a queue's deduplication IDs.
+-- params: queue_id small, page small
+DELETE FROM dedup
+WHERE queue_id = :queue_id AND dedup_id IN (SELECT d.dedup_id FROM dedup AS d WHERE d.queue_id = :queue_id LIMIT :page)
+RETURNING job_id;
