@@ -55,6 +55,9 @@ if TYPE_CHECKING:
     from anvilmq.outcomes import Fail as Fail
     from anvilmq.outcomes import Release as Release
     from anvilmq.outcomes import Retry as Retry
+    from anvilmq.queues import Queue as Queue
+    from anvilmq.queues import QueueInfo as QueueInfo
+    from anvilmq.rate_limits import RateLimit as RateLimit
     from anvilmq.schedules import SchedulePreview as SchedulePreview
     from anvilmq.schedules import Scheduler as Scheduler
     from anvilmq.worker import Pool as Pool
@@ -91,6 +94,8 @@ _MODULES = {
     "jobs": ("JobDef", "JobRef", "Spec"),
     "options": ("exponential", "fixed"),
     "outcomes": ("AwaitChildren", "Fail", "Release", "Retry"),
+    "queues": ("Queue", "QueueInfo"),
+    "rate_limits": ("RateLimit",),
     "schedules": ("SchedulePreview", "Scheduler"),
     "worker": ("Pool", "Worker"),
 }

@@ -492,6 +492,62 @@ class Admin:
         """Return a page of flow templates, sorted by name and without their job trees."""
         return await self._call(template.ListFlowTemplatesResponse, request, timeout_s)
 
+    # Queues
+
+    async def list_queues(
+        self, request: queue.ListQueuesRequest, *, timeout_s: float | None = None
+    ) -> queue.ListQueuesResponse:
+        """Return a page of queues, sorted by name."""
+        return await self._call(queue.ListQueuesResponse, request, timeout_s)
+
+    async def get_queue(
+        self, request: queue.GetQueueRequest, *, timeout_s: float | None = None
+    ) -> queue.GetQueueResponse:
+        """Return a queue's settings and job counts."""
+        return await self._call(queue.GetQueueResponse, request, timeout_s)
+
+    async def update_queue(
+        self, request: queue.UpdateQueueRequest, *, timeout_s: float | None = None
+    ) -> queue.UpdateQueueResponse:
+        """Change the settings that the request sets, creating the queue if necessary."""
+        return await self._call(queue.UpdateQueueResponse, request, timeout_s)
+
+    async def apply_queue(
+        self, request: queue.ApplyQueueRequest, *, timeout_s: float | None = None
+    ) -> queue.ApplyQueueResponse:
+        """Replace all of a queue's settings. The call is safe to retry."""
+        return await self._call(queue.ApplyQueueResponse, request, timeout_s)
+
+    async def reset_queue(
+        self, request: queue.ResetQueueRequest, *, timeout_s: float | None = None
+    ) -> queue.ResetQueueResponse:
+        """Restore a queue's default settings and remove its owner."""
+        return await self._call(queue.ResetQueueResponse, request, timeout_s)
+
+    async def pause_queue(
+        self, request: queue.PauseQueueRequest, *, timeout_s: float | None = None
+    ) -> queue.PauseQueueResponse:
+        """Stop delivering a queue's jobs."""
+        return await self._call(queue.PauseQueueResponse, request, timeout_s)
+
+    async def resume_queue(
+        self, request: queue.ResumeQueueRequest, *, timeout_s: float | None = None
+    ) -> queue.ResumeQueueResponse:
+        """Resume a paused queue."""
+        return await self._call(queue.ResumeQueueResponse, request, timeout_s)
+
+    async def rate_limit_for(
+        self, request: queue.RateLimitForRequest, *, timeout_s: float | None = None
+    ) -> queue.RateLimitForResponse:
+        """Stop the jobs of a queue or group from starting for a while."""
+        return await self._call(queue.RateLimitForResponse, request, timeout_s)
+
+    async def get_queue_metrics(
+        self, request: queue.GetQueueMetricsRequest, *, timeout_s: float | None = None
+    ) -> queue.GetQueueMetricsResponse:
+        """Return a queue's throughput and latency over time."""
+        return await self._call(queue.GetQueueMetricsResponse, request, timeout_s)
+
     # System
 
     async def list_definitions(

@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, ParamSpec, TypeVar, Unpack, cast, overload
 
-from anvilmq import bulk, durations
+from anvilmq import bulk, durations, queues
 from anvilmq._app.flows import FlowCalls
 from anvilmq._app.schedules import ScheduleCalls
 from anvilmq._codec import Codec
@@ -20,6 +20,7 @@ from anvilmq.context import Job
 from anvilmq.durations import Duration
 from anvilmq.jobs import AsyncJob, Decorator, ForeignJob, JobDef, JobRef, PlainJob, Registry, Spec
 from anvilmq.options import JobOptions
+from anvilmq.queues import Queue, QueueInfo
 from anvilmq.worker import Pool, Worker
 from anvilmq_proto.v1 import types_pb2
 
@@ -180,6 +181,30 @@ class Anvil(ScheduleCalls, FlowCalls):
     ) -> bulk.Steps[R]:
         timeout_s = BATCH_TIMEOUT_S if timeout is None else durations.parse_s(timeout)
         return bulk.steps(self.client, specs, atomic=atomic, timeout_s=timeout_s, on_progress=on_progress)
+
+    def queue(self, name: str) -> Queue:
+        """Refer to a queue in order to inspect, configure or pause it. This does not contact the broker.
+
+        Args:
+            name: The queue name.
+        """
+        return Queue(self, name)
+
+    async def queues(self, *, prefix: str = "") -> list[QueueInfo]:
+        """List the queues that the token is authorized for.
+
+        Args:
+            prefix: Include only names that start with this prefix.
+
+        Returns:
+            The matching queues, sorted by name.
+        """
+        return await self.client.run(queues.list_all, prefix)
+
+    def queues_sync(self, *, prefix: str = "") -> list[QueueInfo]:
+        """Blocking version of `queues`, for code that is not running in an event loop."""
+        forbid_on_loop("queues")
+        return self.client.run(queues.list_all, prefix).result()
 
     def worker(
         self,

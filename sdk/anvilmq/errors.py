@@ -360,7 +360,7 @@ class TemplateInUse(FailedPrecondition):
 
 
 class RevisionMismatch(Aborted):
-    """The job has changed since it was read."""
+    """The job or queue has changed since it was read."""
 
     reason = "REVISION_MISMATCH"
 

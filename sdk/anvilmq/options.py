@@ -7,7 +7,7 @@ as "1h30m".
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, Final, Literal, TypedDict, cast
 
 import msgspec
@@ -156,6 +156,28 @@ def apply(spec: types_pb2.JobSpec, options: Mapping[str, Any]) -> None:
             _write(target, *field, value)
         except (TypeError, ValueError) as error:
             raise _values.option_error(name, error) from error
+
+
+def to_policy(options: JobOptions) -> types_pb2.JobPolicy:
+    """Convert a queue's default job options to protobuf. Raises TypeError or ValueError if one is invalid."""
+    if not isinstance(options, Mapping) or not options.keys() <= _POLICY_FIELDS.keys():
+        raise TypeError(f"must be a mapping with keys from {', '.join(_POLICY_FIELDS)}, got {options!r}")
+    spec = types_pb2.JobSpec()
+    apply(spec, options)
+    return spec.policy
+
+
+def from_policy(policy: types_pb2.JobPolicy) -> JobOptions:
+    """Return the options that a policy from the broker sets."""
+    options: dict[str, object] = {}
+    for field, value in policy.ListFields():
+        if isinstance(value, types_pb2.Backoff):
+            is_exponential = value.kind == types_pb2.BACKOFF_KIND_EXPONENTIAL
+            options[field.name] = Backoff(is_exponential, value.delay_ms, value.max_delay_ms, value.jitter)
+        else:
+            name = field.name.removesuffix("_ms")
+            options[name] = value if name == field.name else timedelta(milliseconds=value)
+    return cast("JobOptions", options)
 
 
 def check_run_key(key: object) -> None:

@@ -11,7 +11,19 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, NoReturn
 import typer
 
 from anvilmq.cli import exits
-from anvilmq.cli.commands import add, dev, flow_templates, flows, jobs, load, receipts, schedules, version, workers
+from anvilmq.cli.commands import (
+    add,
+    dev,
+    flow_templates,
+    flows,
+    jobs,
+    load,
+    queues,
+    receipts,
+    schedules,
+    version,
+    workers,
+)
 from anvilmq.cli.connections import open_admin
 from anvilmq.cli.context import Environment
 from anvilmq.cli.input.options import option
@@ -21,7 +33,7 @@ from anvilmq.cli.registration import HELP_OPTION, register, shared_options, with
 if TYPE_CHECKING:
     from anvilmq._clock import Clock
 
-_HELP: Final = "Manage jobs, workers, flows and schedules in AnvilMQ, a job broker for Kubernetes."
+_HELP: Final = "Manage jobs, queues, workers, flows and schedules in AnvilMQ, a job broker for Kubernetes."
 
 
 def main() -> NoReturn:
@@ -59,6 +71,7 @@ def build_app() -> typer.Typer:
     register(app, "add", add.add)
     register(app, "load", load.load)
     app.add_typer(_jobs(), name="job")
+    app.add_typer(_queues(), name="queue")
     app.add_typer(_workers(), name="worker")
     app.add_typer(_flows(), name="flow")
     app.add_typer(_schedules(), name="schedule")
@@ -77,6 +90,21 @@ def _jobs() -> typer.Typer:
     register(group, "cancel", jobs.cancel)
     register(group, "retry", jobs.retry)
     register(group, "rm", jobs.remove)
+    return group
+
+
+def _queues() -> typer.Typer:
+    group = _group("Inspect, configure and pause queues.")
+    register(group, "list", queues.list_queues)
+    register(group, "get", queues.get_queue)
+    register(group, "top", queues.top)
+    register(group, "metrics", queues.metrics)
+    register(group, "set", queues.set_queue)
+    register(group, "apply", queues.apply)
+    register(group, "reset", queues.reset)
+    register(group, "pause", queues.pause)
+    register(group, "resume", queues.resume)
+    register(group, "limit-for", queues.limit_for)
     return group
 
 

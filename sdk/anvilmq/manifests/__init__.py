@@ -1,1 +1,1 @@
-"""JobScheduler and FlowTemplate specs and their conversion to protobuf, shared by the CLI and the operator."""
+"""Manifest specs and their conversion to protobuf, shared by the CLI and the operator."""

@@ -15,7 +15,7 @@ import msgspec
 
 from anvilmq.manifests import specs
 from anvilmq.manifests.specs import ManifestError
-from anvilmq_proto.v1 import flow_template_service_pb2, scheduler_service_pb2, types_pb2
+from anvilmq_proto.v1 import flow_template_service_pb2, queue_service_pb2, scheduler_service_pb2, types_pb2
 
 JsonEncoder = Callable[[Any], bytes]
 
@@ -71,6 +71,30 @@ def template(name: str, spec: specs.TemplateSpec, encode: JsonEncoder) -> flow_t
     return message
 
 
+def queue(name: str, spec: specs.QueueSpec) -> queue_service_pb2.ApplyQueueRequest:
+    """Convert a Queue. `name` is used unless the spec sets queueName."""
+    config = queue_service_pb2.QueueConfig(
+        paused=spec.paused,
+        max_active=spec.max_active,
+        max_jobs=spec.max_jobs,
+        rate_limit=_rate_limit(spec.rate_limit),
+        group_concurrency=spec.groups.concurrency,
+        group_rate_limit=_rate_limit(spec.groups.rate_limit),
+        on_group_failure=_enum_name("GROUP_FAILURE_POLICY", spec.groups.on_failure),
+        ordering_delay_ms=spec.groups.ordering_delay_milliseconds,
+        defaults=_policy(
+            spec.job_defaults,
+            max_starts=spec.job_defaults.max_starts,
+            receipt_ttl_ms=_ms(spec.job_defaults.receipt_ttl_seconds),
+            retain_completed_ms=_ms(spec.retention.completed_seconds),
+            retain_failed_ms=_ms(spec.retention.failed_seconds),
+        ),
+        max_completed=spec.retention.max_completed,
+        max_failed=spec.retention.max_failed,
+    )
+    return queue_service_pb2.ApplyQueueRequest(queue=spec.queue_name or name, config=config)
+
+
 def node_index(nodes: Sequence[specs.Node], path: str) -> int | None:
     """Return the index of the node that a path such as `root.children[1].job` points into, or None if there is none."""
     index, parent = 0, None
@@ -99,15 +123,8 @@ def _schedule(spec: specs.SchedulerSpec) -> scheduler_service_pb2.Schedule:
 
 
 def _job(job: specs.JobTemplate, encode: JsonEncoder) -> types_pb2.JobSpec:
-    policy = types_pb2.JobPolicy(
-        max_attempts=job.max_attempts,
-        backoff=_backoff(job.backoff) if job.backoff else None,
-        lease_ms=_ms(job.lease_seconds),
-        attempt_timeout_ms=_ms(job.attempt_timeout_seconds),
-        max_stalled=job.max_stalled,
-        retain_completed_ms=_ms(job.ttl_seconds_after_finished),
-        retain_failed_ms=_ms(job.ttl_seconds_after_finished),
-    )
+    retain_ms = _ms(job.ttl_seconds_after_finished)
+    policy = _policy(job, retain_completed_ms=retain_ms, retain_failed_ms=retain_ms)
     return types_pb2.JobSpec(
         queue=job.queue,
         name=job.name,
@@ -120,6 +137,21 @@ def _job(job: specs.JobTemplate, encode: JsonEncoder) -> types_pb2.JobSpec:
         policy=policy if policy.ByteSize() else None,
         expires_after_ms=_ms(job.expires_after_seconds),
     )
+
+
+def _policy(job: specs.JobPolicy, **other_fields: int | None) -> types_pb2.JobPolicy:
+    return types_pb2.JobPolicy(
+        max_attempts=job.max_attempts,
+        backoff=_backoff(job.backoff) if job.backoff else None,
+        lease_ms=_ms(job.lease_seconds),
+        attempt_timeout_ms=_ms(job.attempt_timeout_seconds),
+        max_stalled=job.max_stalled,
+        **other_fields,
+    )
+
+
+def _rate_limit(limit: specs.RateLimit | None) -> types_pb2.RateLimit | None:
+    return types_pb2.RateLimit(max=limit.max, window_ms=_ms(limit.window_seconds)) if limit else None
 
 
 def _backoff(backoff: specs.Backoff) -> types_pb2.Backoff:

@@ -1,4 +1,4 @@
-"""Typed versions of the `spec` section of JobScheduler and FlowTemplate manifests.
+"""Typed versions of the `spec` section of JobScheduler, FlowTemplate and Queue manifests.
 
 The CRDs document the individual fields. Unknown fields are ignored here so that the operator tolerates a newer CRD.
 """
@@ -14,6 +14,7 @@ _MAX_SECONDS: Final = 100 * 365 * 86_400
 
 Seconds = Annotated[int, Meta(ge=0, le=_MAX_SECONDS)]
 PositiveSeconds = Annotated[int, Meta(ge=1, le=_MAX_SECONDS)]
+Count = Annotated[int, Meta(ge=0, le=2**53 - 1)]
 BackoffSeconds = Annotated[int, Meta(ge=0, le=604_800)]
 
 
@@ -34,7 +35,17 @@ class Backoff(_Spec, frozen=True):
     jitter_percent: Annotated[int, Meta(ge=0, le=100)] | None = None
 
 
-class JobTemplate(_Spec, frozen=True):
+class JobPolicy(_Spec, frozen=True, kw_only=True):
+    """The retry and timeout options that both jobs and queues can set."""
+
+    max_attempts: Annotated[int, Meta(ge=1, le=1_000)] | None = None
+    backoff: Backoff | None = None
+    lease_seconds: Annotated[int, Meta(ge=1, le=3_600)] | None = None
+    attempt_timeout_seconds: Seconds | None = None
+    max_stalled: Annotated[int, Meta(ge=0, le=100)] | None = None
+
+
+class JobTemplate(JobPolicy, frozen=True):
     """The job that a schedule or flow node creates. Unset policy fields use the queue's defaults."""
 
     queue: str
@@ -45,12 +56,7 @@ class JobTemplate(_Spec, frozen=True):
     labels: dict[str, str] = msgspec.field(default_factory=dict)
     priority: Annotated[int, Meta(ge=0, le=2_097_151)] = 0
     delay_seconds: Seconds = 0
-    max_attempts: Annotated[int, Meta(ge=1, le=1_000)] | None = None
-    backoff: Backoff | None = None
-    lease_seconds: Annotated[int, Meta(ge=1, le=3_600)] | None = None
-    attempt_timeout_seconds: Seconds | None = None
     expires_after_seconds: PositiveSeconds = 0
-    max_stalled: Annotated[int, Meta(ge=0, le=100)] | None = None
     group_id: str = ""
     ttl_seconds_after_finished: Seconds | None = None
 
@@ -113,4 +119,50 @@ class TemplateSpec(_Spec, frozen=True):
 
     nodes: list[Node]
     params: list[Param] = msgspec.field(default_factory=list)
+    deletion_policy: Literal["Delete", "Retain"] = "Delete"
+
+
+class RateLimit(_Spec, frozen=True):
+    """The maximum number of jobs that can start per window."""
+
+    max: Annotated[int, Meta(ge=1, le=100_000_000)]
+    window_seconds: Annotated[int, Meta(ge=1, le=86_400)]
+
+
+class GroupSettings(_Spec, frozen=True):
+    """Settings that apply to each group in a queue."""
+
+    concurrency: Annotated[int, Meta(ge=1, le=10_000)] | None = None
+    rate_limit: RateLimit | None = None
+    on_failure: Literal["Continue", "Halt"] = "Continue"
+    ordering_delay_milliseconds: Annotated[int, Meta(ge=0, le=_MAX_SECONDS * 1_000)] = 0
+
+
+class JobDefaults(JobPolicy, frozen=True):
+    """Options for new jobs that do not set their own."""
+
+    max_starts: Annotated[int, Meta(ge=1, le=10_000)] | None = None
+    receipt_ttl_seconds: Seconds | None = msgspec.field(default=None, name="receiptTTLSeconds")
+
+
+class Retention(_Spec, frozen=True):
+    """How many finished jobs a queue keeps, and for how long."""
+
+    completed_seconds: Seconds | None = None
+    failed_seconds: Seconds | None = None
+    max_completed: Count | None = None
+    max_failed: Count | None = None
+
+
+class QueueSpec(_Spec, frozen=True):
+    """The spec of a Queue."""
+
+    queue_name: str | None = None
+    paused: bool = False
+    max_active: Annotated[int, Meta(ge=0, le=1_000_000)] = 0
+    max_jobs: Count = 0
+    rate_limit: RateLimit | None = None
+    groups: GroupSettings = GroupSettings()
+    job_defaults: JobDefaults = JobDefaults()
+    retention: Retention = Retention()
     deletion_policy: Literal["Delete", "Retain"] = "Delete"

@@ -54,6 +54,18 @@ def read(paths: Iterable[str], terminal: Terminal, convert: Callable[[Any], T]) 
     return entries
 
 
+def reject_duplicates(entries: list[Entry[T]], kind: str, name_of: Callable[[T], str]) -> list[Entry[T]]:
+    """Replace each definition that repeats an earlier name with an error."""
+    checked, seen = list(entries), set()
+    for index, entry in enumerate(entries):
+        if not isinstance(entry.value, ManifestError):
+            if (name := name_of(entry.value)) in seen:
+                error = ManifestError(f"name: duplicate {kind} name {name!r}")
+                checked[index] = Entry(entry.where, error, entry.document)
+            seen.add(name)
+    return checked
+
+
 def _name(document: Any) -> str:
     match document:
         case {"name": str(name)} | {"metadata": {"name": str(name)}}:
@@ -72,7 +84,7 @@ def _flatten(document: Any) -> Iterator[Any]:
 
 
 def _parse(data: bytes, source: str) -> Any:
-    def reject_duplicates(pairs: list[tuple[str, Any]]) -> None:
+    def check_keys(pairs: list[tuple[str, Any]]) -> None:
         for key, count in Counter(key for key, _ in pairs).items():
             if count > 1:
                 raise UsageError("FILE", f"{source}: duplicate key {key!r}; remove one of them")
@@ -84,7 +96,7 @@ def _parse(data: bytes, source: str) -> Any:
         raise UsageError("FILE", f"{source} {files.encoding_problem(data) or f'is not valid {encoding}'}") from None
     try:
         # msgspec silently keeps the last of two equal keys, so check for them separately.
-        json.loads(data, object_pairs_hook=reject_duplicates)
+        json.loads(data, object_pairs_hook=check_keys)
         return msgspec.json.decode(data)
     except (ValueError, RecursionError):
         try:

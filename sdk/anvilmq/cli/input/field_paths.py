@@ -6,8 +6,9 @@ from typing import Any, Final
 from anvilmq.cli.input import validation
 from anvilmq.manifests import convert, specs
 
-_PATH: Final = re.compile(r"(?:^|(?<=; ))(?:scheduler\.|template\.|(?=root\b|parameters\[))([^\s:]+)(?=: )")
+_PATH: Final = re.compile(r"(?:^|(?<=; ))(?:scheduler\.|template\.|(?=root\b|config\.|parameters\[))([^\s:]+)(?=: )")
 _RENAMES: Final = (
+    (r"^config\.defaults", "jobDefaults"),
     (r"^spec\.schedule\.cron", "schedule"),
     (r"^spec\.job", "jobTemplate"),
     (r"^spec\.(schedule\.)?|policy\.", ""),
@@ -31,7 +32,7 @@ def _translate_path(path: str, document: dict[str, Any]) -> str:
     # Label and header keys are the user's own text, so they must not be renamed.
     path, *map_key = re.split(r"(?<=\.labels)|(?<=\.headers)", path, maxsplit=1)
     is_manifest = "kind" in document
-    if is_manifest or not document.keys() & {"spec", "root"}:
+    if is_manifest or not document.keys() & {"spec", "root", "config"}:
         spec = document["spec"] if is_manifest else document
         job = spec.get("jobTemplate") or {}
         if node_path := re.match(r"root(\.children\[\d+\])*", path):

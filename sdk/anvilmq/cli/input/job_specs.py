@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import binascii
 import enum
+from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Annotated, Any, TypedDict, TypeVar
 
@@ -28,9 +29,7 @@ class IdempotencyMode(enum.StrEnum):
     RELEASE_ON_FINISH = "release-on-finish"
 
 
-class JobFlags(TypedDict):
-    """Job options, named after the JobSpec fields without their unit suffixes."""
-
+class _SpecFlags(TypedDict):
     priority: Annotated[
         int | None, option("--priority N", "Priority from 0 (the default) to 2097151. Lower numbers run first.")
     ]
@@ -71,6 +70,11 @@ class JobFlags(TypedDict):
             "Cancel the job if it has not started by this time. Cannot be combined with --expires-after.",
         ),
     ]
+
+
+class PolicyFlags(TypedDict):
+    """The job options that a queue can also set as defaults."""
+
     max_attempts: Annotated[
         int | None, option("--max-attempts N", "Maximum number of attempts, including the first (1 to 1000).")
     ]
@@ -109,7 +113,11 @@ class JobFlags(TypedDict):
     ]
 
 
-def from_flags(spec: JobSpec, flags: JobFlags) -> None:
+class JobFlags(_SpecFlags, PolicyFlags):
+    """Job options, named after the JobSpec fields without their unit suffixes."""
+
+
+def from_flags(spec: JobSpec, flags: Mapping[str, object]) -> None:
     """Apply the options that are set to a spec. Raises UsageError if one is invalid."""
     from anvilmq import options
 

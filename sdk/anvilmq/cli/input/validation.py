@@ -1,4 +1,4 @@
-"""Checks that apply to both schedule files and flow files. In a cluster, the API server does this job.
+"""Checks that apply to schedule, flow and queue files. In a cluster, the API server does this job.
 
 A document is a Kubernetes manifest, a bare spec with `name` and `description` added, or the protobuf JSON that a `get`
 command prints. Every function here raises ManifestError for invalid input.

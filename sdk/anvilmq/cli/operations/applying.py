@@ -1,4 +1,4 @@
-"""Sends schedule and template definitions to the broker."""
+"""Sends schedule, template and queue definitions to the broker."""
 
 from __future__ import annotations
 

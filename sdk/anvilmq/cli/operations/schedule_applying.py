@@ -121,14 +121,4 @@ def _print_report(
 
 def _entries(cli: Cli, files: list[str]) -> list[Entry[pb.Scheduler]]:
     entries = documents.read(files, cli.terminal, schedule_files.to_scheduler)
-    seen: set[str] = set()
-    for index, entry in enumerate(entries):
-        name = entry.value.name if isinstance(entry.value, pb.Scheduler) else ""
-        if name and name in seen:
-            entries[index] = Entry(
-                entry.where,
-                ManifestError(f"name: duplicate schedule name {name!r}"),
-                entry.document,
-            )
-        seen.add(name)
-    return entries
+    return documents.reject_duplicates(entries, "schedule", lambda scheduler: scheduler.name)

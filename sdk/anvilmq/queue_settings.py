@@ -1,0 +1,86 @@
+"""Keyword options for configuring a queue."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from datetime import timedelta
+from typing import Any, Final, Literal, TypedDict, cast
+
+from anvilmq import _convert, _values, durations, options, rate_limits
+from anvilmq.durations import Duration
+from anvilmq.options import JobOptions
+from anvilmq.rate_limits import RateLimit
+from anvilmq_proto.v1 import queue_service_pb2 as pb
+
+
+class QueueSettings(TypedDict, total=False):
+    """The settings of a queue.
+
+    Attributes:
+        max_active: Maximum number of running jobs across all workers. The default, 0, means no limit.
+        rate_limit: Maximum rate at which jobs start across all workers, such as "100/m". None removes the limit.
+        max_jobs: Maximum number of unfinished jobs. Adding more raises `QueueFull`. The default, 0, means no limit.
+        defaults: Retry, lease, timeout and retention options for jobs that do not set their own. This replaces all
+            earlier defaults. Retention applies to existing jobs too, and the other options only to new jobs.
+        max_completed: Number of completed jobs to keep, or 0 for no limit. Defaults to 10,000.
+        max_failed: Number of failed jobs, and of cancelled jobs, to keep. The default, 0, means no limit.
+        group_concurrency: Maximum number of running jobs per group. Defaults to 1.
+        group_rate_limit: Rate limit for each group. None removes the limit.
+        on_group_failure: Whether a group continues (the default) or halts after one of its jobs fails permanently.
+        ordering_delay: How long a grouped job waits after its order key, so that late arrivals can go first.
+    """
+
+    max_active: int
+    rate_limit: RateLimit | str | None
+    max_jobs: int
+    defaults: JobOptions
+    max_completed: int
+    max_failed: int
+    group_concurrency: int
+    group_rate_limit: RateLimit | str | None
+    on_group_failure: Literal["continue", "halt"]
+    ordering_delay: Duration
+
+
+_CONVERTERS: Final[dict[str, Callable[[Any], Any]]] = {
+    "max_active": _values.integer,
+    "rate_limit": rate_limits.to_message,
+    "max_jobs": _values.integer,
+    "defaults": options.to_policy,
+    "max_completed": _values.integer,
+    "max_failed": _values.integer,
+    "group_concurrency": _values.at_least_one,
+    "group_rate_limit": rate_limits.to_message,
+    "on_group_failure": _values.one_of(pb.GroupFailurePolicy),
+    "ordering_delay": durations.parse_ms,
+}
+
+
+def to_message(settings: Mapping[str, Any]) -> pb.QueueConfig:
+    """Convert settings to protobuf. Raises TypeError or ValueError if one is invalid."""
+    config = pb.QueueConfig()
+    for name, value in settings.items():
+        if name not in _CONVERTERS:
+            raise TypeError(f"unknown queue setting {name!r}. Valid settings are {', '.join(_CONVERTERS)}.")
+        field = "ordering_delay_ms" if name == "ordering_delay" else name
+        try:
+            config.MergeFrom(pb.QueueConfig(**{field: _CONVERTERS[name](value)}))
+        except (TypeError, ValueError) as error:
+            raise _values.option_error(name, error) from error
+    return config
+
+
+def from_message(config: pb.QueueConfig) -> QueueSettings:
+    """Convert settings from protobuf."""
+    return QueueSettings(
+        max_active=config.max_active,
+        rate_limit=rate_limits.from_message(config.rate_limit),
+        max_jobs=config.max_jobs,
+        defaults=options.from_policy(config.defaults),
+        max_completed=config.max_completed,
+        max_failed=config.max_failed,
+        group_concurrency=config.group_concurrency,
+        group_rate_limit=rate_limits.from_message(config.group_rate_limit),
+        on_group_failure=cast("Any", _convert.enum_name(pb.GroupFailurePolicy, config.on_group_failure)),
+        ordering_delay=timedelta(milliseconds=config.ordering_delay_ms),
+    )

@@ -1,0 +1,233 @@
+"""Inspect, configure and pause queues."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from typing import Unpack
+
+import msgspec
+
+from anvilmq import _convert, _values, durations, queue_settings
+from anvilmq._producer.client import Client
+from anvilmq._protocols import App
+from anvilmq._transport.iothread import forbid_on_loop
+from anvilmq.durations import Duration
+from anvilmq.queue_settings import QueueSettings
+from anvilmq.schedules import Owner
+from anvilmq_proto.v1 import queue_service_pb2 as pb
+
+
+class QueueInfo(msgspec.Struct, frozen=True):
+    """A snapshot of a queue.
+
+    Attributes:
+        settings: Every setting, in the form that `Queue.update` accepts.
+        counts: Number of jobs in each state, such as "waiting". A delayed job counts as delayed until it starts.
+        rate_limited_until: When the next job can start, if a rate limit is holding the queue back.
+        oldest_waiting_age: How long the oldest ready job has been waiting.
+        workers: Number of connected workers that serve the queue.
+        owner: The Kubernetes resource that manages the settings, if any.
+        revision: A number that increases whenever the queue is configured, paused or resumed.
+    """
+
+    name: str
+    settings: QueueSettings
+    counts: dict[str, int]
+    paused: bool
+    pause_reason: str
+    rate_limited_until: datetime | None
+    oldest_waiting_age: timedelta
+    workers: int
+    groups: int
+    blocked_groups: int
+    owner: Owner | None
+    revision: int
+
+
+class MetricPoint(msgspec.Struct, frozen=True):
+    """A queue's activity during the interval that begins at `at`. The 95th percentiles are estimates."""
+
+    at: datetime
+    added: int
+    completed: int
+    failed: int
+    wait_p95: timedelta
+    run_p95: timedelta
+
+
+class Queue:
+    """A reference to a queue. Create one with `Anvil.queue`.
+
+    Reading requires the `read` scope, and changes require `admin`. `update` and `pause` create the queue if necessary.
+    The other methods raise `QueueNotFound` if it does not exist.
+    """
+
+    def __init__(self, app: App, name: str) -> None:
+        self._app = app
+        self.name = name
+
+    def __repr__(self) -> str:
+        return f"<Queue {self.name}>"
+
+    async def info(self) -> QueueInfo:
+        """Return the queue's settings, job counts and status."""
+        return await self._app.client.run(self._info)
+
+    def info_sync(self) -> QueueInfo:
+        """Blocking version of `info`, for code that is not running in an event loop."""
+        forbid_on_loop("info")
+        return self._app.client.run(self._info).result()
+
+    async def update(self, *, if_revision: int = 0, **settings: Unpack[QueueSettings]) -> QueueInfo:
+        """Change the given settings and keep the others. Running jobs are not interrupted.
+
+        Args:
+            if_revision: Apply the change only if the queue is still at this revision.
+            **settings: The settings to change. See `QueueSettings`.
+
+        Returns:
+            The updated queue.
+
+        Raises:
+            OwnedByCrd: A Kubernetes resource manages the settings.
+            RevisionMismatch: The queue has changed since `if_revision`.
+            InvalidArgument: A value is out of range.
+            TypeError: A setting is unknown or has the wrong type.
+            ValueError: A value is malformed.
+        """
+        return await self._app.client.run(self._update, settings, if_revision)
+
+    def update_sync(self, *, if_revision: int = 0, **settings: Unpack[QueueSettings]) -> QueueInfo:
+        """Blocking version of `update`, for code that is not running in an event loop."""
+        forbid_on_loop("update")
+        return self._app.client.run(self._update, settings, if_revision).result()
+
+    async def reset(self) -> None:
+        """Restore the default settings, including the default retention. A manual pause stays in effect.
+
+        Raises:
+            OwnedByCrd: A Kubernetes resource manages the settings.
+        """
+        await self._app.client.call(pb.ResetQueueResponse, pb.ResetQueueRequest(queue=self.name))
+
+    def reset_sync(self) -> None:
+        """Blocking version of `reset`, for code that is not running in an event loop."""
+        forbid_on_loop("reset")
+        self._app.client.call(pb.ResetQueueResponse, pb.ResetQueueRequest(queue=self.name)).result()
+
+    async def pause(self, reason: str = "") -> None:
+        """Stop delivering jobs. Workers finish the jobs that they have received, and new jobs can still be added.
+
+        Args:
+            reason: A note to show in the queue's status, up to 1 KiB.
+        """
+        await self._app.client.call(pb.PauseQueueResponse, pb.PauseQueueRequest(queue=self.name, reason=reason))
+
+    def pause_sync(self, reason: str = "") -> None:
+        """Blocking version of `pause`, for code that is not running in an event loop."""
+        forbid_on_loop("pause")
+        self._app.client.call(pb.PauseQueueResponse, pb.PauseQueueRequest(queue=self.name, reason=reason)).result()
+
+    async def resume(self) -> None:
+        """Start delivering jobs again.
+
+        Raises:
+            OwnedByCrd: The queue's Kubernetes resource sets `paused: true`.
+        """
+        await self._app.client.call(pb.ResumeQueueResponse, pb.ResumeQueueRequest(queue=self.name))
+
+    def resume_sync(self) -> None:
+        """Blocking version of `resume`, for code that is not running in an event loop."""
+        forbid_on_loop("resume")
+        self._app.client.call(pb.ResumeQueueResponse, pb.ResumeQueueRequest(queue=self.name)).result()
+
+    async def rate_limit_for(self, duration: Duration) -> datetime | None:
+        """Stop delivering jobs for a while, for example after an API responds with HTTP 429.
+
+        The `work` scope is enough, so a handler can call this and then raise `Release` to requeue its job.
+
+        Args:
+            duration: Up to 24 hours. It replaces any earlier duration, and "0" lifts the limit.
+
+        Returns:
+            When the limit ends, or None if it was lifted.
+        """
+        return await self._app.client.run(self._rate_limit_for, duration)
+
+    def rate_limit_for_sync(self, duration: Duration) -> datetime | None:
+        """Blocking version of `rate_limit_for`, for code that is not running in an event loop."""
+        forbid_on_loop("rate_limit_for")
+        return self._app.client.run(self._rate_limit_for, duration).result()
+
+    async def metrics(self, *, since: Duration = "1h", step: Duration = "1m") -> list[MetricPoint]:
+        """Return recent throughput and latency. The broker keeps 24 hours of history until it restarts.
+
+        Args:
+            since: How far back to look.
+            step: The length of each interval, in whole minutes.
+
+        Returns:
+            One point per interval, oldest first. The last interval is still in progress.
+        """
+        return await self._app.client.run(self._metrics, since, step)
+
+    def metrics_sync(self, *, since: Duration = "1h", step: Duration = "1m") -> list[MetricPoint]:
+        """Blocking version of `metrics`, for code that is not running in an event loop."""
+        forbid_on_loop("metrics")
+        return self._app.client.run(self._metrics, since, step).result()
+
+    async def _info(self, client: Client) -> QueueInfo:
+        return _to_info((await client.call(pb.GetQueueResponse, pb.GetQueueRequest(queue=self.name))).queue)
+
+    async def _update(self, client: Client, settings: QueueSettings, if_revision: int) -> QueueInfo:
+        config = queue_settings.to_message(settings)
+        request = pb.UpdateQueueRequest(queue=self.name, config=config, if_revision=if_revision)
+        return _to_info((await client.call(pb.UpdateQueueResponse, request)).queue)
+
+    async def _rate_limit_for(self, client: Client, duration: Duration) -> datetime | None:
+        request = pb.RateLimitForRequest(queue=self.name, duration_ms=durations.parse_ms(duration))
+        return _convert.to_datetime((await client.call(pb.RateLimitForResponse, request)).until_at_ms)
+
+    async def _metrics(self, client: Client, since: Duration, step: Duration) -> list[MetricPoint]:
+        start_ms = max(1, client.clock.now_ms() - durations.parse_ms(since))
+        request = pb.GetQueueMetricsRequest(queue=self.name, start_at_ms=start_ms, step_ms=_values.positive_ms(step))
+        return [
+            MetricPoint(
+                datetime.fromtimestamp(point.at_ms / 1_000, UTC),
+                point.added,
+                point.completed,
+                point.failed,
+                timedelta(milliseconds=point.wait_p95_ms),
+                timedelta(milliseconds=point.run_p95_ms),
+            )
+            for point in (await client.call(pb.GetQueueMetricsResponse, request)).points
+        ]
+
+
+async def list_all(client: Client, prefix: str) -> list[QueueInfo]:
+    """Fetch every page of matching queues."""
+    request = pb.ListQueuesRequest(name_prefix=prefix)
+    queues: list[QueueInfo] = []
+    while True:
+        page = await client.call(pb.ListQueuesResponse, request)
+        queues += map(_to_info, page.queues)
+        if not page.next_page_token:
+            return queues
+        request.page_token = page.next_page_token
+
+
+def _to_info(queue: pb.Queue) -> QueueInfo:
+    return QueueInfo(
+        name=queue.queue,
+        settings=queue_settings.from_message(queue.config),
+        counts={state: getattr(queue.counts, state) for state in queue.counts.DESCRIPTOR.fields_by_name},
+        paused=queue.config.paused,
+        pause_reason=queue.pause_reason,
+        rate_limited_until=_convert.to_datetime(queue.rate_limited_until_at_ms),
+        oldest_waiting_age=timedelta(milliseconds=queue.oldest_waiting_age_ms),
+        workers=queue.connected_workers,
+        groups=queue.group_count,
+        blocked_groups=queue.blocked_group_count,
+        owner=Owner(queue.owner.kind, queue.owner.namespace, queue.owner.name) if queue.HasField("owner") else None,
+        revision=queue.revision,
+    )

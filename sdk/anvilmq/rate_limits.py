@@ -1,0 +1,45 @@
+"""Rate limits, given as a `RateLimit` or as a string such as "10/s" or "500/15m"."""
+
+from __future__ import annotations
+
+import re
+from datetime import timedelta
+
+import msgspec
+
+from anvilmq import _times, _values, durations
+from anvilmq.durations import Duration
+from anvilmq_proto.v1 import types_pb2
+
+
+class RateLimit(msgspec.Struct, frozen=True):
+    """A token bucket that holds `max` job starts and refills evenly over `window`."""
+
+    max: int
+    window: Duration
+
+    def __str__(self) -> str:
+        return f"{self.max}/{_times.exact(durations.parse_ms(self.window))}"
+
+
+def to_message(limit: RateLimit | str | None) -> types_pb2.RateLimit:
+    """Convert a rate limit to protobuf. None and "none" mean no limit.
+
+    Raises:
+        TypeError: The value is neither a string nor a RateLimit.
+        ValueError: The value is malformed, or its count or window is zero.
+    """
+    if limit is None or limit == "none":
+        return types_pb2.RateLimit()
+    if not isinstance(limit, RateLimit):
+        match = re.fullmatch(r"([0-9]+) */ *(?:(ms|[smhd])|([0-9].*))", _values.text(limit))
+        if match is None:
+            raise ValueError(f'expected a rate such as "10/s" or "500/15m", or "none", got {limit!r}')
+        count, unit, window = match.groups()
+        limit = RateLimit(int(count), window or f"1{unit}")
+    return types_pb2.RateLimit(max=_values.at_least_one(limit.max), window_ms=_values.positive_ms(limit.window))
+
+
+def from_message(message: types_pb2.RateLimit) -> RateLimit | None:
+    """Convert a rate limit from protobuf. Return None if there is no limit."""
+    return RateLimit(message.max, timedelta(milliseconds=message.window_ms)) if message.max else None
