@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from anvilmq.jobs import JobDef as JobDef
     from anvilmq.jobs import JobRef as JobRef
     from anvilmq.jobs import Spec as Spec
+    from anvilmq.middleware import Middleware as Middleware
     from anvilmq.options import exponential as exponential
     from anvilmq.options import fixed as fixed
     from anvilmq.outcomes import AwaitChildren as AwaitChildren
@@ -92,6 +93,7 @@ _MODULES = {
     "flows": ("Child", "FlowHandle", "FlowTree", "Merged"),
     "handles": ("Handle",),
     "jobs": ("JobDef", "JobRef", "Spec"),
+    "middleware": ("Middleware",),
     "options": ("exponential", "fixed"),
     "outcomes": ("AwaitChildren", "Fail", "Release", "Retry"),
     "queues": ("Queue", "QueueInfo"),

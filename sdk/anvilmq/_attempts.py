@@ -53,6 +53,7 @@ class Attempt(msgspec.Struct, eq=False):
         started_at: Monotonic time at which the handler started, or 0 if it has not.
         cause: Set by the I/O thread and read by the handler. A stale read is harmless, because the lease table decides
             whether a settlement is sent.
+        codec_error: The error from decoding the payload or encoding the result, which a retry cannot fix.
     """
 
     delivery: wire.Delivery
@@ -67,6 +68,7 @@ class Attempt(msgspec.Struct, eq=False):
     cause: Cause | None = None
     cause_text: str = ""
     task: asyncio.Task[None] | None = None
+    codec_error: BaseException | None = None
 
     def interrupt(self, cause: Cause, text: str) -> bool:
         """Record the cause and return whether it changed. Only the loss of the lease overrides an earlier cause."""

@@ -11,7 +11,7 @@ from google.protobuf.internal.containers import RepeatedCompositeFieldContainer
 
 from anvilmq import _convert, errors
 from anvilmq._producer.client import Client
-from anvilmq._specs import JobRef, Spec, not_a_spec_error, require_children
+from anvilmq._specs import JobRef, Spec
 from anvilmq.admin import Admin
 from anvilmq.handles import get_job
 from anvilmq.options import check_run_key
@@ -86,14 +86,14 @@ async def run_template(
 
 def flow_request(spec: Spec[Any]) -> pb.AddFlowRequest:
     request = pb.AddFlowRequest()
-    _put_root(request.root, spec)
+    _put(request.root, spec)
     return request
 
 
 def bulk_flow_request(specs: Iterable[Spec[Any]]) -> pb.AddFlowBulkRequest:
     request = pb.AddFlowBulkRequest()
     for spec in specs:
-        _put_root(request.roots.add(), spec)
+        _put(request.roots.add(), spec)
     return request
 
 
@@ -109,18 +109,11 @@ def merge_under(lease: types_pb2.Lease, children: Mapping[str, Spec[Any]]) -> pb
 
 
 def _merge(request: pb.AddFlowMergeRequest, children: Mapping[str, Spec[Any]]) -> pb.AddFlowMergeRequest:
-    require_children(children)
     _put_children(request.children, children)
     return request
 
 
 # Nodes are filled in place. Building the tree bottom-up would copy each payload once per level.
-
-
-def _put_root(node: types_pb2.FlowNode, spec: Spec[Any]) -> None:
-    if not isinstance(spec, Spec):
-        raise not_a_spec_error(spec, "add_flow requires a Spec")
-    _put(node, spec)
 
 
 def _put(node: types_pb2.FlowNode, spec: Spec[Any]) -> None:

@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Protocol, TypeVar
 
 from anvilmq._codec import Codec
 from anvilmq._producer.client import Client
+from anvilmq._producer.enqueue import EnqueueMiddleware
 
 R_co = TypeVar("R_co", covariant=True)
 
 
 class App(Protocol):
-    """The connection and codec of an `Anvil`."""
+    """The connection, codec and middleware of an `Anvil`."""
 
     codec: Codec | None
 
     @property
     def client(self) -> Client: ...
+
+    @property
+    def middleware(self) -> Sequence[EnqueueMiddleware]: ...
 
 
 class JobType(Protocol[R_co]):

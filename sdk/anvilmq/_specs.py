@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import contextlib
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, Generic, TypeVar, Unpack, cast
 
 import msgspec
 
 from anvilmq import _codec, _values, durations, errors, options
+from anvilmq._producer.enqueue import Enqueue, EnqueueMiddleware, Operation, intercept
 from anvilmq._producer.entries import Added, EncodedJob
 from anvilmq._protocols import App
 from anvilmq._transport.iothread import forbid_on_loop
@@ -78,6 +80,34 @@ def require_children(value: Mapping[str, Spec[Any]]) -> None:
             raise not_a_spec_error(child, "each child must be a Spec")
 
 
+@contextlib.contextmanager
+def enqueuing(
+    middleware: Sequence[EnqueueMiddleware], operation: Operation, specs: Sequence[Spec[Any]]
+) -> Iterator[tuple[Enqueue, Sequence[Spec[Any]]]]:
+    """Run the block inside the middleware. Yield the call, and the specs with the middleware's headers added."""
+    for spec in specs:
+        if not isinstance(spec, Spec):
+            raise not_a_spec_error(spec, f"{operation} requires a Spec")
+    call = Enqueue(operation, [spec.wire for spec in specs] if middleware else ())
+    with intercept(middleware, call):
+        if call.headers:
+            defaults = types_pb2.JobSpec()
+            options.apply(defaults, {"headers": call.headers})
+            encoded = defaults.SerializeToString()
+            specs = [_with_defaults(spec, encoded) for spec in specs]
+        yield call, specs
+
+
+def _with_defaults(spec: Spec[R], defaults: bytes) -> Spec[R]:
+    # Protobuf merges concatenated messages, and the later value wins.
+    return msgspec.structs.replace(
+        spec,
+        job=EncodedJob(defaults + spec.job.spec, spec.job.data),
+        size=spec.size + len(defaults),
+        children={key: _with_defaults(child, defaults) for key, child in spec.children.items()},
+    )
+
+
 class JobRef(Generic[A, R]):
     """A job type, identified by queue and name, with a typed payload and result.
 
@@ -145,7 +175,12 @@ class JobRef(Generic[A, R]):
             # Wait before encoding, so that blocked callers do not hold encoded payloads in memory.
             await adds.wait_for_capacity(deadline)
         job, size = self._build(args, options)
-        return self._handle_for(await adds.add(job, size, deadline))
+        if not self.app.middleware:
+            return self._handle_for(await adds.add(job, size, deadline))
+        with enqueuing(self.app.middleware, "add", [Spec(self, job, size)]) as (call, (spec,)):
+            handle = self._handle_for(await adds.add(spec.job, spec.size, deadline))
+            call.job_ids = [handle.id]
+        return handle
 
     def add_sync(self, args: A, **options: Unpack[AddOptions]) -> Handle[R]:
         """Blocking version of `add`, for code that is not running in an event loop."""
@@ -156,7 +191,12 @@ class JobRef(Generic[A, R]):
         if adds.full:
             adds.wait_for_capacity_sync(deadline)
         job, size = self._build(args, options)
-        return self._handle_for(adds.add_sync(job, size, deadline))
+        if not self.app.middleware:
+            return self._handle_for(adds.add_sync(job, size, deadline))
+        with enqueuing(self.app.middleware, "add", [Spec(self, job, size)]) as (call, (spec,)):
+            handle = self._handle_for(adds.add_sync(spec.job, spec.size, deadline))
+            call.job_ids = [handle.id]
+        return handle
 
     def spec(
         self,

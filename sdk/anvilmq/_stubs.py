@@ -38,6 +38,7 @@ class _StubApp:
     """Replaces the app, client and I/O loop so that a handler can read and add children."""
 
     codec = None
+    middleware = ()
 
     def __init__(self, children: Mapping[str, Any]) -> None:
         self._children = children

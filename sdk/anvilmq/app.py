@@ -14,11 +14,13 @@ from anvilmq._app.schedules import ScheduleCalls
 from anvilmq._codec import Codec
 from anvilmq._producer.bulks import BATCH_TIMEOUT_S
 from anvilmq._transport.iothread import forbid_on_loop
+from anvilmq._worker.hooks import Hook
 from anvilmq._worker.runner import Observer
 from anvilmq.bulk import BulkResult, Progress
 from anvilmq.context import Job
 from anvilmq.durations import Duration
 from anvilmq.jobs import AsyncJob, Decorator, ForeignJob, JobDef, JobRef, PlainJob, Registry, Spec
+from anvilmq.middleware import Middleware
 from anvilmq.options import JobOptions
 from anvilmq.queues import Queue, QueueInfo
 from anvilmq.worker import Pool, Worker
@@ -26,6 +28,7 @@ from anvilmq_proto.v1 import types_pb2
 
 A = TypeVar("A")
 R = TypeVar("R")
+H = TypeVar("H", bound=Hook)
 P = ParamSpec("P")
 
 
@@ -72,6 +75,8 @@ class Anvil(ScheduleCalls, FlowCalls):
         super().__init__(url, token, token_file, ca_file)
         self.registry = Registry()
         self.codec = codec
+        self.startup_hooks: list[Hook] = []
+        self.shutdown_hooks: list[Hook] = []
 
     @_require_queue_keyword
     def job(
@@ -180,7 +185,51 @@ class Anvil(ScheduleCalls, FlowCalls):
         self, specs: Iterable[Spec[R]], atomic: bool, timeout: Duration | None, on_progress: Progress | None
     ) -> bulk.Steps[R]:
         timeout_s = BATCH_TIMEOUT_S if timeout is None else durations.parse_s(timeout)
-        return bulk.steps(self.client, specs, atomic=atomic, timeout_s=timeout_s, on_progress=on_progress)
+        return bulk.steps(
+            self.client, specs, atomic=atomic, timeout_s=timeout_s, on_progress=on_progress, middleware=self.middleware
+        )
+
+    def add_middleware(self, middleware: Middleware) -> None:
+        """Wrap this app's enqueue calls and attempts. The middleware that is added first is the outermost.
+
+        Args:
+            middleware: An instance of a `Middleware` subclass.
+
+        Raises:
+            TypeError: The argument is not a `Middleware` instance.
+        """
+        if not isinstance(middleware, Middleware):
+            raise TypeError(f"middleware must be an instance of a Middleware subclass, got {middleware!r}")
+        self.middleware.append(middleware)
+
+    def on_startup(self, hook: H) -> H:
+        """Register a function that each worker process calls before it accepts jobs.
+
+        Hooks run in registration order. If one raises an exception, the worker does not start.
+
+        Args:
+            hook: A function without arguments. An async function runs on the handlers' event loop, and a sync function
+                runs in a thread.
+
+        Returns:
+            The hook, so that this method works as a decorator.
+        """
+        self.startup_hooks.append(hook)
+        return hook
+
+    def on_shutdown(self, hook: H) -> H:
+        """Register a function that each worker process calls after its last job.
+
+        Hooks run in reverse registration order, and only if all startup hooks succeeded. Exceptions are logged.
+
+        Args:
+            hook: An async or sync function, as for `on_startup`.
+
+        Returns:
+            The hook, so that this method works as a decorator.
+        """
+        self.shutdown_hooks.append(hook)
+        return hook
 
     def queue(self, name: str) -> Queue:
         """Refer to a queue in order to inspect, configure or pause it. This does not contact the broker.

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator, Sized
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence, Sized
 from functools import partial
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar
 
 from anvilmq import errors
 from anvilmq._producer.bulks import BATCH_BYTES, BATCH_JOBS
 from anvilmq._producer.client import Client
+from anvilmq._producer.enqueue import EnqueueMiddleware
 from anvilmq._producer.entries import Added, read_outcomes
-from anvilmq._specs import Spec, not_a_spec_error
+from anvilmq._specs import Spec, enqueuing, not_a_spec_error
 from anvilmq._transport.iothread import Reply
+from anvilmq._transport.steps import drive as drive  # noqa: PLC0414
+from anvilmq._transport.steps import drive_sync as drive_sync  # noqa: PLC0414
 from anvilmq.handles import Handle
 from anvilmq_proto.v1 import job_service_pb2
 
@@ -57,7 +60,7 @@ class BulkResult(Generic[R]):
     @property
     def ids(self) -> list[str]:
         """The job IDs, with an empty string for each rejected job."""
-        return ["" if isinstance(outcome, Exception) else _id_of(outcome) for outcome in self._outcomes]
+        return _ids_of(self._outcomes)
 
     @property
     def existing(self) -> int:
@@ -84,56 +87,35 @@ Steps = Generator[Batch, "job_service_pb2.AddJobBulkResponse", BulkResult[R]]
 
 
 def steps(
-    client: Client, specs: Iterable[Spec[R]], *, atomic: bool, timeout_s: float, on_progress: Progress | None
+    client: Client,
+    specs: Iterable[Spec[R]],
+    *,
+    atomic: bool,
+    timeout_s: float,
+    on_progress: Progress | None,
+    middleware: Sequence[EnqueueMiddleware] = (),
 ) -> Steps[R]:
     """Send batches, yielding each pending response for `drive` or `drive_sync` to wait on."""
     result: BulkResult[R] = BulkResult()
     total = len(specs) if isinstance(specs, Sized) else None
     lane = client.lanes.take()
     for batch in batches(specs, atomic=atomic):
-        jobs = [spec.job for spec in batch]
         try:
-            outcome = yield client.io.run(partial(client.lanes.send, lane, jobs, timeout_s, atomic=atomic))
+            with enqueuing(middleware, "add_bulk", batch) as (call, prepared):
+                jobs = [spec.job for spec in prepared]
+                response = yield client.io.run(partial(client.lanes.send, lane, jobs, timeout_s, atomic=atomic))
+                outcomes = read_outcomes(len(batch), response)
+                result._extend(batch, outcomes)  # noqa: SLF001
+                call.job_ids = _ids_of(outcomes) if middleware else ()
         except errors.CallError as error:
             if atomic:
                 raise
             raise errors.BulkStopped(error, result) from error
-        result._extend(batch, read_outcomes(len(batch), outcome))  # noqa: SLF001
         if on_progress is not None:
             on_progress(len(result), total)
     # After an error the lane is not reused, because its last batch may still be in flight.
     client.lanes.release(lane)
     return result
-
-
-async def drive(sending: Steps[R]) -> BulkResult[R]:
-    """Run `steps` to completion on an event loop."""
-    try:
-        batch = next(sending)
-        while True:
-            try:
-                outcome = await batch
-            except errors.CallError as error:
-                batch = sending.throw(error)
-            else:
-                batch = sending.send(outcome)
-    except StopIteration as end:
-        return cast("BulkResult[R]", end.value)
-
-
-def drive_sync(sending: Steps[R]) -> BulkResult[R]:
-    """Run `steps` to completion, blocking the calling thread."""
-    try:
-        batch = next(sending)
-        while True:
-            try:
-                outcome = batch.result()
-            except errors.CallError as error:
-                batch = sending.throw(error)
-            else:
-                batch = sending.send(outcome)
-    except StopIteration as end:
-        return cast("BulkResult[R]", end.value)
 
 
 def batches(specs: Iterable[Spec[R]], *, atomic: bool) -> Iterator[list[Spec[R]]]:
@@ -153,6 +135,10 @@ def batches(specs: Iterable[Spec[R]], *, atomic: bool) -> Iterator[list[Spec[R]]
         size += spec.size
     if batch:
         yield batch
+
+
+def _ids_of(outcomes: Iterable[Added | Exception]) -> list[str]:
+    return ["" if isinstance(outcome, Exception) else _id_of(outcome) for outcome in outcomes]
 
 
 def _id_of(outcome: Added) -> str:

@@ -12,9 +12,10 @@ import msgspec
 
 from anvilmq import _convert, _flow_calls, flows
 from anvilmq._attempts import Attempt, Cause
-from anvilmq._specs import Spec
+from anvilmq._specs import Spec, enqueuing, require_children
 from anvilmq._stubs import stub_attempt
 from anvilmq._transport.iothread import Reply, forbid_on_loop
+from anvilmq._transport.steps import Steps, drive, drive_sync
 from anvilmq.flows import Child
 from anvilmq_proto.v1 import types_pb2
 
@@ -259,12 +260,12 @@ class Job:
             LeaseLost: This worker no longer holds the job.
             Unavailable: The broker could not be reached within 30 seconds.
         """
-        return await self._add_children(children)
+        return await drive(self._add_children(children))
 
     def add_children_sync(self, children: Mapping[str, Spec[Any]]) -> dict[str, str]:
         """Blocking version of `add_children`, for code that is not running in an event loop."""
         forbid_on_loop("add_children")
-        return self._add_children(children).result()
+        return drive_sync(self._add_children(children))
 
     def _children(self, value_type: Any) -> Reply[dict[str, Child[Any]]]:
         app, job_id = self._attempt.definition.app, self.id
@@ -275,15 +276,15 @@ class Job:
 
         return client.io.run(fetch)
 
-    def _add_children(self, children: Mapping[str, Spec[Any]]) -> Reply[dict[str, str]]:
-        lease = types_pb2.Lease(job_id=self.id, lease_token=self._attempt.token)
-        client, request = self._attempt.definition.app.client, _flow_calls.merge_under(lease, children)
-
-        async def send() -> dict[str, str]:
-            response = await _flow_calls.merge(client, request)
-            return {child.key: child.job_id for child in response.children}
-
-        return client.io.run(send)
+    def _add_children(self, children: Mapping[str, Spec[Any]]) -> Steps[dict[str, str]]:
+        require_children(children)
+        app = self._attempt.definition.app
+        client, lease = app.client, types_pb2.Lease(job_id=self.id, lease_token=self._attempt.token)
+        with enqueuing(app.middleware, "add_children", list(children.values())) as (call, specs):
+            request = _flow_calls.merge_under(lease, dict(zip(children, specs, strict=True)))
+            response = yield client.io.run(lambda: _flow_calls.merge(client, request))
+            call.job_ids = [child.job_id for child in response.children]
+        return {child.key: child.job_id for child in response.children}
 
     @classmethod
     def stub(cls, **fields: Any) -> Job:

@@ -20,11 +20,13 @@ import msgspec
 from anvilmq import durations
 from anvilmq._protocols import App
 from anvilmq._version import __version__
+from anvilmq._worker.hooks import Hook, Lifespan
 from anvilmq._worker.pools import Slots
 from anvilmq._worker.runner import Observer
 from anvilmq._worker.runtime import WorkerRuntime
 from anvilmq.durations import Duration
 from anvilmq.jobs import Registry
+from anvilmq.middleware import Middleware
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
 _log = logging.getLogger("anvilmq.worker")
@@ -37,6 +39,9 @@ EXIT_AFTER_S: Final = 1.0
 
 class _WorkerApp(App, contextlib.AbstractAsyncContextManager[object], Protocol):
     registry: Registry
+    middleware: list[Middleware]
+    startup_hooks: list[Hook]
+    shutdown_hooks: list[Hook]
 
 
 class Pool(msgspec.Struct, frozen=True):
@@ -106,10 +111,11 @@ class Worker:
         self._grace_s = None if grace is None else durations.parse_s(grace)
         self._http = http
         self._observers = tuple(observers)
+        self._lifespan = Lifespan(app.startup_hooks, app.shutdown_hooks)
         self.runtime: WorkerRuntime | None = None
 
     async def start(self) -> None:
-        """Start the worker. It connects in the background, so the broker does not need to be running yet.
+        """Run the startup hooks, then connect in the background. The broker does not need to be running yet.
 
         Raises:
             RuntimeError: The worker has already been started.
@@ -119,13 +125,23 @@ class Worker:
         """
         if self.runtime is not None:
             raise RuntimeError("this worker has already been started. Create a new worker.")
+        await self._lifespan.start()
+        try:
+            self.runtime = self._create_runtime()
+            await self.runtime.start()
+        except BaseException:
+            self.runtime = None
+            await self._lifespan.stop()
+            raise
+
+    def _create_runtime(self) -> WorkerRuntime:
         served = dict.fromkeys(queue for pool in self.pools for queue in pool.queues)
         self._check_queues(served)
         for job in self._app.registry:
             if job.queue in served:
                 _ = job.payload_type  # Report unresolvable annotations now instead of on every attempt.
         client = self._app.client
-        self.runtime = WorkerRuntime(
+        return WorkerRuntime(
             client=client,
             registry=self._app.registry,
             codec=self._app.codec,
@@ -137,12 +153,8 @@ class Worker:
             grace_s=client.settings.grace_s if self._grace_s is None else self._grace_s,
             http=self._http,
             observers=self._observers,
+            middleware=self._app.middleware,
         )
-        try:
-            await self.runtime.start()
-        except BaseException:
-            self.runtime = None
-            raise
 
     def _check_queues(self, served: Iterable[str]) -> None:
         # This check runs at start, because handlers can be imported after the worker is created.
@@ -157,13 +169,14 @@ class Worker:
 
         The worker stops accepting jobs and lets running handlers finish. It cancels the remaining handlers when a fifth
         of the grace period, or at most 5 seconds, is left. When the period ends, it returns unfinished jobs to the
-        queue and waits up to 4 more seconds for the broker to confirm.
+        queue and waits up to 4 more seconds for the broker to confirm. It then runs the shutdown hooks.
 
         Args:
             grace: The grace period. Defaults to the worker's `grace` setting.
         """
         if self.runtime is not None:
             await self.runtime.shut_down(None if grace is None else durations.parse_s(grace))
+            await self._lifespan.stop()
 
     async def wait(self) -> None:
         """Wait until the worker has shut down.
@@ -174,7 +187,12 @@ class Worker:
         """
         if self.runtime is None:
             raise RuntimeError("this worker has not been started")
-        await asyncio.wrap_future(self.runtime.dispatcher.finished)
+        finished = self.runtime.dispatcher.finished
+        try:
+            await asyncio.wrap_future(finished)
+        finally:
+            if finished.done():
+                await self._lifespan.stop()
 
     def drain(self) -> None:
         """Start a graceful shutdown without waiting for it. This method is thread-safe.
@@ -218,6 +236,8 @@ class Worker:
             asyncio.set_event_loop(None)
 
     async def _serve(self) -> None:
+        # Signals keep their usual effect until the hooks have run, so that a slow startup can be interrupted.
+        await self._lifespan.start()
         with _signals(self):
             async with self._app, self:
                 await self._wait_and_ensure_exit()
@@ -236,7 +256,7 @@ class Worker:
 
         self.runtime.dispatcher.finished.add_done_callback(on_stopped)
         try:
-            await self.wait()
+            await asyncio.wrap_future(self.runtime.dispatcher.finished)
         finally:
             ended.set()
 

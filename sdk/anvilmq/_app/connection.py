@@ -11,6 +11,7 @@ from anvilmq import _settings
 from anvilmq._producer.client import Client
 from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq.jobs import JobRef
+from anvilmq.middleware import Middleware
 from anvilmq_proto.v1 import types_pb2
 
 
@@ -27,6 +28,7 @@ class AppConnection:
         self._settings = partial(_settings.read, url=url, token=token, token_file=token_file, ca_file=ca_file)
         self._lock = threading.Lock()
         self._client: Client | None = None
+        self.middleware: list[Middleware] = []
 
     def _ref_of(self, job: types_pb2.Job) -> JobRef[Any, Any]:
         """Return the app's definition of a job, or an untyped reference if it has none."""

@@ -8,12 +8,14 @@ from typing import Any, TypeVar
 from anvilmq import _flow_calls, durations
 from anvilmq._app.connection import AppConnection
 from anvilmq._flow_calls import AddedFlow
-from anvilmq._transport.iothread import Reply, forbid_on_loop
+from anvilmq._specs import enqueuing, require_children
+from anvilmq._transport.iothread import forbid_on_loop
+from anvilmq._transport.steps import Steps, drive, drive_sync
 from anvilmq.durations import Duration
 from anvilmq.flows import FlowHandle, Merged
 from anvilmq.handles import Handle, state_of
 from anvilmq.jobs import JobRef, Spec
-from anvilmq_proto.v1 import flow_service_pb2, types_pb2
+from anvilmq_proto.v1 import flow_service_pb2
 
 R = TypeVar("R")
 
@@ -42,12 +44,12 @@ class FlowCalls(AppConnection):
             PermissionDenied: The token is not authorized for one of the queues.
             Unavailable: The broker could not be reached in time.
         """
-        return self._flow_handle(spec, await self._add_flow(spec, timeout))
+        return await drive(self._add_flow(spec, timeout))
 
     def add_flow_sync(self, spec: Spec[R], *, timeout: Duration | None = None) -> FlowHandle[R]:
         """Blocking version of `add_flow`, for code that is not running in an event loop."""
         forbid_on_loop("add_flow")
-        return self._flow_handle(spec, self._add_flow(spec, timeout).result())
+        return drive_sync(self._add_flow(spec, timeout))
 
     async def add_flow_bulk(self, specs: Iterable[Spec[R]], *, timeout: Duration | None = None) -> list[FlowHandle[R]]:
         """Add several flows atomically.
@@ -64,16 +66,12 @@ class FlowCalls(AppConnection):
         Raises:
             BatchTooLarge: The request exceeds 100 flows or 16 MiB.
         """
-        trees = list(specs)
-        responses = await self._add_flow_bulk(trees, timeout)
-        return [self._flow_handle(spec, added) for spec, added in zip(trees, responses, strict=True)]
+        return await drive(self._add_flow_bulk(list(specs), timeout))
 
     def add_flow_bulk_sync(self, specs: Iterable[Spec[R]], *, timeout: Duration | None = None) -> list[FlowHandle[R]]:
         """Blocking version of `add_flow_bulk`, for code that is not running in an event loop."""
         forbid_on_loop("add_flow_bulk")
-        trees = list(specs)
-        responses = self._add_flow_bulk(trees, timeout).result()
-        return [self._flow_handle(spec, added) for spec, added in zip(trees, responses, strict=True)]
+        return drive_sync(self._add_flow_bulk(list(specs), timeout))
 
     async def add_flow_merge(
         self,
@@ -103,9 +101,7 @@ class FlowCalls(AppConnection):
             FlowTargetActive: The parent is running.
             FlowChildExists: Some, but not all, of the child keys already exist.
         """
-        return self._merge_result(
-            under, children, await self._add_flow_merge(under, idempotency_key, children, timeout)
-        )
+        return await drive(self._add_flow_merge(under, idempotency_key, children, timeout))
 
     def add_flow_merge_sync(
         self,
@@ -117,8 +113,7 @@ class FlowCalls(AppConnection):
     ) -> Merged:
         """Blocking version of `add_flow_merge`, for code that is not running in an event loop."""
         forbid_on_loop("add_flow_merge")
-        response = self._add_flow_merge(under, idempotency_key, children, timeout).result()
-        return self._merge_result(under, children, response)
+        return drive_sync(self._add_flow_merge(under, idempotency_key, children, timeout))
 
     async def run_template(
         self,
@@ -147,7 +142,7 @@ class FlowCalls(AppConnection):
             ParameterInvalid: A parameter is missing, unknown or of the wrong type.
             IdempotencyKeyReused: The run key was used with different parameters.
         """
-        return self._run_handle(*await self.client.run(_flow_calls.run_template, name, parameters, run_key, headers))
+        return await drive(self._run_template(name, parameters, run_key, headers))
 
     def run_template_sync(
         self,
@@ -159,7 +154,7 @@ class FlowCalls(AppConnection):
     ) -> FlowHandle[Any]:
         """Blocking version of `run_template`, for code that is not running in an event loop."""
         forbid_on_loop("run_template")
-        return self._run_handle(*self.client.run(_flow_calls.run_template, name, parameters, run_key, headers).result())
+        return drive_sync(self._run_template(name, parameters, run_key, headers))
 
     def flow(self, root: JobRef[Any, R], flow_id: str) -> FlowHandle[R]:
         """Return a handle to an existing flow without contacting the broker.
@@ -170,23 +165,40 @@ class FlowCalls(AppConnection):
         """
         return FlowHandle(root, flow_id)
 
-    def _add_flow(self, spec: Spec[Any], timeout: Duration | None) -> Reply[AddedFlow]:
-        return self.client.run(_flow_calls.add, _flow_calls.flow_request(spec), _timeout_s(timeout))
+    def _add_flow(self, spec: Spec[R], timeout: Duration | None) -> Steps[FlowHandle[R]]:
+        with enqueuing(self.middleware, "add_flow", [spec]) as (call, (root,)):
+            added = yield self.client.run(_flow_calls.add, _flow_calls.flow_request(root), _timeout_s(timeout))
+            call.job_ids = [added.flow_id]
+        return self._flow_handle(spec, added)
 
-    def _add_flow_bulk(self, specs: Sequence[Spec[Any]], timeout: Duration | None) -> Reply[list[AddedFlow]]:
-        return self.client.run(_flow_calls.add_bulk, _flow_calls.bulk_flow_request(specs), _timeout_s(timeout))
+    def _add_flow_bulk(self, specs: Sequence[Spec[R]], timeout: Duration | None) -> Steps[list[FlowHandle[R]]]:
+        with enqueuing(self.middleware, "add_flow_bulk", specs) as (call, roots):
+            request = _flow_calls.bulk_flow_request(roots)
+            flows = yield self.client.run(_flow_calls.add_bulk, request, _timeout_s(timeout))
+            call.job_ids = [added.flow_id for added in flows]
+        return [self._flow_handle(spec, added) for spec, added in zip(specs, flows, strict=True)]
 
     def _add_flow_merge(
         self, under: JobRef[Any, Any], key: str, children: Mapping[str, Spec[Any]], timeout: Duration | None
-    ) -> Reply[flow_service_pb2.AddFlowMergeResponse]:
-        request = _flow_calls.merge_by_key(under, key, children)
-        return self.client.run(_flow_calls.merge, request, _timeout_s(timeout))
+    ) -> Steps[Merged]:
+        require_children(children)
+        with enqueuing(self.middleware, "add_flow_merge", list(children.values())) as (call, specs):
+            request = _flow_calls.merge_by_key(under, key, dict(zip(children, specs, strict=True)))
+            response = yield self.client.run(_flow_calls.merge, request, _timeout_s(timeout))
+            call.job_ids = [child.job_id for child in response.children]
+        return self._merge_result(under, children, response)
+
+    def _run_template(
+        self, name: str, parameters: Mapping[str, Any] | None, run_key: str | None, headers: Mapping[str, str] | None
+    ) -> Steps[FlowHandle[Any]]:
+        with enqueuing(self.middleware, "run_template", ()) as (call, _):
+            headers = {**call.headers, **(headers or {})}
+            root, existing = yield self.client.run(_flow_calls.run_template, name, parameters, run_key, headers)
+            call.job_ids = [root.job_id]
+        return FlowHandle(self._ref_of(root), root.job_id, existing=existing)
 
     def _flow_handle(self, spec: Spec[R], added: AddedFlow) -> FlowHandle[R]:
         return FlowHandle(spec.ref, added.flow_id, existing=added.existing)
-
-    def _run_handle(self, root: types_pb2.Job, existing: bool) -> FlowHandle[Any]:
-        return FlowHandle(self._ref_of(root), root.job_id, existing=existing)
 
     def _merge_result(
         self,

@@ -47,6 +47,7 @@ class Dispatcher:
 
     def __init__(self, *, io: Io, registry: Registry, pools: Sequence[Slots]) -> None:
         self.finished: futures.Future[None] = futures.Future()
+        self.finished.set_running_or_notify_cancel()  # Cancelling a waiter must not cancel the future.
         self.watchdog: Watchdog
         self._io = io
         self._clock = io.clock

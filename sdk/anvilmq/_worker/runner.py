@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import inspect
 import logging
 import traceback
@@ -15,6 +16,7 @@ from anvilmq._protocols import RunnableJob
 from anvilmq._worker import logs
 from anvilmq._worker.outbox import PendingSettlement
 from anvilmq.context import Job
+from anvilmq.middleware import Middleware
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
@@ -37,10 +39,6 @@ class Observer(Protocol):
         """
 
 
-class _Undecodable(Exception):
-    """Distinguishes a payload that failed to decode from a PayloadInvalid raised by the handler."""
-
-
 class Runner:
     """Calls handlers and passes each outcome to `settle` and the observers."""
 
@@ -51,7 +49,9 @@ class Runner:
         settle: Callable[[Attempt, AttemptResult], None],
         observers: Sequence[Observer],
         monotonic: Callable[[], float],
+        middleware: Sequence[Middleware] = (),
     ) -> None:
+        self._middleware = middleware
         self._codec = codec
         self._settle = settle
         self._observers = tuple(observers)
@@ -63,8 +63,10 @@ class Runner:
         if job is None:
             return self._end(attempt, interrupted(attempt))
         try:
-            args = self._decode(attempt)
-            ending = self._returned(attempt, await attempt.definition.fn(job, args))
+            if self._middleware:
+                ending = await self._call_with_middleware(attempt, job)
+            else:
+                ending = self._returned(attempt, await attempt.definition.fn(job, self._decode(attempt)))
         except GeneratorExit:
             # The event loop is being destroyed, so no settlement can be sent.
             raise
@@ -78,8 +80,10 @@ class Runner:
         if job is None:
             return self._end(attempt, interrupted(attempt))
         try:
-            args = self._decode(attempt)
-            ending = self._returned(attempt, attempt.definition.fn(job, args))
+            if self._middleware:
+                ending = self._call_with_middleware_sync(attempt, job)
+            else:
+                ending = self._returned(attempt, attempt.definition.fn(job, self._decode(attempt)))
         except BaseException as error:  # noqa: BLE001 - every handler exception is an outcome
             ending = self._raised(attempt, error)
         return self._end(attempt, ending)
@@ -87,6 +91,22 @@ class Runner:
     def end_unstarted(self, attempt: Attempt, ending: AttemptResult) -> None:
         """Finish an attempt that never received a slot."""
         self._report(attempt, ending, None)
+
+    async def _call_with_middleware(self, attempt: Attempt, job: Job) -> AttemptResult:
+        ending = DONE  # The outcome if a middleware suppresses the handler's exception.
+        async with contextlib.AsyncExitStack() as stack:
+            for middleware in self._middleware:
+                await stack.enter_async_context(middleware.attempt_async(job))
+            ending = self._returned(attempt, await attempt.definition.fn(job, self._decode(attempt)))
+        return ending  # noqa: RET504
+
+    def _call_with_middleware_sync(self, attempt: Attempt, job: Job) -> AttemptResult:
+        ending = DONE
+        with contextlib.ExitStack() as stack:
+            for middleware in self._middleware:
+                stack.enter_context(middleware.attempt(job))
+            ending = self._returned(attempt, attempt.definition.fn(job, self._decode(attempt)))
+        return ending  # noqa: RET504
 
     def _begin(self, attempt: Attempt) -> Job | None:
         """Record the start time and set the current job. Return None if the attempt is already interrupted."""
@@ -104,7 +124,8 @@ class Runner:
                 delivery.data, delivery.content_type, attempt.definition.payload_type, self._codec
             )
         except errors.PayloadInvalid as error:
-            raise _Undecodable(str(error)) from error
+            attempt.codec_error = error
+            raise
         return value
 
     def _returned(self, attempt: Attempt, value: object) -> AttemptResult:
@@ -118,7 +139,8 @@ class Runner:
         try:
             result, content_type = _codec.encode(value, self._codec)
         except errors.PayloadInvalid as error:
-            return fail(attempt, error, non_retryable=True)
+            attempt.codec_error = error
+            raise
         settlement = wire.Settlement(
             job_id=attempt.job_id,
             lease_token=attempt.token,
@@ -141,9 +163,7 @@ class Runner:
             return release(attempt, error.reason, delay_ms=error.delay_ms, error=error)
         if isinstance(error, outcomes.AwaitChildren):
             return await_children(attempt, error)
-        if isinstance(error, _Undecodable):
-            return fail(attempt, cast("Exception", error.__cause__), non_retryable=True)
-        final = isinstance(error, (outcomes.Fail, *attempt.definition.no_retry_on))
+        final = error is attempt.codec_error or isinstance(error, (outcomes.Fail, *attempt.definition.no_retry_on))
         return fail(attempt, error, non_retryable=final)
 
     def _end(self, attempt: Attempt, ending: AttemptResult) -> Attempt | None:

@@ -16,6 +16,7 @@ from anvilmq._worker.probes import HttpServer
 from anvilmq._worker.runner import Observer, Runner
 from anvilmq._worker.session import Session
 from anvilmq.jobs import Registry
+from anvilmq.middleware import Middleware
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
 
@@ -33,6 +34,7 @@ class WorkerRuntime:
         grace_s: float,
         http: str | None,
         observers: Sequence[Observer],
+        middleware: Sequence[Middleware],
     ) -> None:
         self._io = client.io
         self._grace_s = grace_s
@@ -56,6 +58,7 @@ class WorkerRuntime:
             settle=self.session.end,
             observers=(AttemptLog(), *((self.metrics,) if http else ()), *observers),
             monotonic=client.clock.monotonic,
+            middleware=middleware,
         )
         self._handlers = Handlers(self._runner, self.dispatcher.ended)
         self.http = HttpServer(http, ready=self._is_ready, metrics=self.metrics.text) if http else None

@@ -74,7 +74,7 @@ async def test_passing_a_definition_suggests_spec(harness: Harness) -> None:
     wrong: Any = resize
     with pytest.raises(TypeError, match=r"^add_flow requires a Spec\. Use resize\.spec\(\.\.\.\)\.$"):
         await harness.app.add_flow(wrong)
-    with pytest.raises(TypeError, match=r"^add_flow requires a Spec\. Use resize\.spec\(\.\.\.\)\.$"):
+    with pytest.raises(TypeError, match=r"^add_flow(_bulk)? requires a Spec\. Use resize\.spec\(\.\.\.\)\.$"):
         await harness.app.add_flow_bulk([wrong])
     with pytest.raises(TypeError, match=r"^each add_bulk item must be a Spec\. Use resize\.spec\(\.\.\.\)\.$"):
         await harness.app.add_bulk([wrong])

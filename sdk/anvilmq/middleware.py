@@ -1,0 +1,56 @@
+"""Middleware, which wraps the calls that add jobs and the attempts that run them."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+
+from anvilmq._producer.enqueue import Enqueue
+from anvilmq.context import Job
+
+__all__ = ["Enqueue", "Middleware"]
+
+
+class Middleware:
+    """Base class for middleware. Override the methods that you need, and call `Anvil.add_middleware`.
+
+    Each method returns a context manager, so it is usually a generator decorated with `contextlib.contextmanager`.
+    One instance serves all threads and jobs.
+    """
+
+    def enqueue(self, call: Enqueue) -> AbstractContextManager[object]:
+        """Wrap a request that adds jobs. A bulk add sends one request per batch.
+
+        This runs in the caller's thread and context. Raise an exception on entry to prevent the request. The caller
+        always receives the request's error, even if the context manager suppresses it.
+
+        Args:
+            call: The request. Set its `headers` on entry, and read its `job_ids` on exit.
+        """
+        return contextlib.nullcontext()
+
+    def attempt(self, job: Job) -> AbstractContextManager[object]:
+        """Wrap an attempt, which consists of decoding the payload, calling the handler and encoding the result.
+
+        This runs in the handler's process, thread and context. Raising an exception has the same effect as raising it
+        in the handler. Suppressing the handler's exception completes the job without a result.
+
+        Args:
+            job: The running job.
+        """
+        return contextlib.nullcontext()
+
+    def attempt_async(self, job: Job) -> AbstractAsyncContextManager[object]:
+        """Wrap an attempt of an async handler. This calls `attempt` by default. Override it if you need to await.
+
+        Args:
+            job: The running job.
+        """
+        return _as_async(self.attempt(job))
+
+
+@contextlib.asynccontextmanager
+async def _as_async(manager: AbstractContextManager[object]) -> AsyncIterator[None]:
+    with manager:
+        yield
