@@ -38,6 +38,7 @@ nav:
       - howto/schedule-jobs.md
       - howto/retries.md
       - howto/idempotency.md
+      - howto/events.md
       - howto/shutdown.md
       - howto/test-your-handlers.md
   - Operations:

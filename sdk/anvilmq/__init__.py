@@ -41,6 +41,8 @@ if TYPE_CHECKING:
     from anvilmq.errors import TemplateNotFound as TemplateNotFound
     from anvilmq.errors import Unavailable as Unavailable
     from anvilmq.errors import WaitTimeout as WaitTimeout
+    from anvilmq.events import Event as Event
+    from anvilmq.events import EventStream as EventStream
     from anvilmq.flows import Child as Child
     from anvilmq.flows import FlowHandle as FlowHandle
     from anvilmq.flows import FlowTree as FlowTree
@@ -90,6 +92,7 @@ _MODULES = {
         "Unavailable",
         "WaitTimeout",
     ),
+    "events": ("Event", "EventStream"),
     "flows": ("Child", "FlowHandle", "FlowTree", "Merged"),
     "handles": ("Handle",),
     "jobs": ("JobDef", "JobRef", "Spec"),

@@ -5,11 +5,13 @@ Requests and responses are protobuf messages from `anvilmq_proto.v1`. To add and
 
 from __future__ import annotations
 
+from collections.abc import AsyncGenerator, AsyncIterator
 from typing import Final
 
 from google.protobuf.message import Message
 
 from anvilmq._transport import Resp, Transport, method, method_returning
+from anvilmq_proto.v1 import event_service_pb2 as event
 from anvilmq_proto.v1 import flow_service_pb2 as flow
 from anvilmq_proto.v1 import flow_template_service_pb2 as template
 from anvilmq_proto.v1 import job_service_pb2 as job
@@ -48,6 +50,16 @@ class Admin:
         rpc = method_returning(response_type)
         chosen = timeout_s if timeout_s is not None else self._timeout_s
         return await self._transport.unary(rpc, request, timeout_s=default_s if chosen is None else chosen)
+
+    # Events
+
+    def watch_events(self, request: event.WatchEventsRequest) -> AsyncGenerator[event.WatchEventsResponse, None]:
+        """Stream events until the generator is closed. Unlike `Anvil.events`, this does not reconnect."""
+
+        async def requests() -> AsyncIterator[event.WatchEventsRequest]:
+            yield request
+
+        return self._transport.stream(method_returning(event.WatchEventsResponse), requests())
 
     # Jobs
 

@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, ParamSpec, TypeVar, Unpack, cast, overload
 
-from anvilmq import bulk, durations, queues
+from anvilmq import _values, bulk, durations, queues
 from anvilmq._app.flows import FlowCalls
 from anvilmq._app.schedules import ScheduleCalls
 from anvilmq._codec import Codec
@@ -19,12 +19,13 @@ from anvilmq._worker.runner import Observer
 from anvilmq.bulk import BulkResult, Progress
 from anvilmq.context import Job
 from anvilmq.durations import Duration
+from anvilmq.events import EventStream
 from anvilmq.jobs import AsyncJob, Decorator, ForeignJob, JobDef, JobRef, PlainJob, Registry, Spec
 from anvilmq.middleware import Middleware
 from anvilmq.options import JobOptions
 from anvilmq.queues import Queue, QueueInfo
 from anvilmq.worker import Pool, Worker
-from anvilmq_proto.v1 import types_pb2
+from anvilmq_proto.v1 import event_service_pb2, types_pb2
 
 A = TypeVar("A")
 R = TypeVar("R")
@@ -254,6 +255,54 @@ class Anvil(ScheduleCalls, FlowCalls):
         """Blocking version of `queues`, for code that is not running in an event loop."""
         forbid_on_loop("queues")
         return self.client.run(queues.list_all, prefix).result()
+
+    def events(
+        self,
+        *,
+        queues: Sequence[str] = (),
+        kinds: Sequence[str] = (),
+        job_id: str | None = None,
+        flow_id: str | None = None,
+        scheduler: str | None = None,
+        cursor: str | None = None,
+        include_payload: bool = False,
+    ) -> EventStream:
+        """Watch the events that match all of the given filters, in the order they were committed.
+
+        Args:
+            queues: Queue names. Defaults to every queue that the token can read.
+            kinds: Event kinds, such as "completed" and "failed". A "gap" is reported regardless of the filters.
+            job_id: Only watch this job.
+            flow_id: Only watch the jobs of this flow.
+            scheduler: Only watch this scheduler and the jobs that it creates.
+            cursor: Resume after this cursor, or pass "oldest" for all stored events. Defaults to new events only.
+            include_payload: Include results and progress values.
+
+        Returns:
+            An iterator for async or blocking code. It raises `Unavailable` if the watch cannot start within 5 seconds,
+            `PermissionDenied` if the token cannot read a queue, and `InvalidArgument` for an invalid cursor or filter.
+
+        Raises:
+            TypeError: `queues` or `kinds` is a single string.
+            ValueError: A kind is unknown.
+        """
+        for name, value in (("queues", queues), ("kinds", kinds)):
+            if isinstance(value, str):
+                raise TypeError(f"{name} must be a list. Use {name}=[{value!r}]")
+        try:
+            kind_values: list[Any] = list(map(_values.one_of(event_service_pb2.EventKind), kinds))
+        except ValueError as error:
+            raise _values.option_error("kinds", error) from error
+        request = event_service_pb2.WatchEventsRequest(
+            queues=queues,
+            kinds=kind_values,
+            job_id=job_id,
+            flow_id=flow_id,
+            scheduler=scheduler,
+            cursor=cursor,
+            include_payload=include_payload,
+        )
+        return EventStream(self, request)
 
     def worker(
         self,

@@ -10,6 +10,7 @@ from pathlib import Path
 import grpc
 from google.protobuf import json_format
 
+from anvilmq_proto.v1.event_service_pb2 import WatchEventsRequest, WatchEventsResponse
 from tests.support.broker_process import BrokerProcess
 
 BASELINE = Path(__file__).parent / "baseline"
@@ -35,6 +36,12 @@ class Client:
 
     def jobs(self):
         return self.call("Job/ListJobs", view="JOB_VIEW_FULL", page_size=1000, oldest_first=True)["jobs"]
+
+    def events(self):
+        """Return the first page of stored events."""
+        request = WatchEventsRequest(cursor="oldest").SerializeToString()
+        stream = self._channel.unary_stream("/anvilmq.v1.EventService/WatchEvents")(request, timeout=30)
+        return next(page.events for page in map(WatchEventsResponse.FromString, stream) if page.events)
 
     def claim(self, *queues, max_jobs=1):
         response = self.call("Worker/ClaimJobs", worker={"worker_id": "w1"}, queues=list(queues), max_jobs=max_jobs)

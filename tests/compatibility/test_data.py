@@ -6,6 +6,7 @@ from collections import Counter
 
 import pytest
 
+from anvilmq_proto.v1.types_pb2 import JobState
 from tests.compatibility.broker import BASELINE, HOUR_MS, RECORDED_AT_MS, encode, running
 
 LEASE_END = "lease_expires_at_ms"
@@ -69,3 +70,11 @@ def test_unfinished_work_runs_once_and_in_order(transcript, tmp_path):
             "CANCEL_REQUESTED": 1,
             "EXPIRED": 1,
         }
+
+
+def test_stored_events_lead_to_the_state_of_each_job(transcript, tmp_path):
+    with running(tmp_path, RECORDED_AT_MS) as client:
+        latest = {event.job_id: (JobState.Name(event.state), event.flow_id) for event in client.events() if event.state}
+        jobs = {job["job_id"]: (job["state"], job["flow_id"]) for job in client.jobs()}
+    assert jobs
+    assert {job_id: latest[job_id] for job_id in jobs} == jobs

@@ -29,6 +29,7 @@ def _run(start: Start, channel: ControlChannel) -> int:
         lock_wait_ms=settings.lock_wait,
         limits=Limits(
             max_queue_jobs=settings.max_queue_jobs,
+            max_events=settings.max_events,
             max_flow_depth=settings.max_flow_depth,
             max_flow_nodes=settings.max_flow_nodes,
             max_payload_bytes=settings.max_payload_bytes,

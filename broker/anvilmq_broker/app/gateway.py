@@ -27,7 +27,7 @@ def _run(start: Start, channel: ControlChannel) -> int:
     config = main.Config(
         index=start.index,
         engine_socket=Path(start.engine_socket),
-        binding=Binding(start.grpc_host, start.grpc_port, _tls_files(settings)),
+        binding=Binding(start.grpc_host, start.grpc_port, _tls_files(settings), settings.reflection),
         identity=Identity.of_this_build(settings.namespace),
         limits=Limits(
             settings.max_payload_bytes, settings.max_flow_depth, settings.max_flow_nodes, settings.max_flow_bulk

@@ -85,6 +85,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     max_flow_bulk: int
     max_payload_bytes: int
     max_queue_jobs: int
+    max_events: int
+    reflection: bool
     allow_filesystem: str
     startup_check: str
     log_level: str
@@ -159,6 +161,15 @@ TABLE: Final = (
     _setting("max_flow_bulk", integer(1, 1_000), "100", "Maximum number of flows in one bulk request."),
     _setting("max_payload_bytes", size(1 << 10, 15 << 20), "1MiB", "Maximum size of a job's payload."),
     _setting("max_queue_jobs", integer(0, 1 << 52), "0", "Maximum unfinished jobs per queue. Use 0 for no limit."),
+    _setting(
+        "max_events",
+        integer(1, 1 << 52),
+        "1000000",
+        "Number of events to keep for watchers that resume or fall behind. Events also expire after 24 hours.",
+    ),
+    _setting(
+        "reflection", BOOLEAN, "1", "Set to 0 to disable gRPC server reflection, which tools such as grpcurl use."
+    ),
     _setting(
         "allow_filesystem",
         TEXT,

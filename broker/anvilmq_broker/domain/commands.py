@@ -40,6 +40,7 @@ from anvilmq_broker.domain.messages.attempts import (
     WorkerIdentity,
 )
 from anvilmq_broker.domain.messages.common import Done, JobRef, LeaseRef, Node, Value
+from anvilmq_broker.domain.messages.events import EventPage, ReadEvents, SeekEvents
 from anvilmq_broker.domain.messages.flows import (
     AddedFlows,
     AddFlows,
@@ -405,6 +406,8 @@ Query = (
     | groups.ListGroups
     | GetReceipt
     | ListReceipts
+    | SeekEvents
+    | ReadEvents
     | ListWorkers
     | GetQueue
     | ListQueues
@@ -424,6 +427,7 @@ QueryResult = (
     | groups.GroupPage
     | ReceiptFound
     | ReceiptPage
+    | EventPage
     | WorkerPage
     | QueuePage
     | QueueMetrics

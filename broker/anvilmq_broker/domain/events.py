@@ -3,8 +3,17 @@
 from __future__ import annotations
 
 from enum import IntEnum
+from typing import Final
 
 import msgspec
+
+from anvilmq_broker.domain.messages.common import JobRef
+
+MAX_PROGRESS_CHARS: Final = 1_024
+"""Larger progress values are not copied into the log, which would otherwise grow by up to 64 KiB per event."""
+
+Links = tuple[str, int, str, JobRef | None]
+"""A job's scheduler, tick time, group and flow."""
 
 
 class Kind(IntEnum):
@@ -45,7 +54,8 @@ class Run(msgspec.Struct, array_like=True):
         jobs: A flat list with the number, creation time and attempt of each job. A scheduler event that created no job
             has three zeros.
         error: The error type and message, for RETRYING and FAILED events.
-        scheduler: The scheduler's name, for scheduler events.
+        scheduler: Together with the next three fields, the job's `Links`. To keep writes cheap, most job events omit
+            them, and readers take them from the job's row.
     """
 
     kind: int
@@ -62,6 +72,8 @@ class Run(msgspec.Struct, array_like=True):
     scheduler: str = ""
     tick_ms: int = 0
     group_id: str = ""
+    flow: JobRef | None = None
+    progress_json: str = ""
 
 
 class Log:
@@ -89,11 +101,12 @@ class Log:
         due_at_ms: int = 0,
         matched_by: int = 0,
         error: tuple[str, str] | None = None,
+        links: Links | None = None,
     ) -> None:
         """Append one event. See `Run` for the fields."""
         self.add_run(
             kind, queue, name, state, previous_state, [number, created_ms, attempt], worker_id, finish_reason, due_at_ms,
-            matched_by, error,
+            matched_by, error, links,
         )  # fmt: skip
 
     def add_run(
@@ -109,17 +122,28 @@ class Log:
         due_at_ms: int = 0,
         matched_by: int = 0,
         error: tuple[str, str] | None = None,
+        links: Links | None = None,
     ) -> None:
         """Append the same event for several jobs. The log takes ownership of the `jobs` list."""
         signature = (kind, queue, name, state, previous_state, worker_id, finish_reason, due_at_ms, matched_by, error)
         self.count += len(jobs) // 3
-        if signature == self._last:
+        if signature == self._last and links is None:
             self.runs[-1].jobs += jobs
             return
         self._last = signature
-        self.runs.append(
-            Run(kind, queue, name, state, previous_state, jobs, worker_id, finish_reason, due_at_ms, matched_by, error)
+        run = Run(
+            kind, queue, name, state, previous_state, jobs, worker_id, finish_reason, due_at_ms, matched_by, error
         )
+        if links is not None:
+            run.scheduler, run.tick_ms, run.group_id, run.flow = links
+            self._last = ()
+        self.runs.append(run)
+
+    def add_single(self, run: Run) -> None:
+        """Append one event that is never merged with its neighbours."""
+        self.count += 1
+        self._last = ()
+        self.runs.append(run)
 
     def add_tick(
         self,
@@ -131,15 +155,11 @@ class Log:
         job: tuple[int, int] = (0, 0),
     ) -> None:
         """Append a scheduler event. `job` is the number and creation time of the job that it created."""
-        self.count += 1
-        self._last = ()
-        self.runs.append(Run(kind, queue, name, 0, 0, [*job, 0], scheduler=scheduler, tick_ms=tick_ms))
+        self.add_single(Run(kind, queue, name, 0, 0, [*job, 0], scheduler=scheduler, tick_ms=tick_ms))
 
     def add_control(self, kind: Kind, queue: str, group_id: str = "", job: tuple[int, int] = (0, 0)) -> None:
         """Append an event about a queue or group. `job` is the number and creation time of the job that caused it."""
-        self.count += 1
-        self._last = ()
-        self.runs.append(Run(kind, queue, "", 0, 0, [*job, 0], group_id=group_id))
+        self.add_single(Run(kind, queue, "", 0, 0, [*job, 0], group_id=group_id))
 
     def mark(self) -> tuple[int, int, int]:
         """Return a savepoint that can be passed to `reset`."""

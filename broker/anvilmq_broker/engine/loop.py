@@ -12,6 +12,8 @@ from typing import Final
 
 from anvilmq_broker.clock import BrokerTime, Clock
 from anvilmq_broker.domain import commands, errors
+from anvilmq_broker.domain.messages.events import ReadEvents
+from anvilmq_broker.engine import event_polls
 from anvilmq_broker.engine.inbox import MAX_BYTES, Inbox
 from anvilmq_broker.engine.iteration import Item, Iteration, split_deliveries
 from anvilmq_broker.engine.memory import Memory
@@ -317,6 +319,8 @@ class Engine:
             response = self._reader.execute(query, now_ms)
             if isinstance(query, commands.WaitJob) and self._reader.must_wait(query, response):
                 memory.watches.open(Watch(peer, call, query), began)
+            elif isinstance(query, ReadEvents) and event_polls.must_wait(query, response):
+                memory.event_polls.open(peer, call, query, began)
             else:
                 peer.send(link.encode_response(call, response))
         self._hub.flush()

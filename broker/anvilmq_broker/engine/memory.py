@@ -13,6 +13,7 @@ from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.state import AttemptOutcome, InterruptCause
 from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.engine.dispatch import Dispatcher
+from anvilmq_broker.engine.event_polls import EventPolls
 from anvilmq_broker.engine.iteration import Iteration, split_deliveries
 from anvilmq_broker.engine.leases import Lease, Leases
 from anvilmq_broker.engine.scheduler import Scheduler
@@ -68,6 +69,7 @@ class Memory:
         self.sessions = Sessions(self.dispatcher, self.leases, clock)
         self.claims = WaitingClaims(self.dispatcher)
         self.watches = Watches()
+        self.event_polls = EventPolls()
         self.scheduler = Scheduler(clock)
         self.queries: deque[tuple[Peer, int, commands.Query]] = deque()
         """Queries that have been received but not yet run."""
@@ -124,6 +126,7 @@ class Memory:
             self._timeouts.next_ms(),
             self.claims.next_ms(),
             self.watches.next_ms(),
+            self.event_polls.next_ms(),
             self.scheduler.next_monotonic_ms(),
         )
         return min((moment for moment in moments if moment is not None), default=None)
@@ -151,7 +154,9 @@ class Memory:
         return reap
 
     def expire_watches(self) -> None:
-        """Convert timed-out WaitJob calls into queries for the job's current state."""
+        """Convert timed-out WaitJob calls and event polls into queries that respond immediately."""
+        if self.event_polls.waiting:
+            self.queries += self.event_polls.pop_overdue(self._clock.monotonic_ms())
         if self.watches:
             self._queue_lookups(self.watches.pop_overdue(self._clock.monotonic_ms()))
 
@@ -200,6 +205,8 @@ class Memory:
         if starts:
             self._start(starts, mono, now_ms, out)
         self.scheduler.committed()
+        if self.event_polls.waiting:
+            self.queries += self.event_polls.pop_all()
         # The store emits no Freed effect if the job no longer exists, so end those leases explicitly.
         self.leases.end_all(iteration.reaped)
         iteration.notices.before += out.notices()

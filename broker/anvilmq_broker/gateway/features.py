@@ -14,7 +14,16 @@ UNSUPPORTED_FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
 }
 """Fields that belong to deduplication, by message name."""
 
-SUPPORTED: Final[tuple[str, ...]] = ("schedulers", "flows", "flow_merge", "templates", "admin", "groups", "queues")
+SUPPORTED: Final[tuple[str, ...]] = (
+    "schedulers",
+    "flows",
+    "flow_merge",
+    "templates",
+    "events",
+    "admin",
+    "groups",
+    "queues",
+)
 """Features that are advertised by GetServerInfo and at the start of a worker session."""
 
 

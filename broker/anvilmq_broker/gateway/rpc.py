@@ -33,6 +33,7 @@ from anvilmq_broker.gateway.services import (
     workers,
 )
 from anvilmq_broker.gateway.streams.adds import AddStream
+from anvilmq_broker.gateway.streams.events import EventStream
 from anvilmq_broker.gateway.streams.session import Session
 from anvilmq_broker.gateway.streams.wire import Broken, Wire
 from anvilmq_broker.gateway.telemetry import Telemetry
@@ -114,7 +115,8 @@ HANDLERS: Final[Mapping[str, Handler]] = {
 
 ADD_STREAM: Final = "/anvilmq.v1.JobService/AddJobStream"
 WORK: Final = "/anvilmq.v1.WorkerService/Work"
-STREAMS: Final = frozenset({ADD_STREAM, WORK})
+WATCH_EVENTS: Final = "/anvilmq.v1.EventService/WatchEvents"
+STREAMS: Final = frozenset({ADD_STREAM, WORK, WATCH_EVENTS})
 """The streaming RPCs that are implemented."""
 
 _CHECKED_BY_ITEM: Final = frozenset(
@@ -136,7 +138,7 @@ class _Stream:
 
     __slots__ = ("call", "ended", "handler")
 
-    def __init__(self, call: Call, handler: Session | AddStream) -> None:
+    def __init__(self, call: Call, handler: Session | AddStream | EventStream) -> None:
         self.call = call
         self.handler = handler
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -202,6 +204,10 @@ class Gateway:
             call = Call(caller, rule.scopes, source=source)
             await self._run(path, call, wire)
 
+    def require_token(self, metadata: Mapping[str, str]) -> None:
+        """Authenticate a call to a service outside the AnvilMQ API. Raises Rejected."""
+        self._admit(metadata)
+
     def reauthorize(self) -> None:
         """Apply reloaded tokens to open streams, and end the streams whose token was revoked."""
         for stream in list(self._streams):
@@ -247,9 +253,11 @@ class Gateway:
         raise unimplemented(method.label)
 
     async def _run(self, path: str, call: Call, wire: Wire) -> None:
-        handler: Session | AddStream
+        handler: Session | AddStream | EventStream
         if path == WORK:
             handler = Session(self.context, call, wire, self.telemetry)
+        elif path == WATCH_EVENTS:
+            handler = EventStream(self.context, call, wire, self.telemetry)
         else:
             handler = AddStream(self.context, call, wire)
         stream = _Stream(call, handler)

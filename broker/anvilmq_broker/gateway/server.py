@@ -11,9 +11,9 @@ import msgspec
 from google.protobuf.message import DecodeError
 from grpc_health.v1 import health, health_pb2
 
-from anvilmq_broker.gateway import limits, status
+from anvilmq_broker.gateway import limits, reflection, status
 from anvilmq_broker.gateway.auth import tls
-from anvilmq_broker.gateway.errors import drop_tracebacks, malformed
+from anvilmq_broker.gateway.errors import Rejected, drop_tracebacks, malformed
 from anvilmq_broker.gateway.methods import METHODS, SERVICES, Method
 from anvilmq_broker.gateway.rpc import Gateway
 from anvilmq_broker.gateway.status import Failure
@@ -56,6 +56,7 @@ class Binding(msgspec.Struct, frozen=True):
     host: str = "127.0.0.1"
     port: int = 0
     files: tls.TlsFiles | None = None
+    reflection: bool = True
 
     @property
     def address(self) -> str:
@@ -85,7 +86,7 @@ class Server:
             TlsInvalid: The TLS files cannot be loaded.
         """
         server = grpc.aio.server(options=OPTIONS, maximum_concurrent_rpcs=None)
-        server.add_generic_rpc_handlers((_Handlers(self._gateway), _health_handlers(self._health)))
+        server.add_generic_rpc_handlers((_Handlers(self._gateway, self._binding), _health_handlers(self._health)))
         port = self._bind(server)
         await self._health.set("", _SERVING)
         await self.serving(False)
@@ -122,8 +123,10 @@ class Server:
 class _Handlers(grpc.GenericRpcHandler):
     """Routes each RPC to the gateway."""
 
-    def __init__(self, gateway: Gateway) -> None:
+    def __init__(self, gateway: Gateway, binding: Binding) -> None:
         self._by_path = {path: _handler(gateway, method) for path, method in METHODS.items()}
+        if binding.reflection:
+            self._by_path |= dict.fromkeys(reflection.PATHS, _reflection_handler(gateway))
 
     def service(self, handler_call_details: grpc.HandlerCallDetails) -> Any:
         """Return the handler for a call, or None for an unknown method."""
@@ -226,6 +229,20 @@ async def _serve(gateway: Gateway, path: str, wire: _GrpcWire, context: Context)
     except Broken as error:
         # The client has disconnected, so there is no status to send.
         drop_tracebacks(error)
+
+
+def _reflection_handler(gateway: Gateway) -> Any:
+    async def call(_requests: AsyncIterator[bytes], context: Context) -> None:
+        try:
+            gateway.require_token(_metadata(context))
+            await reflection.serve(_GrpcWire(context))
+        except Rejected as error:
+            drop_tracebacks(error)
+            await _abort(context, status.failure(error.rejection))
+        except Broken as error:
+            drop_tracebacks(error)
+
+    return grpc.stream_stream_rpc_method_handler(call)
 
 
 def _health_handlers(servicer: Any) -> grpc.GenericRpcHandler:

@@ -21,6 +21,12 @@ class Telemetry:
         self._dropped = Counter(
             "anvilmq_reports_dropped_total", "Invalid progress and log reports dropped from streams.", "process"
         )
+        self._events = Counter("anvilmq_events_sent_total", "Events sent to watchers.", "process")
+        self._gaps = Counter(
+            "anvilmq_event_gaps_total",
+            "Times that a watcher missed events because they were no longer stored.",
+            "process",
+        )
         self._flows_rejected = Counter(
             "anvilmq_flows_rejected_total", "Rejected AddFlow, AddFlowBulk and AddFlowMerge calls.", "reason"
         )
@@ -46,6 +52,11 @@ class Telemetry:
         """Record that an invalid progress or log report was dropped."""
         self._dropped.add((self._process,))
 
+    def events_sent(self, count: int, *, gap: bool) -> None:
+        """Record a response to an event watcher."""
+        self._events.add((self._process,), count)
+        self._gaps.add((self._process,), int(gap))
+
     def flow_rejected(self, reason: str) -> None:
         """Record that a request to add flows was rejected."""
         self._flows_rejected.add((reason.lower(),))
@@ -56,5 +67,14 @@ class Telemetry:
 
     def snapshot(self) -> Snapshot:
         """Return the current metrics."""
-        counted = (self._requests, self._seconds, self._streams, self._dropped, self._flows_rejected, self._lag)
+        counted = (
+            self._requests,
+            self._seconds,
+            self._streams,
+            self._dropped,
+            self._events,
+            self._gaps,
+            self._flows_rejected,
+            self._lag,
+        )
         return [metric.family() for metric in counted]

@@ -22,10 +22,10 @@ _KEPT_MS: Final = (
 """The retention period to add to each timestamp that `oldest_kept` returns."""
 
 
-def next_due(cache: Cache, db: Database) -> int | None:
+def next_due(cache: Cache, db: Database, max_events: int) -> int | None:
     """Implement `protocol.Store.prune_at_ms`."""
     *oldest, first_event = db.run("oldest_kept")[0]
-    if first_event is not None and first_event < cache.next_event - retention.EVENTS_MAX:
+    if first_event is not None and first_event < cache.next_event - max_events:
         return 0
     deadlines = [at + kept for at, kept in zip(oldest, _KEPT_MS, strict=True) if at is not None]
     if (at_ms := cache.retained.next_ms()) is not None:

@@ -84,7 +84,7 @@ class SqlStore:
         return ready_queue.waiting_since_ms(self._require_open(), self.cache.queues, now_ms)
 
     def prune_at_ms(self) -> int | None:
-        return retention_timers.next_due(self.cache, self._require_open())
+        return retention_timers.next_due(self.cache, self._require_open(), self.limits.max_events)
 
     def accepts_adds(self) -> bool:
         return self._require_open().has_capacity()

@@ -14,6 +14,7 @@ from anvilmq.cli import exits
 from anvilmq.cli.commands import (
     add,
     dev,
+    events,
     flow_templates,
     flows,
     jobs,
@@ -76,6 +77,7 @@ def build_app() -> typer.Typer:
     app.add_typer(_flows(), name="flow")
     app.add_typer(_schedules(), name="schedule")
     app.add_typer(_receipts(), name="receipt")
+    register(app, "events", events.events)
     register(app, "version", version.version)
     return app
 

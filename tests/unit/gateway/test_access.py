@@ -446,7 +446,7 @@ class MutableTokens:
 
 @pytest.mark.parametrize("path", sorted(STREAMS))
 async def test_revoking_token_ends_its_streams(start, path: str) -> None:
-    tokens = MutableTokens(work=["*"], produce=["*"])
+    tokens = MutableTokens(work=["*"], produce=["*"], read=["*"])
     harness = await start(authenticator=tokens)
     async with Streaming(harness, path.removeprefix("/anvilmq.v1.")) as stream:
         await run_loop()

@@ -57,7 +57,16 @@ def test_expected_rpcs_are_implemented() -> None:
 
 async def test_server_info_lists_supported_features(harness) -> None:
     info = await harness.call("SystemService/GetServerInfo", system_service_pb2.GetServerInfoRequest())
-    assert list(info.features) == ["schedulers", "flows", "flow_merge", "templates", "admin", "groups", "queues"]
+    assert list(info.features) == [
+        "schedulers",
+        "flows",
+        "flow_merge",
+        "templates",
+        "events",
+        "admin",
+        "groups",
+        "queues",
+    ]
 
 
 UNSUPPORTED_FIELDS: dict[tuple[str, str], dict[str, Any]] = {

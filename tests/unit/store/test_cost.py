@@ -13,6 +13,7 @@ import pytest
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.messages import groups
+from anvilmq_broker.domain.messages.events import Position, ReadEvents, SeekEvents
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.store import recovery
 from anvilmq_broker.store.db import migrations, statements
@@ -193,6 +194,7 @@ def workload(store: StoreDriver) -> Iterator[str]:
     store.add(new_job("soon"), new_job("soon", delay_ms=HOUR))
     assert len(store.claim(5, "soon")) == 1
     yield "claim more than is due"
+    yield from event_workload(store)
     yield from scheduler_workload(store)
     yield from flow_workload(store)
     yield from admin_workload(store)
@@ -281,6 +283,17 @@ def flow_workload(store: StoreDriver) -> Iterator[str]:
     store.send(commands.DeleteJob(flow.ref, force=True))
     yield "delete flows"
     yield from template_workload(store)
+
+
+def event_workload(store: StoreDriver) -> Iterator[str]:
+    start = store.query(SeekEvents()).position
+    store.add_one(queue="watched")
+    running = store.start("watched")
+    store.send(commands.Report(bundles.lease(running), "1" * 2_000, []))
+    store.settle(complete(running))
+    assert len(store.query(ReadEvents(start, include_payload=True)).events) == 4
+    assert store.query(SeekEvents(Position(1 << 40, store.now_ms))).gap
+    yield "read events"
 
 
 def template_workload(store: StoreDriver) -> Iterator[str]:

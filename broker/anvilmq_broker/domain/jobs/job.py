@@ -122,6 +122,13 @@ class Job(msgspec.Struct, frozen=True):
         return self.origin.scheduler if self.origin else ""
 
     @property
+    def links(self) -> events.Links | None:
+        """The links to store with an event after which the job's row may be deleted."""
+        if self.origin is None and self.flow is None and not self.group_id:
+            return None
+        return self.scheduler, self.origin.tick_ms if self.origin else 0, self.group_id, self.flow
+
+    @property
     def starts_exhausted(self) -> bool:
         """Whether the job has reached `max_starts` (rule 1.7)."""
         return self.starts - self.past_starts >= self.policy.max_starts
@@ -187,6 +194,7 @@ class Change(msgspec.Struct, frozen=True):
             job.finish_reason,
             job.run_at_ms if job.state is State.DELAYED else 0,
             error=(error.type, error.message) if error else None,
+            links=job.links if job.finished_at_ms else None,
         )
 
 
@@ -194,7 +202,7 @@ def log_removal(job: Job, log: events.Log) -> None:
     """Append a REMOVED event to the transaction's log."""
     log.add(
         events.Kind.REMOVED, job.queue, job.name, job.state, job.state, job.number, job.created_ms, job.attempt,
-        job.worker_id if job.token else "",
+        job.worker_id if job.token else "", links=job.links,
     )  # fmt: skip
 
 

@@ -43,6 +43,11 @@ class SchedulerSpec(Value, frozen=True):
     description: str = ""
     flow: FlowTarget | None = None
 
+    @property
+    def queue(self) -> str:
+        """The queue of the scheduled job, or an empty string if the scheduler runs a flow."""
+        return self.job.queue if self.job else ""
+
 
 class SchedulerRecord(Value, frozen=True):
     """A scheduler as returned by queries.

@@ -19,12 +19,15 @@ class Limits(msgspec.Struct, frozen=True):
         max_flow_depth: Maximum number of levels in a flow.
         max_flow_nodes: Maximum number of jobs in a flow.
         max_payload_bytes: Maximum size of a payload rendered from a template.
+        max_events: Maximum number of events to keep. A commit's events are removed together once its first is over the
+            limit.
     """
 
     max_queue_jobs: int = 0
     max_flow_depth: int = 10
     max_flow_nodes: int = 1_000
     max_payload_bytes: int = 1 << 20
+    max_events: int = 1_000_000
 
 
 NONE: Final = Limits()

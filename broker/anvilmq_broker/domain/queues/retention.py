@@ -14,8 +14,6 @@ _DAY: Final = 24 * 60 * _MINUTE
 PRODUCER_IDLE_MS: Final = 10 * _MINUTE
 """How long a producer's last response is kept for replay."""
 EVENTS_MAX_AGE_MS: Final = _DAY
-EVENTS_MAX: Final = 1_000_000
-"""Maximum number of events to keep. A commit's events are removed together once its first is over the limit."""
 TICKS_MS: Final = 8 * _DAY
 """How long a tick is remembered after both its scheduled and actual time, so that it cannot fire twice (rule 6.2)."""
 TRIGGERS_MS: Final = _DAY

@@ -46,7 +46,7 @@ def _prune_one(tx: Transaction, limit: int) -> commands.Pruned:
         tx.mark_deleted()
     next_due = retention_timers.due_times(tx.db, scanned, tx)
     tx.staged.retained |= next_due
-    now, first_kept = tx.now_ms, tx.staged.next_event - retention.EVENTS_MAX
+    now, first_kept = tx.now_ms, tx.staged.next_event - tx.limits.max_events
     more |= len(own) > limit or any(at_ms is not None and at_ms <= now for at_ms in next_due.values())
     for find, delete, args in (
         ("expired_groups", "delete_groups", (now,)),

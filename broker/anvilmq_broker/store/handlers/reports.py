@@ -21,10 +21,11 @@ def _report_one(tx: Transaction, command: commands.Report) -> commands.Done | Re
         return rejections.lease_lost(command.lease, job)
     if command.progress_json is not None:
         tx.db.run("set_progress", job.number, command.progress_json)
-        tx.log.add(
-            events.Kind.PROGRESS, job.queue, job.name, job.state, job.state, job.number, job.created_ms,
-            job.attempt, job.worker_id,
-        )  # fmt: skip
+        jobs = [job.number, job.created_ms, job.attempt]
+        event = events.Run(events.Kind.PROGRESS, job.queue, job.name, job.state, job.state, jobs, job.worker_id)
+        if len(command.progress_json) <= events.MAX_PROGRESS_CHARS:
+            event.progress_json = command.progress_json
+        tx.log.add_single(event)
     if command.lines:
         _append_lines(tx, job, command.lines)
     return commands.Done()

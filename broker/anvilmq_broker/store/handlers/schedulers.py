@@ -33,7 +33,7 @@ def upsert(tx: Transaction, command: commands.UpsertScheduler) -> Applied:
         else:
             scheduler_rows.save(tx.db, stored, decision.after)
         if decision.outcome is not UpsertOutcome.UNCHANGED:
-            tx.log.add_tick(events.Kind.SCHEDULER_CHANGED, command.name)
+            tx.log.add_tick(events.Kind.SCHEDULER_CHANGED, command.name, queue=command.spec.queue)
     return Applied(commands.UpsertedScheduler(_record(tx, decision.after), decision.outcome), effects)
 
 
@@ -50,7 +50,7 @@ def delete(tx: Transaction, command: commands.DeleteScheduler) -> Applied:
     if command.owner is not None and not ownership.is_owner(stored.definition.owner, command.owner):
         return Applied(commands.DeletedScheduler(False), [])
     tx.db.run("delete_scheduler", stored.number)
-    tx.log.add_tick(events.Kind.SCHEDULER_CHANGED, command.name)
+    tx.log.add_tick(events.Kind.SCHEDULER_CHANGED, command.name, queue=stored.definition.spec.queue)
     return Applied(commands.DeletedScheduler(True), [protocol.Ticks(stored.definition.uid, None)])
 
 
@@ -94,7 +94,7 @@ def reanchor(tx: Transaction, command: commands.ReanchorSchedulers) -> Applied:
 
 def _change(tx: Transaction, stored: scheduler_rows.Stored, after: Scheduler) -> list[Effect]:
     scheduler_rows.save(tx.db, stored, after)
-    tx.log.add_tick(events.Kind.SCHEDULER_CHANGED, after.name)
+    tx.log.add_tick(events.Kind.SCHEDULER_CHANGED, after.name, queue=after.spec.queue)
     return [protocol.ticks_of(after)]
 
 

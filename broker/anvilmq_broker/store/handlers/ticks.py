@@ -97,7 +97,7 @@ class _Firing:
                 self._tick_rows.append((stored.number, tick, run.number))
             else:
                 after = scheduler.skipped(after, run.reason, run.message) if run else scheduler.skipped(after)
-                self._tx.log.add_tick(events.Kind.SCHEDULER_SKIPPED, after.name, tick)
+                self._tx.log.add_tick(events.Kind.SCHEDULER_SKIPPED, after.name, tick, after.spec.queue)
                 self._tick_rows.append((stored.number, tick, None))
         if after != before:
             self._changed.append(Stored(stored.number, after))

@@ -6,16 +6,15 @@ from typing import Any
 
 import msgspec
 
-from anvilmq_broker.domain import commands, events, export_rows
+from anvilmq_broker.domain import commands, export_rows
 from anvilmq_broker.domain.flows import flow
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
-from anvilmq_broker.store.queries import records
+from anvilmq_broker.store.queries import event_queries, records
 from anvilmq_broker.store.rows import job_rows, queue_rows, scheduler_rows, template_rows
 
 _ALL_LINES = 1_000_000
 _unpack_response = msgspec.msgpack.Decoder(commands.AddedJobs).decode
-_unpack_runs = msgspec.msgpack.Decoder(list[events.Run]).decode
 Rows = list[tuple[object, ...]]
 
 
@@ -46,7 +45,7 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
         "events": [
             row
             for first, at_ms, body in db.run("export_events")
-            for row in export_rows.event_rows(first, at_ms, _unpack_runs(body))
+            for row in export_rows.event_rows(first, at_ms, event_queries.unpack_runs(body))
         ],
         "edges": [
             export_rows.edge_row(parent, child, flow.Edge(key, policy, bool(held)))

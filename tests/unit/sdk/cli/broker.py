@@ -87,6 +87,18 @@ class Broker:
         await asyncio.sleep(0)
         return self._run(self._forward(method, request, timeout_s))
 
+    async def stream(self, method, requests):
+        responses = self._transport.stream(method, requests)
+
+        async def wait(awaitable):
+            return await awaitable
+
+        try:
+            while True:
+                yield self._run(wait(anext(responses)))
+        finally:
+            self._run(wait(responses.aclose()))
+
     async def _forward(self, method, request, timeout_s):
         response = asyncio.create_task(self._transport.unary(method, request, timeout_s=timeout_s))
         await run_until_idle()

@@ -1,0 +1,138 @@
+"""Reads the event log in bounded pages (rule 1.13)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from anvilmq_broker.domain.events import Kind, Run
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.events import EventFilter, EventPage, EventRecord, Position, ReadEvents, SeekEvents
+from anvilmq_broker.domain.queues import queue_scope
+from anvilmq_broker.store.cache import Cache
+from anvilmq_broker.store.db.protocol import Database
+
+MAX_SCANNED: Final = 1_000
+"""Maximum number of events to examine per page, whether or not they match."""
+MAX_PAYLOAD_BYTES: Final = 512 << 10
+"""A page ends once its results, progress values and errors reach this size."""
+
+unpack_runs: Final = msgspec.msgpack.Decoder(list[Run]).decode
+
+
+def seek(cache: Cache, db: Database, query: SeekEvents) -> EventPage:
+    """Return the position at which a watch starts."""
+    if query.after is not None:
+        return _find_gap(cache, db, query.after) or EventPage([], query.after)
+    return EventPage([], _position_before(cache, db, db.scalar("first_event_after", 0) if query.oldest else None))
+
+
+def read(cache: Cache, db: Database, query: ReadEvents) -> EventPage:
+    """Return the next page of events. At the end of the log, this runs no statements."""
+    if query.after.number == cache.next_event - 1:
+        return EventPage([], query.after)
+    if (gap := _find_gap(cache, db, query.after)) is not None:
+        return gap
+    candidates, position = _scan(db, query.after, query.filter)
+    _add_links(db, candidates)
+    flow, scheduler = query.filter.flow, query.filter.scheduler
+    records, size = [], 0
+    for record in candidates:
+        if (flow and record.details.flow != flow) or (scheduler and record.details.scheduler != scheduler):
+            continue
+        if query.include_payload:
+            _add_payload(db, record)
+        records.append(record)
+        size += len(record.result or b"") + len(record.details.progress_json)
+        if record.details.error:
+            size += sum(map(len, record.details.error))
+        if size >= MAX_PAYLOAD_BYTES:
+            return EventPage(records, record.position)
+    return EventPage(records, position)
+
+
+def _find_gap(cache: Cache, db: Database, after: Position) -> EventPage | None:
+    """Return a page that reports a gap, or None if the log continues directly from the position."""
+    at_ms, last = _commit_of(db, after.number)
+    if after.number >= cache.next_event or at_ms not in (0, after.at_ms):
+        # The position is from before a restore or from another database, so only its time is meaningful.
+        first = db.scalar("first_event_since", after.at_ms)
+    elif after.number < last:
+        return None
+    else:
+        first = db.scalar("first_event_after", after.number) or cache.next_event
+        if first == after.number + 1:
+            return None
+    return EventPage([], _position_before(cache, db, first), gap=True)
+
+
+def _commit_of(db: Database, number: int) -> tuple[int, int]:
+    """Return the time and last event number of the commit that contains an event, or zeros if it is not stored."""
+    for first, at_ms, count in db.run("commit_at_event", number):
+        if number < first + count:
+            return at_ms, first + count - 1
+    return 0, 0
+
+
+def _position_before(cache: Cache, db: Database, number: int | None) -> Position:
+    """Return the position before an event, or the end of the log if `number` is None."""
+    previous = (number or cache.next_event) - 1
+    at_ms, _ = _commit_of(db, previous)
+    return Position(previous, at_ms)
+
+
+def _scan(db: Database, after: Position, wanted: EventFilter) -> tuple[list[EventRecord], Position]:
+    """Return the next events that match by queue, kind and job, and the position at which the scan stopped."""
+    records: list[EventRecord] = []
+    position, low, high = after, after.number + 1, after.number + MAX_SCANNED
+    for first, at_ms, body in db.run("commits_between", low, high):
+        if first > position.number + 1:
+            # After a clock step, pruning by age can leave a hole. The next page reports it as a gap.
+            break
+        start = first
+        for run in unpack_runs(body):
+            jobs, run.jobs = run.jobs, []
+            end = start + len(jobs) // 3
+            for number in range(max(start, low), min(end, high + 1)) if _matches(run, wanted) else ():
+                offset = (number - start) * 3
+                job_number, created_ms, attempt = jobs[offset : offset + 3]
+                job = JobRef(job_number, created_ms) if job_number else None
+                if wanted.job is None or wanted.job == job:
+                    records.append(EventRecord(Position(number, at_ms), job, attempt, run))
+            start = end
+        position = Position(min(start - 1, high), at_ms)
+    return records, position
+
+
+def _matches(run: Run, wanted: EventFilter) -> bool:
+    return (
+        (not wanted.kinds or run.kind in wanted.kinds)
+        and (not wanted.queues or run.queue in wanted.queues)
+        and queue_scope.allowed(run.queue, wanted.allowed)
+    )
+
+
+def _add_links(db: Database, records: list[EventRecord]) -> None:
+    numbers = list({record.job.number for record in records if record.job})
+    links = {number: columns for number, *columns in db.run_each("links_of_jobs", numbers)} if numbers else {}
+    for record in records if links else ():
+        if record.job and record.job.number in links:
+            scheduler, tick_ms, group_id, flow_number, flow_created_ms = links[record.job.number]
+            record.details = replace(
+                record.details,
+                scheduler=scheduler or "",
+                tick_ms=tick_ms or 0,
+                group_id=group_id or "",
+                flow=JobRef(flow_number, flow_created_ms) if flow_number else None,
+            )
+
+
+def _add_payload(db: Database, record: EventRecord) -> None:
+    details, job = record.details, record.job
+    if job and details.kind == Kind.COMPLETED:
+        for content_type, data in db.run("result_of_completion", job.number, record.position.at_ms):
+            record.result, record.result_content_type = data or b"", content_type or ""
+    elif job and details.kind == Kind.PROGRESS and not details.progress_json:
+        record.details = replace(details, progress_json=db.scalar("get_progress", job.number) or "")

@@ -1,0 +1,216 @@
+"""Events that report changes to jobs, queues, groups and schedulers."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from collections import deque
+from collections.abc import AsyncGenerator
+from contextlib import suppress
+from datetime import datetime
+from typing import Any, Final, Self, cast
+
+import msgspec
+
+from anvilmq import _codec, _convert, _watching, errors
+from anvilmq._producer.client import Client
+from anvilmq._protocols import App
+from anvilmq._transport.iothread import forbid_on_loop
+from anvilmq.admin import CALL_S, Admin
+from anvilmq.handles import MATCHED_BY, MatchedBy, State, state_of
+from anvilmq_proto.v1 import event_service_pb2 as pb
+from anvilmq_proto.v1 import types_pb2
+
+_log: Final = logging.getLogger("anvilmq.events")
+
+
+class Event(msgspec.Struct, frozen=True, kw_only=True, repr_omit_defaults=True):
+    """A committed change. Attributes that do not apply to its kind are empty, 0 or None.
+
+    Attributes:
+        kind: What happened, such as "added", "completed" or "queue_paused". The kind "gap" means that events were
+            missed because the broker no longer stores them.
+        cursor: Pass this to `Anvil.events` to resume after this event.
+        at: When the change was committed.
+        state: The job's state after the change.
+        tick_at: The scheduled time of the run, if a scheduler created the job.
+        due_at: When a delayed or retrying job can start.
+        matched_by: How a "duplicate" add matched the existing job.
+        progress: The value of a "progress" event, if `include_payload` is set.
+        result: The return value of a "completed" job, if `include_payload` is set and the job is still stored. A
+            result that the app cannot decode is returned as bytes.
+    """
+
+    kind: str
+    cursor: str
+    at: datetime | None = None
+    queue: str = ""
+    name: str = ""
+    job_id: str = ""
+    state: State | None = None
+    previous_state: State | None = None
+    attempt: int = 0
+    worker_id: str = ""
+    group_id: str = ""
+    flow_id: str = ""
+    scheduler: str = ""
+    tick_at: datetime | None = None
+    due_at: datetime | None = None
+    finish_reason: str = ""
+    error_type: str = ""
+    error_message: str = ""
+    matched_by: MatchedBy | None = None
+    progress: Any = None
+    result: Any = None
+
+
+class EventStream:
+    """An iterator of events that resumes after lost connections and broker restarts. Create one with `Anvil.events`.
+
+    Use `async with` and `async for` in an event loop, or `with` and `for` elsewhere. Entering the block waits until the
+    watch has started. A stream supports one reader at a time, and cancelling a read loses no events.
+
+    Attributes:
+        cursor: The position after the last event that the iterator returned or filtered out.
+    """
+
+    def __init__(self, app: App, request: pb.WatchEventsRequest) -> None:
+        self.cursor: str = request.cursor
+        self._client = app.client
+        self._codec = app.codec
+        self._request = request
+        self._unread: deque[pb.Event | Event] = deque()
+        self._responses: AsyncGenerator[pb.WatchEventsResponse, None] | None = None
+        self._reading: asyncio.Future[pb.WatchEventsResponse] | None = None
+        self._started = self._closed = False
+
+    async def close(self) -> None:
+        """Stop watching. A loop over the stream ends normally, even in another task or thread."""
+        self._closed = True
+        with suppress(errors.Closed):
+            await self._client.io.run(self._disconnect)
+
+    def close_sync(self) -> None:
+        """Blocking version of `close`, for code that is not running in an event loop."""
+        forbid_on_loop("close")
+        self._closed = True
+        with suppress(errors.Closed):
+            self._client.io.run(self._disconnect).result()
+
+    async def __aenter__(self) -> Self:
+        if not self._started:
+            self._accept(await self._client.run(self._receive))
+        return self
+
+    async def __aexit__(self, *exc_info: object) -> None:
+        await self.close()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Event:
+        while not self._closed:
+            if self._unread:
+                return self._pop()
+            self._accept(await self._client.run(self._receive))
+        raise StopAsyncIteration
+
+    def __enter__(self) -> Self:
+        if not self._started:
+            self._receive_sync()
+        return self
+
+    def __exit__(self, *exc_info: object) -> None:
+        self.close_sync()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Event:
+        while not self._closed:
+            if self._unread:
+                return self._pop()
+            self._receive_sync()
+        raise StopIteration
+
+    def _receive_sync(self) -> None:
+        try:
+            forbid_on_loop("events")
+        except RuntimeError:
+            raise RuntimeError("this would block the running event loop. Use `async with` and `async for`.") from None
+        self._accept(self._client.run(self._receive).result())
+
+    async def _receive(self, client: Client) -> pb.WatchEventsResponse | None:
+        """Wait on the I/O loop for the next response. Return None if the stream is closed."""
+        if self._closed:
+            return None
+        if self._responses is None:
+            self._responses = _watching.follow(
+                Admin(client.transport()),
+                self._request,
+                client.clock,
+                start_timeout_s=CALL_S,
+                on_disconnect=lambda error: _log.warning("lost the event stream, reconnecting: %s", error),
+            )
+        # The read is kept until `_accept` has its response, so that a cancelled caller can wait for it again.
+        reading = self._reading = self._reading or asyncio.ensure_future(anext(self._responses))
+        await asyncio.wait([reading])
+        return None if reading.cancelled() and self._closed else reading.result()
+
+    async def _disconnect(self) -> None:
+        if (reading := self._reading) is not None:
+            reading.cancel()
+            await asyncio.gather(reading, return_exceptions=True)
+        responses, self._responses = self._responses, None
+        if responses is not None:
+            await responses.aclose()
+
+    def _accept(self, response: pb.WatchEventsResponse | None) -> None:
+        if response is None:
+            return
+        self._reading, self._started = None, True
+        if response.gap:
+            self._unread.append(Event(kind="gap", cursor=response.cursor))
+        self._unread += response.events
+        if not self._unread:
+            self.cursor = response.cursor
+
+    def _pop(self) -> Event:
+        event = self._unread.popleft()
+        self.cursor = event.cursor
+        return event if isinstance(event, Event) else _read_event(event, self._codec)
+
+
+def _read_event(event: pb.Event, codec: _codec.Codec | None) -> Event:
+    return Event(
+        kind=_convert.enum_name(pb.EventKind, event.kind),
+        cursor=event.cursor,
+        at=_convert.to_datetime(event.at_ms),
+        queue=event.queue,
+        name=event.name,
+        job_id=event.job_id,
+        state=state_of(event.state) if event.state else None,
+        previous_state=state_of(event.previous_state) if event.previous_state else None,
+        attempt=event.attempt,
+        worker_id=event.worker_id,
+        group_id=event.group_id,
+        flow_id=event.flow_id,
+        scheduler=event.scheduler,
+        tick_at=_convert.to_datetime(event.tick_at_ms),
+        due_at=_convert.to_datetime(event.due_at_ms),
+        finish_reason=_convert.enum_label(types_pb2.FinishReason, event.finish_reason),
+        error_type=event.error.type,
+        error_message=event.error.message,
+        matched_by=MATCHED_BY.get(event.matched_by),
+        progress=json.loads(event.progress_json) if event.progress_json else None,
+        result=_read_result(event, codec) if event.result else None,
+    )
+
+
+def _read_result(event: pb.Event, codec: _codec.Codec | None) -> Any:
+    try:
+        return _codec.decode(event.result, event.result_content_type, cast("type[Any]", Any), codec)
+    except errors.PayloadInvalid:
+        # A watcher also sees the jobs of other apps, whose formats must not end the stream.
+        return event.result
