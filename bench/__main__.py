@@ -16,6 +16,7 @@ _BENCHMARKS = [
     "bulk_adds",
     "open_loop",
     "latency",
+    "groups",
     "backlog",
     "flows",
     "scheduler_burst",

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import sys
+from abc import ABC, abstractmethod
 from pathlib import Path
 
 from tests.support.broker_process import BrokerProcess
@@ -10,23 +12,19 @@ from tests.support.broker_process import BrokerProcess
 _TICKS = os.sysconf("SC_CLK_TCK")
 
 
-class Broker(BrokerProcess):
-    def __init__(self, folder: Path, *, gateways: int = 1, durability: str = "full") -> None:
-        super().__init__(folder, gateways=gateways, settings={"ANVILMQ_DURABILITY": durability})
+class Server(ABC):
+    """A system under test. `client_command` starts a client that follows the protocol of bench.client."""
 
-    def completed(self, queue: str) -> int:
-        wanted = ("anvilmq_jobs_finished_total{", f'queue="{queue}"', 'state="completed"')
-        lines = self.get("/metrics").splitlines()
-        return sum(int(float(line.rsplit(" ", 1)[1])) for line in lines if all(part in line for part in wanted))
+    url: str
+    client_command: tuple[str, ...] = (sys.executable, "-m", "bench.client")
 
-    def counted(self, start: str) -> int:
-        """Sum the metric samples that start with a prefix."""
-        lines = self.get("/metrics").splitlines()
-        return sum(int(float(line.rsplit(" ", 1)[1])) for line in lines if line.startswith(start))
-
+    @abstractmethod
     def pids(self) -> dict[int, str]:
         """Map each process ID to its role."""
-        return {self.process.pid: "supervisor"} | self.children()
+
+    def completed(self, queue: str) -> int | None:
+        """Return the number of completed jobs, or None if the server does not count them."""
+        return None
 
     def cpu_s(self) -> dict[str, float]:
         """Return the user and system CPU seconds of each role."""
@@ -43,3 +41,21 @@ class Broker(BrokerProcess):
             pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
             held[part] += pages * os.sysconf("SC_PAGE_SIZE") / 2**20
         return held
+
+
+class Broker(BrokerProcess, Server):
+    def __init__(self, folder: Path, *, gateways: int = 1, durability: str = "full") -> None:
+        super().__init__(folder, gateways=gateways, settings={"ANVILMQ_DURABILITY": durability})
+
+    def completed(self, queue: str) -> int:
+        wanted = ("anvilmq_jobs_finished_total{", f'queue="{queue}"', 'state="completed"')
+        lines = self.get("/metrics").splitlines()
+        return sum(int(float(line.rsplit(" ", 1)[1])) for line in lines if all(part in line for part in wanted))
+
+    def counted(self, start: str) -> int:
+        """Sum the metric samples that start with a prefix."""
+        lines = self.get("/metrics").splitlines()
+        return sum(int(float(line.rsplit(" ", 1)[1])) for line in lines if line.startswith(start))
+
+    def pids(self) -> dict[int, str]:
+        return {self.process.pid: "supervisor"} | self.children()

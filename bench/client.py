@@ -41,7 +41,7 @@ class _Handled:
     def __init__(self) -> None:
         self.keys = array("q")
         self.wait_us = array("q")
-        self.last_ns = 0
+        self.started_ns = array("q")
         self.count = 0
         self.tally: mmap.mmap | None = None
         self.place = 0
@@ -51,7 +51,7 @@ class _Handled:
         if item.n < WARM_UP:
             self.keys.append(item.producer << 32 | item.n)
             self.wait_us.append((now - item.due_ns) // 1_000)
-            self.last_ns = now
+            self.started_ns.append(now)
         self.count += 1
         if self.tally is not None:
             self.tally[self.place : self.place + 8] = self.count.to_bytes(8, sys.byteorder)
@@ -101,12 +101,20 @@ class _Producer:
         return Item(self._config.index, n, due_ns, self._pad)
 
     async def run(self) -> None:
-        await {"add": self._run_add, "bulk": self._run_bulk, "rate": self._run_rate, "flow": self._run_flow}[
-            self._config.mode
-        ]()
+        await {
+            "add": self._run_add,
+            "grouped": self._run_grouped,
+            "bulk": self._run_bulk,
+            "rate": self._run_rate,
+            "flow": self._run_flow,
+        }[self._config.mode]()
 
     async def _run_add(self) -> None:
         await self._saturate(1, lambda items: item.add(items[0]))
+
+    async def _run_grouped(self) -> None:
+        index, groups = self._config.index, self._config.groups
+        await self._saturate(1, lambda items: item.add(items[0], group_id=f"{index}-{items[0].n % groups}"))
 
     async def _run_bulk(self) -> None:
         await self._saturate(self._config.batch, lambda items: app.add_bulk(map(item.spec, items)))
@@ -157,7 +165,7 @@ async def work(config: WorkerConfig) -> None:
             cpu = _cpu_s()
             await _line()
             cpu = _cpu_s() - cpu
-        _send(Worked(handled.keys.tolist(), handled.wait_us.tolist(), handled.last_ns, cpu))
+        _send(Worked(handled.keys.tolist(), handled.wait_us.tolist(), handled.started_ns.tolist(), cpu))
 
 
 @asynccontextmanager

@@ -11,13 +11,14 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import IO, Any
 
 import msgspec
 
 from bench import machine, messages
-from bench.broker import Broker
+from bench.broker import Broker, Server
 
 _ROOT = Path(__file__).resolve().parents[1]
 _TIMEOUT_S = 60.0
@@ -25,7 +26,7 @@ _EXIT_TIMEOUT_S = 5.0
 
 
 class Load(msgspec.Struct, frozen=True):
-    """The configuration of a run. `jobs` is the total, and `concurrency` is per worker."""
+    """The configuration of a run. `jobs` is the total, `concurrency` is per worker, and `groups` is per producer."""
 
     mode: str
     jobs: int
@@ -37,13 +38,14 @@ class Load(msgspec.Struct, frozen=True):
     rate: float = 0.0
     concurrency: int = 16
     gateways: int = 1
+    groups: int = 0
 
 
 class Outcome(msgspec.Struct):
     """The measurements of a run.
 
     `ack_us` and `wait_us` have one entry per job. In an open-loop run, `backlog` holds samples of (elapsed seconds,
-    jobs due, jobs handled).
+    jobs due, jobs handled). `start_order` has the key of each job, in the order in which the handlers started.
     """
 
     jobs: int
@@ -54,6 +56,7 @@ class Outcome(msgspec.Struct):
     flush_us: float
     engine_rss_mib: float
     backlog: list[tuple[float, float, int]]
+    start_order: list[int]
 
     @property
     def rate(self) -> float:
@@ -68,7 +71,8 @@ class Outcome(msgspec.Struct):
 class Fleet:
     """Starts client processes and stops them at the end of the run."""
 
-    def __init__(self, stack: ExitStack, url: str) -> None:
+    def __init__(self, stack: ExitStack, url: str, command: Sequence[str] = Server.client_command) -> None:
+        self._command = command
         self._stack = stack
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")}
         inherited.pop("PYTHONSAFEPATH", None)
@@ -76,7 +80,7 @@ class Fleet:
 
     def start(self, role: str, config: msgspec.Struct) -> subprocess.Popen[str]:
         process = subprocess.Popen(
-            [sys.executable, "-m", "bench.client", role, msgspec.json.encode(config).decode()],
+            [*self._command, role, msgspec.json.encode(config).decode()],
             cwd=_ROOT,
             env=self._environment,
             stdin=subprocess.PIPE,
@@ -138,16 +142,22 @@ def measure(
         run = _Run(load, place, broker, flush, stack)
         if before is not None:
             before(broker)
-        outcome = run.measure(during)
+        outcome = run.measure(partial(during, broker) if during else None)
         if after is not None:
             after(broker)
         return outcome
 
 
+def measure_server(load: Load, directory: Path, server: Server) -> Outcome:
+    """Run a load on a server that is already running."""
+    with ExitStack() as stack:
+        return _Run(load, directory, server, machine.flush_us(directory), stack).measure(None)
+
+
 class _Run:
-    def __init__(self, load: Load, place: Path, broker: Broker, flush: float, stack: ExitStack) -> None:
+    def __init__(self, load: Load, place: Path, broker: Server, flush: float, stack: ExitStack) -> None:
         self._load, self._broker, self._flush = load, broker, flush
-        fleet = Fleet(stack, broker.url)
+        fleet = Fleet(stack, broker.url, broker.client_command)
         self._tally = stack.enter_context(_counters(place / "tally", load.workers))
         self._workers = [
             fleet.start("worker", messages.WorkerConfig(index, str(place / "tally"), load.concurrency))
@@ -166,6 +176,7 @@ class _Run:
             payload=load.payload,
             inflight=load.inflight,
             batch=load.batch,
+            groups=load.groups,
             rate=load.rate / count,
             phase=index / count,
         )
@@ -180,18 +191,22 @@ class _Run:
             int.from_bytes(self._tally[place * 8 : place * 8 + 8], sys.byteorder) for place in range(self._load.workers)
         )
 
-    def measure(self, during: Callable[[Broker], Any] | None) -> Outcome:
+    def _completed(self) -> int:
+        completed = self._broker.completed(messages.QUEUE)
+        return self._handled() if completed is None else completed
+
+    def measure(self, during: Callable[[], Any] | None) -> Outcome:
         warm = 8 * self._load.producers
-        self._wait(lambda: self._handled() >= warm and self._broker.completed(messages.QUEUE) >= warm, every_s=0.05)
+        self._wait(lambda: self._handled() >= warm and self._completed() >= warm, every_s=0.05)
         cpu = self._broker.cpu_s()
         _send(self._workers, "go")
         _send(self._producers, "go")
         began = time.monotonic_ns()
         if during is not None:
-            during(self._broker)
+            during()
         jobs = self._load.jobs // self._load.producers * self._load.producers
         backlog = self._watch(began, warm, jobs)
-        self._wait(lambda: self._broker.completed(messages.QUEUE) >= warm + jobs, every_s=0.002)
+        self._wait(lambda: self._completed() >= warm + jobs, every_s=0.002)
         seconds = (time.monotonic_ns() - began) / 1e9
         cpu = {part: spent - cpu[part] for part, spent in self._broker.cpu_s().items()}
         rss = self._broker.rss_mib()["engine"]
@@ -200,6 +215,7 @@ class _Run:
         worked = [msgspec.json.decode(_receive(process), type=messages.Worked) for process in self._workers]
         self._check(jobs, produced, worked)
         cpu |= {"producers": sum(one.cpu_s for one in produced), "workers": sum(one.cpu_s for one in worked)}
+        starts = sorted(start for one in worked for start in zip(one.started_ns, one.keys, strict=True))
         return Outcome(
             jobs=jobs,
             seconds=seconds,
@@ -209,6 +225,7 @@ class _Run:
             flush_us=self._flush,
             engine_rss_mib=rss,
             backlog=backlog,
+            start_order=[key for _, key in starts],
         )
 
     def _watch(self, began: int, warm: int, jobs: int) -> list[tuple[float, float, int]]:
@@ -239,7 +256,7 @@ class _Run:
         times = Counter(key for one in worked for key in one.keys)
         twice = [key for key, count in times.items() if count > 1]
         acked = sum(one.acked for one in produced)
-        completed = self._broker.completed(messages.QUEUE) - 8 * self._load.producers
+        completed = self._completed() - 8 * self._load.producers
         assert acked == jobs, f"{acked} of {jobs} adds were acknowledged"
         assert len(times) == jobs, f"{jobs - len(times)} of {jobs} jobs never reached a handler"
         assert not twice, f"{len(twice)} jobs were handled twice"

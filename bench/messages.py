@@ -13,7 +13,8 @@ class ProducerConfig(msgspec.Struct, frozen=True):
     """The configuration of a producer.
 
     The modes "add", "bulk" and "flow" keep `inflight` calls open. The mode "rate" adds `rate` jobs per second without
-    waiting for responses, offset by `phase` times the interval.
+    waiting for responses, offset by `phase` times the interval. The mode "grouped" is like "add", but cycles through
+    `groups` groups that belong to this producer.
     """
 
     index: int
@@ -24,6 +25,7 @@ class ProducerConfig(msgspec.Struct, frozen=True):
     batch: int = 100
     rate: float = 0.0
     phase: float = 0.0
+    groups: int = 0
 
 
 class WorkerConfig(msgspec.Struct, frozen=True):
@@ -45,9 +47,9 @@ class Produced(msgspec.Struct, frozen=True):
 
 
 class Worked(msgspec.Struct, frozen=True):
-    """A worker's results. Each handled job has a key (producer << 32 | n) and a latency."""
+    """A worker's results. Each handled job has a key (producer << 32 | n), a latency and a start time."""
 
     keys: list[int]
     wait_us: list[int]
-    last_ns: int
+    started_ns: list[int]
     cpu_s: float

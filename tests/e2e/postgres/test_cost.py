@@ -43,3 +43,20 @@ def test_reads_per_job_stay_low_with_a_backlog(store, completed_when_analyzed):
     for _ in range(10):
         complete_jobs(store, 20)
     assert (index_entries_read(store) - before) / 200 < 40
+
+
+@pytest.mark.parametrize("groups", [20, 2_000])
+@pytest.mark.parametrize("ungrouped_when_analyzed", [0, 2_000])
+def test_reads_per_grouped_job_stay_low_with_a_backlog(store, groups, ungrouped_when_analyzed):
+    if ungrouped_when_analyzed:
+        store.add(*[new_job()] * ungrouped_when_analyzed)
+        complete_jobs(store, ungrouped_when_analyzed)
+    store.store.database.execute("VACUUM ANALYZE")
+    for first in range(0, 4_000, 200):
+        store.add(*(new_job(group_id=str(n % groups)) for n in range(first, first + 200)))
+        complete_jobs(store, 2)
+    store.claim(groups // 2)
+    before = index_entries_read(store)
+    for _ in range(10):
+        complete_jobs(store, 10)
+    assert (index_entries_read(store) - before) / 100 < 80

@@ -1,0 +1,62 @@
+"""The cost of grouped jobs depends on neither the number of groups nor the size of a batch."""
+
+from anvilmq_broker.domain.messages.groups import GetGroup
+from anvilmq_broker.domain.queues.groups import GroupState
+from anvilmq_broker.store.db.libsql import drivers
+from anvilmq_broker.store.db.sqlite.memory import MemoryDatabase
+from anvilmq_broker.store.store import SqlStore
+from tests.support.bundles import QUEUE, complete, fail, new_job
+from tests.support.clock import START_MS, FakeClock
+from tests.support.rng import SeededRandom
+from tests.support.rules import rule
+from tests.support.store_driver import StoreDriver
+from tests.unit.store.test_cost import StepRecorder
+
+# The groups are paused, halted, busy or waiting for a delayed head. Each has a first job and one behind it.
+BLOCKED_GROUPS = (
+    f"INSERT INTO queues (id, name, created_ms) VALUES (1, '{QUEUE}', 0)",
+    f"""INSERT INTO groups (queue_id, group_id, members, state, paused_at, halted_at)
+    WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < :groups),
+    s (i, state) AS (SELECT i, {GroupState.BUSY} + i % 4 FROM n)
+    SELECT 1, printf('blocked-%06d', i), 2, state, iif(state = {GroupState.PAUSED}, 1, NULL),
+        iif(state = {GroupState.HALTED}, 1, NULL) FROM s""",
+    f"""INSERT INTO jobs (created_ms, queue_id, name, group_id, order_key, state, token, run_at, ready_at, ready_seq)
+    SELECT 1, 1, 'first', group_id, 1, 1 + delayed + 2 * busy, iif(busy, group_id, NULL), delayed * {2 * START_MS},
+        iif(delayed, {2 * START_MS}, NULL), iif(delayed, 1, NULL)
+    FROM (SELECT group_id, state = {GroupState.BUSY} AS busy, state = {GroupState.DELAYED} AS delayed FROM groups)""",
+    """INSERT INTO jobs (created_ms, queue_id, name, group_id, order_key, state, run_at)
+    SELECT 1, 1, 'second', group_id, 2, 1, 1 FROM groups""",
+    "INSERT INTO job_bodies (job_id, data) SELECT id, x'00' FROM jobs",
+    "INSERT INTO counts (id, jobs) SELECT 16 + state, count(*) FROM jobs GROUP BY state",
+    "INSERT INTO group_counts (id, total) SELECT 16 + state, count(*) FROM groups GROUP BY state",
+)
+
+
+def steps(*, blocked, runnable):
+    """Run three jobs in each runnable group, and return the statements with their step counts."""
+    database = MemoryDatabase(drivers.connect_in_memory)
+    store = StoreDriver(lambda: SqlStore(database, rng=SeededRandom()), FakeClock())
+    for statement in BLOCKED_GROUPS:
+        database.execute(statement.replace(":groups", str(blocked)))
+    store.reopen()
+    if blocked < 100:
+        assert store.store.violations() == []
+    recorder = database.connection = StepRecorder(database.connection)
+    store.add(*(new_job(group_id=f"runnable-{n}") for n in range(runnable) for _ in range(3)))
+    store.query(GetGroup(QUEUE, "runnable-0"))
+    for outcome in (complete, lambda job: fail(job, non_retryable=True), complete):
+        claimed = store.claim(250)
+        assert len(claimed) == runnable
+        store.settle(*map(outcome, claimed))
+    store.store.stop()
+    return recorder.recorded
+
+
+@rule("3.4")
+def test_steps_are_equal_with_10_and_100000_groups():
+    assert steps(blocked=8, runnable=2) == steps(blocked=99_998, runnable=2)
+
+
+def test_batches_of_2_and_200_jobs_run_the_same_statements():
+    small, large = ([name for name, _ in steps(blocked=8, runnable=jobs)] for jobs in (2, 200))
+    assert small == large
