@@ -49,6 +49,10 @@ e2e-postgres: $(STAMP) ## Test on a real PostgreSQL server (installed with micro
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres
 	@ANVILMQ_TEST_DATABASES=postgres $(PYTEST) tests/e2e/postgres tests/unit/conformance $(ARGS)
 
+.PHONY: kill-groups
+kill-groups: $(STAMP) ## Check group order and limits across 300 kills of the engine
+	@ANVILMQ_TEST_KILLS=300 $(BIN)/pytest -s tests/e2e/processes/test_group_kills.py $(ARGS)
+
 docs: $(STAMP) ## Build the manual into build/docs and check its links
 	@$(BIN)/mkdocs build --strict
 

@@ -1,8 +1,10 @@
 """Helpers for the group tests."""
 
+from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.messages import groups
-from anvilmq_broker.store.handlers import group_gate
 from tests.support.bundles import QUEUE, complete, new_job
+
+HALT = 2
 
 
 def member(name, **fields):
@@ -31,10 +33,9 @@ def group(store, group_id="a"):
     return store.query(groups.GetGroup(QUEUE, group_id)).group
 
 
-def configure(store, **columns):
-    batch = store.store.begin(store.now_ms)
-    queue = batch.get_or_create_queue(QUEUE)
-    for column, value in columns.items():
-        batch.db.execute(f"UPDATE queues SET {column} = {value}")
-    group_gate.refresh_queue(batch, queue)
-    batch.commit()
+def update_queue(queue=QUEUE, **settings):
+    return commands.UpdateQueue(queue, commands.QueueSettings(**settings), list(settings))
+
+
+def configure(store, **settings):
+    assert isinstance(store.send(update_queue(**settings)), commands.QueueChanged)

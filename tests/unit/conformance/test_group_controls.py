@@ -8,7 +8,7 @@ from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.domain.state import WaitReason
 from tests.support.bundles import QUEUE, fail, new_job
 from tests.support.rules import rule
-from tests.unit.conformance.grouping import configure, group, member, members, names, run_all
+from tests.unit.conformance.grouping import HALT, configure, group, member, members, names, run_all
 
 pytestmark = pytest.mark.usefixtures("consistent_store")
 
@@ -28,7 +28,7 @@ def test_pause_applies_to_later_jobs_and_survives_a_restart(store):
 
 @rule("3.2")
 def test_halted_group_runs_the_retried_job_first_once_resumed(store):
-    configure(store, group_failure_policy=2)
+    configure(store, on_group_failure=HALT)
     failed, held, _ = store.add(*members("a1 a2 b1"))
     store.settle(fail(store.start(), non_retryable=True))
     store.reopen()
@@ -71,7 +71,7 @@ def test_rate_limit_allows_a_burst_and_then_refills_evenly(store):
 
 @rule("3.5")
 def test_emptying_a_group_does_not_reset_its_rate_limit(store):
-    configure(store, group_rate_max=1, group_rate_window_ms=1_000)
+    configure(store, group_rate_limit=RateLimit(1, 1_000))
     store.add(member("a1"))
     assert run_all(store) == "a1"
     assert store.query(ListGroups(QUEUE)).groups == []
@@ -120,3 +120,20 @@ def test_listing_pages_through_a_prefix(store):
     second = store.query(ListGroups(QUEUE, "t%", limit=3, after=first.next))
     assert [one.group_id for one in first.groups + second.groups] == matching
     assert second.next is None
+
+
+@rule("3.7")
+def test_one_claim_respects_each_groups_limits(store):
+    configure(store, group_concurrency=5)
+    store.batch(UpdateGroup(QUEUE, "a", concurrency=3), UpdateGroup(QUEUE, "b", rate_limit=RateLimit(4, 1_000)))
+    store.add(*members("a1 a2 a3 a4 b1 b2 b3 b4 b5 c1 c2 c3"), member("c4", delay_ms=1), member("c5"))
+    store.add(*members("d1 d2"), member("d3", priority=2), member("d4"), new_job(name="plain", priority=1))
+    assert names(store.claim(99)) == "a1 b1 c1 d1 a2 b2 c2 d2 a3 b3 c3 b4 plain d3 d4"
+
+
+@rule("3.7")
+def test_former_heads_can_run_together_after_the_concurrency_is_raised(store):
+    for key in (4, 3, 2, 1):
+        store.add(member(f"a{key}", order_key=key))
+    configure(store, group_concurrency=4)
+    assert names(store.claim(9)) == "a1 a2 a3 a4"

@@ -8,7 +8,7 @@ from tests.support import bundles
 from tests.support.bundles import QUEUE, complete, fail, lease, new_job, policy, ref, release
 from tests.support.rules import rule
 from tests.support.trees import add_flow, merge, node
-from tests.unit.conformance.grouping import configure, group, member, members, names, run_all
+from tests.unit.conformance.grouping import HALT, configure, group, member, members, names, run_all
 
 HOUR = 3_600_000
 DAY = 24 * HOUR
@@ -163,7 +163,7 @@ def test_next_member_runs_however_the_active_job_finishes(store, cause):
 @rule("3.2")
 @pytest.mark.parametrize("cause", FINISHES)
 def test_halt_policy_applies_only_to_failures(store, cause):
-    configure(store, group_failure_policy=2)
+    configure(store, on_group_failure=HALT)
     store.add(member("a1", policy=policy(max_attempts=1, max_stalled=0)), member("a2"))
     FINISHES[cause](store, store.start())
     assert run_all(store) == ("a2" if cause in ("cancellation", "removal") else "")

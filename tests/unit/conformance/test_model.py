@@ -13,6 +13,7 @@ from hypothesis import HealthCheck, stateful
 from tests.support.rules import rule
 from tests.unit.conformance.model import StoreMachine
 from tests.unit.conformance.model_flows import FlowMachine
+from tests.unit.conformance.model_groups import GroupMachine
 from tests.unit.conformance.model_schedulers import SchedulerMachine
 
 RUNS: Final = int(os.environ.get("ANVILMQ_MODEL_RUNS", "60"))
@@ -42,6 +43,14 @@ def test_random_scheduler_histories_preserve_invariants() -> None:
 def test_random_flow_histories_preserve_invariants() -> None:
     # Flow histories take about twice as long as the others.
     play(FlowMachine, RUNS // 4)
+
+
+@rule("3.1")
+@rule("3.2")
+@rule("3.6")
+@pytest.mark.timeout(300 + RUNS)
+def test_random_group_histories_preserve_order_exclusion_and_progress() -> None:
+    play(GroupMachine, RUNS // 3)
 
 
 def play(machine: type[stateful.RuleBasedStateMachine], runs: int = RUNS) -> None:

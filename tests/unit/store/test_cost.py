@@ -234,6 +234,10 @@ def group_workload(store: StoreDriver) -> Iterator[str]:
     batch.rollback()
     store.settle(*map(complete, store.claim(2, "grouped")))
     yield "recompute and empty groups"
+    store.send(groups.UpdateGroup("grouped", "a", concurrency=4))
+    store.add(*[new_job("grouped", group_id="a")] * 4)
+    store.settle(*map(complete, store.claim(4, "grouped")))
+    yield "start several jobs of one group"
 
 
 def flow_workload(store: StoreDriver) -> Iterator[str]:

@@ -1,9 +1,12 @@
 """The cost of grouped jobs depends on neither the number of groups nor the size of a batch."""
 
-from anvilmq_broker.domain.messages.groups import GetGroup
+import pytest
+
+from anvilmq_broker.domain.messages.groups import GetGroup, UpdateGroup
 from anvilmq_broker.domain.queues.groups import GroupState
 from anvilmq_broker.store.db.libsql import drivers
 from anvilmq_broker.store.db.sqlite.memory import MemoryDatabase
+from anvilmq_broker.store.db.sqlite.stdlib import StdlibConnection
 from anvilmq_broker.store.store import SqlStore
 from tests.support.bundles import QUEUE, complete, fail, new_job
 from tests.support.clock import START_MS, FakeClock
@@ -32,31 +35,52 @@ BLOCKED_GROUPS = (
 )
 
 
-def steps(*, blocked, runnable):
-    """Run three jobs in each runnable group, and return the statements with their step counts."""
-    database = MemoryDatabase(drivers.connect_in_memory)
+class ProgressRecorder(StepRecorder):
+    """Counts steps on sqlite3, which may be built without the sqlite_stmt table."""
+
+    def execute(self, sql, args=()):
+        calls = []
+        self._connection._inner.set_progress_handler(lambda: calls.append(None), 1)
+        rows = self._connection.execute(sql, args)
+        if sql in self._names:
+            self.recorded.append((self._names[sql], len(calls)))
+        return rows
+
+
+def steps(*, blocked, runnable, concurrency=1, connect=drivers.connect):
+    """Run three rounds of jobs in each runnable group, and return the statements with their step counts."""
+    database = MemoryDatabase(connect)
     store = StoreDriver(lambda: SqlStore(database, rng=SeededRandom()), FakeClock())
     for statement in BLOCKED_GROUPS:
         database.execute(statement.replace(":groups", str(blocked)))
     store.reopen()
+    store.send(UpdateGroup(QUEUE, "runnable-0", concurrency))
     if blocked < 100:
         assert store.store.violations() == []
-    recorder = database.connection = StepRecorder(database.connection)
-    store.add(*(new_job(group_id=f"runnable-{n}") for n in range(runnable) for _ in range(3)))
+    recorder = database.connection = (ProgressRecorder if connect is StdlibConnection else StepRecorder)(
+        database.connection
+    )
+    store.add(*(new_job(group_id=f"runnable-{n}") for n in range(runnable) for _ in range(3 * concurrency)))
     store.query(GetGroup(QUEUE, "runnable-0"))
     for outcome in (complete, lambda job: fail(job, non_retryable=True), complete):
         claimed = store.claim(250)
-        assert len(claimed) == runnable
+        assert len(claimed) == runnable * concurrency
         store.settle(*map(outcome, claimed))
     store.store.stop()
     return recorder.recorded
 
 
 @rule("3.4")
-def test_steps_are_equal_with_10_and_100000_groups():
-    assert steps(blocked=8, runnable=2) == steps(blocked=99_998, runnable=2)
+@pytest.mark.parametrize("connect", [drivers.connect, StdlibConnection])
+def test_steps_are_equal_with_10_and_100000_groups(connect):
+    assert steps(blocked=8, runnable=2, connect=connect) == steps(blocked=99_998, runnable=2, connect=connect)
 
 
 def test_batches_of_2_and_200_jobs_run_the_same_statements():
     small, large = ([name for name, _ in steps(blocked=8, runnable=jobs)] for jobs in (2, 200))
+    assert small == large
+
+
+def test_statements_do_not_grow_with_a_groups_concurrency():
+    small, large = ([name for name, _ in steps(blocked=8, runnable=1, concurrency=jobs)] for jobs in (3, 200))
     assert small == large

@@ -11,6 +11,7 @@ from typing import Final
 
 import msgspec
 
+from anvilmq_broker.domain.commands import QueueSettings
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 
 MAX_CONCURRENCY: Final = 10_000
@@ -32,14 +33,6 @@ class GroupState(IntEnum):
 BLOCKED: Final = frozenset({GroupState.BUSY, GroupState.DELAYED, GroupState.PAUSED, GroupState.HALTED})
 
 
-class GroupDefaults(msgspec.Struct, frozen=True):
-    """The settings that a queue applies to its groups."""
-
-    concurrency: int
-    ordering_delay_ms: int
-    rate_limit: RateLimit
-
-
 class Group(msgspec.Struct, gc=False):
     """A group's stored row, together with facts derived from its jobs.
 
@@ -51,7 +44,7 @@ class Group(msgspec.Struct, gc=False):
         rate_level: Together with `rate_at`, the state of the token bucket.
     """
 
-    defaults: GroupDefaults
+    settings: QueueSettings
     group_id: str
     active: int
     head: int | None
@@ -75,15 +68,15 @@ class Group(msgspec.Struct, gc=False):
 
     @property
     def concurrency(self) -> int:
-        return self.own_concurrency or self.defaults.concurrency
+        return self.own_concurrency or self.settings.group_concurrency
 
     @property
     def rate_limit(self) -> RateLimit:
-        return RateLimit(self.rate_max, self.rate_window_ms or 0) if self.rate_max else self.defaults.rate_limit
+        return RateLimit(self.rate_max, self.rate_window_ms or 0) if self.rate_max else self.settings.group_rate_limit
 
     def due_at(self, run_at: int, order_key: int) -> int:
         """Return when a member's own delay and the ordering delay have both passed (rule 3.3)."""
-        delay_ms = self.defaults.ordering_delay_ms
+        delay_ms = self.settings.ordering_delay_ms
         return max(run_at, order_key + delay_ms) if delay_ms else run_at
 
     def rate_limited_until(self) -> int:
@@ -93,16 +86,21 @@ class Group(msgspec.Struct, gc=False):
             return max(until, limit.next_token_at(self.rate_level, self.rate_at))
         return until
 
+    def allowance(self, now_ms: int) -> int:
+        """Return how many jobs may start now, provided that the head may."""
+        free, limit = self.concurrency - self.active, self.rate_limit
+        return min(free, limit.tokens(self.rate_level, self.rate_at, now_ms)) if limit.max else free
+
     def expires_at(self) -> int:
         """Return when an empty group can be forgotten without resetting a rate limit."""
         limit = self.rate_limit
         return max(self.limited_until or 0, limit.refilled_at(self.rate_level, self.rate_at) if limit.max else 0)
 
-    def record_start(self, now_ms: int, seq: int) -> None:
-        """Use a rate limit token and move the group to the back of the ready queue (rule 3.4)."""
+    def record_starts(self, count: int, now_ms: int, seq: int) -> None:
+        """Use rate limit tokens and move the group to the back of the ready queue (rule 3.4)."""
         self.served_at, self.served_seq = now_ms, seq
         if (limit := self.rate_limit).max:
-            self.rate_level, self.rate_at = limit.level_after(self.rate_level, self.rate_at, now_ms, 1), now_ms
+            self.rate_level, self.rate_at = limit.level_after(self.rate_level, self.rate_at, now_ms, count), now_ms
 
     def evaluate(self, now_ms: int) -> tuple[GroupState, tuple[int, int] | None]:
         """Return the group's state, and the position that its head must have in the ready queue, if any."""

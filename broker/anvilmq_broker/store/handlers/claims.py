@@ -13,7 +13,7 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol, ready_queue, schema
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.db.protocol import Database
-from anvilmq_broker.store.handlers import group_gate, queue_limits
+from anvilmq_broker.store.handlers import group_followers, group_gate, queue_limits
 from anvilmq_broker.store.protocol import Applied, Slot
 from anvilmq_broker.store.ready_queue import BEFORE_FIRST_PRIORITY, NEVER, UNKNOWN
 from anvilmq_broker.store.rows import job_rows
@@ -47,11 +47,14 @@ def _claim_ready(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[p
         group_gate.refresh(tx)
     if not slots or tx.ready_hint(queue) > now:
         return started
+    may_have_followers = False
     while len(started) < len(slots) and size < MAX_CLAIMED_BYTES:
         free = slots[len(started) : len(started) + _PAGE_SIZE]
         heads = [DeliveryRow(*row) for row in tx.db.run("claim_heads", queue.id, above, now, len(free))]
         if heads:
             above, is_full = heads[0].priority - 1, len(heads) == len(free)
+            if may_have_followers and not is_full:
+                heads += group_followers.find(tx, queue, heads, len(free) - len(heads))
             sizes = list(accumulate([head.size for head in heads], initial=size))
             heads = heads[: bisect_left(sizes, MAX_CLAIMED_BYTES)]
             tx.claimed_bytes += sizes[len(heads)] - size
@@ -59,9 +62,9 @@ def _claim_ready(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[p
             _fetch_large_payloads(tx.db, heads)
             started += _start(tx, queue, heads, free)
             group_ids = [head.group_id for head in heads if head.group_id]
-            if group_ids and group_gate.record_starts(tx, queue, group_ids) != NEVER:
+            if group_ids and group_gate.record_starts(tx, queue, group_ids):
                 # A group with spare concurrency has queued its next job, which can have any priority.
-                above = BEFORE_FIRST_PRIORITY
+                above, may_have_followers = BEFORE_FIRST_PRIORITY, True
                 continue
             if is_full or size >= MAX_CLAIMED_BYTES:
                 continue

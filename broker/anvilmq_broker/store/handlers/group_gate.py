@@ -6,6 +6,7 @@ number of statements per queue. There is no lock that a crash or a removal could
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from itertools import islice
 from typing import Final
@@ -37,11 +38,13 @@ def take_effects(tx: Transaction) -> list[protocol.Effect]:
     return [protocol.Queued(queue, at_ms) for queue, at_ms in queued.items()]
 
 
-def record_starts(tx: Transaction, queue: Queue, group_ids: Sequence[str]) -> int:
-    """Recompute groups whose heads just started. Return when the first new head is ready, or NEVER."""
+def record_starts(tx: Transaction, queue: Queue, group_ids: Sequence[str]) -> bool:
+    """Recompute the group of each job that just started. Return whether any of them queued a new head."""
     # Taking sequence numbers from the job counter lets groups and ungrouped jobs alternate within one millisecond.
-    served = dict(zip(group_ids, tx.skip_numbers(len(group_ids)), strict=True))
-    return _recompute(tx, queue, dict.fromkeys(group_ids, 0), served)
+    counts = Counter(group_ids)
+    numbered = zip(group_ids, tx.skip_numbers(len(group_ids)), strict=True)
+    starts = {group_id: (counts[group_id], seq) for group_id, seq in numbered}
+    return _recompute(tx, queue, dict.fromkeys(group_ids, 0), starts)
 
 
 def record_completions(tx: Transaction, numbers: Sequence[int]) -> None:
@@ -89,18 +92,21 @@ def follow_clock(tx: Transaction, queue: Queue, back_ms: int) -> None:
     refresh_queue(tx, queue)
 
 
-def _recompute(tx: Transaction, queue: Queue, changes: Mapping[str, int], served: Mapping[str, int]) -> int:
-    """Apply each group's change in members and any start. Return when the first newly queued head is ready."""
+def _recompute(
+    tx: Transaction, queue: Queue, changes: Mapping[str, int], starts: Mapping[str, tuple[int, int]]
+) -> bool:
+    """Apply each group's change in members and its starts, as (count, sequence). Return whether a head was queued."""
     now, writes = tx.now_ms, _Writes(tx, queue)
-    for group in group_rows.load(tx.db, queue.id, list(changes)):
+    for group in group_rows.load(tx.db, queue.id, tx.controls(queue).settings, list(changes)):
         group.members += changes[group.group_id]
-        if served:
-            group.record_start(now, served[group.group_id])
+        if starts:
+            count, seq = starts[group.group_id]
+            group.record_starts(count, now, seq)
         state, position = group.evaluate(now)
         writes.place_head(group, position)
         writes.save(group, state)
     writes.flush()
-    return writes.earliest
+    return writes.earliest != NEVER
 
 
 class _Writes:

@@ -59,7 +59,7 @@ def limit_for(tx: Transaction, command: messages.LimitGroup) -> Applied:
 def _edit(tx: Transaction, queue_name: str, group_id: str) -> Iterator[Group]:
     queue = tx.get_or_create_queue(queue_name)
     group_gate.refresh(tx)
-    (group,) = group_rows.load(tx.db, queue.id, [group_id])
+    (group,) = group_rows.load(tx.db, queue.id, tx.controls(queue).settings, [group_id])
     yield group
     tx.db.run(
         "save_group_controls", queue.id, group_id, group.paused_at, group.halted_at, group.limited_until,

@@ -32,7 +32,7 @@ def totals(cache: Cache, queue_id: int) -> tuple[int, int]:
 
 def get_group(cache: Cache, db: Database, query: messages.GetGroup, now_ms: int) -> messages.GroupFound | Rejection:
     if (queue := cache.queues.get(query.queue)) is not None:
-        (group,) = group_rows.load(db, queue.id, [query.group_id])
+        (group,) = group_rows.load(db, queue.id, queue.controls.settings, [query.group_id])
         if group.state != GroupState.EMPTY:
             return messages.GroupFound(to_record(db, queue.id, group, now_ms))
     return rejections.group_not_found(query.queue, query.group_id)
@@ -43,7 +43,7 @@ def list_groups(cache: Cache, db: Database, query: messages.ListGroups, now_ms: 
     if queue is None:
         return messages.GroupPage([], None)
     group_ids, cursor = _page(db, queue.id, query)
-    groups = group_rows.load(db, queue.id, group_ids) if group_ids else []
+    groups = group_rows.load(db, queue.id, queue.controls.settings, group_ids) if group_ids else []
     if query.blocked_only:
         # A group that is stored as delayed may have become due since.
         groups = [group for group in groups if group.evaluate(now_ms)[0] in BLOCKED]

@@ -44,7 +44,7 @@ def _wait(
 
 def _wait_in_group(cache: Cache, db: Database, job: Job, now_ms: int) -> commands.Wait:
     queue_id = cache.queues[job.queue].id
-    (group,) = group_rows.load(db, queue_id, [job.group_id])
+    (group,) = group_rows.load(db, queue_id, cache.queues[job.queue].controls.settings, [job.group_id])
     due_at = group.due_at(job.run_at_ms, job.order_key)
     if (blocked := group_queries.explain(db, queue_id, group, job.ref, due_at, now_ms)) is not None:
         return blocked

@@ -24,7 +24,7 @@ WHERE j.claim_id IS NOT NULL AND j.claim_id = :claim_id AND j.worker_id = :worke
 
 -- name: start_jobs
 -- Mark claimed jobs active. `packed` is "<job ID> <worker ID>". The condition tests ready_seq rather than ready_at, so
--- that the planner cannot choose to scan the ready index.
+-- that the planner cannot choose to scan the ready index. The jobs behind a group's head can start without being queued.
 -- params: now_ms int, claim_id text
 -- pairs: token text, packed text
 UPDATE jobs SET
@@ -32,4 +32,5 @@ UPDATE jobs SET
     worker_id = packed_text(:packed), claim_id = :claim_id, started_at = :now_ms,
     timeout_at = CASE WHEN attempt_timeout_ms > 0 THEN :now_ms + attempt_timeout_ms END
 FROM rows
-WHERE jobs.id = packed_id(:packed) AND jobs.state IN (WAITING, DELAYED) AND jobs.ready_seq IS NOT NULL;
+WHERE jobs.id = packed_id(:packed) AND jobs.state IN (WAITING, DELAYED)
+AND (jobs.ready_seq IS NOT NULL OR jobs.order_key IS NOT NULL);

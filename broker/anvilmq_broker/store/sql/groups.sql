@@ -6,18 +6,16 @@ INSERT INTO jobs (id, created_ms, queue_id, name, state, priority, run_at, group
 SELECT :id, :created_ms, :queue_id, :name, :state, :priority, :run_at, :group_id, :order_key
 FROM rows WHERE true;
 
--- name: group_defaults
--- Get the settings that a queue applies to its groups.
--- params: queue_id small
-SELECT group_concurrency, ordering_delay_ms, group_rate_max, group_rate_window_ms FROM queues WHERE id = :queue_id;
-
 -- name: get_groups
 -- Get the fields of domain.queues.groups.Group. The columns of `g` are NULL for a group that has no row.
 -- params: queue_id small
 -- each: group_id text
 SELECT
     :group_id,
-    (SELECT count(*) FROM jobs WHERE queue_id = :queue_id AND group_id = :group_id AND state = ACTIVE),
+    (
+        SELECT count(*) FROM jobs INDEXED BY jobs_group_active
+        WHERE queue_id = :queue_id AND group_id = :group_id AND state = ACTIVE
+    ),
     h.id, coalesce(h.run_at, 0), coalesce(h.order_key, 0), q.id, q.ready_at, q.ready_seq,
     g.members, g.state, g.served_at, g.served_seq, g.rate_level, g.rate_at, g.paused_at, g.halted_at, g.limited_until,
     g.concurrency, g.rate_max, g.rate_window_ms
@@ -43,6 +41,21 @@ UPDATE jobs SET ready_at = NULL, ready_seq = NULL WHERE id IN (SELECT :id FROM r
 -- Put group heads in the ready queue. If `solo` is set, a unique index also prevents a second active job.
 -- rows: id int, ready_at int, ready_seq int, solo small
 UPDATE jobs SET ready_at = :ready_at, ready_seq = :ready_seq, solo = :solo FROM rows WHERE jobs.id = :id;
+
+-- name: claim_followers
+-- Get the first jobs behind the head of each group, with the columns of `claim_heads`.
+-- params: queue_id small, depth small
+-- each: group_id text
+SELECT DELIVERY_COLUMNS, CASE WHEN length(b.data) <= 32768 THEN b.data END
+FROM rows CROSS JOIN jobs AS j ON j.id IN (
+    SELECT m.id FROM jobs AS m WHERE m.queue_id = :queue_id AND m.group_id = :group_id AND GROUP_HEAD
+    ORDER BY m.order_key, m.id LIMIT :depth OFFSET 1
+) CROSS JOIN job_bodies AS b ON b.job_id = j.id LEFT JOIN job_progress AS p ON p.job_id = j.id;
+
+-- name: clear_solo
+-- Allow jobs to be active together, even if they were once queued while their group's concurrency was 1.
+-- each: id int
+UPDATE jobs SET solo = 0 WHERE id IN (SELECT :id FROM rows) AND solo = 1;
 
 -- name: save_groups
 -- Save the columns that change as jobs are added, started and finished.
@@ -113,10 +126,11 @@ SELECT group_id, state FROM groups WHERE queue_id = :queue_id AND group_id >= :f
 SELECT created_ms FROM jobs WHERE id = :id;
 
 -- name: group_active_job
--- Get a group's oldest active job.
+-- Get a group's oldest active job. Adding 0 keeps PostgreSQL from scanning the jobs in ID order.
 -- params: queue_id small, group_id text
 SELECT id, created_ms, worker_id, started_at FROM jobs WHERE id = (
-    SELECT min(id + 0) FROM jobs WHERE queue_id = :queue_id AND group_id = :group_id AND state = ACTIVE
+    SELECT min(id + 0) FROM jobs INDEXED BY jobs_group_active
+    WHERE queue_id = :queue_id AND group_id = :group_id AND state = ACTIVE
 );
 
 -- name: group_halted_by
@@ -195,7 +209,8 @@ SELECT count(*) FROM (
 SELECT count(*) FROM groups AS g CROSS JOIN queues AS q ON q.id = g.queue_id
 WHERE coalesce((SELECT id FROM jobs WHERE queue_id = g.queue_id AND group_id = g.group_id AND ready_at IS NOT NULL), 0)
 <> coalesce(CASE WHEN g.paused_at IS NULL AND g.halted_at IS NULL AND coalesce(g.concurrency, q.group_concurrency) > (
-    SELECT count(*) FROM jobs WHERE queue_id = g.queue_id AND group_id = g.group_id AND state = ACTIVE
+    SELECT count(*) FROM jobs INDEXED BY jobs_group_active
+    WHERE queue_id = g.queue_id AND group_id = g.group_id AND state = ACTIVE
 ) THEN (
     SELECT id FROM jobs WHERE queue_id = g.queue_id AND group_id = g.group_id AND GROUP_HEAD ORDER BY order_key, id LIMIT 1
 ) END, 0);

@@ -16,6 +16,7 @@ _REWRITES: Final = (
     (statements.PACKED_TEXT, r"substr(\1, strpos(\1, ' ') + 1)"),
     # SQLite uses CROSS JOIN ... ON to fix the join order.
     (re.compile(r"CROSS JOIN (\w+ AS \w+\s+ON)\b"), r"JOIN \1"),
+    (re.compile(r" INDEXED BY \w+"), ""),
     (re.compile(r"\browid\b"), "ctid"),
 )
 _IN_ROWS: Final = re.compile(r"\bIN \(SELECT :(\w+) FROM rows\)")

@@ -5,6 +5,17 @@
 INSERT INTO job_bodies (job_id, content_type, data)
 SELECT :job_id, :content_type, substr(:data, (:packed >> 26)::integer, (:packed & 67108863)::integer) FROM rows;
 
+-- name: claim_followers
+-- PostgreSQL cannot use an index for a correlated IN.
+-- params: queue_id small, depth small
+-- each: group_id text
+SELECT DELIVERY_COLUMNS, CASE WHEN length(b.data) <= 32768 THEN b.data END
+FROM rows CROSS JOIN LATERAL (
+    SELECT m.id FROM jobs AS m WHERE m.queue_id = :queue_id AND m.group_id = :group_id AND GROUP_HEAD
+    ORDER BY m.order_key, m.id LIMIT :depth OFFSET 1
+) AS f JOIN jobs AS j ON j.id = f.id
+JOIN job_bodies AS b ON b.job_id = j.id LEFT JOIN job_progress AS p ON p.job_id = j.id;
+
 -- name: put_receipts
 -- PostgreSQL has no REPLACE statement.
 -- params: created_ms int
