@@ -13,11 +13,12 @@ from tools.cluster import chart, lifecycle
 from tools.cluster.commands import CommandError, progress
 
 # These tests spend most of their time waiting, so four processes help even on two cores.
+# Exclusive tests run first, so that they do not see the namespaces that the other stages are still deleting.
 STAGES = {
-    "not deployed and not exclusive": ["--numprocesses=4", "--dist=worksteal"],
     "not deployed and exclusive": [],
-    "deployed and not exclusive": ["--numprocesses=4", "--dist=loadfile"],
     "deployed and exclusive": [],
+    "deployed and not exclusive": ["--numprocesses=4", "--dist=loadfile"],
+    "not deployed and not exclusive": ["--numprocesses=4", "--dist=worksteal"],
 }
 PYTEST = [sys.executable, "-m", "pytest", "--override-ini=testpaths=tests/e2e/kubernetes", "--durations=5"]
 

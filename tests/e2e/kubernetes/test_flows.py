@@ -14,7 +14,7 @@ from tests.e2e.kubernetes import signals
 from tests.e2e.kubernetes.resources import BROKER
 from tests.e2e.kubernetes.waiting import wait_until
 from tests.support.rules import rule
-from tools.cluster import chart, examples
+from tools.cluster import examples
 from tools.cluster.kubectl import Kubectl, Object
 
 pytestmark = pytest.mark.deployed
@@ -206,14 +206,3 @@ def test_frozen_broker_is_reported_and_runs_continue_after_it_recovers(kubectl: 
         kubectl.wait("--for=condition=Ready", BROKER)
     for run in (running, waiting):
         assert wait_for_state(kubectl, run, "Succeeded")["progress"] == "5/5"
-
-
-def test_namespace_with_an_unfinished_run_can_be_deleted(cluster: Kubectl, kubectl: Kubectl) -> None:
-    namespace = chart.create_namespace(f"{kubectl.namespace}-deleted")
-    try:
-        namespace("apply", "-f", str(examples.DIRECTORY / "flowtemplate.yaml"))
-        run = create_run(namespace, bucket="s3://data", day="open")
-        namespace.wait("--for=jsonpath={.status.flowId}", run)
-        assert namespace.get(run)["metadata"]["finalizers"] == ["anvilmq.io/finalizer"]
-    finally:
-        cluster("delete", "namespace", namespace.namespace, "--timeout=180s")

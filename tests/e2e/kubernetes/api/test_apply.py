@@ -31,7 +31,7 @@ OBJECTS: list[Object] = [
 
 
 @pytest.mark.parametrize("server_side", [True, False], ids=["server-side", "client-side"])
-@pytest.mark.parametrize("wanted", OBJECTS, ids=reference)
+@pytest.mark.parametrize("manifest", OBJECTS, ids=reference)
 def test_second_apply_changes_nothing(manifest: Object, server_side: bool, shared: Kubectl) -> None:
     apply = ["apply", "--validate=strict", *(["--server-side"] if server_side else []), "-f", "-"]
     resource = reference(manifest)
