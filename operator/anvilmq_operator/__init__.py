@@ -4,5 +4,5 @@ Watches and periodic resyncs queue resources for the `controllers`. A controller
 asks `plan` what to change, and applies the result. All state is rebuilt at startup, so the process can be killed
 safely.
 
-In this package, a *definition* is a JobScheduler or FlowTemplate, which the broker stores a copy of.
+In this package, a *definition* is a JobScheduler, FlowTemplate or Queue, which the broker stores a copy of.
 """

@@ -14,6 +14,7 @@ from anvilmq_operator import model
 from anvilmq_proto.v1 import (
     flow_service_pb2,
     flow_template_service_pb2,
+    queue_service_pb2,
     scheduler_service_pb2,
     system_service_pb2,
     types_pb2,
@@ -24,6 +25,7 @@ _SCHEDULER_DEFAULTS: Final = {"timeZone": "Etc/UTC", "suspend": False, "maxCatch
 TYPES: Final[Mapping[str, system_service_pb2.DefinitionType]] = {
     model.JOB_SCHEDULER: system_service_pb2.DEFINITION_TYPE_SCHEDULER,
     model.FLOW_TEMPLATE: system_service_pb2.DEFINITION_TYPE_FLOW_TEMPLATE,
+    model.QUEUE: system_service_pb2.DEFINITION_TYPE_QUEUE,
 }
 """Maps a resource kind to its definition type in the broker."""
 
@@ -68,6 +70,19 @@ def template_request(resource: model.Resource, manager: str) -> flow_template_se
         template = convert.template(resource.key.name, spec, compact_json)
     template.owner.CopyFrom(owner(resource, manager))
     return flow_template_service_pb2.UpsertFlowTemplateRequest(template=template, adopt=resource.adopts)
+
+
+def queue_request(resource: model.Resource, manager: str) -> queue_service_pb2.ApplyQueueRequest:
+    """Build the request that applies a Queue. Raises model.Malformed if the spec is invalid."""
+    request = convert.queue(resource.key.name, model.parse(resource.spec, specs.QueueSpec))
+    request.owner.CopyFrom(owner(resource, manager))
+    request.adopt = resource.adopts
+    return request
+
+
+def stored_name(resource: model.Resource) -> str:
+    """Return the name of the resource's definition in the broker."""
+    return resource.spec.get("queueName") or resource.key.name
 
 
 def run_request(resource: model.Resource, template_hash: str) -> flow_template_service_pb2.RunFlowTemplateRequest:

@@ -16,15 +16,17 @@ BROKER: Final = "Broker"
 JOB_SCHEDULER: Final = "JobScheduler"
 FLOW_TEMPLATE: Final = "FlowTemplate"
 FLOW_RUN: Final = "FlowRun"
+QUEUE: Final = "Queue"
 PLURALS: Final = {
     BROKER: "brokers",
     JOB_SCHEDULER: "jobschedulers",
     FLOW_TEMPLATE: "flowtemplates",
     FLOW_RUN: "flowruns",
+    QUEUE: "queues",
 }
 """Plural name of each kind, as used in API paths."""
 KINDS: Final = tuple(PLURALS)
-DEFINITIONS: Final = (JOB_SCHEDULER, FLOW_TEMPLATE)
+DEFINITIONS: Final = (JOB_SCHEDULER, FLOW_TEMPLATE, QUEUE)
 """Kinds that the broker keeps a copy of."""
 BROKER_NAME: Final = "default"
 FINALIZER: Final = f"{GROUP}/finalizer"

@@ -33,7 +33,7 @@ class Reason(StrEnum):
     PROVISIONING = "Provisioning"
     POD_NOT_READY = "PodNotReady"
     SUSPENDED = "Suspended"
-    # JobScheduler and FlowTemplate: Ready
+    # JobScheduler, FlowTemplate and Queue: Ready
     APPLIED = "Applied"
     COMPLETED = "Completed"
     BROKER_MISSING = "BrokerMissing"
@@ -132,6 +132,7 @@ TABLE: Final[Mapping[str, Mapping[tuple[Condition, Status], frozenset[Reason]]]]
     },
     "JobScheduler": _DEFINITION,
     "FlowTemplate": _DEFINITION,
+    "Queue": _DEFINITION,
     "FlowRun": {
         (Condition.SUCCEEDED, Status.TRUE): frozenset({Reason.SUCCEEDED}),
         (Condition.SUCCEEDED, Status.FALSE): frozenset(

@@ -36,12 +36,14 @@ def broker() -> Object:
 
 
 def definitions() -> list[Object]:
-    """Return every example JobScheduler, FlowTemplate and FlowRun, each with a fixed name."""
+    """Return every example JobScheduler, FlowTemplate, FlowRun and Queue, each with a fixed name."""
     manifests = [manifest for path in sorted(DIRECTORY.glob("*.yaml")) for manifest in load(path.name)]
     for metadata in (manifest["metadata"] for manifest in manifests):
         if prefix := metadata.pop("generateName", None):
             metadata["name"] = f"{prefix}example"
-    return [manifest for manifest in manifests if manifest["kind"] in ("JobScheduler", "FlowTemplate", "FlowRun")]
+    return [
+        manifest for manifest in manifests if manifest["kind"] in ("JobScheduler", "FlowTemplate", "FlowRun", "Queue")
+    ]
 
 
 def schedulers() -> list[Object]:

@@ -193,7 +193,7 @@ def queue_revision_mismatch(queue: str, revision: int) -> Rejection:
 
 def queue_has_settings(queue: str) -> Rejection:
     """Reject a resource that would overwrite settings that were made through the API."""
-    message = f"queue {queue!r} already has different settings; run `anvilmq queue reset {queue}`, or set adopt"
+    message = f"queue {queue!r} already has different settings; to replace them, annotate the resource with anvilmq.io/adopt=true"
     return Rejection("NAME_CONFLICT", message, "queue", {"kind": "", "namespace": "", "name": ""})
 
 
@@ -208,7 +208,8 @@ def owned_by_crd(name: str, owner: commands.Owner, verb: str, kind: str = "sched
         verb: "edit", "delete", "suspend" or "resume".
         kind: "scheduler", "template" or "queue".
     """
-    resource = f"{owner.kind.lower()} {owner.name}"
+    # Other operators also define a Queue kind, so kubectl needs the API group.
+    resource = f"{owner.kind.lower()}{'.anvilmq.io' if kind == 'queue' else ''} {owner.name}"
     prefix = f"kubectl -n {owner.namespace}"
     if verb in ("suspend", "resume"):
         patch = '{"spec":{"suspend":%s}}' % ("true" if verb == "suspend" else "false")

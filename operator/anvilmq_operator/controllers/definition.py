@@ -1,4 +1,4 @@
-"""Controller for JobScheduler and FlowTemplate resources."""
+"""Controller for JobScheduler, FlowTemplate and Queue resources."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from anvilmq_operator.plan.view import BrokerState, BrokerView
 from anvilmq_operator.reasons import Reason
 from anvilmq_proto.v1 import (
     flow_template_service_pb2,
+    queue_service_pb2,
     scheduler_service_pb2,
     system_service_pb2,
     types_pb2,
@@ -64,7 +65,7 @@ async def remove(ctx: Context, key: model.Key) -> None:
     if broker.state is BrokerState.READY:
         try:
             await delete_or_release(
-                ctx, resource.key.namespace, resource.key, definitions.owner(resource, ctx.settings.manager)
+                ctx, resource.key, definitions.stored_name(resource), definitions.owner(resource, ctx.settings.manager)
             )
         except errors.AnvilError as error:
             ctx.log.info("removal_failed", kind=resource.key.kind, name=resource.key.name, error=str(error))
@@ -83,18 +84,20 @@ async def remove(ctx: Context, key: model.Key) -> None:
         )
 
 
-async def delete_or_release(ctx: Context, namespace: str, key: model.Key, owner: types_pb2.Owner) -> None:
+async def delete_or_release(ctx: Context, key: model.Key, name: str, owner: types_pb2.Owner) -> None:
     """Delete the definition if it exists, or clear its owner if the policy is Retain. Raises AnvilError."""
+    namespace = key.namespace
     if owner.retain:
-        release = system_service_pb2.ReleaseDefinitionRequest(
-            type=definitions.TYPES[key.kind], name=key.name, owner=owner
-        )
+        release = system_service_pb2.ReleaseDefinitionRequest(type=definitions.TYPES[key.kind], name=name, owner=owner)
         await ctx.brokers.call(namespace, "ReleaseDefinition", lambda admin: admin.release_definition(release))
     elif key.kind == model.JOB_SCHEDULER:
-        scheduler = scheduler_service_pb2.DeleteSchedulerRequest(name=key.name, owner=owner, allow_missing=True)
+        scheduler = scheduler_service_pb2.DeleteSchedulerRequest(name=name, owner=owner, allow_missing=True)
         await ctx.brokers.call(namespace, "DeleteScheduler", lambda admin: admin.delete_scheduler(scheduler))
+    elif key.kind == model.QUEUE:
+        reset = queue_service_pb2.ResetQueueRequest(queue=name, owner=owner)
+        await ctx.brokers.call(namespace, "ResetQueue", lambda admin: admin.reset_queue(reset))
     else:
-        template = flow_template_service_pb2.DeleteFlowTemplateRequest(name=key.name, owner=owner, allow_missing=True)
+        template = flow_template_service_pb2.DeleteFlowTemplateRequest(name=name, owner=owner, allow_missing=True)
         await ctx.brokers.call(namespace, "DeleteFlowTemplate", lambda admin: admin.delete_flow_template(template))
 
 
@@ -143,6 +146,11 @@ async def _upsert(ctx: Context, resource: model.Resource) -> Stored | None:
         response = await ctx.brokers.call(namespace, "UpsertScheduler", lambda admin: admin.upsert_scheduler(request))
         stored = plan.stored_of(response.scheduler)
         outcome = response.outcome
+    elif resource.key.kind == model.QUEUE:
+        queue = definitions.queue_request(resource, manager)
+        applied = await ctx.brokers.call(namespace, "ApplyQueue", lambda admin: admin.apply_queue(queue))
+        stored = Stored(applied.queue.owner.uid, applied.queue.owner.generation, applied.queue.owner.spec_hash)
+        outcome = applied.outcome
     else:
         template = definitions.template_request(resource, manager)
         result = await ctx.brokers.call(

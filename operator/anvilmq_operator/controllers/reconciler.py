@@ -119,7 +119,7 @@ class Reconciler:
         match key.kind:
             case model.BROKER:
                 await broker_controller.reconcile(ctx, key)
-            case model.JOB_SCHEDULER | model.FLOW_TEMPLATE:
+            case model.JOB_SCHEDULER | model.FLOW_TEMPLATE | model.QUEUE:
                 await definition_controller.reconcile(ctx, key, resource)
             case model.FLOW_RUN:
                 await run_controller.reconcile(ctx, key, resource)

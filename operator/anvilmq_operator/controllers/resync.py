@@ -19,7 +19,7 @@ from anvilmq_operator.controllers import definition as definition_controller
 from anvilmq_operator.controllers import run as run_controller
 from anvilmq_operator.controllers.context import CREATE_BROKER, RESYNC, Context, broker_key
 from anvilmq_operator.controllers.registry import Entry, has_drifted, needs_work
-from anvilmq_operator.definitions import TYPES
+from anvilmq_operator.definitions import TYPES, stored_name
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan.definition import Stored, stored_of
 from anvilmq_operator.plan.view import BrokerState
@@ -100,8 +100,10 @@ class Resync:
             ctx.log.info("round_failed", namespace=namespace, error=str(error))
             return
         for key, entry in before.items():
-            definition = listed.pop(key, None)
-            stored = None if definition is None else stored_of(definition)
+            # A Queue that was recreated with another queueName has two definitions. The older one is an orphan.
+            owned = listed.get(key, [])
+            owned.sort(key=lambda definition: definition.owner.uid == entry.uid)
+            stored = stored_of(owned.pop()) if owned else None
             now = ctx.registry.entries.get(key)
             if now is not entry:
                 # The entry changed during the call, so the list may be stale. Requeue it only if it is waiting.
@@ -109,8 +111,9 @@ class Resync:
                 continue
             if needs_work(entry, stored, rejected=ctx.registry.is_rejected(entry)):
                 self._work(entry, stored)
-        for key, orphan in listed.items():
-            await self._sweep(namespace, key, orphan)
+        for key, orphans in listed.items():
+            for orphan in orphans:
+                await self._sweep(namespace, key, orphan)
 
     def _work(self, entry: Entry, stored: Stored | None) -> None:
         registry, queue = self._ctx.registry, self._ctx.queue
@@ -132,9 +135,9 @@ class Resync:
         for entry in entries:
             self._ctx.queue.add(entry.key)
 
-    async def _list(self, namespace: str) -> dict[model.Key, system_service_pb2.Definition]:
+    async def _list(self, namespace: str) -> dict[model.Key, list[system_service_pb2.Definition]]:
         """List the broker's definitions that this operator installation manages. Raises AnvilError."""
-        stored: dict[model.Key, system_service_pb2.Definition] = {}
+        stored: dict[model.Key, list[system_service_pb2.Definition]] = {}
         request = system_service_pb2.ListDefinitionsRequest(
             owner_namespace=namespace, owner_manager=self._ctx.settings.manager, page_size=PAGE
         )
@@ -144,7 +147,7 @@ class Resync:
             )
             for item in page.definitions:
                 if (kind := KINDS.get(item.type)) is not None:
-                    stored[model.Key(kind, namespace, item.owner.name)] = item
+                    stored.setdefault(model.Key(kind, namespace, item.owner.name), []).append(item)
             if not page.next_page_token:
                 return stored
             request.page_token = page.next_page_token
@@ -152,20 +155,21 @@ class Resync:
     async def _sweep(self, namespace: str, key: model.Key, stored: system_service_pb2.Definition) -> None:
         """Clean up an orphaned definition after confirming that its resource no longer exists."""
         ctx = self._ctx
-        if not self.is_listed or key in ctx.registry.entries:
+        entry = ctx.registry.entries.get(key)
+        if not self.is_listed or (entry is not None and entry.uid == stored.owner.uid):
             return
         with kube.broker_lane():
             live = await observe.resource(ctx.kube, key)
         if live is not None and live.uid == stored.owner.uid:
             return
-        if live is not None:
+        if live is not None and stored_name(live) == stored.name:
             # The resource was recreated with the same name. Its upsert will take over the definition.
             ctx.queue.add(key)
             return
         ctx.telemetry.drift.labels(key.kind, "release" if stored.owner.retain else "delete").inc()
         ctx.log.info("orphan_swept", kind=key.kind, namespace=namespace, name=key.name, retain=stored.owner.retain)
         try:
-            await definition_controller.delete_or_release(ctx, namespace, key, stored.owner)
+            await definition_controller.delete_or_release(ctx, key, stored.name, stored.owner)
         except errors.AnvilError as error:
             # For example, a scheduler may still use the template. The next resync tries again.
             ctx.log.info("sweep_failed", kind=key.kind, namespace=namespace, name=key.name, error=str(error))

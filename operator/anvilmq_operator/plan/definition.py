@@ -1,4 +1,4 @@
-"""Decides when to send a JobScheduler or FlowTemplate to the broker, and computes its status."""
+"""Decides when to send a JobScheduler, FlowTemplate or Queue to the broker, and computes its status."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
 from anvilmq_operator.reasons import STALLED, Condition, Reason, Status
 from anvilmq_proto.v1 import scheduler_service_pb2, system_service_pb2
 
-FEATURES: Final = {model.JOB_SCHEDULER: "schedulers", model.FLOW_TEMPLATE: "templates"}
+FEATURES: Final = {model.JOB_SCHEDULER: "schedulers", model.FLOW_TEMPLATE: "templates", model.QUEUE: "queues"}
 """Broker feature that each kind requires."""
 SCHEDULE_FIELDS: Final = ("lastScheduleTime", "nextScheduleTime", "lastJobId", "lastFlowId")
 """Status fields that change with every scheduled run. Writes that change only these fields are rate-limited."""

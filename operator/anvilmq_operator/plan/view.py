@@ -89,8 +89,9 @@ def template_obstacle(view: TemplateView) -> tuple[Reason, str] | None:
 
 
 def suspended(resource: model.Resource) -> DesiredCondition:
-    """Build the Suspended condition from spec.suspend."""
-    return conditions.suspended(Reason.SPEC_SUSPENDED if resource.spec.get("suspend") else Reason.ACTIVE)
+    """Build the Suspended condition from spec.suspend, or spec.paused for a Queue."""
+    is_suspended = resource.spec.get("suspend") or resource.spec.get("paused")
+    return conditions.suspended(Reason.SPEC_SUSPENDED if is_suspended else Reason.ACTIVE)
 
 
 def paused_status(resource: model.Resource, now_ms: int) -> dict[str, Any]:

@@ -40,5 +40,9 @@ def template(*nodes: Object, name: str = "example", **spec: object) -> Object:
     return resource("FlowTemplate", name, {"nodes": [{"job": JOB, **node} for node in nodes], **spec})
 
 
+def queue(name: str = "example", **spec: object) -> Object:
+    return resource("Queue", name, spec)
+
+
 def run(name: str = "example", **spec: object) -> Object:
     return resource("FlowRun", name, {"templateRef": {"name": "example"}, **spec})

@@ -51,11 +51,11 @@ CONDITIONS: Final = {
     ("FlowRun", "Succeeded", "True"): "Healthy",
     ("FlowRun", "Succeeded", "False"): "Degraded",
     ("FlowRun", "Succeeded", "Unknown"): "Progressing",
-    **{(kind, "Ready", "True"): "Healthy" for kind in ("Broker", "JobScheduler", "FlowTemplate")},
-    **{(kind, "Stalled", "True"): "Degraded" for kind in ("Broker", "JobScheduler", "FlowTemplate")},
-    **{(kind, "Reconciling", "True"): "Progressing" for kind in ("Broker", "JobScheduler", "FlowTemplate")},
+    **{(kind, "Ready", "True"): "Healthy" for kind in ("Broker", "JobScheduler", "FlowTemplate", "Queue")},
+    **{(kind, "Stalled", "True"): "Degraded" for kind in ("Broker", "JobScheduler", "FlowTemplate", "Queue")},
+    **{(kind, "Reconciling", "True"): "Progressing" for kind in ("Broker", "JobScheduler", "FlowTemplate", "Queue")},
     # Any other result would block the sync indefinitely.
-    **{(kind, "Suspended", "True"): "Healthy" for kind in ("Broker", "JobScheduler", "FlowTemplate")},
+    **{(kind, "Suspended", "True"): "Healthy" for kind in ("Broker", "JobScheduler", "FlowTemplate", "Queue")},
 }
 
 

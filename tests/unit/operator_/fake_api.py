@@ -25,6 +25,7 @@ WRITES = ("POST", "PATCH", "PUT", "DELETE")
 PLURALS = {
     "Broker": "anvilmq.io/v1alpha1/brokers",
     "JobScheduler": "anvilmq.io/v1alpha1/jobschedulers",
+    "Queue": "anvilmq.io/v1alpha1/queues",
     "FlowTemplate": "anvilmq.io/v1alpha1/flowtemplates",
     "FlowRun": "anvilmq.io/v1alpha1/flowruns",
     "StatefulSet": "apps/v1/statefulsets",

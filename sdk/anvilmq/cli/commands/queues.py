@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Unpack
 
 from anvilmq import _times
@@ -87,8 +88,6 @@ async def set_queue(cli: Cli, queue: QueueName, **flags: Unpack[QueueFlags]) -> 
     Settings that you omit are kept. Job options such as --max-attempts apply to new jobs that do not set their own.
     Retention also applies to existing jobs.
     """
-    from contextlib import suppress
-
     from anvilmq.errors import QueueNotFound
     from anvilmq_proto.v1.queue_service_pb2 import UpdateQueueRequest
 
@@ -160,11 +159,13 @@ async def pause(
     Workers finish the jobs that they have received, and new jobs can still be added. This also works on a queue that a
     Kubernetes resource manages, and the operator does not undo it.
     """
+    from anvilmq.errors import PermissionDenied
     from anvilmq_proto.v1.queue_service_pb2 import PauseQueueRequest
 
     async with cli.admin() as admin:
         # The API would create a misspelled queue, and the intended one would keep running.
-        await _fetch(admin, queue)
+        with suppress(PermissionDenied):
+            await _fetch(admin, queue)
         with queue_flags.naming_flags():
             await admin.pause_queue(PauseQueueRequest(queue=queue, reason=reason))
         await _report(cli, admin, queue, f"paused {queue}")

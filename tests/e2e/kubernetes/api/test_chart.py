@@ -17,10 +17,12 @@ RULES: Final = {
     ("anvilmq.io", "brokers"): "create get list patch watch",
     ("anvilmq.io", "jobschedulers"): "get list watch",
     ("anvilmq.io", "flowtemplates"): "get list watch",
+    ("anvilmq.io", "queues"): "get list watch",
     ("anvilmq.io", "flowruns"): "delete get list patch watch",
     ("anvilmq.io", "brokers/status"): "get patch",
     ("anvilmq.io", "jobschedulers/status"): "get patch",
     ("anvilmq.io", "flowtemplates/status"): "get patch",
+    ("anvilmq.io", "queues/status"): "get patch",
     ("anvilmq.io", "flowruns/status"): "get patch",
     ("anvilmq.io", "brokers/finalizers"): "update",
     ("apps", "statefulsets"): "create delete get list patch watch",
@@ -37,7 +39,7 @@ RULES: Final = {
     ("", "events"): "create patch",
 }
 """The complete list of the operator's permissions."""
-PLURALS: Final = ("brokers", "flowruns", "flowtemplates", "jobschedulers")
+PLURALS: Final = ("brokers", "flowruns", "flowtemplates", "jobschedulers", "queues")
 _AGGREGATE: Final = "rbac.authorization.k8s.io/aggregate-to-"
 
 

@@ -9,6 +9,7 @@ import pytest
 from tests.e2e.kubernetes.resources import (
     broker,
     job,
+    queue,
     run,
     scheduler,
     template,
@@ -24,6 +25,8 @@ VALID: dict[str, Object] = {
     "a Broker's size": broker(storage={"size": "10Gi"}),
     "a Broker's setting": broker(env=[{"name": "ANVILMQ_MAX_FLOW_NODES", "value": "2000"}]),
     "a grace period of 30 s": broker(podTemplate={"terminationGracePeriodSeconds": 30}),
+    "an empty Queue": queue(),
+    "a queue name that Kubernetes does not allow": queue(queueName="Mail_EU:1"),
     "five fields": scheduler(),
     "six fields": scheduler(schedule="*/10 * * * * *"),
     "a cron macro": scheduler(schedule="@daily"),
@@ -142,6 +145,9 @@ UPDATES: dict[str, tuple[Object, Object, str]] = {
         broker(storage={"size": "1Gi"}),
         "",
     ),
+    "a queue's limit is changed": (queue(queueName="a"), queue(queueName="a", maxActive=2), ""),
+    "a queueName is changed": (queue(queueName="a"), queue(queueName="b"), "create another Queue"),
+    "a queueName is added": (queue(), queue(queueName="b"), "create another Queue"),
     "a schedule is changed": (scheduler(), scheduler(schedule="@hourly"), ""),
     "a run is applied again": (
         run(params={"a": None, "b": {"c": None}}),

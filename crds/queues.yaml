@@ -1,0 +1,301 @@
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: queues.anvilmq.io
+spec:
+  group: anvilmq.io
+  scope: Namespaced
+  names:
+    kind: Queue
+    listKind: QueueList
+    plural: queues
+    singular: queue
+    categories: [anvilmq]
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    subresources:
+      status: {}
+    additionalPrinterColumns:
+    - name: Max-Active
+      type: integer
+      jsonPath: .spec.maxActive
+      description: Maximum number of running jobs.
+    - name: Rate
+      type: integer
+      jsonPath: .spec.rateLimit.max
+      description: Number of jobs that can start per window.
+    - name: Window
+      type: integer
+      jsonPath: .spec.rateLimit.windowSeconds
+      description: Length of the rate limit window, in seconds.
+    - name: Ready
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Ready")].status
+      description: Whether the broker has stored the current generation.
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: >-
+          Queue declares the limits, default job options and retention of a queue in the namespace's broker. A queue
+          does not need this resource unless you want to change its settings.
+        required: [spec]
+        x-kubernetes-validations:
+        - rule: size(self.metadata.name) <= 63
+          message: the name is longer than 63 characters; shorten metadata.name
+        properties:
+          spec:
+            type: object
+            description: Settings of the queue. Unset fields use their defaults.
+            x-kubernetes-validations:
+            - rule: has(self.queueName) == has(oldSelf.queueName) && (!has(self.queueName) || self.queueName == oldSelf.queueName)
+              message: queueName cannot be changed; create another Queue instead
+            properties:
+              queueName:
+                type: string
+                description: >-
+                  Name of the queue in the broker. Set it if that is not a valid Kubernetes name. Defaults to
+                  metadata.name. This field is immutable.
+                maxLength: 128
+                pattern: ^[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}$
+              paused:
+                type: boolean
+                description: >-
+                  Stops delivering jobs. A pause from the CLI or API is separate, so setting this to false does
+                  not end it.
+              maxActive:
+                type: integer
+                format: int64
+                description: Maximum number of running jobs across all workers. The default, 0, means no limit.
+                minimum: 0
+                maximum: 1000000
+              maxJobs:
+                type: integer
+                format: int64
+                description: >-
+                  Maximum number of unfinished jobs. Further jobs are rejected. The default, 0, means no limit.
+                minimum: 0
+                maximum: 1000000000000
+              rateLimit:
+                type: object
+                description: Maximum rate at which jobs start across all workers. Defaults to no limit.
+                required: [max, windowSeconds]
+                properties:
+                  max:
+                    type: integer
+                    format: int64
+                    description: Number of jobs that can start per window. This is also the largest burst.
+                    minimum: 1
+                    maximum: 100000000
+                  windowSeconds:
+                    type: integer
+                    format: int64
+                    description: Length of the window, in seconds.
+                    minimum: 1
+                    maximum: 86400
+              groups:
+                type: object
+                description: Settings that apply to each group in the queue.
+                properties:
+                  concurrency:
+                    type: integer
+                    format: int64
+                    description: Maximum number of running jobs per group. Defaults to 1.
+                    minimum: 1
+                    maximum: 10000
+                  rateLimit:
+                    type: object
+                    description: Maximum rate at which each group's jobs start. Defaults to no limit.
+                    required: [max, windowSeconds]
+                    properties:
+                      max:
+                        type: integer
+                        format: int64
+                        description: Number of jobs that can start per window. This is also the largest burst.
+                        minimum: 1
+                        maximum: 100000000
+                      windowSeconds:
+                        type: integer
+                        format: int64
+                        description: Length of the window, in seconds.
+                        minimum: 1
+                        maximum: 86400
+                  onFailure:
+                    type: string
+                    description: >-
+                      Controls what a group does after one of its jobs fails permanently. Continue runs the next
+                      job. Halt stops the group until it is resumed. Defaults to Continue.
+                    enum: [Continue, Halt]
+                  orderingDelayMilliseconds:
+                    type: integer
+                    format: int64
+                    description: >-
+                      How long a grouped job waits after its order key, so that late arrivals can go first. Defaults
+                      to 0.
+                    minimum: 0
+                    maximum: 315360000000
+              jobDefaults:
+                type: object
+                description: Options for new jobs that do not set their own. Existing jobs are not changed.
+                properties:
+                  maxAttempts:
+                    type: integer
+                    format: int64
+                    description: Maximum number of attempts, including the first. Defaults to 3.
+                    minimum: 1
+                    maximum: 1000
+                  backoff:
+                    type: object
+                    description: Delay before a failed job is retried.
+                    properties:
+                      type:
+                        type: string
+                        description: >-
+                          Fixed waits delaySeconds before every retry. Exponential doubles the delay after each
+                          retry. Defaults to Exponential.
+                        enum: [Fixed, Exponential]
+                      delaySeconds:
+                        type: integer
+                        format: int64
+                        description: Delay before the first retry, in seconds.
+                        minimum: 0
+                        maximum: 604800
+                      maxDelaySeconds:
+                        type: integer
+                        format: int64
+                        description: Maximum delay between retries, in seconds.
+                        minimum: 0
+                        maximum: 604800
+                      jitterPercent:
+                        type: integer
+                        format: int32
+                        description: Maximum percentage by which each delay is randomly shortened.
+                        minimum: 0
+                        maximum: 100
+                  leaseSeconds:
+                    type: integer
+                    format: int64
+                    description: Duration of a worker's lease on a job (the visibility timeout). Defaults to 30.
+                    minimum: 1
+                    maximum: 3600
+                  attemptTimeoutSeconds:
+                    type: integer
+                    format: int64
+                    description: Maximum duration of one attempt. The default, 0, means no limit.
+                    minimum: 0
+                    maximum: 315360000
+                  maxStalled:
+                    type: integer
+                    format: int64
+                    description: Number of times that a lease can expire without failing the job. Defaults to 3.
+                    minimum: 0
+                    maximum: 100
+                  maxStarts:
+                    type: integer
+                    format: int64
+                    description: >-
+                      Maximum number of starts for any reason. It must be at least maxAttempts. Defaults to 100.
+                    minimum: 1
+                    maximum: 10000
+                  receiptTTLSeconds:
+                    type: integer
+                    format: int64
+                    description: How long an idempotency key is kept after its job finishes. Defaults to one day.
+                    minimum: 0
+                    maximum: 315360000
+              retention:
+                type: object
+                description: >-
+                  How long finished jobs are kept unless they set their own retention. Changes also apply to
+                  existing jobs.
+                properties:
+                  completedSeconds:
+                    type: integer
+                    format: int64
+                    description: How long to keep a completed job. Defaults to one day.
+                    minimum: 0
+                    maximum: 315360000
+                  failedSeconds:
+                    type: integer
+                    format: int64
+                    description: How long to keep a failed or cancelled job. Defaults to seven days.
+                    minimum: 0
+                    maximum: 315360000
+                  maxCompleted:
+                    type: integer
+                    format: int64
+                    description: Number of completed jobs to keep, or 0 for no limit. Defaults to 10,000.
+                    minimum: 0
+                    maximum: 1000000000000
+                  maxFailed:
+                    type: integer
+                    format: int64
+                    description: >-
+                      Number of failed jobs, and of cancelled jobs, to keep. The default, 0, means no limit.
+                    minimum: 0
+                    maximum: 1000000000000
+              deletionPolicy:
+                type: string
+                description: >-
+                  Controls what happens when this resource is deleted. Delete restores the default settings,
+                  including the default retention. Retain keeps the settings in the broker. Unfinished jobs are
+                  kept in both cases.
+                default: Delete
+                enum: [Delete, Retain]
+          status:
+            type: object
+            description: Most recently observed state. Populated by the operator.
+            properties:
+              observedGeneration:
+                type: integer
+                format: int64
+                description: Most recent metadata.generation that the operator has observed.
+                minimum: 0
+              appliedHash:
+                type: string
+                description: Hash of the name and spec that are stored in the broker.
+                maxLength: 128
+              conditions:
+                type: array
+                description: The Ready, Reconciling, Stalled and Suspended conditions of the resource.
+                maxItems: 16
+                x-kubernetes-list-type: map
+                x-kubernetes-list-map-keys: [type]
+                items:
+                  type: object
+                  description: A condition describes one aspect of the resource's current state.
+                  required: [type, status, lastTransitionTime, reason, message]
+                  properties:
+                    type:
+                      type: string
+                      description: Type of the condition.
+                      minLength: 1
+                      maxLength: 316
+                    status:
+                      type: string
+                      description: Status of the condition.
+                      enum: ['True', 'False', Unknown]
+                    observedGeneration:
+                      type: integer
+                      format: int64
+                      description: The metadata.generation that the condition is based on.
+                      minimum: 0
+                    lastTransitionTime:
+                      type: string
+                      format: date-time
+                      description: Time when the condition last changed its status.
+                      maxLength: 64
+                    reason:
+                      type: string
+                      description: Machine-readable reason for the status.
+                      minLength: 1
+                      maxLength: 128
+                      pattern: ^[A-Za-z][A-Za-z0-9]*$
+                    message:
+                      type: string
+                      description: Human-readable explanation of the status, with a suggested fix where applicable.
+                      maxLength: 32768

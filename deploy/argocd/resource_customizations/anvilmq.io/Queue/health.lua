@@ -1,0 +1,29 @@
+-- Argo CD health check for a Broker, JobScheduler, FlowTemplate or Queue.
+-- A suspended resource is reported as Healthy, because the Suspended state would block the sync wave indefinitely.
+local status = obj.status
+if status == nil or status.conditions == nil or status.observedGeneration ~= obj.metadata.generation then
+  return { status = "Progressing", message = "the operator has not observed this generation yet" }
+end
+local conditions = {}
+for _, condition in ipairs(status.conditions) do
+  conditions[condition.type] = condition
+end
+local function holds(type, value)
+  return conditions[type] ~= nil and conditions[type].status == value
+end
+if holds("Stalled", "True") then
+  return { status = "Degraded", message = conditions.Stalled.message }
+end
+if holds("Suspended", "True") then
+  return { status = "Healthy", message = "suspended" }
+end
+if holds("Ready", "True") then
+  return { status = "Healthy", message = conditions.Ready.message }
+end
+if holds("Reconciling", "True") then
+  return { status = "Progressing", message = conditions.Reconciling.message }
+end
+if holds("Ready", "False") then
+  return { status = "Degraded", message = conditions.Ready.message }
+end
+return { status = "Progressing", message = "not ready yet" }

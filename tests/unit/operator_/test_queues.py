@@ -1,0 +1,104 @@
+"""Reconciliation of Queues against an in-process broker."""
+
+import pytest
+
+from anvilmq import errors
+from anvilmq.admin import Admin
+from anvilmq_proto.v1 import queue_service_pb2 as pb
+
+
+@pytest.fixture
+async def admin(harness):
+    await harness.broker_ready()
+    return Admin(harness.link._loopback)
+
+
+async def apply(harness, name="mail", annotations=None, **spec):
+    harness.api.put("Queue", {"metadata": {"name": name, "annotations": annotations or {}}, "spec": spec})
+    await harness.converge("Queue", name)
+    return harness.reason("Queue", name)
+
+
+async def stored(admin, name="mail"):
+    return (await admin.get_queue(pb.GetQueueRequest(queue=name))).queue
+
+
+async def resync(harness):
+    await harness.reconciler.resync.audit()
+    await harness.settle()
+    await harness.reconciler.resync.sync_namespace("shop")
+    await harness.settle()
+
+
+async def test_resource_replaces_all_settings_and_blocks_direct_edits(harness, admin):
+    assert await apply(harness, maxActive=3) == "Applied"
+    await apply(harness, maxJobs=9)
+    config = (await stored(admin)).config
+    assert (config.max_active, config.max_jobs) == (0, 9)
+    with pytest.raises(errors.OwnedByCrd, match=r"kubectl -n shop edit queue\.anvilmq\.io mail"):
+        await admin.update_queue(pb.UpdateQueueRequest(queue="mail", config={"max_active": 1}))
+    await resync(harness)
+    assert harness.link.calls.count("ApplyQueue") == 2
+
+
+async def test_manual_pause_survives_edits_and_resyncs(harness, admin):
+    await apply(harness, maxActive=3)
+    await admin.pause_queue(pb.PauseQueueRequest(queue="mail"))
+    await apply(harness, maxActive=4, paused=False)
+    await resync(harness)
+    assert (await stored(admin)).config.paused
+    await admin.resume_queue(pb.ResumeQueueRequest(queue="mail"))
+    assert not (await stored(admin)).config.paused
+
+
+async def test_only_the_resource_can_end_a_declared_pause(harness, admin):
+    await apply(harness, paused=True)
+    assert harness.conditions("Queue", "mail")["Suspended"].startswith("True/")
+    with pytest.raises(errors.OwnedByCrd):
+        await admin.resume_queue(pb.ResumeQueueRequest(queue="mail"))
+    await apply(harness, paused=False)
+    assert not (await stored(admin)).config.paused
+
+
+async def test_existing_settings_are_replaced_only_with_the_adopt_annotation(harness, admin):
+    await admin.update_queue(pb.UpdateQueueRequest(queue="mail", config={"max_active": 1}))
+    assert await apply(harness, maxActive=3) == "NameConflict"
+    assert await apply(harness, annotations={"anvilmq.io/adopt": "true"}, maxActive=3) == "Applied"
+
+
+async def test_second_resource_cannot_change_or_reset_the_same_queue(harness, admin):
+    await apply(harness, maxActive=3)
+    assert await apply(harness, "second", queueName="mail") == "NameConflict"
+    await harness.delete("Queue", "second")
+    await harness.settle()
+    assert (await stored(admin)).config.max_active == 3
+
+
+@pytest.mark.parametrize("watched", [True, False])
+@pytest.mark.parametrize(("policy", "max_active"), [("Delete", 0), ("Retain", 3)])
+async def test_deletion_follows_the_policy(harness, admin, policy, max_active, watched):
+    await apply(harness, queueName="Mail_EU", maxActive=3, deletionPolicy=policy)
+    if watched:
+        await harness.delete("Queue", "mail")
+        await harness.settle()
+    else:
+        harness.api.drop("Queue", "mail")
+        await resync(harness)
+    queue = await stored(admin, "Mail_EU")
+    assert (queue.config.max_active, queue.HasField("owner")) == (max_active, False)
+
+
+@pytest.mark.parametrize(("old", "new"), ["ab", "ba"])
+async def test_resync_resets_the_former_queue_of_a_recreated_resource(harness, admin, old, new):
+    await apply(harness, queueName=old, maxActive=3)
+    harness.api.drop("Queue", "mail")
+    await apply(harness, queueName=new, maxActive=4)
+    await resync(harness)
+    assert [(await stored(admin, name)).config.max_active for name in (old, new)] == [0, 4]
+
+
+async def test_resync_restores_settings_that_the_broker_lost(harness, admin):
+    await apply(harness, maxActive=3)
+    await admin.reset_queue(pb.ResetQueueRequest(queue="mail", owner=(await stored(admin)).owner))
+    await resync(harness)
+    assert (await stored(admin)).config.max_active == 3
