@@ -37,6 +37,7 @@ nav:
   - Jobs and workers:
       - howto/schedule-jobs.md
       - howto/retries.md
+      - howto/queues.md
       - howto/idempotency.md
       - howto/events.md
       - howto/shutdown.md

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final, TypeVar
 
 from anvilmq_broker.domain import commands, events
@@ -91,7 +91,7 @@ class Transaction:
         own, shared = queue.controls.settings.max_jobs if queue else 0, self.limits.max_queue_jobs
         return min(own, shared) or own or shared
 
-    def has_size_limit(self, jobs: Sequence[commands.NewJob]) -> bool:
+    def has_size_limit(self, jobs: Iterable[commands.NewJob]) -> bool:
         """Return whether any of the jobs is for a queue with a size limit."""
         limited = self.cache.size_limited
         return bool(self.limits.max_queue_jobs or (limited and any(job.queue in limited for job in jobs)))

@@ -1,5 +1,7 @@
 """Pauses, concurrency limits and rate limits, tested through the engine on each database."""
 
+import random
+
 import pytest
 
 from anvilmq_broker.domain import commands
@@ -111,6 +113,27 @@ async def test_pause_holds_new_due_and_parent_jobs_across_a_restart(lab):
         assert worker.deliveries == []
         await rig.send(RESUME)
         assert {job.name for job in worker.deliveries} == {"parent", "new", "keyed", "leaf", "due"}
+
+
+async def test_random_changes_neither_exceed_the_limit_nor_leave_a_slot_unused(lab):
+    rng = random.Random(1)
+    async with lab.open() as rig:
+        worker = await rig.working(credit=1_000)
+        active, seen, waiting, limit, paused = [], 0, 0, 0, False
+        for step in range(150):
+            match rng.choice(["add", "finish", "finish", "limit", "pause"]):
+                case "add":
+                    waiting += len(await rig.add(new_job(), new_job(group_id=str(step))))
+                case "finish" if active:
+                    await rig.settle(complete(active.pop(rng.randrange(len(active)))))
+                case "limit":
+                    await rig.send(configure(max_active=(limit := rng.randrange(1, 5))))
+                case "pause":
+                    await rig.send(PAUSE if (paused := rng.random() < 0.3) else RESUME)
+            free = 0 if paused else max(0, limit - len(active)) if limit else waiting
+            started = worker.deliveries[seen:]
+            assert len(started) == min(free, waiting), step
+            active, seen, waiting = active + started, seen + len(started), waiting - len(started)
 
 
 RESTRICTIONS = pytest.mark.parametrize(

@@ -123,6 +123,14 @@ def test_lost_lease_is_reported_immediately() -> None:
     assert harness.is_acknowledged
 
 
+def test_completion_is_not_deferred_when_it_frees_a_concurrency_slot() -> None:
+    harness = LingerHarness()
+    harness.send(bundles.configure(max_active=1), 3)
+    harness.engine.step()
+    harness.settle(bundles.complete(harness.running))
+    assert harness.is_acknowledged
+
+
 @rule("1.12")
 def test_deferred_completion_is_written_with_a_pruning_pass() -> None:
     harness = LingerHarness()

@@ -74,7 +74,7 @@ class Validator:
 
     def check(self, nodes: Nodes, field: str) -> Rejection | None:
         """Return a rejection if the nodes cannot be added. `field` is the request field that contains them."""
-        bounded = self._tx.limits.max_queue_jobs or self._tx.cache.size_limited
+        bounded = self._tx.has_size_limit(node.job for node in nodes)
         for index, node in enumerate(nodes):
             new = node.job
             if new.key and (rejection := self._check_key(new)) is not None:

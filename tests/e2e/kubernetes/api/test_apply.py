@@ -45,7 +45,7 @@ def test_second_apply_changes_nothing(manifest: Object, server_side: bool, share
         shared("delete", resource, "--ignore-not-found")
 
 
-@pytest.mark.parametrize("kind", ["broker", "jobscheduler", "flowtemplate", "flowrun"])
+@pytest.mark.parametrize("kind", ["broker", "jobscheduler", "flowtemplate", "flowrun", "queue"])
 def test_explain_describes_every_top_level_field(kind: str, shared: Kubectl) -> None:
     for path in (kind, f"{kind}.spec", f"{kind}.status"):
         assert "<no description>" not in shared("explain", path), path
