@@ -100,7 +100,7 @@ class Transaction:
         """Return a lower bound for the queue's next ready time, without querying the database."""
         return self.staged.next_ready_at.get(queue.id, queue.next_ready_at)
 
-    def has_no_ready_jobs(self, queue: Queue) -> bool:
+    def can_start_directly(self, queue: Queue) -> bool:
         """Return whether a new job may skip the ready queue, because no job is ahead of it and no limit applies."""
         return (
             queue.id not in self.staged.touched_groups

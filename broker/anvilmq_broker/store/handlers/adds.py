@@ -157,7 +157,7 @@ class Writer:
                     new, number, effects, origin, position=position, node=_node_info(node, position, parent_ref)
                 )
                 continue
-            may_start = not position.children and queue not in queued and tx.has_no_ready_jobs(kind.queue)
+            may_start = not position.children and queue not in queued and tx.can_start_directly(kind.queue)
             if may_start and (slot := self._take_slot(queue)) is not None:
                 parent_ref = under if node.parent < 0 else commands.JobRef(parent, now)
                 self._start_node(new, number, effects, slot, position, _node_info(node, position, parent_ref))
@@ -286,7 +286,7 @@ class Writer:
                     kind = None
                     continue
                 kind = inserts.kind(target_queue, name, priority)
-                may_start, notified = tx.has_no_ready_jobs(target_queue), False
+                may_start, notified = tx.can_start_directly(target_queue), False
             slot = take(queue) if may_start else None
             if slot is None:
                 may_start = False
@@ -368,7 +368,7 @@ class Writer:
             tx.touch_group(queue.id, job.group_id, 1)
         # Check the backlog even for a delayed job. An unknown ready time must be read from the database before any rows
         # are buffered for that queue.
-        if slot is None and tx.has_no_ready_jobs(queue) and job.state is State.WAITING:
+        if slot is None and tx.can_start_directly(queue) and job.state is State.WAITING:
             slot = self._take_slot(new.queue)
         if slot is not None:
             before, token = job, tx.rng.token()
