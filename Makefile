@@ -26,7 +26,7 @@ ifneq ($(wildcard /etc/ssl/certs/ca-certificates.crt /etc/pki/tls/certs/ca-bundl
 export UV_SYSTEM_CERTS ?= true
 endif
 
-.PHONY: help setup run test lint static unit e2e e2e-lowest e2e-postgres e2e-cluster docs images cluster demo proto lock bench clean
+.PHONY: help setup run test lint static unit e2e e2e-lowest e2e-postgres e2e-s3 e2e-cluster docs images cluster demo proto lock bench clean
 
 help: ## List the targets
 	@grep -hE '^[a-z0-9-]+:.*## ' $(firstword $(MAKEFILE_LIST)) | awk -F ':.*## ' '{ printf "  make %-13s %s\n", $$1, $$2 }'
@@ -35,12 +35,12 @@ run: $(STAMP) ## Start a broker and run sample jobs until Ctrl-C
 	@PYTHONSAFEPATH= exec $(BIN)/python -m examples.hello
 
 test: lint ## Run static checks, unit tests and real-process tests (needs no root or container engine)
-	@$(PYTEST) tests --ignore=tests/e2e/kubernetes --ignore=tests/e2e/postgres $(ARGS)
+	@$(PYTEST) tests --ignore=tests/e2e/kubernetes --ignore=tests/e2e/postgres --ignore=tests/e2e/s3 $(ARGS)
 
 unit: $(STAMP) ## Run the unit tests (ARGS="-k receipt")
 	@$(PYTEST) tests/unit $(ARGS)
 
-e2e: e2e-lowest e2e-postgres e2e-cluster ## Test with the lowest dependency versions, on PostgreSQL and on kind
+e2e: e2e-lowest e2e-postgres e2e-s3 e2e-cluster ## Test with the lowest dependency versions, on PostgreSQL, on S3 and on kind
 
 e2e-lowest: $(STAMP) ## Test the wheel with the lowest supported version of each dependency
 	@UV=$(BIN)/uv scripts/test-lowest.sh $(ARGS)
@@ -52,6 +52,10 @@ e2e-postgres: $(STAMP) ## Test on a real PostgreSQL server (installed with micro
 .PHONY: kill-groups
 kill-groups: $(STAMP) ## Check group order and limits across 300 kills of the engine
 	@ANVILMQ_TEST_KILLS=300 $(BIN)/pytest -s tests/e2e/processes/test_group_kills.py $(ARGS)
+
+e2e-s3: $(STAMP) ## Test backups on a real S3 server (SeaweedFS, installed with micromamba if there is none)
+	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.seaweedfs
+	@$(BIN)/pytest tests/e2e/s3 $(ARGS)
 
 docs: $(STAMP) ## Build the manual into build/docs and check its links
 	@$(BIN)/mkdocs build --strict

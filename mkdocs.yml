@@ -47,6 +47,8 @@ nav:
       - howto/argocd.md
       - howto/run-the-broker.md
       - howto/choose-a-store.md
+      - howto/back-up-and-restore.md
+      - howto/disk-space.md
       - howto/secure-the-broker.md
       - howto/troubleshooting.md
   - Concepts:

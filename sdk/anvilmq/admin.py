@@ -25,6 +25,8 @@ CALL_S: Final = 5.0
 """Default timeout in seconds."""
 BULK_S: Final = 30.0
 """Default timeout in seconds for calls that take a batch or a filter."""
+STORAGE_S: Final = 3_600.0
+"""Default timeout in seconds for backups and compactions."""
 
 GET_SERVER_INFO = method("SystemService", "GetServerInfo", system.GetServerInfoRequest, system.GetServerInfoResponse)
 
@@ -573,6 +575,30 @@ class Admin:
     ) -> system.ReleaseDefinitionResponse:
         """Detach a definition from its owner if the owner's UID matches. The call is safe to retry."""
         return await self._call(system.ReleaseDefinitionResponse, request, timeout_s)
+
+    async def get_storage_info(
+        self, request: system.GetStorageInfoRequest, *, timeout_s: float | None = None
+    ) -> system.GetStorageInfoResponse:
+        """Return disk usage, row counts and the state of backups."""
+        return await self._call(system.GetStorageInfoResponse, request, timeout_s)
+
+    async def create_backup(
+        self, request: system.CreateBackupRequest, *, timeout_s: float | None = None
+    ) -> system.CreateBackupResponse:
+        """Store a verified backup in the broker's backup location. It continues if the call times out."""
+        return await self._call(system.CreateBackupResponse, request, timeout_s, STORAGE_S)
+
+    async def compact_storage(
+        self, request: system.CompactStorageRequest, *, timeout_s: float | None = None
+    ) -> system.CompactStorageResponse:
+        """Return the database's unused space to the volume. The broker must be in maintenance mode."""
+        return await self._call(system.CompactStorageResponse, request, timeout_s, STORAGE_S)
+
+    async def set_maintenance(
+        self, request: system.SetMaintenanceRequest, *, timeout_s: float | None = None
+    ) -> system.SetMaintenanceResponse:
+        """Turn maintenance mode on or off. In this mode, no jobs are added or started."""
+        return await self._call(system.SetMaintenanceResponse, request, timeout_s)
 
     async def get_server_info(
         self, request: system.GetServerInfoRequest, *, timeout_s: float | None = None

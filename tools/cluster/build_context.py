@@ -12,7 +12,7 @@ from typing import Final
 from tools.cluster import settings
 from tools.cluster.commands import CommandError, progress, run
 
-EXTRAS: Final = {"operator": ["operator"], "broker": ["broker", "postgres"], "worker": []}
+EXTRAS: Final = {"operator": ["operator"], "broker": ["broker", "postgres", "s3"], "worker": []}
 """The package extras that each image installs."""
 ARCHITECTURES: Final = {"amd64": "x86_64", "x86_64": "x86_64", "arm64": "aarch64", "aarch64": "aarch64"}
 """Maps the names that Docker, macOS and Linux use to the names in wheel tags."""

@@ -36,6 +36,10 @@ def _run(start: Start, channel: ControlChannel) -> int:
         ),
         allow_filesystem=settings.allow_filesystem,
         startup_check=settings.startup_check,
+        backup_location=settings.backup_location,
+        backup_schedule=settings.backup_schedule,
+        backup_keep=settings.backup_keep,
+        restore_from=settings.restore_from,
     )
     return run_engine(config, channel, lambda message: log.warning("store_warning", text=message))
 

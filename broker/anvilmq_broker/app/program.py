@@ -35,7 +35,10 @@ def run() -> int:
     logs.configure(settings, "supervisor")
     for text in app_settings.warnings(settings):
         structlog.get_logger("anvilmq.app").warning("settings_warning", text=text)
-    supervisor = Supervisor(settings, app_settings.runtime_dirs())
+    # On Kubernetes, exiting puts the reason in the Broker's status, and the kubelet retries.
+    supervisor = Supervisor(
+        settings, app_settings.runtime_dirs(), waits_for_space=not (settings.namespace and TERMINATION_LOG.exists())
+    )
     try:
         code = asyncio.run(supervisor.run())
     except AddressTaken as taken:

@@ -89,6 +89,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     reflection: bool
     allow_filesystem: str
     startup_check: str
+    backup_location: str
+    backup_schedule: str
+    backup_keep: int
+    restore_from: str
     log_level: str
     log_format: str
 
@@ -102,6 +106,24 @@ def _parse_address(text: str) -> Address:
     return Address(host, int(port))
 
 
+def _parse_location(text: str) -> str:
+    if "://" in text and not re.fullmatch(r"s3://[\w.-]+(/.*)?", text):
+        raise ValueError("a path or s3://BUCKET/PREFIX")
+    return text
+
+
+def _parse_backup_schedule(text: str) -> str:
+    if text:
+        from anvilmq_broker.domain.schedules import schedule
+
+        try:
+            schedule.parse_cron(text)
+        except schedule.Invalid as error:
+            raise ValueError(f"a schedule such as '0 3 * * *' or '@every 6h' ({error})") from error
+    return text
+
+
+_LOCATION: Final = ValueType("LOCATION", _parse_location)
 _ADDRESS: Final = ValueType("HOST:PORT", _parse_address)
 _setting: Final = partial(Setting, PREFIX)
 
@@ -183,6 +205,26 @@ TABLE: Final = (
         "When to check the database file for corruption. 'auto' checks after an unclean shutdown, "
         "and 'always' checks at every start.",
     ),
+    _setting(
+        "backup_location",
+        _LOCATION,
+        "",
+        "Directory or s3://BUCKET/PREFIX to store backups in. The default is 'backups' in the data directory.",
+    ),
+    _setting(
+        "backup_schedule",
+        ValueType("CRON", _parse_backup_schedule),
+        "",
+        "When to create backups, as a cron expression in UTC or an interval such as '@every 6h'.",
+    ),
+    _setting("backup_keep", integer(1, 1_000), "7", "Number of scheduled backups to keep."),
+    _setting(
+        "restore_from",
+        _LOCATION,
+        "",
+        "Backup to restore at startup if the data directory has no database. For a directory or S3 prefix, "
+        "the newest backup is used.",
+    ),
     _setting("log_level", LOG_LEVEL, "info", "Minimum severity of log messages."),
     _setting(
         "log_format",
@@ -258,6 +300,11 @@ def _check_combinations(settings: Settings) -> list[str]:
     problems = []
     if settings.store == "postgres" and not settings.postgres_url:
         problems.append("ANVILMQ_STORE=postgres requires ANVILMQ_POSTGRES_URL, such as postgresql://user@host/database")
+    problems += [
+        f"{PREFIX}{name.upper()} requires ANVILMQ_STORE=libsql; unset it, and use pg_dump to back up PostgreSQL"
+        for name in ("backup_location", "backup_schedule", "restore_from")
+        if getattr(settings, name) and settings.store != "libsql"
+    ]
     if settings.auth == "none" and not settings.allow_open and not settings.grpc_address.is_loopback:
         problems.append(
             f"ANVILMQ_AUTH=none would expose {settings.grpc_address} without authentication; set "

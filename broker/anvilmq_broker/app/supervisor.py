@@ -1,8 +1,8 @@
 """Starts, monitors and stops the engine and gateway processes.
 
 A child that crashes is restarted with increasing delays. If it crashes five times in a minute, the broker exits with
-code 1. If a child reports a startup error, the broker exits with code 78. The exception is a gateway that fails to
-restart after the broker has become ready, which is retried while the other gateways keep serving.
+code 1. If a child reports a startup error, the broker exits with code 78. There are two exceptions. A gateway that
+fails to restart is retried while the other gateways keep serving, and the engine is retried while its volume is full.
 """
 
 from __future__ import annotations
@@ -44,15 +44,19 @@ class AddressTaken(Exception):
 
 
 class Supervisor:
-    """Runs the broker's processes. `runtime_dirs` lists the preferred locations for the engine's socket."""
+    """Runs the broker's processes. `runtime_dirs` lists the preferred locations for the engine's socket.
 
-    def __init__(self, settings: Settings, runtime_dirs: list[Path]) -> None:
+    If `waits_for_space` is false, a volume that is already full when the broker starts is a startup error.
+    """
+
+    def __init__(self, settings: Settings, runtime_dirs: list[Path], *, waits_for_space: bool = True) -> None:
+        self._waits_for_space = waits_for_space
         self._settings = settings
         self._runtime_dirs = runtime_dirs
         self._log = structlog.get_logger("anvilmq.app")
         self._children: dict[str, Child] = {}
         self._restarts: dict[str, int] = {}
-        self._failed_to_start: set[str] = set()
+        self._failed_to_start: dict[str, Fatal] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._finished = asyncio.Event()
         self._exit_code = 0
@@ -113,7 +117,7 @@ class Supervisor:
             if self._stopping:
                 return
             if code == EXIT_STARTUP_ERROR:
-                if not self._may_try_again(start):
+                if not self._may_try_again(start, child.fatal):
                     self._finish(EXIT_STARTUP_ERROR, child.fatal)
                     return
                 startup_errors += 1
@@ -132,25 +136,29 @@ class Supervisor:
                 return
             await asyncio.sleep(_delay(len(deaths)))
 
-    def _may_try_again(self, start: Start) -> bool:
+    def _may_try_again(self, start: Start, fatal: Fatal | None) -> bool:
         """Return whether to retry after a startup error instead of shutting down the broker."""
+        if fatal is not None and fatal.reason == "storage_full":
+            return self._started or self._waits_for_space
         # A database server can be unavailable for a while, for example during a failover.
         return self._started and (start.role == "gateway" or self._settings.store == "postgres")
 
     def _record_startup_error(self, child: Child) -> None:
-        self._failed_to_start.add(child.name)
         self._restarts[child.name] = self._restarts.get(child.name, 0) + 1
         fatal = child.fatal or Fatal("unknown", "the process exited without giving a reason")
+        self._failed_to_start[child.name] = fatal
         self._log.error("child_start_refused", child=child.name, reason=fatal.reason, text=fatal.message)
 
     def _on_readiness_change(self) -> None:
-        self._failed_to_start -= {child.name for child in self._children.values() if child.ready}
+        for child in self._children.values():
+            if child.ready:
+                self._failed_to_start.pop(child.name, None)
         if self._ready() and not self._started:
             self._started = True
             self._log.info("broker_ready", pid_of={child.name: child.pid for child in self._children.values()})
 
     def _ready(self) -> bool:
-        if self._stopping or len(self._children) != self._expected:
+        if self._stopping or len(self._children) != self._expected or "engine" in self._failed_to_start:
             return False
         # Ignore gateways that cannot restart, for example because the tokens file is now invalid. The engine and one
         # gateway are enough.
@@ -236,6 +244,9 @@ class Supervisor:
         serving = {name for name, child in self._children.items() if _serves(child)}
         named = ["engine", *(f"gateway-{index}" for index in range(self._settings.gateways))]
         waiting = "stopping" if self._stopping else f"waiting for {', '.join(n for n in named if n not in serving)}"
+        fatal = self._failed_to_start.get("engine")
+        if fatal is not None and fatal.reason == "storage_full":
+            waiting += ": the data volume is full"
         return f"{waiting}\n"
 
     def _snapshot(self) -> metrics.Snapshot:

@@ -137,6 +137,7 @@ from anvilmq_broker.domain.messages.schedulers import (
     UpsertedScheduler,
     UpsertScheduler,
 )
+from anvilmq_broker.domain.messages.storage import StorageQuery, StorageResult
 from anvilmq_broker.domain.messages.templates import (
     DeletedTemplate,
     DeleteTemplate,
@@ -413,6 +414,7 @@ Query = (
     | ListQueues
     | GetQueueMetrics
     | GetInfo
+    | StorageQuery
     | GetScheduler
     | ListSchedulers
     | ListDefinitions
@@ -432,6 +434,8 @@ QueryResult = (
     | QueuePage
     | QueueMetrics
     | Info
+    | StorageResult
+    | Done
     | SchedulerFound
     | SchedulerPage
     | DefinitionPage

@@ -70,6 +70,8 @@ class Dispatcher:
         self._congested: dict[Pool, None] = {}
         self._sequence = 0
         self._now_ms = 0
+        self.suspended = False
+        """While this is set, no jobs are assigned, and workers keep their credit."""
         self.taken: dict[int, int] = {}
         """The number of slots reserved in this batch that have not started a job yet, by slot handle."""
 
@@ -149,7 +151,7 @@ class Dispatcher:
         Return None if no pool has credit, or if the next pool should serve one of its other queues first.
         """
         state = self._queues.get(queue)
-        if state is None or not state.ring or (pool := self._next_pool(state)) is None:
+        if state is None or not state.ring or self.suspended or (pool := self._next_pool(state)) is None:
             return None
         if (self._ready or self._later) and any(self._goes_before(other, state) for other in pool.queue_states):
             return None
@@ -184,7 +186,7 @@ class Dispatcher:
         ready = self._ready
         for state in [state for state in ready if self._next_pool(state) is None]:
             del ready[state]
-        return bool(ready)
+        return bool(ready) and not self.suspended
 
     def next_ms(self) -> float | None:
         """Return the earliest time at which a queue with credit will have a ready job."""

@@ -12,6 +12,7 @@ from typing import Final, Protocol
 from anvilmq_broker.clock import Clock
 from anvilmq_broker.domain import errors
 from anvilmq_broker.engine.loop import Engine
+from anvilmq_broker.engine.storage import FileTasks
 from anvilmq_broker.engine.telemetry import Telemetry
 from anvilmq_broker.ipc import link
 from anvilmq_broker.ipc.client import FramedBroker
@@ -65,14 +66,22 @@ class InprocEngine:
         clock: The system clock or a manual clock.
         held: Whether the clock is manual. If so, use `advance` to move it.
         durability: The level reported to clients: 1 for full, 2 for relaxed.
+        file_tasks: Runs backups and compactions, if the store has a database file.
     """
 
     def __init__(
-        self, store: protocol.Store, clock: Clock | ManualClock, *, held: bool = False, durability: int = 1
+        self,
+        store: protocol.Store,
+        clock: Clock | ManualClock,
+        *,
+        held: bool = False,
+        durability: int = 1,
+        file_tasks: FileTasks | None = None,
     ) -> None:
         self._store = store
         self._clock = clock
         self._held = held
+        self._file_tasks = file_tasks
         self._durability = durability
         self._hub: InprocHub | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -95,7 +104,9 @@ class InprocEngine:
             self._store.driver,
         )
         self._hub = InprocHub(link.encode(0, hello), self._wake)
-        self._engine = Engine(self._store, self._hub, self._clock, Telemetry(), self._durability)
+        self._engine = Engine(
+            self._store, self._hub, self._clock, Telemetry(), self._durability, file_tasks=self._file_tasks
+        )
         self._engine.start(opening)
         self._wake()
 

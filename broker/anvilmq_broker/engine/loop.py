@@ -10,15 +10,19 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final
 
+from msgspec.structs import replace
+
 from anvilmq_broker.clock import BrokerTime, Clock
 from anvilmq_broker.domain import commands, errors
 from anvilmq_broker.domain.messages.events import ReadEvents
-from anvilmq_broker.engine import event_polls
+from anvilmq_broker.domain.messages.storage import StorageQuery
+from anvilmq_broker.engine import admission, event_polls
 from anvilmq_broker.engine.inbox import MAX_BYTES, Inbox
 from anvilmq_broker.engine.iteration import Item, Iteration, split_deliveries
 from anvilmq_broker.engine.memory import Memory
 from anvilmq_broker.engine.pruner import Pruner
 from anvilmq_broker.engine.reader import Reader
+from anvilmq_broker.engine.storage import FileTasks, NoFileTasks, StorageService
 from anvilmq_broker.engine.telemetry import Telemetry
 from anvilmq_broker.engine.waits import Watch
 from anvilmq_broker.ipc import link
@@ -36,22 +40,6 @@ IDLE_MS: Final = 1_000
 """How long the engine must be idle before the store runs its heavier maintenance."""
 PAUSE_THRESHOLD_MS: Final = 1_000
 """If an iteration is delayed by more than this, every lease is extended by the delay."""
-STORAGE_FULL_RETRY_AFTER_MS: Final = 5_000
-_STORAGE_FULL: Final = errors.Rejection(
-    "STORAGE_FULL",
-    "not enough disk space for new jobs; expand the volume, or wait for finished jobs to be pruned",
-    retry_after_ms=STORAGE_FULL_RETRY_AFTER_MS,
-)
-_ADDING: Final = (
-    commands.AddJobs,
-    commands.AddFlows,
-    commands.MergeFlow,
-    commands.UpsertTemplate,
-    commands.RunTemplate,
-    commands.UpsertScheduler,
-    commands.TriggerScheduler,
-    commands.FireDue,
-)
 
 
 class Engine:
@@ -69,6 +57,7 @@ class Engine:
         telemetry: Telemetry,
         durability: int = 1,
         linger_ms: int = 0,
+        file_tasks: FileTasks | None = None,
     ) -> None:
         self._store = store
         self._hub = hub
@@ -79,6 +68,9 @@ class Engine:
         self._inbox = Inbox(hub, self.memory, clock, telemetry, store.limits_concurrency, linger_ms)
         self._reader = Reader(store, self.memory.leases, self.memory.sessions, telemetry, durability)
         self._pruner = Pruner(clock, store.prune_at_ms)
+        self._file_tasks = file_tasks or NoFileTasks()
+        self._storage = StorageService(store, self._file_tasks, hub, self.memory.dispatcher, telemetry)
+        self._postponed: admission.Postponed | None = None
         self._maintenance_ms: float | None = None
         self._iteration_ms = 0.0
         self._taken = 0
@@ -93,6 +85,13 @@ class Engine:
     def wait_ms(self, longest_ms: float = MAX_WAIT_MS) -> float:
         """Return how long the loop can sleep, up to `longest_ms`. A result of 0 means that work is pending."""
         memory = self.memory
+        longest_ms = self._file_tasks.wait_ms(longest_ms)
+        if (postponed := self._postponed) is not None:
+            if memory.queries or (self._hub.pending() and postponed.bytes < MAX_BYTES):
+                return 0
+            if self._file_tasks.blocks_writes:
+                return longest_ms
+            return min(longest_ms, max(0.0, postponed.until_ms - self._clock.monotonic_ms()))
         if memory.is_due or self._hub.pending() or memory.dispatcher.has_work(self._time.now_ms()):
             return 0
         wait, mono = float(longest_ms), self._clock.monotonic_ms()
@@ -126,16 +125,12 @@ class Engine:
         for peer in lost:
             self.memory.drop_peer(peer)
         iteration = Iteration(self._clock.monotonic_ms())
-        try:
-            self._transact(iteration, self._chunks(iteration))
-        except errors.StorageFull:
-            # The batch was rolled back. Retry it without the adds, so that jobs can still finish and be pruned.
-            self._telemetry.storage_full()
-            self.memory.undo(iteration)
-            self.memory.scheduler.undo(self._time.now_ms())
-            iteration.items = self._reject_adds(iteration, iteration.items)
-            self._transact(iteration, [iteration.items])
+        if self._file_tasks.blocks_writes or (self._postponed and iteration.started_ms < self._postponed.until_ms):
+            self._postpone_commands(iteration)
+        else:
+            self._write(iteration)
         self._send_responses(iteration)
+        self._file_tasks.step(iteration.wrote)
         self._run_queries()
         self._run_maintenance(iteration.wrote)
         self._iteration_ms = self._clock.monotonic_ms() - iteration.started_ms
@@ -146,15 +141,57 @@ class Engine:
         now_ms = self._time.now_ms()
         ages = {queue: now_ms - since for queue, since in self._store.waiting_since_ms(now_ms).items()}
         state_counts = memory.scheduler.state_counts()
-        return self._telemetry.snapshot(
-            self._store.counts(),
-            ages,
-            self._store.sizes(),
-            memory.sessions,
-            memory.leases,
-            state_counts,
-            self._store.group_counts(),
-        ) + self._telemetry.queue_limits(self._store.queue_controls(), now_ms)
+        return (
+            self._file_tasks.snapshot()
+            + self._telemetry.snapshot(
+                self._store.counts(),
+                ages,
+                self._store.sizes(),
+                memory.sessions,
+                memory.leases,
+                state_counts,
+                self._store.group_counts(),
+            )
+            + self._telemetry.queue_limits(self._store.queue_controls(), now_ms)
+        )
+
+    def _write(self, iteration: Iteration) -> None:
+        """Write a batch. If the volume is full, retry without the adds, and then wait for free space."""
+        if self._try_transact(iteration, self._chunks(iteration)):
+            return
+        self._telemetry.storage_full()
+        iteration.items = admission.reject_adds(iteration, iteration.items)
+        if self._try_transact(iteration, [iteration.items]):
+            return
+        self._postponed = self._postponed or admission.Postponed(iteration.started_ms, admission.RETRY_WRITES_MS)
+        self._postponed.add(admission.reject_writes(iteration, iteration.items))
+        self._postponed.reaped += iteration.reaped
+
+    def _try_transact(self, iteration: Iteration, chunks: Iterable[list[Item]]) -> bool:
+        """Return False if the batch was rolled back because the volume is full."""
+        try:
+            self._transact(iteration, chunks)
+        except errors.StorageFull:
+            self.memory.undo(iteration)
+            self.memory.scheduler.undo(self._time.now_ms())
+            return False
+        return True
+
+    def _postpone_commands(self, iteration: Iteration) -> None:
+        """Read input without writing, so that queries and lease renewals keep working."""
+        self._postponed = self._postponed or admission.Postponed(iteration.started_ms)
+        iteration.bytes = self._postponed.bytes
+        self._postponed.add(self._admit(iteration, self._inbox.take(iteration)))
+
+    def _resume(self, iteration: Iteration, postponed: admission.Postponed) -> list[Item]:
+        self._postponed = None
+        # Renewals may have been stuck behind the postponed commands.
+        self.memory.leases.postpone(iteration.started_ms - postponed.since_ms)
+        iteration.bytes += postponed.bytes
+        iteration.reaped += postponed.reaped
+        items = self._admit(iteration, postponed.items)
+        iteration.items += items
+        return items
 
     def _transact(self, iteration: Iteration, chunks: Iterable[list[Item]]) -> None:
         now_ms = iteration.now_ms = self._time.now_ms()
@@ -192,7 +229,9 @@ class Engine:
 
         Pruning goes first so that it cannot delete a job that finishes in this batch before its result is read.
         """
-        if (prune := self._pruner.due(iteration.now_ms, self._taken)) is not None:
+        if self._postponed is not None:
+            yield self._resume(iteration, self._postponed)
+        elif (prune := self._pruner.due(iteration.now_ms, self._taken)) is not None:
             pruning = [Item(None, 0, prune)]
             iteration.items += pruning
             began = self._clock.monotonic_ms()
@@ -204,8 +243,7 @@ class Engine:
             chunk = self._inbox.take(iteration)
             if not chunk and iteration.size == taken:
                 break
-            if chunk and not self._store.accepts_adds():
-                chunk = self._reject_adds(iteration, chunk)
+            chunk = self._admit(iteration, chunk)
             iteration.items += chunk
             yield chunk
         self._taken = iteration.size
@@ -236,7 +274,7 @@ class Engine:
         reap = self.memory.reap(iteration)
         if reap is not None:
             items.append(Item(None, 0, reap))
-        due = self.memory.scheduler.due(iteration.now_ms, self._store.accepts_adds, busy=iteration.size > 0)
+        due = self.memory.scheduler.due(iteration.now_ms, self._storage.accepts_jobs, busy=iteration.size > 0)
         items += [Item(None, 0, command) for command in due]
         return items
 
@@ -272,15 +310,11 @@ class Engine:
     def _in_time(self, began_ms: float) -> bool:
         return self._clock.monotonic_ms() - began_ms < MAX_APPLY_MS
 
-    def _reject_adds(self, iteration: Iteration, items: list[Item]) -> list[Item]:
-        """Reject client commands that need disk space, skip scheduled runs, and return the remaining items."""
-        kept = []
-        for item in items:
-            if not isinstance(item.command, _ADDING):
-                kept.append(item)
-            elif item.peer is not None:
-                iteration.responses.append((item.peer, item.call, _STORAGE_FULL))
-        return kept
+    def _admit(self, iteration: Iteration, items: list[Item]) -> list[Item]:
+        """Reject the commands that maintenance mode or low disk space rules out, and return the others."""
+        if (reason := self._storage.maintenance_reason) is not None:
+            items = admission.reject_for_maintenance(iteration, items, reason)
+        return admission.reject_adds(iteration, items) if items and not self._store.accepts_adds() else items
 
     def _wait(self, wait_ms: float) -> None:
         """Wait for frames. If the process was paused, extend the leases that workers were unable to renew."""
@@ -316,7 +350,12 @@ class Engine:
             peer, call, query = memory.queries.popleft()
             if peer.closed:
                 continue
+            if isinstance(query, StorageQuery):
+                self._storage.execute(peer, call, query, now_ms)
+                continue
             response = self._reader.execute(query, now_ms)
+            if isinstance(response, commands.Info):
+                response = replace(response, maintenance_reason=self._storage.maintenance_reason)
             if isinstance(query, commands.WaitJob) and self._reader.must_wait(query, response):
                 memory.watches.open(Watch(peer, call, query), began)
             elif isinstance(query, ReadEvents) and event_polls.must_wait(query, response):

@@ -17,6 +17,7 @@ from anvilmq_broker.domain.schedules import localtime
 from anvilmq_broker.engine.inbox import LINGER_MS
 from anvilmq_broker.engine.loop import Engine
 from anvilmq_broker.engine.random_source import SystemRandomSource
+from anvilmq_broker.engine.storage import FileTasks, NoFileTasks
 from anvilmq_broker.engine.telemetry import Telemetry
 from anvilmq_broker.ipc import link
 from anvilmq_broker.ipc.reporting import Reporter
@@ -50,6 +51,10 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     limits: Limits = Limits()
     allow_filesystem: str = ""
     startup_check: str = "auto"
+    backup_location: str = ""
+    backup_schedule: str = ""
+    backup_keep: int = 7
+    restore_from: str = ""
 
 
 def run_engine(config: Config, reporter: Reporter, warn: Callable[[str], None], clock: Clock | None = None) -> int:
@@ -64,10 +69,13 @@ def run_engine(config: Config, reporter: Reporter, warn: Callable[[str], None], 
         raise errors.StartupError("zones_missing", "time zone data is missing; install the package tzdata")
     clock = clock or SystemClock()
     telemetry = Telemetry()
+    if config.restore_from:
+        _restore_if_empty(config, clock, warn)
     store = open_store(config, warn)
     opening = store.start()
     hub = SocketHub(config.socket, link.encode(0, _hello(config, store, clock)), reporter)
-    engine = Engine(store, hub, clock, telemetry, DURABILITIES[config.durability], LINGER_MS)
+    file_tasks = _create_file_tasks(config, store, clock)
+    engine = Engine(store, hub, clock, telemetry, DURABILITIES[config.durability], LINGER_MS, file_tasks)
     control = _Control(engine)
     reporter.serve(control)
     engine.start(opening)
@@ -86,6 +94,7 @@ def run_engine(config: Config, reporter: Reporter, warn: Callable[[str], None], 
         raise
     finally:
         hub.close()
+        file_tasks.close()
         store.stop()
     telemetry.stopped()
     reporter.stopping()
@@ -121,6 +130,31 @@ def _create_database(config: Config, warn: Callable[[str], None]) -> Database:
         warn=warn,
         ballast_bytes=volume.BALLAST_BYTES,
     )
+
+
+def _create_file_tasks(config: Config, store: SqlStore, clock: Clock) -> FileTasks:
+    if config.store != "libsql":
+        return NoFileTasks(config.store)
+    from anvilmq_broker.backup.manager import BackupManager, Policy
+    from anvilmq_broker.store.db.libsql.database import FileDatabase
+
+    assert isinstance(store.database, FileDatabase)
+    policy = Policy(config.backup_location, config.backup_schedule, config.backup_keep)
+    return BackupManager(store.database, policy, clock)
+
+
+def _restore_if_empty(config: Config, clock: Clock, warn: Callable[[str], None]) -> None:
+    from anvilmq_broker.backup.errors import BackupError
+    from anvilmq_broker.backup.restore import has_data, restore
+
+    if has_data(config.data_dir):
+        warn(f"ANVILMQ_RESTORE_FROM is ignored because {config.data_dir} already contains data")
+        return
+    try:
+        restored = restore(config.restore_from, config.data_dir, now_ms=clock.wall_ms(), rng=SystemRandomSource())
+    except BackupError as error:
+        raise errors.StartupError("restore_failed", str(error)) from error
+    warn(f"restored {restored.source}; jobs that finished after this backup was taken will run again")
 
 
 class _Control:

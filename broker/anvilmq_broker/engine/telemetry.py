@@ -189,6 +189,10 @@ class Telemetry:
         """Log that a gateway sent an invalid frame."""
         self._log.error("gateway_breach", gateway=peer_id, err_message=str(error))
 
+    def maintenance_changed(self, enabled: bool, reason: str) -> None:
+        """Log that maintenance mode was turned on or off."""
+        self._log.info("maintenance_changed", enabled=enabled, reason=reason)
+
     def storage_full(self) -> None:
         """Log that a batch failed because the volume is full."""
         self._log.error("storage_full")

@@ -20,6 +20,7 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "flow_merge",
     "templates",
     "events",
+    "backup",
     "admin",
     "groups",
     "queues",

@@ -28,6 +28,7 @@ from anvilmq_broker.gateway.services import (
     queues,
     receipts,
     schedulers,
+    storage,
     system,
     templates,
     workers,
@@ -108,6 +109,10 @@ HANDLERS: Final[Mapping[str, Handler]] = {
     "/anvilmq.v1.SchedulerService/TriggerScheduler": schedulers.trigger_scheduler,
     "/anvilmq.v1.SchedulerService/PreviewSchedule": schedulers.preview_schedule,
     "/anvilmq.v1.SystemService/GetServerInfo": system.get_server_info,
+    "/anvilmq.v1.SystemService/GetStorageInfo": storage.get_storage_info,
+    "/anvilmq.v1.SystemService/CreateBackup": storage.create_backup,
+    "/anvilmq.v1.SystemService/CompactStorage": storage.compact_storage,
+    "/anvilmq.v1.SystemService/SetMaintenance": storage.set_maintenance,
     "/anvilmq.v1.SystemService/ListDefinitions": system.list_definitions,
     "/anvilmq.v1.SystemService/ReleaseDefinition": system.release_definition,
 }

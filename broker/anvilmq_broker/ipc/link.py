@@ -15,6 +15,7 @@ from typing import Final, Protocol
 import msgspec
 
 from anvilmq_broker.domain import backoff, commands, errors
+from anvilmq_broker.domain.messages import storage
 
 
 class EngineLost(Exception):
@@ -172,7 +173,7 @@ class Splitter:
 def schema_hash() -> str:
     """Return a digest of the message definitions, which is used to detect incompatible builds."""
     digest = hashlib.sha256()
-    for module in (backoff, errors, commands):
+    for module in (backoff, errors, commands, storage):
         for name, value in sorted(vars(module).items()):
             if isinstance(value, type) and issubclass(value, msgspec.Struct):
                 digest.update(f"{name} {value.__struct_config__.tag} {value.__annotations__}\n".encode())

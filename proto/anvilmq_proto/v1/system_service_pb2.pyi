@@ -93,11 +93,13 @@ class GetServerInfoResponse(_message.Message):
     def __init__(self, version: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., namespace: _Optional[str] = ..., instance_id: _Optional[str] = ..., started_at_ms: _Optional[int] = ..., now_at_ms: _Optional[int] = ..., durability: _Optional[_Union[Durability, str]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., maintenance: bool = ..., maintenance_reason: _Optional[str] = ..., schema_version: _Optional[int] = ..., store_driver: _Optional[str] = ...) -> None: ...
 
 class GetStorageInfoRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("skip_counts",)
+    SKIP_COUNTS_FIELD_NUMBER: _ClassVar[int]
+    skip_counts: bool
+    def __init__(self, skip_counts: bool = ...) -> None: ...
 
 class GetStorageInfoResponse(_message.Message):
-    __slots__ = ("database_bytes", "wal_bytes", "reclaimable_bytes", "disk_free_bytes", "last_backup_at_ms", "job_count", "receipt_count", "event_count")
+    __slots__ = ("database_bytes", "wal_bytes", "reclaimable_bytes", "disk_free_bytes", "last_backup_at_ms", "job_count", "receipt_count", "event_count", "last_backup_path", "last_backup_error", "next_backup_at_ms", "operation", "operation_step", "operation_done_bytes", "operation_total_bytes")
     DATABASE_BYTES_FIELD_NUMBER: _ClassVar[int]
     WAL_BYTES_FIELD_NUMBER: _ClassVar[int]
     RECLAIMABLE_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -106,6 +108,13 @@ class GetStorageInfoResponse(_message.Message):
     JOB_COUNT_FIELD_NUMBER: _ClassVar[int]
     RECEIPT_COUNT_FIELD_NUMBER: _ClassVar[int]
     EVENT_COUNT_FIELD_NUMBER: _ClassVar[int]
+    LAST_BACKUP_PATH_FIELD_NUMBER: _ClassVar[int]
+    LAST_BACKUP_ERROR_FIELD_NUMBER: _ClassVar[int]
+    NEXT_BACKUP_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    OPERATION_FIELD_NUMBER: _ClassVar[int]
+    OPERATION_STEP_FIELD_NUMBER: _ClassVar[int]
+    OPERATION_DONE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    OPERATION_TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
     database_bytes: int
     wal_bytes: int
     reclaimable_bytes: int
@@ -114,7 +123,14 @@ class GetStorageInfoResponse(_message.Message):
     job_count: int
     receipt_count: int
     event_count: int
-    def __init__(self, database_bytes: _Optional[int] = ..., wal_bytes: _Optional[int] = ..., reclaimable_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., last_backup_at_ms: _Optional[int] = ..., job_count: _Optional[int] = ..., receipt_count: _Optional[int] = ..., event_count: _Optional[int] = ...) -> None: ...
+    last_backup_path: str
+    last_backup_error: str
+    next_backup_at_ms: int
+    operation: str
+    operation_step: str
+    operation_done_bytes: int
+    operation_total_bytes: int
+    def __init__(self, database_bytes: _Optional[int] = ..., wal_bytes: _Optional[int] = ..., reclaimable_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., last_backup_at_ms: _Optional[int] = ..., job_count: _Optional[int] = ..., receipt_count: _Optional[int] = ..., event_count: _Optional[int] = ..., last_backup_path: _Optional[str] = ..., last_backup_error: _Optional[str] = ..., next_backup_at_ms: _Optional[int] = ..., operation: _Optional[str] = ..., operation_step: _Optional[str] = ..., operation_done_bytes: _Optional[int] = ..., operation_total_bytes: _Optional[int] = ...) -> None: ...
 
 class CreateBackupRequest(_message.Message):
     __slots__ = ("label",)
@@ -123,14 +139,16 @@ class CreateBackupRequest(_message.Message):
     def __init__(self, label: _Optional[str] = ...) -> None: ...
 
 class CreateBackupResponse(_message.Message):
-    __slots__ = ("path", "size_bytes", "sha256")
+    __slots__ = ("path", "size_bytes", "sha256", "location")
     PATH_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     SHA256_FIELD_NUMBER: _ClassVar[int]
+    LOCATION_FIELD_NUMBER: _ClassVar[int]
     path: str
     size_bytes: int
     sha256: str
-    def __init__(self, path: _Optional[str] = ..., size_bytes: _Optional[int] = ..., sha256: _Optional[str] = ...) -> None: ...
+    location: str
+    def __init__(self, path: _Optional[str] = ..., size_bytes: _Optional[int] = ..., sha256: _Optional[str] = ..., location: _Optional[str] = ...) -> None: ...
 
 class CompactStorageRequest(_message.Message):
     __slots__ = ()

@@ -22,6 +22,7 @@ from anvilmq.cli.commands import (
     queues,
     receipts,
     schedules,
+    storage,
     version,
     workers,
 )
@@ -78,6 +79,7 @@ def build_app() -> typer.Typer:
     app.add_typer(_schedules(), name="schedule")
     app.add_typer(_receipts(), name="receipt")
     register(app, "events", events.events)
+    app.add_typer(_admin(), name="admin")
     register(app, "version", version.version)
     return app
 
@@ -163,6 +165,17 @@ def _receipts() -> typer.Typer:
     register(group, "get", receipts.get_receipt)
     register(group, "release", receipts.release)
     register(group, "rm", receipts.remove)
+    return group
+
+
+def _admin() -> typer.Typer:
+    group = _group("Back up, restore and maintain the broker's storage.")
+    register(group, "storage", storage.storage)
+    register(group, "backup", storage.backup)
+    register(group, "verify", storage.verify, connects=False)
+    register(group, "restore", storage.restore, connects=False)
+    register(group, "compact", storage.compact)
+    register(group, "maintenance", storage.maintenance, prints_data=False)
     return group
 
 

@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from tests.e2e.cli.commands import Commands
 from tests.e2e.processes.load import SLOTS, Load
 from tests.support import postgres
 from tests.support.broker_process import BrokerProcess
@@ -54,6 +55,17 @@ async def test_acknowledged_jobs_survive_sigkill_and_a_database_crash(url, tmp_p
     assert load.history.violations() == []
     assert re.search(r"driver\W+psycopg", broker.log.read_text())
     assert postgres.PASSWORD not in broker.log.read_text()
+
+
+def test_storage_commands_count_rows_and_point_to_the_postgresql_tools(url, tmp_path):
+    with broker_on(url, tmp_path) as broker:
+        cli = Commands(broker.url, tmp_path)
+        cli.run("add", "mail", "send")
+        assert cli.run("admin", "storage", "-o", "json").json == {"jobCount": "1", "eventCount": "1"}
+        for command, tool in (("backup", "pg_dump"), ("compact", "VACUUM")):
+            result = cli.run("admin", command)
+            assert result.code == 4
+            assert tool in result.err
 
 
 def test_second_broker_exits_with_an_explanation(store, url, tmp_path):

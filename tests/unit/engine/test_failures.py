@@ -181,20 +181,6 @@ async def test_waiting_claim_survives_a_rollback() -> None:
         assert len(claimed.deliveries) == 1
 
 
-async def test_engine_stops_if_the_retry_also_finds_the_disk_full() -> None:
-    store = FailingStore()
-    async with Rig(store) as rig:
-
-        def fail(what: str, detail: Any) -> None:
-            if what == "commit":
-                raise errors.StorageFull("disk full")
-
-        store.fail = fail
-        with pytest.raises(EngineLost):
-            await rig.broker.submit(commands.CancelJob(commands.JobRef(1, 1)))
-        assert isinstance(rig.engine.failure, errors.StorageFull)
-
-
 async def test_low_disk_space_rejects_adds_without_a_query() -> None:
     store = FailingStore()
     async with Rig(store) as rig:

@@ -126,6 +126,10 @@ ANYWHERE: dict[str, Message] = {
 }
 """Requests that do not involve a queue."""
 
+WHOLE_BROKER = [
+    f"SystemService/{name}" for name in ("GetStorageInfo", "CreateBackup", "CompactStorage", "SetMaintenance")
+]
+
 
 @pytest.fixture
 def with_scopes(start):
@@ -158,12 +162,20 @@ def rule_of(method: str) -> Rule:
     return RULES[f"/anvilmq.v1.{method}"]
 
 
+@pytest.mark.parametrize("name", WHOLE_BROKER)
+async def test_storage_calls_need_a_scope_for_all_queues(with_scopes, name):
+    harness = await with_scopes(admin=["q*"], read=["q*"], produce=["*"], operate=["*"])
+    error = await harness.rejection(name, METHODS[f"/anvilmq.v1.{name}"].request(), metadata=BEARER)
+    assert error.reason == "SCOPE_MISSING"
+    assert harness.link.sent == []
+
+
 def test_rules_match_the_rpcs_exactly() -> None:
     assert set(RULES) == set(METHODS)
 
 
 def test_every_implemented_rpc_has_a_sample_request() -> None:
-    assert {f"/anvilmq.v1.{name}" for name in (*IN_QUEUE_Q, *BY_LEASE, *ANYWHERE)} == set(HANDLERS) - {
+    assert {f"/anvilmq.v1.{name}" for name in (*IN_QUEUE_Q, *BY_LEASE, *ANYWHERE, *WHOLE_BROKER)} == set(HANDLERS) - {
         "/anvilmq.v1.SystemService/GetServerInfo"
     }
 

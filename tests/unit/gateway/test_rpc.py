@@ -63,6 +63,7 @@ async def test_server_info_lists_supported_features(harness) -> None:
         "flow_merge",
         "templates",
         "events",
+        "backup",
         "admin",
         "groups",
         "queues",

@@ -306,3 +306,8 @@ def test_wrong_stored_count_does_not_block_commits(store: StoreDriver, data_dir:
     store.reopen()
     assert store.settle_one(complete(store.start())) is State.COMPLETED
     assert store.store.counts() == {("mail", State.COMPLETED): 1}
+
+
+def test_io_error_on_a_full_volume_is_reported_as_a_full_volume(tmp_path):
+    database = FileDatabase(tmp_path, free_space=lambda _: (0, 1 << 30))
+    assert database.startup_error(errors.StorageIO("disk I/O error")).reason == "storage_full"

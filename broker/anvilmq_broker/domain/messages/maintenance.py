@@ -53,8 +53,12 @@ class GetInfo(msgspec.Struct, frozen=True, array_like=True, tag=57):
 
 
 class Info(msgspec.Struct, frozen=True, array_like=True, tag=157):
-    """The engine's part of the GetServerInfo response. `durability` is 1 for full or 2 for relaxed."""
+    """The engine's part of the GetServerInfo response. `durability` is 1 for full or 2 for relaxed.
+
+    `maintenance_reason` is None outside maintenance mode.
+    """
 
     now_ms: int
     schema_version: int
     durability: int
+    maintenance_reason: str | None = None

@@ -26,6 +26,8 @@ async def get_server_info(context: Context, _call: Call, _request: pb.GetServerI
         now_at_ms=info.now_ms,
         durability=proto_enum(info.durability),
         limits=limits_message(context.limits),
+        maintenance=info.maintenance_reason is not None,
+        maintenance_reason=info.maintenance_reason,
         schema_version=info.schema_version,
         store_driver=hello.store_driver,
     )

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from anvilmq_broker.domain import commands, events, ownership, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.schedules import definitions
-from anvilmq_broker.domain.schedules.scheduler import Scheduler
+from anvilmq_broker.domain.schedules.scheduler import Scheduler, anchored
 from anvilmq_broker.domain.state import DefinitionType, UpsertOutcome
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers import queues, templates
@@ -15,6 +15,8 @@ from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.queries import scheduler_queries
 from anvilmq_broker.store.rows import scheduler_rows
 from anvilmq_broker.store.transaction import Transaction
+
+_RESTORE_PAGE = 500
 
 
 def upsert(tx: Transaction, command: commands.UpsertScheduler) -> Applied:
@@ -90,6 +92,15 @@ def reanchor(tx: Transaction, command: commands.ReanchorSchedulers) -> Applied:
     scheduler_rows.save_states(tx.db, changed)
     last = stored.definition.uid if len(rows) > command.limit else ""
     return Applied(commands.Reanchored(last), [protocol.ticks_of(stored.definition) for stored in changed])
+
+
+def skip_past_ticks(tx: Transaction) -> None:
+    """Restart every schedule from now after a restore, so that no tick fires twice (rule 8.2)."""
+    after = ""
+    while page := [scheduler_rows.to_stored(row) for row in tx.db.run("schedulers_after", after, _RESTORE_PAGE)]:
+        restarted = [scheduler_rows.Stored(stored.number, anchored(stored.definition, tx.now_ms)) for stored in page]
+        scheduler_rows.save_states(tx.db, restarted)
+        after = page[-1].definition.uid
 
 
 def _change(tx: Transaction, stored: scheduler_rows.Stored, after: Scheduler) -> list[Effect]:

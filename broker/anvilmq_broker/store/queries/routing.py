@@ -5,6 +5,7 @@ from __future__ import annotations
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.messages import groups as group_messages
 from anvilmq_broker.domain.messages.events import ReadEvents, SeekEvents
+from anvilmq_broker.domain.messages.storage import GetStorageInfo
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries import (
@@ -16,6 +17,7 @@ from anvilmq_broker.store.queries import (
     queue_queries,
     receipt_queries,
     scheduler_queries,
+    storage_queries,
     template_queries,
 )
 
@@ -51,6 +53,8 @@ def execute(cache: Cache, db: Database, query: commands.Query, now_ms: int) -> c
             return queue_queries.get_queue(cache, db, query, now_ms)
         case commands.ListQueues():
             return queue_queries.list_queues(cache, db, query, now_ms)
+        case GetStorageInfo():
+            return storage_queries.count_rows(cache, db)
         case commands.GetTemplate():
             return template_queries.get_template(db, query)
         case commands.ListTemplates():

@@ -10,7 +10,7 @@ from typing import Final, Literal
 from anvilmq_broker.domain.errors import Busy, StartupError, StorageFull, StorageIO, StoreError
 from anvilmq_broker.store.db.libsql import drivers, guard, volume
 from anvilmq_broker.store.db.libsql.integrity import Checker
-from anvilmq_broker.store.db.libsql.maintenance import Maintenance
+from anvilmq_broker.store.db.libsql.maintenance import Maintenance, page_usage
 from anvilmq_broker.store.db.protocol import Durability
 from anvilmq_broker.store.db.sqlite.connection import Connection
 from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
@@ -64,7 +64,7 @@ class FileDatabase(SqliteDatabase):
         connect: Callable[[Path], Connection] = drivers.connect,
     ) -> None:
         super().__init__()
-        self._data_dir = data_dir
+        self.data_dir = data_dir
         self._path = data_dir.absolute() / volume.DATABASE
         self._synchronous = SYNCHRONOUS[durability]
         self._lock_wait_s = lock_wait_s
@@ -81,25 +81,25 @@ class FileDatabase(SqliteDatabase):
         self._lock: volume.Lock | None = None
         self._checker: Checker | None = None
         self._connected = False
+        self.is_being_copied = False
+        """Set this while a child process is reading the file, so that checkpoints do not wait for it."""
 
     def open(self) -> int:
-        volume.prepare(self._data_dir)
-        self._lock = volume.Lock(self._data_dir, self._lock_wait_s)
-        if warning := volume.check_mount(self._data_dir, self._allow_filesystem):
+        volume.prepare(self.data_dir)
+        self._lock = volume.Lock(self.data_dir, self._lock_wait_s)
+        if warning := volume.check_mount(self.data_dir, self._allow_filesystem):
             self._warn(warning)
-        volume.check_not_lost(self._data_dir)
+        volume.check_not_lost(self.data_dir)
+        volume.remove_temporary_copies(self.data_dir)
         if self.sizes().free < volume.MIN_FREE_TO_START:
             self._ballast.drop()
-        unclean = volume.was_left_open(self._data_dir)
-        with guard.suspended():
-            self.connection = self._connect(self._path)
-        self._connected = True
-        self._set_pragmas()
-        check_now = self._always_check or (self._data_dir / CHECK_NEEDED).exists()
+        unclean = volume.was_left_open(self.data_dir)
+        self._open_connection()
+        check_now = self._always_check or (self.data_dir / CHECK_NEEDED).exists()
         if check_now:
             self._check_integrity()
         version = super().open()
-        volume.mark_created(self._data_dir)
+        volume.mark_created(self.data_dir)
         if self._background_check and unclean and not check_now:
             self._checker = Checker(self._path, self._lock.descriptor, self._warn)
         return version
@@ -124,14 +124,17 @@ class FileDatabase(SqliteDatabase):
             self._connected = False
             self.connection.leave_open()
             try:
-                (self._data_dir / CHECK_NEEDED).touch()
+                (self.data_dir / CHECK_NEEDED).touch()
             except OSError as error:
                 self._warn(f"could not request an integrity check for the next start: {error.strerror}")
 
     def startup_error(self, error: StoreError) -> StartupError:
         match error:
             case StorageFull():
-                reason, remedy = "storage_full", "free some space or expand the volume"
+                return volume.full_error(self.data_dir)
+            case StorageIO() if self._is_full():
+                # SQLite reports an I/O error when it has no space for the WAL's index.
+                return volume.full_error(self.data_dir)
             case Busy():
                 reason, remedy = "database_in_use", "stop the other program that has the file open"
             case StorageIO():
@@ -150,12 +153,13 @@ class FileDatabase(SqliteDatabase):
         super().rollback()
         if self.connection.was_full:
             self.connection.was_full = False
+            self._update_readers()
             self._maintenance.recover_from_full_disk(self.connection)
 
     def maintain(self, idle: bool) -> bool:
         if self._checker is not None:
             self._checker.poll()
-            self._maintenance.has_reader = self._checker.running
+        self._update_readers()
         self._maintenance.maintain(self.connection, idle)
         return self._maintenance.has_reader
 
@@ -163,8 +167,55 @@ class FileDatabase(SqliteDatabase):
         return self._maintenance.accepts_adds(self.connection)
 
     def sizes(self) -> Sizes:
-        free, _ = self._free_space(self._data_dir)
-        return Sizes(volume.sizes(self._data_dir), free)
+        free, _ = self._free_space(self.data_dir)
+        return Sizes(volume.sizes(self.data_dir), free)
+
+    def page_usage(self) -> tuple[int, int]:
+        """Return the bytes of the file that are in use, and the bytes that compaction would release."""
+        return page_usage(self.connection)
+
+    @property
+    def lock_descriptor(self) -> int:
+        """The descriptor of the directory lock, for a child process to inherit."""
+        assert self._lock is not None
+        return self._lock.descriptor
+
+    def install_compact_copy(self) -> int:
+        """Replace the file with `volume.COMPACT_COPY`, which must contain every commit. Return the bytes released.
+
+        After Busy or StorageFull, the original file is still in use. Any other StoreError is fatal.
+        """
+        self._stop_checker()
+        self.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+        size_before = self.sizes().parts["db"]
+        self._connected = False
+        self.connection.close()
+        has_other_connection = volume.was_left_open(self.data_dir)
+        try:
+            if not has_other_connection:
+                with guard.suspended():
+                    volume.replace_durably(self.data_dir / volume.COMPACT_COPY, self._path)
+            self._open_connection()
+        except (OSError, StoreError) as error:
+            raise StorageIO(f"cannot switch to the compacted database: {error}") from error
+        if has_other_connection:
+            raise Busy("another program has the database file open")
+        return max(0, size_before - self.sizes().parts["db"])
+
+    def _is_full(self) -> bool:
+        try:
+            return self.sizes().free < volume.FULL_BELOW
+        except OSError:
+            return False
+
+    def _open_connection(self) -> None:
+        with guard.suspended():
+            self.connection = self._connect(self._path)
+        self._connected = True
+        self._set_pragmas()
+
+    def _update_readers(self) -> None:
+        self._maintenance.has_reader = self.is_being_copied or (self._checker is not None and self._checker.running)
 
     def _set_pragmas(self) -> None:
         for name, value, expected in (*PRAGMAS, ("synchronous", self._synchronous, self._synchronous)):
@@ -177,7 +228,7 @@ class FileDatabase(SqliteDatabase):
         report = "; ".join(message for (message,) in self.execute("PRAGMA quick_check(20)"))
         if report != "ok":
             raise StartupError("database_damaged", f"the database is corrupt ({report}): restore a backup")
-        (self._data_dir / CHECK_NEEDED).unlink(missing_ok=True)
+        (self.data_dir / CHECK_NEEDED).unlink(missing_ok=True)
 
     def _stop_checker(self) -> None:
         if self._checker is not None:

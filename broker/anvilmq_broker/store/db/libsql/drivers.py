@@ -19,6 +19,11 @@ def connect(path: Path | str) -> Connection:
     return LibsqlConnection(path)
 
 
+def connect_read_only(path: Path) -> Connection:
+    """Open a connection that can neither write nor checkpoint, and so is safe alongside the engine's."""
+    return connect(f"{path.absolute().as_uri()}?mode=ro")
+
+
 def connect_in_memory(path: str) -> Connection:
     """Prefer sqlite3, which caches prepared statements, unless its SQLite is too old."""
     return StdlibConnection(path) if sqlite3.sqlite_version_info >= MIN_SQLITE_VERSION else connect(path)

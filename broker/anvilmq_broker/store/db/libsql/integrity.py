@@ -1,14 +1,8 @@
-"""Checks the database for corruption in a child process, so that startup does not wait for the check.
-
-The child opens the file read-only and exits with its parent. It inherits the directory lock, which keeps other brokers
-out until it has finished.
-"""
+"""Checks the database for corruption in a child process, so that startup does not wait for the check."""
 
 from __future__ import annotations
 
-import ctypes
 import os
-import signal
 import subprocess
 import sys
 from collections.abc import Callable
@@ -16,13 +10,11 @@ from pathlib import Path
 from typing import Final
 
 from anvilmq_broker.domain.errors import Corrupt, StoreError
-from anvilmq_broker.store.db.libsql import drivers
+from anvilmq_broker.store.db.libsql import drivers, readers
 
 EXIT_CORRUPT: Final = 3
 """Exit code that reports corruption. The details are written to stdout."""
 _MAX_OUTPUT_BYTES: Final = 2_000
-_PR_SET_PDEATHSIG: Final = 1
-_NICE: Final = 10
 
 
 class Checker:
@@ -30,12 +22,7 @@ class Checker:
 
     def __init__(self, database: Path, lock: int, warn: Callable[[str], None]) -> None:
         self._warn = warn
-        self._child: subprocess.Popen[bytes] | None = subprocess.Popen(
-            [sys.executable, "-P", "-m", __name__, str(database), str(os.getpid())],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            pass_fds=(lock,),
-        )
+        self._child: subprocess.Popen[bytes] | None = readers.spawn(__name__, [str(database)], lock)
 
     @property
     def running(self) -> bool:
@@ -58,18 +45,15 @@ class Checker:
     def stop(self) -> None:
         """Kill the child if it is still running."""
         if self._child is not None:
-            child, self._child = self._child, None
-            child.kill()
-            child.wait()
-            assert child.stdout is not None
-            child.stdout.close()
+            readers.stop(self._child)
+            self._child = None
 
 
 def find_damage(database: Path) -> list[str]:
     """Return the problems found in the file. Tables are checked one at a time to avoid pinning the WAL for long."""
     problems: list[str] = []
     try:
-        connection = drivers.connect(f"{database.absolute().as_uri()}?mode=ro")
+        connection = drivers.connect_read_only(database)
         for (name,) in connection.execute("SELECT name FROM sqlite_schema WHERE type = 'table'"):
             output = connection.execute(f"PRAGMA quick_check('{name}')")
             problems += [message for (message,) in output if message != "ok"]
@@ -81,13 +65,10 @@ def find_damage(database: Path) -> list[str]:
 
 def main() -> int:
     """Run the check and return the exit code."""
-    if sys.platform == "linux":
-        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-    if os.getppid() != int(sys.argv[2]):
-        return 1
-    os.nice(_NICE)
+    (database,) = readers.child_arguments()
+    os.nice(readers.NICE)
     try:
-        problems = find_damage(Path(sys.argv[1]))
+        problems = find_damage(Path(database))
     except StoreError as error:
         sys.stdout.write(str(error))
         return 1

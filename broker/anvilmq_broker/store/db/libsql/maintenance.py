@@ -76,8 +76,8 @@ class Maintenance:
             self._last_space_check, self._since_space_check = now, 0
             free, total = self._free_space(self._directory)
             floor = volume.floor_bytes(total)
-            # The file never shrinks, but its free pages can be reused.
-            self._has_space = free + _free_pages(connection) >= floor
+            _, reusable = page_usage(connection)
+            self._has_space = free + reusable >= floor
             if free >= floor + volume.MIN_FREE_FOR_BALLAST:
                 self._ballast.create()
         return self._has_space
@@ -105,8 +105,9 @@ class Maintenance:
             self._warn("the volume is full, so a checkpoint failed: free some space or expand it")
 
 
-def _free_pages(connection: Connection) -> int:
-    """Return the size of the file's unused pages in bytes."""
-    ((pages,),) = connection.execute("PRAGMA freelist_count")
+def page_usage(connection: Connection) -> tuple[int, int]:
+    """Return the total size of the file's used pages and of its unused pages, in bytes."""
+    ((unused,),) = connection.execute("PRAGMA freelist_count")
+    ((pages,),) = connection.execute("PRAGMA page_count")
     ((page_size,),) = connection.execute("PRAGMA page_size")
-    return int(pages * page_size)
+    return (pages - unused) * page_size, unused * page_size

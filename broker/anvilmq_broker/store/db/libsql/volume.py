@@ -10,9 +10,11 @@ import errno
 import fcntl
 import os
 import re
+import shutil
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -27,6 +29,9 @@ LOCK_FILE: Final = "broker.lock"
 DATABASE: Final = "db/anvilmq.db"
 CREATED_MARKER: Final = "database.made"
 """A marker file which records that a database was created in this directory."""
+STAGING: Final = "copy.tmp"
+"""A directory for the copy of the database that a backup or compaction is writing."""
+COMPACT_COPY: Final = f"{STAGING}/anvilmq.db"
 BALLAST_FILE: Final = "ballast"
 BALLAST_BYTES: Final = 64 << 20
 """Size of the ballast in production."""
@@ -34,6 +39,8 @@ MIN_FREE_FOR_BALLAST: Final = 128 << 20
 """Free space, beyond the minimum, that is required before the ballast is created."""
 MIN_FREE_TO_START: Final = 32 << 20
 """With less free space than this, startup deletes the ballast so that it can write the new epoch."""
+FULL_BELOW: Final = 1 << 20
+"""With less free space than this, an I/O error at startup is attributed to a full volume."""
 _ESCAPED: Final = re.compile(r"\\([0-7]{3})")
 _FLOOR_SHARE: Final = 20
 _MIN_FLOOR: Final = 128 << 20
@@ -67,8 +74,10 @@ class Lock:
                     "ANVILMQ_LOCK_WAIT=60s",
                 )
             sleep(0.1)
-        os.ftruncate(self._file, 0)
-        os.pwrite(self._file, f"process {os.getpid()} on {os.uname().nodename}\n".encode(), 0)
+        # The text only helps to identify the holder, so a full volume must not prevent locking.
+        with suppress(OSError):
+            os.ftruncate(self._file, 0)
+            os.pwrite(self._file, f"process {os.getpid()} on {os.uname().nodename}\n".encode(), 0)
 
     @property
     def descriptor(self) -> int:
@@ -168,6 +177,45 @@ def mark_created(directory: Path) -> None:
         raise _unusable(path, error) from error
 
 
+def remove_temporary_copies(directory: Path) -> None:
+    """Delete the files of an unfinished backup or compaction."""
+    shutil.rmtree(directory / STAGING, ignore_errors=True)
+
+
+def create_directory(directory: Path) -> list[Path]:
+    """Durably create a private directory and its parents. Return the new directories, outermost first."""
+    missing = [path for path in (*reversed(directory.parents), directory) if not path.exists()]
+    for path in missing:
+        path.mkdir(0o700, exist_ok=True)
+        _flush(path.parent)
+    return missing
+
+
+def flush_file(path: Path) -> None:
+    """Flush a file that no connection in this process has open."""
+    with path.open("rb") as file:
+        os.fsync(file.fileno())
+
+
+def replace_durably(source: Path, target: Path) -> None:
+    """Rename a file or directory so that, even after a power loss, the target is either complete or unchanged."""
+    if source.is_dir():
+        _flush(source)
+    else:
+        flush_file(source)
+    # Earlier deletions must be durable first. An old WAL would corrupt a new database file.
+    _flush(target.parent)
+    source.replace(target)
+    _flush(target.parent)
+
+
+def full_error(directory: Path) -> StartupError:
+    """Return the error for a volume that is too full to start on."""
+    return StartupError(
+        "storage_full", f"the volume that holds {directory} is full: free some space or expand the volume"
+    )
+
+
 def _flush(directory: Path) -> None:
     try:
         descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -185,6 +233,8 @@ def _flush(directory: Path) -> None:
 
 
 def _unusable(path: Path, error: OSError) -> StartupError:
+    if error.errno in (errno.ENOSPC, errno.EDQUOT):
+        return full_error(path)
     return StartupError(
         "data_folder_unusable",
         f"cannot create {path}: {error.strerror}; set ANVILMQ_DATA_DIR to a writable directory",

@@ -1,0 +1,1 @@
+"""Backup, restore and compaction of the file database. See DESIGN.md."""

@@ -1,0 +1,94 @@
+"""Creates backups and applies their retention."""
+
+from __future__ import annotations
+
+import hashlib
+import socket
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from anvilmq_broker.backup import snapshot
+from anvilmq_broker.backup.errors import BackupError, reporting
+from anvilmq_broker.backup.locations.base import Location
+from anvilmq_broker.backup.locations.urls import open_location
+from anvilmq_broker.backup.manifest import Manifest, backup_name
+from anvilmq_broker.backup.progress import OnProgress, ignore
+from anvilmq_broker.store.db.libsql import volume
+
+
+def create_backup(
+    data_dir: Path,
+    url: str,
+    *,
+    now_ms: int,
+    label: str = "",
+    store_id: str = "",
+    scheduled: bool = False,
+    on_progress: OnProgress = ignore,
+) -> Manifest:
+    """Back up a database, which may be in use, to a directory or S3 prefix. Raise BackupError on failure."""
+    with reporting(f"back up to {url}"), snapshot.staging_directory(staging_path(data_dir, url)) as staging:
+        location, name = open_location(url), backup_name(now_ms, label)
+        if name in location.backup_names():
+            raise BackupError(f"{url} already contains {name}; try again")
+        database = staging / f"{name}.db"
+        contents = snapshot.copy(data_dir, database, on_progress, spare_bytes=_spare_bytes(data_dir, staging))
+        with database.open("rb") as file:
+            sha256 = hashlib.file_digest(file, "sha256").hexdigest()
+        manifest = Manifest(
+            name=name,
+            created_at_ms=now_ms,
+            size_bytes=database.stat().st_size,
+            sha256=sha256,
+            schema_version=contents.schema_version,
+            job_count=contents.job_count,
+            store_id=store_id,
+            scheduled=scheduled,
+        )
+        _publish(location, database, manifest, on_progress)
+        return manifest
+
+
+def staging_path(data_dir: Path, url: str) -> Path:
+    """Return the directory in which a backup is written and checked before it is published."""
+    if "://" in url:
+        return data_dir / volume.STAGING
+    # Several brokers may share the directory.
+    broker = hashlib.sha256(repr((socket.gethostname(), data_dir.resolve())).encode()).hexdigest()[:16]
+    return Path(url) / f".{broker}.tmp"
+
+
+def apply_retention(url: str, latest: Manifest, keep: int) -> None:
+    """Delete the oldest scheduled backups of the same database until `keep` remain, including `latest`."""
+    with reporting(f"delete old backups from {url}"):
+        location = open_location(url)
+        earlier = []
+        for name in reversed(location.backup_names()):
+            # Leave a backup alone if its manifest is unreadable, because it may belong to another database.
+            with suppress(BackupError):
+                manifest = location.read_manifest(name)
+                if manifest.scheduled and manifest.store_id == latest.store_id and name != latest.name:
+                    earlier.append(name)
+        for name in earlier[keep - 1 :]:
+            location.delete_backup(name)
+
+
+def _spare_bytes(data_dir: Path, staging: Path) -> int:
+    """Return the space to leave free so that the broker keeps accepting jobs."""
+    _, total = volume.space(data_dir)
+    return volume.floor_bytes(total) if staging.stat().st_dev == data_dir.stat().st_dev else 0
+
+
+def _publish(location: Location, database: Path, manifest: Manifest, on_progress: OnProgress) -> None:
+    manifest_file = database.with_suffix(".json")
+    manifest_file.write_bytes(msgspec.json.format(msgspec.json.encode(manifest)) + b"\n")
+    try:
+        location.put(database, on_progress)
+        location.read_database(manifest, on_progress)
+        location.put(manifest_file, ignore)
+    except (OSError, BackupError):
+        with suppress(OSError):
+            location.delete_backup(manifest.name)
+        raise

@@ -1,0 +1,36 @@
+"""The record of the last successful backup, which is kept in the data directory."""
+
+from __future__ import annotations
+
+import uuid
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from anvilmq_broker.store.db.libsql import volume
+
+_FILE: Final = "last-backup.json"
+
+
+class History(msgspec.Struct, frozen=True):
+    """The database's identity, and the time and file name of its last backup."""
+
+    store_id: str
+    at_ms: int = 0
+    path: str = ""
+
+
+def load(data_dir: Path) -> History:
+    """Read the record. Without one, the database gets a new identity, so no existing backup can be deleted."""
+    try:
+        return msgspec.json.decode((data_dir / _FILE).read_bytes(), type=History)
+    except (OSError, msgspec.DecodeError):
+        return History(uuid.uuid4().hex)
+
+
+def save(data_dir: Path, history: History) -> None:
+    """Replace the record atomically."""
+    temporary = data_dir / f"{_FILE}.tmp"
+    temporary.write_bytes(msgspec.json.encode(history))
+    volume.replace_durably(temporary, data_dir / _FILE)

@@ -1,0 +1,78 @@
+"""Stores backups in S3-compatible storage. boto3 reads the endpoint and credentials from the usual AWS settings."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import IO, Final
+
+import boto3
+from boto3.exceptions import Boto3Error
+from boto3.s3.transfer import TransferConfig
+from botocore.config import Config
+from botocore.exceptions import BotoCoreError, ClientError
+
+from anvilmq_broker.backup.locations.base import Location
+from anvilmq_broker.backup.progress import OnProgress, Progress
+
+# Many S3-compatible servers reject the optional checksums. Backups are read back and compared by SHA-256 instead.
+_CONFIG: Final = Config(
+    connect_timeout=10,
+    retries={"mode": "standard"},
+    request_checksum_calculation="when_required",
+    response_checksum_validation="when_required",
+)
+
+
+class S3Location(Location):
+    """The objects directly under a prefix of a bucket."""
+
+    def __init__(self, url: str) -> None:
+        self.url = url.rstrip("/")
+        self._bucket, _, self._prefix = f"{self.url}/".removeprefix("s3://").partition("/")
+        with _as_os_error():
+            self._client = boto3.Session().client("s3", config=_CONFIG)
+
+    def file_names(self) -> list[str]:
+        with _as_os_error():
+            paginator = self._client.get_paginator("list_objects_v2")
+            pages = paginator.paginate(Bucket=self._bucket, Prefix=self._prefix, Delimiter="/")
+            return [item["Key"].removeprefix(self._prefix) for page in pages for item in page.get("Contents", ())]
+
+    @contextmanager
+    def open(self, file_name: str) -> Iterator[IO[bytes]]:
+        with _as_os_error():
+            try:
+                response = self._client.get_object(Bucket=self._bucket, Key=self._prefix + file_name)
+            except self._client.exceptions.NoSuchKey:
+                raise FileNotFoundError(f"{self.url}/{file_name} does not exist") from None
+            with closing(response["Body"]) as body:
+                yield body
+
+    def put(self, source: Path, on_progress: OnProgress) -> None:
+        uploaded, total = 0, source.stat().st_size
+
+        def advance(count: int) -> None:
+            nonlocal uploaded
+            uploaded += count
+            on_progress(Progress("uploading", uploaded, total))
+
+        # One part at a time keeps memory use low, because the upload shares the broker's limit.
+        config = TransferConfig(use_threads=False)
+        with _as_os_error():
+            self._client.upload_file(
+                str(source), self._bucket, self._prefix + source.name, Callback=advance, Config=config
+            )
+
+    def delete(self, file_name: str) -> None:
+        with _as_os_error():
+            self._client.delete_object(Bucket=self._bucket, Key=self._prefix + file_name)
+
+
+@contextmanager
+def _as_os_error() -> Iterator[None]:
+    try:
+        yield
+    except (Boto3Error, BotoCoreError, ClientError) as error:
+        raise OSError(f"{str(error).rstrip('.')}; check the bucket, the endpoint and the AWS credentials") from error

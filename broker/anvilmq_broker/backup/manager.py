@@ -1,0 +1,212 @@
+"""Decides when backups and compactions run, and records their results. One task runs at a time."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+import structlog
+from msgspec.structs import replace
+
+from anvilmq_broker import metrics
+from anvilmq_broker.backup import history
+from anvilmq_broker.backup.task import Backup, Compaction, Result, Task
+from anvilmq_broker.clock import Clock
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.errors import Busy, Rejection, StorageFull
+from anvilmq_broker.domain.messages import storage
+from anvilmq_broker.domain.schedules import schedule
+from anvilmq_broker.store.db.libsql.database import FileDatabase
+
+POLL_MS: Final = 50
+RETRY_MS: Final = 300_000
+"""Delay after a scheduled backup fails, or after an automatic compaction fails or is interrupted."""
+IDLE_MS: Final = 1_000
+"""How long the database must be unchanged before an automatic compaction starts."""
+MIN_RECLAIMABLE_BYTES: Final = 64 << 20
+MAX_WAL_BYTES: Final = 1 << 30
+"""A backup is cancelled if the WAL grows beyond this size while the database is being copied."""
+
+Respond = Callable[[commands.QueryResult], None]
+
+
+class Policy(msgspec.Struct, frozen=True):
+    """The backup settings. An empty location selects `backups` in the data directory."""
+
+    location: str = ""
+    schedule: str = ""
+    keep: int = 7
+
+
+class BackupManager:
+    """Implements `engine.storage.FileTasks` for an open database. Call it only between transactions."""
+
+    def __init__(self, database: FileDatabase, policy: Policy, clock: Clock) -> None:
+        self._database = database
+        self._clock = clock
+        self._log = structlog.get_logger("anvilmq.backup")
+        self._location = policy.location or str(database.data_dir.absolute() / "backups")
+        self._keep = policy.keep
+        self._schedule = schedule.parse_cron(policy.schedule or "@manual")
+        self._history = history.load(database.data_dir)
+        # Counting from the last backup makes up for one that was missed during downtime.
+        now_ms = clock.wall_ms()
+        self._next_backup_ms = self._schedule.next_after(min(self._history.at_ms or now_ms, now_ms))
+        self._last_error = ""
+        self._failures = metrics.Counter("anvilmq_backup_failures_total", "Backups that reported an error.")
+        self._failures.add((), 0)
+        self._task: Task | None = None
+        self._respond: Respond | None = None
+        self._poll_ms = 0.0
+        self._reclaim_ms: float | None = clock.monotonic_ms() + IDLE_MS
+        self._reclaim_backoff_ms = 0.0
+
+    @property
+    def blocks_writes(self) -> bool:
+        return self._respond is not None and self._is_compacting()
+
+    def request(self, query: storage.CreateBackup | storage.CompactStorage, respond: Respond) -> None:
+        if self._respond is None and self._is_compacting():
+            self.close()
+        if self._task is not None:
+            message = "another backup or compaction is running; follow it with `anvilmq admin storage`"
+            respond(Rejection("OVERLOADED", message, retry_after_ms=5_000))
+            return
+        self._respond = respond
+        self._start(self._backup(query.label, 0) if isinstance(query, storage.CreateBackup) else Compaction())
+
+    def step(self, wrote: bool) -> None:
+        monotonic_ms = self._clock.monotonic_ms()
+        if wrote:
+            self._reclaim_ms = max(monotonic_ms + IDLE_MS, self._reclaim_backoff_ms)
+            if self._is_compacting():
+                # The copy lacks this write, so it must never replace the database.
+                assert not self.blocks_writes
+                self.close()
+        if self._task is not None:
+            if monotonic_ms >= self._poll_ms:
+                self._poll_ms = monotonic_ms + POLL_MS
+                self._poll(self._task)
+        elif self._next_backup_ms is not None and self._next_backup_ms <= self._clock.wall_ms():
+            self._start(self._backup("scheduled", self._keep))
+        elif self._reclaim_ms is not None and self._reclaim_ms <= monotonic_ms:
+            self._reclaim_ms = None
+            used, unused = self._database.page_usage()
+            if unused >= max(used, MIN_RECLAIMABLE_BYTES):
+                self._reclaim_ms = self._reclaim_backoff_ms = monotonic_ms + RETRY_MS
+                self._start(Compaction())
+
+    def wait_ms(self, longest_ms: float) -> float:
+        if self._task is not None:
+            return min(longest_ms, POLL_MS)
+        if self._reclaim_ms is not None:
+            longest_ms = min(longest_ms, self._reclaim_ms - self._clock.monotonic_ms())
+        if self._next_backup_ms is not None:
+            longest_ms = min(longest_ms, self._next_backup_ms - self._clock.wall_ms())
+        return max(0, longest_ms)
+
+    def describe(self, info: storage.StorageInfo) -> storage.StorageInfo:
+        sizes, (_, unused) = self._database.sizes(), self._database.page_usage()
+        if self._task is not None:
+            progress = self._task.progress()
+            info = replace(
+                info,
+                operation="compaction" if self._is_compacting() else "backup",
+                operation_step=progress.step,
+                operation_done_bytes=progress.done_bytes,
+                operation_total_bytes=progress.total_bytes,
+            )
+        return replace(
+            info,
+            database_bytes=sizes.parts["db"],
+            wal_bytes=sizes.parts["wal"],
+            reclaimable_bytes=unused,
+            disk_free_bytes=sizes.free,
+            last_backup_at_ms=self._history.at_ms,
+            last_backup_path=self._history.path,
+            last_backup_error=self._last_error,
+            next_backup_at_ms=self._next_backup_ms or 0,
+        )
+
+    def snapshot(self) -> metrics.Snapshot:
+        last_success = metrics.Gauge(
+            "anvilmq_backup_last_success_timestamp_seconds",
+            "Unix time at which the last successful backup started, or 0 if there is none.",
+        )
+        last_success.set(self._history.at_ms / 1000)
+        return [last_success.family(), self._failures.family()]
+
+    def close(self) -> None:
+        """Cancel the running task, if there is one."""
+        if self._task is not None:
+            self._task.close()
+            self._task = None
+            self._database.is_being_copied = False
+
+    def _is_compacting(self) -> bool:
+        return self._task is not None and isinstance(self._task.request, Compaction)
+
+    def _backup(self, label: str, keep: int) -> Backup:
+        return Backup(self._location, self._clock.wall_ms(), label, self._history.store_id, keep)
+
+    def _start(self, request: Backup | Compaction) -> None:
+        try:
+            self._task = Task(request, self._database.data_dir, self._database.lock_descriptor)
+        except OSError as error:
+            self._finish(request, Result(error=f"cannot start the copying process: {error}"))
+        else:
+            self._database.is_being_copied = True
+            self._poll_ms = self._clock.monotonic_ms() + POLL_MS
+
+    def _poll(self, task: Task) -> None:
+        result = task.poll()
+        if result is None and task.is_copying and self._database.sizes().parts["wal"] > MAX_WAL_BYTES:
+            result = Result(error="the write-ahead log grew too large during the copy; try again under less load")
+        if result is not None:
+            self._finish(task.request, result)
+
+    def _finish(self, request: Backup | Compaction, result: Result) -> None:
+        response = self._finish_backup(request, result) if isinstance(request, Backup) else self._install_copy(result)
+        self.close()
+        respond, self._respond = self._respond, None
+        if respond is not None:
+            respond(response)
+
+    def _finish_backup(self, request: Backup, result: Result) -> storage.CreatedBackup | Rejection:
+        manifest, now_ms = result.manifest, self._clock.wall_ms()
+        if request.keep:
+            self._next_backup_ms = self._schedule.next_after(now_ms)
+            if manifest is None and self._next_backup_ms is not None:
+                self._next_backup_ms = min(self._next_backup_ms, now_ms + RETRY_MS)
+        self._last_error = result.error
+        if result.error:
+            self._failures.add()
+            self._log.error("backup_failed", text=result.error)
+        if manifest is None:
+            return _rejection(result)
+        path = f"{manifest.name}.db"
+        self._history = history.History(manifest.store_id, manifest.created_at_ms, path)
+        self._log.info("backup_created", location=self._location, path=path, size_bytes=manifest.size_bytes)
+        try:
+            history.save(self._database.data_dir, self._history)
+        except OSError as error:
+            self._log.warning("backup_not_recorded", text=str(error))
+        return storage.CreatedBackup(path, manifest.size_bytes, manifest.sha256, self._location)
+
+    def _install_copy(self, result: Result) -> storage.CompactedStorage | Rejection:
+        if not result.error:
+            try:
+                freed_bytes = self._database.install_compact_copy()
+            except (Busy, StorageFull) as error:
+                result = Result(error=f"cannot compact the database: {error}", no_space=isinstance(error, StorageFull))
+            else:
+                self._reclaim_backoff_ms = 0
+                self._log.info("storage_compacted", freed_bytes=freed_bytes)
+                return storage.CompactedStorage(freed_bytes)
+        self._log.warning("compaction_failed", text=result.error)
+        return _rejection(result)
+
+
+def _rejection(result: Result) -> Rejection:
+    return Rejection("STORAGE_FULL" if result.no_space else "STORAGE_OPERATION_FAILED", result.error)

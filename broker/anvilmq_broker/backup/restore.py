@@ -1,0 +1,95 @@
+"""Restores a backup into an unused data directory (rule 8.2)."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from anvilmq_broker.backup import history, snapshot
+from anvilmq_broker.backup.errors import DataExists, reporting
+from anvilmq_broker.backup.locations.urls import find_backup
+from anvilmq_broker.backup.progress import OnProgress, Progress, ignore
+from anvilmq_broker.backup.verify import Verified
+from anvilmq_broker.domain import commands
+from anvilmq_broker.store import protocol
+from anvilmq_broker.store.db.libsql import drivers, volume
+from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
+from anvilmq_broker.store.handlers import schedulers
+from anvilmq_broker.store.store import SqlStore
+
+
+def has_data(data_dir: Path) -> bool:
+    """Return whether the directory contains a database, or once did."""
+    return (data_dir / volume.CREATED_MARKER).exists() or any(data_dir.glob("db/*"))
+
+
+def restore(
+    source: str, data_dir: Path, *, now_ms: int, rng: protocol.RandomSource, on_progress: OnProgress = ignore
+) -> Verified:
+    """Verify a backup and install it with one rename, so that a failure or crash leaves no database behind.
+
+    Raises:
+        DataExists: The directory is in use.
+        BackupError: The backup is missing or damaged, or cannot be written.
+    """
+    with reporting(f"restore {source}"), _reserve(data_dir):
+        location, manifest = find_backup(source)
+        with snapshot.staging_directory(data_dir / "restore.tmp") as staging:
+            database = staging / volume.DATABASE
+            database.parent.mkdir(0o700)
+            database.touch(0o600)
+            with database.open("wb") as output:
+                location.read_database(manifest, on_progress, output)
+            on_progress(Progress("preparing"))
+            _prepare(database, now_ms, rng)
+            contents = snapshot.check(database, on_progress)
+            volume.flush_file(database)
+            # The rename fails if a broker has created a database in the meantime.
+            volume.replace_durably(database.parent, data_dir / "db")
+        # The restore is complete. Without this record, the only loss is that earlier backups are never deleted.
+        with suppress(OSError):
+            history.save(data_dir, history.History(manifest.store_id, manifest.created_at_ms, f"{manifest.name}.db"))
+        return Verified(f"{location.url}/{manifest.name}.db", *contents)
+
+
+@contextmanager
+def _reserve(data_dir: Path) -> Iterator[None]:
+    """Create the directory and exclude other restores. Afterwards, remove the new directories if they are empty."""
+    with ExitStack() as cleanup:
+        for created in volume.create_directory(data_dir):
+            cleanup.callback(_remove_if_empty, created)
+        descriptor = os.open(data_dir, os.O_RDONLY | os.O_DIRECTORY)
+        cleanup.callback(os.close, descriptor)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise DataExists(f"another restore into {data_dir} is running; wait for it to finish") from None
+        if has_data(data_dir):
+            raise DataExists(f"{data_dir} already contains a broker's data; restore into a new or empty directory")
+        yield
+
+
+def _remove_if_empty(directory: Path) -> None:
+    with suppress(OSError):
+        directory.rmdir()
+
+
+def _prepare(database: Path, now_ms: int, rng: protocol.RandomSource) -> None:
+    """Migrate the copy, requeue its active jobs, and skip the ticks that the original broker may have fired."""
+    connection = drivers.connect(database.absolute())
+    connection.execute("PRAGMA foreign_keys = ON")
+    store = SqlStore(SqliteDatabase(connection), rng=rng)
+    opening = store.start()
+    try:
+        # Each job moves to the front of its queue, so the oldest must be requeued last.
+        leases = sorted(opening.leases, key=lambda lease: -lease.number)
+        active = [commands.LeaseRef(lease.number, lease.created_ms, lease.token) for lease in leases]
+        batch = store.begin(max(now_ms, opening.now_ms))
+        batch.apply([commands.Reap(undelivered=active)], protocol.no_slot)
+        schedulers.skip_past_ticks(batch)
+        batch.commit()
+    finally:
+        store.stop()

@@ -1,0 +1,134 @@
+"""Runs a backup or compaction in a child process, because SQLite cannot be interrupted and libsql holds the GIL.
+
+The child receives its request as a JSON argument, and writes progress reports and one result to stdout as JSON lines.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from anvilmq_broker.backup import create, snapshot
+from anvilmq_broker.backup.errors import BackupError, NoSpace, reporting
+from anvilmq_broker.backup.manifest import Manifest
+from anvilmq_broker.backup.progress import Progress
+from anvilmq_broker.store.db.libsql import readers, volume
+
+
+class Backup(msgspec.Struct, frozen=True, tag=True):
+    """A request for a backup. `keep` is the retention of a scheduled backup, or 0 for a manual one."""
+
+    url: str
+    now_ms: int
+    label: str
+    store_id: str
+    keep: int
+
+
+class Compaction(msgspec.Struct, frozen=True, tag=True):
+    """A request to write a compact copy of the database to `volume.COMPACT_COPY`."""
+
+
+class Result(msgspec.Struct, frozen=True, tag=True):
+    """The outcome of a task. Both `manifest` and `error` are set if only the deletion of old backups failed."""
+
+    manifest: Manifest | None = None
+    error: str = ""
+    no_space: bool = False
+
+
+class Task:
+    """A running child process. `lock` is the descriptor of the data directory's lock."""
+
+    def __init__(self, request: Backup | Compaction, data_dir: Path, lock: int) -> None:
+        self.request = request
+        self._data_dir = data_dir
+        self._child = readers.spawn(__name__, [str(data_dir), msgspec.json.encode(request).decode()], lock)
+        assert self._child.stdout is not None
+        self._output = self._child.stdout
+        os.set_blocking(self._output.fileno(), False)
+        self._partial_line = b""
+        self._progress = Progress("starting")
+        self._result: Result | None = None
+
+    @property
+    def is_copying(self) -> bool:
+        """Whether the child's read transaction is keeping the WAL from being reused."""
+        return bool(self._progress.output_file)
+
+    def progress(self) -> Progress:
+        """Return the latest progress."""
+        progress = self._progress
+        if progress.output_file:
+            with suppress(OSError):
+                size = Path(progress.output_file).stat().st_size
+                return Progress(progress.step, min(size, progress.total_bytes), progress.total_bytes)
+        return progress
+
+    def poll(self) -> Result | None:
+        """Read the child's output without blocking, and return the result if it has exited."""
+        code = self._child.poll()
+        *lines, self._partial_line = (self._partial_line + (self._output.read() or b"")).split(b"\n")
+        for line in lines:
+            message = msgspec.json.decode(line, type=Progress | Result)
+            if isinstance(message, Progress):
+                self._progress = message
+            else:
+                self._result = message
+        if code is None:
+            return None
+        return self._result or Result(error=f"the copying process exited with code {code}; see the broker's log")
+
+    def close(self) -> None:
+        """Kill the child if it is running, and remove its temporary files."""
+        readers.stop(self._child)
+        if isinstance(self.request, Backup):
+            shutil.rmtree(create.staging_path(self._data_dir, self.request.url), ignore_errors=True)
+        volume.remove_temporary_copies(self._data_dir)
+
+
+def _send(message: Progress | Result) -> None:
+    sys.stdout.buffer.write(msgspec.json.encode(message) + b"\n")
+    sys.stdout.buffer.flush()
+
+
+def _run(data_dir: Path, request: Backup | Compaction) -> Result:
+    manifest = None
+    try:
+        if isinstance(request, Compaction):
+            _write_compact_copy(data_dir)
+        else:
+            os.nice(readers.NICE)
+            manifest = create.create_backup(
+                data_dir,
+                request.url,
+                now_ms=request.now_ms,
+                label=request.label,
+                store_id=request.store_id,
+                scheduled=bool(request.keep),
+                on_progress=_send,
+            )
+            if request.keep:
+                create.apply_retention(request.url, manifest, request.keep)
+    except BackupError as error:
+        return Result(manifest, str(error), isinstance(error, NoSpace))
+    return Result(manifest)
+
+
+def _write_compact_copy(data_dir: Path) -> None:
+    target = data_dir / volume.COMPACT_COPY
+    with reporting("compact the database"):
+        volume.create_directory(target.parent)
+        snapshot.copy(data_dir, target, _send)
+        # Flush here, so that the engine does not have to wait for it.
+        volume.flush_file(target)
+
+
+if __name__ == "__main__":
+    _directory, _request = readers.child_arguments()
+    _send(_run(Path(_directory), msgspec.json.decode(_request, type=Backup | Compaction)))

@@ -1,0 +1,55 @@
+"""Checks a backup, or the data directory of a stopped broker."""
+
+from __future__ import annotations
+
+import tempfile
+from contextlib import closing
+from pathlib import Path
+
+import msgspec
+
+from anvilmq_broker.backup import snapshot
+from anvilmq_broker.backup.errors import BackupError, reporting
+from anvilmq_broker.backup.locations.urls import find_backup
+from anvilmq_broker.backup.progress import OnProgress, ignore
+from anvilmq_broker.domain.errors import StartupError
+from anvilmq_broker.store.db.libsql import volume
+
+
+class Verified(msgspec.Struct, frozen=True, rename="camel"):
+    """A database that passed every check. `source` is its path or URL."""
+
+    source: str
+    schema_version: int
+    job_count: int
+
+
+def verify(source: str, on_progress: OnProgress = ignore) -> Verified:
+    """Check a backup or a data directory without changing its data. Raise BackupError if it is unusable."""
+    with reporting(f"verify {source}"):
+        if Path(source, volume.DATABASE).exists():
+            return _verify_data_directory(Path(source), on_progress)
+        location, manifest = find_backup(source)
+        file_name = f"{manifest.name}.db"
+        if location.directory is not None:
+            location.read_database(manifest, on_progress)
+            contents = snapshot.check(location.directory / file_name, on_progress)
+        else:
+            with tempfile.NamedTemporaryFile(prefix="anvilmq-verify-") as download:
+                location.read_database(manifest, on_progress, download)
+                download.flush()
+                contents = snapshot.check(Path(download.name), on_progress)
+        return Verified(f"{location.url}/{file_name}", *contents)
+
+
+def _verify_data_directory(data_dir: Path, on_progress: OnProgress) -> Verified:
+    try:
+        lock = volume.Lock(data_dir, 0)
+    except StartupError as error:
+        if error.reason != "data_folder_in_use":
+            raise
+        raise BackupError(
+            f"a broker is using {data_dir}; stop it, or run `anvilmq admin backup`, which checks a copy of its data"
+        ) from error
+    with closing(lock):
+        return Verified(str(data_dir), *snapshot.check(data_dir / volume.DATABASE, on_progress))

@@ -1,0 +1,74 @@
+"""Messages for storage information, backups, compaction and maintenance mode.
+
+They are all sent as queries, because the engine must handle them between transactions.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+LABEL_PATTERN: Final = r"[A-Za-z0-9._-]{1,63}"
+
+
+class GetStorageInfo(msgspec.Struct, frozen=True, array_like=True, tag=500):
+    """Get disk usage, row counts and the state of backups. Returns StorageInfo."""
+
+    skip_counts: bool = False
+
+
+class StorageInfo(msgspec.Struct, frozen=True, array_like=True, tag=501):
+    """The fields of GetStorageInfoResponse."""
+
+    job_count: int = 0
+    receipt_count: int = 0
+    event_count: int = 0
+    database_bytes: int = 0
+    wal_bytes: int = 0
+    reclaimable_bytes: int = 0
+    disk_free_bytes: int = 0
+    last_backup_at_ms: int = 0
+    last_backup_path: str = ""
+    last_backup_error: str = ""
+    next_backup_at_ms: int = 0
+    operation: str = ""
+    operation_step: str = ""
+    operation_done_bytes: int = 0
+    operation_total_bytes: int = 0
+
+
+class CreateBackup(msgspec.Struct, frozen=True, array_like=True, tag=502):
+    """Write a backup to the configured location. Returns CreatedBackup once it is verified and stored."""
+
+    label: str = ""
+
+
+class CreatedBackup(msgspec.Struct, frozen=True, array_like=True, tag=503):
+    """The fields of CreateBackupResponse."""
+
+    path: str
+    size_bytes: int
+    sha256: str
+    location: str
+
+
+class CompactStorage(msgspec.Struct, frozen=True, array_like=True, tag=504):
+    """Rewrite the database without its unused pages. Returns CompactedStorage."""
+
+
+class CompactedStorage(msgspec.Struct, frozen=True, array_like=True, tag=505):
+    """The disk space that a compaction released."""
+
+    freed_bytes: int
+
+
+class SetMaintenance(msgspec.Struct, frozen=True, array_like=True, tag=506):
+    """Turn maintenance mode on or off. Returns Done."""
+
+    enabled: bool
+    reason: str = ""
+
+
+StorageQuery = GetStorageInfo | CreateBackup | CompactStorage | SetMaintenance
+StorageResult = StorageInfo | CreatedBackup | CompactedStorage

@@ -1,0 +1,91 @@
+"""Rejects or postpones commands while the volume is full or the broker is in maintenance mode."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.engine.iteration import Item, Iteration
+
+RETRY_WRITES_MS: Final = 1_000
+"""How long to wait before writing again to a volume that is completely full."""
+STORAGE_FULL_RETRY_AFTER_MS: Final = 5_000
+_LOW_SPACE: Final = Rejection(
+    "STORAGE_FULL",
+    "not enough disk space for new jobs; expand the volume, or wait for finished jobs to be pruned",
+    retry_after_ms=STORAGE_FULL_RETRY_AFTER_MS,
+)
+_NO_SPACE: Final = msgspec.structs.replace(
+    _LOW_SPACE, message="the broker's disk is full; free some space or expand the volume"
+)
+_CREATES_JOBS: Final = (
+    commands.AddJobs,
+    commands.AddFlows,
+    commands.MergeFlow,
+    commands.RunTemplate,
+    commands.TriggerScheduler,
+)
+_NEEDS_SPACE: Final = (*_CREATES_JOBS, commands.UpsertTemplate, commands.UpsertScheduler, commands.FireDue)
+_MUST_NOT_BE_LOST: Final = (
+    commands.Settle,
+    commands.Report,
+    commands.Reap,
+    commands.FollowClock,
+    commands.ReanchorSchedulers,
+)
+"""Commands that workers and timers do not send again."""
+
+
+def reject_adds(iteration: Iteration, items: list[Item]) -> list[Item]:
+    """Reject client commands that need disk space, skip scheduled runs, and return the remaining items."""
+    return _reject(iteration, items, lambda command: isinstance(command, _NEEDS_SPACE), _LOW_SPACE)
+
+
+def reject_writes(iteration: Iteration, items: list[Item]) -> list[Item]:
+    """Reject commands because nothing can be written, and return those that must be postponed instead."""
+    return _reject(iteration, items, lambda command: not isinstance(command, _MUST_NOT_BE_LOST), _NO_SPACE)
+
+
+def reject_for_maintenance(iteration: Iteration, items: list[Item], reason: str) -> list[Item]:
+    """Reject adds and claims, and return the remaining items."""
+    detail = f" ({reason})" if reason else ""
+    message = f"the broker is in maintenance mode{detail}; wait, or run `anvilmq admin maintenance off`"
+    rejection = Rejection("MAINTENANCE", message, retry_after_ms=1_000)
+    return _reject(iteration, items, lambda command: isinstance(command, (*_CREATES_JOBS, commands.Claim)), rejection)
+
+
+def _reject(
+    iteration: Iteration, items: list[Item], matches: Callable[[commands.Command], bool], rejection: Rejection
+) -> list[Item]:
+    kept = []
+    for item in items:
+        if not matches(item.command):
+            kept.append(item)
+        elif item.peer is not None:
+            iteration.responses.append((item.peer, item.call, rejection))
+    return kept
+
+
+class Postponed:
+    """Unacknowledged commands that are waiting for the database to become writable.
+
+    Attributes:
+        since_ms: The monotonic time at which writing stopped.
+        until_ms: The earliest monotonic time at which to write again.
+        bytes: The size of the commands. It counts towards each iteration's input limit, which keeps it bounded.
+    """
+
+    def __init__(self, since_ms: float, delay_ms: float = 0) -> None:
+        self.since_ms = since_ms
+        self.until_ms = since_ms + delay_ms
+        self.items: list[Item] = []
+        self.reaped: list[str] = []
+        self.bytes = 0
+
+    def add(self, items: list[Item]) -> None:
+        self.items += items
+        self.bytes += sum(len(msgspec.msgpack.encode(item.command)) for item in items)

@@ -1,0 +1,45 @@
+"""Starts child processes that read the database while the engine serves.
+
+A child exits with its parent. It inherits the directory lock, which keeps other brokers out until it has finished.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import signal
+import subprocess
+import sys
+from typing import Final
+
+NICE: Final = 10
+"""Scheduling priority for children that clients are not waiting for."""
+_PR_SET_PDEATHSIG: Final = 1
+
+
+def spawn(module: str, arguments: list[str], lock: int) -> subprocess.Popen[bytes]:
+    """Run a module with its stdout connected to a pipe. The module must begin by calling `child_arguments`."""
+    return subprocess.Popen(
+        [sys.executable, "-P", "-m", module, *arguments, str(os.getpid())],
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        pass_fds=(lock,),
+    )
+
+
+def stop(child: subprocess.Popen[bytes]) -> None:
+    """Kill a child if it is running, and close its pipe."""
+    child.kill()
+    child.wait()
+    assert child.stdout is not None
+    child.stdout.close()
+
+
+def child_arguments() -> list[str]:
+    """Arrange for this process to exit with its parent, and return the arguments given to `spawn`."""
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    *arguments, parent = sys.argv[1:]
+    if os.getppid() != int(parent):
+        sys.exit(1)
+    return arguments

@@ -1,0 +1,36 @@
+"""Verifies and restores backups without a running broker. Importing this requires the `broker` extra."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from anvilmq.cli import exits
+from anvilmq.cli.context import Cli
+from anvilmq.cli.output.steps import Steps
+from anvilmq_broker.backup.errors import BackupError, DataExists
+from anvilmq_broker.backup.progress import Progress
+from anvilmq_broker.backup.restore import restore
+from anvilmq_broker.backup.verify import verify
+from anvilmq_broker.engine.random_source import SystemRandomSource
+
+
+def read_backup(cli: Cli, source: str, data_dir: str | None) -> dict[str, Any]:
+    """Verify a backup, restore it if `data_dir` is set, and return a JSON summary."""
+    with Steps(cli.terminal, cli.clock) as steps:
+
+        def show(progress: Progress) -> None:
+            steps.update(progress.step, progress.done_bytes, progress.total_bytes)
+
+        try:
+            if data_dir is None:
+                result = verify(source, show)
+            else:
+                rng = SystemRandomSource()
+                result = restore(source, Path(data_dir), now_ms=cli.now_ms(), rng=rng, on_progress=show)
+        except BackupError as error:
+            code = exits.CONFLICT if isinstance(error, DataExists) else exits.FAILED
+            raise exits.CommandExit(code, f"error: {error}") from error
+    return dict(msgspec.to_builtins(result))

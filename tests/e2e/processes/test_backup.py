@@ -1,0 +1,52 @@
+"""Backups, restores and compaction with a real broker and the CLI."""
+
+import asyncio
+import shutil
+from pathlib import Path
+
+from tests.e2e.cli.commands import Commands
+from tests.e2e.processes.load import SLOTS, Load
+
+
+def test_broker_starts_from_a_backup_only_if_it_is_intact_and_there_is_no_data(broker, tmp_path):
+    cli, data = Commands(broker.url, tmp_path), tmp_path / "data"
+    broker.settings["ANVILMQ_BACKUP_LOCATION"] = str(tmp_path / "backups")
+    with broker:
+        job = cli.run("add", "mail", "send").out.strip()
+        backup = Path(cli.run("admin", "backup").out.strip())
+    rejected = cli.run("admin", "restore", str(backup), "--data-dir", str(data))
+    assert rejected.code == 4
+    assert "already contains" in rejected.err
+
+    shutil.rmtree(data)
+    intact = backup.read_bytes()
+    backup.write_bytes(intact[:-1])
+    broker.settings["ANVILMQ_RESTORE_FROM"] = str(backup.parent)
+    broker.start(wait=False)
+    assert broker.process.wait(60) == 78
+    assert "is truncated" in broker.tail()
+    assert not data.exists()
+
+    backup.write_bytes(intact)
+    with broker:
+        later_job = cli.run("add", "mail", "send").out.strip()
+    with broker:
+        assert cli.run("job", "list", "-o", "name").out.split() == [later_job, job]
+
+
+async def test_backup_and_compaction_under_load_lose_nothing(broker, tmp_path):
+    cli = Commands(broker.url, tmp_path)
+    with broker:
+        load = Load(broker.url)
+        async with load.app, load.app.worker(queues=["load"], concurrency=SLOTS):
+            producing = asyncio.create_task(load.produce(per_producer=1_000_000))
+            for command in (["backup"], ["compact", "--yes"]):
+                await load.acknowledged(30)
+                result = await asyncio.to_thread(cli.run, "admin", *command)
+                assert result.code == 0, result.err
+            await load.acknowledged(30)
+            load.stop_producing()
+            await producing
+            await load.drained()
+    assert load.history.violations() == []
+    assert cli.run("admin", "verify", "data/backups", "-o", "json").json["jobCount"] >= 30

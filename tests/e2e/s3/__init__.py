@@ -1,0 +1,1 @@
+"""Tests of backups on a real S3 server."""

@@ -1,0 +1,138 @@
+"""The engine runs real backup and compaction processes. It notices their end only when the fake clock advances."""
+
+import asyncio
+import subprocess
+import sys
+
+import pytest
+
+from anvilmq_broker.backup import manager
+from anvilmq_broker.backup.manager import BackupManager, Policy
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages import storage
+from anvilmq_broker.domain.state import State
+from anvilmq_broker.engine.inproc import InprocEngine
+from anvilmq_broker.store.db.libsql import volume
+from tests.support import bundles
+from tests.support.rng import SeededRandom
+from tests.support.store_driver import file_store
+from tests.unit.engine.rig import Rig
+
+HOUR_MS = 3_600_000
+
+
+class FileRig(Rig):
+    def __init__(self, directory, *, later_ms=0, **policy):
+        super().__init__(file_store(directory, rng=SeededRandom()))
+        self.clock.advance(later_ms)
+        self.manager = BackupManager(self.store.database, Policy(**policy), self.clock)
+        self.engine = InprocEngine(self.store, self.clock, held=True, file_tasks=self.manager)
+
+    async def __aexit__(self, *error):
+        self.manager.close()
+        await super().__aexit__(*error)
+
+    async def info(self):
+        return await self.broker.query(storage.GetStorageInfo())
+
+    async def begin(self, query):
+        call = asyncio.ensure_future(self.broker.query(query))
+        await self.engine.settle()
+        return call
+
+    async def finish_task(self):
+        assert (await self.info()).operation
+        await asyncio.to_thread(self.manager._task._child.wait)
+        await self.engine.advance(manager.POLL_MS)
+        return await self.info()
+
+    async def run_scheduled_backup(self):
+        self.clock.advance((await self.info()).next_backup_at_ms - self.clock.wall_ms())
+        return await self.finish_task()
+
+    async def waste_space(self):
+        for job in await self.add(*[bundles.new_job("large", data=bytes(1 << 20))] * 3):
+            await self.broker.submit(commands.DeleteJob(job))
+
+
+async def test_schedule_keeps_the_newest_backups_and_catches_up_after_downtime(tmp_path):
+    async with FileRig(tmp_path, schedule="@hourly", keep=1) as rig:
+        first = await rig.run_scheduled_backup()
+        assert first.next_backup_at_ms == first.last_backup_at_ms + HOUR_MS
+    async with FileRig(tmp_path, schedule="@hourly", keep=1, later_ms=5 * HOUR_MS) as rig:
+        assert rig.metric("anvilmq_backup_last_success_timestamp_seconds") == first.last_backup_at_ms / 1000
+        second = await rig.finish_task()
+    assert second.last_backup_at_ms > first.last_backup_at_ms
+    assert [path.name for path in tmp_path.glob("backups/*.db")] == [second.last_backup_path]
+
+
+async def test_failed_scheduled_backup_is_reported_and_retried(tmp_path):
+    (tmp_path / "backups").touch()
+    async with FileRig(tmp_path, schedule="@daily") as rig:
+        info = await rig.run_scheduled_backup()
+        assert "Not a directory" in info.last_backup_error
+        assert (info.last_backup_at_ms, rig.metric("anvilmq_backup_failures_total")) == (0, 1)
+        assert info.next_backup_at_ms == rig.clock.wall_ms() + manager.RETRY_MS
+        (tmp_path / "backups").unlink()
+        info = await rig.run_scheduled_backup()
+        assert info.last_backup_at_ms
+        assert not info.last_backup_error
+
+
+async def test_only_one_backup_runs_and_its_death_is_reported(tmp_path):
+    async with FileRig(tmp_path) as rig:
+        call = await rig.begin(storage.CreateBackup())
+        assert (await rig.broker.query(storage.CreateBackup())).reason == "OVERLOADED"
+        rig.manager._task._child.kill()
+        await rig.finish_task()
+        assert call.result().reason == "STORAGE_OPERATION_FAILED"
+
+
+async def test_settlement_during_compaction_is_written_to_the_new_file(tmp_path):
+    async with FileRig(tmp_path) as rig:
+        worker, job = await rig.working(), await rig.add_one()
+        await rig.waste_space()
+        assert (await rig.broker.query(storage.CompactStorage())).reason == "MAINTENANCE_REQUIRED"
+        await rig.broker.query(storage.SetMaintenance(enabled=True))
+        compaction = await rig.begin(storage.CompactStorage())
+        settlement = rig.broker.ask(commands.Settle([bundles.complete(worker.deliveries[0])]))
+        assert await rig.renew(*worker.deliveries) == []
+        assert await rig.state(job) is State.ACTIVE
+        assert not settlement.done()
+        await rig.finish_task()
+        assert (await compaction).freed_bytes >= 3 << 20
+        assert not (await settlement).rejected
+    async with FileRig(tmp_path) as rig:
+        assert await rig.state(job) is State.COMPLETED
+
+
+async def test_file_is_not_replaced_while_another_program_has_it_open(tmp_path):
+    code = "import sqlite3, sys; db = sqlite3.connect(sys.argv[1], uri=True); print(*db.execute('PRAGMA user_version')); sys.stdin.read()"
+    command = [sys.executable, "-uc", code, f"{(tmp_path / volume.DATABASE).as_uri()}?mode=ro"]
+    async with FileRig(tmp_path) as rig:
+        job = await rig.add_one()
+        with await asyncio.to_thread(
+            subprocess.Popen, command, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        ) as reader:
+            assert reader.stdout.readline()
+            await rig.broker.query(storage.SetMaintenance(enabled=True))
+            compaction = await rig.begin(storage.CompactStorage())
+            await rig.finish_task()
+        assert "another program" in (await compaction).message
+        assert await rig.state(job) is State.WAITING
+
+
+@pytest.mark.parametrize("interrupted", [False, True])
+async def test_idle_broker_reclaims_space_without_losing_a_write(tmp_path, monkeypatch, interrupted):
+    monkeypatch.setattr(manager, "MIN_RECLAIMABLE_BYTES", 1 << 20)
+    async with FileRig(tmp_path) as rig:
+        await rig.waste_space()
+        await rig.engine.advance(manager.IDLE_MS)
+        if interrupted:
+            await asyncio.to_thread(rig.manager._task._child.wait)
+            await rig.add_one()
+            assert not (await rig.info()).operation
+            await rig.engine.advance(manager.RETRY_MS)
+        assert (await rig.finish_task()).database_bytes < 1 << 20
+        assert len(rig.store.export()["jobs"]) == interrupted
+        assert not (tmp_path / volume.STAGING).exists()

@@ -1,0 +1,186 @@
+"""Backups of an open database can be verified and restored, and bad ones change nothing."""
+
+import hashlib
+import json
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from anvilmq_broker.backup import history
+from anvilmq_broker.backup.create import apply_retention, create_backup
+from anvilmq_broker.backup.errors import BackupError, DataExists, NoSpace
+from anvilmq_broker.backup.restore import restore
+from anvilmq_broker.backup.verify import verify
+from anvilmq_broker.domain import commands
+from anvilmq_broker.store.db.libsql import drivers, volume
+from anvilmq_broker.store.db.sqlite.stdlib import StdlibConnection
+from tests.support import bundles
+from tests.support.clock import FakeClock
+from tests.support.rng import SeededRandom
+from tests.support.rules import rule
+from tests.support.store_driver import StoreDriver, file_store
+
+
+class Site:
+    """An open store, its backup directory and a place to restore it."""
+
+    def __init__(self, root):
+        self.data, self.backups, self.target = root / "data", root / "it's #1?", root / "new/data"
+        self.clock = FakeClock()
+        self.opened = []
+        self.live = self.open(self.data)
+
+    def open(self, directory):
+        self.opened.append(
+            StoreDriver(lambda: file_store(directory, rng=SeededRandom(), connect=drivers.connect), self.clock)
+        )
+        return self.opened[-1]
+
+    def back_up(self, **options):
+        self.clock.advance(1)
+        return create_backup(self.data, str(self.backups), now_ms=self.clock.wall_ms(), **options)
+
+    def restore(self, source=None, **options):
+        return restore(
+            str(source or self.backups), self.target, now_ms=self.clock.wall_ms(), rng=SeededRandom(), **options
+        )
+
+
+@pytest.fixture
+def site(tmp_path, request, monkeypatch):
+    if getattr(request, "param", "") == "sqlite3":
+        monkeypatch.setattr(drivers, "connect", StdlibConnection)
+    site = Site(tmp_path)
+    yield site
+    for driver in site.opened:
+        driver.store.stop()
+
+
+def contents(directory):
+    return {path: path.is_file() and path.read_bytes() for path in directory.rglob("*")}
+
+
+@rule("8.1")
+@pytest.mark.parametrize("site", ["default", "sqlite3"], indirect=True)
+def test_newest_backup_restores_exactly_the_rows_it_was_taken_with(site):
+    site.back_up()
+    site.live.add(*(bundles.new_job(key=f"key-{n}", data=bytes([n]) * 5000) for n in range(20)))
+    site.live.settle(bundles.complete(site.live.start(), b"result"))
+    expected = site.live.rows()
+    site.back_up(store_id="original")
+    site.live.add_one()
+    files = contents(site.backups)
+    assert verify(str(site.backups)).job_count == site.restore().job_count == 20
+    assert site.open(site.target).rows() == expected
+    assert history.load(site.target).store_id == "original"
+    assert contents(site.backups) == files
+
+
+@rule("8.2")
+def test_restore_requeues_active_jobs_in_order_and_ends_their_leases(site):
+    jobs = site.live.add(bundles.new_job(), bundles.new_job(), bundles.new_job())
+    first, _ = site.live.start(), site.live.start()
+    site.back_up()
+    site.restore()
+    restored = site.open(site.target)
+    assert [error.reason for error in restored.settle(bundles.complete(first)).rejected] == ["LEASE_LOST"]
+    deliveries = [restored.start() for _ in jobs]
+    assert [(bundles.ref(delivery), delivery.attempt) for delivery in deliveries] == [(job, 1) for job in jobs]
+
+
+@rule("8.2")
+def test_restore_skips_ticks_since_the_backup(site):
+    site.live.send(commands.UpsertScheduler("often", commands.SchedulerSpec(every_ms=1_000, job=bundles.new_job())))
+    site.back_up()
+    site.clock.advance(60_000)
+    site.restore()
+    (timer,) = site.open(site.target).opening.ticks
+    assert 0 < timer.due_ms - site.clock.wall_ms() <= 1_000
+
+
+def edit_with_valid_checksum(path, sql):
+    with closing(sqlite3.connect(path)) as connection:
+        connection.executescript(sql)
+    manifest, data = path.with_suffix(".json"), path.read_bytes()
+    changes = {"sha256": hashlib.sha256(data).hexdigest(), "sizeBytes": len(data)}
+    manifest.write_text(json.dumps(json.loads(manifest.read_text()) | changes))
+
+
+DAMAGE = {
+    "truncated": lambda path: path.write_bytes(path.read_bytes()[:-4096]),
+    "checksum": lambda path: path.write_bytes(path.read_bytes().replace(b"payload", b"PAYLOAD")),
+    "No such file": lambda path: path.unlink(),
+    "needs both": lambda path: path.with_suffix(".json").unlink(),
+    "not a valid backup manifest": lambda path: path.with_suffix(".json").write_bytes(b'{"name": "\xff"'),
+    "job_without_body": lambda path: edit_with_valid_checksum(path, "DELETE FROM job_bodies"),
+    "foreign key": lambda path: edit_with_valid_checksum(path, "INSERT INTO job_progress VALUES (99, '1')"),
+    "schema 999": lambda path: edit_with_valid_checksum(path, "PRAGMA user_version = 999"),
+}
+
+
+@rule("8.2")
+@pytest.mark.parametrize("message", DAMAGE)
+def test_damaged_backup_is_rejected_without_creating_anything(site, message):
+    site.live.add_one(data=b"payload")
+    path = site.backups / f"{site.back_up().name}.db"
+    DAMAGE[message](path)
+    with pytest.raises(BackupError, match=message):
+        verify(str(path))
+    with pytest.raises(BackupError, match=message):
+        site.restore(path)
+    assert not site.target.parent.exists()
+
+
+@rule("8.2")
+def test_restore_over_existing_data_changes_nothing(site):
+    site.back_up()
+    site.live.add_one()
+    site.live.store.stop()
+    site.target, before = site.data, contents(site.data)
+    with pytest.raises(DataExists):
+        site.restore()
+    assert contents(site.data) == before
+
+
+def test_restore_does_not_replace_a_broker_that_starts_meanwhile(site):
+    def start_broker(progress):
+        if progress.step == "checking":
+            site.open(site.target).add_one()
+
+    site.back_up()
+    with pytest.raises(BackupError, match="not empty"):
+        site.restore(on_progress=start_broker)
+    assert sum(site.opened[-1].reopen().counts.values()) == 1
+
+
+def test_data_directory_is_verified_only_when_its_broker_has_stopped(site):
+    site.live.add_one()
+    with pytest.raises(BackupError, match="a broker is using"):
+        verify(str(site.data))
+    site.live.store.stop()
+    assert verify(str(site.data)).job_count == 1
+
+
+@rule("8.1")
+def test_inconsistent_database_is_not_published(site):
+    site.live.add_one()
+    site.live.store.database.execute("DELETE FROM job_bodies")
+    with pytest.raises(BackupError, match="damaged"):
+        site.back_up()
+    assert contents(site.backups) == {}
+
+
+def test_backup_does_not_use_the_space_that_the_broker_needs(site, monkeypatch):
+    monkeypatch.setattr(volume, "space", lambda _: (128 << 20, 1 << 30))
+    with pytest.raises(NoSpace, match="only 128 MiB is free"):
+        site.back_up()
+    assert contents(site.backups) == {}
+
+
+@rule("8.1")
+def test_retention_spares_manual_backups_and_other_databases(site):
+    spared = [site.back_up(store_id="ours", label="scheduled"), site.back_up(store_id="lost", scheduled=True)]
+    ours = [site.back_up(store_id="ours", scheduled=True) for _ in range(4)]
+    apply_retention(str(site.backups), ours[-1], keep=2)
+    assert {path.stem for path in site.backups.iterdir()} == {backup.name for backup in spared + ours[2:]}

@@ -1,0 +1,78 @@
+"""Maintenance mode and a completely full disk."""
+
+import pytest
+
+from anvilmq_broker.domain import commands, errors
+from anvilmq_broker.domain.messages.storage import SetMaintenance
+from anvilmq_broker.domain.state import State
+from anvilmq_broker.engine.admission import RETRY_WRITES_MS
+from tests.support import bundles
+from tests.support.rules import rule
+from tests.unit.engine.rig import Rig
+from tests.unit.engine.test_failures import FailingStore
+
+
+@rule("8.3")
+async def test_maintenance_stops_new_work_but_lets_running_jobs_finish():
+    async with Rig() as rig:
+        worker = await rig.working(credit=1)
+        running, waiting = await rig.add_one(), await rig.add_one()
+        await rig.broker.query(SetMaintenance(enabled=True, reason="new disk"))
+        await rig.broker.submit(
+            commands.UpsertScheduler("s", commands.SchedulerSpec(every_ms=5_000, job=bundles.new_job()))
+        )
+        worker.credit(10)
+        for command in (commands.AddJobs([bundles.new_job()]), commands.Claim(bundles.identity(), [bundles.QUEUE], 1)):
+            error = await rig.broker.submit(command)
+            assert error.reason == "MAINTENANCE"
+            assert "new disk" in error.message
+        await rig.settle(bundles.complete(worker.deliveries[0]))
+        await rig.engine.advance(16_000)
+        assert (await rig.state(running), await rig.state(waiting)) == (State.COMPLETED, State.WAITING)
+        assert sum(rig.store.counts().values()) == 2
+        await rig.broker.query(SetMaintenance(enabled=False))
+        await rig.engine.advance(1_000)
+        assert len(worker.deliveries) == 3
+
+
+def fill(store, where):
+    def fail(step, _detail):
+        if step == where:
+            raise errors.StorageFull("database or disk is full")
+
+    store.fail = fail
+
+
+@rule("8.4")
+@pytest.mark.parametrize("where", ["begin", "apply", "commit"])
+async def test_engine_reports_a_full_disk_and_resumes_without_losing_a_settlement(where):
+    store = FailingStore()
+    async with Rig(store) as rig:
+        worker = await rig.working(credit=1)
+        running, waiting = await rig.add_one(), await rig.add_one()
+        fill(store, where)
+        settlement = rig.broker.ask(commands.Settle([bundles.complete(worker.deliveries[0])]))
+        await rig.engine.settle()
+        worker.credit(1)
+        writes = [rig.broker.ask(commands.DeleteJob(waiting)), rig.broker.ask(commands.AddJobs([bundles.new_job()]))]
+        await rig.engine.advance(45_000)
+        assert [write.result().reason for write in writes] == ["STORAGE_FULL"] * 2
+        assert await rig.state(running) is State.ACTIVE
+        assert not settlement.done()
+        fill(store, "nowhere")
+        await rig.engine.advance(RETRY_WRITES_MS)
+        assert not settlement.result().rejected
+        assert await rig.state(running) is State.COMPLETED
+        assert [bundles.ref(delivery) for delivery in worker.deliveries] == [running, waiting]
+
+
+async def test_lease_that_expires_on_a_full_disk_is_requeued_later():
+    store = FailingStore()
+    async with Rig(store) as rig:
+        await rig.working(credit=1)
+        job = await rig.add_one()
+        fill(store, "commit")
+        await rig.engine.advance(35_000)
+        fill(store, "nowhere")
+        await rig.engine.advance(RETRY_WRITES_MS)
+        assert await rig.state(job) is State.WAITING
