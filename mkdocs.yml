@@ -36,6 +36,7 @@ nav:
       - tutorial/flows.md
   - Jobs and workers:
       - howto/schedule-jobs.md
+      - howto/groups.md
       - howto/retries.md
       - howto/queues.md
       - howto/idempotency.md

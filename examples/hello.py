@@ -1,4 +1,4 @@
-"""A small shop with a producer, a worker, a schedule and a flow. Start it with `make run`."""
+"""A small shop with a producer, a worker, ordered groups, a schedule and a flow. Start it with `make run`."""
 
 from __future__ import annotations
 
@@ -49,6 +49,13 @@ async def ship(job: Job, number: int) -> None:
     print(f"shipment {number}: {', '.join(boxes)} shipped")
 
 
+@app.job(queue="orders")
+async def bill(job: Job, step: str) -> None:
+    """Run one billing step. The first is slow, but the others wait for it because they are in the same group."""
+    await asyncio.sleep(0.3 if step == "authorized" else 0)
+    print(f"group {job.group_id}: {step}")
+
+
 async def produce() -> None:
     """Add two orders per second. The idempotency key makes it safe to add an order twice."""
     goods = itertools.cycle(["anvil", "hammer", "pair of tongs"])
@@ -56,6 +63,9 @@ async def produce() -> None:
         order = Order(number, next(goods), quantity=1 + number % 3)
         await pack.add(order, idempotency_key=f"order-{number}")
         await thank.add(order, delay="2s")
+        if number % 6 == 1:
+            steps = ("authorized", "charged", "invoiced")
+            await app.add_bulk(bill.spec(step, group_id=f"customer-{n}") for n in (1, 2) for step in steps)
         if number % 6 == 0:
             parts = {
                 item: pack.spec(Order(number * 100 + index, item)) for index, item in enumerate(["anvil", "stand"])

@@ -47,6 +47,8 @@ if TYPE_CHECKING:
     from anvilmq.flows import FlowHandle as FlowHandle
     from anvilmq.flows import FlowTree as FlowTree
     from anvilmq.flows import Merged as Merged
+    from anvilmq.groups import Group as Group
+    from anvilmq.groups import GroupInfo as GroupInfo
     from anvilmq.handles import Handle as Handle
     from anvilmq.jobs import JobDef as JobDef
     from anvilmq.jobs import JobRef as JobRef
@@ -99,6 +101,7 @@ _MODULES = {
     "middleware": ("Middleware",),
     "options": ("exponential", "fixed"),
     "outcomes": ("AwaitChildren", "Fail", "Release", "Retry"),
+    "groups": ("Group", "GroupInfo"),
     "queues": ("Queue", "QueueInfo"),
     "rate_limits": ("RateLimit",),
     "schedules": ("SchedulePreview", "Scheduler"),

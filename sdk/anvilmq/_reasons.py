@@ -49,6 +49,7 @@ def explain_wait(job: types.Job, now_ms: int) -> str:
         worker=wait.holder_worker_id or "another worker",
         queue=job.queue,
         ahead=_ahead(wait.jobs_ahead),
+        stopped=f"halted because job {wait.holder_job_id} failed" if wait.holder_job_id else "paused",
         children=wait.pending_children,
         whose="its group's" if wait.by_group else "the queue's",
     )
@@ -86,7 +87,7 @@ _WAIT_MESSAGES: Final[dict[int, str]] = {
     types.WAIT_REASON_QUEUE_PAUSED: "the queue is paused (resume it with `anvilmq queue resume {queue}`)",
     types.WAIT_REASON_GROUP_BUSY: "job {job} from the same group is running on {worker}",
     types.WAIT_REASON_GROUP_BACKOFF: "job {job} is waiting ahead of it in the same group",
-    types.WAIT_REASON_GROUP_PAUSED: "its group is paused, or halted by job {job}",
+    types.WAIT_REASON_GROUP_PAUSED: "its group is {stopped} (continue with `anvilmq group resume`)",
     types.WAIT_REASON_RATE_LIMITED: "{whose} rate limit has been reached",
     types.WAIT_REASON_CONCURRENCY: "the queue's concurrency limit has been reached ({ahead} ahead of it)",
     types.WAIT_REASON_DELAY: "not due",

@@ -506,6 +506,38 @@ class Admin:
         """Return a page of flow templates, sorted by name and without their job trees."""
         return await self._call(template.ListFlowTemplatesResponse, request, timeout_s)
 
+    # Groups
+
+    async def list_groups(
+        self, request: queue.ListGroupsRequest, *, timeout_s: float | None = None
+    ) -> queue.ListGroupsResponse:
+        """Return a page of a queue's groups, sorted by ID. Only an empty page token marks the last page."""
+        return await self._call(queue.ListGroupsResponse, request, timeout_s)
+
+    async def get_group(
+        self, request: queue.GetGroupRequest, *, timeout_s: float | None = None
+    ) -> queue.GetGroupResponse:
+        """Return a group that has unfinished jobs or settings."""
+        return await self._call(queue.GetGroupResponse, request, timeout_s)
+
+    async def update_group(
+        self, request: queue.UpdateGroupRequest, *, timeout_s: float | None = None
+    ) -> queue.UpdateGroupResponse:
+        """Change the group limits that the request sets."""
+        return await self._call(queue.UpdateGroupResponse, request, timeout_s)
+
+    async def pause_group(
+        self, request: queue.PauseGroupRequest, *, timeout_s: float | None = None
+    ) -> queue.PauseGroupResponse:
+        """Stop delivering a group's jobs."""
+        return await self._call(queue.PauseGroupResponse, request, timeout_s)
+
+    async def resume_group(
+        self, request: queue.ResumeGroupRequest, *, timeout_s: float | None = None
+    ) -> queue.ResumeGroupResponse:
+        """Resume a paused or halted group."""
+        return await self._call(queue.ResumeGroupResponse, request, timeout_s)
+
     # Queues
 
     async def list_queues(

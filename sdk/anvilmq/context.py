@@ -98,6 +98,11 @@ class Job:
         return self._attempt.delivery.group_id or None
 
     @property
+    def order_key(self) -> int | None:
+        """The job's position in its group, in Unix milliseconds, or None if it has no group."""
+        return self._attempt.delivery.order_key if self.group_id else None
+
+    @property
     def flow_id(self) -> str | None:
         """The ID of the flow's root job, or None if the job is not in a flow."""
         return self._attempt.delivery.flow_id or None

@@ -233,6 +233,12 @@ class JobNotFound(NotFound):
     reason = "JOB_NOT_FOUND"
 
 
+class GroupNotFound(NotFound):
+    """The group has no unfinished jobs and no settings."""
+
+    reason = "GROUP_NOT_FOUND"
+
+
 class QueueNotFound(NotFound):
     """The queue does not exist."""
 

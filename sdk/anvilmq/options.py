@@ -118,8 +118,8 @@ class SpecOptions(JobOptions, total=False):
         run_at: The earliest time at which the job can run, as a timezone-aware datetime.
         lifo: Put the job ahead of other jobs with the same priority.
         idempotency_key: A non-empty key. Adding the same job with the same key again returns the existing job.
-        group_id: Reserved for ordered groups. This version of the broker rejects it.
-        order_key: Reserved for the job's position in a group, as a datetime or Unix milliseconds.
+        group_id: Jobs in a queue that share this ID run one at a time, in order. It can be up to 255 bytes long.
+        order_key: The job's position in its group, as a datetime or Unix milliseconds. Defaults to the arrival time.
         expires_at: Cancel the job if it has not started by this time. It cannot be combined with `expires_after`.
     """
 
@@ -230,6 +230,8 @@ def _string_map(value: object) -> dict[str, object]:
 
 
 def _order_key(key: object) -> int:
+    if isinstance(key, bool) or not isinstance(key, int | datetime):
+        raise TypeError(f"must be a datetime or an integer in Unix milliseconds, got {key!r}")
     return key if isinstance(key, int) else _values.instant_ms(key)
 
 

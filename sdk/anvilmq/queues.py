@@ -12,6 +12,7 @@ from anvilmq._producer.client import Client
 from anvilmq._protocols import App
 from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq.durations import Duration
+from anvilmq.groups import Group, GroupInfo, list_groups
 from anvilmq.queue_settings import QueueSettings
 from anvilmq.schedules import Owner
 from anvilmq_proto.v1 import queue_service_pb2 as pb
@@ -175,6 +176,24 @@ class Queue:
         """Blocking version of `metrics`, for code that is not running in an event loop."""
         forbid_on_loop("metrics")
         return self._app.client.run(self._metrics, since, step).result()
+
+    def group(self, group_id: str) -> Group:
+        """Return a reference to one of the queue's groups, without contacting the broker."""
+        return Group(self._app, self.name, group_id)
+
+    async def groups(self, *, prefix: str = "", blocked: bool = False) -> list[GroupInfo]:
+        """Return the groups that have unfinished jobs or settings, sorted by ID. An unknown queue has none.
+
+        Args:
+            prefix: Only include IDs that start with this text.
+            blocked: Only include groups that cannot start their next job.
+        """
+        return await self._app.client.run(list_groups, self.name, prefix, blocked)
+
+    def groups_sync(self, *, prefix: str = "", blocked: bool = False) -> list[GroupInfo]:
+        """Blocking version of `groups`, for code that is not running in an event loop."""
+        forbid_on_loop("groups")
+        return self._app.client.run(list_groups, self.name, prefix, blocked).result()
 
     async def _info(self, client: Client) -> QueueInfo:
         return _to_info((await client.call(pb.GetQueueResponse, pb.GetQueueRequest(queue=self.name))).queue)

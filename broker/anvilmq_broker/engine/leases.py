@@ -94,7 +94,7 @@ class Leases:
             number = -int(-expires // BUCKET_MS)
             lease = Lease(
                 token, delivery.number, delivery.created_ms, delivery.queue, worker_id, slot.claim_id, lease_ms, expires,
-                number, delivery.node is not None,
+                number, delivery.node is not None or delivery.group_id != "",
             )  # fmt: skip
             by_token[token] = by_job[lease.number] = lease
             held = by_worker.get(worker_id)

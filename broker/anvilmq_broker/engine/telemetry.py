@@ -263,7 +263,12 @@ class Telemetry:
         return [family.family() for family in families]
 
     def _group_gauge(self, counts: dict[tuple[str, GroupState], int]) -> Gauge:
-        gauge = Gauge("anvilmq_groups", "Current number of groups in each state.", "queue", "state")
+        gauge = Gauge(
+            "anvilmq_groups",
+            "Number of groups that are ready, busy, delayed, paused, halted or no_backlog, as of their last change.",
+            "queue",
+            "state",
+        )
         for (queue, state), number in counts.items():
             gauge.add((self._queues(queue), state.name.lower()), number)
         return gauge

@@ -17,6 +17,7 @@ from anvilmq.cli.commands import (
     events,
     flow_templates,
     flows,
+    groups,
     jobs,
     load,
     queues,
@@ -74,6 +75,7 @@ def build_app() -> typer.Typer:
     register(app, "load", load.load)
     app.add_typer(_jobs(), name="job")
     app.add_typer(_queues(), name="queue")
+    app.add_typer(_job_groups(), name="group")
     app.add_typer(_workers(), name="worker")
     app.add_typer(_flows(), name="flow")
     app.add_typer(_schedules(), name="schedule")
@@ -109,6 +111,17 @@ def _queues() -> typer.Typer:
     register(group, "pause", queues.pause)
     register(group, "resume", queues.resume)
     register(group, "limit-for", queues.limit_for)
+    return group
+
+
+def _job_groups() -> typer.Typer:
+    group = _group("Inspect, pause and limit groups of ordered jobs.")
+    register(group, "list", groups.list_groups)
+    register(group, "get", groups.get_group)
+    register(group, "set", groups.set_group)
+    register(group, "pause", groups.pause)
+    register(group, "resume", groups.resume)
+    register(group, "limit-for", groups.limit_for)
     return group
 
 

@@ -54,6 +54,13 @@ def test_make_run_starts_the_sample_program() -> None:
 @pytest.mark.parametrize("sig", [signal.SIGINT, signal.SIGTERM])
 def test_example_runs_jobs_and_cleans_up(hello: subprocess.Popen[str], sig: signal.Signals, tmp_path: Path) -> None:
     first = _read_until(hello, r"shipment 6: box-600, box-601 shipped")
+    if "customer-1: invoiced" not in first:
+        first += _read_until(hello, "customer-1: invoiced")
+    assert re.findall(r"group customer-1: (authorized|charged|invoiced)", first)[:3] == [
+        "authorized",
+        "charged",
+        "invoiced",
+    ]
     assert re.search(r"Metrics: http://127\.0\.0\.1:\d+/metrics", first)
     children = _children(hello.pid)
     hello.send_signal(sig)

@@ -116,6 +116,16 @@ def test_completion_of_a_flow_job_is_written_immediately(child: bool) -> None:
     assert harness.is_acknowledged
 
 
+def test_completion_of_a_grouped_job_is_written_immediately() -> None:
+    harness = LingerHarness()
+    harness.send(commands.AddJobs([bundles.new_job(group_id="g")]), 3)
+    harness.engine.step()
+    assert len(harness.delivered()) == 2
+    (_, grouped) = [reply for _, reply in harness.resume if isinstance(reply, commands.Deliveries)]
+    harness.settle(bundles.complete(grouped.deliveries[0]))
+    assert harness.is_acknowledged
+
+
 def test_lost_lease_is_reported_immediately() -> None:
     harness = LingerHarness()
     stale = commands.Settlement(harness.running.number, harness.running.created_ms, "no-such-token", 1)

@@ -75,6 +75,11 @@ IN_QUEUE_Q: dict[str, Message] = {
     "FlowTemplateService/GetFlowTemplate": flow_template_service_pb2.GetFlowTemplateRequest(name="report"),
     "FlowTemplateService/DeleteFlowTemplate": flow_template_service_pb2.DeleteFlowTemplateRequest(name="report"),
     "FlowTemplateService/RunFlowTemplate": flow_template_service_pb2.RunFlowTemplateRequest(template="report"),
+    "QueueService/ListGroups": queue_service_pb2.ListGroupsRequest(queue="q"),
+    "QueueService/GetGroup": queue_service_pb2.GetGroupRequest(queue="q", group_id="g"),
+    "QueueService/UpdateGroup": queue_service_pb2.UpdateGroupRequest(queue="q", group_id="g"),
+    "QueueService/PauseGroup": queue_service_pb2.PauseGroupRequest(queue="q", group_id="g"),
+    "QueueService/ResumeGroup": queue_service_pb2.ResumeGroupRequest(queue="q", group_id="g"),
     "QueueService/GetQueue": queue_service_pb2.GetQueueRequest(queue="q"),
     "QueueService/UpdateQueue": queue_service_pb2.UpdateQueueRequest(queue="q"),
     "QueueService/ApplyQueue": queue_service_pb2.ApplyQueueRequest(queue="q"),
@@ -147,6 +152,8 @@ async def populated(harness, method):
     if "Promote" in method:
         await harness.admin.call("DrainQueue", queue="q")
         await harness.admin.call("UpdateJob", job_id=JOB_ID, delay_ms=1_000)
+    if "Group" in method:
+        await harness.add(group_id="g")
     if "Retry" in method:
         await harness.admin.call("CancelFlow", flow_id=JOB_ID)
     async with Streaming(harness.admin, "WorkerService/Work") as stream:

@@ -44,3 +44,31 @@ async def test_template_parameter_selects_the_group_and_cannot_be_empty(harness)
     error = await harness.rejection("RunFlowTemplate", template="t", parameters_json='{"tenant": ""}')
     assert "group_id: must not be empty" in error.message
     assert [delivery.group_id for delivery in await harness.claim(9)] == ["a", "b"]
+
+
+@pytest.mark.parametrize(
+    ("method", "request_for", "starts"),
+    [
+        ("PromoteJob", lambda head: {"job_id": head}, "head"),
+        ("UpdateJob", lambda head: {"job_id": head, "delay_ms": 0, "priority": 9}, "head"),
+        ("PromoteJobs", lambda _: {"filter": GROUP}, "head"),
+        ("CancelJobs", lambda _: {"filter": GROUP | {"name": "head"}}, "next"),
+        ("DeleteJobs", lambda _: {"filter": GROUP | {"states": ["JOB_STATE_DELAYED"]}}, "next"),
+        ("CleanQueue", lambda _: GROUP | {"states": ["JOB_STATE_DELAYED"]}, "next"),
+    ],
+)
+async def test_changing_a_delayed_head_unblocks_only_its_group(harness, method, request_for, starts):
+    for group_id in ("other", "g"):
+        (head,) = await harness.add(name="head", group_id=group_id, delay_ms=60_000)
+        await harness.add(2, name="next", group_id=group_id)
+    await harness.call(method, **request_for(head))
+    assert [(job.group_id, job.name) for job in await harness.claim(9)] == [("g", starts)]
+
+
+async def test_jobs_that_are_retried_by_filter_run_in_their_original_order(harness):
+    added = await harness.add(3, group_id="g")
+    for _ in range(2):
+        await harness.settle(*await harness.claim(9), "FAIL", non_retryable=True)
+    await harness.call("RetryJobs", filter=GROUP | {"states": ["JOB_STATE_FAILED"]})
+    assert (await harness.call("GetGroup", **GROUP)).group.pending == 3
+    assert [job.job_id for job in await harness.claim(9)] == added[:1]

@@ -28,6 +28,7 @@ class FilterFlags(TypedDict):
     ]
     name: Annotated[str | None, option("--name NAME", "Match jobs with this name.")]
     label: Annotated[list[str] | None, option("--label KEY=VALUE", "Match jobs with this label. Can be repeated.")]
+    group_id: Annotated[str | None, option("--group-id ID", "Match jobs in this group.")]
     scheduler: Annotated[str | None, option("--scheduler NAME", "Match jobs created by this schedule.")]
     since: Annotated[str | None, option("--since DURATION", "Match jobs newer than this age, such as 2h.")]
     before: Annotated[str | None, option("--before DURATION", "Match jobs older than this age, such as 7d.")]
@@ -49,6 +50,7 @@ def from_flags(flags: FilterFlags, now_ms: int) -> JobFilter:
     return JobFilter(
         queue=flags["queue"] or "",
         name=flags["name"] or "",
+        group_id=values.group_id(flags["group_id"]),
         scheduler=flags["scheduler"] or "",
         states=[values.enum_name("--state", types_pb2.JobState, state) for state in _states(flags)],
         labels=values.pairs("--label", flags["label"]),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import binascii
 import enum
+import re
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Annotated, Any, TypedDict, TypeVar
@@ -53,7 +54,13 @@ class _SpecFlags(TypedDict):
         ),
     ]
     group_id: Annotated[
-        str | None, option("--group-id ID", "Reserved for ordered job groups, which are not supported yet.")
+        str | None, option("--group-id ID", "Run one at a time and in order with the other jobs that have this ID.")
+    ]
+    order_key: Annotated[
+        str | None,
+        option(
+            "--order-key TIME", "Position in the group, as a time or Unix milliseconds. Defaults to the arrival time."
+        ),
     ]
     label: Annotated[list[str] | None, option("--label KEY=VALUE", "Label for filtering jobs. Can be repeated.")]
     header: Annotated[
@@ -157,6 +164,10 @@ def _to_sdk_option(name: str, flag: str, value: Any) -> tuple[str, Any]:
             return name, value.value.replace("-", "_")
         case "idempotency_key":
             return name, values.key(flag, value)
+        case "group_id":
+            return name, values.group_id(value)
+        case "order_key":
+            return name, int(value) if re.fullmatch(r"-?[0-9]{1,19}", value) else times.timestamp_ms(flag, value)
         case "backoff":
             return name, _backoff(flag, value)
         case _:

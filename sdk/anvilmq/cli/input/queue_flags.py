@@ -73,14 +73,19 @@ def to_config(flags: QueueFlags, current_defaults: JobPolicy | None = None) -> Q
     try:
         config = queue_settings.to_message(values)
     except (TypeError, ValueError) as error:
-        name, _, problem = str(error).partition(": ")
-        raise UsageError(_flag_for(name), problem) from error
+        raise usage_error(error) from error
     if policy or flags["clear_defaults"]:
         spec = JobSpec(policy=current_defaults)
         job_specs.from_flags(spec, policy)
         config.defaults.SetInParent()
         config.defaults.MergeFrom(spec.policy)
     return config
+
+
+def usage_error(error: TypeError | ValueError) -> UsageError:
+    """Report a setting that the SDK rejects under the name of its option."""
+    name, _, problem = str(error).partition(": ")
+    return UsageError(_flag_for(name), problem)
 
 
 @contextmanager
@@ -99,5 +104,11 @@ def naming_flags() -> Iterator[None]:
 
 
 def _flag_for(field: str) -> str:
-    name = field.removeprefix("config.").removeprefix("defaults.").partition(".")[0].removesuffix("_ms")
-    return name.upper() if name in {"queue", "duration"} else f"--{name.replace('_', '-')}"
+    name = (
+        field.removeprefix("config.")
+        .removeprefix("group_id_")
+        .removeprefix("defaults.")
+        .partition(".")[0]
+        .removesuffix("_ms")
+    )
+    return name.upper() if name in {"queue", "group_id", "duration"} else f"--{name.replace('_', '-')}"

@@ -40,6 +40,13 @@ def key(flag: str, text: str | None) -> str:
     return text or ""
 
 
+def group_id(text: str | None) -> str:
+    """Return the value of --group-id. An empty ID is rejected because the option would be silently ignored."""
+    if text == "":
+        raise UsageError("--group-id", "is empty; provide a group ID or omit the option")
+    return text or ""
+
+
 def split_list(flag: str, text: str) -> list[str]:
     """Split a comma-separated list."""
     words = [word.strip() for word in text.split(",")]

@@ -67,6 +67,7 @@ def details(job: types.Job, now_ms: int) -> list[tuple[str, str]]:
         ("Stalls", str(job.stalled_count or "")),
         ("Priority", str(job.priority)),
         ("Group", job.group_id),
+        ("Order key", str(job.order_key) if job.group_id else ""),
         ("Idempotency key", job.idempotency_key),
         ("Flow", _flow(job)),
         ("Parent", ", ".join(job.parent_ids)),

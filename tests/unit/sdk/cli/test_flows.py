@@ -83,7 +83,7 @@ def test_idempotency_key_matches_only_the_same_tree(shell):
 
 def test_several_flows_are_added_atomically(shell, broker):
     assert (
-        shell.run("flow add -", stdin=f"{TREE}---{TREE.replace('maxAttempts: 5', 'groupId: ' + 'g' * 256)}").code == 4
+        shell.run("flow add -", stdin=f"{TREE}---{TREE.replace('maxAttempts: 5', 'groupId: ' + 'g' * 256)}").code == 2
     )
     assert shell.run("flow add - --wait", stdin=f"{TREE}---{TREE}").code == 2
     assert not broker.jobs()
