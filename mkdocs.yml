@@ -40,6 +40,7 @@ nav:
       - howto/retries.md
       - howto/queues.md
       - howto/idempotency.md
+      - howto/deduplication.md
       - howto/events.md
       - howto/shutdown.md
       - howto/test-your-handlers.md

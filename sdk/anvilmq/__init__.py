@@ -22,6 +22,10 @@ if TYPE_CHECKING:
     from anvilmq.bulk import BulkResult as BulkResult
     from anvilmq.context import Job as Job
     from anvilmq.context import current_job as current_job
+    from anvilmq.deduplication import debounce as debounce
+    from anvilmq.deduplication import keep_last_if_active as keep_last_if_active
+    from anvilmq.deduplication import simple as simple
+    from anvilmq.deduplication import throttle as throttle
     from anvilmq.errors import AnvilError as AnvilError
     from anvilmq.errors import BulkStopped as BulkStopped
     from anvilmq.errors import FlowTargetTerminal as FlowTargetTerminal
@@ -73,6 +77,7 @@ _MODULES = {
     "app": ("Anvil",),
     "bulk": ("BulkResult",),
     "context": ("Job", "current_job"),
+    "deduplication": ("debounce", "keep_last_if_active", "simple", "throttle"),
     "errors": (
         "AnvilError",
         "BulkStopped",

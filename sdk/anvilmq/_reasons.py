@@ -94,5 +94,5 @@ _WAIT_MESSAGES: Final[dict[int, str]] = {
     types.WAIT_REASON_CHILDREN: "{children} of its children have not finished, including {job}",
     types.WAIT_REASON_NO_WORKER: "no worker serves this queue (start one for it)",
     types.WAIT_REASON_NEXT: "ready to run when a worker has a free slot ({ahead} ahead of it)",
-    types.WAIT_REASON_DEDUPLICATION: "job {job} with the same deduplication ID is active",
+    types.WAIT_REASON_DEDUPLICATION: "job {job} with the same deduplication ID has not finished",
 }

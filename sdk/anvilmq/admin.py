@@ -53,6 +53,24 @@ class Admin:
         chosen = timeout_s if timeout_s is not None else self._timeout_s
         return await self._transport.unary(rpc, request, timeout_s=default_s if chosen is None else chosen)
 
+    # Deduplication
+
+    async def get_deduplication(
+        self, request: queue.GetDeduplicationRequest, *, timeout_s: float | None = None
+    ) -> queue.GetDeduplicationResponse:
+        """Return the job that holds a deduplication ID.
+
+        Raises:
+            DeduplicationNotFound: The ID is not in use.
+        """
+        return await self._call(queue.GetDeduplicationResponse, request, timeout_s)
+
+    async def release_deduplication(
+        self, request: queue.ReleaseDeduplicationRequest, *, timeout_s: float | None = None
+    ) -> queue.ReleaseDeduplicationResponse:
+        """Release a deduplication ID. The call is safe to retry only if it sets `expected_job_id`."""
+        return await self._call(queue.ReleaseDeduplicationResponse, request, timeout_s)
+
     # Events
 
     def watch_events(self, request: event.WatchEventsRequest) -> AsyncGenerator[event.WatchEventsResponse, None]:
@@ -137,7 +155,7 @@ class Admin:
 
         Raises:
             JobNotFound: The job does not exist.
-            KeyHeld: Another job now holds its idempotency key.
+            KeyHeld: Another job now holds its idempotency key or deduplication ID.
             JobStateConflict: The job has not finished, possibly because an earlier call restarted it.
         """
         return await self._call(job.RetryJobResponse, request, timeout_s)

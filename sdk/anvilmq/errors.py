@@ -245,6 +245,12 @@ class QueueNotFound(NotFound):
     reason = "QUEUE_NOT_FOUND"
 
 
+class DeduplicationNotFound(NotFound):
+    """The deduplication ID is not in use."""
+
+    reason = "DEDUPLICATION_NOT_FOUND"
+
+
 class ReceiptNotFound(NotFound):
     """No receipt exists for the idempotency key."""
 

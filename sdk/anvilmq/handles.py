@@ -143,7 +143,7 @@ class Handle(Generic[R]):
         Raises:
             JobNotFound: The job does not exist.
             JobStateConflict: The job has not finished.
-            KeyHeld: Another job now holds its idempotency key.
+            KeyHeld: Another job now holds its idempotency key or deduplication ID.
         """
         return await self._ref.app.client.run(self._retry, reset_attempts)
 
@@ -166,8 +166,8 @@ class Handle(Generic[R]):
             JobCancelled: The job was cancelled or expired.
             WaitTimeout: The job did not finish in time.
             PayloadInvalid: The result does not match the declared type.
-            JobNotFound: The job does not exist, or was deleted after its retention period. See `retain_completed` and
-                `retain_failed` in `JobOptions`.
+            JobNotFound: The job does not exist, was replaced by deduplication, or was deleted after its retention
+                period. See `retain_completed` and `retain_failed` in `JobOptions`.
         """
         return await self._ref.app.client.run(self._result, timeout)
 

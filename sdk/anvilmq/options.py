@@ -13,6 +13,7 @@ from typing import Any, Final, Literal, TypedDict, cast
 import msgspec
 
 from anvilmq import _values, durations
+from anvilmq.deduplication import Deduplication
 from anvilmq.durations import Duration
 from anvilmq_proto.v1 import types_pb2
 
@@ -120,6 +121,8 @@ class SpecOptions(JobOptions, total=False):
         idempotency_key: A non-empty key. Adding the same job with the same key again returns the existing job.
         group_id: Jobs in a queue that share this ID run one at a time, in order. It can be up to 255 bytes long.
         order_key: The job's position in its group, as a datetime or Unix milliseconds. Defaults to the arrival time.
+        deduplication: Drop or replace jobs that share an ID. Use `simple`, `throttle`, `debounce` or
+            `keep_last_if_active`. It is not allowed in flows or schedules.
         expires_at: Cancel the job if it has not started by this time. It cannot be combined with `expires_after`.
     """
 
@@ -127,6 +130,7 @@ class SpecOptions(JobOptions, total=False):
     run_at: datetime | None
     lifo: bool | None
     idempotency_key: str | None
+    deduplication: Deduplication | None
     group_id: str | None
     order_key: int | datetime | None
     expires_at: datetime | None
@@ -216,6 +220,16 @@ def _backoff(backoff: object) -> dict[str, object]:
     return fields | {name: value for name, value in rest.items() if value is not None}
 
 
+def _deduplication(option: object) -> dict[str, object]:
+    if not isinstance(option, Deduplication):
+        raise TypeError(
+            f'must be created with a function such as simple("id") or throttle("id", ttl="10m"), got {option!r}'
+        )
+    if not _values.text(option.id):
+        raise ValueError("the ID must not be empty")
+    return {"id": option.id, "mode": _deduplication_mode(option.mode), "ttl_ms": option.ttl_ms}
+
+
 def _key(key: object) -> str:
     # The broker treats an empty string as no key, which would silently disable idempotency.
     if not _values.text(key):
@@ -241,6 +255,7 @@ def _fraction(jitter: float | None) -> float | None:
     return jitter
 
 
+_deduplication_mode: Final = _values.one_of(types_pb2.DeduplicationMode)
 _Field = tuple[str, Callable[[Any], Any]]
 
 _SPEC_FIELDS: Final[dict[str, _Field]] = {
@@ -249,6 +264,7 @@ _SPEC_FIELDS: Final[dict[str, _Field]] = {
     "labels": ("labels", _string_map),
     "idempotency_key": ("idempotency_key", _key),
     "idempotency_mode": ("idempotency_mode", _values.one_of(types_pb2.IdempotencyMode)),
+    "deduplication": ("deduplication", _deduplication),
     "delay": ("delay_ms", durations.parse_ms),
     "run_at": ("run_at_ms", _values.instant_ms),
     "lifo": ("lifo", _values.flag),

@@ -7,15 +7,18 @@ from typing import Unpack
 
 import msgspec
 
-from anvilmq import _convert, _values, durations, queue_settings
+from anvilmq import _convert, _values, durations, errors, queue_settings
 from anvilmq._producer.client import Client
 from anvilmq._protocols import App
 from anvilmq._transport.iothread import forbid_on_loop
+from anvilmq.admin import Admin
+from anvilmq.deduplication import DeduplicationInfo
 from anvilmq.durations import Duration
 from anvilmq.groups import Group, GroupInfo, list_groups
 from anvilmq.queue_settings import QueueSettings
 from anvilmq.schedules import Owner
 from anvilmq_proto.v1 import queue_service_pb2 as pb
+from anvilmq_proto.v1 import types_pb2
 
 
 class QueueInfo(msgspec.Struct, frozen=True):
@@ -194,6 +197,55 @@ class Queue:
         """Blocking version of `groups`, for code that is not running in an event loop."""
         forbid_on_loop("groups")
         return self._app.client.run(list_groups, self.name, prefix, blocked).result()
+
+    async def deduplication(self, id: str) -> DeduplicationInfo | None:
+        """Look up a deduplication ID.
+
+        Args:
+            id: The deduplication ID.
+
+        Returns:
+            The jobs that are using the ID, or None if there are none.
+        """
+        return await self._app.client.run(self._deduplication, id)
+
+    def deduplication_sync(self, id: str) -> DeduplicationInfo | None:
+        """Blocking version of `deduplication`, for code that is not running in an event loop."""
+        forbid_on_loop("deduplication")
+        return self._app.client.run(self._deduplication, id).result()
+
+    async def release_deduplication(self, id: str, *, job_id: str | None = None) -> bool:
+        """Release a deduplication ID, so that the next add creates a job. A pending keep-last job stops waiting.
+
+        Args:
+            id: The deduplication ID.
+            job_id: Release the ID only if this job holds it.
+
+        Returns:
+            Whether the ID was released.
+        """
+        return await self._app.client.run(self._release_deduplication, id, job_id)
+
+    def release_deduplication_sync(self, id: str, *, job_id: str | None = None) -> bool:
+        """Blocking version of `release_deduplication`, for code that is not running in an event loop."""
+        forbid_on_loop("release_deduplication")
+        return self._app.client.run(self._release_deduplication, id, job_id).result()
+
+    async def _deduplication(self, client: Client, id: str) -> DeduplicationInfo | None:
+        request = pb.GetDeduplicationRequest(queue=self.name, deduplication_id=id)
+        try:
+            response = await client.call(pb.GetDeduplicationResponse, request)
+        except errors.DeduplicationNotFound:
+            return None
+        mode = _convert.enum_name(types_pb2.DeduplicationMode, response.mode)
+        return DeduplicationInfo(
+            response.job_id, mode, _convert.to_datetime(response.expires_at_ms), response.pending_job_id
+        )
+
+    async def _release_deduplication(self, client: Client, id: str, job_id: str | None) -> bool:
+        request = pb.ReleaseDeduplicationRequest(queue=self.name, deduplication_id=id, expected_job_id=job_id)
+        # Send this only once. A repeat could release the ID from a newer job.
+        return (await Admin(client.transport()).release_deduplication(request)).released
 
     async def _info(self, client: Client) -> QueueInfo:
         return _to_info((await client.call(pb.GetQueueResponse, pb.GetQueueRequest(queue=self.name))).queue)

@@ -40,6 +40,12 @@ from anvilmq_broker.domain.messages.attempts import (
     WorkerIdentity,
 )
 from anvilmq_broker.domain.messages.common import Done, JobRef, LeaseRef, Node, Value
+from anvilmq_broker.domain.messages.deduplication import (
+    GetDeduplication,
+    ReleasedDeduplication,
+    ReleaseDeduplication,
+    Reservation,
+)
 from anvilmq_broker.domain.messages.events import EventPage, ReadEvents, SeekEvents
 from anvilmq_broker.domain.messages.flows import (
     AddedFlows,
@@ -371,6 +377,7 @@ Command = (
     | CancelJob
     | ReleaseReceipt
     | DeleteReceipt
+    | ReleaseDeduplication
     | JobCommand
     | GroupCommand
     | FlowCommand
@@ -387,6 +394,7 @@ Outcome = (
     | Pruned
     | CancelledJob
     | FreedReceipt
+    | ReleasedDeduplication
     | JobOutcome
     | groups.GroupFound
     | groups.LimitedGroup
@@ -409,6 +417,7 @@ Query = (
     | ListReceipts
     | SeekEvents
     | ReadEvents
+    | GetDeduplication
     | ListWorkers
     | GetQueue
     | ListQueues
@@ -430,6 +439,7 @@ QueryResult = (
     | ReceiptFound
     | ReceiptPage
     | EventPage
+    | Reservation
     | WorkerPage
     | QueuePage
     | QueueMetrics

@@ -40,6 +40,9 @@ class Telemetry:
             "queue",
             "matched_by",
         )
+        self._replaced = Counter(
+            "anvilmq_jobs_replaced_total", "Jobs replaced by a newer debounce or keep-last job.", "queue"
+        )
         self._finished = Counter(
             "anvilmq_jobs_finished_total", "Jobs that reached a terminal state.", "queue", "state", "reason"
         )
@@ -89,6 +92,10 @@ class Telemetry:
             self._added.add((queue, effect.source), effect.count)
         if effect.existing:
             self._existing.add((queue, "receipt"), effect.existing)
+        if effect.deduplicated:
+            self._existing.add((queue, "deduplication"), effect.deduplicated)
+        if effect.replaced:
+            self._replaced.add((queue,), effect.replaced)
 
     def flows_added(self, effect: protocol.FlowsAdded) -> None:
         """Count new flows and merges."""
@@ -241,6 +248,7 @@ class Telemetry:
             *self._worker_gauges(sessions, held),
             self._added,
             self._existing,
+            self._replaced,
             self._finished,
             self._attempts,
             self._wait,

@@ -69,11 +69,6 @@ def too_many_entries(field: str, size: int, limit: int) -> Rejected:
     return batch_too_large(field, size, limit, remedy=f"remove at least {size - limit}")
 
 
-def unsupported_field(field: str) -> Rejected:
-    """Build the error for a field whose feature is not implemented."""
-    return Rejected(Rejection("FEATURE_NOT_BUILT", f"{field}: is not supported by this broker; omit the field", field))
-
-
 def unimplemented(method: str) -> Rejected:
     """Build the error for an RPC that is not implemented."""
     return Rejected(Rejection("FEATURE_NOT_BUILT", f"{method} is not implemented by this broker"))

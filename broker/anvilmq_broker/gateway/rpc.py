@@ -21,6 +21,7 @@ from anvilmq_broker.gateway.errors import Rejected, draining, malformed, token_i
 from anvilmq_broker.gateway.methods import METHODS, Method
 from anvilmq_broker.gateway.services import (
     bulk_actions,
+    deduplication,
     flows,
     groups,
     job_edits,
@@ -97,6 +98,8 @@ HANDLERS: Final[Mapping[str, Handler]] = {
     "/anvilmq.v1.QueueService/UpdateGroup": groups.update_group,
     "/anvilmq.v1.QueueService/PauseGroup": groups.pause_group,
     "/anvilmq.v1.QueueService/ResumeGroup": groups.resume_group,
+    "/anvilmq.v1.QueueService/GetDeduplication": deduplication.get_deduplication,
+    "/anvilmq.v1.QueueService/ReleaseDeduplication": deduplication.release_deduplication,
     "/anvilmq.v1.ReceiptService/GetReceipt": receipts.get_receipt,
     "/anvilmq.v1.ReceiptService/ListReceipts": receipts.list_receipts,
     "/anvilmq.v1.ReceiptService/ReleaseReceipt": receipts.release_receipt,

@@ -13,13 +13,16 @@ import msgspec
 from anvilmq_broker.domain import commands, rejections
 from anvilmq_broker.domain.errors import Constraint
 from anvilmq_broker.domain.messages import groups as group_messages
+from anvilmq_broker.domain.messages.deduplication import (
+    ReleaseDeduplication,
+)
 from anvilmq_broker.store import protocol, retention_timers
 from anvilmq_broker.store.handlers import (
-    adds,
     bulk_actions,
     cancellations,
     claims,
     clock_steps,
+    deduplicated_adds,
     edits,
     flows,
     group_gate,
@@ -31,6 +34,7 @@ from anvilmq_broker.store.handlers import (
     receipts,
     removals,
     reports,
+    reservations,
     retries,
     schedulers,
     settlements,
@@ -52,7 +56,8 @@ def _each(handle: Callable[[Transaction, Any], Applied]) -> Handler:
 
 
 _HANDLERS: dict[type, Handler] = {
-    commands.AddJobs: adds.add_jobs,
+    commands.AddJobs: deduplicated_adds.add_jobs,
+    ReleaseDeduplication: _each(reservations.release),
     commands.Claim: _each(claims.claim_for_caller),
     commands.Settle: settlements.settle,
     commands.Report: reports.report,
@@ -112,7 +117,7 @@ class SqlBatch(Transaction):
     def _execute(self, batch: Sequence[commands.Command]) -> list[Applied]:
         runs = [(_HANDLERS[kind], list(group)) for kind, group in groupby(batch, type)]
         with suppress(Constraint):
-            return self.attempt(lambda: [applied for handler, group in runs for applied in handler(self, group)])
+            return self.attempt(lambda: [applied for handler, group in runs for applied in self._run(handler, group)])
         return [applied for handler, group in runs for applied in self._replay(handler, group)]
 
     def claim(self, queue: str, slots: Sequence[Slot]) -> list[protocol.Started]:
@@ -153,9 +158,15 @@ class SqlBatch(Transaction):
     def rollback(self) -> None:
         self.db.rollback()
 
+    def _run(self, handler: Handler, group: list[commands.Command]) -> list[Applied]:
+        results = handler(self, group)
+        if self.staged.ended_deduplicated:
+            results[-1].effects.extend(reservations.release_ended(self))
+        return results
+
     def _replay(self, handler: Handler, group: list[commands.Command]) -> list[Applied]:
         try:
-            return self.attempt(partial(handler, self, group))
+            return self.attempt(partial(self._run, handler, group))
         except Constraint as error:
             if len(group) == 1:
                 return [Applied(rejections.constraint_violated(error.name), [])]

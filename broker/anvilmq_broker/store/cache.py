@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.queues import controls as queue_controls
 from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.state import State
@@ -52,6 +53,7 @@ class Staged(msgspec.Struct):
         group_counts: New number of groups, by the count key of a queue and a group state.
         started: New attempts that are eligible for bulk completion, by lease token.
         ended: Lease tokens that are no longer eligible.
+        ended_deduplicated: Jobs that finished or were deleted, whose deduplication IDs have yet to be updated.
         producers: Latest response per producer. None evicts the producer from the cache.
         retained: Next retention deadline per count key. None removes the timer.
         bytes: Estimate of how much the commit adds to the write-ahead log.
@@ -71,6 +73,7 @@ class Staged(msgspec.Struct):
     group_counts: dict[int, int] = {}
     started: dict[str, Running] = {}
     ended: set[str] = set()
+    ended_deduplicated: list[Job] = []
     producers: dict[str, LastResponse | None] = {}
     retained: dict[int, int | None] = {}
     bytes: int = 0
@@ -93,6 +96,7 @@ class Staged(msgspec.Struct):
             group_counts=dict(self.group_counts),
             started=dict(self.started),
             ended=set(self.ended),
+            ended_deduplicated=list(self.ended_deduplicated),
             producers=dict(self.producers),
             retained=dict(self.retained),
         )

@@ -126,12 +126,14 @@ class Queued(msgspec.Struct, frozen=True):
 
 
 class Added(msgspec.Struct, frozen=True):
-    """Counts new jobs and duplicates (`existing`) for metrics. `source` is "api" or "scheduler"."""
+    """Counts adds for metrics. `existing` counts matches by receipt, and `source` is "api" or "scheduler"."""
 
     queue: str
     count: int
     existing: int = 0
     source: str = "api"
+    deduplicated: int = 0
+    replaced: int = 0
 
 
 class Removed(msgspec.Struct, frozen=True):

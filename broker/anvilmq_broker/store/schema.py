@@ -14,6 +14,9 @@ NODE: Final = 4
 """The job belongs to a flow."""
 OWN_RETENTION: Final = 8
 """The job overrides its queue's retention. This bit and all higher bits exclude a job from bulk completion."""
+DEDUPLICATED: Final = 64
+STANDBY: Final = 128
+"""The job is a pending keep-last job."""
 
 SQL_CONSTANTS: Final[dict[str, int]] = {
     **State.__members__,
@@ -23,6 +26,7 @@ SQL_CONSTANTS: Final[dict[str, int]] = {
     "SETTLE_COMPLETE": SettleOutcome.COMPLETE,
     "FLAG_DATED": DATED,
     "FLAG_NODE": NODE,
+    "FLAG_STANDBY": STANDBY,
     "FLAG_OWN_RETENTION": OWN_RETENTION,
 }
 """Names that the statement loader replaces with literals. A bound parameter could not use a partial index."""

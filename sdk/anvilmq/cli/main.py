@@ -13,6 +13,7 @@ import typer
 from anvilmq.cli import exits
 from anvilmq.cli.commands import (
     add,
+    deduplication,
     dev,
     events,
     flow_templates,
@@ -80,6 +81,7 @@ def build_app() -> typer.Typer:
     app.add_typer(_flows(), name="flow")
     app.add_typer(_schedules(), name="schedule")
     app.add_typer(_receipts(), name="receipt")
+    app.add_typer(_deduplication(), name="dedup")
     register(app, "events", events.events)
     app.add_typer(_admin(), name="admin")
     register(app, "version", version.version)
@@ -169,6 +171,13 @@ def _schedules() -> typer.Typer:
     register(group, "rm", schedules.remove)
     register(group, "apply", schedules.apply)
     register(group, "lint", schedules.lint)
+    return group
+
+
+def _deduplication() -> typer.Typer:
+    group = _group("Inspect and release deduplication IDs.")
+    register(group, "get", deduplication.get)
+    register(group, "release", deduplication.release)
     return group
 
 

@@ -6,6 +6,8 @@ from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.events import Kind
 from anvilmq_broker.domain.messages.events import EventFilter, EventPage, Position, ReadEvents, SeekEvents
 from anvilmq_broker.domain.queues.limits import Limits
+from anvilmq_broker.domain.state import State
+from tests.support.bulk_actions import run_bulk
 from tests.support.bundles import NO_BACKOFF, complete, fail, lease, new_job, policy, slots
 from tests.support.rules import rule
 from tests.support.trees import add_flow, node
@@ -159,3 +161,14 @@ def test_replay_has_each_progress_value_and_no_result_of_a_later_run(store):
     store.send(commands.RetryJob(job))
     store.settle(complete(store.start(), b"2"))
     assert [event.result for event in read(store, payload=True, kinds={Kind.COMPLETED})] == [None, b"2"]
+
+
+@rule("1.13")
+@pytest.mark.parametrize("removal", ["delete", "drain", "clean", "obliterate"])
+def test_edits_and_bulk_actions_are_logged(store, removal):
+    job = store.add_one(delay_ms=DAY)
+    store.send(commands.UpdateJob(job, priority=1))
+    for action, state in (("promote", "DELAYED"), ("cancel", "WAITING"), ("retry", "CANCELLED"), (removal, "WAITING")):
+        store.clock.advance(1)
+        run_bulk(store, action, states=[State[state]])
+    assert kinds(store, job=job) == "added updated promoted cancelled retried removed"

@@ -80,6 +80,8 @@ IN_QUEUE_Q: dict[str, Message] = {
     "QueueService/UpdateGroup": queue_service_pb2.UpdateGroupRequest(queue="q", group_id="g"),
     "QueueService/PauseGroup": queue_service_pb2.PauseGroupRequest(queue="q", group_id="g"),
     "QueueService/ResumeGroup": queue_service_pb2.ResumeGroupRequest(queue="q", group_id="g"),
+    "QueueService/GetDeduplication": queue_service_pb2.GetDeduplicationRequest(queue="q", deduplication_id="d"),
+    "QueueService/ReleaseDeduplication": queue_service_pb2.ReleaseDeduplicationRequest(queue="q", deduplication_id="d"),
     "QueueService/GetQueue": queue_service_pb2.GetQueueRequest(queue="q"),
     "QueueService/UpdateQueue": queue_service_pb2.UpdateQueueRequest(queue="q"),
     "QueueService/ApplyQueue": queue_service_pb2.ApplyQueueRequest(queue="q"),

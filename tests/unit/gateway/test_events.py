@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from anvilmq_broker.domain.events import Kind
 from anvilmq_broker.domain.messages.events import Position, ReadEvents
 from anvilmq_broker.gateway.auth.tokens import TokensFile
 from anvilmq_broker.gateway.convert.events import format_cursor, parse_cursor
@@ -124,3 +125,21 @@ async def test_shutdown_ends_the_watch_immediately(harness):
     async with watch(harness) as stream:
         await harness.gateway.drain(60_000)
         assert (await stream.rejection()).reason == "DRAINING"
+
+
+@rule("1.13")
+async def test_queue_and_group_controls_are_reported(harness):
+    await harness.call("UpdateQueue", queue="q", config={"on_group_failure": 2})
+    (job,) = await harness.start_jobs(group_id="g", policy={"max_attempts": 1})
+    await harness.settle(job, "FAIL")
+    for method in ("ResumeGroup", "PauseGroup"):
+        await harness.call(method, queue="q", group_id="g")
+    for method in ("PauseQueue", "ResumeQueue"):
+        await harness.call(method, queue="q")
+    async with watch(harness, cursor="oldest", queues=["q"]) as stream:
+        await stream.wire.receive()
+        events = (await stream.wire.receive()).events
+    assert " ".join(Kind(event.kind).name.lower() for event in events) == (
+        "queue_updated added started failed group_halted group_resumed group_paused queue_paused queue_resumed"
+    )
+    assert {event.group_id for event in events[1:-2]} == {"g"}

@@ -11,11 +11,11 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from anvilmq_broker.domain.errors import CODES, Rejection
-from anvilmq_broker.gateway import features, status
+from anvilmq_broker.gateway import status
 from anvilmq_broker.gateway.methods import METHODS
 from anvilmq_broker.gateway.rpc import HANDLERS, STREAMS
 from anvilmq_broker.gateway.status import Failure
-from anvilmq_proto.v1 import job_service_pb2, system_service_pb2, types_pb2, worker_service_pb2
+from anvilmq_proto.v1 import job_service_pb2, system_service_pb2, worker_service_pb2
 from tests.support.rules import rule
 from tests.unit.gateway.harness import ErrorDetails, Harness, Streaming, run_loop
 from tests.unit.gateway.samples import JOB_ID, spec, upsert
@@ -64,36 +64,11 @@ async def test_server_info_lists_supported_features(harness) -> None:
         "templates",
         "events",
         "backup",
+        "deduplication",
         "admin",
         "groups",
         "queues",
     ]
-
-
-UNSUPPORTED_FIELDS: dict[tuple[str, str], dict[str, Any]] = {
-    ("anvilmq.v1.JobSpec", "deduplication"): {"deduplication": types_pb2.Deduplication(id="d")},
-}
-
-
-def test_every_unsupported_field_has_a_test_case() -> None:
-    listed = {(message, field) for message, fields in features.UNSUPPORTED_FIELDS.items() for field in fields}
-    assert listed == set(UNSUPPORTED_FIELDS)
-
-
-@pytest.mark.parametrize(("place", "fields"), UNSUPPORTED_FIELDS.items(), ids=str)
-async def test_unsupported_field_is_rejected_without_writing(
-    harness, place: tuple[str, str], fields: dict[str, Any]
-) -> None:
-    message, field = place
-    if message == "anvilmq.v1.JobSpec":
-        error = await harness.rejection("JobService/AddJob", job_service_pb2.AddJobRequest(job=spec(**fields)))
-        assert error.metadata["field"] == f"job.{field}"
-    else:
-        request = job_service_pb2.ListJobsRequest(filter=job_service_pb2.JobFilter(**fields))
-        error = await harness.rejection("JobService/ListJobs", request)
-        assert error.metadata["field"] == f"filter.{field}"
-    assert error.reason == "FEATURE_NOT_BUILT"
-    assert harness.link.sent == []
 
 
 VALID: dict[str, Message] = {
@@ -105,14 +80,13 @@ VALID: dict[str, Message] = {
     ),
     "SchedulerService/UpsertScheduler": upsert({"cron": "@daily"}),
 }
-UNSUPPORTED = frozenset({"deduplication"})
 WIDE = frozenset({FieldDescriptor.TYPE_INT64, FieldDescriptor.TYPE_UINT64})
 
 
 def leaves(descriptor: Any, path: tuple[FieldDescriptor, ...] = ()) -> Iterator[tuple[FieldDescriptor, ...]]:
     """Yield the path of every string and 64-bit integer field. Recursive messages are expanded once."""
     for field in descriptor.fields:
-        if field.name in UNSUPPORTED or path[:-1].count(field):
+        if path[:-1].count(field):
             continue
         here = (*path, field)
         if field.message_type is not None:

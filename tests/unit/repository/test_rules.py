@@ -1,21 +1,14 @@
-"""Every implemented rule has a test."""
+"""Every rule has a test."""
 
 import ast
 import functools
 import itertools
 from collections.abc import Iterator
-from typing import Final
 
 import pytest
 
 from tests.support import rules
 from tests.unit.repository import tree
-
-NOT_BUILT: Final = tree.ROOT / "tests" / "rules-not-built.txt"
-
-
-def not_built() -> list[str]:
-    return NOT_BUILT.read_text(encoding="utf-8").split()
 
 
 @functools.cache
@@ -46,18 +39,8 @@ def rules_of(decorator: ast.expr) -> Iterator[str]:
             yield number
 
 
-def test_every_implemented_rule_has_a_test() -> None:
-    assert [number for number in rules.RULES if number not in {*tested(), *not_built()}] == []
-
-
-def test_no_rule_listed_as_not_built_has_a_test() -> None:
-    listed = set(not_built())
-    assert {number: files for number, files in tested().items() if number in listed} == {}
-
-
-def test_the_list_of_rules_not_built_names_each_rule_once_and_in_order() -> None:
-    listed = set(not_built())
-    assert not_built() == [number for number in rules.RULES if number in listed]
+def test_every_rule_has_a_test() -> None:
+    assert [number for number in rules.RULES if number not in tested()] == []
 
 
 def test_unknown_rule_number_is_rejected() -> None:

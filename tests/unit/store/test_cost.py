@@ -13,6 +13,7 @@ import pytest
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.messages import groups
+from anvilmq_broker.domain.messages.deduplication import Deduplication
 from anvilmq_broker.domain.messages.events import Position, ReadEvents, SeekEvents
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.store import recovery
@@ -195,6 +196,7 @@ def workload(store: StoreDriver) -> Iterator[str]:
     assert len(store.claim(5, "soon")) == 1
     yield "claim more than is due"
     yield from event_workload(store)
+    yield from deduplication_workload(store)
     yield from scheduler_workload(store)
     yield from flow_workload(store)
     yield from admin_workload(store)
@@ -298,6 +300,13 @@ def event_workload(store: StoreDriver) -> Iterator[str]:
     assert len(store.query(ReadEvents(start, include_payload=True)).events) == 4
     assert store.query(SeekEvents(Position(1 << 40, store.now_ms))).gap
     yield "read events"
+
+
+def deduplication_workload(store: StoreDriver) -> Iterator[str]:
+    for key in "ab":
+        store.send(commands.AddJobs([new_job("unique", key=key)], deduplication={0: Deduplication("d")}))
+    store.settle(complete(store.start("unique")))
+    yield "deduplicate"
 
 
 def template_workload(store: StoreDriver) -> Iterator[str]:

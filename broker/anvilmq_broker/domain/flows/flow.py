@@ -146,6 +146,8 @@ def check_target(target: job.Job, command: commands.MergeFlow) -> Rejection | No
         return None if target.token == command.lease.token else rejections.lease_lost(command.lease, target)
     if target.terminal:
         return rejections.flow_target_terminal(target)
+    if target.standby:
+        return rejections.job_state(target, "jobs that are not waiting for a deduplication ID")
     return rejections.flow_target_active(target) if target.state is State.ACTIVE else None
 
 

@@ -28,6 +28,8 @@ def check(job: Job, command: commands.UpdateJob, now_ms: int) -> Rejection | Non
         return Rejection("REVISION_MISMATCH", message, "if_revision", {"revision": str(job.revision)})
     if command.lifo and job.group_id:
         return Rejection("INVALID_FIELD", "cannot be set on a job in a group, because groups run in order", "lifo")
+    if command.lifo and job.standby:
+        return Rejection("INVALID_FIELD", "cannot be set while the job is waiting for its deduplication ID", "lifo")
     if command.lifo and _is_delayed(job, command, now_ms):
         return Rejection("INVALID_FIELD", "cannot be set on a delayed job; also set the delay to 0", "lifo")
     return None

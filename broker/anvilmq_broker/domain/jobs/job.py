@@ -8,6 +8,9 @@ from typing import Final
 import msgspec
 
 from anvilmq_broker.domain import commands, events
+from anvilmq_broker.domain.messages.deduplication import (
+    Deduplication,
+)
 from anvilmq_broker.domain.state import (
     AttemptOutcomeOrZero,
     FinishReasonOrZero,
@@ -72,6 +75,7 @@ class Job(msgspec.Struct, frozen=True):
         pending: Number of children that the job is waiting for.
         past_starts: Number of starts before the last manual retry.
         dated: Whether the producer gave an absolute start or expiry time.
+        standby: Whether this is a pending keep-last job, which stays out of the ready queue and its group.
         group_id: The job's group, if any. The group then decides the job's position in the ready queue, so the store
             ignores any position that a transition sets.
     """
@@ -115,6 +119,8 @@ class Job(msgspec.Struct, frozen=True):
     dated: bool = False
     group_id: str = ""
     order_key: int = 0
+    deduplication: Deduplication | None = None
+    standby: bool = False
 
     @property
     def scheduler(self) -> str:

@@ -102,6 +102,7 @@ def record(job: Job, body: Body, node: commands.Node | None = None) -> commands.
         caused_by=job.caused_by,
         node=node,
         pending_children=job.pending,
+        deduplication_id=job.deduplication.id if job.deduplication else "",
     )
 
 

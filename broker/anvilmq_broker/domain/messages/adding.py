@@ -7,6 +7,9 @@ import msgspec
 from anvilmq_broker.domain.backoff import Backoff
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.common import JobRef, Value
+from anvilmq_broker.domain.messages.deduplication import (
+    Deduplication,
+)
 from anvilmq_broker.domain.state import StateOrZero
 
 
@@ -77,12 +80,15 @@ class AddJobs(msgspec.Struct, frozen=True, array_like=True, tag=1):
         atomic: Whether one invalid item rejects the whole batch.
         seq: The producer's sequence number. Repeating the latest one returns the stored result and writes nothing. A
             rejected batch does not consume its number.
+        deduplication: The option of each job that has one, by index. It is not a field of NewJob, whose encoding is
+            hashed in stored schedulers and templates.
     """
 
     jobs: list[NewJob]
     atomic: bool = True
     producer_id: str = ""
     seq: int = 0
+    deduplication: dict[int, Deduplication] | None = None
 
 
 class AddedJobs(msgspec.Struct, frozen=True, array_like=True, tag=101):
@@ -91,6 +97,7 @@ class AddedJobs(msgspec.Struct, frozen=True, array_like=True, tag=101):
     Attributes:
         first_number: New jobs are numbered consecutively from here, skipping duplicate and rejected items.
         states: The state of each new job, one byte per job. It is empty in a replayed result.
+        replaced: The jobs that deduplication deleted, by the index of the job that took their place.
     """
 
     first_number: int
@@ -98,3 +105,4 @@ class AddedJobs(msgspec.Struct, frozen=True, array_like=True, tag=101):
     earlier: list[Earlier] = []
     rejected: list[Rejection] = []
     states: bytes = b""
+    replaced: dict[int, JobRef] | None = None

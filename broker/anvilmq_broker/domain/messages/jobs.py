@@ -171,6 +171,7 @@ class JobRecord(Value, frozen=True):
     caused_by: JobRef | None = None
     node: Node | None = None
     pending_children: int = 0
+    deduplication_id: str = ""
 
 
 class GetJob(msgspec.Struct, frozen=True, array_like=True, tag=50):

@@ -8,7 +8,7 @@ import msgspec
 from msgspec.structs import force_setattr
 
 from anvilmq_broker.domain import commands
-from anvilmq_broker.gateway import features, limits, validate
+from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import JSON
 from anvilmq_broker.gateway.convert.digests import MAX_SHAPE_BYTES, MAX_SHAPES, request_digest
 from anvilmq_broker.gateway.convert.policies import parse_policy, policy_message
@@ -53,7 +53,13 @@ def parse_job_spec(
         return new
     spec.data = data
     job = _parse_fields(spec, data, in_flow)
-    if not job.key and job.headers is None and job.order_key is None and len(shape) <= MAX_SHAPE_BYTES:
+    if (
+        not job.key
+        and job.headers is None
+        and job.order_key is None
+        and len(shape) <= MAX_SHAPE_BYTES
+        and not spec.HasField("deduplication")
+    ):
         if len(shapes) >= MAX_SHAPES:
             shapes.clear()
         shapes[shape] = msgspec.structs.replace(job, data=b"")
@@ -64,8 +70,8 @@ def _parse_fields(spec: types_pb2.JobSpec, data: bytes, in_flow: bool) -> comman
     group_id, order_key = spec.group_id, spec.order_key if spec.HasField("order_key") else None
     if group_id or order_key is not None:
         _validate_group(spec)
-    if spec.HasField("deduplication"):
-        features.reject_unsupported(spec)
+    if in_flow and spec.HasField("deduplication"):
+        raise invalid("deduplication", "is not allowed in a flow; set an idempotency key on the root job instead")
     content_type, priority, key = spec.content_type, spec.priority, spec.idempotency_key
     delay_ms, run_at_ms = spec.delay_ms, spec.run_at_ms
     expires_at_ms, expires_after_ms = spec.expires_at_ms, spec.expires_after_ms

@@ -80,6 +80,7 @@ def job_message(record: commands.JobRecord, now_ms: int, *, full: bool) -> types
         finish_reason=proto_enum(record.finish_reason),
         finish_message=record.finish_message,
         idempotency_key=record.key,
+        deduplication_id=record.deduplication_id,
         idempotency_mode=idempotency_mode_of(record.singleton) if record.key else None,
         cancel_requested=record.cancel_requested,
         revision=record.revision,

@@ -9,10 +9,14 @@ import msgspec
 
 from anvilmq_broker.domain import commands, ids
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.deduplication import (
+    Deduplication,
+)
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.gateway import limits, status, validate
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum
+from anvilmq_broker.gateway.convert.deduplication import parse_deduplication
 from anvilmq_broker.gateway.convert.job_specs import parse_job_spec
 from anvilmq_broker.gateway.convert.jobs import job_message, parse_job_filter
 from anvilmq_broker.gateway.convert.reports import log_line_message
@@ -62,7 +66,8 @@ async def add_job(context: Context, call: Call, request: pb.AddJobRequest) -> pb
     try:
         new = parse_job_spec(request.job, context.limits, context.shapes)
         call.caller.require(call.scopes, new.queue)
-        added = await context.submit(commands.AddJobs([new]), commands.AddedJobs, call.source)
+        options = {0: parse_deduplication(request.job)} if request.job.HasField("deduplication") else None
+        added = await context.submit(commands.AddJobs([new], deduplication=options), commands.AddedJobs, call.source)
     except Rejected as error:
         raise Rejected(with_prefix(error.rejection, "job.")) from None
     if added.earlier:
@@ -74,7 +79,11 @@ async def add_job(context: Context, call: Call, request: pb.AddJobRequest) -> pb
             matched_by=proto_enum(duplicate.matched_by),
         )
     state = added.states[0] if added.states else State.WAITING
-    return pb.AddJobResponse(job_id=ids.encode(added.created_ms, added.first_number), state=proto_enum(state))
+    return pb.AddJobResponse(
+        job_id=ids.encode(added.created_ms, added.first_number),
+        state=proto_enum(state),
+        replaced_job_id=format_job_id(added.replaced[0]) if added.replaced else None,
+    )
 
 
 async def add_job_bulk(context: Context, call: Call, request: pb.AddJobBulkRequest) -> pb.AddJobBulkResponse:
@@ -104,6 +113,7 @@ def prepare(context: Context, call: Call, request: Any, size: int) -> Batch:
     except Rejected as error:
         raise BatchRejected(error.rejection, None) from None
     jobs: list[commands.NewJob] = []
+    options: dict[int, Deduplication] = {}
     request_indexes: list[int] | None = None
     rejections: list[Rejection] = []
     new_job, bounds, shapes, allowed = parse_job_spec, context.limits, context.shapes, None
@@ -113,6 +123,8 @@ def prepare(context: Context, call: Call, request: Any, size: int) -> Batch:
             if new.queue is not allowed:
                 call.caller.require(call.scopes, new.queue)
                 allowed = new.queue
+            if spec.HasField("deduplication"):
+                options[len(jobs)] = parse_deduplication(spec)
             jobs.append(new)
         except Rejected as error:
             if atomic:
@@ -123,7 +135,7 @@ def prepare(context: Context, call: Call, request: Any, size: int) -> Batch:
         else:
             if request_indexes is not None:
                 request_indexes.append(index)
-    command = commands.AddJobs(jobs, atomic, call.caller.scoped(producer_id), seq) if jobs else None
+    command = commands.AddJobs(jobs, atomic, call.caller.scoped(producer_id), seq, options or None) if jobs else None
     return Batch(command, len(specs), request_indexes, rejections)
 
 
@@ -139,7 +151,7 @@ def batch_rejection(batch: Batch, rejection: Rejection) -> BatchRejected:
 
 def fill(response: Any, batch: Batch, added: commands.AddedJobs) -> None:
     """Write job IDs, duplicates and item errors to an AddJobBulkResponse or AddJobStreamResponse."""
-    if not (added.earlier or added.rejected or batch.rejections):
+    if not (added.earlier or added.rejected or added.replaced or batch.rejections):
         response.job_ids.extend(ids.encode_run(added.created_ms, added.first_number, batch.count))
         return
     rejections = [
@@ -152,6 +164,10 @@ def fill(response: Any, batch: Batch, added: commands.AddedJobs) -> None:
     for index in sorted(earlier):
         duplicate = earlier[index]
         response.earlier.add(index=index, existing=True, matched_by=duplicate.matched_by, state=duplicate.state)
+    if added.replaced:
+        for index, replaced in added.replaced.items():
+            response.earlier.add(index=_request_index(batch, index), replaced_job_id=format_job_id(replaced))
+        response.earlier.sort(key=lambda entry: entry.index)
     response.errors.extend(status.item_error(rejection, rejection.index) for rejection in rejections)
 
 

@@ -6,7 +6,7 @@ A "plain" job has default options and no key. Most jobs are plain, so they have 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import msgspec
@@ -15,7 +15,7 @@ from anvilmq_broker.domain import commands, events, rejections
 from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs import creation, execution, policies, view
-from anvilmq_broker.domain.jobs.job import FlowPosition, Origin
+from anvilmq_broker.domain.jobs.job import FlowPosition, Job, Origin
 from anvilmq_broker.domain.queues import limits, receipt
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol, schema
@@ -188,7 +188,7 @@ class Writer:
             db.run_rows("put_producers", stored, now)
             self._tx.staged.producers |= {
                 # Responses that list duplicates or rejections can be large, so they are not cached.
-                name: None if response.earlier or response.rejected else (seq, response)
+                name: None if response.earlier or response.rejected or response.replaced else (seq, response)
                 for name, (seq, response) in self._new_responses.items()
             }
         self._receipt_rows.clear()
@@ -352,8 +352,12 @@ class Writer:
         slot: protocol.Slot | None = None,
         position: FlowPosition | None = None,
         node: commands.Node | None = None,
+        adjust: Callable[[Job], Job] | None = None,
     ) -> int:
-        """Buffer a job with any options and return its state. `slot` is a worker slot that is already reserved."""
+        """Buffer a job with any options and return its state.
+
+        `slot` is a worker slot that is already reserved. `adjust` can modify the job before it is buffered.
+        """
         tx = self._tx
         queue = tx.get_or_create_queue(new.queue)
         policy = policies.merge(new.policy, queue.defaults)
@@ -361,6 +365,8 @@ class Writer:
             job = creation.create(new, number, policy, tx.context, origin)
         else:
             job = creation.create_node(new, number, policy, tx.context, position, origin)
+        if adjust is not None:
+            job = adjust(job)
         due = job.run_at_ms if job.state is State.DELAYED else 0
         tx.log.add(events.Kind.ADDED, job.queue, job.name, job.state, 0, number, job.created_ms, 0, due_at_ms=due)
         if job.group_id:
@@ -402,6 +408,12 @@ class Writer:
             )  # fmt: skip
         return int(job.state)
 
+    def _log_duplicate(self, new: commands.NewJob, entry: commands.Earlier) -> None:
+        self._tx.log.add(
+            events.Kind.DUPLICATE, new.queue, new.name, entry.state, 0, entry.ref.number, entry.ref.created_ms, 0,
+            matched_by=entry.matched_by,
+        )  # fmt: skip
+
     def _record_added(
         self,
         new_jobs: list[commands.NewJob],
@@ -414,10 +426,7 @@ class Writer:
         for entry in earlier:
             new = command.jobs[entry.index]
             duplicates[new.queue] = duplicates.get(new.queue, 0) + 1
-            self._tx.log.add(
-                events.Kind.DUPLICATE, new.queue, new.name, entry.state, 0, entry.ref.number, entry.ref.created_ms, 0,
-                matched_by=entry.matched_by,
-            )  # fmt: skip
+            self._log_duplicate(new, entry)
         effects += [
             protocol.Added(queue, created[queue], duplicates.get(queue, 0)) for queue in {**created, **duplicates}
         ]

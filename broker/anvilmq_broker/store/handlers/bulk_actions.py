@@ -14,7 +14,6 @@ from anvilmq_broker.store.handlers import (
     cancellations,
     edits,
     obliteration,
-    receipts,
     removals,
     retries,
 )
@@ -60,7 +59,7 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
         if bulk_selection.matches(command, child, selection.start, tx.now_ms):
             matching.add(child.number)
     jobs = [job for job in trees.jobs if job.number in matching]
-    conflicts = receipts.key_conflicts(tx, jobs)
+    conflicts = retries.key_conflicts(tx, jobs)
     jobs = [job for job in jobs if job.number not in conflicts]
     _, effects = retries.retry_all(tx, jobs, reset_attempts=command.reset_attempts)
     return Applied(_result(len(jobs), trees, conflicts, cursor), effects)

@@ -31,6 +31,7 @@ def _follow_one(tx: Transaction, back_ms: int) -> list[Effect]:
         tx.set_next_ready_at(queue, UNKNOWN)
     tx.db.run("rewind_expiries", back_ms, now)
     tx.db.run("rewind_receipts", back_ms, now)
+    tx.db.run("rewind_reservations", back_ms, now)
     # Shift finish times last, because the statements above read them.
     for queue in tx.all_queues():
         for ended in sorted(TERMINAL):

@@ -67,7 +67,7 @@ def _attach(tx: Transaction, writer: adds.Writer, target: Job, nodes: Nodes) -> 
         writer.put_flow(root.number)
     gated = lifecycle.close_gate(target, root, level, sum(node.parent < 0 for node in nodes))
     if gated.state is target.state:
-        saving.save_without_event(tx, target, gated)
+        saving.save_without_events(tx, [(target, gated)])
     else:
         effects += saving.save(tx, Change(target, gated, events.Kind.AWAITS_CHILDREN))
     first = writer.add_tree(nodes, flow.positions(nodes, root, level), effects, target.origin, target.ref)

@@ -51,6 +51,7 @@ def _prune_one(tx: Transaction, limit: int) -> commands.Pruned:
     for find, delete, args in (
         ("expired_groups", "delete_groups", (now,)),
         ("expired_receipts", "delete_receipts", (now,)),
+        ("expired_reservations", "delete_reservations", (now,)),
         ("idle_producers", "delete_producers", (now - retention.PRODUCER_IDLE_MS,)),
         ("excess_events", "delete_events", (first_kept,)),
         ("old_events", "delete_events", (now - retention.EVENTS_MAX_AGE_MS, first_kept)),

@@ -70,5 +70,7 @@ def _release_resources(tx: Transaction, job: Job) -> list[Effect]:
         effects.append(protocol.Freed(job.queue, job.number, job.token, 0, job.started_at_ms))
         tx.staged.ended.add(job.token)
     log_removal(job, tx.log)
+    if job.deduplication is not None and not job.terminal:
+        tx.staged.ended_deduplicated.append(job)
     tx.mark_dequeued(queue, job)
     return effects

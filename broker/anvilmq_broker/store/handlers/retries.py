@@ -12,7 +12,7 @@ from anvilmq_broker.domain.jobs import lifecycle
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store.handlers import flows, pins, receipts, saving, subtrees
+from anvilmq_broker.store.handlers import flows, pins, receipts, reservations, saving, subtrees
 from anvilmq_broker.store.protocol import Applied, Effect, administered
 from anvilmq_broker.store.transaction import Transaction
 
@@ -44,7 +44,13 @@ def retry_flow(tx: Transaction, command: commands.RetryFlow) -> Applied:
 
 
 def _check_keys(tx: Transaction, jobs: Sequence[Job]) -> Rejection | None:
-    return next(iter(receipts.key_conflicts(tx, jobs).values()), None)
+    return next(iter(key_conflicts(tx, jobs).values()), None)
+
+
+def key_conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
+    """Return a rejection for each job that cannot take back its singleton key or deduplication ID."""
+    conflicts = receipts.key_conflicts(tx, jobs)
+    return conflicts | reservations.conflicts(tx, [job for job in jobs if job.number not in conflicts])
 
 
 def retry_all(tx: Transaction, jobs: Sequence[Job], *, reset_attempts: bool) -> tuple[list[Job], list[Effect]]:
@@ -63,4 +69,5 @@ def retry_all(tx: Transaction, jobs: Sequence[Job], *, reset_attempts: bool) -> 
     if jobs:
         tx.db.run_each("drop_results", [job.number for job in jobs])
     receipts.restore_receipts(tx, jobs)
+    reservations.restore(tx, jobs)
     return [changes.jobs[job.number] for job in jobs], effects + administered("retry", jobs)

@@ -9,7 +9,7 @@ from anvilmq_broker.domain.flows import flow
 from anvilmq_broker.domain.flows.propagation import JobGraph
 from anvilmq_broker.domain.jobs import lifecycle
 from anvilmq_broker.domain.jobs.job import Change, Job
-from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.domain.queues import deduplication, retention
 from anvilmq_broker.domain.state import ChildFailure, State
 from anvilmq_broker.store import protocol, schema
 from anvilmq_broker.store.cache import Queue
@@ -29,9 +29,10 @@ def save(tx: Transaction, change: Change) -> list[Effect]:
 
 def save_all(tx: Transaction, changes: Sequence[Change]) -> list[Effect]:
     """Save changes in bulk. Unlike `save`, this does not update parents."""
+    changes = [deduplication.keep_on_standby(change) if change.job.standby else change for change in changes]
     stored = {change.job.number: change.before for change in reversed(changes)}
     latest = {change.job.number: change.job for change in changes}
-    _write(tx, [(stored[number], job) for number, job in latest.items()])
+    save_without_events(tx, [(stored[number], job) for number, job in latest.items()])
     receipts.end_receipts(tx, [change.job for change in changes if change.ended])
     ends = [(change.job, change.attempt_end) for change in changes if change.attempt_end is not None]
     if ends:
@@ -51,12 +52,8 @@ def save_all(tx: Transaction, changes: Sequence[Change]) -> list[Effect]:
     return effects
 
 
-def save_without_event(tx: Transaction, before: Job, after: Job) -> None:
-    """Save a change that is not a state transition. The job becomes ineligible for bulk completion."""
-    _write(tx, [(before, after)])
-
-
-def _write(tx: Transaction, pairs: list[tuple[Job, Job]]) -> None:
+def save_without_events(tx: Transaction, pairs: list[tuple[Job, Job]]) -> None:
+    """Save (before, after) pairs without treating them as transitions. The jobs become ineligible for bulk completion."""
     saved = tx.db.run_rows("save_jobs", [job_rows.changed_row(before, after) for before, after in pairs])
     if len(saved) != len(pairs):
         raise AssertionError("a job changed between being loaded and being saved")
@@ -81,6 +78,8 @@ def _update_derived_state(tx: Transaction, change: Change) -> None:
         tx.set_next_ready_at(queue, UNKNOWN)
     if change.ended:
         _count_own(tx, queue, after, 1)
+        if after.deduplication is not None:
+            tx.staged.ended_deduplicated.append(after)
     else:
         if before.terminal:
             _count_own(tx, queue, before, -1)

@@ -38,6 +38,7 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
         "attempts": attempts,
         "job_logs": logs,
         "receipts": sorted(_receipt(cache, *row) for row in db.run("export_receipts")),
+        "dedup": db.run("export_reservations"),
         "producers": [
             (producer_id, seq, _unpack_response(response), used_at)
             for producer_id, seq, response, used_at in db.run("export_producers")

@@ -12,7 +12,7 @@ from anvilmq_broker.domain.state import WaitReason
 from anvilmq_broker.store import ready_queue
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
-from anvilmq_broker.store.queries import flow_queries, group_queries, queue_queries, records
+from anvilmq_broker.store.queries import deduplication_queries, flow_queries, group_queries, queue_queries, records
 from anvilmq_broker.store.rows import group_rows
 
 
@@ -37,6 +37,8 @@ def _wait(
 ) -> commands.Wait | None:
     held = flow_queries.held_child(cache, db, job) if job.pending else None
     wait = view.wait(job, attempts, _ahead(cache, db, job, now_ms), now_ms, held)
+    if job.standby and wait is not None and wait.reason is WaitReason.NEXT:
+        return deduplication_queries.explain(cache, db, job, now_ms)
     if job.group_id and wait is not None and wait.reason is WaitReason.NEXT:
         wait = _wait_in_group(cache, db, job, now_ms)
     return wait

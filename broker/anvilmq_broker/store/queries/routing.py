@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.messages import groups as group_messages
+from anvilmq_broker.domain.messages.deduplication import (
+    GetDeduplication,
+)
 from anvilmq_broker.domain.messages.events import ReadEvents, SeekEvents
 from anvilmq_broker.domain.messages.storage import GetStorageInfo
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries import (
+    deduplication_queries,
     event_queries,
     flow_queries,
     group_queries,
@@ -35,6 +39,8 @@ def execute(cache: Cache, db: Database, query: commands.Query, now_ms: int) -> c
             return group_queries.get_group(cache, db, query, now_ms)
         case group_messages.ListGroups():
             return group_queries.list_groups(cache, db, query, now_ms)
+        case GetDeduplication():
+            return deduplication_queries.get(cache, db, query, now_ms)
         case SeekEvents():
             return event_queries.seek(cache, db, query)
         case ReadEvents():

@@ -10,6 +10,9 @@ import msgspec
 from anvilmq_broker.domain import backoff, commands
 from anvilmq_broker.domain.jobs import lifecycle, policies
 from anvilmq_broker.domain.jobs.job import AttemptEnd, Gate, Job, Origin
+from anvilmq_broker.domain.messages.deduplication import (
+    Deduplication,
+)
 from anvilmq_broker.domain.queues import receipt
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import schema
@@ -18,6 +21,7 @@ from anvilmq_broker.store.db.protocol import Row, Scalar
 _pack = msgspec.msgpack.Encoder().encode
 _unpack_texts = msgspec.msgpack.Decoder(dict[str, str]).decode
 _unpack_backoff = msgspec.msgpack.Decoder(backoff.Backoff).decode
+_unpack_deduplication = msgspec.json.Decoder(Deduplication).decode
 _unpack_gate = msgspec.json.Decoder(Gate).decode
 unpack_policy_patch = msgspec.msgpack.Decoder(commands.PolicyPatch).decode
 
@@ -37,6 +41,8 @@ def job_flags(job: Job) -> int:
     bits = (schema.SINGLETON if job.singleton else 0) | (schema.DATED if job.dated else 0)
     if job.policy.retain_completed_ms is not None or job.policy.retain_failed_ms is not None:
         bits |= schema.OWN_RETENTION
+    if job.deduplication is not None:
+        bits |= schema.DEDUPLICATED | (schema.STANDBY if job.standby else 0)
     return bits if job.flow is None else bits | schema.NODE
 
 
@@ -72,7 +78,7 @@ def to_job(row: Row, queue_name: Callable[[int], str]) -> Job:
         cancel_requested, last_token, last_outcome, last_state, max_attempts, lease_ms, attempt_timeout_ms,
         max_stalled, max_starts, retain_completed_ms, retain_failed_ms, receipt_ttl_ms, flags, revision,
         packed_backoff, key, scheduler_id, scheduler, tick_ms, caused_by, caused_by_created_ms, flow_id,
-        flow_created_ms, level, pending, gate, past_starts, group_id, order_key,
+        flow_created_ms, level, pending, gate, past_starts, group_id, order_key, deduplication,
     ) = row  # fmt: skip
     own_backoff = _unpack_backoff(packed_backoff) if packed_backoff else backoff.DEFAULT
     policy = commands.Policy(
@@ -126,6 +132,8 @@ def to_job(row: Row, queue_name: Callable[[int], str]) -> Job:
         group_id=group_id or "",
         order_key=order_key or 0,
         dated=bool(flags & schema.DATED),
+        deduplication=_unpack_deduplication(deduplication) if deduplication else None,
+        standby=bool(flags & schema.STANDBY),
     )
 
 

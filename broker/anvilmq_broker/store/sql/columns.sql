@@ -5,7 +5,8 @@ j.id, j.created_ms, j.queue_id, j.name, j.state, j.priority, j.run_at, j.ready_a
     j.finish_message, j.cancel_requested, j.last_token, j.last_outcome, j.last_answer, j.max_attempts, j.lease_ms,
     j.attempt_timeout_ms, j.max_stalled, j.max_starts, j.retain_completed_ms, j.retain_failed_ms, j.receipt_ttl_ms,
     j.traits, j.revision, b.backoff, b.idempotency_key, j.scheduler_id, j.scheduler, j.tick_ms, j.caused_by,
-    j.caused_by_created_ms, j.flow_id, j.flow_created_ms, j.level, j.pending, j.gate, j.past_starts, j.group_id, j.order_key
+    j.caused_by_created_ms, j.flow_id, j.flow_created_ms, j.level, j.pending, j.gate, j.past_starts, j.group_id, j.order_key,
+    j.deduplication
 
 -- define: LISTING_COLUMNS
 -- The columns that job list filters need.
@@ -32,4 +33,4 @@ j.id, j.created_ms, j.name, j.state, j.attempt, j.max_attempts, j.lease_ms, j.at
 
 -- define: GROUP_HEAD
 -- The condition that a job must meet to be the head of its group. It matches the jobs_group_head index.
-group_id IS NOT NULL AND state IN (WAITING, DELAYED)
+group_id IS NOT NULL AND state IN (WAITING, DELAYED) AND traits & FLAG_STANDBY = 0

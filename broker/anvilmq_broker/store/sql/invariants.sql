@@ -44,12 +44,15 @@ SELECT coalesce(sum(jobs), 0) - (SELECT count(*) FROM jobs WHERE prune_at IS NOT
 
 -- name: derived_waiting_not_queued
 -- Count waiting jobs that are missing from the ready queue.
-SELECT count(*) FROM jobs WHERE state = WAITING AND ready_at IS NULL AND group_id IS NULL;
+SELECT count(*) FROM jobs WHERE state = WAITING AND ready_at IS NULL AND group_id IS NULL AND traits & FLAG_STANDBY = 0;
 
 -- name: derived_receipt_of_open_job_expires
--- Count receipts that have an expiry time although their job is unfinished.
+-- Count receipts that have an expiry time although the job that they created is unfinished.
 SELECT count(*) FROM receipts
-WHERE expires_at IS NOT NULL AND EXISTS (SELECT 1 FROM jobs WHERE jobs.id = receipts.job_id AND jobs.state < COMPLETED);
+WHERE expires_at IS NOT NULL AND EXISTS (
+    SELECT 1 FROM jobs AS j CROSS JOIN job_bodies AS b ON b.job_id = j.id
+    WHERE j.id = receipts.job_id AND j.state < COMPLETED AND j.name = receipts.name AND b.idempotency_key = receipts.key
+);
 
 -- name: derived_pinned_count
 -- Check the stored counts of pinned jobs (schema.pinned_slot).

@@ -100,6 +100,7 @@ SELECT
     (SELECT min(expires_at) FROM groups WHERE expires_at IS NOT NULL),
     (SELECT min(prune_at) FROM jobs WHERE prune_at IS NOT NULL AND pinned = 0),
     (SELECT min(expires_at) FROM receipts WHERE expires_at IS NOT NULL),
+    (SELECT min(expires_at) FROM dedup WHERE expires_at IS NOT NULL),
     (SELECT min(used_at) FROM producers),
     (SELECT min(at_ms) FROM events),
     (SELECT min(fired_at) FROM ticks),

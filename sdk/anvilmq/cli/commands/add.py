@@ -59,6 +59,7 @@ async def _add(cli: Cli, spec: JobSpec, *, wait: bool, log: bool) -> int:
     from anvilmq.cli.operations.results import wait_and_print
     from anvilmq.errors import InvalidArgument
     from anvilmq_proto.v1.job_service_pb2 import AddJobRequest
+    from anvilmq_proto.v1.types_pb2 import MATCHED_BY_DEDUPLICATION
 
     async with cli.admin() as admin:
         try:
@@ -68,7 +69,10 @@ async def _add(cli: Cli, spec: JobSpec, *, wait: bool, log: bool) -> int:
                 raise exits.UsageError(flag, describe_error(error)) from error
             raise
         if response.existing:
-            cli.terminal.note(f"job {response.job_id} already exists with this idempotency key")
+            match = "deduplication ID" if response.matched_by == MATCHED_BY_DEDUPLICATION else "idempotency key"
+            cli.terminal.note(f"job {response.job_id} already exists with this {match}")
+        elif response.replaced_job_id:
+            cli.terminal.note(f"job {response.job_id} replaced {response.replaced_job_id}")
         elif wait:
             cli.terminal.note(f"added {response.job_id}")
         if wait:

@@ -53,6 +53,16 @@ class _SpecFlags(TypedDict):
             "Whether to keep the key for --receipt-ttl after the job finishes (the default) or release it immediately.",
         ),
     ]
+    dedup_id: Annotated[
+        str | None, option("--dedup-id ID", "Deduplicate against other jobs in the queue that have this ID.")
+    ]
+    dedup_mode: Annotated[
+        str | None,
+        option("--dedup-mode MODE", "One of simple (the default), throttle, debounce and keep-last-if-active."),
+    ]
+    dedup_ttl: Annotated[
+        str | None, option("--dedup-ttl DURATION", "Length of the throttle or debounce window, up to 30d.")
+    ]
     group_id: Annotated[
         str | None, option("--group-id ID", "Run one at a time and in order with the other jobs that have this ID.")
     ]
@@ -133,6 +143,9 @@ def from_flags(spec: JobSpec, flags: Mapping[str, object]) -> None:
         if value is None or value is False or value == []:
             continue
         flag = _flag(name)
+        if name.startswith("dedup_"):
+            _set_deduplication(spec, flag, str(value))
+            continue
         keyword, converted = _to_sdk_option(name, flag, value)
         try:
             options.apply(spec, {keyword: converted})
@@ -140,9 +153,21 @@ def from_flags(spec: JobSpec, flags: Mapping[str, object]) -> None:
             raise UsageError(flag, str(error).removeprefix(f"{keyword}: ")) from error
 
 
+def _set_deduplication(spec: JobSpec, flag: str, text: str) -> None:
+    from anvilmq_proto.v1.types_pb2 import Deduplication, DeduplicationMode
+
+    match flag:
+        case "--dedup-id":
+            spec.deduplication.id = values.key(flag, text)
+        case "--dedup-mode":
+            spec.deduplication.MergeFrom(Deduplication(mode=values.enum_name(flag, DeduplicationMode, text)))
+        case _:
+            spec.deduplication.ttl_ms = times.duration_ms(flag, text)
+
+
 def flag_for_field(field: str) -> str:
     """Return the option that sets a field such as job.policy.lease_ms, or "" if there is none."""
-    for part in field.split("."):
+    for part in field.replace("deduplication.", "dedup_").split("."):
         for name in JobFlags.__annotations__:
             if part in {name, f"{name}_ms", f"{name}s"}:
                 return _flag(name)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from anvilmq import _convert, _times
 from anvilmq.cli.output.job_views import payload_text
 from anvilmq.cli.output.printer import Format, Printer
-from anvilmq.cli.output.terminal import Terminal
+from anvilmq.cli.output.terminal import Terminal, escape_controls
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.event_service_pb2 import Event, EventKind, WatchEventsResponse
 
@@ -51,4 +51,4 @@ def _line(event: Event, *, wide: bool) -> str:
     parts = [_times.iso(event.at_ms), kind.ljust(9), subject, event.job_id]
     parts += [f"{label}={value}" for label, value in details.items() if value]
     # A line break in an error or result must not look like the start of another event.
-    return "\\n".join("  ".join(filter(None, parts)).splitlines())
+    return escape_controls("  ".join(filter(None, parts))).replace("\n", "\\n")

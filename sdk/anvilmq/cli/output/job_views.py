@@ -69,6 +69,7 @@ def details(job: types.Job, now_ms: int) -> list[tuple[str, str]]:
         ("Group", job.group_id),
         ("Order key", str(job.order_key) if job.group_id else ""),
         ("Idempotency key", job.idempotency_key),
+        ("Dedup ID", job.deduplication_id),
         ("Flow", _flow(job)),
         ("Parent", ", ".join(job.parent_ids)),
         ("Children", _children(job)),

@@ -1,0 +1,63 @@
+"""Messages for deduplication IDs (rule 2.3)."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+
+import msgspec
+
+from anvilmq_broker.domain.messages.common import JobRef, Value
+
+
+class Mode(IntEnum):
+    """How an ID treats later adds. The values match the gRPC API."""
+
+    SIMPLE = 1
+    THROTTLE = 2
+    DEBOUNCE = 3
+    KEEP_LAST_IF_ACTIVE = 4
+
+
+class Deduplication(Value, frozen=True):
+    """A job's deduplication option. `ttl_ms` is set only for THROTTLE and DEBOUNCE."""
+
+    id: str
+    mode: Mode = Mode.SIMPLE
+    ttl_ms: int = 0
+
+
+class Reservation(msgspec.Struct, frozen=True, array_like=True, tag=710):
+    """A deduplication ID that is in use.
+
+    Attributes:
+        expires_at_ms: When the window ends, or 0 if the ID is reserved until `holder` finishes.
+        pending: The keep-last job that takes over when `holder` finishes.
+    """
+
+    mode: Mode
+    holder: JobRef
+    ttl_ms: int = 0
+    expires_at_ms: int = 0
+    pending: JobRef | None = None
+
+
+class GetDeduplication(msgspec.Struct, frozen=True, array_like=True, tag=711):
+    """Look up an ID. Returns Reservation, or rejects with DEDUPLICATION_NOT_FOUND."""
+
+    queue: str
+    id: str
+
+
+class ReleaseDeduplication(msgspec.Struct, frozen=True, array_like=True, tag=712):
+    """Release an ID, unless `expected` is set and is not its holder. Returns ReleasedDeduplication."""
+
+    queue: str
+    id: str
+    expected: JobRef | None = None
+
+
+class ReleasedDeduplication(msgspec.Struct, frozen=True, array_like=True, tag=713):
+    """Whether the ID was released. `holder` is the job that still holds it, if any."""
+
+    released: bool
+    holder: JobRef | None = None

@@ -1,0 +1,98 @@
+"""Decides what happens to jobs that share a deduplication ID (rule 2.3)."""
+
+from __future__ import annotations
+
+import msgspec
+from msgspec.structs import replace
+
+from anvilmq_broker.domain import ids
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.jobs.job import Change, Job
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.deduplication import (
+    Deduplication,
+    Mode,
+    Reservation,
+)
+from anvilmq_broker.domain.state import State
+
+
+class Decision(msgspec.Struct, frozen=True):
+    """The outcome of an add: the ID's new reservation, whether the job is dropped, and which job it replaces."""
+
+    reservation: Reservation
+    duplicate: bool = False
+    replaces: JobRef | None = None
+
+
+def reserve(option: Deduplication, job: JobRef, now_ms: int) -> Reservation:
+    return Reservation(option.mode, job, option.ttl_ms, now_ms + option.ttl_ms if option.ttl_ms else 0)
+
+
+def decide(
+    option: Deduplication, new: JobRef, current: Reservation | None, holder: Job | None, now_ms: int
+) -> Decision:
+    """Decide an add, given the ID's unexpired reservation and its holder, which retention may have deleted."""
+    fresh = reserve(option, new, now_ms)
+    if current is None:
+        return Decision(fresh)
+    if option.mode is not current.mode or option.mode in (Mode.SIMPLE, Mode.THROTTLE):
+        return Decision(current, duplicate=True)
+    # A job that has started or has been given children has had effects, so it is never replaced.
+    untouched = holder if holder is not None and not holder.starts and holder.flow is None else None
+    if option.mode is Mode.DEBOUNCE:
+        if untouched and untouched.state is State.DELAYED and untouched.run_at_ms > now_ms:
+            return Decision(fresh, replaces=current.holder)
+        return Decision(replace(fresh, holder=current.holder), duplicate=True)
+    if untouched and current.pending is None:
+        return Decision(fresh, replaces=current.holder)
+    return Decision(replace(current, pending=new), replaces=current.pending)
+
+
+def without(current: Reservation, job: Job) -> Reservation | None:
+    """Return what remains of a reservation after a job finished, or was deleted while it was unfinished."""
+    if job.ref == current.pending:
+        return replace(current, pending=None)
+    if job.ref != current.holder:
+        return current
+    if current.pending is not None:
+        return replace(current, holder=current.pending, pending=None)
+    # Every add extends a debounce window, so a cancelled job could otherwise suppress its ID indefinitely.
+    abandoned = current.mode is Mode.DEBOUNCE and job.state is State.CANCELLED
+    return current if current.ttl_ms and job.terminal and not abandoned else None
+
+
+def enter_standby(job: Job) -> Job:
+    return replace(job, standby=True, ready_at_ms=None, ready_seq=None)
+
+
+def keep_on_standby(change: Change) -> Change:
+    """Prevent an edit or a promotion from queueing a pending job."""
+    job = change.job
+    return replace(change, job=replace(job, standby=False) if job.terminal else enter_standby(job))
+
+
+def leave_standby(job: Job, now_ms: int) -> Job:
+    """Put a pending job at the back of the ready queue. Any remaining delay still applies."""
+    ready_at = max(job.run_at_ms, now_ms) if job.state is State.DELAYED else now_ms
+    return replace(job, standby=False, run_at_ms=ready_at, ready_at_ms=ready_at, ready_seq=job.number)
+
+
+def not_found(queue: str, deduplication_id: str) -> Rejection:
+    return Rejection(
+        "DEDUPLICATION_NOT_FOUND",
+        f"deduplication ID {deduplication_id!r} is not in use in queue {queue!r}",
+        "deduplication_id",
+        {"queue": queue, "deduplication_id": deduplication_id},
+    )
+
+
+def held(deduplication_id: str, holder: JobRef) -> Rejection:
+    """Reject a retry because another job now holds the ID."""
+    job_id = ids.encode(holder.created_ms, holder.number)
+    return Rejection(
+        "KEY_HELD",
+        f"deduplication ID {deduplication_id!r} is held by job {job_id}; wait for that job to finish, or release the ID",
+        "job_id",
+        {"key": deduplication_id, "job_id": job_id},
+    )

@@ -1,0 +1,66 @@
+-- name: get_reservations
+-- Load the deduplication IDs that have not expired.
+-- params: now_ms int
+-- rows: queue_id small, dedup_id text
+SELECT d.queue_id, d.dedup_id, d.mode, d.job_id, d.job_created_ms, d.ttl_ms, d.expires_at, d.pending_job_id, d.pending_created_ms
+FROM rows CROSS JOIN dedup AS d ON d.queue_id = :queue_id AND d.dedup_id = :dedup_id
+WHERE coalesce(d.expires_at > :now_ms, true);
+
+-- name: put_reservations
+-- Create or replace reservations.
+-- rows: queue_id small, dedup_id text, mode small, job_id int, job_created_ms int, ttl_ms int, expires_at int
+-- rows: pending_job_id int, pending_created_ms int
+INSERT INTO dedup (queue_id, dedup_id, mode, job_id, job_created_ms, ttl_ms, expires_at, pending_job_id, pending_created_ms)
+SELECT :queue_id, :dedup_id, :mode, :job_id, :job_created_ms, :ttl_ms, :expires_at, :pending_job_id, :pending_created_ms
+FROM rows WHERE true
+ON CONFLICT (queue_id, dedup_id) DO UPDATE SET
+    mode = excluded.mode, job_id = excluded.job_id, job_created_ms = excluded.job_created_ms, ttl_ms = excluded.ttl_ms,
+    expires_at = excluded.expires_at, pending_job_id = excluded.pending_job_id, pending_created_ms = excluded.pending_created_ms;
+
+-- name: delete_reservations
+-- Release deduplication IDs.
+-- rows: queue_id small, dedup_id text
+DELETE FROM dedup WHERE rowid IN (
+    SELECT d.rowid FROM rows CROSS JOIN dedup AS d ON d.queue_id = :queue_id AND d.dedup_id = :dedup_id
+);
+
+-- name: expired_reservations
+-- List the deduplication IDs whose window has ended.
+-- params: now_ms int, page small
+SELECT queue_id, dedup_id FROM dedup WHERE expires_at IS NOT NULL AND expires_at <= :now_ms ORDER BY expires_at LIMIT :page;
+
+-- name: rewind_reservations
+-- After the clock is set back, shift the windows that began in what is now the future.
+-- params: back_ms int, now_ms int
+UPDATE dedup SET expires_at = expires_at - :back_ms WHERE expires_at > :now_ms AND expires_at - ttl_ms > :now_ms;
+
+-- name: set_deduplication
+-- Store the option of new jobs. It is separate from the inserts, so that other jobs do not have to bind it.
+-- rows: id int, traits small, deduplication text
+UPDATE jobs SET traits = :traits, deduplication = :deduplication FROM rows WHERE jobs.id = :id;
+
+-- name: put_duplicate_receipts
+-- Store the receipts of adds that matched an existing job by its deduplication ID, replacing expired ones.
+-- params: created_ms int
+-- rows: queue_id small, name text, key text, job_id int, job_created_ms int, expires_at int, digest blob
+INSERT INTO receipts (queue_id, name, key, singleton, job_id, job_created_ms, digest, created_ms, expires_at)
+SELECT :queue_id, :name, :key, 0, :job_id, :job_created_ms, :digest, :created_ms, :expires_at FROM rows WHERE true
+ON CONFLICT (queue_id, name, key) DO UPDATE SET
+    singleton = 0, job_id = excluded.job_id, job_created_ms = excluded.job_created_ms, digest = excluded.digest,
+    created_ms = excluded.created_ms, expires_at = excluded.expires_at, content_hash = NULL;
+
+-- name: export_reservations
+-- Export the deduplication IDs.
+SELECT queue_id, dedup_id, mode, job_id, job_created_ms, ttl_ms, expires_at, pending_job_id, pending_created_ms
+FROM dedup ORDER BY queue_id, dedup_id;
+
+-- name: derived_reservation_without_holder
+-- Count the deduplication IDs that have neither a window nor an unfinished job. They would never be released.
+SELECT count(*) FROM dedup
+WHERE expires_at IS NULL AND NOT EXISTS (SELECT 1 FROM jobs WHERE jobs.id = dedup.job_id AND jobs.state < COMPLETED);
+
+-- name: derived_standby_differs
+-- Count the jobs whose standby flag disagrees with the reservations or the ready queue.
+SELECT count(*) FROM jobs
+WHERE (traits & FLAG_STANDBY <> 0) <> (id IN (SELECT pending_job_id FROM dedup WHERE pending_job_id IS NOT NULL))
+OR (traits & FLAG_STANDBY <> 0 AND (ready_at IS NOT NULL OR state > DELAYED));
