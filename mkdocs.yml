@@ -39,6 +39,7 @@ nav:
       - howto/groups.md
       - howto/retries.md
       - howto/queues.md
+      - howto/manage-jobs.md
       - howto/idempotency.md
       - howto/deduplication.md
       - howto/events.md

@@ -19,6 +19,7 @@ _BENCHMARKS = [
     "groups",
     "backlog",
     "flows",
+    "bulk_retry",
     "scheduler_burst",
     "idle",
     "operator_scale",

@@ -10,14 +10,16 @@ from typing import Any, Final, TypeVar, overload
 
 import msgspec
 
-from anvilmq import _convert, _flow_calls, flows
+from anvilmq import _codec, _convert, _flow_calls, flows
 from anvilmq._attempts import Attempt, Cause
 from anvilmq._specs import Spec, enqueuing, require_children
 from anvilmq._stubs import stub_attempt
 from anvilmq._transport.iothread import Reply, forbid_on_loop
 from anvilmq._transport.steps import Steps, drive, drive_sync
+from anvilmq.admin import CALL_S
 from anvilmq.flows import Child
 from anvilmq_proto.v1 import types_pb2
+from anvilmq_proto.v1.job_service_pb2 import UpdateJobRequest, UpdateJobResponse
 
 V = TypeVar("V")
 
@@ -271,6 +273,30 @@ class Job:
         """Blocking version of `add_children`, for code that is not running in an event loop."""
         forbid_on_loop("add_children")
         return drive_sync(self._add_children(children))
+
+    async def update_payload(self, payload: object) -> None:
+        """Replace the payload that later attempts of this job receive, for example to save a checkpoint.
+
+        Raises:
+            LeaseLost: This worker no longer holds the job.
+        """
+        await self._update_payload(payload)
+
+    def update_payload_sync(self, payload: object) -> None:
+        """Blocking version of `update_payload`, for code that is not running in an event loop."""
+        forbid_on_loop("update_payload")
+        self._update_payload(payload).result()
+
+    def _update_payload(self, payload: object) -> Reply[None]:
+        app = self._attempt.definition.app
+        request = UpdateJobRequest(job_id=self.id, lease_token=self._attempt.token)
+        request.data, request.content_type = _codec.encode(payload, app.codec)
+        client = app.client
+
+        async def send() -> None:
+            await client.call(UpdateJobResponse, request, timeout_s=CALL_S)
+
+        return client.io.run(send)
 
     def _children(self, value_type: Any) -> Reply[dict[str, Child[Any]]]:
         app, job_id = self._attempt.definition.app, self.id

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import math
 from datetime import datetime
-from typing import Final, Generic, Literal, TypeVar, cast
+from typing import Final, Generic, Literal, TypedDict, TypeVar, Unpack, cast
 
 import msgspec
 
-from anvilmq import _codec, _convert, _reasons, durations, errors
+from anvilmq import _codec, _convert, _reasons, durations, errors, options
 from anvilmq._producer.client import Client
 from anvilmq._protocols import JobType
 from anvilmq._transport import retry
@@ -54,6 +54,24 @@ class Wait(msgspec.Struct, frozen=True):
     jobs_ahead: int
     pending_children: int
     holder_state: State | None = None
+
+
+class JobChanges(TypedDict, total=False):
+    """The fields that `Handle.update` can change.
+
+    Attributes:
+        payload: The new payload.
+        priority: The new priority. The job goes behind the other jobs that have it.
+        lifo: Put the job ahead of those jobs instead. This requires `priority`.
+        delay: The new delay, measured from now.
+        run_at: The new start time. It cannot be combined with `delay`.
+    """
+
+    payload: object
+    priority: int
+    lifo: bool
+    delay: Duration
+    run_at: datetime
 
 
 class Handle(Generic[R]):
@@ -152,6 +170,43 @@ class Handle(Generic[R]):
         forbid_on_loop("retry")
         return self._ref.app.client.run(self._retry, reset_attempts).result()
 
+    async def update(self, **changes: Unpack[JobChanges]) -> State:
+        """Change a job that is waiting to run.
+
+        Args:
+            **changes: The fields to change. See `JobChanges`.
+
+        Returns:
+            The job's new state.
+
+        Raises:
+            JobNotFound: The job does not exist.
+            JobStateConflict: The job is running or has finished.
+        """
+        return await self._ref.app.client.run(_update, self._update_request(changes))
+
+    def update_sync(self, **changes: Unpack[JobChanges]) -> State:
+        """Blocking version of `update`, for code that is not running in an event loop."""
+        forbid_on_loop("update")
+        return self._ref.app.client.run(_update, self._update_request(changes)).result()
+
+    async def promote(self) -> State:
+        """Make a delayed job due now. This also ends a retry backoff.
+
+        Returns:
+            The job's new state.
+
+        Raises:
+            JobNotFound: The job does not exist.
+            JobStateConflict: The job is not delayed.
+        """
+        return await self._ref.app.client.run(self._promote)
+
+    def promote_sync(self) -> State:
+        """Blocking version of `promote`, for code that is not running in an event loop."""
+        forbid_on_loop("promote")
+        return self._ref.app.client.run(self._promote).result()
+
     async def result(self, *, timeout: Duration | None = None) -> R:
         """Wait for the job to finish. The wait continues through broker outages.
 
@@ -192,9 +247,31 @@ class Handle(Generic[R]):
         # Send this only once. A repeat would be rejected if the first request had restarted the job.
         return state_of((await Admin(client.transport()).retry_job(request)).state)
 
+    def _update_request(self, changes: JobChanges) -> job_service_pb2.UpdateJobRequest:
+        if not changes or changes.keys() - JobChanges.__annotations__.keys():
+            raise TypeError(
+                f"update() takes one or more of {', '.join(JobChanges.__annotations__)}, got {list(changes)}"
+            )
+        request = job_service_pb2.UpdateJobRequest(job_id=self.id)
+        if "payload" in changes:
+            request.data, request.content_type = _codec.encode(changes["payload"], self._ref.app.codec)
+        # The request uses the same field names as a JobSpec.
+        job_options = {name: value for name, value in changes.items() if name != "payload"}
+        options.apply(cast("types_pb2.JobSpec", request), job_options)
+        return request
+
+    async def _promote(self, client: Client) -> State:
+        request = job_service_pb2.PromoteJobRequest(job_id=self.id)
+        return state_of((await Admin(client.transport()).promote_job(request)).state)
+
     async def _result(self, client: Client, timeout: Duration | None) -> R:
         timeout_s = None if timeout is None else durations.parse_s(timeout)
         return _read_result(await _wait(client, self.id, timeout_s), self._ref)
+
+
+async def _update(client: Client, request: job_service_pb2.UpdateJobRequest) -> State:
+    # Send this only once. A repeat would restart a delay, or be rejected if the job had started.
+    return state_of((await Admin(client.transport()).update_job(request)).job.state)
 
 
 async def get_job(client: Client, job_id: str) -> types_pb2.Job:

@@ -12,6 +12,7 @@ from anvilmq._producer.client import Client
 from anvilmq._protocols import App
 from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq.admin import Admin
+from anvilmq.bulk_actions import BulkActions
 from anvilmq.deduplication import DeduplicationInfo
 from anvilmq.durations import Duration
 from anvilmq.groups import Group, GroupInfo, list_groups
@@ -59,11 +60,11 @@ class MetricPoint(msgspec.Struct, frozen=True):
     run_p95: timedelta
 
 
-class Queue:
+class Queue(BulkActions):
     """A reference to a queue. Create one with `Anvil.queue`.
 
     Reading requires the `read` scope, and changes require `admin`. `update` and `pause` create the queue if necessary.
-    The other methods raise `QueueNotFound` if it does not exist.
+    If it does not exist, methods that take a job filter match nothing, and the others raise `QueueNotFound`.
     """
 
     def __init__(self, app: App, name: str) -> None:

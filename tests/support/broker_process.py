@@ -36,6 +36,7 @@ class BrokerProcess:
         self.url = f"127.0.0.1:{grpc_port}"
         self.log = folder / "broker.log"
         self.folder = folder
+        self.python = sys.executable
         self.settings = {
             "ANVILMQ_STORE": "libsql",
             "ANVILMQ_DATA_DIR": str(folder / "data"),
@@ -63,7 +64,7 @@ class BrokerProcess:
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")}
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(
-                [sys.executable, "-m", "anvilmq_broker.app"],
+                [self.python, "-m", "anvilmq_broker.app"],
                 env=inherited | self.settings,
                 stdin=subprocess.DEVNULL,
                 stdout=log,

@@ -53,8 +53,9 @@ class Pages:
     def _mac(self, request: Message, position: bytes) -> bytes:
         scope = type(request)()
         scope.CopyFrom(request)
-        scope.ClearField("page_token")
-        scope.ClearField("page_size")
+        for field in ("page_token", "page_size", "limit"):
+            if field in request.DESCRIPTOR.fields_by_name:
+                scope.ClearField(field)
         listing = msgspec.msgpack.encode((request.DESCRIPTOR.full_name, scope.SerializeToString(deterministic=True)))
         # msgpack is self-delimiting, so the concatenation is unambiguous.
         text = listing + position

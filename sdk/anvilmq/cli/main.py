@@ -19,8 +19,10 @@ from anvilmq.cli.commands import (
     flow_templates,
     flows,
     groups,
+    job_edit,
     jobs,
     load,
+    queue_removal,
     queues,
     receipts,
     schedules,
@@ -89,7 +91,7 @@ def build_app() -> typer.Typer:
 
 
 def _jobs() -> typer.Typer:
-    group = _group("Inspect, cancel, retry and delete jobs.")
+    group = _group("Inspect, edit, cancel, retry and delete jobs.")
     register(group, "list", jobs.list_jobs)
     register(group, "get", jobs.get_job)
     register(group, "why", jobs.why)
@@ -97,12 +99,14 @@ def _jobs() -> typer.Typer:
     register(group, "wait", jobs.wait)
     register(group, "cancel", jobs.cancel)
     register(group, "retry", jobs.retry)
+    register(group, "promote", jobs.promote)
+    register(group, "edit", job_edit.edit)
     register(group, "rm", jobs.remove)
     return group
 
 
 def _queues() -> typer.Typer:
-    group = _group("Inspect, configure and pause queues.")
+    group = _group("Inspect, configure, pause and empty queues.")
     register(group, "list", queues.list_queues)
     register(group, "get", queues.get_queue)
     register(group, "top", queues.top)
@@ -113,6 +117,9 @@ def _queues() -> typer.Typer:
     register(group, "pause", queues.pause)
     register(group, "resume", queues.resume)
     register(group, "limit-for", queues.limit_for)
+    register(group, "drain", queue_removal.drain)
+    register(group, "clean", queue_removal.clean)
+    register(group, "obliterate", queue_removal.obliterate)
     return group
 
 

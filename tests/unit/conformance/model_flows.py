@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import precondition, rule
 
 from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from tests.support import bundles
 from tests.unit.conformance.model import SKEWED, StoreMachine, more, new_jobs
@@ -47,6 +48,14 @@ def in_order(nodes: list[commands.NewNode]) -> list[commands.NewNode]:
     return result
 
 
+BULK_STATES = {
+    commands.BulkAction.RETRY: [State.COMPLETED, State.FAILED, State.CANCELLED],
+    commands.BulkAction.PROMOTE: [State.DELAYED],
+    commands.BulkAction.CANCEL: [State.WAITING, State.ACTIVE],
+    commands.BulkAction.DELETE: [State.WAITING, State.WAITING_CHILDREN, State.FAILED],
+}
+
+
 class FlowMachine(StoreMachine):
     def __init__(self) -> None:
         super().__init__()
@@ -73,6 +82,17 @@ class FlowMachine(StoreMachine):
             self._send(commands.CancelFlow(flow, "why"), more)
         else:
             self._send(commands.RetryFlow(flow, reset), more)
+
+    @precondition(lambda self: self._jobs)
+    @rule(data=st.data(), priority=st.integers(0, 2), delay_ms=st.sampled_from([None, 0, 50]), more=more)
+    def edit(self, data: st.DataObject, priority: int, delay_ms: int | None, more: bool) -> None:
+        lifo = data.draw(st.booleans())
+        self._send(commands.UpdateJob(self._job(data), priority=priority, lifo=lifo, delay_ms=delay_ms), more)
+
+    @precondition(lambda self: self._jobs)
+    @rule(action=st.sampled_from(list(BULK_STATES)), limit=st.integers(1, 5), more=more)
+    def act_by_filter(self, action: commands.BulkAction, limit: int, more: bool) -> None:
+        self._send(commands.BulkBatch(action, commands.JobFilter(states=BULK_STATES[action]), limit), more)
 
     @precondition(lambda self: self._jobs)
     @rule(data=st.data(), reset=st.booleans(), more=more)

@@ -38,15 +38,15 @@ def check_state(export, counts):
 def check_commit(before, after, batch, results, max_queue_jobs):
     """Check one committed transaction. `results` begins with one Applied per command."""
     old, new = jobs_by_number(before), jobs_by_number(after)
-    kinds = set(map(type, batch))
-    if commands.DeleteJob not in kinds:
+    kinds = {command.action if isinstance(command, commands.BulkBatch) else type(command) for command in batch}
+    if not kinds & {commands.DeleteJob, commands.BulkAction.DELETE}:
         assert old.keys() <= new.keys(), "a job was lost"
         for applied in results[: len(batch)]:
             if isinstance(added := applied.outcome, commands.AddedJobs):
                 assert all(added.first_number + n in new for n in range(len(added.states))), "an add was lost"
     ((_, next_number, _, _),) = before["engine"]
     assert all(number >= next_number for number in new.keys() - old.keys()), "a job number was reused"
-    if not kinds & {commands.RetryJob, commands.RetryFlow}:
+    if not kinds & {commands.RetryJob, commands.RetryFlow, commands.BulkAction.RETRY}:
         assert all(new.get(job.number, job).state is job.state for job in old.values() if job.terminal)
         was_open, is_open = (Counter(job.queue for job in jobs.values() if not job.terminal) for jobs in (old, new))
         assert all(count <= max(max_queue_jobs, was_open[queue]) for queue, count in is_open.items())

@@ -13,6 +13,7 @@ from anvilmq_proto.v1 import (
     flow_service_pb2,
     flow_template_service_pb2,
     job_service_pb2,
+    queue_service_pb2,
     receipt_service_pb2,
     scheduler_service_pb2,
     system_service_pb2,
@@ -21,8 +22,12 @@ from anvilmq_proto.v1 import (
 from tests.support.faulty_transport import FaultyTransport
 
 IMPLEMENTED = {
-    job_service_pb2: "AddJob AddJobBulk GetJob ListJobs WaitJob ListJobLogs CancelJob RetryJob DeleteJob",
+    job_service_pb2: (
+        "AddJob AddJobBulk GetJob ListJobs WaitJob ListJobLogs CancelJob RetryJob DeleteJob UpdateJob PromoteJob "
+        "RetryJobs PromoteJobs CancelJobs DeleteJobs"
+    ),
     worker_service_pb2: "ClaimJobs SettleJobs RenewLeases ReportProgress AppendJobLogs ListWorkers DrainWorker",
+    queue_service_pb2: "DrainQueue CleanQueue ObliterateQueue",
     receipt_service_pb2: "GetReceipt ListReceipts ReleaseReceipt DeleteReceipt",
     scheduler_service_pb2: (
         "UpsertScheduler GetScheduler ListSchedulers DeleteScheduler SetSchedulerSuspended TriggerScheduler PreviewSchedule"
@@ -38,7 +43,8 @@ IMPLEMENTED = {
 RPCS = [(module, name) for module, names in IMPLEMENTED.items() for name in names.split()]
 LONG_TIMEOUTS = dict.fromkeys(
     """AddJobBulk ListJobs SettleJobs UpsertFlowTemplate RunFlowTemplate AddFlow AddFlowBulk AddFlowMerge GetFlow
-    BatchGetFlows ListFlows RetryFlow CancelFlow""".split(),
+    BatchGetFlows ListFlows RetryFlow CancelFlow RetryJobs PromoteJobs CancelJobs DeleteJobs DrainQueue CleanQueue
+    ObliterateQueue""".split(),
     30,
 )
 

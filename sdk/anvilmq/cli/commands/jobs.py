@@ -170,6 +170,29 @@ async def retry(
     return await _run_action(cli, action, job_ids, flags, ask=not yes, dry_run=dry_run)
 
 
+async def promote(
+    cli: Cli,
+    job_ids: Annotated[list[str] | None, argument("ID", "IDs of the jobs to promote.")] = None,
+    *,
+    yes: Yes = False,
+    dry_run: DryRun = False,
+    **flags: Unpack[FilterFlags],
+) -> int:
+    """Make delayed jobs due now, by ID or by filter.
+
+    This includes jobs that are in a retry backoff. With filters, the command asks for confirmation. The exit code is 4
+    if a job that you name by ID is not delayed.
+
+    \b
+    anvilmq job promote --queue mail --name newsletter
+    """
+    from anvilmq.cli.operations import job_actions
+
+    _require_ids_or_filters(job_ids, flags, "promote")
+    job_filters.require_delayed(flags)
+    return await _run_action(cli, job_actions.promote(), job_ids, flags, ask=not yes, dry_run=dry_run)
+
+
 async def remove(
     cli: Cli,
     job_ids: Annotated[list[str] | None, argument("ID", "IDs of the jobs to delete.")] = None,

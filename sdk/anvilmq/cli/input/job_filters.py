@@ -79,6 +79,12 @@ def require_terminal(flags: FilterFlags) -> None:
             raise UsageError("--state", f"{state} jobs have not finished; remove this state")
 
 
+def require_delayed(flags: FilterFlags) -> None:
+    """Raise UsageError if --state includes any state but delayed."""
+    if any(state != "delayed" for state in _states(flags)):
+        raise UsageError("--state", "only delayed jobs can be promoted; remove this option")
+
+
 def require_states(flags: FilterFlags) -> None:
     """Raise UsageError if --state is missing."""
     if not _states(flags):

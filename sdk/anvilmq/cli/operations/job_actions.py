@@ -1,21 +1,38 @@
-"""Cancels, retries or deletes many jobs concurrently, with confirmation and progress reporting."""
+"""Cancels, retries, promotes or deletes jobs by ID or by filter.
+
+The broker normally applies a filter itself. The CLI lists the jobs and processes them one by one only if it must print
+their IDs, if the broker is too old, or if the token may cancel individual jobs but lacks the admin scope.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from anvilmq import errors
+from anvilmq._action_pages import FilterRequest
 from anvilmq.cli import exits
 from anvilmq.cli.input import job_filters
+from anvilmq.cli.operations.bulk_actions import REMOVAL_OUTCOMES, SKIPPED, Report, count_matches, count_text
 from anvilmq.cli.operations.paging import pages
 from anvilmq.cli.output.messages import describe_error
 from anvilmq.cli.output.printer import Format
-from anvilmq.cli.output.progress import Progress
 from anvilmq_proto.v1 import types_pb2 as types
-from anvilmq_proto.v1.job_service_pb2 import CancelJobRequest, DeleteJobRequest, ListJobsRequest, RetryJobRequest
+from anvilmq_proto.v1.job_service_pb2 import (
+    CancelJobRequest,
+    CancelJobsRequest,
+    DeleteJobRequest,
+    DeleteJobsRequest,
+    JobFilter,
+    ListJobsRequest,
+    PromoteJobRequest,
+    PromoteJobsRequest,
+    RetryJobRequest,
+    RetryJobsRequest,
+)
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
@@ -23,8 +40,6 @@ if TYPE_CHECKING:
     from anvilmq.cli.input.job_filters import FilterFlags
 
 CONCURRENCY: Final = 16
-_SKIPPED: Final = "left"
-"""The JSON output key for jobs that were skipped because of their state."""
 
 
 class Action(NamedTuple):
@@ -34,6 +49,7 @@ class Action(NamedTuple):
         outcomes: Display text for each possible outcome, starting with the successful one.
         states: States to match when --state is not set.
         act: Processes one job and returns the outcome and the number of jobs affected.
+        request: Builds the request that lets the broker process all matching jobs.
         children_first: Whether a job in a flow must be processed after its descendants.
     """
 
@@ -41,12 +57,8 @@ class Action(NamedTuple):
     outcomes: Mapping[str, str]
     states: Sequence[types.JobState]
     act: Callable[[Admin, str], Awaitable[tuple[str, int]]]
+    request: Callable[..., FilterRequest]
     children_first: bool = False
-
-    @property
-    def done(self) -> str:
-        """The successful outcome, such as "cancelled"."""
-        return next(iter(self.outcomes))
 
 
 def cancel(reason: str) -> Action:
@@ -71,7 +83,7 @@ def cancel(reason: str) -> Action:
         types.JOB_STATE_ACTIVE,
         types.JOB_STATE_WAITING_CHILDREN,
     )
-    return Action("cancel", outcomes, live, act)
+    return Action("cancel", outcomes, live, act, partial(CancelJobsRequest, reason=reason))
 
 
 def retry(*, reset_attempts: bool) -> Action:
@@ -81,8 +93,20 @@ def retry(*, reset_attempts: bool) -> Action:
         await admin.retry_job(RetryJobRequest(job_id=job_id, reset_attempts=reset_attempts))
         return "retried", 1
 
-    outcomes = {"retried": "retried", _SKIPPED: "skipped"}
-    return Action("retry", outcomes, (types.JOB_STATE_FAILED,), act, children_first=True)
+    outcomes = {"retried": "retried", SKIPPED: "skipped"}
+    request = partial(RetryJobsRequest, reset_attempts=reset_attempts)
+    return Action("retry", outcomes, (types.JOB_STATE_FAILED,), act, request, children_first=True)
+
+
+def promote() -> Action:
+    """Return the action that makes delayed jobs due now."""
+
+    async def act(admin: Admin, job_id: str) -> tuple[str, int]:
+        await admin.promote_job(PromoteJobRequest(job_id=job_id))
+        return "promoted", 1
+
+    outcomes = {"promoted": "promoted", SKIPPED: "skipped"}
+    return Action("promote", outcomes, (types.JOB_STATE_DELAYED,), act, PromoteJobsRequest)
 
 
 def remove(*, force: bool) -> Action:
@@ -92,7 +116,7 @@ def remove(*, force: bool) -> Action:
         response = await admin.delete_job(DeleteJobRequest(job_id=job_id, force=force))
         return "removed", response.deleted_count
 
-    return Action("remove", {"removed": "removed", _SKIPPED: "skipped"}, (), act, children_first=True)
+    return Action("remove", REMOVAL_OUTCOMES, (), act, partial(DeleteJobsRequest, force=force), children_first=True)
 
 
 class ActionRunner:
@@ -102,7 +126,7 @@ class ActionRunner:
         self._cli = cli
         self._admin = admin
         self._action = action
-        self._counts = Counter[str]()
+        self._report = Report(cli, action.name, action.outcomes)
         self._missing = 0
         self._reported_reasons: set[str] = set()
 
@@ -110,9 +134,7 @@ class ActionRunner:
         """Process the given jobs and return the exit code. Missing and skipped jobs do not stop the others."""
         unique_ids = list(dict.fromkeys(job_ids))
         if dry_run:
-            self._cli.terminal.note(
-                f"up to {_count_text(len(unique_ids), is_capped=False)} would be {self._action.done}"
-            )
+            self._cli.terminal.note(f"up to {count_text(len(unique_ids))} would be {self._report.success}")
             return exits.SUCCESS
         # IDs increase over time and parents are created first, so descending order puts children before parents.
         batches = (
@@ -120,45 +142,49 @@ class ActionRunner:
         )
         for batch in batches:
             await self._process(batch, report_all=True)
-        self._print()
-        return exits.NOT_FOUND if self._missing else self._code()
+        code = self._report.finish()
+        return exits.NOT_FOUND if self._missing else code
 
     async def by_filter(self, flags: FilterFlags, *, ask: bool, dry_run: bool) -> int:
         """Process the jobs that match the filters and return the exit code."""
-        request = ListJobsRequest(filter=job_filters.from_flags(flags, self._cli.now_ms()))
-        if not request.filter.states:
-            request.filter.states.extend(self._action.states)
-        count, is_capped = await self._count(request)
-        if dry_run or not count:
-            preview = f"{_count_text(count, is_capped)} would be {self._action.done}"
-            self._cli.terminal.note(preview if count else "no jobs match")
+        job_filter = job_filters.from_flags(flags, self._cli.now_ms())
+        if not job_filter.states:
+            job_filter.states.extend(self._action.states)
+        request = self._action.request(filter=job_filter, all_queues=not job_filter.queue)
+        count = await self._count_on_broker(request)
+        if count is None:
+            return await self._one_by_one(job_filter, ask=ask, dry_run=dry_run)
+        if not self._report.confirm(count, ask=ask, dry_run=dry_run):
             return exits.SUCCESS
-        if ask and not self._cli.terminal.confirm(f"{self._action.name.capitalize()} {_count_text(count, is_capped)}?"):
-            raise exits.CommandExit(exits.FAILED, f"nothing was {self._action.done}")
-        await self._process_matches(request, None if is_capped else count)
-        self._print()
-        return self._code()
+        await self._report.run(self._admin, request, count)
+        return self._report.finish()
 
-    async def _count(self, request: ListJobsRequest) -> tuple[int, bool]:
-        first = ListJobsRequest()
-        first.CopyFrom(request)
-        first.page_size = 1
-        page = await self._admin.list_jobs(first)
-        return page.total, page.total_is_capped
+    async def _count_on_broker(self, request: FilterRequest) -> int | None:
+        """Return the number of matches, or None if the jobs must be processed one by one."""
+        # DeleteJobs rejects a filter for active jobs without `force`, whereas this command reports them as skipped.
+        skips_active = isinstance(request, DeleteJobsRequest) and not request.force
+        if self._cli.printer.format is Format.NAME or (
+            skips_active and types.JOB_STATE_ACTIVE in request.filter.states
+        ):
+            return None
+        try:
+            return await count_matches(self._cli, self._admin, request)
+        except (errors.Unimplemented, errors.PermissionDenied):
+            return None
 
-    async def _process_matches(self, request: ListJobsRequest, total: int | None) -> None:
+    async def _one_by_one(self, job_filter: JobFilter, *, ask: bool, dry_run: bool) -> int:
+        first = await self._admin.list_jobs(ListJobsRequest(filter=job_filter, page_size=1))
+        if not self._report.confirm(first.total, ask=ask, dry_run=dry_run, is_capped=first.total_is_capped):
+            return exits.SUCCESS
         # Paging from newest to oldest terminates even while jobs are being added. It also lists children before their
         # parents.
-        name = self._action.name
-        try:
-            with Progress(self._cli.terminal, self._cli.clock, name, unit="jobs", total=total) as progress:
-                async for page in pages(self._admin.list_jobs, request, lambda page: page.jobs, None):
-                    for batch in _children_first_batches(page.jobs) if self._action.children_first else [page.jobs]:
-                        await self._process([job.job_id for job in batch], report_all=False)
-                        progress.add(len(batch))
-        except (errors.AnvilError, asyncio.CancelledError):
-            self._cli.terminal.error(f"stopped: {self._summary()} so far; run the same command again to continue")
-            raise
+        request = ListJobsRequest(filter=job_filter)
+        with self._report.progress(None if first.total_is_capped else first.total) as progress:
+            async for page in pages(self._admin.list_jobs, request, lambda page: page.jobs, None):
+                for batch in _children_first_batches(page.jobs) if self._action.children_first else [page.jobs]:
+                    await self._process([job.job_id for job in batch], report_all=False)
+                    progress.add(len(batch))
+        return self._report.finish()
 
     async def _process(self, job_ids: list[str], *, report_all: bool) -> None:
         semaphore = asyncio.Semaphore(CONCURRENCY)
@@ -184,33 +210,15 @@ class ActionRunner:
                 self._cli.terminal.error(f"error: {describe_error(error)}")
             return
         except errors.FailedPrecondition as error:
-            self._counts[_SKIPPED] += 1
+            self._report.counts[SKIPPED] += 1
             # A filter can match thousands of jobs, so report each reason only once.
             if report_all or error.reason not in self._reported_reasons:
                 self._cli.terminal.error(f"error: skipped job {job_id}: {describe_error(error)}")
             self._reported_reasons.add(error.reason)
             return
-        self._counts[outcome] += count
+        self._report.counts[outcome] += count
         if self._cli.printer.format is Format.NAME:
             self._cli.terminal.out(job_id)
-
-    def _code(self) -> int:
-        return exits.CONFLICT if self._counts[_SKIPPED] else exits.SUCCESS
-
-    def _print(self) -> None:
-        output_format = self._cli.printer.format
-        if output_format.is_table:
-            self._cli.terminal.out(self._summary())
-        elif output_format is not Format.NAME:
-            self._cli.printer.value({outcome: self._counts[outcome] for outcome in self._action.outcomes})
-
-    def _summary(self) -> str:
-        texts = self._action.outcomes.items()
-        return ", ".join(
-            f"{self._counts[outcome]} {text}"
-            for outcome, text in texts
-            if self._counts[outcome] or outcome == self._action.done
-        )
 
 
 def _children_first_batches(jobs: Iterable[types.Job]) -> list[list[types.Job]]:
@@ -224,7 +232,3 @@ def _children_first_batches(jobs: Iterable[types.Job]) -> list[list[types.Job]]:
         batches.extend([] for _ in range(level + 1 - len(batches)))
         batches[level].append(job)
     return [level for level in batches if level]
-
-
-def _count_text(count: int, is_capped: bool) -> str:
-    return f"{'more than ' if is_capped else ''}{count} {'job' if count == 1 else 'jobs'}"

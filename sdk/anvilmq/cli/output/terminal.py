@@ -86,12 +86,16 @@ class Terminal:
 
     def confirm(self, question: str) -> bool:
         """Ask a yes-or-no question. Raises UsageError if stdin is not a terminal."""
+        return self.ask(question, "[y/N]", "--yes").lower() in {"y", "yes"}
+
+    def ask(self, question: str, hint: str, flag: str) -> str:
+        """Read a confirmation. If stdin is not a terminal, raise a UsageError that suggests `flag`."""
         if not self.stdin.isatty():
-            raise UsageError("", f"{question} Cannot prompt because stdin is not a terminal; use --yes to confirm")
-        self.stderr.write(f"{question} [y/N] ")
+            raise UsageError("", f"{question} Cannot prompt because stdin is not a terminal; use {flag} to confirm")
+        self.stderr.write(f"{question} {hint} ")
         self.stderr.flush()
         with _interruptible():
-            return self.stdin.readline().strip().lower() in {"y", "yes"}
+            return self.stdin.readline().strip()
 
     @contextlib.contextmanager
     def _writing(self) -> Iterator[None]:

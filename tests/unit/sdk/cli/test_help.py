@@ -21,7 +21,7 @@ def test_command_list():
     assert set(COMMANDS) == {
         "dev", "add", "load", "version",
         "job list", "job get", "job why", "job logs", "job wait", "job cancel", "job retry",
-        "job rm",
+        "job rm", "job edit", "job promote", "queue drain", "queue clean", "queue obliterate",
         "worker run", "worker list", "worker drain",
         "schedule list", "schedule get", "schedule preview", "schedule run", "schedule suspend", "schedule resume",
         "schedule rm", "schedule apply", "schedule lint",

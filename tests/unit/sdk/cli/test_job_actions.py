@@ -10,6 +10,12 @@ JOB = {"queue": "mail", "name": "send"}
 FLOW = {"job": JOB, "children": [{"job": JOB, "children": [{"job": JOB}]}, {"job": JOB}]}
 
 
+@pytest.fixture
+def older_broker(broker):
+    """Make the broker reject CancelJobs, so that the CLI cancels jobs one by one."""
+    broker.inject("CancelJobs", *[errors.Unimplemented("not implemented")] * 2)
+
+
 @rule("1.9")
 def test_cancel_counts_each_outcome_and_ignores_repeated_ids(shell, broker):
     failed, active, waiting = broker.add_failed(), broker.add(), broker.add()
@@ -65,6 +71,7 @@ def test_dry_run_with_ids_changes_nothing(shell, broker, verb):
     assert broker.jobs() == before
 
 
+@pytest.mark.usefixtures("older_broker")
 def test_large_selection_is_counted_approximately_and_processed_completely(shell, broker):
     shell.run("load mail - --name send", stdin="1\n" * 1_002)
     broker.inject("ListJobs", lambda page: setattr(page, "total_is_capped", True))
@@ -72,6 +79,7 @@ def test_large_selection_is_counted_approximately_and_processed_completely(shell
     assert shell.run("job cancel --queue mail --yes").out == "1002 cancelled\n"
 
 
+@pytest.mark.usefixtures("older_broker")
 def test_matches_that_finish_or_disappear_meanwhile_are_not_errors(shell, broker):
     first, second = broker.add(), broker.add()
     broker.before(
@@ -80,6 +88,7 @@ def test_matches_that_finish_or_disappear_meanwhile_are_not_errors(shell, broker
     assert shell.run("job cancel --queue mail --yes") == (0, "0 cancelled, 1 already finished\n", "")
 
 
+@pytest.mark.usefixtures("older_broker")
 def test_failure_reports_progress_and_how_to_continue(shell, broker):
     broker.add()
     broker.add()
@@ -170,3 +179,73 @@ def test_rm_by_filter_deletes_only_the_given_states(shell, broker):
     assert shell.run("job rm --state failed --dry-run").err == "1 job would be removed\n"
     assert shell.run("job rm --state failed --yes").out == "1 removed\n"
     assert [job.job_id for job in broker.jobs()] == [waiting]
+
+
+def test_filter_runs_on_the_broker_with_progress_and_can_be_continued(shell, broker):
+    shell.run("load mail - --name send", stdin="1\n" * 1_002)
+    broker.before("CancelJobs", None, lambda: broker.advance(5))
+    broker.inject("CancelJobs", None, None, errors.Unavailable("restarting"))
+    stopped = shell.run("job cancel --queue mail --yes")
+    assert "cancel: 1000 of 1002 jobs" in stopped.err
+    assert "stopped: 1000 cancelled so far" in stopped.err
+    assert shell.run("job cancel --queue mail --yes -o json").json == {"cancelled": 2, "signalled": 0, "ended": 0}
+    assert shell.run("job retry --state cancelled --yes -o json").json == {"retried": 1_002, "left": 0}
+    assert not broker.requests("ListJobs")
+
+
+def test_cancel_by_filter_works_without_the_admin_scope(shell, broker):
+    broker.add()
+    broker.inject("CancelJobs", errors.PermissionDenied("denied", reason="SCOPE_MISSING"))
+    assert shell.run("job cancel --queue mail --yes") == (0, "1 cancelled\n", "")
+
+
+def test_filters_for_an_active_job(shell, broker):
+    broker.add()
+    broker.claim()
+    for _ in range(2):
+        assert shell.run("job cancel --queue mail --yes") == (0, "0 cancelled, 1 asked to stop\n", "")
+    assert shell.run("job rm --state active --yes")[:2] == (4, "0 removed, 1 skipped\n")
+    assert shell.run("job rm --state active --yes --force") == (0, "1 removed\n", "")
+
+
+def test_promote_by_id_and_by_filter(shell, broker):
+    delayed, *_ = (broker.add(delay_ms=9_000) for _ in range(3))
+    assert shell.run("job promote", delayed, broker.add())[:2] == (4, "1 promoted, 1 skipped\n")
+    assert shell.run("job promote --state failed").code == 2
+    assert shell.run("job promote --queue mail --yes -o json").json == {"promoted": 2, "left": 0}
+    assert {job.state for job in broker.jobs()} == {types.JOB_STATE_WAITING}
+
+
+def test_edit_changes_only_the_given_fields(shell, broker):
+    job_id = broker.add(data=b"text", content_type="text/plain", priority=5)
+    assert shell.run("job edit --delay 1m -o name", job_id).lines == [job_id]
+    job = broker.job(job_id)
+    assert (job.data, job.content_type, job.priority, job.due_at_ms) == (
+        b"text",
+        "text/plain",
+        5,
+        broker.now_ms() + 60_000,
+    )
+    shell.run("job edit --priority 0 --delay 0s -d [1]", job_id)
+    job = broker.job(job_id)
+    assert (job.data, job.content_type, job.priority, job.state) == (
+        b"[1]",
+        "application/json",
+        0,
+        types.JOB_STATE_WAITING,
+    )
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ("", "set at least one"),
+        ("--lifo", "--lifo: requires"),
+        ("-d {", "--data"),
+        ("--priority 9999999999", "--priority"),
+    ],
+)
+def test_edit_rejects_invalid_options(shell, broker, options, message):
+    result = shell.run(f"job edit {options}", broker.add())
+    assert result.code == 2
+    assert message in result.err

@@ -1,0 +1,72 @@
+"""Tracks a bulk action across the calls that it takes. The SDK and the CLI each supply their own loop."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final
+
+import msgspec
+
+from anvilmq.admin import Admin
+from anvilmq_proto.v1 import job_service_pb2 as job
+from anvilmq_proto.v1 import queue_service_pb2 as queue
+
+FilterRequest = job.RetryJobsRequest | job.PromoteJobsRequest | job.CancelJobsRequest | job.DeleteJobsRequest
+QueueRequest = queue.DrainQueueRequest | queue.CleanQueueRequest | queue.ObliterateQueueRequest
+Request = FilterRequest | QueueRequest
+
+_RPCS: Final[Mapping[type, tuple[Callable[[Admin, Any], Awaitable[Any]], str]]] = {
+    job.RetryJobsRequest: (Admin.retry_jobs, "retried_count"),
+    job.PromoteJobsRequest: (Admin.promote_jobs, "promoted_count"),
+    job.CancelJobsRequest: (Admin.cancel_jobs, "cancelled_count"),
+    job.DeleteJobsRequest: (Admin.delete_jobs, "deleted_count"),
+    queue.DrainQueueRequest: (Admin.drain_queue, "removed_count"),
+    queue.CleanQueueRequest: (Admin.clean_queue, "removed_count"),
+    queue.ObliterateQueueRequest: (Admin.obliterate_queue, "removed_count"),
+}
+"""The method for each request type, and the response field that counts the changed jobs."""
+
+
+class ActionResult(msgspec.Struct, frozen=True):
+    """The outcome of an action on many jobs.
+
+    Attributes:
+        changed: The number of jobs that were changed, including deleted descendants. In a dry run, it is the number of
+            matching jobs.
+        signalled: The number of active jobs whose workers were asked to stop.
+        skipped: The number of matching jobs that were left unchanged.
+        skip_reasons: An example message for each reason that caused a job to be skipped, such as "KEY_HELD".
+    """
+
+    changed: int = 0
+    signalled: int = 0
+    skipped: int = 0
+    skip_reasons: dict[str, str] = {}
+
+    @property
+    def processed(self) -> int:
+        """The sum of the changed, signalled and skipped jobs."""
+        return self.changed + self.signalled + self.skipped
+
+
+class ActionPages:
+    """Call `send` while `more` is true. `result` holds the totals so far."""
+
+    def __init__(self, request: Request, *, dry_run: bool = False) -> None:
+        self._request = copy.deepcopy(request)
+        self._request.dry_run = dry_run
+        self.result = ActionResult()
+        self.more = True
+
+    async def send(self, admin: Admin) -> None:
+        """Process the next page. A failed call is not retried, because its counts would be lost."""
+        call, count_field = _RPCS[type(self._request)]
+        response = await call(admin, self._request)
+        self._request.page_token, self.more = response.next_page_token, response.more
+        self.result = ActionResult(
+            self.result.changed + getattr(response, count_field),
+            self.result.signalled + getattr(response, "signalled_count", 0),
+            self.result.skipped + getattr(response, "skipped_count", 0),
+            {**getattr(response, "skip_reasons", {}), **self.result.skip_reasons},
+        )

@@ -1,0 +1,260 @@
+"""The methods of a queue that retry, promote, cancel or delete many jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from datetime import datetime
+from typing import Any, Final, TypedDict, Unpack
+
+from anvilmq import _values, durations
+from anvilmq._action_pages import ActionPages, ActionResult, FilterRequest, Request
+from anvilmq._producer.client import Client
+from anvilmq._protocols import App
+from anvilmq._transport.iothread import Reply, forbid_on_loop
+from anvilmq.admin import Admin
+from anvilmq.durations import Duration
+from anvilmq.handles import State
+from anvilmq_proto.v1 import types_pb2
+from anvilmq_proto.v1.job_service_pb2 import (
+    CancelJobsRequest,
+    DeleteJobsRequest,
+    JobFilter,
+    PromoteJobsRequest,
+    RetryJobsRequest,
+)
+from anvilmq_proto.v1.queue_service_pb2 import CleanQueueRequest, DrainQueueRequest, ObliterateQueueRequest
+
+__all__ = ["ActionOptions", "ActionResult", "BulkActions", "FilterOptions"]
+
+
+class ActionOptions(TypedDict, total=False):
+    """Options that every bulk action accepts.
+
+    Attributes:
+        dry_run: Count the matching jobs without changing them.
+        on_progress: Called with the totals so far, about once per 1,000 jobs.
+    """
+
+    dry_run: bool
+    on_progress: Callable[[ActionResult], object]
+
+
+class FilterOptions(ActionOptions, total=False):
+    """Conditions that a job must all meet, in addition to the `ActionOptions`.
+
+    None and empty values are rejected, so that a missing value cannot select every job by accident.
+
+    Attributes:
+        states: Match jobs in any of these states.
+        name: Match jobs with this name.
+        labels: Match jobs that have all of these labels.
+        group_id: Match jobs in this group.
+        scheduler: Match jobs that this scheduler created.
+        flow_id: Match jobs in this flow.
+        finish_reason: Match jobs that finished for this reason, such as "attempts_exhausted".
+        created_after: Match jobs that were added after this time.
+        created_before: Match jobs that were added before this time.
+        finished_before: Match jobs that finished before this time.
+    """
+
+    states: Sequence[State]
+    name: str
+    labels: Mapping[str, str]
+    group_id: str
+    scheduler: str
+    flow_id: str
+    finish_reason: str
+    created_after: datetime
+    created_before: datetime
+    finished_before: datetime
+
+
+class BulkActions:
+    """Actions that the broker applies to a queue's jobs in batches, oldest first. They require the `admin` scope.
+
+    If a call fails, the batches before the failure stay applied. Call the method again to continue.
+    """
+
+    name: str
+    _app: App
+
+    async def retry_jobs(self, *, reset_attempts: bool = False, **options: Unpack[FilterOptions]) -> ActionResult:
+        """Retry the matching jobs once each. `states` defaults to failed.
+
+        Args:
+            reset_attempts: Restore each job's full number of attempts instead of granting one more.
+            **options: See `FilterOptions`.
+        """
+        return await self._run_action(
+            RetryJobsRequest(filter=_job_filter(self.name, options), reset_attempts=reset_attempts), options
+        )
+
+    def retry_jobs_sync(self, *, reset_attempts: bool = False, **options: Unpack[FilterOptions]) -> ActionResult:
+        """Blocking version of `retry_jobs`, for code that is not running in an event loop."""
+        forbid_on_loop("retry_jobs")
+        return self._run_action_sync(
+            RetryJobsRequest(filter=_job_filter(self.name, options), reset_attempts=reset_attempts), options
+        )
+
+    async def promote_jobs(self, **options: Unpack[FilterOptions]) -> ActionResult:
+        """Make the matching delayed jobs due now. `states` is ignored.
+
+        Args:
+            **options: See `FilterOptions`.
+        """
+        return await self._run_action(PromoteJobsRequest(filter=_job_filter(self.name, options)), options)
+
+    def promote_jobs_sync(self, **options: Unpack[FilterOptions]) -> ActionResult:
+        """Blocking version of `promote_jobs`, for code that is not running in an event loop."""
+        forbid_on_loop("promote_jobs")
+        return self._run_action_sync(PromoteJobsRequest(filter=_job_filter(self.name, options)), options)
+
+    async def cancel_jobs(self, *, reason: str = "", **options: Unpack[FilterOptions]) -> ActionResult:
+        """Cancel the matching jobs. `states` defaults to all unfinished states.
+
+        Args:
+            reason: A message of up to 1 KiB to store with each job.
+            **options: See `FilterOptions`.
+        """
+        return await self._run_action(CancelJobsRequest(filter=_job_filter(self.name, options), reason=reason), options)
+
+    def cancel_jobs_sync(self, *, reason: str = "", **options: Unpack[FilterOptions]) -> ActionResult:
+        """Blocking version of `cancel_jobs`, for code that is not running in an event loop."""
+        forbid_on_loop("cancel_jobs")
+        return self._run_action_sync(CancelJobsRequest(filter=_job_filter(self.name, options), reason=reason), options)
+
+    async def delete_jobs(self, *, force: bool = False, **options: Unpack[FilterOptions]) -> ActionResult:
+        """Delete the matching jobs and their descendants. `states` is required.
+
+        Args:
+            force: Also delete active jobs, and interrupt their handlers.
+            **options: See `FilterOptions`.
+        """
+        return await self._run_action(DeleteJobsRequest(filter=_job_filter(self.name, options), force=force), options)
+
+    def delete_jobs_sync(self, *, force: bool = False, **options: Unpack[FilterOptions]) -> ActionResult:
+        """Blocking version of `delete_jobs`, for code that is not running in an event loop."""
+        forbid_on_loop("delete_jobs")
+        return self._run_action_sync(DeleteJobsRequest(filter=_job_filter(self.name, options), force=force), options)
+
+    async def drain(self, *, include_delayed: bool = False, **options: Unpack[ActionOptions]) -> ActionResult:
+        """Delete the waiting jobs that have never started.
+
+        Args:
+            include_delayed: Also delete delayed jobs that have never started.
+            **options: See `ActionOptions`.
+
+        Raises:
+            QueueNotFound: The queue does not exist.
+        """
+        return await self._run_action(DrainQueueRequest(queue=self.name, include_delayed=include_delayed), options)
+
+    def drain_sync(self, *, include_delayed: bool = False, **options: Unpack[ActionOptions]) -> ActionResult:
+        """Blocking version of `drain`, for code that is not running in an event loop."""
+        forbid_on_loop("drain")
+        return self._run_action_sync(DrainQueueRequest(queue=self.name, include_delayed=include_delayed), options)
+
+    async def clean(
+        self, *, states: Sequence[State], older_than: Duration, **options: Unpack[ActionOptions]
+    ) -> ActionResult:
+        """Delete jobs by state and age.
+
+        Args:
+            states: The states to delete. "active" is not allowed.
+            older_than: Minimum age, such as "7d". The age of a finished job is measured from when it finished.
+            **options: See `ActionOptions`.
+
+        Raises:
+            QueueNotFound: The queue does not exist.
+        """
+        return await self._run_action(_clean_request(self.name, states, older_than), options)
+
+    def clean_sync(
+        self, *, states: Sequence[State], older_than: Duration, **options: Unpack[ActionOptions]
+    ) -> ActionResult:
+        """Blocking version of `clean`, for code that is not running in an event loop."""
+        forbid_on_loop("clean")
+        return self._run_action_sync(_clean_request(self.name, states, older_than), options)
+
+    async def obliterate(self, *, confirm: str, force: bool = False, **options: Unpack[ActionOptions]) -> ActionResult:
+        """Delete the queue with its jobs, receipts, deduplication IDs, groups and settings. Schedulers are kept.
+
+        Args:
+            confirm: The queue's name.
+            force: Also delete active jobs, and interrupt their handlers.
+            **options: See `ActionOptions`.
+
+        Raises:
+            QueueNotFound: The queue does not exist.
+            InvalidArgument: `confirm` is not the queue's name.
+            FailedPrecondition: A job is active and `force` is not set.
+            OwnedByCrd: A Kubernetes resource manages the queue.
+        """
+        return await self._run_action(ObliterateQueueRequest(queue=self.name, confirm=confirm, force=force), options)
+
+    def obliterate_sync(self, *, confirm: str, force: bool = False, **options: Unpack[ActionOptions]) -> ActionResult:
+        """Blocking version of `obliterate`, for code that is not running in an event loop."""
+        forbid_on_loop("obliterate")
+        return self._run_action_sync(ObliterateQueueRequest(queue=self.name, confirm=confirm, force=force), options)
+
+    async def _run_action(self, request: Request, options: ActionOptions) -> ActionResult:
+        for reply in _calls(self._app.client, request, options):
+            result = await reply
+        return result
+
+    def _run_action_sync(self, request: Request, options: ActionOptions) -> ActionResult:
+        for reply in _calls(self._app.client, request, options):
+            result = reply.result()
+        return result
+
+
+def _calls(client: Client, request: Request, options: ActionOptions) -> Iterator[Reply[ActionResult]]:
+    """Yield each call for the caller to wait on, so that `on_progress` runs in the caller's thread."""
+    accepted = FilterOptions if isinstance(request, FilterRequest) else ActionOptions
+    if unknown := options.keys() - accepted.__annotations__.keys():
+        raise TypeError(f"unknown option {min(unknown)!r}; the options are {', '.join(accepted.__annotations__)}")
+    pages = ActionPages(request, dry_run=options.get("dry_run", False))
+    while pages.more:
+        yield client.run(_send, pages)
+        if on_progress := options.get("on_progress"):
+            on_progress(pages.result)
+
+
+async def _send(client: Client, pages: ActionPages) -> ActionResult:
+    await pages.send(Admin(client.transport()))
+    return pages.result
+
+
+def _clean_request(queue: str, states: Sequence[State], older_than: Duration) -> CleanQueueRequest:
+    return CleanQueueRequest(
+        queue=queue, states=_job_filter(queue, {"states": states}).states, older_than_ms=durations.parse_ms(older_than)
+    )
+
+
+def _job_filter(queue: str, options: Mapping[str, Any]) -> JobFilter:
+    job_filter = JobFilter(queue=queue)
+    for option in sorted(options.keys() & _FILTER_FIELDS.keys()):
+        field, convert = _FILTER_FIELDS[option]
+        try:
+            condition = JobFilter(**{field: convert(options[option])})
+        except (TypeError, ValueError) as error:
+            raise _values.option_error(option, error) from error
+        if not condition.ListFields():
+            raise ValueError(f"{option}: must not be empty")
+        job_filter.MergeFrom(condition)
+    return job_filter
+
+
+def _states(names: Sequence[str]) -> list[int]:
+    if isinstance(names, str):
+        raise TypeError(f"must be a list, such as [{names!r}]")
+    return list(map(_values.one_of(types_pb2.JobState), names))
+
+
+_FILTER_FIELDS: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
+    "states": ("states", _states),
+    "labels": ("labels", dict),
+    "finish_reason": ("finish_reason", _values.one_of(types_pb2.FinishReason)),
+    **{name: (name, _values.text) for name in ("name", "group_id", "scheduler", "flow_id")},
+    **{name: (f"{name}_at_ms", _values.instant_ms) for name in ("created_after", "created_before", "finished_before")},
+}

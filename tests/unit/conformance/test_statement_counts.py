@@ -1,0 +1,76 @@
+"""Commands that change many flow nodes run a fixed number of statements. On PostgreSQL, each one is a round trip."""
+
+import pytest
+
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.commands import BulkAction, BulkBatch, JobFilter
+from anvilmq_broker.domain.state import ChildFailure, State
+from tests.support.bundles import QUEUE, fail, lease, policy
+from tests.support.trees import add_flow, node
+
+MAX_STATEMENTS = 25
+
+
+@pytest.fixture
+def statements(store, monkeypatch):
+    """The names of the statements that the store has run."""
+    names = []
+
+    def recording(run):
+        def record(name, *args, **options):
+            names.append(name)
+            return run(name, *args, **options)
+
+        return record
+
+    database = store.store.database
+    for method in ("run", "run_rows", "run_each", "run_pairs"):
+        monkeypatch.setattr(database, method, recording(getattr(database, method)))
+    return names
+
+
+def next_event(store):
+    ((*_, number),) = store.store.export()["engine"]
+    return number
+
+
+def workload(store, width, on_failure, grouped):
+    """Yield labelled commands that each affect every branch of a new flow."""
+
+    def branch(n):
+        options = {"key": f"{width}-{n}", "singleton": n % 2 == 0, "on_failure": on_failure}
+        leaf = node("leaf", policy=policy(max_stalled=0), group_id=f"g{n}" if grouped else "", **options)
+        return node(f"branch-{n}", leaf, queue="parents", **options)
+
+    flow = add_flow(store, node("root", *map(branch, range(width)), queue="parents")).ref
+    yield "fail", commands.Settle([fail(one, non_retryable=True) for one in store.claim(width)])
+    yield "retry flow", commands.RetryFlow(flow)
+    yield "cancel flow", commands.CancelFlow(flow)
+    yield "retry by filter", BulkBatch(BulkAction.RETRY, JobFilter(states=[State.CANCELLED]))
+    yield "stall", commands.Reap(stalled=[lease(one) for one in store.claim(width)])
+    store.send(commands.RetryFlow(flow))
+    yield "cancel with descendants", commands.CancelJob(flow, cascade=True)
+    store.send(commands.RetryFlow(flow))
+    yield "cancel by filter", BulkBatch(BulkAction.CANCEL, JobFilter(QUEUE, [State.WAITING]))
+    store.send(commands.RetryFlow(flow))
+    yield "delete by filter", BulkBatch(BulkAction.DELETE, JobFilter(QUEUE, [State.WAITING]))
+    yield "delete", commands.DeleteJob(flow)
+
+
+@pytest.mark.parametrize("grouped", [False, True])
+@pytest.mark.parametrize("on_failure", ChildFailure)
+def test_statements_do_not_depend_on_the_size_of_the_flow(store, statements, on_failure, grouped):
+    def measure(width):
+        measured = {}
+        for label, command in workload(store, width, on_failure, grouped):
+            first_event = next_event(store)
+            statements.clear()
+            store.send(command)
+            measured[label] = list(statements)
+            assert next_event(store) - first_event >= width, label
+            assert store.store.violations() == [], label
+        return measured
+
+    small, large = measure(4), measure(30)
+    assert large == small
+    assert max(map(len, large.values())) <= MAX_STATEMENTS
