@@ -138,6 +138,62 @@ spec:
                       Controls whether the volume is deleted with the Broker. Retain keeps it, and the next Broker in
                       this namespace resumes its jobs. Delete removes it. Defaults to Retain.
                     enum: [Retain, Delete]
+              backup:
+                type: object
+                description: Where and when to back up the broker. Changing these settings restarts it.
+                x-kubernetes-validations:
+                - rule: has(self.s3) != has(self.claimName)
+                  message: set exactly one of s3 and claimName
+                properties:
+                  s3:
+                    type: object
+                    description: >-
+                      S3-compatible storage for the backups. Credentials are read at startup from the keys
+                      AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY of a Secret named anvilmq-backup in this namespace.
+                    required: [url]
+                    properties:
+                      url:
+                        type: string
+                        description: Bucket and prefix, such as s3://backups/shop. Give each broker its own prefix.
+                        maxLength: 512
+                        pattern: ^s3://[A-Za-z0-9._-]+(/[^$]*)?$
+                      endpoint:
+                        type: string
+                        description: URL of the S3 server. Defaults to Amazon S3.
+                        maxLength: 512
+                        pattern: ^https?://[^\s$@]+$
+                      region:
+                        type: string
+                        description: Region of the bucket, such as eu-west-1.
+                        maxLength: 63
+                        pattern: ^[A-Za-z0-9-]+$
+                  claimName:
+                    type: string
+                    description: >-
+                      Existing PersistentVolumeClaim to store the backups in. Its name must start with anvilmq-backup.
+                    maxLength: 253
+                    pattern: ^anvilmq-backup[a-z0-9.-]*$
+                  schedule:
+                    type: string
+                    description: >-
+                      When to create backups, as a five-field cron expression in UTC, a macro such as @daily, or an
+                      interval such as "@every 6h". If unset, backups are created only on request.
+                    maxLength: 256
+                    pattern: ^(@(hourly|daily|weekly|monthly)|@every ([0-9]+[hms])+|([0-9*,/-]+ +){2}([0-9A-Za-z*?#,/-]+ +){2}[0-9A-Za-z*?#,/-]+)$
+                  keep:
+                    type: integer
+                    format: int32
+                    description: Number of scheduled backups to keep. Defaults to 7.
+                    minimum: 1
+                    maximum: 1000
+                  restoreFrom:
+                    type: string
+                    description: >-
+                      Backup to start from if the volume has no database: either "latest" or the name of a .db file in
+                      the backup location. Existing data is never replaced. If the backup is missing or damaged, the
+                      broker does not start.
+                    maxLength: 255
+                    pattern: ^(latest|[A-Za-z0-9._-]+\.db)$
               durability:
                 type: string
                 description: >-
@@ -587,6 +643,28 @@ spec:
                     type: string
                     description: Actual size of the volume.
                     maxLength: 32
+              backup:
+                type: object
+                description: State of backups, which is refreshed about once a minute.
+                properties:
+                  lastSuccessTime:
+                    type: string
+                    format: date-time
+                    description: Time when the last successful backup started.
+                    maxLength: 64
+                  lastBackup:
+                    type: string
+                    description: File name of the last successful backup, which can be used in spec.backup.restoreFrom.
+                    maxLength: 255
+                  nextTime:
+                    type: string
+                    format: date-time
+                    description: Time of the next scheduled backup.
+                    maxLength: 64
+                  error:
+                    type: string
+                    description: Error from the most recent backup. It is absent if that backup succeeded.
+                    maxLength: 2048
               conditions:
                 type: array
                 description: The Ready, Reconciling, Stalled and Suspended conditions of the resource.

@@ -176,6 +176,24 @@ class ServiceOptions(msgspec.Struct, frozen=True):
     annotations: dict[str, str] = msgspec.field(default_factory=dict)
 
 
+class S3(msgspec.Struct, frozen=True):
+    """A prefix in S3-compatible storage."""
+
+    url: str
+    endpoint: str = ""
+    region: str = ""
+
+
+class Backup(msgspec.Struct, frozen=True, rename="camel"):
+    """Backup settings. Exactly one of `s3` and `claim_name` is set."""
+
+    s3: S3 | None = None
+    claim_name: str = ""
+    schedule: str = ""
+    keep: int | None = None
+    restore_from: str = ""
+
+
 class BrokerSpec(msgspec.Struct, frozen=True, rename="camel"):
     """A Broker's spec as the user wrote it. Fields that are None fall back to BrokerDefaults."""
 
@@ -184,6 +202,7 @@ class BrokerSpec(msgspec.Struct, frozen=True, rename="camel"):
     image_pull_secrets: list[SecretName] | None = None
     suspend: bool = False
     storage: Storage = Storage()
+    backup: Backup | None = None
     durability: Literal["Full", "Relaxed"] = "Full"
     resources: dict[str, Any] | None = None
     tls: Tls = Tls()

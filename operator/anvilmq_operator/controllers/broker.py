@@ -128,7 +128,8 @@ class _Reconciliation:
         assert observed is not None
         self._detect_stall(observed)
         version = await self._fetch_version(observed) if observed.serves else ""
-        outcome = Outcome(version, acted, self._stalled, self._rotating)
+        storage = await self._fetch_storage() if version and self._broker.spec.backup is not None else None
+        outcome = Outcome(version, acted, self._stalled, self._rotating, storage)
         now = self._ctx.clock.wall_ms()
         await self._finish(observed, broker_status.status(observed, self._broker, outcome, now), outcome)
 
@@ -216,6 +217,16 @@ class _Reconciliation:
             return ""
         self._ctx.registry.features[self._namespace] = frozenset(info.features)
         return str(info.version)
+
+    async def _fetch_storage(self) -> system_service_pb2.GetStorageInfoResponse | None:
+        request = system_service_pb2.GetStorageInfoRequest(skip_counts=True)
+        try:
+            return await self._ctx.brokers.call(
+                self._namespace, "GetStorageInfo", lambda admin: admin.get_storage_info(request)
+            )
+        except errors.AnvilError as error:
+            self._ctx.log.info("broker_silent", namespace=self._namespace, error=str(error))
+            return None
 
     async def _blocked(self, blocker: plan.Blocked) -> None:
         now = self._ctx.clock.wall_ms()

@@ -14,11 +14,13 @@ from anvilmq_operator.plan import drift, pods, view
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import Condition, Reason, Status
 from anvilmq_operator.render import names as n
+from anvilmq_proto.v1.system_service_pb2 import GetStorageInfoResponse
 
 DEADLINE_MS: Final = 600_000
 """A Broker that is not ready for this long reports DeadlineExceeded."""
 PROVISIONING_MS: Final = 30_000
 """A new Broker reports Provisioning for this long before it reports PodNotReady."""
+_MAX_ERROR_LENGTH: Final = 2_048
 
 
 class Outcome(msgspec.Struct, frozen=True):
@@ -29,12 +31,14 @@ class Outcome(msgspec.Struct, frozen=True):
         acted: Whether objects were changed after they were last observed.
         stalled: Problem that the user must fix, if any.
         rotating: Whether the broker has yet to load a new token.
+        storage: The state of backups, or None if it was not fetched.
     """
 
     version: str = ""
     acted: bool = False
     stalled: Verdict | None = None
     rotating: bool = False
+    storage: GetStorageInfoResponse | None = None
 
 
 def status(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, now_ms: int) -> dict[str, Any]:
@@ -43,6 +47,10 @@ def status(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, n
     desired = [ready, *_progress(observed, broker, outcome, ready, now_ms)]
     desired.append(view.suspended(observed.broker))
     result = view.with_conditions(observed.broker, tuple(desired), now_ms)
+    previous_backup = result.pop("backup", None)
+    backup = previous_backup if outcome.storage is None else _backup(outcome.storage)
+    if backup and broker.spec.backup is not None:
+        result["backup"] = backup
     return result | _status_fields(observed, broker, outcome)
 
 
@@ -153,6 +161,16 @@ def _unready_since(broker: model.Resource, now_ms: int) -> int:
     if ready.get("status") != Status.FALSE:
         return now_ms
     return conditions.parse_ms(ready.get("lastTransitionTime")) or now_ms
+
+
+def _backup(info: GetStorageInfoResponse) -> dict[str, Any]:
+    fields = {
+        "lastSuccessTime": info.last_backup_at_ms and conditions.rfc3339(info.last_backup_at_ms),
+        "lastBackup": info.last_backup_path,
+        "nextTime": info.next_backup_at_ms and conditions.rfc3339(info.next_backup_at_ms),
+        "error": info.last_backup_error[:_MAX_ERROR_LENGTH],
+    }
+    return {name: value for name, value in fields.items() if value}
 
 
 def _status_fields(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome) -> dict[str, Any]:

@@ -7,6 +7,7 @@ from typing import Any, Final
 import msgspec
 
 from anvilmq_operator.model import EffectiveBroker
+from anvilmq_operator.render import backup
 from anvilmq_operator.render import names as n
 
 USER: Final = 65532
@@ -99,7 +100,7 @@ def _container(broker: EffectiveBroker, names: n.Names) -> dict[str, Any]:
     container: dict[str, Any] = {
         "name": "broker",
         "image": broker.image,
-        "env": _env(broker, names),
+        "env": [*_env(broker, names), *backup.credentials(broker.spec.backup)],
         "ports": [
             {"name": "grpc", "containerPort": n.GRPC_PORT, "protocol": "TCP"},
             {"name": "http", "containerPort": n.HTTP_PORT, "protocol": "TCP"},
@@ -154,6 +155,7 @@ def _env(broker: EffectiveBroker, names: n.Names) -> list[dict[str, str]]:
             "ANVILMQ_TLS_CERT_FILE": f"{_TLS_PATH}/tls.crt",
             "ANVILMQ_TLS_KEY_FILE": f"{_TLS_PATH}/tls.key",
         }
+    values |= backup.settings(broker.spec.backup)
     values |= {item.name: item.value for item in broker.spec.env}
     return [{"name": name, "value": value} for name, value in values.items()]
 
@@ -168,7 +170,7 @@ def _mounts(broker: EffectiveBroker) -> list[dict[str, Any]]:
         mounts.append({"name": "admin", "mountPath": _ADMIN_PATH, "readOnly": True})
     if broker.spec.tls.enabled:
         mounts.append({"name": "tls", "mountPath": _TLS_PATH, "readOnly": True})
-    return mounts
+    return mounts + backup.mounts(broker.spec.backup)
 
 
 def _volumes(broker: EffectiveBroker) -> list[dict[str, Any]]:
@@ -182,4 +184,4 @@ def _volumes(broker: EffectiveBroker) -> list[dict[str, Any]]:
     if broker.spec.tls.enabled:
         items = [{"key": key, "path": key} for key in ("tls.crt", "tls.key")]
         volumes.append({"name": "tls", "secret": {"secretName": n.TLS, "items": items, "defaultMode": 0o440}})
-    return volumes
+    return volumes + backup.volumes(broker.spec.backup)

@@ -41,15 +41,17 @@ class Load:
             self._changed.wait_for(lambda: self._acknowledged >= target or self._exited)
             assert self._acknowledged >= target, "the producers exited"
 
+    def acknowledged_payloads(self) -> set[str]:
+        with self._changed:
+            return {add.payload for add in self._adds if add.answer is Answer.ACKNOWLEDGED}
+
     def history(self) -> History:
         """Stop the producers, wait for all jobs to finish, and return their history."""
         assert self._producers.stdin is not None
         self._producers.stdin.close()
         self._reader.join()
         assert self._producers.wait(_TIMEOUT_S) == 0
-        result = self._kubectl.exec(examples.WORKER, "timeout", str(_TIMEOUT_S), *_PROGRAM, "finals", self._label)
-        assert result.returncode == 0, result.stderr
-        history = History(adds=self._adds, finals=[_parse_final_state(line) for line in result.stdout.splitlines()])
+        history = History(adds=self._adds, finals=final_states(self._kubectl, self._label))
         log = self._kubectl("logs", examples.WORKER, "--tail=-1")
         for event, *fields in (line.split() for line in log.splitlines() if line):
             if event in ("started", "ended") and fields[0].startswith(f"{self._label}-"):
@@ -83,6 +85,13 @@ def running(kubectl: Kubectl, label: str) -> Iterator[Load]:
             yield load
         finally:
             load.close()
+
+
+def final_states(kubectl: Kubectl, label: str) -> list[FinalState]:
+    """Wait for all jobs with this label to finish, and return their states."""
+    result = kubectl.exec(examples.WORKER, "timeout", str(_TIMEOUT_S), *_PROGRAM, "finals", label)
+    assert result.returncode == 0, result.stderr
+    return [_parse_final_state(line) for line in result.stdout.splitlines()]
 
 
 def _record(history: History, event: str, fields: list[str]) -> None:

@@ -24,6 +24,7 @@ VALID: dict[str, Object] = {
     "an empty Broker": broker(),
     "a Broker's size": broker(storage={"size": "10Gi"}),
     "a Broker's setting": broker(env=[{"name": "ANVILMQ_MAX_FLOW_NODES", "value": "2000"}]),
+    "backups to S3": broker(backup={"s3": {"url": "s3://backups/shop"}, "schedule": "0 3 * * MON-FRI"}),
     "a grace period of 30 s": broker(podTemplate={"terminationGracePeriodSeconds": 30}),
     "an empty Queue": queue(),
     "a queue name that Kubernetes does not allow": queue(queueName="Mail_EU:1"),
@@ -55,6 +56,8 @@ VALID: dict[str, Object] = {
 
 INVALID: dict[str, tuple[Object, str]] = {
     "a Broker not named default": (broker("main"), "set metadata.name to default"),
+    "backups without a location": (broker(backup={"schedule": "@daily"}), "exactly one of s3 and claimName"),
+    "backups on an unrelated claim": (broker(backup={"claimName": "orders"}), "spec.backup.claimName"),
     "a size without unit": (broker(storage={"size": "10"}), "spec.storage.size"),
     "a size with a fraction": (broker(storage={"size": "1.5Gi"}), "spec.storage.size"),
     "another access mode": (broker(storage={"accessMode": "ReadWriteMany"}), "ReadWriteOncePod"),

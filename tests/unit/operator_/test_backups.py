@@ -1,0 +1,53 @@
+"""A Broker's backup settings and status."""
+
+import pytest
+
+from anvilmq import errors
+from anvilmq_broker.app import settings as broker_settings
+from anvilmq_common.settings import SettingsInvalid
+from anvilmq_operator.controllers.context import broker_key
+from anvilmq_proto.v1.system_service_pb2 import GetStorageInfoResponse
+from tests.unit.operator_.harness import NAMESPACE
+from tests.unit.operator_.test_render import rendered
+
+
+def render(**backup):
+    """Return the pod, its environment by name, and the settings that the broker reads from it."""
+    pod = rendered({"auth": {"mode": "None"}, "backup": backup})[-1]["spec"]["template"]["spec"]
+    env = {item["name"]: item.get("value") or item["valueFrom"] for item in pod["containers"][0]["env"]}
+    return pod, env, broker_settings.read([], env)
+
+
+def test_s3_settings_and_credentials_reach_the_broker():
+    s3 = {"url": "s3://backups/shop/", "endpoint": "https://s3.example.com"}
+    _, env, settings = render(s3=s3, schedule="@hourly", keep=3, restoreFrom="a.db")
+    assert (settings.backup_location, settings.restore_from) == ("s3://backups/shop", "s3://backups/shop/a.db")
+    assert (settings.backup_schedule, settings.backup_keep) == ("@hourly", 3)
+    assert env["AWS_ENDPOINT_URL"] == s3["endpoint"]
+    assert env["AWS_SECRET_ACCESS_KEY"]["secretKeyRef"]["name"] == "anvilmq-backup"
+
+
+def test_claim_is_mounted_at_the_backup_location():
+    pod, _, settings = render(claimName="anvilmq-backups", restoreFrom="latest")
+    assert {"name": "backups", "persistentVolumeClaim": {"claimName": "anvilmq-backups"}} in pod["volumes"]
+    assert {"name": "backups", "mountPath": settings.backup_location} in pod["containers"][0]["volumeMounts"]
+    assert settings.restore_from == f"{settings.backup_location}/"
+
+
+def test_broker_rejects_an_invalid_schedule():
+    with pytest.raises(SettingsInvalid, match="ANVILMQ_BACKUP_SCHEDULE"):
+        render(claimName="anvilmq-backups", schedule="61 * * * *")
+
+
+async def test_status_shows_the_last_backup_even_while_the_broker_does_not_respond(harness):
+    info = GetStorageInfoResponse(last_backup_at_ms=86_400_000, last_backup_path="a.db", last_backup_error="denied")
+    harness.link.responses["GetStorageInfo"] = info
+    harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": {"backup": {"claimName": "anvilmq-backups"}}})
+    await harness.broker_ready()
+    success = {"lastSuccessTime": "1970-01-02T00:00:00Z", "lastBackup": "a.db"}
+    assert harness.status("Broker", "default")["backup"] == success | {"error": "denied"}
+    info.last_backup_error = ""
+    for failures in ([], [errors.Unavailable("restarting")]):
+        harness.link.failures["GetStorageInfo"] = failures
+        await harness.work(broker_key(NAMESPACE))
+        assert harness.status("Broker", "default")["backup"] == success
