@@ -30,6 +30,17 @@ LINGER_MS: Final = 5
 _BULK_COMMANDS: Final = frozenset({commands.BulkBatch, commands.CancelFlow, commands.RetryFlow})
 """Commands that can change hundreds of jobs, and therefore end their chunk."""
 _QUERIES: Final = get_args(commands.Query)
+_OPEN_ENDED: Final = frozenset(
+    {
+        commands.UpsertTemplate,
+        commands.RunTemplate,
+        commands.TriggerScheduler,
+        commands.MergeFlow,
+        commands.CancelFlow,
+        commands.RetryFlow,
+    }
+)
+"""Commands that can process a whole flow. Each ends its chunk, so that the time budget is checked after it."""
 _COMPLETE: Final = int(SettleOutcome.COMPLETE)
 
 
@@ -109,6 +120,8 @@ class Inbox:
                 handler = handlers.get(type(message))
                 if handler is None:
                     others.append(Item(peer, call, cast("commands.Command", message)))
+                    if type(message) in _OPEN_ENDED:
+                        break
                 elif (item := handler(peer, call, message, iteration)) is not None:
                     others.append(item)
         iteration.size += size

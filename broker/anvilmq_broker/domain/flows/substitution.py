@@ -3,14 +3,18 @@
 A JSON string that consists of a single placeholder is replaced by the value, which keeps its type. Within a longer
 string, strings are inserted as they are, numbers and booleans are formatted as JSON, and objects and arrays are
 rejected. `$$(` produces a literal `$(`. Inserted values and object keys are never scanned for placeholders.
+
+A template can contain a million placeholders, but only a few distinct ones. Python code runs once per distinct
+placeholder, so that rendering does not stall the engine.
 """
 
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
-from typing import Any, Final
+from typing import Any, AnyStr, Final
 
 import msgspec
 
@@ -20,15 +24,26 @@ RUN_NAMES: Final = ("run.id", "run.time", "run.date")
 Values = Mapping[str, Any]
 """Maps a placeholder name, such as `params.day`, to its decoded JSON value."""
 
-_PLACEHOLDER: Final = re.compile(r"\$\$\(|\$\(([^()]*)(\)?)")
-_NEXT_DOLLAR_STRING: Final = re.compile(
-    rb'([^"]*+(?:"[^"\\$]*+(?:\\(?!u0024).[^"\\$]*+)*+"[^"]*+)*+)'  # Skip everything except strings that contain `$`.
-    rb'("[^"\\]*+(?:\\.[^"\\]*+)*+")(\s*:)?'
+_PLACEHOLDER: Final = re.compile(r"(\$\$\(|\$\([^()]*\)?)")
+_JSON_SYNTAX: Final = {
+    b"dollar": rb"(?:\$|\\u0024)",
+    b"open": rb"(?:\(|\\u0028)",
+    b"close": rb"(?:\)|\\u0029)",
+    b"name": rb'[^()"\\]*+(?:\\(?!u002[89])[^()"\\]*+)*+',
+}
+_JSON_TOKEN: Final = re.compile(
+    rb"""(
+        "[^"$\\]*+[$\\][^"]*+"\s*:  # An object key that may contain a placeholder.
+        | "%(dollar)s%(open)s%(name)s%(close)s"  # A placeholder that is a whole string.
+        | \$(?:%(dollar)s%(open)s | %(open)s%(name)s%(close)s?)  # An escape or placeholder within a string.
+        | \\u0024(?:%(dollar)s%(open)s | %(open)s%(name)s%(close)s?)
+    )"""
+    % _JSON_SYNTAX,
+    re.VERBOSE,
 )
-"""Matches up to the end of the next JSON string that contains a literal or escaped `$`.
-
-Rendering blocks the engine loop, so all other strings are skipped in a single match.
-"""
+"""Finds placeholders in masked JSON. Each branch starts with a literal, which lets the regex skip other text quickly."""
+_MASKS: Final = ((b"\\\\", b"\x01"), (b'\\"', b"\x02"))
+"""Hides escapes behind bytes that valid JSON cannot contain, so that every remaining quote delimits a string."""
 _COMPOSITE: Final = "'$({})' is {}, so it must be the whole value of a JSON string and cannot be combined with text"
 _TOO_DEEP: Final = "is nested too deeply; reduce the depth of the JSON"
 
@@ -62,9 +77,9 @@ def has_placeholder(text: str) -> bool:
 
 
 def names(text: str) -> Iterator[str]:
-    """Yield the placeholder names in a string. Raise SubstitutionError if a placeholder is not closed."""
-    for match in _PLACEHOLDER.finditer(text):
-        if (name := _name(match)) is not None:
+    """Yield the distinct placeholder names in a string. Raise SubstitutionError if a placeholder is not closed."""
+    for token in dict.fromkeys(_PLACEHOLDER.findall(text)):
+        if (name := _name(token)) is not None:
             yield name
 
 
@@ -77,7 +92,9 @@ def check(text: str, known: Collection[str]) -> None:
 
 def check_json(data: bytes, known: Collection[str]) -> None:
     """Apply `check` to every string value in a JSON document. Invalid JSON also raises SubstitutionError."""
-    _map_strings(data, partial(_check_string, known=known))
+    for token in dict.fromkeys(_split_json(data)[1::2]):
+        if not _is_key(token):
+            check(_decode_token(token), known)
 
 
 def render(text: str, values: Values, budget: Budget | None = None) -> str:
@@ -87,9 +104,9 @@ def render(text: str, values: Values, budget: Budget | None = None) -> str:
         SubstitutionError: A placeholder is unknown, or its value is an object or an array.
         BudgetExceeded: The inserted values exceed `budget`.
     """
-    return (
-        _PLACEHOLDER.sub(partial(_replacement, values=values, budget=budget), text) if has_placeholder(text) else text
-    )
+    if not has_placeholder(text):
+        return text
+    return "".join(_substitute(_PLACEHOLDER.split(text), partial(_replacement, values=values), budget))
 
 
 def render_json(data: bytes, values: Values, budget: Budget | None = None) -> bytes:
@@ -99,61 +116,74 @@ def render_json(data: bytes, values: Values, budget: Budget | None = None) -> by
         SubstitutionError: A placeholder cannot be substituted, or `data` is not valid JSON.
         BudgetExceeded: The inserted values exceed `budget`.
     """
-    return _map_strings(data, partial(_render_string, values=values, budget=budget))
+    pieces = _split_json(data)
+    if len(pieces) == 1:
+        return data
+    return _unmask(b"".join(_substitute(pieces, partial(_json_replacement, values=values), budget)))
 
 
-def _map_strings(data: bytes, replace: Callable[[bytes], bytes]) -> bytes:
-    """Apply `replace` to each string value that contains `$`. A string followed by a colon is a key and is skipped."""
+def _substitute(pieces: list[AnyStr], replace: Callable[[AnyStr], AnyStr], budget: Budget | None) -> list[AnyStr]:
+    """Replace the tokens, which are at the odd indexes. The budget is charged before any value is repeated."""
+    tokens = pieces[1::2]
+    replacements: dict[AnyStr, AnyStr] = {}
+    for token, count in Counter(tokens).items():
+        replacements[token] = replace(token)
+        if budget is not None:
+            budget.take(count * len(replacements[token]))
+    pieces[1::2] = map(replacements.__getitem__, tokens)
+    return pieces
+
+
+def _split_json(data: bytes) -> list[bytes]:
+    """Split a document into alternating text and tokens, both masked."""
     _validate_json(data)
-    pieces: list[bytes] = []
-    end = 0
-    while (match := _NEXT_DOLLAR_STRING.match(data, end)) is not None:
-        before, string, colon = match.groups()
-        pieces += (before, string + colon if colon else replace(string))
-        end = match.end()
-    pieces.append(data[end:])
-    return b"".join(pieces)
+    if b"$" not in data and b"\\u0024" not in data:
+        return [data]
+    for escape, mask in _MASKS:
+        data = data.replace(escape, mask)
+    return _JSON_TOKEN.split(data)
 
 
-def _check_string(string: bytes, *, known: Collection[str]) -> bytes:
-    check(msgspec.json.decode(string, type=str), known)
-    return string
+def _unmask(data: bytes) -> bytes:
+    for escape, mask in _MASKS:
+        data = data.replace(mask, escape)
+    return data
 
 
-def _render_string(string: bytes, *, values: Values, budget: Budget | None) -> bytes:
-    text = msgspec.json.decode(string, type=str)
-    if not has_placeholder(text):
-        return string
-    match = _PLACEHOLDER.fullmatch(text)
-    name = _name(match) if match else None
-    if name is None:
-        return msgspec.json.encode(render(text, values, budget))
-    encoded = _encode(_value(name, values))
-    if budget is not None:
-        budget.take(len(encoded))
-    return encoded
+def _is_key(token: bytes) -> bool:
+    return token.startswith(b'"') and token.endswith(b":")
 
 
-def _replacement(match: re.Match[str], *, values: Values, budget: Budget | None) -> str:
-    name = _name(match)
+def _decode_token(token: bytes) -> str:
+    return msgspec.json.decode(b'"%s"' % _unmask(token.strip(b'"')), type=str)
+
+
+def _json_replacement(token: bytes, *, values: Values) -> bytes:
+    if _is_key(token):
+        return token
+    text = _decode_token(token)
+    if token.startswith(b'"'):
+        return _encode(_value(text[2:-1], values))
+    return _encode(_replacement(text, values=values))[1:-1]
+
+
+def _replacement(token: str, *, values: Values) -> str:
+    name = _name(token)
     if name is None:
         return "$("
     value = _value(name, values)
     if isinstance(value, dict | list):
         raise SubstitutionError(_COMPOSITE.format(name, "an object" if isinstance(value, dict) else "an array"))
-    text = value if isinstance(value, str) else msgspec.json.encode(value).decode()
-    if budget is not None:
-        budget.take(len(text))
-    return text
+    return value if isinstance(value, str) else msgspec.json.encode(value).decode()
 
 
-def _name(match: re.Match[str]) -> str | None:
+def _name(token: str) -> str | None:
     """Return the placeholder's name, or None for an escaped `$(`."""
-    if match[1] is None:
+    if token == "$$(":
         return None
-    if not match[2]:
+    if not token.endswith(")"):
         raise SubstitutionError("'$(' is not closed by ')'; use '$$(' for a literal '$('")
-    return match[1]
+    return token[2:-1]
 
 
 def _value(name: str, values: Values) -> Any:

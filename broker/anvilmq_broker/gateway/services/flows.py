@@ -7,6 +7,7 @@ queue.
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -30,6 +31,8 @@ MAX_DEPTH: Final = 100
 DEFAULT_DEPTH: Final = 10
 DEFAULT_CHILDREN: Final = 100
 MAX_CHILDREN: Final = 1_000
+_YIELD_NODES: Final = 50
+"""A bulk add lets other calls run after it converts a flow with this many nodes."""
 
 
 async def add_flow(context: Context, call: Call, request: pb.AddFlowRequest) -> pb.AddFlowResponse:
@@ -52,12 +55,21 @@ async def add_flow_bulk(context: Context, call: Call, request: pb.AddFlowBulkReq
             flows.append(FlowParser(context, call).read_root(root, f"roots[{index}]"))
         except Rejected as error:
             raise status.failure(error.rejection, index=index) from None
+        await _yield_after(flows[-1])
     try:
         result = await context.submit(commands.AddFlows(flows), commands.AddedFlows, call.source)
     except Rejected as error:
         raise _bulk_error(error.rejection) from None
-    added = zip(request.roots, flows, result.first_numbers, strict=True)
-    return pb.AddFlowBulkResponse(flows=[_added(*flow, result.created_ms) for flow in added])
+    response = pb.AddFlowBulkResponse()
+    for root, nodes, first in zip(request.roots, flows, result.first_numbers, strict=True):
+        response.flows.add(**_added(root, nodes, first, result.created_ms))
+        await _yield_after(nodes)
+    return response
+
+
+async def _yield_after(nodes: list[commands.NewNode]) -> None:
+    if len(nodes) >= _YIELD_NODES:
+        await asyncio.sleep(0)
 
 
 def _added(root: types_pb2.FlowNode, nodes: list[commands.NewNode], first: int, created_ms: int) -> dict[str, Any]:

@@ -6,6 +6,7 @@ A tick, its jobs and the time of the next tick are written in one transaction.
 from __future__ import annotations
 
 from functools import partial
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -26,6 +27,13 @@ from anvilmq_broker.store.transaction import Transaction
 
 Tick = tuple[int, int]
 """A scheduler's ID and the scheduled time."""
+
+MAX_WORK: Final = 2_000
+"""Number of jobs after which a command stops firing. The remaining ticks stay due and fire in later batches."""
+_BYTES_PER_JOB: Final = 2_048
+"""This many payload bytes count as one more job."""
+_REJECTED_FLOW_WORK: Final = 100
+"""A rejected flow creates no jobs, but it may have been rendered."""
 
 
 def fire_due(tx: Transaction, group: list[commands.FireDue]) -> list[Applied]:
@@ -52,7 +60,15 @@ def _fire(tx: Transaction, command: commands.FireDue, error: Constraint | None =
     rows = tx.db.run_rows("get_due_schedulers", _as_rows(command.uids))
     by_uid = {stored.definition.uid: stored for stored in map(scheduler_rows.to_stored, rows)}
     due = [by_uid[uid] for uid in command.uids if uid in by_uid]
-    plans = [(stored, scheduler.plan(stored.definition, tx.now_ms, command.serving_since_ms)) for stored in due]
+    plans: list[tuple[Stored, Plan]] = []
+    planned = 0
+    for stored in due:
+        if planned < MAX_WORK:
+            plan = scheduler.plan(stored.definition, tx.now_ms, command.serving_since_ms)
+        else:
+            plan = Plan([], stored.definition)
+        plans.append((stored, plan))
+        planned += len(plan.ticks)
     firing = _Firing(tx, plans, error)
     for stored, plan in plans:
         firing.fire(stored, plan)
@@ -83,6 +99,7 @@ class _Firing:
         self._late_ms: list[int] = []
         self._skipped = 0
         self._missed = 0
+        self._work = 0
 
     def fire(self, stored: Stored, plan: Plan) -> None:
         """Fire one scheduler's planned ticks."""
@@ -90,6 +107,9 @@ class _Firing:
         for tick in plan.ticks:
             if (stored.number, tick) in self._fired:
                 continue
+            if self._must_defer(stored, plan):
+                after = replace(after, next_tick_ms=tick)
+                break
             run = self._fire_tick(stored, tick)
             if isinstance(run, commands.JobRef):
                 after = scheduler.fired(after, tick, run)
@@ -115,19 +135,32 @@ class _Firing:
         if self._late_ms or self._skipped or self._missed:
             self.effects.append(protocol.Ticked(self._late_ms, self._skipped, self._missed))
 
+    def _must_defer(self, stored: Stored, plan: Plan) -> bool:
+        """Return whether the next tick must wait. A single small job never waits for another scheduler's backlog."""
+        if self._work < MAX_WORK or self._is_forbidden(stored):
+            return False
+        job = stored.definition.spec.job
+        return job is None or len(plan.ticks) > 1 or len(job.data) > _BYTES_PER_JOB
+
+    def _is_forbidden(self, stored: Stored) -> bool:
+        policy = stored.definition.spec.concurrency_policy
+        return policy == Concurrency.FORBID and bool(self._open_runs.get(stored.number))
+
     def _fire_tick(self, stored: Stored, tick: int) -> commands.JobRef | Rejection | None:
         """Return the new run, a rejection, or None if the concurrency policy forbids a run (rule 6.6)."""
         definition, tx = stored.definition, self._tx
         policy, open_runs = definition.spec.concurrency_policy, self._open_runs.get(stored.number, [])
-        if policy == Concurrency.FORBID and open_runs:
+        if self._is_forbidden(stored):
             return None
         replaces = policy == Concurrency.REPLACE and open_runs
         target = self._replace(stored, tick) if replaces else self._target(definition, tick)
         if isinstance(target, Rejection):
+            self._work += _REJECTED_FLOW_WORK if definition.spec.flow else 1
             return target
         origin, root = Origin(stored.number, definition.name, tick), target[0].job
         run = _create_run(tx, self._writer, definition, target, origin, self.effects)
         for node in target:
+            self._work += 1 + len(node.job.data) // _BYTES_PER_JOB
             self._added[node.job.queue] = self._added.get(node.job.queue, 0) + 1
         self._open_runs.setdefault(stored.number, []).append(run)
         tx.log.add_tick(
