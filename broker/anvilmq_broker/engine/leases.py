@@ -56,6 +56,7 @@ class Leases:
         self._by_worker: dict[str, dict[str, Lease]] = {}
         self._buckets: dict[int, dict[str, Lease]] = {}
         self._next_bucket: int | None = None
+        self._renewable = True
 
     def __len__(self) -> int:
         return len(self._by_token)
@@ -159,13 +160,23 @@ class Leases:
         for lease in self._by_token.values():
             lease.expires_ms += by_ms
 
+    def set_renewable(self, renewable: bool) -> None:
+        """Suspend expiry while workers cannot reach the broker, and restart every lease when they can (rule 1.5)."""
+        if renewable and not self._renewable:
+            now_ms = self._clock.monotonic_ms()
+            for lease in self._by_token.values():
+                lease.expires_ms = now_ms + lease.lease_ms
+        self._renewable = renewable
+
     def next_ms(self) -> float | None:
         """Return the monotonic time of the next check for expired leases."""
-        return None if self._next_bucket is None else float(self._next_bucket * BUCKET_MS)
+        return None if self._next_bucket is None or not self._renewable else float(self._next_bucket * BUCKET_MS)
 
     def pop_expired(self, now_ms: float, limit: int) -> list[Lease]:
         """Return up to `limit` expired leases. Each is returned only once, and the caller must end it."""
         expired: list[Lease] = []
+        if not self._renewable:
+            return expired
         while self._next_bucket is not None and self._next_bucket * BUCKET_MS <= now_ms and len(expired) < limit:
             bucket = self._buckets[self._next_bucket]
             while bucket and len(expired) < limit:

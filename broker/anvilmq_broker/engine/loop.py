@@ -79,6 +79,7 @@ class Engine:
         """Rebuild the in-memory state from the store. Call this before the first `step`."""
         self._time = BrokerTime(self._clock, opening.now_ms)
         self.memory.restore(opening, self._time.now_ms())
+        self.memory.leases.set_renewable(self._hub.connected)
         self._maintenance_ms = self._clock.monotonic_ms() + IDLE_MS
         self._telemetry.serving(self._store.driver, self._store.schema_version, len(opening.leases))
 
@@ -324,6 +325,8 @@ class Engine:
         if late_ms > PAUSE_THRESHOLD_MS:
             self._telemetry.paused(late_ms)
             self.memory.leases.postpone(late_ms)
+        # A gateway starts listening for clients before it connects to the engine.
+        self.memory.leases.set_renewable(self._hub.connected)
 
     def _send_responses(self, iteration: Iteration) -> None:
         """Send the iteration's responses and notices, using one write per gateway."""

@@ -86,8 +86,8 @@ class Sessions:
     def open(self, peer: Peer, message: commands.OpenSession, notices: PendingNotices) -> commands.Reap | None:
         """Open a session, replacing any earlier session of the same worker.
 
-        The worker lists the jobs that it is still running. Any other jobs sent to its earlier sessions never arrived,
-        so this returns a command to requeue them.
+        The worker lists the jobs that it is still running. This returns a command to release any other jobs that were
+        sent to its earlier sessions.
         """
         worker_id = message.worker.worker_id
         earlier = self._by_worker.get(worker_id)
@@ -109,7 +109,7 @@ class Sessions:
             queues = {queue for pool in message.pools for queue in pool.queues}
             held += [lease for lease in self._leases.held_by(unscoped(worker_id)) if lease.queue in queues]
         missing = [lease.ref for lease in held if not lease.claim_id and lease.token not in listed]
-        return commands.Reap(undelivered=missing) if missing else None
+        return commands.Reap(abandoned=missing) if missing else None
 
     def add_credit(self, peer: Peer, message: commands.AddCredit) -> None:
         """Add credit to a session's pools. Unknown pools are ignored."""

@@ -92,6 +92,7 @@ class Hub:
     def __init__(self) -> None:
         self._peers: deque[Peer] = deque()
         self._next_id = 0
+        self._open_peers = 0
         self.lost: list[Peer] = []
 
     def poll(self, wait_ms: float | None) -> None:
@@ -106,6 +107,11 @@ class Hub:
 
     def close(self) -> None:
         raise NotImplementedError
+
+    @property
+    def connected(self) -> bool:
+        """Whether at least one gateway is connected."""
+        return self._open_peers > 0
 
     def pending(self) -> bool:
         """Return whether any peer has a complete frame buffered."""
@@ -125,6 +131,7 @@ class Hub:
 
     def _admit(self, peer: Peer) -> None:
         self._peers.append(peer)
+        self._open_peers += 1
 
     def _id(self) -> int:
         self._next_id += 1
@@ -133,6 +140,7 @@ class Hub:
     def _mark_lost(self, peer: Peer) -> None:
         if not peer.closed:
             peer.closed = True
+            self._open_peers -= 1
             self.lost.append(peer)
 
 

@@ -237,7 +237,7 @@ class StoreMachine(RuleBasedStateMachine):
         self._send(commands.Report(self._lease(data), progress, written), more)
 
     @precondition(lambda self: self._deliveries)
-    @rule(data=st.data(), kind=st.sampled_from(["stalled", "timed_out", "undelivered"]), more=more)
+    @rule(data=st.data(), kind=st.sampled_from(["stalled", "timed_out", "undelivered", "abandoned"]), more=more)
     def end_leases(self, data: st.DataObject, kind: str, more: bool) -> None:
         """Fire lease timers, which may be stale."""
         lists: dict[str, Any] = {kind: [self._lease(data) for _ in range(2)]}

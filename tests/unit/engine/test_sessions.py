@@ -40,7 +40,7 @@ async def test_resume_keeps_listed_leases_and_requeues_the_others() -> None:
         assert again.of(commands.Opened)[0].interrupts == []
         assert (await rig.job(kept)).state == State.ACTIVE
         back = await rig.job(lost)
-        assert (back.state, back.attempt, back.starts) == (State.WAITING, 0, 0)
+        assert (back.state, back.attempt, back.starts) == (State.WAITING, 0, 1)
         assert (await rig.settle(bundles.complete(worker.deliveries[0]))).rejected == []
 
 

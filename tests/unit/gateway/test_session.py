@@ -191,7 +191,7 @@ async def test_invalid_frame_field_ends_session(harness, frame: pb.WorkRequest, 
         assert (error.reason, error.field) == (reason, field)
 
 
-async def test_frame_parts_reach_engine_in_field_order(harness) -> None:
+async def test_frame_parts_reach_engine_in_the_documented_order(harness) -> None:
     async with Work(harness) as work:
         frame = settle(1)
         frame.credits.add(pool=1, jobs=4)
@@ -204,11 +204,11 @@ async def test_frame_parts_reach_engine_in_field_order(harness) -> None:
         await run_loop()
         assert [type(message) for message in harness.link.sent] == [
             commands.OpenSession,
-            commands.Settle,
-            commands.AddCredit,
             commands.Renew,
             commands.Report,
             commands.Report,
+            commands.Settle,
+            commands.AddCredit,
             commands.DrainSession,
         ]
 

@@ -103,11 +103,27 @@ def time_out(job: Job, context: Context) -> Change:
 
 def undeliver(job: Job, context: Context) -> Change:
     """Undo a claim that never reached its worker, and return the job to the front of its priority."""
-    before = replace(job, attempt=job.attempt - 1, starts=job.starts - 1)
+    return _take_back(job, replace(job, attempt=job.attempt - 1, starts=job.starts - 1), context)
+
+
+def abandon(job: Job, context: Context) -> Change:
+    """Release a job whose worker reconnected without it (rule 1.7).
+
+    The delivery may have been lost, so it does not use an attempt. The job may also have crashed the worker, so it does
+    count toward `max_starts`.
+    """
+    refunded = replace(job, attempt=job.attempt - 1)
+    if job.starts_exhausted and not job.cancel_requested:
+        after = _fail_max_starts(refunded, "was lost when its worker restarted or reconnected", context)
+        return Change(job, after, events.Kind.FAILED)
+    return _take_back(job, refunded, context)
+
+
+def _take_back(job: Job, refunded: Job, context: Context) -> Change:
     if job.cancel_requested:
-        after = finish(before, State.CANCELLED, cancel_reason(job), context.now_ms)
+        after = finish(refunded, State.CANCELLED, cancel_reason(job), context.now_ms)
         return Change(job, after, events.Kind.CANCELLED)
-    return Change(job, requeue_at_front(before, context), events.Kind.RELEASED)
+    return Change(job, requeue_at_front(refunded, context), events.Kind.RELEASED)
 
 
 def _complete(job: Job, item: commands.Settlement, context: Context) -> Change:

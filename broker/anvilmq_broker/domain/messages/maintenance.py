@@ -16,6 +16,7 @@ class Reap(msgspec.Struct, frozen=True, array_like=True, tag=6):
         expired: Jobs that did not start before their expiry time (rule 1.9).
         parked: Released jobs whose delay has passed (rule 1.7).
         undelivered: Claims that were never sent to the worker and must be undone.
+        abandoned: Leases that a worker did not resume when it reconnected (rule 1.7).
     """
 
     stalled: list[LeaseRef] = []
@@ -23,6 +24,7 @@ class Reap(msgspec.Struct, frozen=True, array_like=True, tag=6):
     expired: list[JobRef] = []
     parked: list[JobRef] = []
     undelivered: list[LeaseRef] = []
+    abandoned: list[LeaseRef] = []
 
 
 class Prune(msgspec.Struct, frozen=True, array_like=True, tag=7):

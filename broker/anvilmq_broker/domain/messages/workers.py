@@ -54,7 +54,7 @@ class OpenSession(msgspec.Struct, frozen=True, array_like=True, tag=70):
 
     Attributes:
         session: A number that is unique within the gateway's connection.
-        resume: The leases that the worker still holds. Its other session leases are treated as undelivered.
+        resume: The leases that the worker still holds. Its other session leases are released.
     """
 
     session: int

@@ -1,6 +1,6 @@
 """The Work RPC, a bidirectional stream between a worker and the broker.
 
-A reader task forwards the parts of each frame to the engine in field order, without waiting for results. A writer task
+A reader task forwards the parts of each frame to the engine without waiting for results. A writer task
 sends deliveries and responses. The session ends when the stream closes, when the engine ends it, or when the worker
 sends nothing for three ping intervals.
 """
@@ -181,14 +181,15 @@ class Session:
         )
 
     async def _handle_frame(self, frame: pb.WorkRequest) -> None:
-        if frame.HasField("settle"):
-            await self._settle(frame.settle)
-        if frame.credits:
-            self._credit(frame.credits)
+        # A settlement ends its lease, so the parts that need the lease go first.
         if frame.HasField("renew"):
             await self._renew(frame.renew)
         if frame.progress or frame.logs:
             self._report(frame)
+        if frame.HasField("settle"):
+            await self._settle(frame.settle)
+        if frame.credits:
+            self._credit(frame.credits)
         if frame.HasField("drain"):
             self._drain(frame.drain)
         if frame.HasField("ping"):

@@ -15,11 +15,12 @@ def reap(tx: Transaction, group: list[commands.Reap]) -> list[Applied]:
 
 
 def _reap_one(tx: Transaction, command: commands.Reap) -> list[Effect]:
-    leases = [*command.undelivered, *command.timed_out, *command.stalled]
+    leases = [*command.undelivered, *command.abandoned, *command.timed_out, *command.stalled]
     numbers = [lease.number for lease in leases] + [ref.number for ref in (*command.expired, *command.parked)]
     changes = ChangeBuffer(tx, tx.load_many(numbers))
     for decide, expired_leases in (
         (execution.undeliver, command.undelivered),
+        (execution.abandon, command.abandoned),
         (execution.time_out, command.timed_out),
         (execution.stall, command.stalled),
     ):
