@@ -25,6 +25,7 @@ _BENCHMARKS = [
     "operator_scale",
     "store_cost",
     "recovery",
+    "overload",
 ]
 
 

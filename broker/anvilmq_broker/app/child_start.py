@@ -12,6 +12,7 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from anvilmq_broker import heap
 from anvilmq_broker.app import lean
 
 if TYPE_CHECKING:
@@ -27,6 +28,7 @@ def run_child(argv: list[str], run: Callable[[Start, ControlChannel], int]) -> i
     # order.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
+    heap.configure()
     os.umask(0o077)
     lean.block_rich_import()
     import structlog

@@ -24,7 +24,7 @@ from anvilmq_broker.ipc.server import Hub, Peer
 CHUNK_ITEMS: Final = 256
 """Number of jobs or settlements to apply between checks of the time budget."""
 MAX_BYTES: Final = 8 << 20
-"""Maximum total size of the frames read in one loop iteration."""
+"""Maximum total size of the frames read and the jobs claimed in one loop iteration."""
 LINGER_MS: Final = 5
 """How long a completion can be deferred so that it shares a commit with other writes."""
 _BULK_COMMANDS: Final = frozenset({commands.BulkBatch, commands.CancelFlow, commands.RetryFlow})
@@ -32,6 +32,7 @@ _BULK_COMMANDS: Final = frozenset({commands.BulkBatch, commands.CancelFlow, comm
 _QUERIES: Final = get_args(commands.Query)
 _OPEN_ENDED: Final = frozenset(
     {
+        commands.Claim,
         commands.UpsertTemplate,
         commands.RunTemplate,
         commands.TriggerScheduler,
@@ -40,7 +41,7 @@ _OPEN_ENDED: Final = frozenset(
         commands.RetryFlow,
     }
 )
-"""Commands that can process a whole flow. Each ends its chunk, so that the time budget is checked after it."""
+"""Commands that can process many jobs. Each ends its chunk, so that the budgets are checked after it."""
 _COMPLETE: Final = int(SettleOutcome.COMPLETE)
 
 
@@ -120,10 +121,10 @@ class Inbox:
                 handler = handlers.get(type(message))
                 if handler is None:
                     others.append(Item(peer, call, cast("commands.Command", message)))
-                    if type(message) in _OPEN_ENDED:
-                        break
                 elif (item := handler(peer, call, message, iteration)) is not None:
                     others.append(item)
+                if type(message) in _OPEN_ENDED:
+                    break
         iteration.size += size
         if not (reports or others or iteration.items) and self._can_defer(settlements):
             self._defer(settlements)

@@ -12,6 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from anvilmq_broker import heap
 from anvilmq_broker.clock import BrokerTime, Clock
 from anvilmq_broker.domain import commands, errors
 from anvilmq_broker.domain.messages.events import ReadEvents
@@ -349,9 +350,14 @@ class Engine:
         if not memory.queries:
             return
         began, now_ms = self._clock.monotonic_ms(), self._time.now_ms()
-        while memory.queries and self._in_time(began):
+        for _ in range(len(memory.queries)):
+            if not self._in_time(began):
+                break
             peer, call, query = memory.queries.popleft()
             if peer.closed:
+                continue
+            if peer.saturated:
+                memory.queries.append((peer, call, query))
                 continue
             if isinstance(query, StorageQuery):
                 self._storage.execute(peer, call, query, now_ms)
@@ -375,6 +381,7 @@ class Engine:
             self._store.maintain(idle=False)
         elif self._maintenance_ms is not None and self._maintenance_ms <= mono and not self._hub.pending():
             self._maintenance_ms = mono + IDLE_MS if self._store.maintain(idle=True) else None
+            heap.trim()
 
     def _claimed(self, batch: protocol.Batch, iteration: Iteration, item: Item, outcome: commands.Claimed) -> None:
         claim, peer = item.command, item.peer
@@ -382,6 +389,7 @@ class Engine:
         assert peer is not None
         if outcome.deliveries or not claim.wait_ms or peer.closed:
             kept = self._truncate(batch, iteration, outcome.deliveries)
+            iteration.bytes += sum(len(delivery.data) for delivery in kept)
             iteration.responses.append((peer, item.call, commands.Claimed(kept)))
             return
         slot = self.memory.sessions.slot(claim.worker.worker_id, claim.claim_id)

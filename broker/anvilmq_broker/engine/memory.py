@@ -107,7 +107,7 @@ class Memory:
     @property
     def is_due(self) -> bool:
         """Whether there is pending work that no timer will trigger."""
-        return bool(self.queries or self._undelivered)
+        return bool(self._undelivered or any(not peer.saturated for peer, _, _ in self.queries))
 
     def next_wall_ms(self) -> float | None:
         """Return the earliest deadline that is measured in broker time."""

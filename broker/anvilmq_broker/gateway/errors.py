@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.ipc.client import OVERLOADED
 
 
 class Rejected(Exception):
@@ -149,6 +150,16 @@ def page_token_invalid() -> Rejected:
 def not_ready() -> Rejected:
     """Build the error for a disconnected engine. A write that was in flight may or may not have been applied."""
     return Rejected(Rejection("NOT_READY", "the broker is not ready; retry shortly", retry_after_ms=200))
+
+
+def overloaded() -> Rejected:
+    """Build the error for a request that was not executed because too many others are in flight."""
+    return Rejected(OVERLOADED)
+
+
+def low_memory() -> Rejected:
+    """Build the error for a call that was ended to save memory. Earlier messages on a stream may have been applied."""
+    return Rejected(Rejection("NOT_READY", "the broker is low on memory; retry shortly", retry_after_ms=200))
 
 
 def draining() -> Rejected:

@@ -12,10 +12,12 @@ import msgspec
 import structlog
 import uvloop
 
+from anvilmq_broker import heap
 from anvilmq_broker.clock import Clock, SystemClock
 from anvilmq_broker.gateway.auth.tokens import Authenticator, Open, TokensFile
 from anvilmq_broker.gateway.context import Context, Identity, LoopTimers
 from anvilmq_broker.gateway.limits import Limits
+from anvilmq_broker.gateway.overload.pressure import Pressure
 from anvilmq_broker.gateway.rpc import Gateway
 from anvilmq_broker.gateway.server import Binding, Server
 from anvilmq_broker.gateway.telemetry import Telemetry
@@ -74,7 +76,13 @@ class Process:
         self._reporter = reporter
         self._clock = clock
         self._telemetry = Telemetry(f"gateway-{config.index}")
-        self._context = Context(clock=clock, timers=LoopTimers(), identity=config.identity, limits=config.limits)
+        self._context = Context(
+            clock=clock,
+            timers=LoopTimers(),
+            identity=config.identity,
+            limits=config.limits,
+            pressure=Pressure(heap.resident_bytes, heap.trim),
+        )
         self._authenticator = _authenticator(config)
         self._gateway = Gateway(self._context, self._authenticator, self._telemetry)
         self._server = Server(self._gateway, config.binding)
@@ -147,11 +155,12 @@ class Process:
         self._report_readiness(serving=False)
 
     async def _monitor(self) -> None:
-        """Periodically measure event loop lag and reload the tokens file."""
+        """Periodically measure event loop lag, release free memory and reload the tokens file."""
         while True:
             due_ms = self._clock.monotonic_ms() + MONITOR_INTERVAL_S * 1_000
             await asyncio.sleep(MONITOR_INTERVAL_S)
             self._telemetry.lagged(max(0.0, self._clock.monotonic_ms() - due_ms) / 1_000)
+            heap.trim()
             if isinstance(self._authenticator, TokensFile):
                 self._authenticator.reload_if_changed(self._gateway.reauthorize)
 

@@ -19,6 +19,7 @@ from anvilmq_broker.gateway.auth.tokens import Authenticator, Caller
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.errors import Rejected, draining, malformed, token_invalid, unimplemented
 from anvilmq_broker.gateway.methods import METHODS, Method
+from anvilmq_broker.gateway.overload.budget import RequestBudget
 from anvilmq_broker.gateway.services import (
     bulk_actions,
     deduplication,
@@ -162,15 +163,26 @@ class Gateway:
         self._streams: set[_Stream] = set()
         self._streams_closed = asyncio.Event()
         self._draining = False
+        self._budget = RequestBudget(context.limits)
+
+    @property
+    def clients(self) -> int:
+        """The number of open streams and long polls."""
+        return len(self._streams) + self.context.long_polls
 
     async def unary(
-        self, path: str, data: bytes, metadata: Mapping[str, str], timeout_s: float | None, source: str = ""
+        self,
+        path: str,
+        data: bytes | Callable[[], Awaitable[bytes]],
+        metadata: Mapping[str, str],
+        timeout_s: float | None,
+        source: str = "",
     ) -> bytes:
         """Execute a unary call and return the encoded response.
 
         Args:
             path: The gRPC path, which must be a key of METHODS.
-            data: The encoded request.
+            data: The encoded request, or a function that reads it once the caller has been authenticated.
             metadata: Request metadata with lowercase keys.
             timeout_s: Time until the client's deadline, or None if there is none.
             source: Identifies the client connection.
@@ -184,16 +196,23 @@ class Gateway:
         deadline_ms = None if timeout_s is None else started_ms + timeout_s * 1_000
         with self._instrumented(method, started_ms):
             caller = self._admit(metadata)
-            request = _parse(method, data)
-            rule = access.RULES[path]
-            access.check(rule, caller, request)
-            handler = HANDLERS.get(path)
-            if handler is None:
-                raise unimplemented(method.label)
-            if path not in _CHECKED_BY_ITEM:
-                validate.message(request)
-            call = Call(caller, access.scopes_of(rule, request), deadline_ms, source)
-            return (await handler(self.context, call, request)).SerializeToString()
+            if not isinstance(data, bytes):
+                data = await data()
+            size = self._budget.take(method, data, source)
+            try:
+                request = _parse(method, data)
+                del data
+                rule = access.RULES[path]
+                access.check(rule, caller, request)
+                handler = HANDLERS.get(path)
+                if handler is None:
+                    raise unimplemented(method.label)
+                if path not in _CHECKED_BY_ITEM:
+                    validate.message(request)
+                call = Call(caller, access.scopes_of(rule, request), deadline_ms, source)
+                return (await handler(self.context, call, request)).SerializeToString()
+            finally:
+                self._budget.release(method, size, source)
 
     async def stream(self, path: str, wire: Wire, metadata: Mapping[str, str], source: str = "") -> None:
         """Serve a streaming call until it finishes.

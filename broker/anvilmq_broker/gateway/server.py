@@ -8,27 +8,48 @@ from typing import Any, Final, NoReturn
 
 import grpc
 import msgspec
+import structlog
 from google.protobuf.message import DecodeError
 from grpc_health.v1 import health, health_pb2
 
 from anvilmq_broker.gateway import limits, reflection, status
 from anvilmq_broker.gateway.auth import tls
-from anvilmq_broker.gateway.errors import Rejected, drop_tracebacks, malformed
+from anvilmq_broker.gateway.errors import Rejected, drop_tracebacks, malformed, required
 from anvilmq_broker.gateway.methods import METHODS, SERVICES, Method
+from anvilmq_broker.gateway.overload.budget import SMALL_REQUEST_BYTES
+from anvilmq_broker.gateway.overload.intake import CHECK_MS, Intake, Lane
 from anvilmq_broker.gateway.rpc import Gateway
 from anvilmq_broker.gateway.status import Failure
 from anvilmq_broker.gateway.streams.wire import Broken
+
+log: Final = structlog.get_logger()
 
 DETAILS_KEY: Final = "grpc-status-details-bin"
 STREAMS_END_MS: Final = 1_000
 """How long streams may stay open during shutdown. Leases remain valid after a stream closes."""
 MAX_PENDING: Final = 50_000
 """Maximum number of calls that are waiting for their handler to start."""
+_LARGE_FRAME_BYTES: Final = 2 * limits.MIB
+_LANES: Final = {
+    "JobService/AddJobBulk": Lane.BULK,
+    "JobService/AddJobStream": Lane.ADD_STREAM,
+    "FlowService/AddFlow": Lane.BULK,
+    "FlowService/AddFlowBulk": Lane.BULK,
+    "FlowService/AddFlowMerge": Lane.BULK,
+    "FlowTemplateService/UpsertFlowTemplate": Lane.BULK,
+    "WorkerService/Work": Lane.SESSION,
+    "WorkerService/ClaimJobs": Lane.WORKER,
+    "WorkerService/SettleJobs": Lane.WORKER,
+    "WorkerService/RenewLeases": Lane.WORKER,
+}
+_LARGE_RESPONSES: Final = ("Get", "BatchGet", "List", "RunFlowTemplate")
+"""Name prefixes of the RPCs for which a small request can return megabytes."""
 _CODES: Final = {code.value[0]: code for code in grpc.StatusCode}
 _SERVING: Final = health_pb2.HealthCheckResponse.SERVING
 _NOT_SERVING: Final = health_pb2.HealthCheckResponse.NOT_SERVING
 
 Context = grpc.aio.ServicerContext[bytes, bytes]
+Requests = AsyncIterator[bytes]
 
 OPTIONS: Final[tuple[tuple[str, Any], ...]] = (
     ("grpc.so_reuseport", 1),
@@ -38,6 +59,9 @@ OPTIONS: Final[tuple[tuple[str, Any], ...]] = (
     # itself.
     ("grpc.server.max_pending_requests", MAX_PENDING),
     ("grpc.server.max_pending_requests_hard_limit", MAX_PENDING),
+    # With probing, gRPC raises the flow control window and buffers megabytes for each call that is not being read.
+    ("grpc.http2.bdp_probe", 0),
+    ("grpc.http2.lookahead_bytes", 64 * limits.KIB),
     # Clients ping every 10 seconds, even when idle, to detect a dead node.
     ("grpc.http2.min_ping_interval_without_data_ms", 5_000),
     ("grpc.http2.min_recv_ping_interval_without_data_ms", 5_000),
@@ -77,6 +101,7 @@ class Server:
         self._binding = binding
         self._health = health.aio.HealthServicer()
         self._server: grpc.aio.Server | None = None
+        self._intake = Intake(gateway.context.pressure)
 
     async def start(self) -> int:
         """Start listening and return the port.
@@ -86,12 +111,15 @@ class Server:
             TlsInvalid: The TLS files cannot be loaded.
         """
         server = grpc.aio.server(options=OPTIONS, maximum_concurrent_rpcs=None)
-        server.add_generic_rpc_handlers((_Handlers(self._gateway, self._binding), _health_handlers(self._health)))
+        server.add_generic_rpc_handlers(
+            (_Handlers(self._gateway, self._intake, self._binding), _health_handlers(self._health, self._intake))
+        )
         port = self._bind(server)
         await self._health.set("", _SERVING)
         await self.serving(False)
         await server.start()
         self._server = server
+        self._check_memory()
         return port
 
     async def serving(self, ready: bool) -> None:
@@ -109,6 +137,12 @@ class Server:
         stopped = asyncio.ensure_future(server.stop(grace_s))
         await self._gateway.drain(int(min(STREAMS_END_MS, grace_s * 1_000)))
         await stopped
+        self._next_check.cancel()
+
+    def _check_memory(self) -> None:
+        self._next_check = asyncio.get_running_loop().call_later(CHECK_MS / 1_000, self._check_memory)
+        if cancelled := self._intake.check(self._gateway.clients):
+            log.warning("load_shed", calls=cancelled)
 
     def _bind(self, server: grpc.aio.Server) -> int:
         address, files = self._binding.address, self._binding.files
@@ -123,10 +157,10 @@ class Server:
 class _Handlers(grpc.GenericRpcHandler):
     """Routes each RPC to the gateway."""
 
-    def __init__(self, gateway: Gateway, binding: Binding) -> None:
-        self._by_path = {path: _handler(gateway, method) for path, method in METHODS.items()}
+    def __init__(self, gateway: Gateway, intake: Intake, binding: Binding) -> None:
+        self._by_path = {path: _handler(gateway, intake, method) for path, method in METHODS.items()}
         if binding.reflection:
-            self._by_path |= dict.fromkeys(reflection.PATHS, _reflection_handler(gateway))
+            self._by_path |= dict.fromkeys(reflection.PATHS, _reflection_handler(gateway, intake))
 
     def service(self, handler_call_details: grpc.HandlerCallDetails) -> Any:
         """Return the handler for a call, or None for an unknown method."""
@@ -136,10 +170,15 @@ class _Handlers(grpc.GenericRpcHandler):
 class _GrpcWire:
     """Implements Wire for a gRPC stream."""
 
-    __slots__ = ("_context",)
+    __slots__ = ("_context", "_expect_large", "_intake", "_lane", "on_response", "source")
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, intake: Intake, lane: Lane) -> None:
         self._context = context
+        self._intake = intake
+        self._lane = lane
+        self._expect_large = True
+        self.source = context.peer()
+        self.on_response: Callable[[], None] | None = None
 
     async def send_headers(self) -> None:
         """Send the initial metadata before any message.
@@ -153,6 +192,30 @@ class _GrpcWire:
             raise Broken from error
 
     async def read(self) -> bytes | None:
+        # An idle stream would waste its slot, so it takes one only for its first message and after a large one.
+        if self._expect_large:
+            message = await self._intake.read(self._receive, self._lane, self.source)
+        else:
+            message = await self._intake.read_now(self._receive, self._lane)
+        self._expect_large = message is not None and len(message) > _LARGE_FRAME_BYTES
+        return message
+
+    async def read_request(self) -> bytes:
+        """Read the only request of a call."""
+        message = await self._intake.read(self._receive, self._lane, self.source)
+        if message is None:
+            raise required("request")
+        return message
+
+    async def read_query(self) -> bytes:
+        """Read the only request of a call, and wait for capacity to send a large response."""
+        request = await self.read_request()
+        # A large request must not wait in memory. The request budget limits those.
+        if len(request) <= SMALL_REQUEST_BYTES:
+            self.on_response = await self._intake.reserve_response(self.source)
+        return request
+
+    async def _receive(self) -> bytes | None:
         try:
             message = await self._context.read()
         except Exception as error:
@@ -166,76 +229,49 @@ class _GrpcWire:
             raise Broken from error
 
 
-def _handler(gateway: Gateway, method: Method) -> Any:
-    # Without serializers, gRPC passes raw bytes. This lets the gateway report a malformed request with a proper status.
-    if not method.streams:
-        return grpc.unary_unary_rpc_method_handler(_unary(gateway, method.path))
-    if method.client_streaming:
-        return grpc.stream_stream_rpc_method_handler(_stream(gateway, method.path))
-    return grpc.unary_stream_rpc_method_handler(_server_stream(gateway, method.path))
+def _handler(gateway: Gateway, intake: Intake, method: Method) -> Any:
+    """Build a handler that receives raw bytes, so that the gateway can report a malformed request properly.
 
+    Every RPC is registered as client-streaming, which is the same on the wire. Otherwise gRPC would buffer the whole
+    request before the handler could authenticate or delay it.
+    """
+    path, lane = method.path, _LANES.get(method.label, Lane.OTHER)
+    is_query = path.rpartition("/")[2].startswith(_LARGE_RESPONSES)
 
-def _unary(gateway: Gateway, path: str) -> Callable[[bytes, Context], Awaitable[bytes]]:
-    async def call(data: bytes, context: Context) -> bytes:
+    async def unary(_requests: Requests, context: Context) -> bytes:
+        wire = _GrpcWire(context, intake, lane)
+        read = wire.read_query if is_query else wire.read_request
         try:
-            return await gateway.unary(path, data, _metadata(context), context.time_remaining(), context.peer())
+            return await gateway.unary(path, read, _metadata(context), context.time_remaining(), wire.source)
         except Failure as failure:
-            del data
             await _abort(context, failure)
-
-    return call
-
-
-def _stream(gateway: Gateway, path: str) -> Callable[[AsyncIterator[bytes], Context], Awaitable[None]]:
-    async def call(_requests: AsyncIterator[bytes], context: Context) -> None:
-        await _serve(gateway, path, _GrpcWire(context), context)
-
-    return call
-
-
-def _server_stream(gateway: Gateway, path: str) -> Callable[[bytes, Context], Awaitable[None]]:
-    async def call(data: bytes, context: Context) -> None:
-        wire = _OneRequest(context, data)
-        del data
-        try:
-            await _serve(gateway, path, wire, context)
+        except Broken:
+            raise asyncio.CancelledError from None
         finally:
-            # Discard the request if the call was rejected before reading it.
-            await wire.read()
+            if wire.on_response is not None:
+                wire.on_response()
 
-    return call
+    async def stream(_requests: Requests, context: Context) -> None:
+        wire = _GrpcWire(context, intake, lane)
+        try:
+            await wire.send_headers()
+            await gateway.stream(path, wire, _metadata(context), wire.source)
+        except Failure as failure:
+            await _abort(context, failure)
+        except Broken as error:
+            # The client has disconnected, so there is no status to send.
+            drop_tracebacks(error)
 
-
-class _OneRequest(_GrpcWire):
-    """Implements Wire for a server-streaming call, which has a single request."""
-
-    __slots__ = ("_request",)
-
-    def __init__(self, context: Context, request: bytes) -> None:
-        super().__init__(context)
-        self._request: bytes | None = request
-
-    async def read(self) -> bytes | None:
-        request, self._request = self._request, None
-        return request
-
-
-async def _serve(gateway: Gateway, path: str, wire: _GrpcWire, context: Context) -> None:
-    try:
-        await wire.send_headers()
-        await gateway.stream(path, wire, _metadata(context), context.peer())
-    except Failure as failure:
-        await _abort(context, failure)
-    except Broken as error:
-        # The client has disconnected, so there is no status to send.
-        drop_tracebacks(error)
+    if method.streams:
+        return grpc.stream_stream_rpc_method_handler(stream)
+    return grpc.stream_unary_rpc_method_handler(unary)
 
 
-def _reflection_handler(gateway: Gateway) -> Any:
+def _reflection_handler(gateway: Gateway, intake: Intake) -> Any:
     async def call(_requests: AsyncIterator[bytes], context: Context) -> None:
         try:
             gateway.require_token(_metadata(context))
-            await reflection.serve(_GrpcWire(context))
+            await reflection.serve(_GrpcWire(context, intake, Lane.OTHER))
         except Rejected as error:
             drop_tracebacks(error)
             await _abort(context, status.failure(error.rejection))
@@ -245,28 +281,38 @@ def _reflection_handler(gateway: Gateway) -> Any:
     return grpc.stream_stream_rpc_method_handler(call)
 
 
-def _health_handlers(servicer: Any) -> grpc.GenericRpcHandler:
+def _health_handlers(servicer: Any, intake: Intake) -> grpc.GenericRpcHandler:
     """Wrap the standard health service, which would return UNKNOWN and log a traceback for a malformed request."""
 
-    def parsed(handler: Callable[..., Awaitable[Any]], label: str) -> Callable[[bytes, Any], Awaitable[Any]]:
-        async def call(data: bytes, context: Any) -> Any:
+    def parsed(handler: Callable[..., Awaitable[Any]], label: str) -> Callable[[Requests, Any], Awaitable[Any]]:
+        async def call(_requests: Requests, context: Any) -> Any:
             try:
-                request = health_pb2.HealthCheckRequest.FromString(data)
-            except DecodeError:
-                del data
-                await _abort(context, status.failure(malformed(label).rejection))
+                request = _parse_health_request(await _GrpcWire(context, intake, Lane.HEALTH).read_request(), label)
+            except Rejected as error:
+                drop_tracebacks(error)
+                await _abort(context, status.failure(error.rejection))
             return await handler(request, context)
 
         return call
 
     serialize: Any = health_pb2.HealthCheckResponse.SerializeToString
-    check: Any = grpc.unary_unary_rpc_method_handler(
+    check: Any = grpc.stream_unary_rpc_method_handler(
         parsed(servicer.Check, "Health/Check"), response_serializer=serialize
     )
-    watch: Any = grpc.unary_stream_rpc_method_handler(
+    watch: Any = grpc.stream_stream_rpc_method_handler(
         parsed(servicer.Watch, "Health/Watch"), response_serializer=serialize
     )
     return grpc.method_handlers_generic_handler(health.SERVICE_NAME, {"Check": check, "Watch": watch})
+
+
+def _parse_health_request(data: bytes, label: str) -> health_pb2.HealthCheckRequest:
+    # Health checks need no token, and a watch keeps its request for as long as it is open.
+    if len(data) > limits.KIB:
+        raise malformed(label)
+    try:
+        return health_pb2.HealthCheckRequest.FromString(data)
+    except DecodeError:
+        raise malformed(label) from None
 
 
 def _metadata(context: Context) -> dict[str, str]:
@@ -276,8 +322,8 @@ def _metadata(context: Context) -> dict[str, str]:
 async def _abort(context: Context, failure: Failure) -> NoReturn:
     """End the call with an error status.
 
-    gRPC keeps the abort exception, and with it every calling frame, in a reference cycle. Callers must therefore delete
-    their reference to the request.
+    gRPC keeps the abort exception, and with it every calling frame, in a reference cycle. Callers must therefore not
+    hold a reference to the request.
     """
     drop_tracebacks(failure)
     details = ((DETAILS_KEY, failure.status.SerializeToString()),)

@@ -20,7 +20,7 @@ MAX_IN_FLIGHT_ADD_BYTES: Final = link.MAX_IN_FLIGHT_BYTES * 3 // 4
 """Adds have a lower limit than other calls, so that running jobs can still finish under overload."""
 _ADDING: Final = frozenset({commands.AddJobs, commands.AddFlows})
 _NEVER_REJECTED: Final = frozenset({commands.Settle, commands.Renew, commands.Report, commands.Reap})
-_OVERLOADED: Final = errors.Rejection(
+OVERLOADED: Final = errors.Rejection(
     "OVERLOADED",
     "too many requests are in flight; retry after the suggested delay",
     retry_after_ms=OVERLOADED_RETRY_AFTER_MS,
@@ -110,7 +110,7 @@ class FramedBroker:
         if kind not in _NEVER_REJECTED and not (
             self._adds.admits(source, size) if is_add else self._has_capacity(size)
         ):
-            future.set_result(_OVERLOADED)
+            future.set_result(OVERLOADED)
             return call
         self._calls[number] = call
         call.size = size

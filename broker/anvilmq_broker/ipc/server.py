@@ -26,6 +26,8 @@ MAX_BUFFERED_BYTES: Final = link.MAX_IN_FLIGHT_BYTES
 """Maximum buffered input per peer. Further input stays in the socket."""
 CONGESTED_BYTES: Final = 8 << 20
 """A peer's workers receive no more jobs while its buffered output exceeds this size."""
+SATURATED_BYTES: Final = 20 << 20
+"""A peer's requests wait while its buffered output exceeds this size, because their responses would add to it."""
 _UCRED: Final = struct.Struct("3i")
 
 
@@ -46,6 +48,11 @@ class Peer:
     def congested(self) -> bool:
         """Whether the output buffer is over its limit."""
         return self._unsent > CONGESTED_BYTES
+
+    @property
+    def saturated(self) -> bool:
+        """Whether the output buffer is too full for more responses."""
+        return self._unsent > SATURATED_BYTES and not self.closed
 
     @property
     def full(self) -> bool:
@@ -114,8 +121,8 @@ class Hub:
         return self._open_peers > 0
 
     def pending(self) -> bool:
-        """Return whether any peer has a complete frame buffered."""
-        return any(peer.frames for peer in self._peers)
+        """Return whether any peer has a complete frame that can be processed."""
+        return any(peer.frames and not peer.saturated for peer in self._peers)
 
     def take(self) -> tuple[Peer, bytes] | None:
         """Return the next frame and its sender in round-robin order, or None if there are no frames."""
@@ -123,7 +130,7 @@ class Hub:
         for _ in range(len(peers)):
             peer = peers[0]
             peers.rotate(-1)
-            if peer.frames:
+            if peer.frames and not peer.saturated:
                 return peer, peer.pop()
             if peer.closed:
                 peers.remove(peer)

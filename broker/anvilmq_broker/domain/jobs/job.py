@@ -45,7 +45,7 @@ class Origin(msgspec.Struct, frozen=True):
     tick_ms: int
 
 
-class FlowPosition(msgspec.Struct, frozen=True):
+class FlowPosition(msgspec.Struct, frozen=True, gc=False):
     """The position of a new job in its flow. The root is at level 1, and `children` counts direct children."""
 
     flow: commands.JobRef

@@ -27,7 +27,7 @@ class PolicyPatch(Value, frozen=True):
     receipt_ttl_ms: int | None = None
 
 
-class NewJob(Value, frozen=True):
+class NewJob(Value, frozen=True, gc=False):
     """A job to add, which the gateway has already validated.
 
     Attributes:

@@ -15,7 +15,7 @@ from anvilmq_broker.domain.messages.jobs import (
 from anvilmq_broker.domain.state import ChildFailure, FinishReasonOrZero, State
 
 
-class NewNode(Value, frozen=True):
+class NewNode(Value, frozen=True, gc=False):
     """A job to add to a flow.
 
     Attributes:

@@ -31,7 +31,7 @@ MAX_DEPTH: Final = 100
 DEFAULT_DEPTH: Final = 10
 DEFAULT_CHILDREN: Final = 100
 MAX_CHILDREN: Final = 1_000
-_YIELD_NODES: Final = 50
+_YIELD_NODES: Final = 200
 """A bulk add lets other calls run after it converts a flow with this many nodes."""
 
 
@@ -69,7 +69,8 @@ async def add_flow_bulk(context: Context, call: Call, request: pb.AddFlowBulkReq
 
 async def _yield_after(nodes: list[commands.NewNode]) -> None:
     if len(nodes) >= _YIELD_NODES:
-        await asyncio.sleep(0)
+        # A call takes many loop iterations, and a delay of 0 would allow only one.
+        await asyncio.sleep(0.001)
 
 
 def _added(root: types_pb2.FlowNode, nodes: list[commands.NewNode], first: int, created_ms: int) -> dict[str, Any]:

@@ -14,6 +14,7 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.gateway import status
 from anvilmq_broker.gateway.context import Call, Context, unwrap
 from anvilmq_broker.gateway.errors import Rejected, draining, drop_tracebacks, malformed, not_ready
+from anvilmq_broker.gateway.overload import expansion
 from anvilmq_broker.gateway.services import jobs
 from anvilmq_broker.gateway.streams.wire import Wire
 from anvilmq_broker.ipc.link import EngineLost
@@ -73,9 +74,10 @@ class AddStream:
 
     async def _read(self) -> None:
         try:
-            while (message := await self._wire.read()) is not None:
-                await self._capacity.acquire()
+            while await self._capacity.acquire() and (message := await self._wire.read()) is not None:
                 self._pending.put_nowait(self._submit(message))
+                # An idle stream must not keep its last request in memory.
+                del message
         finally:
             self._pending.put_nowait(None)
 
@@ -88,8 +90,11 @@ class AddStream:
     def _submit(self, message: bytes) -> _Pending:
         """Forward a request to the engine. Errors are deferred so that responses stay in order."""
         try:
+            expansion.check_frame(pb.AddJobStreamRequest.DESCRIPTOR, message)
             batch = jobs.prepare(self._context, self._call, pb.AddJobStreamRequest.FromString(message), len(message))
             outcome = None if batch.command is None else self._context.broker.ask(batch.command, self._call.source)
+            # The response does not need the payloads, and the client may be slow to read it.
+            batch.command = None
             return _Pending(batch, outcome)
         except jobs.BatchRejected as rejected:
             drop_tracebacks(rejected)

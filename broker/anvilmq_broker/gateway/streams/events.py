@@ -15,6 +15,7 @@ from anvilmq_broker.domain.messages.events import EventFilter, EventPage, ReadEv
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.events import events_message, parse_cursor, parse_event_filter
 from anvilmq_broker.gateway.errors import draining, malformed
+from anvilmq_broker.gateway.overload import expansion
 from anvilmq_broker.gateway.streams.wire import Wire
 from anvilmq_broker.gateway.telemetry import Telemetry
 from anvilmq_proto.v1.event_service_pb2 import WatchEventsRequest
@@ -56,8 +57,10 @@ class EventStream:
         self._stopping = True
 
     async def _read_request(self) -> tuple[SeekEvents, EventFilter, bool]:
+        data = await self._wire.read() or b""
+        expansion.check_frame(WatchEventsRequest.DESCRIPTOR, data)
         try:
-            request = WatchEventsRequest.FromString(await self._wire.read() or b"")
+            request = WatchEventsRequest.FromString(data)
         except DecodeError:
             raise malformed("EventService/WatchEvents") from None
         return parse_cursor(request.cursor), parse_event_filter(request), request.include_payload

@@ -59,6 +59,11 @@ class Reports:
                 if (attempt := self._attempts.pop(item.token, None)) is not None and attempt.buffered is not None:
                     self._send(attempt.buffered)
 
+    async def wait(self) -> None:
+        """Wait for the engine to process the reports that have been forwarded."""
+        if self._sending:
+            await asyncio.wait(self._sending)
+
     async def close(self) -> None:
         """Flush all buffered reports and wait for the engine to process them."""
         if self._timer is not None:

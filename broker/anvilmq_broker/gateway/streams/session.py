@@ -32,6 +32,7 @@ from anvilmq_broker.gateway.errors import (
     session_protocol,
     too_many_entries,
 )
+from anvilmq_broker.gateway.overload import expansion
 from anvilmq_broker.gateway.services import workers
 from anvilmq_broker.gateway.streams.outbox import Outbox
 from anvilmq_broker.gateway.streams.reports import Reports
@@ -47,6 +48,7 @@ MAX_IN_FLIGHT: Final = 64
 """Reading pauses while this many settle and renew requests are awaiting a result."""
 MAX_BACKLOG_BYTES: Final = 16 << 20
 """Dispatch to a worker pauses above this many bytes of unsent deliveries, and resumes at half that amount."""
+LOW_MEMORY_BACKLOG_BYTES: Final = 64 << 10
 MAX_RESUME: Final = limits.MAX_POOLS * limits.MAX_CREDIT
 """Maximum number of leases that a worker can resume. It equals the total credit that a session can have."""
 
@@ -156,9 +158,16 @@ class Session:
             return
         self._record_activity()
         self._open(_parse(message))
+        # An idle stream must not keep its last frame in memory.
+        del message
         while (message := await self._wire.read()) is not None:
             self._record_activity()
             await self._handle_frame(_parse(message))
+            del message
+            if self._context.pressure.high:
+                # Settlements are never rejected, so slow the worker down to one frame per commit instead.
+                await self._wait_for_capacity(1)
+                await self._reports.wait()
 
     def _open(self, frame: pb.WorkRequest) -> None:
         if not frame.HasField("open") or len(frame.ListFields()) != 1:
@@ -206,6 +215,8 @@ class Session:
             return
         self._reports.settling(batch.command.items)
         await self._submit(batch.command, partial(self._settled, batch))
+        # The response does not need the results, which can be large.
+        batch.command = None
 
     def _settled(self, batch: workers.SettleBatch, outcome: commands.Outcome) -> None:
         self._outbox.settled(batch.response(unwrap(outcome, commands.Settled)))
@@ -220,13 +231,13 @@ class Session:
     async def _submit(self, command: commands.Command, on_result: Callable[[commands.Outcome], None]) -> None:
         """Send a command without waiting for its result. Blocks only while too many commands are in flight."""
         if len(self._in_flight) >= MAX_IN_FLIGHT:
-            await self._wait_for_capacity()
+            await self._wait_for_capacity(MAX_IN_FLIGHT)
         future = self._context.broker.ask(command)
         self._in_flight.add(future)
         future.add_done_callback(partial(self._on_result, on_result))
 
-    async def _wait_for_capacity(self) -> None:
-        while len(self._in_flight) >= MAX_IN_FLIGHT:
+    async def _wait_for_capacity(self, limit: int) -> None:
+        while len(self._in_flight) >= limit:
             await asyncio.wait(self._in_flight, return_when=asyncio.FIRST_COMPLETED)
             # Yield so that the done callback can remove the finished command.
             await asyncio.sleep(0)
@@ -295,7 +306,7 @@ class Session:
                     self._requeue_unsent(sent)
                     raise
                 if self._behind:
-                    self._watch_backlog(MAX_BACKLOG_BYTES // 2)
+                    self._watch_backlog(self._max_backlog_bytes // 2)
             if self._closing and not self._in_flight:
                 return
 
@@ -304,8 +315,8 @@ class Session:
         match notice:
             case commands.Deliveries():
                 outbox.deliveries(notice.deliveries)
-                if outbox.backlog_bytes > MAX_BACKLOG_BYTES:
-                    self._watch_backlog(MAX_BACKLOG_BYTES)
+                if outbox.backlog_bytes > self._max_backlog_bytes:
+                    self._watch_backlog(self._max_backlog_bytes)
                 if self._closing:
                     self._requeue_unsent()
             case commands.Interrupts():
@@ -342,6 +353,10 @@ class Session:
         if leases and self._broker is not None:
             self._attach(commands.Undeliver(self._number, leases))
 
+    @property
+    def _max_backlog_bytes(self) -> int:
+        return LOW_MEMORY_BACKLOG_BYTES if self._context.pressure.high else MAX_BACKLOG_BYTES
+
     def _watch_backlog(self, threshold: int) -> None:
         """Notify the engine when the worker falls behind or catches up."""
         behind = self._outbox.backlog_bytes > threshold
@@ -371,6 +386,7 @@ class Session:
 
 
 def _parse(message: bytes) -> pb.WorkRequest:
+    expansion.check_frame(pb.WorkRequest.DESCRIPTOR, message)
     try:
         return pb.WorkRequest.FromString(message)
     except DecodeError:

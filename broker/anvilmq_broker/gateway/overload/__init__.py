@@ -1,0 +1,1 @@
+"""Keeps a gateway's memory bounded under overload. DESIGN.md explains how the parts fit together."""

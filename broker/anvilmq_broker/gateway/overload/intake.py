@@ -1,0 +1,115 @@
+"""Decides when to read a client's next message. Until then, HTTP/2 flow control keeps the message at the client."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from enum import Enum, auto
+from typing import Final
+
+from anvilmq_broker.gateway.errors import low_memory, overloaded
+from anvilmq_broker.gateway.limits import KIB, MIB
+from anvilmq_broker.gateway.overload.pressure import Pressure
+from anvilmq_broker.gateway.overload.slots import Permit, Slots
+
+CHECK_MS: Final = 50
+"""Interval between calls to `Intake.check`."""
+READ_SLOTS: Final = 2
+RESPONSE_SLOTS: Final = 8
+SLOW_MS: Final = 400
+"""A transfer gives up its slot after this long, so that a slow client cannot block the others."""
+SLOW_UNDER_PRESSURE_MS: Final = 2_000
+MAX_WAITING_UNDER_PRESSURE: Final = 256
+"""While memory use is high, a lane with this many waiting calls admits only one per connection."""
+_PACED_BYTES: Final = 256 * KIB
+_BYTES_PER_S: Final = 50 * MIB
+"""Rate limit of a slot while others wait. Reading faster would only spend CPU on requests that are then rejected."""
+
+Read = Callable[[], Awaitable[bytes | None]]
+
+
+class Lane(Enum):
+    """A class of requests with its own slots, so that bulk uploads cannot delay workers or health checks."""
+
+    BULK = auto()
+    ADD_STREAM = auto()
+    WORKER = auto()
+    SESSION = auto()
+    HEALTH = auto()
+    OTHER = auto()
+
+
+class Intake:
+    """Paces the reads and large responses of one gateway, and cancels pending reads if memory runs out."""
+
+    def __init__(self, pressure: Pressure) -> None:
+        self.pressure = pressure
+        self._lanes = {lane: Slots(READ_SLOTS) for lane in Lane}
+        self._responses = Slots(RESPONSE_SLOTS)
+        self._pending: dict[asyncio.Timeout, Lane] = {}
+        self._has_shed = False
+
+    async def read(self, read: Read, lane: Lane, source: str) -> bytes | None:
+        """Wait for a slot and read a message. Raises Rejected if the gateway is short of memory."""
+        slots = self._lanes[lane]
+        permit = await self._acquire(slots, source, lane)
+        slots.start_transfer(permit)
+        size = 0
+        try:
+            message = await self.read_now(read, lane)
+            size = len(message or b"")
+            return message
+        finally:
+            if size > _PACED_BYTES and slots.waiting:
+                asyncio.get_running_loop().call_later(size / _BYTES_PER_S, slots.release, permit, size)
+            else:
+                slots.release(permit, size)
+
+    async def read_now(self, read: Read, lane: Lane) -> bytes | None:
+        """Read without a slot, from a stream that may be idle. Raises Rejected if the gateway sheds load meanwhile."""
+        try:
+            async with asyncio.timeout(None) as scope:
+                self._pending[scope] = lane
+                try:
+                    return await read()
+                finally:
+                    self._pending.pop(scope, None)
+        except TimeoutError:
+            raise low_memory() from None
+
+    async def reserve_response(self, source: str) -> Callable[[], None]:
+        """Wait for a response slot and hold it until the current task, which also sends the response, finishes.
+
+        Returns:
+            A function to call when the response is ready to be sent.
+        """
+        task = asyncio.current_task()
+        assert task is not None
+        permit = await self._acquire(self._responses, source, Lane.OTHER)
+        task.add_done_callback(lambda _: self._responses.release(permit))
+        return lambda: self._responses.start_transfer(permit)
+
+    def check(self, clients: int) -> int:
+        """Measure memory and revoke the slots of slow clients. Return the number of reads that had to be cancelled."""
+        must_shed = self.pressure.update(CHECK_MS, clients)
+        max_age_ms = SLOW_UNDER_PRESSURE_MS if self.pressure.high else SLOW_MS
+        for slots in (*self._lanes.values(), self._responses):
+            slots.revoke_slow(CHECK_MS, max_age_ms, may_grow=not self.pressure.recent)
+        if not self.pressure.high:
+            self._has_shed = False
+        return self._shed() if must_shed else 0
+
+    def _shed(self) -> int:
+        # Worker sessions drain the queues, so they are cancelled only if cancelling the other reads was not enough.
+        scopes = [scope for scope, lane in self._pending.items() if lane is not Lane.SESSION or self._has_shed]
+        self._has_shed = True
+        for scope in scopes:
+            del self._pending[scope]
+            scope.reschedule(0)
+        return len(scopes)
+
+    async def _acquire(self, slots: Slots, source: str, lane: Lane) -> Permit:
+        if self.pressure.high and slots.waiting >= MAX_WAITING_UNDER_PRESSURE and slots.is_waiting(source):
+            # Workers and streams expect to reconnect after UNAVAILABLE, and do not expect OVERLOADED.
+            raise overloaded() if lane in (Lane.BULK, Lane.OTHER) else low_memory()
+        return await slots.acquire(source)
