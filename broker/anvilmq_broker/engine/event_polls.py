@@ -1,10 +1,12 @@
-"""Event readers that have reached the end of the log and are waiting for the next commit."""
+"""Event readers that have reached the end of the log and are waiting for a commit."""
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain.messages.events import EventPage, ReadEvents
+from anvilmq_broker.domain.event_filters import may_match
+from anvilmq_broker.domain.events import Run
+from anvilmq_broker.domain.messages.events import EventPage, Position, ReadEvents
 from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.engine.waits import CallKey
 from anvilmq_broker.ipc.server import Peer
@@ -18,7 +20,7 @@ def must_wait(query: ReadEvents, response: object) -> bool:
 
 
 class EventPolls:
-    """Holds each waiting query until a commit or its timeout. Abandoned calls are removed in the same way."""
+    """Holds each waiting query until a relevant commit or its timeout, even if its caller has cancelled."""
 
     def __init__(self) -> None:
         self.waiting: dict[CallKey, Poll] = {}
@@ -35,6 +37,13 @@ class EventPolls:
     def pop_overdue(self, now_ms: float) -> list[Poll]:
         return [self.waiting.pop(key) for key in self._deadlines.pop_due(now_ms, len(self.waiting))]
 
-    def pop_all(self) -> list[Poll]:
-        polls, self.waiting, self._deadlines = self.waiting, {}, Timers()
-        return list(polls.values())
+    def pop_matching(self, runs: list[Run], end: Position) -> list[Poll]:
+        """Return the queries that may match a commit's events, and move the others past those events."""
+        polls = []
+        for key, (peer, call, query) in list(self.waiting.items()) if runs else ():
+            if any(may_match(run, query.filter) for run in runs):
+                self._deadlines.drop(key)
+                polls.append(self.waiting.pop(key))
+            else:
+                self.waiting[key] = (peer, call, replace(query, after=end))
+        return polls

@@ -307,6 +307,8 @@ class Engine:
             self._gather_claims(batch, iteration)
         began = self._clock.monotonic_ms()
         batch.commit()
+        if self.memory.event_polls.waiting:
+            self.memory.queries += self.memory.event_polls.pop_matching(*batch.committed_events())
         self._telemetry.committed((self._clock.monotonic_ms() - began) / 1000, len(iteration.items))
 
     def _in_time(self, began_ms: float) -> bool:

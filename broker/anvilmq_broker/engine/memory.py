@@ -205,8 +205,6 @@ class Memory:
         if starts:
             self._start(starts, mono, now_ms, out)
         self.scheduler.committed()
-        if self.event_polls.waiting:
-            self.queries += self.event_polls.pop_all()
         # The store emits no Freed effect if the job no longer exists, so end those leases explicitly.
         self.leases.end_all(iteration.reaped)
         iteration.notices.before += out.notices()

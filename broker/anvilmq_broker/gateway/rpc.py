@@ -302,6 +302,9 @@ class Gateway:
             if not task.done():
                 task.cancel()
                 await asyncio.gather(task, return_exceptions=True)
+            elif not task.cancelled():
+                # A disconnect can fail a write and cancel the call together. asyncio would log the unread error.
+                task.exception()
 
     @staticmethod
     def _end(stream: _Stream, error: Rejected) -> None:

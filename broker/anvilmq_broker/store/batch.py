@@ -12,10 +12,12 @@ import msgspec
 
 from anvilmq_broker.domain import commands, rejections
 from anvilmq_broker.domain.errors import Constraint
+from anvilmq_broker.domain.events import Run
 from anvilmq_broker.domain.messages import groups as group_messages
 from anvilmq_broker.domain.messages.deduplication import (
     ReleaseDeduplication,
 )
+from anvilmq_broker.domain.messages.events import Position
 from anvilmq_broker.store import protocol, retention_timers
 from anvilmq_broker.store.handlers import (
     bulk_actions,
@@ -154,6 +156,9 @@ class SqlBatch(Transaction):
         self.db.commit(self.staged.bytes)
         self.cache.apply(self.staged, self.now_ms)
         retention_timers.update(self.cache, self.staged, self.now_ms)
+
+    def committed_events(self) -> tuple[list[Run], Position]:
+        return self.log.runs, Position(self.staged.next_event - 1, self.now_ms)
 
     def rollback(self) -> None:
         self.db.rollback()

@@ -14,7 +14,9 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.events import Run
 from anvilmq_broker.domain.jobs.job import Change, Job
+from anvilmq_broker.domain.messages.events import Position
 from anvilmq_broker.domain.queues.groups import GroupState
 from anvilmq_broker.domain.schedules import scheduler
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
@@ -274,6 +276,9 @@ class Batch(Protocol):
 
     def commit(self) -> None:
         """Commit the batch. After a StoreError the outcome is unknown, and the engine must stop."""
+
+    def committed_events(self) -> tuple[list[Run], Position]:
+        """After `commit`, return the batch's events and the position that follows them."""
 
     def rollback(self) -> None:
         """Discard the batch."""

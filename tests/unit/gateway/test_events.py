@@ -1,6 +1,7 @@
 """The WatchEvents stream."""
 
 import asyncio
+import gc
 import json
 from contextlib import asynccontextmanager
 
@@ -59,10 +60,12 @@ async def test_heartbeat_moves_the_cursor_past_filtered_events(harness):
         await stream.wire.receive()
         await harness.add(3)
         await run_until_idle()
-        assert not stream.wire.unread
+        assert (len(harness.link.of(ReadEvents)), stream.wire.unread) == (1, 0)
         await harness.engine.advance(10_000)
         heartbeat = await stream.wire.receive()
         assert (heartbeat.events, parse_cursor(heartbeat.cursor).after.number) == ([], 3)
+        added = await harness.add(queue="other")
+        assert [event.job_id for event in (await stream.wire.receive()).events] == added
 
 
 @rule("1.13")
@@ -143,3 +146,16 @@ async def test_queue_and_group_controls_are_reported(harness):
         "queue_updated added started failed group_halted group_resumed group_paused queue_paused queue_resumed"
     )
     assert {event.group_id for event in events[1:-2]} == {"g"}
+
+
+async def test_disconnect_during_a_write_logs_no_error(harness, caplog):
+    async with watch(harness) as stream:
+        stream.wire.slow = asyncio.Event()
+        await harness.add()
+        await run_until_idle()
+        stream.wire.broken = True
+        stream.wire.slow.set()
+    del stream
+    await run_until_idle()
+    gc.collect()
+    assert caplog.messages == []

@@ -7,10 +7,10 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from anvilmq_broker.domain.event_filters import may_match
 from anvilmq_broker.domain.events import Kind, Run
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.events import EventFilter, EventPage, EventRecord, Position, ReadEvents, SeekEvents
-from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 
@@ -93,9 +93,9 @@ def _scan(db: Database, after: Position, wanted: EventFilter) -> tuple[list[Even
             break
         start = first
         for run in unpack_runs(body):
-            jobs, run.jobs = run.jobs, []
+            matches, jobs, run.jobs = may_match(run, wanted), run.jobs, []
             end = start + len(jobs) // 3
-            for number in range(max(start, low), min(end, high + 1)) if _matches(run, wanted) else ():
+            for number in range(max(start, low), min(end, high + 1)) if matches else ():
                 offset = (number - start) * 3
                 job_number, created_ms, attempt = jobs[offset : offset + 3]
                 job = JobRef(job_number, created_ms) if job_number else None
@@ -104,14 +104,6 @@ def _scan(db: Database, after: Position, wanted: EventFilter) -> tuple[list[Even
             start = end
         position = Position(min(start - 1, high), at_ms)
     return records, position
-
-
-def _matches(run: Run, wanted: EventFilter) -> bool:
-    return (
-        (not wanted.kinds or run.kind in wanted.kinds)
-        and (not wanted.queues or run.queue in wanted.queues)
-        and queue_scope.allowed(run.queue, wanted.allowed)
-    )
 
 
 def _add_links(db: Database, records: list[EventRecord]) -> None:

@@ -1,0 +1,17 @@
+"""Matches events against a watcher's filter."""
+
+from __future__ import annotations
+
+from anvilmq_broker.domain.events import Run
+from anvilmq_broker.domain.messages.events import EventFilter
+from anvilmq_broker.domain.queues import queue_scope
+
+
+def may_match(run: Run, wanted: EventFilter) -> bool:
+    """Return whether any event in the run can match. The flow and scheduler need a lookup, so they are not checked."""
+    return (
+        (not wanted.kinds or run.kind in wanted.kinds)
+        and (not wanted.queues or run.queue in wanted.queues)
+        and (wanted.job is None or wanted.job.number in run.jobs[::3])
+        and queue_scope.allowed(run.queue, wanted.allowed)
+    )
