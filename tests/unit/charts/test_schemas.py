@@ -37,7 +37,9 @@ def nodes(node: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[str,
 
 
 def test_each_kind_has_a_schema_with_the_conventional_file_name() -> None:
-    assert sorted(SCHEMAS) == [f"{kind}_v1alpha1" for kind in ("broker", "flowrun", "flowtemplate", "jobscheduler")]
+    assert sorted(SCHEMAS) == [
+        f"{kind}_v1alpha1" for kind in ("broker", "flowrun", "flowtemplate", "jobscheduler", "queue")
+    ]
     for name, schema in SCHEMAS.items():
         (kind,) = schema["properties"]["kind"]["enum"]
         assert name == f"{kind.lower()}_v1alpha1"

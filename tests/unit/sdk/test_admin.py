@@ -27,7 +27,10 @@ IMPLEMENTED = {
         "RetryJobs PromoteJobs CancelJobs DeleteJobs"
     ),
     worker_service_pb2: "ClaimJobs SettleJobs RenewLeases ReportProgress AppendJobLogs ListWorkers DrainWorker",
-    queue_service_pb2: "DrainQueue CleanQueue ObliterateQueue",
+    queue_service_pb2: (
+        "ListQueues GetQueue UpdateQueue ApplyQueue ResetQueue PauseQueue ResumeQueue RateLimitFor GetQueueMetrics "
+        "DrainQueue CleanQueue ObliterateQueue"
+    ),
     receipt_service_pb2: "GetReceipt ListReceipts ReleaseReceipt DeleteReceipt",
     scheduler_service_pb2: (
         "UpsertScheduler GetScheduler ListSchedulers DeleteScheduler SetSchedulerSuspended TriggerScheduler PreviewSchedule"

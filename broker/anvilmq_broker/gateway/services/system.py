@@ -55,7 +55,7 @@ async def release_definition(
     context: Context, _call: Call, request: pb.ReleaseDefinitionRequest
 ) -> pb.ReleaseDefinitionResponse:
     """Remove the owner from a scheduler, template or queue, which stays in effect."""
-    if request.type not in set(DefinitionType):
+    if int(request.type) not in set(DefinitionType):
         raise required("type")
     name = parse_scheduler_name(request.name)
     if not request.HasField("owner"):

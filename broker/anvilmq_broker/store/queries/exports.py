@@ -53,7 +53,9 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
             for parent, child, key, policy, held in db.run("export_edges")
         ],
         "groups": db.run("export_groups"),
-        "queues": list(queue_rows.load_all(db)),
+        "queues": [
+            (name, controls) for _, name, controls in queue_rows.load_all(db) if controls != commands.QueueControls()
+        ],
         "flows": db.run("export_flows"),
         "templates": [export_rows.template_row(template_rows.to_template(row)) for row in db.run("export_templates")],
         "engine": [(cache.now_ms, cache.next_number, cache.next_front, cache.next_event)],

@@ -22,6 +22,8 @@ def test_command_list():
         "dev", "add", "load", "version",
         "job list", "job get", "job why", "job logs", "job wait", "job cancel", "job retry",
         "job rm", "job edit", "job promote", "queue drain", "queue clean", "queue obliterate",
+        "queue list", "queue get", "queue top", "queue metrics", "queue set", "queue apply", "queue reset",
+        "queue pause", "queue resume", "queue limit-for",
         "worker run", "worker list", "worker drain",
         "schedule list", "schedule get", "schedule preview", "schedule run", "schedule suspend", "schedule resume",
         "schedule rm", "schedule apply", "schedule lint",
