@@ -57,6 +57,7 @@ nav:
   - Concepts:
       - explanation/guarantees.md
       - explanation/flows.md
+      - explanation/overload.md
       - explanation/operator.md
   - Reference:
       - reference/sdk.md

@@ -31,6 +31,8 @@ def lease_lost(lease: commands.LeaseRef | commands.Settlement, holder: Job | Non
             "job_id": job_id,
             "state": holder.state.name if holder else "",
             "worker_id": unscoped(holder.worker_id) if holder and holder.token else "",
+            # The gateway removes this after it has checked whether the caller may see the other details.
+            **({"queue": holder.queue} if holder else {}),
         },
         index,
     )
@@ -73,6 +75,15 @@ def flow_not_found(ref: commands.JobRef) -> Rejection:
 def queue_not_authorized(queue: str) -> Rejection:
     """Reject access to a queue. The gateway adds the token's name and the required scope."""
     return Rejection("SCOPE_MISSING", f"token is not authorized for queue {queue!r}", metadata={"queue": queue})
+
+
+def author_not_authorized(scheduler: str, queue: str) -> Rejection:
+    """Reject a run whose template has gained a queue outside the scope of the scheduler's author."""
+    message = (
+        f"the template now uses queue {queue!r}, but scheduler {scheduler!r} was stored with a token that was not "
+        "authorized for it; apply the scheduler again with a token that is"
+    )
+    return Rejection("SCOPE_MISSING", message, metadata={"scope": "produce", "queue": queue})
 
 
 def flow_target_not_found(key: commands.FlowKey) -> Rejection:

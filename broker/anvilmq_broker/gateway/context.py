@@ -201,6 +201,11 @@ class Call:
         self.deadline_ms = deadline_ms
         self.source = source
 
+    @property
+    def allowed(self) -> list[str] | None:
+        """The queue patterns that authorize this call, or None if it is authorized for every queue."""
+        return self.caller.patterns(self.scopes)
+
     def wait_ms(self, requested_ms: int, now_ms: float) -> int:
         """Shorten the requested wait so that the response can be sent before the call's deadline."""
         if self.deadline_ms is None:

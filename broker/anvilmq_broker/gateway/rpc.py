@@ -14,7 +14,7 @@ import structlog
 from google.protobuf.message import DecodeError, Message
 
 from anvilmq_broker.gateway import status, validate
-from anvilmq_broker.gateway.auth import access
+from anvilmq_broker.gateway.auth import access, disclosure
 from anvilmq_broker.gateway.auth.tokens import Authenticator, Caller
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.errors import Rejected, draining, malformed, token_invalid, unimplemented
@@ -210,7 +210,7 @@ class Gateway:
                 if path not in _CHECKED_BY_ITEM:
                     validate.message(request)
                 call = Call(caller, access.scopes_of(rule, request), deadline_ms, source)
-                return (await handler(self.context, call, request)).SerializeToString()
+                return (await self._handle(handler, call, request)).SerializeToString()
             finally:
                 self._budget.release(method, size, source)
 
@@ -267,6 +267,13 @@ class Gateway:
             await self._streams_closed.wait()
         finally:
             timeout.cancel()
+
+    async def _handle(self, handler: Handler, call: Call, request: Message) -> Message:
+        try:
+            return await handler(self.context, call, request)
+        except Rejected as error:
+            error.rejection = disclosure.for_caller(error.rejection, call.caller, call.scopes)
+            raise
 
     def _admit(self, metadata: Mapping[str, str]) -> Caller:
         if self._draining:

@@ -124,3 +124,16 @@ def test_inserted_values_cannot_exceed_the_budget(text: str) -> None:
         substitution.render_json(
             b'["$(params.o)","$(params.o)"]', VALUES, substitution.Budget(2 * len('{"k":[1]}') - 1)
         )
+
+
+def test_repeated_placeholder_is_resolved_once_even_in_distinct_strings() -> None:
+    lookups = []
+
+    class Values(dict):
+        def __getitem__(self, name):
+            lookups.append(name)
+            return super().__getitem__(name)
+
+    data = b"[%s]" % b",".join(b'"%d-$(params.a)"' % index for index in range(1_000))
+    assert substitution.render_json(data, Values({"params.a": "x"})) == data.replace(b"$(params.a)", b"x")
+    assert lookups == ["params.a"]

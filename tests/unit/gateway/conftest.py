@@ -17,11 +17,14 @@ async def start():
 
     async def start_harness(*, max_queue_jobs=0, **options):
         clock = FakeClock()
-        engine = InprocEngine(MemoryStore(rng=SeededRandom(), limits=StoreLimits(max_queue_jobs)), clock, held=True)
+        store = MemoryStore(rng=SeededRandom(), limits=StoreLimits(max_queue_jobs))
+        engine = InprocEngine(store, clock, held=True)
         engines.append(engine)
         await engine.start()
         admin = Harness(engine, await engine.connect(), clock)
-        return Harness(engine, await engine.connect(), clock, admin=admin, **options)
+        harness = Harness(engine, await engine.connect(), clock, admin=admin, **options)
+        harness.store = store
+        return harness
 
     yield start_harness
     for engine in engines:

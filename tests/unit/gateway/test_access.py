@@ -264,9 +264,11 @@ async def test_token_without_required_scope_is_rejected(with_scopes, path: str) 
 async def test_scope_for_another_queue_is_rejected_without_writing(with_scopes, name: str) -> None:
     harness = await with_scopes(**{scope: ["other", "qq*"] for scope in rule_of(name).scopes})
     async with populated(harness, name):
+        before = harness.store.export()
         error = await harness.rejection(name, IN_QUEUE_Q[name], metadata=BEARER)
+        after = harness.store.export()
     assert (error.reason, error.metadata["queue"]) == ("SCOPE_MISSING", "q")
-    assert harness.link.sent == harness.link.of(commands.Query)
+    assert after == before
 
 
 @pytest.mark.parametrize("name", IN_QUEUE_Q)
@@ -325,7 +327,7 @@ async def test_scheduler_of_unauthorized_queue_cannot_be_overwritten(with_scopes
     await harness.admin.call("UpsertScheduler", upsert({"cron": "@daily"}, job=spec(queue="r")))
     error = await harness.rejection("UpsertScheduler", upsert({"cron": "@daily"}), metadata=BEARER)
     assert error.metadata == {"scope": "produce", "queue": "r"}
-    assert not harness.link.of(commands.UpsertScheduler)
+    assert (await harness.admin.call("GetScheduler", name="nightly")).scheduler.spec.job.queue == "r"
 
 
 @rule("5.9")
@@ -339,7 +341,7 @@ async def test_flow_scheduler_requires_scope_for_every_template_queue(with_scope
     await harness.admin.call("UpsertScheduler", request)
     error = await harness.rejection("TriggerScheduler", name="nightly", metadata=BEARER)
     assert error.metadata["queue"] == "r"
-    assert not harness.link.of(commands.TriggerScheduler)
+    assert not (await harness.admin.call("ListJobs")).jobs
 
 
 @rule("6.7")

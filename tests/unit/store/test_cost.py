@@ -324,6 +324,8 @@ def template_workload(store: StoreDriver) -> Iterator[str]:
         store.send(commands.FireDue([uid], store.now_ms))
     store.send(commands.DeleteTemplate("report", owner))
     yield "fire flows"
+    store.send(commands.UpsertTemplate("report", commands.TemplateSpec(flat(node("root", queue="moved"))), owner))
+    yield "move a scheduled template to another queue"
     store.query(commands.GetTemplate("report"))
     store.query(commands.ListTemplates("r"))
     store.query(commands.ListDefinitions())

@@ -27,6 +27,7 @@ class ReleaseDefinition(msgspec.Struct, frozen=True, array_like=True, tag=17):
     name: str
     owner: Owner
     kind: DefinitionType = DefinitionType.SCHEDULER
+    allowed: list[str] | None = None
 
 
 class ReleasedDefinition(msgspec.Struct, frozen=True, array_like=True, tag=114):
@@ -61,6 +62,7 @@ class ListDefinitions(msgspec.Struct, frozen=True, array_like=True, tag=60):
     manager: str = ""
     limit: int = 100
     after: tuple[str, str, str, int, str] | None = None
+    allowed: list[str] | None = None
 
 
 class DefinitionPage(msgspec.Struct, frozen=True, array_like=True, tag=160):

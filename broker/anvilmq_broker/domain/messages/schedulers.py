@@ -91,6 +91,7 @@ class UpsertScheduler(msgspec.Struct, frozen=True, array_like=True, tag=11):
     owner: Owner | None = None
     dry_run: bool = False
     adopt: bool = False
+    allowed: list[str] | None = None
 
 
 class UpsertedScheduler(msgspec.Struct, frozen=True, array_like=True, tag=110):
@@ -109,6 +110,7 @@ class DeleteScheduler(msgspec.Struct, frozen=True, array_like=True, tag=12):
     name: str
     owner: Owner | None = None
     allow_missing: bool = False
+    allowed: list[str] | None = None
 
 
 class DeletedScheduler(msgspec.Struct, frozen=True, array_like=True, tag=111):
@@ -125,6 +127,7 @@ class SuspendScheduler(msgspec.Struct, frozen=True, array_like=True, tag=13):
 
     name: str
     suspended: bool
+    allowed: list[str] | None = None
 
 
 class TriggerScheduler(msgspec.Struct, frozen=True, array_like=True, tag=14):
@@ -136,6 +139,7 @@ class TriggerScheduler(msgspec.Struct, frozen=True, array_like=True, tag=14):
 
     name: str
     run_key: str = ""
+    allowed: list[str] | None = None
 
 
 class TriggeredScheduler(msgspec.Struct, frozen=True, array_like=True, tag=112):
@@ -179,6 +183,7 @@ class GetScheduler(msgspec.Struct, frozen=True, array_like=True, tag=58):
     """Get a scheduler. Returns SchedulerFound, or rejects with SCHEDULER_NOT_FOUND."""
 
     name: str
+    allowed: list[str] | None = None
 
 
 class ListSchedulers(msgspec.Struct, frozen=True, array_like=True, tag=59):

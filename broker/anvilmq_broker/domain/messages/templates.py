@@ -22,6 +22,11 @@ class TemplateSpec(Value, frozen=True):
     parameters: list[Parameter] = []
     description: str = ""
 
+    @property
+    def queues(self) -> list[str]:
+        """The distinct queues of the nodes, in sorted order."""
+        return sorted({node.job.queue for node in self.nodes})
+
 
 class TemplateRecord(Value, frozen=True):
     """A template as returned by queries. Lists omit the nodes but still report `node_count`."""
@@ -46,6 +51,7 @@ class UpsertTemplate(msgspec.Struct, frozen=True, array_like=True, tag=24):
     owner: Owner | None = None
     dry_run: bool = False
     adopt: bool = False
+    allowed: list[str] | None = None
 
 
 class UpsertedTemplate(msgspec.Struct, frozen=True, array_like=True, tag=121):
@@ -65,6 +71,7 @@ class DeleteTemplate(msgspec.Struct, frozen=True, array_like=True, tag=25):
     owner: Owner | None = None
     allow_missing: bool = False
     force: bool = False
+    allowed: list[str] | None = None
 
 
 class DeletedTemplate(msgspec.Struct, frozen=True, array_like=True, tag=122):
@@ -92,6 +99,7 @@ class RunTemplate(msgspec.Struct, frozen=True, array_like=True, tag=26):
     headers: dict[str, str] | None = None
     dry_run: bool = False
     expected_spec_hash: str = ""
+    allowed: list[str] | None = None
 
 
 class RanTemplate(msgspec.Struct, frozen=True, array_like=True, tag=123):
@@ -107,6 +115,7 @@ class GetTemplate(msgspec.Struct, frozen=True, array_like=True, tag=65):
     """Get a template. Returns TemplateFound, or rejects with TEMPLATE_NOT_FOUND."""
 
     name: str
+    allowed: list[str] | None = None
 
 
 class TemplateFound(msgspec.Struct, frozen=True, array_like=True, tag=165):

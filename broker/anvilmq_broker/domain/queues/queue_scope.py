@@ -17,5 +17,10 @@ def allowed(queue: str, patterns: Sequence[str] | None) -> bool:
 
 def check(jobs: Iterable[Job], patterns: Sequence[str] | None) -> Rejection | None:
     """Return a rejection if any of the jobs is in a queue that the patterns do not allow."""
-    unauthorized = (job.queue for job in jobs if not allowed(job.queue, patterns))
+    return check_queues((job.queue for job in jobs), patterns)
+
+
+def check_queues(queues: Iterable[str], patterns: Sequence[str] | None) -> Rejection | None:
+    """Return a rejection for the first queue that the patterns do not allow."""
+    unauthorized = (queue for queue in queues if not allowed(queue, patterns))
     return next(map(rejections.queue_not_authorized, unauthorized), None)

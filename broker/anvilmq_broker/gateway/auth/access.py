@@ -20,8 +20,9 @@ class QueueCheck(Enum):
 
     TOKEN = "Any valid token is accepted."
     ANYWHERE = "The scope may be for any queue, because the call involves no queue or presents a lease token."
+    ALL = "The scope must cover every queue, because the call involves the whole broker."
     ITEMS = "The handler checks each job or pool in the request."
-    STORED = "The handler looks up the job, definition or worker and checks its queues."
+    STORED = "The handler or the engine looks up the job, definition or worker and checks its queues."
     QUEUE = "The queue named in the request is checked."
     LIST = "The queue named in the request is checked. Without one, results are limited to authorized queues."
 
@@ -90,12 +91,12 @@ _TABLE: Final[Mapping[str, Mapping[str, Rule]]] = {
     },
     "SystemService": {
         "GetServerInfo": Rule((), QueueCheck.TOKEN),
-        "GetStorageInfo": Rule(("read", "admin"), QueueCheck.ANYWHERE),
-        "CreateBackup": Rule(ADMIN, QueueCheck.ANYWHERE),
-        "CompactStorage": Rule(ADMIN, QueueCheck.ANYWHERE),
-        "SetMaintenance": Rule(ADMIN, QueueCheck.ANYWHERE),
-        "ListDefinitions": Rule(OPERATE, QueueCheck.ANYWHERE),
-        "ReleaseDefinition": Rule(OPERATE, QueueCheck.ANYWHERE),
+        "GetStorageInfo": Rule(("read", "admin"), QueueCheck.ALL),
+        "CreateBackup": Rule(ADMIN, QueueCheck.ALL),
+        "CompactStorage": Rule(ADMIN, QueueCheck.ALL),
+        "SetMaintenance": Rule(ADMIN, QueueCheck.ALL),
+        "ListDefinitions": Rule(OPERATE, QueueCheck.LIST, ""),
+        "ReleaseDefinition": Rule(OPERATE, QueueCheck.STORED),
     },
     "QueueService": {
         "ListQueues": Rule(READ, QueueCheck.LIST, ""),
@@ -166,6 +167,8 @@ def check(rule: Rule, caller: Caller, request: Message | None) -> None:
         return
     scopes = scopes_of(rule, request)
     caller.require_any(scopes)
+    if rule.queue_check is QueueCheck.ALL:
+        caller.require(scopes, "*")
     if request is None or rule.queue_check not in (QueueCheck.QUEUE, QueueCheck.LIST) or not rule.field:
         return
     queues: Any = _value(request, rule.field)

@@ -17,7 +17,6 @@ from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.jobs import parse_job_filter
 from anvilmq_broker.gateway.errors import Rejected, invalid
-from anvilmq_broker.gateway.services.jobs import submit_authorized
 from anvilmq_proto.v1 import job_service_pb2 as job_pb
 from anvilmq_proto.v1 import queue_service_pb2 as queue_pb
 
@@ -111,7 +110,7 @@ async def _run(
     total = BulkResult(next=context.pages.position(request, BulkCursor))
     while (remaining := limit - total.changed - total.signalled) > 0:
         command = replace(command, limit=remaining, cursor=total.next, dry_run=request.dry_run)
-        batch = await submit_authorized(context, call, command, BulkResult)
+        batch = await context.submit(command, BulkResult)
         total = BulkResult(
             total.changed + batch.changed,
             total.signalled + batch.signalled,
@@ -135,7 +134,7 @@ def _job_filter(call: Call, request: FilterRequest, states: list[State]) -> JobF
         raise invalid("all_queues", "cannot be combined with filter.queue; set only one of them")
     if request.filter.search:
         raise invalid("filter.search", "is supported only by ListJobs; filter by name or labels instead")
-    job_filter = parse_job_filter(request.filter, call.caller.patterns(call.scopes))
+    job_filter = parse_job_filter(request.filter, call.allowed)
     if job_filter.finish_reason != request.filter.finish_reason:
         # Ignoring an unknown value, as ListJobs does, would change more jobs than the client selected.
         raise invalid("filter.finish_reason", "must be a valid finish reason")
@@ -143,7 +142,7 @@ def _job_filter(call: Call, request: FilterRequest, states: list[State]) -> JobF
 
 
 def _queue_filter(call: Call, request: QueueRequest, states: list[State]) -> JobFilter:
-    return JobFilter(queue=validate.queue(request.queue), states=states, allowed=call.caller.patterns(call.scopes))
+    return JobFilter(queue=validate.queue(request.queue), states=states, allowed=call.allowed)
 
 
 def _parse_states(states: Sequence[int], accepted: Collection[State], field: str = "filter.states") -> list[State]:

@@ -105,7 +105,7 @@ async def add_flow_merge(context: Context, call: Call, request: pb.AddFlowMergeR
             raise invalid("key", "is required unless lease is set; one of them must identify the parent job")
     validate.batch(len(request.children), "children", context.limits.max_flow_nodes)
     nodes = FlowParser(context, call).read_merge(request)
-    result = await context.submit(commands.MergeFlow(nodes, key, lease), commands.MergedFlow)
+    result = await context.submit(commands.MergeFlow(nodes, key, lease, call.allowed), commands.MergedFlow)
     return pb.AddFlowMergeResponse(
         flow_id=format_job_id(result.flow),
         target_job_id=format_job_id(result.target),
@@ -120,7 +120,7 @@ async def get_flow(context: Context, call: Call, request: pb.GetFlowRequest) -> 
     depth = validate.number(request.depth, "depth", 0, MAX_DEPTH) or DEFAULT_DEPTH
     children = validate.number(request.max_children, "max_children", 0, MAX_CHILDREN) or DEFAULT_CHILDREN
     ref = await jobs.find_ref(context, call, request.job_id)
-    query = commands.GetFlow(ref, request.from_root, depth, children, call.caller.patterns(call.scopes))
+    query = commands.GetFlow(ref, request.from_root, depth, children, call.allowed)
     result = await context.query(query, commands.FlowFound)
     call.caller.require(call.scopes, result.root.job.queue)
     return pb.GetFlowResponse(
@@ -195,7 +195,7 @@ async def list_flows(context: Context, call: Call, request: pb.ListFlowsRequest)
         [State(state) for state in request.root_states],
         validate.page_size(request.page_size),
         context.pages.position(request, int),
-        None if request.queue else call.caller.patterns(call.scopes),
+        None if request.queue else call.allowed,
     )
     page = await context.query(query, commands.JobPage)
     now_ms = context.clock.wall_ms()
@@ -208,8 +208,8 @@ async def list_flows(context: Context, call: Call, request: pb.ListFlowsRequest)
 async def retry_flow(context: Context, call: Call, request: pb.RetryFlowRequest) -> pb.RetryFlowResponse:
     """Retry the failed and cancelled nodes of a flow."""
     flow = await _find_flow(context, call, request.flow_id)
-    command = commands.RetryFlow(flow, request.reset_attempts, call.caller.patterns(call.scopes))
-    result = await jobs.submit_authorized(context, call, command, commands.RetriedFlow)
+    command = commands.RetryFlow(flow, request.reset_attempts, call.allowed)
+    result = await context.submit(command, commands.RetriedFlow)
     return pb.RetryFlowResponse(retried_count=result.count)
 
 
@@ -217,8 +217,8 @@ async def cancel_flow(context: Context, call: Call, request: pb.CancelFlowReques
     """Cancel the unfinished nodes of a flow."""
     reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
     flow = await _find_flow(context, call, request.flow_id)
-    command = commands.CancelFlow(flow, reason, call.caller.patterns(call.scopes))
-    result = await jobs.submit_authorized(context, call, command, commands.CancelledFlow)
+    command = commands.CancelFlow(flow, reason, call.allowed)
+    result = await context.submit(command, commands.CancelledFlow)
     return pb.CancelFlowResponse(cancelled_count=result.cancelled, signalled_count=result.signalled)
 
 

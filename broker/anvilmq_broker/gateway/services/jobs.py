@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -20,11 +20,9 @@ from anvilmq_broker.gateway.convert.deduplication import parse_deduplication
 from anvilmq_broker.gateway.convert.job_specs import parse_job_spec
 from anvilmq_broker.gateway.convert.jobs import job_message, parse_job_filter
 from anvilmq_broker.gateway.convert.reports import log_line_message
-from anvilmq_broker.gateway.errors import Rejected, batch_too_large, invalid, scope_missing, with_index, with_prefix
+from anvilmq_broker.gateway.errors import Rejected, batch_too_large, invalid, with_index, with_prefix
 from anvilmq_proto.v1 import job_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
-
-T = TypeVar("T")
 
 BATCH_LEVEL_REASONS: Final = frozenset(
     {"SEQUENCE_STALE", "OVERLOADED", "STORAGE_FULL", "NOT_READY", "DRAINING", "MAINTENANCE", "BATCH_TOO_LARGE"}
@@ -194,7 +192,7 @@ async def wait_job(context: Context, call: Call, request: pb.WaitJobRequest) -> 
 
 async def list_jobs(context: Context, call: Call, request: pb.ListJobsRequest) -> pb.ListJobsResponse:
     """Return a page of the jobs that match a filter."""
-    allowed = None if request.filter.queue else call.caller.patterns(call.scopes)
+    allowed = None if request.filter.queue else call.allowed
     full = request.view == types_pb2.JOB_VIEW_FULL
     query = commands.ListJobs(
         parse_job_filter(request.filter, allowed),
@@ -228,8 +226,8 @@ async def cancel_job(context: Context, call: Call, request: pb.CancelJobRequest)
     """Cancel a job. A finished job is left unchanged."""
     reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
     ref = await find_ref(context, call, request.job_id)
-    command = commands.CancelJob(ref, reason, request.cascade, call.caller.patterns(call.scopes))
-    result = await submit_authorized(context, call, command, commands.CancelledJob)
+    command = commands.CancelJob(ref, reason, request.cascade, call.allowed)
+    result = await context.submit(command, commands.CancelledJob)
     return pb.CancelJobResponse(
         state=proto_enum(result.state), signalled=result.signalled, ended_before=result.ended_before
     )
@@ -250,27 +248,17 @@ async def delete_job(context: Context, call: Call, request: pb.DeleteJobRequest)
         if request.allow_missing and error.rejection.reason == "JOB_NOT_FOUND":
             return pb.DeleteJobResponse()
         raise
-    command = commands.DeleteJob(ref, request.force, request.allow_missing, call.caller.patterns(call.scopes))
-    result = await submit_authorized(context, call, command, commands.DeletedJobs)
+    command = commands.DeleteJob(ref, request.force, request.allow_missing, call.allowed)
+    result = await context.submit(command, commands.DeletedJobs)
     return pb.DeleteJobResponse(deleted_count=result.count)
 
 
 async def find_ref(context: Context, call: Call, job_id: str) -> commands.JobRef:
     """Resolve a job ID and authorize its queue. The lookup is skipped if the caller is authorized for all queues."""
     created_ms, number = validate.job_id(job_id)
-    if call.caller.patterns(call.scopes) is not None:
+    if call.allowed is not None:
         await _find(context, call, job_id, full=False)
     return commands.JobRef(number, created_ms)
-
-
-async def submit_authorized(context: Context, call: Call, command: commands.Command, kind: type[T]) -> T:
-    """Submit a command whose queues the engine authorizes, and add the token's name to an authorization error."""
-    try:
-        return await context.submit(command, kind)
-    except Rejected as error:
-        if error.rejection.reason != "SCOPE_MISSING":
-            raise
-        raise scope_missing(call.caller.name, call.scopes, error.rejection.metadata["queue"]) from None
 
 
 async def _find(context: Context, call: Call, job_id: str, *, full: bool, wait: bool = False) -> commands.JobRecord:

@@ -28,7 +28,7 @@ async def list_queues(context: Context, call: Call, request: pb.ListQueuesReques
         validate.plain_text(request.name_prefix, "name_prefix", limits.MAX_NAME_BYTES),
         validate.page_size(request.page_size),
         context.pages.position(request, str) or "",
-        call.caller.patterns(call.scopes),
+        call.allowed,
     )
     page = await context.query(query, commands.QueuePage)
     return pb.ListQueuesResponse(

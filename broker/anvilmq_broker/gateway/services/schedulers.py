@@ -17,13 +17,11 @@ from anvilmq_broker.gateway.convert.schedulers import (
     parse_scheduler_spec,
     scheduler_message,
 )
-from anvilmq_broker.gateway.errors import Rejected, required
-from anvilmq_broker.gateway.services import templates
+from anvilmq_broker.gateway.errors import required
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 
 DEFAULT_PREVIEW: Final = 5
 MAX_PREVIEW: Final = 100
-_NOT_FOUND: Final = "SCHEDULER_NOT_FOUND"
 
 
 async def upsert_scheduler(
@@ -38,16 +36,17 @@ async def upsert_scheduler(
         raise required("scheduler.spec")
     spec = parse_scheduler_spec(scheduler.spec, "scheduler.spec", context.limits)
     owner = parse_owner(scheduler.owner, "scheduler.owner") if scheduler.HasField("owner") else None
-    await _authorize_target(context, call, spec)
-    await _authorize_stored(context, call, name)
-    command = commands.UpsertScheduler(name, spec, owner, request.dry_run, request.adopt)
+    if spec.job is not None:
+        call.caller.require(call.scopes, spec.job.queue)
+    command = commands.UpsertScheduler(name, spec, owner, request.dry_run, request.adopt, call.allowed)
     result = await context.submit(command, commands.UpsertedScheduler)
     return pb.UpsertSchedulerResponse(scheduler=scheduler_message(result.scheduler), outcome=proto_enum(result.outcome))
 
 
 async def get_scheduler(context: Context, call: Call, request: pb.GetSchedulerRequest) -> pb.GetSchedulerResponse:
     """Return a scheduler by name."""
-    record = await _find(context, call, parse_scheduler_name(request.name))
+    query = commands.GetScheduler(parse_scheduler_name(request.name), call.allowed)
+    record = (await context.query(query, commands.SchedulerFound)).scheduler
     return pb.GetSchedulerResponse(scheduler=scheduler_message(record))
 
 
@@ -59,7 +58,7 @@ async def list_schedulers(context: Context, call: Call, request: pb.ListSchedule
         validate.queue(request.flow_template, "flow_template") if request.flow_template else "",
         validate.page_size(request.page_size),
         context.pages.position(request, str) or "",
-        None if request.queue else call.caller.patterns(call.scopes),
+        None if request.queue else call.allowed,
     )
     page = await context.query(query, commands.SchedulerPage)
     return pb.ListSchedulersResponse(
@@ -74,8 +73,7 @@ async def delete_scheduler(
     """Delete a scheduler. Jobs that it has already created are not affected."""
     name = parse_scheduler_name(request.name)
     owner = parse_owner(request.owner, "owner") if request.HasField("owner") else None
-    await _authorize_stored(context, call, name)
-    command = commands.DeleteScheduler(name, owner, request.allow_missing)
+    command = commands.DeleteScheduler(name, owner, request.allow_missing, call.allowed)
     result = await context.submit(command, commands.DeletedScheduler)
     return pb.DeleteSchedulerResponse(deleted=result.deleted)
 
@@ -85,8 +83,9 @@ async def set_scheduler_suspended(
 ) -> pb.SetSchedulerSuspendedResponse:
     """Suspend or resume a scheduler. Runs that fall due while it is suspended are skipped."""
     name = parse_scheduler_name(request.name)
-    await _authorize_stored(context, call, name)
-    result = await context.submit(commands.SuspendScheduler(name, request.suspended), commands.SchedulerFound)
+    result = await context.submit(
+        commands.SuspendScheduler(name, request.suspended, call.allowed), commands.SchedulerFound
+    )
     return pb.SetSchedulerSuspendedResponse(scheduler=scheduler_message(result.scheduler))
 
 
@@ -96,8 +95,7 @@ async def trigger_scheduler(
     """Start one run immediately."""
     name = parse_scheduler_name(request.name)
     run_key = validate.plain_text(request.run_key, "run_key", limits.MAX_RUN_KEY_BYTES)
-    await _authorize_stored(context, call, name)
-    result = await context.submit(commands.TriggerScheduler(name, run_key), commands.TriggeredScheduler)
+    result = await context.submit(commands.TriggerScheduler(name, run_key, call.allowed), commands.TriggeredScheduler)
     run = format_job_id(result.run)
     if result.is_flow:
         return pb.TriggerSchedulerResponse(flow_id=run, existing=result.existing)
@@ -118,28 +116,3 @@ async def preview_schedule(
         description=preview.description,
         warnings=preview.warnings,
     )
-
-
-async def _find(context: Context, call: Call, name: str) -> commands.SchedulerRecord:
-    record = (await context.query(commands.GetScheduler(name), commands.SchedulerFound)).scheduler
-    await _authorize_target(context, call, record.spec)
-    return record
-
-
-async def _authorize_stored(context: Context, call: Call, name: str) -> None:
-    """Authorize the stored scheduler, if any, so that a caller cannot take over a scheduler of another queue."""
-    if call.caller.patterns(call.scopes) is None:
-        return
-    try:
-        await _find(context, call, name)
-    except Rejected as error:
-        if error.rejection.reason != _NOT_FOUND:
-            raise
-
-
-async def _authorize_target(context: Context, call: Call, spec: commands.SchedulerSpec) -> None:
-    if spec.job is not None:
-        call.caller.require(call.scopes, spec.job.queue)
-    if spec.flow is not None:
-        # If the template is missing, the scheduler adds no jobs, so there is no queue to authorize.
-        await templates.authorize(context, call, spec.flow.template, missing_ok=True)

@@ -11,24 +11,22 @@ from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.messages import storage
 from anvilmq_broker.gateway import validate
 from anvilmq_broker.gateway.context import Call, Context
-from anvilmq_broker.gateway.errors import invalid, scope_missing
+from anvilmq_broker.gateway.errors import invalid
 from anvilmq_proto.v1 import system_service_pb2 as pb
 
 _MAX_REASON_BYTES: Final = 512
 
 
 async def get_storage_info(
-    context: Context, call: Call, request: pb.GetStorageInfoRequest
+    context: Context, _call: Call, request: pb.GetStorageInfoRequest
 ) -> pb.GetStorageInfoResponse:
     """Return disk usage, row counts and the state of backups."""
-    _require_all_queues(call)
     info = await context.query(storage.GetStorageInfo(request.skip_counts), storage.StorageInfo)
     return pb.GetStorageInfoResponse(**asdict(info))
 
 
-async def create_backup(context: Context, call: Call, request: pb.CreateBackupRequest) -> pb.CreateBackupResponse:
+async def create_backup(context: Context, _call: Call, request: pb.CreateBackupRequest) -> pb.CreateBackupResponse:
     """Create a backup. It continues if the client disconnects."""
-    _require_all_queues(call)
     if request.label and not re.fullmatch(storage.LABEL_PATTERN, request.label):
         raise invalid("label", "must be at most 63 letters, digits, dots, underscores or hyphens")
     backup = await context.long_poll(context.query(storage.CreateBackup(request.label), storage.CreatedBackup))
@@ -36,22 +34,17 @@ async def create_backup(context: Context, call: Call, request: pb.CreateBackupRe
 
 
 async def compact_storage(
-    context: Context, call: Call, _request: pb.CompactStorageRequest
+    context: Context, _call: Call, _request: pb.CompactStorageRequest
 ) -> pb.CompactStorageResponse:
     """Return the database's unused space to the volume."""
-    _require_all_queues(call)
     result = await context.long_poll(context.query(storage.CompactStorage(), storage.CompactedStorage))
     return pb.CompactStorageResponse(freed_bytes=result.freed_bytes)
 
 
-async def set_maintenance(context: Context, call: Call, request: pb.SetMaintenanceRequest) -> pb.SetMaintenanceResponse:
+async def set_maintenance(
+    context: Context, _call: Call, request: pb.SetMaintenanceRequest
+) -> pb.SetMaintenanceResponse:
     """Turn maintenance mode on or off."""
-    _require_all_queues(call)
     reason = validate.text(request.reason, "reason", _MAX_REASON_BYTES)
     await context.query(storage.SetMaintenance(request.enabled, reason), commands.Done)
     return pb.SetMaintenanceResponse()
-
-
-def _require_all_queues(call: Call) -> None:
-    if call.caller.patterns(call.scopes) is not None:
-        raise scope_missing(call.caller.name, call.scopes, "*")

@@ -34,7 +34,7 @@ async def get_server_info(context: Context, _call: Call, _request: pb.GetServerI
 
 
 async def list_definitions(
-    context: Context, _call: Call, request: pb.ListDefinitionsRequest
+    context: Context, call: Call, request: pb.ListDefinitionsRequest
 ) -> pb.ListDefinitionsResponse:
     """Return a page of the schedulers, templates and queues that are owned by Kubernetes resources."""
     query = commands.ListDefinitions(
@@ -43,6 +43,7 @@ async def list_definitions(
         parse_owner_filter(request.owner_manager, "owner_manager"),
         validate.page_size(request.page_size),
         context.pages.position(request, tuple[str, str, str, int, str]),
+        call.allowed,
     )
     page = await context.query(query, commands.DefinitionPage)
     return pb.ListDefinitionsResponse(
@@ -52,7 +53,7 @@ async def list_definitions(
 
 
 async def release_definition(
-    context: Context, _call: Call, request: pb.ReleaseDefinitionRequest
+    context: Context, call: Call, request: pb.ReleaseDefinitionRequest
 ) -> pb.ReleaseDefinitionResponse:
     """Remove the owner from a scheduler, template or queue, which stays in effect."""
     if int(request.type) not in set(DefinitionType):
@@ -60,7 +61,9 @@ async def release_definition(
     name = parse_scheduler_name(request.name)
     if not request.HasField("owner"):
         raise required("owner")
-    command = commands.ReleaseDefinition(name, parse_owner(request.owner, "owner"), DefinitionType(request.type))
+    command = commands.ReleaseDefinition(
+        name, parse_owner(request.owner, "owner"), DefinitionType(request.type), call.allowed
+    )
     result = await context.submit(command, commands.ReleasedDefinition)
     return pb.ReleaseDefinitionResponse(released=result.released)
 

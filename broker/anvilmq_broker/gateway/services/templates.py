@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from anvilmq_broker.domain import commands
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.context import Call, Context
@@ -15,10 +13,8 @@ from anvilmq_broker.gateway.convert.templates import (
     template_message,
     template_tree_message,
 )
-from anvilmq_broker.gateway.errors import Rejected, required
+from anvilmq_broker.gateway.errors import required
 from anvilmq_proto.v1 import flow_template_service_pb2 as pb
-
-_NOT_FOUND: Final = "TEMPLATE_NOT_FOUND"
 
 
 async def upsert_flow_template(
@@ -31,8 +27,7 @@ async def upsert_flow_template(
     name = validate.queue(template.name, "template.name")
     spec = parse_template(context, call, template)
     owner = parse_owner(template.owner, "template.owner") if template.HasField("owner") else None
-    await authorize(context, call, name, missing_ok=True)
-    command = commands.UpsertTemplate(name, spec, owner, request.dry_run, request.adopt)
+    command = commands.UpsertTemplate(name, spec, owner, request.dry_run, request.adopt, call.allowed)
     result = await context.submit(command, commands.UpsertedTemplate)
     return pb.UpsertFlowTemplateResponse(template=template_message(result.template), outcome=proto_enum(result.outcome))
 
@@ -41,7 +36,8 @@ async def get_flow_template(
     context: Context, call: Call, request: pb.GetFlowTemplateRequest
 ) -> pb.GetFlowTemplateResponse:
     """Return a template by name."""
-    record = await _find(context, call, validate.queue(request.name, "name"))
+    query = commands.GetTemplate(validate.queue(request.name, "name"), call.allowed)
+    record = (await context.query(query, commands.TemplateFound)).template
     return pb.GetFlowTemplateResponse(template=template_message(record))
 
 
@@ -53,7 +49,7 @@ async def list_flow_templates(
         validate.plain_text(request.name_prefix, "name_prefix", limits.MAX_NAME_BYTES),
         validate.page_size(request.page_size),
         context.pages.position(request, str) or "",
-        call.caller.patterns(call.scopes),
+        call.allowed,
     )
     page = await context.query(query, commands.TemplatePage)
     return pb.ListFlowTemplatesResponse(
@@ -68,8 +64,7 @@ async def delete_flow_template(
     """Delete a template. Flows that were created from it are not affected."""
     name = validate.queue(request.name, "name")
     owner = parse_owner(request.owner, "owner") if request.HasField("owner") else None
-    await authorize(context, call, name, missing_ok=True)
-    command = commands.DeleteTemplate(name, owner, request.allow_missing, request.force)
+    command = commands.DeleteTemplate(name, owner, request.allow_missing, request.force, call.allowed)
     result = await context.submit(command, commands.DeletedTemplate)
     return pb.DeleteFlowTemplateResponse(deleted=result.deleted)
 
@@ -86,8 +81,8 @@ async def run_flow_template(
         validate.headers(request.headers) or None,
         request.dry_run,
         validate.plain_text(request.expected_spec_hash, "expected_spec_hash", limits.MAX_NAME_BYTES),
+        call.allowed,
     )
-    await authorize(context, call, name, missing_ok=bool(request.run_key))
     result = await context.submit(command, commands.RanTemplate)
     response = pb.RunFlowTemplateResponse(
         flow_id=format_job_id(result.flow), existing=result.existing, content_hash=result.content_hash
@@ -95,21 +90,3 @@ async def run_flow_template(
     if result.nodes:
         response.rendered.CopyFrom(template_tree_message(result.nodes))
     return response
-
-
-async def authorize(context: Context, call: Call, name: str, *, missing_ok: bool = False) -> None:
-    """Authorize every queue of a stored template. The lookup is skipped if the caller is authorized for all queues."""
-    if call.caller.patterns(call.scopes) is None:
-        return
-    try:
-        await _find(context, call, name)
-    except Rejected as error:
-        if error.rejection.reason != _NOT_FOUND or not missing_ok:
-            raise
-
-
-async def _find(context: Context, call: Call, name: str) -> commands.TemplateRecord:
-    record = (await context.query(commands.GetTemplate(name), commands.TemplateFound)).template
-    for node in record.spec.nodes:
-        call.caller.require(call.scopes, node.job.queue)
-    return record

@@ -11,6 +11,7 @@ from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.state import InterruptCause
 from anvilmq_broker.gateway import limits, status, validate
+from anvilmq_broker.gateway.auth import disclosure
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import proto_enum
 from anvilmq_broker.gateway.convert.deliveries import append_deliveries, append_interrupts, count_fitting, lease_of
@@ -39,18 +40,19 @@ class SettleBatch(msgspec.Struct):
     request_indexes: list[int] | None
     rejections: list[Rejection]
 
-    def response(self, outcome: commands.Settled) -> pb.SettleJobsResponse:
+    def response(self, outcome: commands.Settled, call: Call) -> pb.SettleJobsResponse:
         """Merge the engine's result with the validation errors, in request order."""
+        rejected = [disclosure.for_caller(rejection, call.caller, call.scopes) for rejection in outcome.rejected]
         if self.request_indexes is None:
             response = pb.SettleJobsResponse(seq=self.seq, states=proto_enum(outcome.states))
-            response.errors.extend(status.item_error(rejection, rejection.index) for rejection in outcome.rejected)
+            response.errors.extend(status.item_error(rejection, rejection.index) for rejection in rejected)
             return response
         states = [0] * self.count
         for index, state in zip(self.request_indexes, outcome.states, strict=True):
             states[index] = state
         errors = [
             *self.rejections,
-            *(with_index(rejection, self.request_indexes[rejection.index]) for rejection in outcome.rejected),
+            *(with_index(rejection, self.request_indexes[rejection.index]) for rejection in rejected),
         ]
         errors.sort(key=lambda rejection: rejection.index)
         response = pb.SettleJobsResponse(seq=self.seq, states=proto_enum(states))
@@ -97,12 +99,12 @@ async def claim_jobs(context: Context, call: Call, request: pb.ClaimJobsRequest)
     return response
 
 
-async def settle_jobs(context: Context, _call: Call, request: pb.SettleJobsRequest) -> pb.SettleJobsResponse:
+async def settle_jobs(context: Context, call: Call, request: pb.SettleJobsRequest) -> pb.SettleJobsResponse:
     """Record the outcomes of up to 1,000 attempts. Each settlement succeeds or fails independently."""
     batch = settle_batch(request)
     if batch.command is None:
-        return batch.response(commands.Settled(b""))
-    return batch.response(await context.submit(batch.command, commands.Settled))
+        return batch.response(commands.Settled(b""), call)
+    return batch.response(await context.submit(batch.command, commands.Settled), call)
 
 
 async def renew_leases(context: Context, _call: Call, request: pb.RenewLeasesRequest) -> pb.RenewLeasesResponse:
@@ -129,7 +131,7 @@ async def list_workers(context: Context, call: Call, request: pb.ListWorkersRequ
     """Return a page of the workers that serve the caller's queues."""
     if request.queue:
         validate.queue(request.queue)
-    allowed = None if request.queue else call.caller.patterns(call.scopes)
+    allowed = None if request.queue else call.allowed
     after = context.pages.position(request, str) or ""
     query = commands.ListWorkers(request.queue, validate.page_size(request.page_size), after, allowed)
     page = await context.query(query, commands.WorkerPage)

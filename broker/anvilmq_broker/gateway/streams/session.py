@@ -210,7 +210,7 @@ class Session:
     async def _settle(self, request: pb.SettleJobsRequest) -> None:
         batch = workers.settle_batch(request, "settle.", may_linger=True)
         if batch.command is None:
-            self._outbox.settled(batch.response(commands.Settled(b"")))
+            self._outbox.settled(batch.response(commands.Settled(b""), self._call))
             self._wake_writer.set()
             return
         self._reports.settling(batch.command.items)
@@ -219,7 +219,7 @@ class Session:
         batch.command = None
 
     def _settled(self, batch: workers.SettleBatch, outcome: commands.Outcome) -> None:
-        self._outbox.settled(batch.response(unwrap(outcome, commands.Settled)))
+        self._outbox.settled(batch.response(unwrap(outcome, commands.Settled), self._call))
 
     async def _renew(self, request: pb.RenewLeasesRequest) -> None:
         batch = workers.renew_batch(request, self._worker.worker_id, "renew.")

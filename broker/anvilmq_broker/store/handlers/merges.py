@@ -9,6 +9,7 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import flow
 from anvilmq_broker.domain.jobs import lifecycle
 from anvilmq_broker.domain.jobs.job import Change, Job
+from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers import adds, flows, receipts, saving
 from anvilmq_broker.store.protocol import Applied, Effect
@@ -38,7 +39,13 @@ def merge(tx: Transaction, command: commands.MergeFlow) -> Applied:
 
 def _find_target(tx: Transaction, command: commands.MergeFlow) -> Job | Rejection:
     if command.lease is not None:
-        return tx.load(command.lease) or rejections.lease_lost(command.lease, None)
+        job = tx.load(command.lease)
+        # A replay succeeds with an expired lease, so the caller must either know a token or be authorized for the queue.
+        if job and (
+            command.lease.token in (job.token, job.last_token) or queue_scope.allowed(job.queue, command.allowed)
+        ):
+            return job
+        return rejections.lease_lost(command.lease, None)
     assert command.key is not None
     flow_key = command.key
     held = receipts.find_receipt(tx, flow_key.queue, flow_key.name, flow_key.key)

@@ -13,7 +13,7 @@ from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers import queues, templates
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.queries import scheduler_queries
-from anvilmq_broker.store.rows import scheduler_rows
+from anvilmq_broker.store.rows import definition_scopes, scheduler_rows
 from anvilmq_broker.store.transaction import Transaction
 
 _RESTORE_PAGE = 500
@@ -21,7 +21,9 @@ _RESTORE_PAGE = 500
 
 def upsert(tx: Transaction, command: commands.UpsertScheduler) -> Applied:
     """Create or update a scheduler."""
-    if (rejection := templates.check_target(tx, command.spec.flow)) is not None:
+    if (rejection := definition_scopes.check_scheduler(tx.db, command.name, command.allowed)) is not None:
+        return Applied(rejection, [])
+    if (rejection := templates.check_target(tx, command.spec.flow, command.allowed)) is not None:
         return Applied(rejection, [])
     stored = scheduler_rows.find(tx.db, command.name)
     decision = definitions.upsert(stored.definition if stored else None, command, tx.rng.token, tx.now_ms)
@@ -36,11 +38,15 @@ def upsert(tx: Transaction, command: commands.UpsertScheduler) -> Applied:
             scheduler_rows.save(tx.db, stored, decision.after)
         if decision.outcome is not UpsertOutcome.UNCHANGED:
             tx.log.add_tick(events.Kind.SCHEDULER_CHANGED, command.name, queue=command.spec.queue)
+    if not command.dry_run and decision.outcome is not UpsertOutcome.STALE_GENERATION:
+        definition_scopes.record_author(tx.db, command)
     return Applied(commands.UpsertedScheduler(_record(tx, decision.after), decision.outcome), effects)
 
 
 def delete(tx: Transaction, command: commands.DeleteScheduler) -> Applied:
     """Delete a scheduler. Jobs that it created are not affected."""
+    if (rejection := definition_scopes.check_scheduler(tx.db, command.name, command.allowed)) is not None:
+        return Applied(rejection, [])
     stored = scheduler_rows.find(tx.db, command.name)
     if stored is None:
         missing = commands.DeletedScheduler(False)
@@ -58,6 +64,8 @@ def delete(tx: Transaction, command: commands.DeleteScheduler) -> Applied:
 
 def suspend(tx: Transaction, command: commands.SuspendScheduler) -> Applied:
     """Suspend or resume a scheduler."""
+    if (rejection := definition_scopes.check_scheduler(tx.db, command.name, command.allowed)) is not None:
+        return Applied(rejection, [])
     stored = scheduler_rows.find(tx.db, command.name)
     if stored is None:
         return Applied(rejections.scheduler_not_found(command.name), [])
@@ -70,6 +78,10 @@ def suspend(tx: Transaction, command: commands.SuspendScheduler) -> Applied:
 
 def release(tx: Transaction, command: commands.ReleaseDefinition) -> Applied:
     """Remove the owner of a scheduler, template or queue."""
+    if (
+        rejection := definition_scopes.check_definition(tx.db, command.kind, command.name, command.allowed)
+    ) is not None:
+        return Applied(rejection, [])
     if command.kind == DefinitionType.QUEUE:
         return queues.release(tx, command)
     if command.kind == DefinitionType.TEMPLATE:

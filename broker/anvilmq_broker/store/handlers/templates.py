@@ -10,10 +10,11 @@ from anvilmq_broker.domain import commands, ids, ownership, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import flow, template
 from anvilmq_broker.domain.jobs.job import Origin
+from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers import adds, flows
 from anvilmq_broker.store.protocol import Applied, Effect
-from anvilmq_broker.store.rows import template_rows
+from anvilmq_broker.store.rows import definition_scopes, template_rows
 from anvilmq_broker.store.transaction import Transaction
 
 
@@ -26,11 +27,15 @@ def _upsert_one(tx: Transaction, command: commands.UpsertTemplate) -> commands.U
     if (rejection := template.check(command.spec, tx.limits)) is not None:
         return rejection
     stored = template_rows.find(tx.db, command.name)
+    authorize = definition_scopes.check_template if stored else definition_scopes.check_template_users
+    if (rejection := authorize(tx.db, command.name, command.allowed)) is not None:
+        return rejection
     decision = template.upsert(stored, command, tx.now_ms)
     if isinstance(decision, Rejection):
         return decision
     if not command.dry_run and decision.after is not stored:
         template_rows.save(tx.db, decision.after)
+        definition_scopes.record_template(tx.db, command.name, decision.after.spec)
     return commands.UpsertedTemplate(template.record(decision.after), decision.outcome)
 
 
@@ -43,7 +48,9 @@ def _delete_one(tx: Transaction, command: commands.DeleteTemplate) -> commands.D
     stored = template_rows.find(tx.db, command.name)
     if stored is None:
         return commands.DeletedTemplate(False) if command.allow_missing else rejections.template_not_found(command.name)
-    rejection = ownership.check_delete("template", command.name, stored.owner, command.owner)
+    rejection = queue_scope.check_queues(stored.spec.queues, command.allowed) or ownership.check_delete(
+        "template", command.name, stored.owner, command.owner
+    )
     if rejection is not None:
         return rejection
     if command.owner is not None and not ownership.is_owner(stored.owner, command.owner):
@@ -51,6 +58,7 @@ def _delete_one(tx: Transaction, command: commands.DeleteTemplate) -> commands.D
     user = tx.db.scalar("user_of_template", command.name)
     if user and not command.force:
         return rejections.template_in_use(command.name, user)
+    definition_scopes.record_template(tx.db, command.name, stored.spec)
     tx.db.run("delete_template", command.name)
     return commands.DeletedTemplate(True)
 
@@ -67,6 +75,8 @@ def release(tx: Transaction, command: commands.ReleaseDefinition) -> Applied:
 def run(tx: Transaction, command: commands.RunTemplate) -> Applied:
     """Render a template and add the resulting flow."""
     stored = template_rows.find(tx.db, command.name)
+    if stored and (rejection := queue_scope.check_queues(stored.spec.queues, command.allowed)) is not None:
+        return Applied(rejection, [])
     request_digest = template.digest(command, stored)
     key = template.run_key(command.name, command.run_key) if command.run_key and not command.dry_run else ""
     if key and (earlier := _find_run(tx, command, key, request_digest)) is not None:
@@ -104,7 +114,9 @@ def _find_run(
 ) -> commands.RanTemplate | Rejection | None:
     """Return the earlier run with this key, or a rejection if that run had different arguments."""
     for queue_id, name, number, created_ms, digest, expires_at, content_hash in tx.db.run("find_run", key):
-        if expires_at is None or expires_at > tx.now_ms:
+        # The run may belong to an earlier template with this name, in a queue that the caller cannot access.
+        is_visible = queue_scope.allowed(tx.queue_name(queue_id), command.allowed)
+        if is_visible and (expires_at is None or expires_at > tx.now_ms):
             ref = commands.JobRef(number, created_ms)
             if template.is_same(digest, request_digest):
                 return commands.RanTemplate(ref, content_hash, existing=True)
@@ -118,13 +130,17 @@ def _check_nodes(tx: Transaction, writer: adds.Writer, nodes: list[commands.NewN
 
 
 def nodes_of_tick(
-    tx: Transaction, writer: adds.Writer, spec: commands.SchedulerSpec, tick_ms: int
+    tx: Transaction, writer: adds.Writer, scheduler: str, spec: commands.SchedulerSpec, tick_ms: int
 ) -> list[commands.NewNode] | Rejection:
     """Render and validate the flow for a scheduler's tick."""
     assert spec.flow is not None
     stored = template_rows.find(tx.db, spec.flow.template)
     if stored is None:
         return rejections.template_not_found(spec.flow.template)
+    author_scope = definition_scopes.author_scope(tx.db, scheduler)
+    for queue in stored.spec.queues:
+        if not queue_scope.allowed(queue, author_scope):
+            return rejections.author_not_authorized(scheduler, queue)
     run_info = template.Run(ids.encode(tx.now_ms, tx.staged.next_number), tick_ms, spec.time_zone)
     parameters = template.target_parameters(spec.flow, run_info)
     if isinstance(parameters, Rejection):
@@ -148,6 +164,9 @@ def create_run(
     return commands.JobRef(flows.create(tx, writer, nodes, effects, origin, name), tx.now_ms)
 
 
-def check_target(tx: Transaction, target: commands.FlowTarget | None) -> Rejection | None:
-    """Return a rejection if a scheduler cannot run this template."""
-    return None if target is None else template.check_target(target, partial(template_rows.find, tx.db))
+def check_target(tx: Transaction, target: commands.FlowTarget | None, allowed: list[str] | None) -> Rejection | None:
+    """Return a rejection if the caller cannot schedule this template."""
+    if target is None:
+        return None
+    rejection = definition_scopes.check_template(tx.db, target.template, allowed)
+    return rejection or template.check_target(target, partial(template_rows.find, tx.db))

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from anvilmq_broker.domain import commands, events, rejections
 from anvilmq_broker.domain.errors import Constraint, Rejection
 from anvilmq_broker.domain.jobs.job import Origin
-from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.domain.queues import queue_scope, retention
 from anvilmq_broker.domain.schedules import scheduler
 from anvilmq_broker.domain.schedules.scheduler import Plan, Scheduler
 from anvilmq_broker.domain.state import Concurrency
@@ -21,7 +21,7 @@ from anvilmq_broker.store import protocol
 from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.handlers import adds, cancellations, flows, templates
 from anvilmq_broker.store.protocol import Applied, Effect
-from anvilmq_broker.store.rows import scheduler_rows
+from anvilmq_broker.store.rows import definition_scopes, scheduler_rows
 from anvilmq_broker.store.rows.scheduler_rows import Stored
 from anvilmq_broker.store.transaction import Transaction
 
@@ -185,7 +185,7 @@ class _Firing:
         effects: list[Effect] = []
 
         def cancel_and_render() -> list[commands.NewNode] | Rejection:
-            effects.extend(self._cancel_runs(stored.number))
+            effects.extend(self._cancel_runs(stored))
             return self._target(stored.definition, tick)
 
         target = self._tx.undo_if_rejected(cancel_and_render)
@@ -194,14 +194,17 @@ class _Firing:
             self.effects += effects
         return target
 
-    def _cancel_runs(self, number: int) -> list[Effect]:
+    def _cancel_runs(self, stored: Stored) -> list[Effect]:
         """Cancel a scheduler's unfinished runs, including every node of their flows."""
         tx = self._tx
         replacement = commands.JobRef(tx.staged.next_number, tx.now_ms)
-        runs = {job.number: job for job in tx.load_many([run.number for run in self._open_runs[number]])}
+        runs = {job.number: job for job in tx.load_many([run.number for run in self._open_runs[stored.number]])}
         for flow in {job.flow for job in runs.values() if job.flow is not None}:
             runs |= {job.number: job for job in flows.nodes_of(tx, flow)}
-        top_down = [runs[run_number] for run_number in sorted(runs)]
+        # An earlier version of the scheduler may have started runs in a queue that its current author cannot access.
+        scope = definition_scopes.author_scope(tx.db, stored.definition.name)
+        foreign = {job.ref for job in runs.values() if job.level <= 1 and not queue_scope.allowed(job.queue, scope)}
+        top_down = [job for _, job in sorted(runs.items()) if (job.flow or job.ref) not in foreign]
         _, _, effects = cancellations.cancel_all(tx, top_down, caused_by=replacement)
         return effects
 
@@ -211,7 +214,7 @@ def _target(
 ) -> list[commands.NewNode] | Rejection:
     """Return the nodes that a run creates. A job target is a single node."""
     if definition.spec.flow is not None:
-        return templates.nodes_of_tick(tx, writer, definition.spec, tick)
+        return templates.nodes_of_tick(tx, writer, definition.name, definition.spec, tick)
     if definition.spec.job is None:
         return rejections.no_target(definition.name)
     return writer.check_capacity(definition.spec.job.queue) or [commands.NewNode(definition.spec.job)]
@@ -232,6 +235,8 @@ def _create_run(
 
 def trigger(tx: Transaction, command: commands.TriggerScheduler) -> Applied:
     """Start a run immediately, regardless of the schedule."""
+    if (rejection := definition_scopes.check_scheduler(tx.db, command.name, command.allowed)) is not None:
+        return Applied(rejection, [])
     stored = scheduler_rows.find(tx.db, command.name)
     if stored is None:
         return Applied(rejections.scheduler_not_found(command.name), [])

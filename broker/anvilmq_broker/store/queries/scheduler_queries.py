@@ -16,7 +16,7 @@ from anvilmq_broker.domain.state import DefinitionType, State
 from anvilmq_broker.store import schema
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database, Row
-from anvilmq_broker.store.rows import scheduler_rows
+from anvilmq_broker.store.rows import definition_scopes, scheduler_rows
 
 PAGE_BYTES: Final = 3 << 20
 """Maximum size of the payloads and parameters on a page. A larger scheduler gets a page to itself."""
@@ -27,6 +27,8 @@ Cursor = tuple[str, str, str, int, str]
 
 
 def get_scheduler(db: Database, query: commands.GetScheduler, now_ms: int) -> commands.SchedulerFound | Rejection:
+    if (rejection := definition_scopes.check_scheduler(db, query.name, query.allowed)) is not None:
+        return rejection
     stored = scheduler_rows.find(db, query.name)
     if stored is None:
         return rejections.scheduler_not_found(query.name)
@@ -83,7 +85,10 @@ def list_definitions(cache: Cache, db: Database, query: commands.ListDefinitions
     for scanned, (cursor, (owner, *row)) in enumerate(rows):
         if len(page) == query.limit or scanned == filters.MAX_SCANNED_ROWS:
             return commands.DefinitionPage(page, last)
-        if filters.owner_matches(query, owner):
+        *_, kind, name = cursor
+        if filters.owner_matches(query, owner) and not definition_scopes.check_definition(
+            db, kind, name, query.allowed
+        ):
             page.append(_owned_record(cursor, row, owner))
         last = cursor
     return commands.DefinitionPage(page)

@@ -10,12 +10,14 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import template
 from anvilmq_broker.store import schema
 from anvilmq_broker.store.db.protocol import Database, Row
-from anvilmq_broker.store.rows import template_rows
+from anvilmq_broker.store.rows import definition_scopes, template_rows
 
 _ROWS: Final = 100
 
 
 def get_template(db: Database, query: commands.GetTemplate) -> commands.TemplateFound | Rejection:
+    if (rejection := definition_scopes.check_template(db, query.name, query.allowed)) is not None:
+        return rejection
     stored = template_rows.find(db, query.name)
     return commands.TemplateFound(template.record(stored)) if stored else rejections.template_not_found(query.name)
 
@@ -25,7 +27,7 @@ def list_templates(db: Database, query: commands.ListTemplates) -> commands.Temp
     size, last = 0, query.after
     for scanned, row in enumerate(_templates(db, query)):
         stored = template_rows.to_template(row)
-        matched = filters.template_matches(query, [node.job.queue for node in stored.spec.nodes])
+        matched = filters.template_matches(query, stored.spec.queues)
         record = template.record(stored, nodes=False)
         size += template.listed_size(record) if matched else 0
         full = matched and bool(page) and (len(page) == query.limit or size > template.PAGE_BYTES)

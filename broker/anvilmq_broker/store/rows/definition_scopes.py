@@ -1,0 +1,75 @@
+"""Authorizes access to schedulers and templates (rule 6.9).
+
+The queues of a definition can change, so they are checked in the same transaction as the command. `allowed` holds the
+caller's queue patterns, or None if the caller is authorized for every queue.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.queues import queue_scope
+from anvilmq_broker.domain.state import DefinitionType
+from anvilmq_broker.store.db.protocol import Database
+from anvilmq_broker.store.rows import template_rows
+
+_EVERY_QUEUE: Final = "*"
+"""Stands in for unknown queues. No restricted token matches it."""
+
+
+def check_definition(db: Database, kind: int, name: str, allowed: list[str] | None) -> Rejection | None:
+    """Return a rejection if the caller may not access the scheduler, template or queue with this name."""
+    if kind == DefinitionType.QUEUE:
+        return queue_scope.check_queues([name], allowed)
+    return (check_template if kind == DefinitionType.TEMPLATE else check_scheduler)(db, name, allowed)
+
+
+def check_scheduler(db: Database, name: str, allowed: list[str] | None) -> Rejection | None:
+    """Return a rejection if the scheduler exists and uses an unauthorized queue."""
+    if allowed is None or not (rows := db.run("get_scheduler_scope", name)):
+        return None
+    ((queue, template, _, recorded),) = rows
+    queues = [queue] if queue else recorded.split() or _template_queues(db, template or "") or [_EVERY_QUEUE]
+    return queue_scope.check_queues(queues, allowed)
+
+
+def check_template(db: Database, name: str, allowed: list[str] | None) -> Rejection | None:
+    """Return a rejection if the template exists and uses an unauthorized queue."""
+    return None if allowed is None else queue_scope.check_queues(_template_queues(db, name), allowed)
+
+
+def check_template_users(db: Database, name: str, allowed: list[str] | None) -> Rejection | None:
+    """Return a rejection if a new template with this name would be run by a scheduler of an unauthorized queue."""
+    if allowed is None:
+        return None
+    recorded = {queues or _EVERY_QUEUE for _, queues in db.run("scopes_of_template_users", name)}
+    return queue_scope.check_queues(" ".join(sorted(recorded)).split(), allowed)
+
+
+def author_scope(db: Database, scheduler: str) -> list[str]:
+    """Return the queue patterns of the token that last stored the scheduler."""
+    ((_, _, patterns, _),) = db.run("get_scheduler_scope", scheduler)
+    return str(patterns).split()
+
+
+def record_author(db: Database, command: commands.UpsertScheduler) -> None:
+    """Record the caller's scope on a scheduler that it has just stored."""
+    queues = _template_queues(db, command.spec.flow.template) if command.spec.flow else []
+    patterns = _EVERY_QUEUE if command.allowed is None else " ".join(command.allowed)
+    db.run("set_scheduler_scope", command.name, patterns, " ".join(queues))
+
+
+def record_template(db: Database, name: str, spec: commands.TemplateSpec) -> None:
+    """Record a template's queues on the schedulers that may run it, so that they stay protected if it is deleted."""
+    queues = spec.queues
+    text = " ".join(queues)
+    for patterns in sorted({scope for scope, recorded in db.run("scopes_of_template_users", name) if recorded != text}):
+        if queue_scope.check_queues(queues, patterns.split()) is None:
+            db.run("set_template_queues", name, patterns, text)
+
+
+def _template_queues(db: Database, name: str) -> list[str]:
+    template = template_rows.find(db, name)
+    return template.spec.queues if template else []

@@ -1,0 +1,21 @@
+-- name: get_scheduler_scope
+-- Get the columns that determine who can access a scheduler and which queues it can use.
+-- params: name text
+SELECT queue, template, author_scope, template_queues FROM schedulers WHERE name = :name;
+
+-- name: set_scheduler_scope
+-- Record the scope of a scheduler's author and the queues of its template, unless they are unchanged.
+-- params: name text, author_scope text, template_queues text
+UPDATE schedulers SET author_scope = :author_scope, template_queues = :template_queues
+WHERE name = :name AND (author_scope != :author_scope OR template_queues != :template_queues);
+
+-- name: scopes_of_template_users
+-- Get the scope columns of the schedulers that use a template.
+-- params: template text
+SELECT author_scope, template_queues FROM schedulers WHERE template = :template AND template IS NOT NULL;
+
+-- name: set_template_queues
+-- Record a template's queues on those of its schedulers that have this author scope.
+-- params: template text, author_scope text, template_queues text
+UPDATE schedulers SET template_queues = :template_queues
+WHERE template = :template AND template IS NOT NULL AND author_scope = :author_scope;

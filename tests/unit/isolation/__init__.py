@@ -1,0 +1,1 @@
+"""A token for one queue can neither read nor change another queue."""
