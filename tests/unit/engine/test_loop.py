@@ -238,3 +238,27 @@ async def test_attempt_errors_count_towards_the_page_size_limit() -> None:
             after = page.next
         assert len(pages) == 2
         assert (sum(pages), pages[0] > pages[1]) == (100, True)
+
+
+@pytest.mark.parametrize("kind", ["query", "claim"])
+def test_large_responses_wait_until_the_gateway_reads_earlier_ones(kind, monkeypatch) -> None:
+    harness = Harness()
+    harness.send(commands.AddJobs([bundles.new_job(data=bytes(1 << 20))]))
+    harness.engine.step()
+    harness.resume.clear()
+    request = {
+        "query": commands.ListJobs(commands.JobFilter(), full=True),
+        "claim": commands.Claim(bundles.identity(), [bundles.QUEUE], 1, claim_id="repeated"),
+    }[kind]
+    for call in range(1, 41):
+        harness.send(request, call)
+    with monkeypatch.context() as patch:
+        patch.setattr(harness.hub, "flush", lambda: None)
+        for _ in range(10):
+            harness.engine.step()
+        assert harness.engine.wait_ms() > 0
+    harness.hub.flush()
+    assert 0 < len(harness.resume) < 30
+    for _ in range(10):
+        harness.engine.step()
+    assert sorted(call for call, _ in harness.resume) == list(range(1, 41))
