@@ -29,11 +29,6 @@ def statements(store, monkeypatch):
     return names
 
 
-def next_event(store):
-    ((*_, number),) = store.store.export()["engine"]
-    return number
-
-
 def workload(store, width, on_failure, grouped):
     """Yield labelled commands that each affect every branch of a new flow."""
 
@@ -63,14 +58,14 @@ def test_statements_do_not_depend_on_the_size_of_the_flow(store, statements, on_
     def measure(width):
         measured = {}
         for label, command in workload(store, width, on_failure, grouped):
-            first_event = next_event(store)
+            first_event = store.store.cache.next_event
             statements.clear()
             store.send(command)
             measured[label] = list(statements)
-            assert next_event(store) - first_event >= width, label
+            assert store.store.cache.next_event - first_event >= width, label
             assert store.store.violations() == [], label
         return measured
 
-    small, large = measure(4), measure(30)
+    small, large = measure(4), measure(100)
     assert large == small
     assert max(map(len, large.values())) <= MAX_STATEMENTS
