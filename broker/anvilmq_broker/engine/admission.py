@@ -42,7 +42,11 @@ _MUST_NOT_BE_LOST: Final = (
 
 def reject_adds(iteration: Iteration, items: list[Item]) -> list[Item]:
     """Reject client commands that need disk space, skip scheduled runs, and return the remaining items."""
-    return _reject(iteration, items, lambda command: isinstance(command, _NEEDS_SPACE), _LOW_SPACE)
+    return _reject(iteration, items, _needs_space, _LOW_SPACE)
+
+
+def _needs_space(command: commands.Command) -> bool:
+    return bool(command.data) if isinstance(command, commands.UpdateJob) else isinstance(command, _NEEDS_SPACE)
 
 
 def reject_writes(iteration: Iteration, items: list[Item]) -> list[Item]:

@@ -181,6 +181,17 @@ async def test_waiting_claim_survives_a_rollback() -> None:
         assert len(claimed.deliveries) == 1
 
 
+async def test_low_disk_space_rejects_new_payloads_but_allows_other_edits_and_draining() -> None:
+    store = FailingStore()
+    async with Rig(store) as rig:
+        job = await rig.add_one()
+        store.accepting = False
+        assert rejection(await rig.broker.submit(commands.UpdateJob(job, b"1"))).reason == "STORAGE_FULL"
+        assert (await rig.broker.submit(commands.UpdateJob(job, priority=1))).job.priority == 1
+        drain = commands.BulkBatch(commands.BulkAction.DRAIN, commands.JobFilter(bundles.QUEUE))
+        assert (await rig.broker.submit(drain)).changed == 1
+
+
 async def test_low_disk_space_rejects_adds_without_a_query() -> None:
     store = FailingStore()
     async with Rig(store) as rig:
