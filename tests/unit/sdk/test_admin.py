@@ -8,7 +8,7 @@ import pytest
 from google.protobuf.descriptor import ServiceDescriptor
 
 from anvilmq import errors
-from anvilmq.admin import Admin
+from anvilmq.admin import STORAGE_S, Admin
 from anvilmq_proto.v1 import (
     flow_service_pb2,
     flow_template_service_pb2,
@@ -28,6 +28,7 @@ IMPLEMENTED = {
     ),
     worker_service_pb2: "ClaimJobs SettleJobs RenewLeases ReportProgress AppendJobLogs ListWorkers DrainWorker",
     queue_service_pb2: (
+        "ListGroups GetGroup UpdateGroup PauseGroup ResumeGroup GetDeduplication ReleaseDeduplication "
         "ListQueues GetQueue UpdateQueue ApplyQueue ResetQueue PauseQueue ResumeQueue RateLimitFor GetQueueMetrics "
         "DrainQueue CleanQueue ObliterateQueue"
     ),
@@ -41,7 +42,9 @@ IMPLEMENTED = {
     flow_service_pb2: (
         "AddFlow AddFlowBulk AddFlowMerge GetFlow BatchGetFlows GetChildrenValues ListFlows RetryFlow CancelFlow"
     ),
-    system_service_pb2: "GetServerInfo ListDefinitions ReleaseDefinition",
+    system_service_pb2: (
+        "GetServerInfo ListDefinitions ReleaseDefinition GetStorageInfo CreateBackup CompactStorage SetMaintenance"
+    ),
 }
 RPCS = [(module, name) for module, names in IMPLEMENTED.items() for name in names.split()]
 LONG_TIMEOUTS = dict.fromkeys(
@@ -49,7 +52,7 @@ LONG_TIMEOUTS = dict.fromkeys(
     BatchGetFlows ListFlows RetryFlow CancelFlow RetryJobs PromoteJobs CancelJobs DeleteJobs DrainQueue CleanQueue
     ObliterateQueue""".split(),
     30,
-)
+) | dict.fromkeys(["CreateBackup", "CompactStorage"], STORAGE_S)
 
 
 def method_of(name: str) -> Any:
@@ -83,7 +86,7 @@ def test_method_annotations_match_its_rpc(module: Any, name: str) -> None:
 
 def test_every_public_method_is_an_rpc() -> None:
     public = {name for name, _ in inspect.getmembers(Admin, inspect.isfunction) if not name.startswith("_")}
-    assert public == {method_of(name).__name__ for _, name in RPCS}
+    assert public == {method_of(name).__name__ for _, name in RPCS} | {"watch_events"}
 
 
 async def test_long_poll_timeout_exceeds_the_wait(transport) -> None:
