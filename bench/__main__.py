@@ -26,6 +26,7 @@ _BENCHMARKS = [
     "store_cost",
     "recovery",
     "overload",
+    "soak",
 ]
 
 
