@@ -27,6 +27,7 @@ export UV_SYSTEM_CERTS ?= true
 endif
 
 .PHONY: help setup run test lint static unit e2e e2e-lowest e2e-postgres e2e-s3 e2e-cluster docs images cluster demo proto lock bench clean
+.PHONY: e2e-disk power-cuts soak
 
 help: ## List the targets
 	@grep -hE '^[a-z0-9-]+:.*## ' $(firstword $(MAKEFILE_LIST)) | awk -F ':.*## ' '{ printf "  make %-13s %s\n", $$1, $$2 }'
@@ -35,15 +36,25 @@ run: $(STAMP) ## Start a broker and run sample jobs until Ctrl-C
 	@PYTHONSAFEPATH= exec $(BIN)/python -m examples.hello
 
 test: lint ## Run static checks, unit tests and real-process tests (needs no root or container engine)
-	@$(PYTEST) tests --ignore=tests/e2e/kubernetes --ignore=tests/e2e/postgres --ignore=tests/e2e/s3 $(ARGS)
+	@$(PYTEST) tests --ignore=tests/e2e/kubernetes --ignore=tests/e2e/postgres --ignore=tests/e2e/disk --ignore=tests/e2e/s3 $(ARGS)
 
 unit: $(STAMP) ## Run the unit tests (ARGS="-k receipt")
 	@$(PYTEST) tests/unit $(ARGS)
 
-e2e: e2e-lowest e2e-postgres e2e-s3 e2e-cluster ## Test with the lowest dependency versions, on PostgreSQL, on S3 and on kind
+e2e: e2e-lowest e2e-disk e2e-postgres e2e-s3 e2e-cluster ## Test with the lowest dependency versions, on PostgreSQL, on S3 and on kind
 
 e2e-lowest: $(STAMP) ## Test the wheel with the lowest supported version of each dependency
 	@UV=$(BIN)/uv scripts/test-lowest.sh $(ARGS)
+
+e2e-disk: $(STAMP) ## Test power cuts and I/O errors, and run a short soak (needs a C compiler)
+	@$(PYTEST) tests/e2e/disk $(ARGS)
+	@$(MAKE) soak ARGS="--seconds 40"
+
+power-cuts: $(STAMP) ## Simulate 1,000 power cuts
+	@POWER_CUTS=1000 $(BIN)/pytest tests/e2e/disk -k lose_no
+
+soak: $(STAMP) ## Check exact delivery and resource use for 20 minutes
+	@PYTHONSAFEPATH= $(BIN)/python -m bench soak $(ARGS)
 
 e2e-postgres: $(STAMP) ## Test on a real PostgreSQL server (installed with micromamba if there is none)
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres

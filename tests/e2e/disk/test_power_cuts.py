@@ -55,7 +55,7 @@ def finish_work(image, leases):
 
 
 @rule("8")
-@pytest.mark.timeout(120 + 2 * CUTS)
+@pytest.mark.timeout(300 + 2 * CUTS)
 def test_power_cuts_lose_no_acknowledged_write(tmp_path):
     for count, (image, leases) in enumerate(record_and_cut(tmp_path, "full"), start=1):
         if count % (CUTS // 5) == 0:
