@@ -18,6 +18,7 @@ from anvilmq_broker.store.memory import MemoryStore
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_pb
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1 import worker_service_pb2 as pb
+from anvilmq_proto.v1.system_service_pb2 import SetMaintenanceRequest
 from tests.e2e.fuzz.requests import Requests
 from tests.support.rules import rule
 
@@ -50,6 +51,9 @@ class Fuzzed:
         before = self._written()
         code = await code_of(self._unary(method))
         assert not code or self._written() == before, method.path
+        if method.request is SetMaintenanceRequest:
+            # Leave maintenance mode, or later adds and claims would never reach the store.
+            await self.broker.unary(method.path, SetMaintenanceRequest(), timeout_s=20)
         return code
 
     def _written(self) -> dict[str, Any]:

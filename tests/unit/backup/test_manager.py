@@ -1,6 +1,7 @@
 """The engine runs real backup and compaction processes. It notices their end only when the fake clock advances."""
 
 import asyncio
+import signal
 import subprocess
 import sys
 
@@ -86,6 +87,19 @@ async def test_only_one_backup_runs_and_its_death_is_reported(tmp_path):
         rig.manager._task._child.kill()
         await rig.finish_task()
         assert call.result().reason == "STORAGE_OPERATION_FAILED"
+
+
+async def test_backup_is_cancelled_when_it_pins_too_large_a_log(tmp_path, monkeypatch):
+    monkeypatch.setattr(manager, "MAX_WAL_BYTES", 1)
+    monkeypatch.setattr(manager.Task, "is_copying", True)
+    async with FileRig(tmp_path) as rig:
+        call = await rig.begin(storage.CreateBackup())
+        child = rig.manager._task._child
+        child.send_signal(signal.SIGSTOP)
+        await rig.add_one()
+        await rig.engine.advance(manager.POLL_MS)
+        assert "write-ahead log" in (await call).message
+        assert child.returncode == -signal.SIGKILL
 
 
 async def test_settlement_during_compaction_is_written_to_the_new_file(tmp_path):

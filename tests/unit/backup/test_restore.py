@@ -3,6 +3,7 @@
 import hashlib
 import json
 import sqlite3
+import subprocess
 from contextlib import closing
 
 import pytest
@@ -15,6 +16,7 @@ from anvilmq_broker.backup.verify import verify
 from anvilmq_broker.domain import commands
 from anvilmq_broker.store.db.libsql import drivers, volume
 from anvilmq_broker.store.db.sqlite.stdlib import StdlibConnection
+from tests.compatibility.broker import BASELINE
 from tests.support import bundles
 from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
@@ -97,6 +99,18 @@ def test_restore_skips_ticks_since_the_backup(site):
     site.restore()
     (timer,) = site.open(site.target).opening.ticks
     assert 0 < timer.due_ms - site.clock.wall_ms() <= 1_000
+
+
+def test_backup_with_an_older_schema_is_migrated(site, tmp_path):
+    released = tmp_path / "released"
+    released.mkdir()
+    subprocess.run(["tar", "-xzf", BASELINE / "schema-1.tar.gz", "-C", released], check=True)
+    site.data = next(released.rglob("db")).parent
+    manifest = site.back_up()
+    assert verify(str(site.backups)).schema_version == 1
+    restored = site.restore()
+    assert restored.schema_version == site.live.store.schema_version
+    assert restored.job_count == manifest.job_count > 0
 
 
 def edit_with_valid_checksum(path, sql):
