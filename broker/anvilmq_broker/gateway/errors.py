@@ -70,11 +70,6 @@ def too_many_entries(field: str, size: int, limit: int) -> Rejected:
     return batch_too_large(field, size, limit, remedy=f"remove at least {size - limit}")
 
 
-def unimplemented(method: str) -> Rejected:
-    """Build the error for an RPC that is not implemented."""
-    return Rejected(Rejection("FEATURE_NOT_BUILT", f"{method} is not implemented by this broker"))
-
-
 def malformed(method: str) -> Rejected:
     """Build the error for a request that is not valid protobuf."""
     return Rejected(

@@ -17,7 +17,7 @@ from anvilmq_broker.gateway import status, validate
 from anvilmq_broker.gateway.auth import access, disclosure
 from anvilmq_broker.gateway.auth.tokens import Authenticator, Caller
 from anvilmq_broker.gateway.context import Call, Context
-from anvilmq_broker.gateway.errors import Rejected, draining, malformed, token_invalid, unimplemented
+from anvilmq_broker.gateway.errors import Rejected, draining, malformed, token_invalid
 from anvilmq_broker.gateway.methods import METHODS, Method
 from anvilmq_broker.gateway.overload.budget import RequestBudget
 from anvilmq_broker.gateway.services import (
@@ -120,13 +120,13 @@ HANDLERS: Final[Mapping[str, Handler]] = {
     "/anvilmq.v1.SystemService/ListDefinitions": system.list_definitions,
     "/anvilmq.v1.SystemService/ReleaseDefinition": system.release_definition,
 }
-"""Handlers of the unary RPCs. An RPC without a handler fails with FEATURE_NOT_BUILT."""
+"""Handlers of the unary RPCs."""
 
 ADD_STREAM: Final = "/anvilmq.v1.JobService/AddJobStream"
 WORK: Final = "/anvilmq.v1.WorkerService/Work"
 WATCH_EVENTS: Final = "/anvilmq.v1.EventService/WatchEvents"
 STREAMS: Final = frozenset({ADD_STREAM, WORK, WATCH_EVENTS})
-"""The streaming RPCs that are implemented."""
+"""The streaming RPCs."""
 
 _CHECKED_BY_ITEM: Final = frozenset(
     {
@@ -204,13 +204,10 @@ class Gateway:
                 del data
                 rule = access.RULES[path]
                 access.check(rule, caller, request)
-                handler = HANDLERS.get(path)
-                if handler is None:
-                    raise unimplemented(method.label)
                 if path not in _CHECKED_BY_ITEM:
                     validate.message(request)
                 call = Call(caller, access.scopes_of(rule, request), deadline_ms, source)
-                return (await self._handle(handler, call, request)).SerializeToString()
+                return (await self._handle(HANDLERS[path], call, request)).SerializeToString()
             finally:
                 self._budget.release(method, size, source)
 
@@ -225,8 +222,6 @@ class Gateway:
         with self._instrumented(method, None):
             caller = self._admit(metadata)
             rule = access.RULES[path]
-            if path not in STREAMS:
-                await self._reject_unimplemented(method, wire, caller, rule)
             access.check(rule, caller, None)
             call = Call(caller, rule.scopes, source=source)
             await self._run(path, call, wire)
@@ -279,12 +274,6 @@ class Gateway:
         if self._draining:
             raise draining()
         return self._authenticator.authenticate(metadata)
-
-    async def _reject_unimplemented(self, method: Method, wire: Wire, caller: Caller, rule: access.Rule) -> None:
-        # As with unary calls, an authorization error takes precedence.
-        request = _parse(method, (await wire.read() or b""))
-        access.check(rule, caller, request)
-        raise unimplemented(method.label)
 
     async def _run(self, path: str, call: Call, wire: Wire) -> None:
         handler: Session | AddStream | EventStream

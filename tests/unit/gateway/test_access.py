@@ -156,6 +156,8 @@ async def populated(harness, method):
         await harness.admin.call("UpdateJob", job_id=JOB_ID, delay_ms=1_000)
     if "Group" in method:
         await harness.add(group_id="g")
+    if "Deduplication" in method:
+        await harness.add(deduplication={"id": "d"})
     if "Retry" in method:
         await harness.admin.call("CancelFlow", flow_id=JOB_ID)
     async with Streaming(harness.admin, "WorkerService/Work") as stream:

@@ -21,7 +21,6 @@ from tests.unit.gateway.harness import ErrorDetails, Harness, Streaming, run_loo
 from tests.unit.gateway.samples import JOB_ID, spec, upsert
 
 UNARY = [path for path, method in METHODS.items() if not method.streams]
-UNIMPLEMENTED = [path for path in METHODS if path not in HANDLERS and path not in STREAMS]
 
 
 def name(path: str) -> str:
@@ -38,21 +37,9 @@ async def test_malformed_protobuf_is_rejected(harness, path: str) -> None:
     assert harness.link.sent == []
 
 
-@pytest.mark.parametrize("path", UNIMPLEMENTED)
-async def test_unimplemented_rpc_returns_feature_not_built(harness, path: str) -> None:
-    if METHODS[path].streams:
-        async with Streaming(harness, name(path)) as stream:
-            stream.wire.send(METHODS[path].request())
-            error = await stream.rejection()
-    else:
-        error = await harness.rejection(name(path), METHODS[path].request())
-    assert (error.code, error.reason) == (12, "FEATURE_NOT_BUILT")
-
-
-def test_expected_rpcs_are_implemented() -> None:
-    assert not [path for path in UNIMPLEMENTED if "/anvilmq.v1.JobService/" in path]
-    values = ("WorkerService", "ReceiptService", "SchedulerService", "/anvilmq.v1.FlowService/", "FlowTemplateService")
-    assert not [path for path in UNIMPLEMENTED if any(service in path for service in values)]
+def test_every_rpc_has_a_handler() -> None:
+    assert set(HANDLERS) == set(UNARY)
+    assert set(METHODS) - set(UNARY) == STREAMS
 
 
 async def test_server_info_lists_supported_features(harness) -> None:
