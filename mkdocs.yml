@@ -42,6 +42,8 @@ nav:
       - howto/idempotency.md
       - howto/deduplication.md
       - howto/events.md
+      - howto/middleware.md
+      - howto/isolate-jobs.md
       - howto/shutdown.md
       - howto/test-your-handlers.md
   - Operations:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import enum
-from typing import Final, Protocol
+from collections.abc import Coroutine
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -54,6 +55,8 @@ class Attempt(msgspec.Struct, eq=False):
         cause: Set by the I/O thread and read by the handler. A stale read is harmless, because the lease table decides
             whether a settlement is sent.
         codec_error: The error from decoding the payload or encoding the result, which a retry cannot fix.
+        thread_id: The thread that runs a sync handler.
+        coroutine: The coroutine of a suspended async handler.
     """
 
     delivery: wire.Delivery
@@ -69,6 +72,14 @@ class Attempt(msgspec.Struct, eq=False):
     cause_text: str = ""
     task: asyncio.Task[None] | None = None
     codec_error: BaseException | None = None
+    thread_id: int = 0
+    coroutine: Coroutine[Any, Any, Any] | None = None
+    finished: bool = False
+
+    def cancel_task(self) -> None:
+        """Cancel a suspended async handler. An attempt that has not started checks for an interrupt when it does."""
+        if self.task is not None and not self.task.done():
+            self.task.cancel(self.cause_text or self.cause)
 
     def interrupt(self, cause: Cause, text: str) -> bool:
         """Record the cause and return whether it changed. Only the loss of the lease overrides an earlier cause."""

@@ -125,6 +125,7 @@ class JobRef(Generic[A, R]):
         self.queue = queue
         self.name = name
         self.options = dict(defaults)
+        self._handler_limits = [name for name in options.HANDLER_LIMITS if defaults.get(name) is not None]
         self._defaults = types_pb2.JobSpec(queue=queue, name=name)
         options.apply(self._defaults, self.options)
         self._encoded_defaults = self._defaults.SerializeToString()
@@ -250,6 +251,9 @@ class JobRef(Generic[A, R]):
             if content_type != _codec.JSON:
                 spec.content_type = content_type
             options.apply(spec, cast("Mapping[str, Any]", overrides))
+            for name in self._handler_limits:
+                if overrides.get(name, ...) is None:
+                    spec.policy.ignore_handler_limits = True
             encoded = spec.SerializeToString()
         return EncodedJob(encoded, data), len(encoded) + len(data) + _FRAMING_BYTES
 

@@ -80,3 +80,8 @@ def option_error(option: str, error: TypeError | ValueError) -> TypeError | Valu
     """
     kind = TypeError if isinstance(error, TypeError) else ValueError
     return kind(f"{option}: {error}")
+
+
+def storable_text(value: str, max_bytes: int) -> str:
+    """Truncate text, and replace NUL characters and lone surrogates, which the broker cannot store."""
+    return str.replace(value, "\0", "\ufffd").encode(errors="replace")[:max_bytes].decode(errors="ignore")

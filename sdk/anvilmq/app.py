@@ -20,11 +20,11 @@ from anvilmq.bulk import BulkResult, Progress
 from anvilmq.context import Job
 from anvilmq.durations import Duration
 from anvilmq.events import EventStream
-from anvilmq.jobs import AsyncJob, Decorator, ForeignJob, JobDef, JobRef, PlainJob, Registry, Spec
+from anvilmq.jobs import AsyncJob, Decorator, ForeignJob, Isolation, JobDef, JobRef, PlainJob, Registry, Spec
 from anvilmq.middleware import Middleware
 from anvilmq.options import JobOptions
 from anvilmq.queues import Queue, QueueInfo
-from anvilmq.worker import Pool, Worker
+from anvilmq.worker import DEFAULT_MAX_HUNG, Pool, Worker
 from anvilmq_proto.v1 import event_service_pb2, types_pb2
 
 A = TypeVar("A")
@@ -86,6 +86,7 @@ class Anvil(ScheduleCalls, FlowCalls):
         queue: str,
         name: str | None = None,
         no_retry_on: Sequence[type[BaseException]] = (),
+        isolation: Isolation | None = None,
         **options: Unpack[JobOptions],
     ) -> Decorator:
         """Register a function as a job handler.
@@ -98,6 +99,8 @@ class Anvil(ScheduleCalls, FlowCalls):
             queue: The queue that the job is added to.
             name: The job name. Defaults to the function's name.
             no_retry_on: Exception types that fail the job without a retry.
+            isolation: "process" runs the handler in a child process, which is killed on a timeout or cancellation.
+                "none" runs it in the worker's process. Defaults to the worker's setting.
             **options: Default options for this job. See `JobOptions`.
 
         Returns:
@@ -110,7 +113,7 @@ class Anvil(ScheduleCalls, FlowCalls):
 
         def define(fn: Callable[[Job, Any], Any], /) -> JobDef[Any, Any]:
             kind: type[JobDef[Any, Any]] = AsyncJob if inspect.iscoroutinefunction(fn) else PlainJob
-            definition = kind(self, queue, name or fn.__name__, options, fn, tuple(no_retry_on))
+            definition = kind(self, queue, name or fn.__name__, options, fn, tuple(no_retry_on), isolation)
             self.registry.add(definition)
             return definition
 
@@ -315,6 +318,11 @@ class Anvil(ScheduleCalls, FlowCalls):
         grace: Duration | None = None,
         http: str | None = None,
         observers: Sequence[Observer] = (),
+        isolation: Isolation = "none",
+        import_path: str | None = None,
+        max_jobs: int | None = None,
+        max_memory: int | str | None = None,
+        max_hung: int = DEFAULT_MAX_HUNG,
     ) -> Worker:
         """Create a worker for this app's jobs. See `Worker` for the arguments.
 
@@ -331,4 +339,9 @@ class Anvil(ScheduleCalls, FlowCalls):
             grace=grace,
             http=http,
             observers=observers,
+            isolation=isolation,
+            import_path=import_path,
+            max_jobs=max_jobs,
+            max_memory=max_memory,
+            max_hung=max_hung,
         )

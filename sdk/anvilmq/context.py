@@ -10,7 +10,7 @@ from typing import Any, Final, TypeVar, overload
 
 import msgspec
 
-from anvilmq import _codec, _convert, _flow_calls, flows
+from anvilmq import _codec, _convert, _flow_calls, _values, flows
 from anvilmq._attempts import Attempt, Cause
 from anvilmq._specs import Spec, enqueuing, require_children
 from anvilmq._stubs import stub_attempt
@@ -24,6 +24,7 @@ from anvilmq_proto.v1.job_service_pb2 import UpdateJobRequest, UpdateJobResponse
 V = TypeVar("V")
 
 MAX_PROGRESS_BYTES: Final = 64 << 10
+MAX_LEVEL_BYTES: Final = 16
 MAX_LINE_BYTES: Final = 4 << 10
 
 _current: ContextVar[Job] = ContextVar("anvilmq_job")
@@ -183,12 +184,11 @@ class Job:
 
         Args:
             line: The message, which is truncated to 4 KiB.
-            level: The log level.
+            level: The log level, which is truncated to 16 bytes.
         """
-        encoded = line.encode(errors="replace")
-        if len(encoded) > MAX_LINE_BYTES:
-            line = encoded[:MAX_LINE_BYTES].decode(errors="ignore")
-        self._attempt.reports.append_log(self._attempt, level, line)
+        # The broker would drop the whole batch of lines if one of them were invalid.
+        level = _values.storable_text("".join(filter(str.isprintable, level)), MAX_LEVEL_BYTES)
+        self._attempt.reports.append_log(self._attempt, level, _values.storable_text(str(line), MAX_LINE_BYTES))
 
     @property
     def cancelled(self) -> bool:

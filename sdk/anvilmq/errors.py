@@ -523,6 +523,10 @@ class SettingInvalid(AnvilError, ValueError):
         self.variable = variable
 
 
+class HandlerCrashed(AnvilError):
+    """The child process of an isolated handler died or failed to start."""
+
+
 class Closed(AnvilError):
     """The app was closed before the call finished. It reconnects on next use."""
 

@@ -6,7 +6,7 @@ import functools
 import inspect
 import typing
 from collections.abc import Callable, Coroutine, Iterator, Mapping
-from typing import Any, Protocol, TypeVar, cast, overload
+from typing import Any, Literal, Protocol, TypeVar, cast, overload
 
 from anvilmq._protocols import App
 from anvilmq._specs import JobRef as JobRef  # noqa: PLC0414
@@ -15,6 +15,14 @@ from anvilmq.context import Job
 
 A = TypeVar("A")
 R = TypeVar("R")
+
+Isolation = Literal["none", "process"]
+
+
+def check_isolation(isolation: str) -> None:
+    """Raise ValueError unless this is a valid isolation mode."""
+    if isolation not in typing.get_args(Isolation):
+        raise ValueError(f'isolation must be "none" or "process", got {isolation!r}')
 
 
 class ForeignJob(JobRef[A, R]):
@@ -49,6 +57,7 @@ class JobDef(JobRef[A, R]):
         fn: The handler function.
         is_async: Whether the handler is a coroutine function.
         no_retry_on: Exception types that fail the job without a retry.
+        isolation: Where the handler runs, or None to use the worker's setting.
     """
 
     def __init__(
@@ -59,9 +68,13 @@ class JobDef(JobRef[A, R]):
         defaults: Mapping[str, Any],
         fn: Callable[[Job, A], Any],
         no_retry_on: tuple[type[BaseException], ...],
+        isolation: Isolation | None = None,
     ) -> None:
+        if isolation is not None:
+            check_isolation(isolation)
         super().__init__(app, queue, name, defaults)
         self.fn = fn
+        self.isolation = isolation
         self.is_async = inspect.iscoroutinefunction(fn)
         self.no_retry_on = no_retry_on
         self._args_name = _second_parameter(fn)

@@ -17,6 +17,9 @@ from anvilmq.deduplication import Deduplication
 from anvilmq.durations import Duration
 from anvilmq_proto.v1 import types_pb2
 
+HANDLER_LIMITS: Final = ("max_attempts", "attempt_timeout")
+"""The options of a handler that also apply to jobs from other clients."""
+
 IdempotencyMode = Literal["retain", "release_on_finish"]
 OnFailure = Literal["ignore", "fail_parent", "continue_parent", "block_parent"]
 """How the permanent failure of a child affects its parent.
@@ -72,8 +75,8 @@ def exponential(delay: Duration, *, max: Duration | None = None, jitter: float |
 class JobOptions(TypedDict, total=False):
     """Options that can be set on a job definition and overridden for a single job.
 
-    The app sends these options with each job, so they do not apply to jobs added by other clients such as the CLI. Pass
-    None to use the queue's default.
+    The app sends these options with each job. A handler's `max_attempts` and `attempt_timeout` also apply to jobs from
+    schedulers, the CLI and other clients, unless those jobs set their own. Pass None to use the queue's default.
 
     Attributes:
         priority: A number from 0 (the default) to 2,097,151. Lower numbers run first.

@@ -228,7 +228,7 @@ class Env:
 
     async def _start_worker(self) -> None:
         # `_runs_in_thread` assumes that every leased job has a slot, so disable prefetching.
-        self._worker = Worker(self.app, concurrency=self._concurrency, prefetch=0, observers=[self])
+        self._worker = _InProcessWorker(self.app, concurrency=self._concurrency, prefetch=0, observers=[self])
         await self._worker.start()
 
     async def _wait_idle(self) -> None:
@@ -307,6 +307,13 @@ class Env:
             if not task.done():
                 await self._engine.advance(1_000)
         await task
+
+
+class _InProcessWorker(Worker):
+    """Ignores process isolation, because a child process could not reach the test's broker or see its mocks."""
+
+    def _create_processes(self, count: int) -> None:
+        return None
 
 
 class _DeadlockDetector(Loopback):

@@ -4,35 +4,41 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import logging
 import os
 import platform
-import signal
-import socket
 import threading
 import uuid
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from types import FrameType
-from typing import Final, Protocol, Self
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final, Protocol, Self
 
 import msgspec
 
 from anvilmq import durations
 from anvilmq._protocols import App
+from anvilmq._values import option_error
 from anvilmq._version import __version__
+from anvilmq._worker import event_loop, signals
 from anvilmq._worker.hooks import Hook, Lifespan
+from anvilmq._worker.isolation.routing import Router
 from anvilmq._worker.pools import Slots
+from anvilmq._worker.recycling import Recycling, parse_memory
 from anvilmq._worker.runner import Observer
 from anvilmq._worker.runtime import WorkerRuntime
 from anvilmq.durations import Duration
-from anvilmq.jobs import Registry
+from anvilmq.jobs import Isolation, Registry, check_isolation
 from anvilmq.middleware import Middleware
 from anvilmq_proto.v1 import worker_service_pb2 as wire
+
+if TYPE_CHECKING:
+    from anvilmq._worker.isolation.pool import ProcessPool
 
 _log = logging.getLogger("anvilmq.worker")
 
 MAX_POOLS: Final = 32
 MAX_QUEUES: Final = 64
+DEFAULT_MAX_HUNG: Final = 8
 EXIT_AFTER_S: Final = 1.0
 """Time after shutdown before `Worker.run` forces the process to exit, in case a handler is blocking the loop."""
 
@@ -69,7 +75,8 @@ class Worker:
     the worker down gracefully.
 
     Async handlers run on the event loop that starts the worker, and sync handlers run in threads. A separate thread
-    renews leases, so a blocking handler does not lose its job.
+    renews leases, so a blocking handler does not lose its job unless it holds the GIL. Use process isolation for
+    handlers that do.
 
     Args:
         app: The app whose handlers to run.
@@ -83,6 +90,13 @@ class Worker:
         grace: The shutdown grace period. Defaults to `ANVILMQ_GRACE`, or 25 seconds if that is unset.
         http: The `host:port` on which to serve `/healthz`, `/readyz` and `/metrics`. Disabled by default.
         observers: Objects whose `ended` method is called after each attempt.
+        isolation: "process" runs handlers in child processes, which the worker kills on a timeout or cancellation. A
+            job's own `isolation` setting takes precedence.
+        import_path: The `module:variable` from which child processes import the app. It is detected by default.
+        max_jobs: Shut down after this many attempts. Running jobs finish first, however long they take.
+        max_memory: Shut down in the same way when resident memory exceeds this size, in bytes or as a string such as
+            "512Mi". A child process that exceeds it is replaced after its job.
+        max_hung: The number of hung handlers whose slots are replaced. `/healthz` fails while there are more.
 
     Raises:
         ValueError: There are no queues to serve, or a limit is out of range.
@@ -100,9 +114,20 @@ class Worker:
         grace: Duration | None = None,
         http: str | None = None,
         observers: Sequence[Observer] = (),
+        isolation: Isolation = "none",
+        import_path: str | None = None,
+        max_jobs: int | None = None,
+        max_memory: int | str | None = None,
+        max_hung: int = DEFAULT_MAX_HUNG,
     ) -> None:
-        if prefetch is not None and prefetch < 0:
-            raise ValueError(f"prefetch must be at least 0, got {prefetch}")
+        for option, value, least in (("prefetch", prefetch, 0), ("max_jobs", max_jobs, 1), ("max_hung", max_hung, 0)):
+            if value is not None and value < least:
+                raise ValueError(f"{option} must be at least {least}, got {value}")
+        check_isolation(isolation)
+        try:
+            self._recycling = Recycling(max_jobs, None if max_memory is None else parse_memory(max_memory))
+        except ValueError as error:
+            raise option_error("max_memory", error) from error
         self.id = uuid.uuid4().hex
         self.pools = _pools(queues or ([] if pools else [job.queue for job in app.registry]), concurrency, pools)
         self._app = app
@@ -112,6 +137,11 @@ class Worker:
         self._http = http
         self._observers = tuple(observers)
         self._lifespan = Lifespan(app.startup_hooks, app.shutdown_hooks)
+        self._router = Router(app.registry, isolation)
+        self._import_path = import_path
+        self._max_hung = max_hung
+        self._processes: ProcessPool | None = None
+        self._cleaning_up = asyncio.Lock()
         self.runtime: WorkerRuntime | None = None
 
     async def start(self) -> None:
@@ -122,17 +152,49 @@ class Worker:
             ValueError: The app has no handler for any of the worker's queues.
             TypeError: A handler's type annotations cannot be resolved.
             SettingInvalid: A connection setting or the `http` address is invalid.
+            HandlerCrashed: A child process for isolated jobs failed to start.
         """
+        self.runtime = await self._prepare()
+        try:
+            await self.runtime.start()
+        except BaseException:
+            self.runtime = None
+            await self._clean_up()
+            raise
+
+    async def _prepare(self) -> WorkerRuntime:
+        """Perform the slow part of startup, which runs the application's code."""
         if self.runtime is not None:
             raise RuntimeError("this worker has already been started. Create a new worker.")
         await self._lifespan.start()
         try:
-            self.runtime = self._create_runtime()
-            await self.runtime.start()
+            runtime = self._create_runtime()
+            if (processes := self._processes) is not None:
+                # Jobs that are released at shutdown must stop running, even if the event loop is blocked.
+                runtime.dispatcher.finished.add_done_callback(lambda _: processes.abort())
+                await processes.start()
         except BaseException:
-            self.runtime = None
-            await self._lifespan.stop()
+            await self._clean_up()
             raise
+        return runtime
+
+    async def _clean_up(self) -> None:
+        async with self._cleaning_up:
+            if self._processes is not None:
+                await asyncio.to_thread(self._processes.close)
+            await self._lifespan.stop()
+
+    def _create_processes(self, count: int) -> ProcessPool | None:
+        from anvilmq._worker.isolation import loading, messages
+        from anvilmq._worker.isolation.pool import ProcessPool
+
+        setup = messages.Setup(
+            app=loading.locate(self._app, self._import_path),
+            settings=self._app.client.settings,
+            middleware=[type(middleware).__name__ for middleware in self._app.middleware],
+            log_level=logging.getLogger().level,
+        )
+        return ProcessPool(setup, count, self._recycling.max_memory)
 
     def _create_runtime(self) -> WorkerRuntime:
         served = dict.fromkeys(queue for pool in self.pools for queue in pool.queues)
@@ -141,19 +203,26 @@ class Worker:
             if job.queue in served:
                 _ = job.payload_type  # Report unresolvable annotations now instead of on every attempt.
         client = self._app.client
+        pools = [
+            Slots(number, pool.queues, pool.concurrency, self._prefetch)
+            for number, pool in enumerate(self.pools, start=1)
+        ]
+        if count := self._router.initial_processes(pools):
+            self._processes = self._create_processes(count)
         return WorkerRuntime(
             client=client,
             registry=self._app.registry,
             codec=self._app.codec,
             identity=_identity(self.id, self._name),
-            pools=[
-                Slots(number, pool.queues, pool.concurrency, self._prefetch)
-                for number, pool in enumerate(self.pools, start=1)
-            ],
+            pools=pools,
             grace_s=client.settings.grace_s if self._grace_s is None else self._grace_s,
             http=self._http,
             observers=self._observers,
             middleware=self._app.middleware,
+            find=self._router.find if self._processes else self._app.registry.find,
+            run_isolated=self._processes.run if self._processes else None,
+            recycling=self._recycling,
+            max_hung=self._max_hung,
         )
 
     def _check_queues(self, served: Iterable[str]) -> None:
@@ -176,7 +245,7 @@ class Worker:
         """
         if self.runtime is not None:
             await self.runtime.shut_down(None if grace is None else durations.parse_s(grace))
-            await self._lifespan.stop()
+            await self._clean_up()
 
     async def wait(self) -> None:
         """Wait until the worker has shut down.
@@ -192,7 +261,7 @@ class Worker:
             await asyncio.wrap_future(finished)
         finally:
             if finished.done():
-                await self._lifespan.stop()
+                await self._clean_up()
 
     def drain(self) -> None:
         """Start a graceful shutdown without waiting for it. This method is thread-safe.
@@ -230,20 +299,31 @@ class Worker:
         loop = asyncio.new_event_loop()
         try:
             asyncio.set_event_loop(loop)
-            loop.run_until_complete(self._serve())
+            self._serve(loop)
         finally:
-            _close_loop(loop)
+            event_loop.close(loop, EXIT_AFTER_S)
             asyncio.set_event_loop(None)
 
-    async def _serve(self) -> None:
-        # Signals keep their usual effect until the hooks have run, so that a slow startup can be interrupted.
-        await self._lifespan.start()
-        with _signals(self):
-            async with self._app, self:
-                await self._wait_and_ensure_exit()
+    def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
+        # No task of the worker's own exists while jobs run, so a handler that cancels all tasks cannot stop it.
+        context = contextvars.copy_context()
+        # Signals keep their usual effect during preparation, so that a slow startup can be interrupted.
+        runtime = loop.run_until_complete(loop.create_task(self._prepare(), context=context))
+        with signals.on_shutdown_signal(runtime.drain):
+            try:
+                runtime.start().result()
+                self.runtime = runtime
+                self._wait_and_ensure_exit(loop, runtime)
+            finally:
+                event_loop.run_until_done(closing := loop.create_task(self._close(), context=context))
+                closing.result()
 
-    async def _wait_and_ensure_exit(self) -> None:
-        assert self.runtime is not None
+    async def _close(self) -> None:
+        async with self._app:
+            await self.stop()
+            await self._clean_up()
+
+    def _wait_and_ensure_exit(self, loop: asyncio.AbstractEventLoop, runtime: WorkerRuntime) -> None:
         client, ended = self._app.client, threading.Event()
 
         def end_process() -> None:
@@ -254,9 +334,10 @@ class Worker:
         def on_stopped(_: object) -> None:
             threading.Thread(target=end_process, name="anvilmq-exit", daemon=True).start()
 
-        self.runtime.dispatcher.finished.add_done_callback(on_stopped)
+        runtime.dispatcher.finished.add_done_callback(on_stopped)
         try:
-            await asyncio.wrap_future(self.runtime.dispatcher.finished)
+            event_loop.run_until_done(finished := asyncio.wrap_future(runtime.dispatcher.finished, loop=loop))
+            finished.result()
         finally:
             ended.set()
 
@@ -299,50 +380,3 @@ def _pools(queues: Sequence[str], concurrency: int, dedicated: Mapping[str, int]
     if len(pools) > MAX_POOLS:
         raise ValueError(f"a worker can have at most {MAX_POOLS} pools, got {len(pools)}")
     return pools
-
-
-@contextlib.contextmanager
-def _signals(worker: Worker) -> Iterator[None]:
-    """Call `worker.drain` on each SIGTERM or SIGINT."""
-    if threading.current_thread() is not threading.main_thread():
-        yield
-        return
-
-    def ignore(_number: int, _frame: FrameType | None) -> None:
-        """Do nothing. Python writes to the wakeup socket only for signals that have a handler."""
-
-    # Python and asyncio signal handlers run in the main thread, which a job may be blocking. Read signals from the
-    # wakeup socket in a separate thread instead.
-    reader, writer = socket.socketpair()
-    writer.setblocking(False)
-    before = {number: signal.signal(number, ignore) for number in (signal.SIGTERM, signal.SIGINT)}
-    wakeup = signal.set_wakeup_fd(writer.fileno(), warn_on_full_buffer=False)
-    listener = threading.Thread(target=_listen, args=(reader, frozenset(before), worker.drain), daemon=True)
-    listener.name = "anvilmq-signals"
-    listener.start()
-    try:
-        yield
-    finally:
-        signal.set_wakeup_fd(wakeup)
-        for number, handler in before.items():
-            signal.signal(number, handler)
-        writer.close()
-        listener.join()
-
-
-def _listen(reader: socket.socket, numbers: frozenset[int], on_signal: Callable[[], None]) -> None:
-    with reader:
-        while data := reader.recv(64):
-            for number in data:
-                if number in numbers:
-                    on_signal()
-
-
-def _close_loop(loop: asyncio.AbstractEventLoop) -> None:
-    """Cancel the remaining tasks, wait briefly for them, and close the loop."""
-    if tasks := asyncio.all_tasks(loop):
-        for task in tasks:
-            task.cancel()
-        loop.run_until_complete(asyncio.wait(tasks, timeout=EXIT_AFTER_S))
-    loop.run_until_complete(loop.shutdown_asyncgens())
-    loop.close()

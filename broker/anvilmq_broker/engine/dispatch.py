@@ -7,9 +7,10 @@ jobs cost nothing.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
+from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.ipc.server import Peer
 from anvilmq_broker.store import protocol
@@ -67,6 +68,7 @@ class Dispatcher:
         self._ready: dict[QueueState, None] = {}
         self._later: Timers[str] = Timers()
         self._by_handle: dict[int, Pool] = {}
+        self._handler_limits: dict[int, dict[tuple[str, str], commands.HandlerLimits]] = {}
         self._congested: dict[Pool, None] = {}
         self._sequence = 0
         self._now_ms = 0
@@ -75,9 +77,11 @@ class Dispatcher:
         self.taken: dict[int, int] = {}
         """The number of slots reserved in this batch that have not started a job yet, by slot handle."""
 
-    def open(self, pool: Pool) -> None:
+    def open(self, pool: Pool, handlers: Sequence[commands.HandlerLimits] = ()) -> None:
         """Register a pool. It starts with no credit."""
         self._by_handle[pool.slot.handle] = pool
+        if handlers:
+            self._handler_limits[pool.slot.handle] = {(limits.queue, limits.name): limits for limits in handlers}
         for queue in dict.fromkeys(pool.queues):
             state = self._queue_state(queue)
             state.pools += 1
@@ -89,6 +93,7 @@ class Dispatcher:
             return
         pool.credit = 0
         self._congested.pop(pool, None)
+        self._handler_limits.pop(pool.slot.handle, None)
         for state in pool.queue_states:
             state.pools -= 1
             state.ring.pop(pool, None)
@@ -212,10 +217,28 @@ class Dispatcher:
                     for item in started:
                         size += len(item.delivery.data)
                     if len(started) < len(slots):
-                        self._exhaust(batch, state, slots[len(started) :], now_ms, progressed=bool(started))
+                        self._exhaust(batch, state, _unused(slots, started), now_ms, progressed=bool(started))
             finally:
                 for slots in plan.values():
                     self._return(slots)
+
+    def apply_handler_limits(self, batch: protocol.Batch, effects: list[protocol.Effect]) -> None:
+        """Update the batch's started jobs whose limits differ from their handler's (rule 1.15)."""
+        if not self._handler_limits:
+            return
+        differing = {}
+        for index, effect in enumerate(effects):
+            if type(effect) is protocol.Started and (handlers := self._handler_limits.get(effect.slot.handle)):
+                delivery = effect.delivery
+                limits = handlers.get((delivery.queue, delivery.name))
+                if limits is not None and (
+                    limits.max_attempts not in (None, delivery.max_attempts)
+                    or limits.attempt_timeout_ms not in (None, delivery.attempt_timeout_ms)
+                ):
+                    differing[index] = effect, limits
+        if differing:
+            for index, started in zip(differing, batch.apply_handler_limits(list(differing.values())), strict=True):
+                effects[index] = started
 
     def _plan(self) -> dict[QueueState, list[protocol.Slot]]:
         plan: dict[QueueState, list[protocol.Slot]] = {}
@@ -300,6 +323,13 @@ class Dispatcher:
         if state is None:
             state = self._queues[queue] = QueueState(queue)
         return state
+
+
+def _unused(slots: list[protocol.Slot], started: list[protocol.Started]) -> list[protocol.Slot]:
+    unused = slots.copy()
+    for item in started:
+        unused.remove(item.slot)
+    return unused
 
 
 def _served(state: QueueState) -> int:

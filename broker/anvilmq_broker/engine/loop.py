@@ -303,6 +303,7 @@ class Engine:
         self.memory.dispatcher.dispatch(batch, now_ms, lambda: self._in_time(began), iteration.effects)
 
     def _commit(self, batch: protocol.Batch, iteration: Iteration) -> None:
+        self.memory.dispatcher.apply_handler_limits(batch, iteration.effects)
         if self.memory.claims:
             self._gather_claims(batch, iteration)
         began = self._clock.monotonic_ms()

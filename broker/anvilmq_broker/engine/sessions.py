@@ -246,7 +246,7 @@ class Sessions:
         opened.concurrency = pool.concurrency
         session.pools[pool.id] = opened
         self._by_handle[opened.slot.handle] = session
-        self._dispatcher.open(opened)
+        self._dispatcher.open(opened, pool.handlers)
 
     def _mark_responsive(self, session: Session) -> None:
         if session.unresponsive:

@@ -29,6 +29,7 @@ from anvilmq_broker.store.handlers import (
     flows,
     group_gate,
     groups,
+    handler_limits,
     merges,
     pruning,
     queue_limits,
@@ -40,6 +41,7 @@ from anvilmq_broker.store.handlers import (
     retries,
     schedulers,
     settlements,
+    suspects,
     templates,
     ticks,
     timeouts,
@@ -127,6 +129,12 @@ class SqlBatch(Transaction):
         self._pristine = False
         return claims.claim(self, cached, slots) if cached else []
 
+    def apply_handler_limits(
+        self, starts: Sequence[tuple[protocol.Started, commands.HandlerLimits]]
+    ) -> list[protocol.Started]:
+        self._pristine = False
+        return handler_limits.apply(self, starts)
+
     def next_ready_at(self, queue: str) -> int | None:
         cached = self.find_queue(queue)
         if cached is None:
@@ -134,6 +142,8 @@ class SqlBatch(Transaction):
         ready_at = self._ready_at(cached)
         if self.is_throttled(cached):
             ready_at = max(ready_at, queue_limits.next_start_at(self, cached))
+        if queue in self.only_suspects_ready:
+            ready_at = max(ready_at, self.now_ms + suspects.RECHECK_MS)
         return None if ready_at == NEVER else 0 if ready_at <= self.now_ms else ready_at
 
     def commit(self) -> None:
@@ -155,6 +165,8 @@ class SqlBatch(Transaction):
             self.db.run("set_counters", self.staged.next_number, self.staged.next_front)
         self.db.commit(self.staged.bytes)
         self.cache.apply(self.staged, self.now_ms)
+        self.cache.suspects -= self.finished_suspects
+        self.cache.suspects |= self.started_suspects
         retention_timers.update(self.cache, self.staged, self.now_ms)
 
     def committed_events(self) -> tuple[list[Run], Position]:

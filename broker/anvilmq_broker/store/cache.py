@@ -125,6 +125,8 @@ class Cache:
         self.counts: dict[int, int] = {}
         self.group_counts: dict[int, int] = {}
         self.running: dict[str, Running] = {}
+        self.suspects: set[int] = set()
+        """A superset of the active jobs that are suspected of crashing workers (rule 1.14)."""
         self.producers: dict[str, LastResponse] = {}
         self.retained: Timers[int] = Timers()
 

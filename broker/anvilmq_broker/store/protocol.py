@@ -266,7 +266,11 @@ class Batch(Protocol):
         """Start the queue's next ready jobs in order, up to one per slot.
 
         Fewer jobs are returned if no more are ready, a limit is reached, or the batch has claimed 8 MiB of payloads.
+        Slots are used in order, except that a job that has stalled can take a later one (rule 1.14).
         """
+
+    def apply_handler_limits(self, starts: Sequence[tuple[Started, commands.HandlerLimits]]) -> list[Started]:
+        """Apply handlers' limits to jobs that started in this batch, and return the updated effects (rule 1.15)."""
 
     def next_ready_at(self, queue: str) -> int | None:
         """Return when the queue's next job can start, or 0 if one can start now.

@@ -13,10 +13,16 @@ SINGLETON: Final = 2
 NODE: Final = 4
 """The job belongs to a flow."""
 OWN_RETENTION: Final = 8
-"""The job overrides its queue's retention. This bit and all higher bits exclude a job from bulk completion."""
+"""The job overrides its queue's retention."""
+ATTEMPTS_SOURCE: Final = 16
+"""The attempt limit is an explicit default or an inherited custom value. See `Policy.own_max_attempts`."""
+TIMEOUT_SOURCE: Final = 32
+"""The same for the attempt timeout."""
 DEDUPLICATED: Final = 64
 STANDBY: Final = 128
 """The job is a pending keep-last job."""
+NO_BULK_COMPLETION: Final = 0xFFFF & ~(DATED | SINGLETON | NODE | ATTEMPTS_SOURCE | TIMEOUT_SOURCE)
+"""The bits that exclude a job from bulk completion."""
 
 SQL_CONSTANTS: Final[dict[str, int]] = {
     **State.__members__,
@@ -27,7 +33,7 @@ SQL_CONSTANTS: Final[dict[str, int]] = {
     "FLAG_DATED": DATED,
     "FLAG_NODE": NODE,
     "FLAG_STANDBY": STANDBY,
-    "FLAG_OWN_RETENTION": OWN_RETENTION,
+    "FLAGS_NO_BULK_COMPLETION": NO_BULK_COMPLETION,
 }
 """Names that the statement loader replaces with literals. A bound parameter could not use a partial index."""
 

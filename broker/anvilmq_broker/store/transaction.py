@@ -37,6 +37,10 @@ class Transaction:
         self.log = events.Log()
         self.staged = cache.stage()
         self.claimed_bytes = 0
+        self.started_suspects: set[int] = set()
+        self.finished_suspects: set[int] = set()
+        self.only_suspects_ready: set[str] = set()
+        """Queues whose latest claim left jobs behind because each worker already had a suspect."""
         self._slots = SlotPool(protocol.no_slot)
         self.take_slot: TakeSlot = self._slots.take
         self._deleted = False
@@ -180,7 +184,7 @@ class Transaction:
 
     def track_attempt(self, started: Job, queue: Queue) -> None:
         """Register a new attempt for bulk completion, if it is eligible."""
-        if (flags := job_rows.job_flags(started)) < schema.OWN_RETENTION and started.token is not None:
+        if not (flags := job_rows.job_flags(started)) & schema.NO_BULK_COMPLETION and started.token is not None:
             self.staged.started[started.token] = (
                 started.number, started.created_ms, queue, started.name, started.attempt, started.worker_id,
                 started.started_at_ms, flags, started.key,

@@ -207,7 +207,7 @@ class Backoff(_message.Message):
     def __init__(self, kind: _Optional[_Union[BackoffKind, str]] = ..., delay_ms: _Optional[int] = ..., max_delay_ms: _Optional[int] = ..., jitter: _Optional[float] = ...) -> None: ...
 
 class JobPolicy(_message.Message):
-    __slots__ = ("max_attempts", "backoff", "lease_ms", "attempt_timeout_ms", "max_stalled", "max_starts", "retain_completed_ms", "retain_failed_ms", "receipt_ttl_ms")
+    __slots__ = ("max_attempts", "backoff", "lease_ms", "attempt_timeout_ms", "max_stalled", "max_starts", "retain_completed_ms", "retain_failed_ms", "receipt_ttl_ms", "ignore_handler_limits")
     MAX_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     BACKOFF_FIELD_NUMBER: _ClassVar[int]
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
@@ -217,6 +217,7 @@ class JobPolicy(_message.Message):
     RETAIN_COMPLETED_MS_FIELD_NUMBER: _ClassVar[int]
     RETAIN_FAILED_MS_FIELD_NUMBER: _ClassVar[int]
     RECEIPT_TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    IGNORE_HANDLER_LIMITS_FIELD_NUMBER: _ClassVar[int]
     max_attempts: int
     backoff: Backoff
     lease_ms: int
@@ -226,7 +227,8 @@ class JobPolicy(_message.Message):
     retain_completed_ms: int
     retain_failed_ms: int
     receipt_ttl_ms: int
-    def __init__(self, max_attempts: _Optional[int] = ..., backoff: _Optional[_Union[Backoff, _Mapping]] = ..., lease_ms: _Optional[int] = ..., attempt_timeout_ms: _Optional[int] = ..., max_stalled: _Optional[int] = ..., max_starts: _Optional[int] = ..., retain_completed_ms: _Optional[int] = ..., retain_failed_ms: _Optional[int] = ..., receipt_ttl_ms: _Optional[int] = ...) -> None: ...
+    ignore_handler_limits: bool
+    def __init__(self, max_attempts: _Optional[int] = ..., backoff: _Optional[_Union[Backoff, _Mapping]] = ..., lease_ms: _Optional[int] = ..., attempt_timeout_ms: _Optional[int] = ..., max_stalled: _Optional[int] = ..., max_starts: _Optional[int] = ..., retain_completed_ms: _Optional[int] = ..., retain_failed_ms: _Optional[int] = ..., receipt_ttl_ms: _Optional[int] = ..., ignore_handler_limits: bool = ...) -> None: ...
 
 class Deduplication(_message.Message):
     __slots__ = ("id", "mode", "ttl_ms")

@@ -146,14 +146,28 @@ class WorkerIdentity(_message.Message):
     def __init__(self, worker_id: _Optional[str] = ..., name: _Optional[str] = ..., pod: _Optional[str] = ..., node: _Optional[str] = ..., sdk: _Optional[str] = ..., sdk_version: _Optional[str] = ...) -> None: ...
 
 class Pool(_message.Message):
-    __slots__ = ("id", "queues", "concurrency")
+    __slots__ = ("id", "queues", "concurrency", "handlers")
     ID_FIELD_NUMBER: _ClassVar[int]
     QUEUES_FIELD_NUMBER: _ClassVar[int]
     CONCURRENCY_FIELD_NUMBER: _ClassVar[int]
+    HANDLERS_FIELD_NUMBER: _ClassVar[int]
     id: int
     queues: _containers.RepeatedScalarFieldContainer[str]
     concurrency: int
-    def __init__(self, id: _Optional[int] = ..., queues: _Optional[_Iterable[str]] = ..., concurrency: _Optional[int] = ...) -> None: ...
+    handlers: _containers.RepeatedCompositeFieldContainer[HandlerLimits]
+    def __init__(self, id: _Optional[int] = ..., queues: _Optional[_Iterable[str]] = ..., concurrency: _Optional[int] = ..., handlers: _Optional[_Iterable[_Union[HandlerLimits, _Mapping]]] = ...) -> None: ...
+
+class HandlerLimits(_message.Message):
+    __slots__ = ("queue", "name", "max_attempts", "attempt_timeout_ms")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    MAX_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    name: str
+    max_attempts: int
+    attempt_timeout_ms: int
+    def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ..., max_attempts: _Optional[int] = ..., attempt_timeout_ms: _Optional[int] = ...) -> None: ...
 
 class Credit(_message.Message):
     __slots__ = ("pool", "jobs")

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent import futures
 from typing import Final, cast
 
@@ -16,14 +16,17 @@ from anvilmq._attempts import Attempt, AttemptResult, Cause
 from anvilmq._clock import Timer
 from anvilmq._protocols import RunnableJob
 from anvilmq._transport.iothread import Io
-from anvilmq._worker import runner
+from anvilmq._worker import settlements
+from anvilmq._worker.handler_options import OptionCheck
 from anvilmq._worker.handlers import Handlers
+from anvilmq._worker.hung import HungHandlers
+from anvilmq._worker.isolation.routing import IsolatedJob
 from anvilmq._worker.outbox import PendingSettlement
 from anvilmq._worker.pools import Slots
+from anvilmq._worker.recycling import Recycling
 from anvilmq._worker.runner import Runner
 from anvilmq._worker.session import Session
 from anvilmq._worker.watchdog import Watchdog
-from anvilmq.jobs import Registry
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
@@ -45,13 +48,27 @@ FINAL_ACK_TIMEOUT_S: Final = 4.0
 class Dispatcher:
     """Handles session events. The `finished` future resolves when the worker stops or fails."""
 
-    def __init__(self, *, io: Io, registry: Registry, pools: Sequence[Slots]) -> None:
+    def __init__(
+        self,
+        *,
+        io: Io,
+        find: Callable[[str, str], RunnableJob | None],
+        pools: Sequence[Slots],
+        option_check: OptionCheck,
+        recycling: Recycling,
+        max_hung: int,
+    ) -> None:
         self.finished: futures.Future[None] = futures.Future()
         self.finished.set_running_or_notify_cancel()  # Cancelling a waiter must not cancel the future.
         self.watchdog: Watchdog
+        self.hung: HungHandlers
         self._io = io
         self._clock = io.clock
-        self._registry = registry
+        self._find = find
+        self._option_check = option_check
+        self._recycling = recycling
+        self._is_recycling = False
+        self._max_hung = max_hung
         self._pools = {slots.pool_id: slots for slots in pools}
         self._unknown: set[tuple[str, str]] = set()
         self._shutdown: asyncio.Task[None] | None = None
@@ -67,11 +84,12 @@ class Dispatcher:
         """Open the session. `grace_s` applies if the broker requests a shutdown."""
         self._session, self._runner, self._handlers, self._grace_s = session, runner, handlers, grace_s
         self.watchdog = Watchdog(handlers.post, handlers.stack)
+        self.hung = HungHandlers(handlers, self.watchdog, self._max_hung)
         session.start()
 
     def on_deliveries(self, deliveries: Sequence[wire.Delivery], now: float) -> None:
         """Start as many jobs as there are free slots, and queue the rest."""
-        find, pools = self._registry.find, self._pools
+        find, pools = self._find, self._pools
         offered: dict[Slots, list[Attempt]] = {slots: [] for slots in pools.values()}
         for delivery in deliveries:
             slots = pools.get(delivery.pool)
@@ -85,6 +103,10 @@ class Dispatcher:
         for slots, attempts in offered.items():
             if attempts and (started := slots.offer(attempts)):
                 self._handlers.start(started)
+        if self._recycling.jobs_left is not None:
+            self._recycling.jobs_left -= sum(map(len, offered.values()))
+        if self._option_check.unchecked:
+            self._option_check.inspect(deliveries)
         if self._timer is None:
             self._timer = self._clock.call_later(CHECK_EVERY_S, self._check)
 
@@ -93,14 +115,16 @@ class Dispatcher:
         if not attempt.interrupt(cause, text):
             return
         if attempt.slots.withdraw(attempt):
-            self._end_unstarted(attempt, runner.interrupted(attempt))
+            self._end_unstarted(attempt, settlements.interrupted(attempt))
         else:
             self._handlers.interrupt(attempt)
+            if cause.lease_is_dead and not isinstance(attempt.definition, IsolatedJob):
+                self.hung.watch(attempt, self._clock.monotonic())
 
     def on_settlement_rejected(
         self, pending: PendingSettlement, error: types.ItemError
     ) -> tuple[wire.Settlement, int] | None:
-        return runner.replace_rejected(pending, error)
+        return settlements.replace_rejected(pending, error)
 
     def on_drain_requested(self, reason: str) -> None:
         _log.info("drain_asked: %s", reason)
@@ -161,7 +185,7 @@ class Dispatcher:
         await self._wait_idle(end_at)
         # Release the jobs of handlers that ignored cancellation. Their eventual results are discarded.
         for attempt in self.running():
-            self._session.end(attempt, runner.release(attempt, "the worker shut down before the handler finished"))
+            self._session.end(attempt, settlements.release(attempt, "the worker shut down before the handler finished"))
         self._session.schedule_flush()
         await self._wait_acknowledged()
         await self._session.close()
@@ -200,7 +224,7 @@ class Dispatcher:
         return attempt
 
     def _release(self, attempt: Attempt, reason: str, *, delay_ms: int = 0) -> None:
-        self._end_unstarted(attempt, runner.release(attempt, reason, delay_ms=delay_ms))
+        self._end_unstarted(attempt, settlements.release(attempt, reason, delay_ms=delay_ms))
 
     def _end_unstarted(self, attempt: Attempt, ending: AttemptResult) -> None:
         self._runner.end_unstarted(attempt, ending)
@@ -217,13 +241,15 @@ class Dispatcher:
             _log.warning("job_not_known: no handler for %s/%s, returning the job to the queue", *name)
 
     def _check(self) -> None:
-        """Check for a blocked handler loop and stale prefetched jobs. This runs periodically while jobs are active."""
+        """Check the handlers, prefetched jobs and recycling limits. This runs periodically while jobs are active."""
         self._timer = None
-        if not self.running():
-            return
         now = self._clock.monotonic()
+        self.hung.check(now)
+        self._recycle_if_due()
         # A handler that blocks the loop must not delay the settlements of jobs that have already finished.
         self._session.schedule_flush()
+        if not self.running() and not self._is_recycling:
+            return
         if self._handlers.loop is not self._io.loop:
             self.watchdog.check(now)
         for slots in self._pools.values():
@@ -232,11 +258,21 @@ class Dispatcher:
                     self._release(attempt, "the worker had no free slot for this prefetched job")
         self._timer = self._clock.call_later(CHECK_EVERY_S, self._check)
 
+    def _recycle_if_due(self) -> None:
+        if not self._is_recycling and (reason := self._recycling.reason()):
+            _log.info("worker_recycling: %s. It will exit when its running jobs have finished.", reason)
+            self._is_recycling = True
+            self._session.drain()
+        # The grace period starts only once the worker is idle, so recycling never interrupts a long job.
+        if self._is_recycling and not len(self._session.leases):
+            self.shut_down(self._grace_s)
+
     def _finish(self, error: Exception | None) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         self._handlers.stop()
+        self._option_check.stop()
         if self.finished.done():
             return
         if error is not None:

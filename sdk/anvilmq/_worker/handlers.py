@@ -21,7 +21,8 @@ from typing import Any, cast
 from anvilmq._attempts import Attempt
 from anvilmq._protocols import RunnableJob
 from anvilmq._transport.iothread import Mailbox
-from anvilmq._worker.runner import Runner
+from anvilmq._worker.isolation.routing import IsolatedJob
+from anvilmq._worker.runner import RunElsewhere, Runner
 
 
 class Handlers:
@@ -31,7 +32,10 @@ class Handlers:
     each one would cause constant contention for the GIL.
     """
 
-    def __init__(self, runner: Runner, notify_finished: Callable[[], None]) -> None:
+    def __init__(
+        self, runner: Runner, notify_finished: Callable[[], None], run_isolated: RunElsewhere | None = None
+    ) -> None:
+        self._run_isolated = run_isolated
         self.loop = asyncio.get_running_loop()
         self._runner = runner
         self._notify_finished = notify_finished
@@ -55,7 +59,7 @@ class Handlers:
     def interrupt(self, attempt: Attempt) -> None:
         """Cancel an async handler. A sync handler must poll `Job.check` instead."""
         if attempt.definition.is_async:
-            self._mailbox.post(functools.partial(self._cancel, attempt))
+            self._mailbox.post(attempt.cancel_task)
 
     def post(self, call: Callable[[], None]) -> None:
         """Schedule a callback on the handler loop."""
@@ -63,8 +67,18 @@ class Handlers:
 
     def stack(self) -> str:
         """Return the current stack trace of the handler loop's thread."""
-        frame = sys._current_frames().get(self._thread_id)  # noqa: SLF001 - a documented API
-        return "".join(traceback.format_stack(frame)) if frame else "the handler thread has exited\n"
+        return _thread_stack(self._thread_id)
+
+    def stack_of(self, attempt: Attempt) -> str:
+        """Return the stack trace of a running attempt."""
+        awaiting: Any = attempt.coroutine
+        if awaiting is None or awaiting.cr_running:
+            return _thread_stack(attempt.thread_id or self._thread_id)
+        frames = []
+        while (frame := getattr(awaiting, "cr_frame", None)) is not None:
+            frames.append((frame, frame.f_lineno))
+            awaiting = awaiting.cr_await
+        return "".join(traceback.StackSummary.extract(frames).format())
 
     def stop(self) -> None:
         """Stop idle threads. Busy threads exit when their handler returns."""
@@ -93,11 +107,11 @@ class Handlers:
         task = cast("asyncio.Task[None]", asyncio.current_task())
         waiting = self._run_until_suspended(iter(attempts), task, shared_task=shared_task)
         if waiting is not None:
-            self._on_finished(await waiting)
+            await waiting
 
     def _run_until_suspended(
         self, attempts: Iterator[Attempt], task: asyncio.Task[None], *, shared_task: bool
-    ) -> Awaitable[Attempt | None] | None:
+    ) -> Awaitable[None] | None:
         """Run attempts until one suspends, and return an awaitable that resumes it."""
         run, new_context = self._runner.run, self._context.copy
         # Flushing at the end of this call saves a loop iteration.
@@ -120,8 +134,8 @@ class Handlers:
                     continue
                 self._suspending.add(attempt.definition)
                 # The loop holds only weak references to tasks, so the attempt keeps this one alive.
-                attempt.task = task
-                return _resume(context, coroutine, waits_for)
+                attempt.task, attempt.coroutine = task, coroutine
+                return _resume(context, coroutine, waits_for, self._on_finished)
             return None
         finally:
             self._start_separately(attempts)
@@ -147,14 +161,13 @@ class Handlers:
             self._start_in_threads(attempts)
             self._start([attempt for attempt in attempts if attempt.definition.is_async])
 
-    def _cancel(self, attempt: Attempt) -> None:
-        # An attempt without a task has not started yet, and checks for an interrupt when it does.
-        if attempt.task is not None and not attempt.task.done():
-            attempt.task.cancel(attempt.cause_text or attempt.cause)
-
     def _run_sync(self, attempt: Attempt) -> Attempt | None:
         """Run a sync handler and return the next attempt for this thread, if any."""
-        successor = self._context.copy().run(self._runner.run_sync, attempt)
+        attempt.thread_id, context = threading.get_ident(), self._context.copy()
+        if self._run_isolated is not None and isinstance(attempt.definition, IsolatedJob):
+            successor = context.run(self._runner.run_isolated, attempt, self._run_isolated, self._notify_finished)
+        else:
+            successor = context.run(self._runner.run_sync, attempt)
         self._notify_finished()
         if successor is None or not successor.definition.is_async:
             return successor
@@ -162,24 +175,29 @@ class Handlers:
         return None
 
 
+def _thread_stack(thread_id: int) -> str:
+    frame = sys._current_frames().get(thread_id)  # noqa: SLF001 - a documented API
+    return "".join(traceback.format_stack(frame)) if frame else "the handler thread has exited\n"
+
+
 @types.coroutine
 def _resume(
-    context: contextvars.Context, coroutine: Coroutine[Any, Any, Attempt | None], waits_for: object
-) -> Generator[Any, Any, Attempt | None]:
+    context: contextvars.Context,
+    coroutine: Coroutine[Any, Any, Attempt | None],
+    waits_for: object,
+    on_finished: Callable[[Attempt | None], None],
+) -> Generator[Any, Any, None]:
     """Drive a suspended coroutine to completion in its own context, as a task would."""
     try:
         while True:
             try:
                 sent = yield waits_for
-            except GeneratorExit:
-                context.run(coroutine.close)
-                raise
             except BaseException as error:  # noqa: BLE001 - forwarded to the handler
                 waits_for = context.run(coroutine.throw, error)
             else:
                 waits_for = context.run(coroutine.send, sent)
     except StopIteration as end:
-        return cast("Attempt | None", end.value)
+        on_finished(end.value)
 
 
 class _Threads:

@@ -19,7 +19,6 @@ class Lifespan:
         self._startup = startup
         self._shutdown = shutdown
         self._started = False
-        self._stopping = asyncio.Lock()
 
     async def start(self) -> None:
         if not self._started:
@@ -29,9 +28,7 @@ class Lifespan:
 
     async def stop(self) -> None:
         """Run the shutdown hooks in reverse order, provided that startup succeeded."""
-        async with self._stopping:
-            if not self._started:
-                return
+        if self._started:
             self._started = False
             for hook in reversed(self._shutdown):
                 try:

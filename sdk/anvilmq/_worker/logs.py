@@ -34,7 +34,9 @@ class AttemptLog:
         if ending is DONE:
             return
         if ending.settlement is None:
-            _log.warning("attempt_interrupted: %s: %s", _name(attempt), attempt.cause, extra=_fields(attempt))
+            _log.warning(
+                "attempt_interrupted: %s: %s", attempt_name(attempt), attempt.cause, extra=attempt_fields(attempt)
+            )
         elif ending.settlement.outcome == wire.SETTLE_OUTCOME_FAIL:
             log_failure(attempt, ending, ending.settlement.error)
 
@@ -43,21 +45,23 @@ def log_failure(attempt: Attempt, ending: AttemptResult, error: types.JobError) 
     """Log a failed attempt. Include the traceback only if the job will not be retried."""
     _log.log(
         logging.ERROR if ending.is_final else logging.WARNING,
-        "attempt_failed: %s%s: %s: %s",
-        _name(attempt),
+        "attempt_failed: %s%s: %s: %s%s",
+        attempt_name(attempt),
         ", will not be retried" if ending.is_final else "",
         error.type,
         error.message,
+        # An exception in a child process reaches the worker only as text.
+        f"\n{error.stack}" if ending.is_final and ending.error is None else "",
         exc_info=ending.error if ending.is_final else None,
-        extra=_fields(attempt) | {"err_type": error.type},
+        extra=attempt_fields(attempt) | {"err_type": error.type},
     )
 
 
-def _name(attempt: Attempt) -> str:
+def attempt_name(attempt: Attempt) -> str:
     delivery = attempt.delivery
     return f"job {attempt.job_id} ({delivery.queue}/{delivery.name}), attempt {delivery.attempt} of {delivery.max_attempts}"
 
 
-def _fields(attempt: Attempt) -> dict[str, object]:
+def attempt_fields(attempt: Attempt) -> dict[str, object]:
     delivery = attempt.delivery
     return {"job_id": attempt.job_id, "job_name": delivery.name, "queue": delivery.queue, "attempt": delivery.attempt}

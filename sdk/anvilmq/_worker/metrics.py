@@ -37,6 +37,7 @@ class Metrics:
         reconnects: MetricReader,
         leases_lost: MetricReader,
         adds_pending: MetricReader,
+        hung_handlers: MetricReader = int,
     ) -> None:
         self._counters = {
             "worker_loop_stalls": (
@@ -47,6 +48,7 @@ class Metrics:
             "worker_leases_lost": ("Number of leases lost before the attempt was settled.", leases_lost),
         }
         self._adds_pending = adds_pending
+        self._hung_handlers = hung_handlers
         self._lock = threading.Lock()
         self._runs: dict[str, _Histogram] = {}
 
@@ -81,6 +83,11 @@ class Metrics:
         yield runs
         for name, (description, read) in self._counters.items():
             yield CounterMetricFamily(f"anvilmq_{name}", description, value=read())
+        yield GaugeMetricFamily(
+            "anvilmq_worker_hung_handlers",
+            "Number of handlers that are still running after a timeout or a lost lease.",
+            self._hung_handlers(),
+        )
         yield GaugeMetricFamily(
             "anvilmq_worker_adds_pending",
             "Number of added jobs that the broker has not yet acknowledged.",

@@ -18,9 +18,15 @@ _METRICS: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 
 class HttpServer:
-    """A minimal HTTP server. After `start`, `address` contains the port that was bound."""
+    """A minimal HTTP server. After `start`, `address` contains the port that was bound.
 
-    def __init__(self, address: str, *, ready: Callable[[], bool], metrics: Callable[[], bytes]) -> None:
+    The liveness probe fails while `problem` returns a non-empty string.
+    """
+
+    def __init__(
+        self, address: str, *, ready: Callable[[], bool], metrics: Callable[[], bytes], problem: Callable[[], str] = str
+    ) -> None:
+        self._problem = problem
         self.address = address
         self._host, self._port = _split(address)
         self._ready = ready
@@ -61,6 +67,8 @@ class HttpServer:
         if method not in {b"GET", b"HEAD"}:
             return _response("405 Method Not Allowed", b"GET and HEAD only\n")
         match path:
+            case b"/healthz" if problem := self._problem():
+                response = _response("503 Service Unavailable", f"{problem}\n".encode())
             case b"/healthz":
                 response = _response("200 OK", b"ok\n")
             case b"/readyz" if self._ready():

@@ -6,26 +6,27 @@ import asyncio
 import contextlib
 import inspect
 import logging
+import os
 import traceback
 from collections.abc import Callable, Sequence
-from typing import Final, Protocol, cast
+from typing import Final, NoReturn, Protocol
 
-from anvilmq import _codec, context, errors, outcomes
+from anvilmq import _codec, context, errors
 from anvilmq._attempts import DONE, Attempt, AttemptResult
 from anvilmq._protocols import RunnableJob
-from anvilmq._worker import logs
-from anvilmq._worker.outbox import PendingSettlement
+from anvilmq._worker.settlements import from_exception, interrupted
+from anvilmq._worker.signals import FORKS
 from anvilmq.context import Job
 from anvilmq.middleware import Middleware
-from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
 _log = logging.getLogger("anvilmq.worker")
 
-MAX_TYPE_BYTES: Final = 255
-MAX_MESSAGE_BYTES: Final = 4 << 10
-MAX_STACK_BYTES: Final = 32 << 10
-MAX_REASON_BYTES: Final = 1 << 10
+MAX_SENDABLE_BYTES: Final = 3 << 20
+"""The broker rejects oversized results itself, but a result that does not fit in a frame would end the session."""
+
+RunElsewhere = Callable[[Attempt, Callable[[AttemptResult], None]], None]
+"""Runs an attempt outside this process and passes its outcome to the callback."""
 
 
 class Observer(Protocol):
@@ -34,7 +35,7 @@ class Observer(Protocol):
     def ended(self, attempt: Attempt, ending: AttemptResult, run_s: float | None) -> None:
         """Handle a finished attempt.
 
-        This runs in the handler's thread and must not raise. `run_s` is the handler's run time in seconds, or None if
+        This runs in the handler's thread. Exceptions are logged. `run_s` is the handler's run time in seconds, or None if
         it never started.
         """
 
@@ -52,6 +53,7 @@ class Runner:
         middleware: Sequence[Middleware] = (),
     ) -> None:
         self._middleware = middleware
+        self._fork_depth = FORKS.depth
         self._codec = codec
         self._settle = settle
         self._observers = tuple(observers)
@@ -67,11 +69,10 @@ class Runner:
                 ending = await self._call_with_middleware(attempt, job)
             else:
                 ending = self._returned(attempt, await attempt.definition.fn(job, self._decode(attempt)))
-        except GeneratorExit:
-            # The event loop is being destroyed, so no settlement can be sent.
-            raise
-        except BaseException as error:  # noqa: BLE001 - every handler exception is an outcome
-            ending = self._raised(attempt, error)
+        except BaseException as error:
+            if type(error) is GeneratorExit and _is_being_destroyed(attempt):
+                raise  # The event loop is gone, so no settlement can be sent.
+            ending = from_exception(attempt, error)
         return self._end(attempt, ending)
 
     def run_sync(self, attempt: Attempt) -> Attempt | None:
@@ -85,8 +86,20 @@ class Runner:
             else:
                 ending = self._returned(attempt, attempt.definition.fn(job, self._decode(attempt)))
         except BaseException as error:  # noqa: BLE001 - every handler exception is an outcome
-            ending = self._raised(attempt, error)
+            ending = from_exception(attempt, error)
         return self._end(attempt, ending)
+
+    def run_isolated(self, attempt: Attempt, run: RunElsewhere, flush: Callable[[], None]) -> Attempt | None:
+        """Run a handler in a child process and return the attempt that takes over its slot, if any."""
+        if self._begin(attempt) is None:
+            return self._end(attempt, interrupted(attempt))
+
+        def report(ending: AttemptResult) -> None:
+            self._report(attempt, ending, self._monotonic() - attempt.started_at)
+            flush()
+
+        run(attempt, report)
+        return attempt.slots.free(attempt, self._monotonic() - attempt.started_at)
 
     def end_unstarted(self, attempt: Attempt, ending: AttemptResult) -> None:
         """Finish an attempt that never received a slot."""
@@ -138,7 +151,11 @@ class Runner:
             raise TypeError(_unawaited_message(attempt.definition))
         try:
             result, content_type = _codec.encode(value, self._codec)
-        except errors.PayloadInvalid as error:
+            if len(result) > MAX_SENDABLE_BYTES:
+                raise errors.PayloadTooLarge(
+                    f"the result is {len(result)} bytes. Store it elsewhere and return a reference."
+                )
+        except (errors.PayloadInvalid, errors.PayloadTooLarge) as error:
             attempt.codec_error = error
             raise
         settlement = wire.Settlement(
@@ -150,23 +167,9 @@ class Runner:
         )
         return AttemptResult(settlement, size=len(result), is_final=True)
 
-    def _raised(self, attempt: Attempt, error: BaseException) -> AttemptResult:
-        """Map an exception to an outcome. A lost lease takes precedence over any exception."""
-        cause = attempt.cause
-        if cause is not None and cause.lease_is_dead:
-            return AttemptResult(None, error=error)
-        if isinstance(error, asyncio.CancelledError) and cause is not None:
-            return interrupted(attempt, error)
-        if isinstance(error, outcomes.Retry):
-            return fail(attempt, error, retry_after_ms=error.after_ms)
-        if isinstance(error, outcomes.Release):
-            return release(attempt, error.reason, delay_ms=error.delay_ms, error=error)
-        if isinstance(error, outcomes.AwaitChildren):
-            return await_children(attempt, error)
-        final = error is attempt.codec_error or isinstance(error, (outcomes.Fail, *attempt.definition.no_retry_on))
-        return fail(attempt, error, non_retryable=final)
-
     def _end(self, attempt: Attempt, ending: AttemptResult) -> Attempt | None:
+        if FORKS.depth != self._fork_depth:
+            _exit_forked_process(ending.error)
         run_s = self._monotonic() - attempt.started_at if attempt.started_at else None
         # Free the slot first, so that the frame with the settlement also requests the next job.
         successor = attempt.slots.free(attempt, run_s)
@@ -174,84 +177,29 @@ class Runner:
         return successor
 
     def _report(self, attempt: Attempt, ending: AttemptResult, run_s: float | None) -> None:
+        attempt.finished = True
         self._settle(attempt, ending)
         for observer in self._observers:
-            observer.ended(attempt, ending, run_s)
+            try:
+                observer.ended(attempt, ending, run_s)
+            except BaseException:  # noqa: BLE001 - the slot's next attempt must still start
+                with contextlib.suppress(BaseException):  # Logging may be what has failed.
+                    _log.exception("observer_failed: %s", type(observer).__name__)
 
 
-def interrupted(attempt: Attempt, error: BaseException | None = None) -> AttemptResult:
-    """Release an interrupted job if its lease is still valid. The broker keeps a cancelled job cancelled."""
-    if attempt.cause is None or attempt.cause.lease_is_dead:
-        return AttemptResult(None, error=error)
-    return release(attempt, attempt.cause_text or str(attempt.cause), error=error)
+def _is_being_destroyed(attempt: Attempt) -> bool:
+    """Return whether the attempt's coroutine is being closed from outside its task."""
+    return attempt.task is not None and asyncio.current_task(attempt.task.get_loop()) is not attempt.task
 
 
-def release(attempt: Attempt, reason: str, *, delay_ms: int = 0, error: BaseException | None = None) -> AttemptResult:
-    settlement = wire.Settlement(
-        job_id=attempt.job_id,
-        lease_token=attempt.token,
-        outcome=wire.SETTLE_OUTCOME_RELEASE,
-        delay_ms=delay_ms,
-        reason=_truncate(reason, MAX_REASON_BYTES),
-    )
-    return AttemptResult(settlement, size=MAX_REASON_BYTES, error=error)
-
-
-def await_children(attempt: Attempt, error: BaseException) -> AttemptResult:
-    settlement = wire.Settlement(
-        job_id=attempt.job_id, lease_token=attempt.token, outcome=wire.SETTLE_OUTCOME_AWAIT_CHILDREN
-    )
-    return AttemptResult(settlement, error=error)
-
-
-def fail(
-    attempt: Attempt, error: BaseException, *, non_retryable: bool = False, retry_after_ms: int | None = None
-) -> AttemptResult:
-    described = describe(error)
-    settlement = wire.Settlement(
-        job_id=attempt.job_id,
-        lease_token=attempt.token,
-        outcome=wire.SETTLE_OUTCOME_FAIL,
-        error=described,
-        non_retryable=non_retryable,
-        retry_after_ms=retry_after_ms,
-    )
-    is_final = non_retryable or attempt.delivery.attempt >= attempt.delivery.max_attempts
-    return AttemptResult(settlement, size=described.ByteSize(), error=error, is_final=is_final)
-
-
-def replace_rejected(rejected: PendingSettlement, error: types.ItemError) -> tuple[wire.Settlement, int] | None:
-    """Return a permanent failure, and its size, to send in place of a rejected settlement.
-
-    The lease is still valid, so the job would otherwise stall. Return None if the rejected settlement was itself a
-    failure.
-    """
-    if rejected.settlement.outcome == wire.SETTLE_OUTCOME_FAIL:
-        _log.error("failure_refused: %s: %s", error.reason, error.message, extra={"job_id": rejected.lease.job_id})
-        return None
-    # The broker's message refers to the gRPC API. The SDK's default message gives the remedy in Python.
-    pending = error.reason == errors.ChildrenPending.reason
-    ending = fail(
-        rejected.lease.owner, errors.ChildrenPending() if pending else errors.from_item_error(error), non_retryable=True
-    )
-    settlement = cast("wire.Settlement", ending.settlement)
-    # Observers have already been notified of this attempt, so log the failure directly.
-    logs.log_failure(rejected.lease.owner, ending, settlement.error)
-    return settlement, ending.size
-
-
-def describe(error: BaseException) -> types.JobError:
-    """Convert an exception to a `JobError`, truncated to the broker's limits."""
-    kind = type(error)
-    name = kind.__qualname__ if kind.__module__ in {"builtins", "anvilmq.outcomes"} else _full_name(kind)
-    # Skip the runner's own stack frame.
-    stack = error.__traceback__ and error.__traceback__.tb_next
-    text = "".join(traceback.format_exception(kind, error, stack))
-    return types.JobError(
-        type=_truncate(name, MAX_TYPE_BYTES),
-        message=_truncate(_safe_str(error), MAX_MESSAGE_BYTES),
-        stack=_sanitize(text).encode()[-MAX_STACK_BYTES:].decode(errors="ignore"),
-    )
+def _exit_forked_process(error: BaseException | None) -> NoReturn:
+    """End a process that a handler forked, which would otherwise continue as a copy of the worker."""
+    code = error.code if isinstance(error, SystemExit) else error
+    try:
+        if error is not None and not isinstance(error, SystemExit):
+            traceback.print_exception(error)
+    finally:
+        os._exit(code & 0xFF if isinstance(code, int) else int(code is not None))
 
 
 def _unawaited_message(definition: RunnableJob) -> str:
@@ -261,23 +209,3 @@ def _unawaited_message(definition: RunnableJob) -> str:
         f"{definition.name} is a sync handler but returned a coroutine. Define it with `async def` and await"
         " the call, or use a blocking method such as `add_sync`."
     )
-
-
-def _safe_str(error: BaseException) -> str:
-    try:
-        return str(error)
-    except Exception:  # noqa: BLE001 - a broken __str__ must not prevent the settlement
-        return "<exception str() failed>"
-
-
-def _full_name(kind: type) -> str:
-    return f"{kind.__module__}.{kind.__qualname__}"
-
-
-def _truncate(text: str, size: int) -> str:
-    return _sanitize(text).encode()[:size].decode(errors="ignore")
-
-
-def _sanitize(text: str) -> str:
-    # The broker rejects NUL characters, and UTF-8 cannot encode lone surrogates.
-    return text.replace("\0", "\ufffd").encode(errors="replace").decode()

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from anvilmq._codec import Codec
 from anvilmq._producer.client import Client
+from anvilmq._protocols import RunnableJob
+from anvilmq._transport.iothread import Reply
 from anvilmq._worker.dispatcher import Dispatcher
+from anvilmq._worker.handler_options import OptionCheck, declare_limits
 from anvilmq._worker.handlers import Handlers
 from anvilmq._worker.logs import AttemptLog
 from anvilmq._worker.metrics import Metrics
 from anvilmq._worker.pools import Slots
 from anvilmq._worker.probes import HttpServer
-from anvilmq._worker.runner import Observer, Runner
+from anvilmq._worker.recycling import Recycling
+from anvilmq._worker.runner import Observer, RunElsewhere, Runner
 from anvilmq._worker.session import Session
 from anvilmq.jobs import Registry
 from anvilmq.middleware import Middleware
@@ -35,10 +39,22 @@ class WorkerRuntime:
         http: str | None,
         observers: Sequence[Observer],
         middleware: Sequence[Middleware],
+        find: Callable[[str, str], RunnableJob | None],
+        run_isolated: RunElsewhere | None,
+        recycling: Recycling,
+        max_hung: int,
     ) -> None:
         self._io = client.io
         self._grace_s = grace_s
-        self.dispatcher = Dispatcher(io=client.io, registry=registry, pools=pools)
+        self._started = self._drain_requested = False
+        self.dispatcher = Dispatcher(
+            io=client.io,
+            find=find,
+            pools=pools,
+            option_check=OptionCheck(client, registry),
+            recycling=recycling,
+            max_hung=max_hung,
+        )
         self.session = Session(
             io=client.io,
             connect=client.connect,
@@ -46,12 +62,15 @@ class WorkerRuntime:
             pools=pools,
             listener=self.dispatcher,
             rng=client.rng,
+            handler_limits={pool.pool_id: declare_limits(registry, pool.queues) for pool in pools},
+            jobs_left=lambda: recycling.jobs_left,
         )
         self.metrics = Metrics(
             loop_stalls=lambda: self.dispatcher.watchdog.stalls,
             reconnects=lambda: self.session.reconnect.reconnects,
             leases_lost=lambda: self.session.leases_lost,
             adds_pending=lambda: client.adds.pending,
+            hung_handlers=lambda: self.dispatcher.hung.count(),  # noqa: PLW0108 - the attribute is set at start
         )
         self._runner = Runner(
             codec=codec,
@@ -60,11 +79,13 @@ class WorkerRuntime:
             monotonic=client.clock.monotonic,
             middleware=middleware,
         )
-        self._handlers = Handlers(self._runner, self.dispatcher.ended)
-        self.http = HttpServer(http, ready=self._is_ready, metrics=self.metrics.text) if http else None
+        self._handlers = Handlers(self._runner, self.dispatcher.ended, run_isolated)
+        self.http = (
+            HttpServer(http, ready=self._is_ready, metrics=self.metrics.text, problem=self._problem) if http else None
+        )
 
-    async def start(self) -> None:
-        await self._io.run(self._start)
+    def start(self) -> Reply[None]:
+        return self._io.run(self._start)
 
     async def shut_down(self, grace_s: float | None) -> None:
         """Start a graceful shutdown if none is in progress, and wait for it to finish."""
@@ -78,6 +99,9 @@ class WorkerRuntime:
         if self.http is not None:
             await self.http.start()
         self.dispatcher.start(self.session, self._runner, self._handlers, self._grace_s)
+        self._started = True
+        if self._drain_requested:
+            self._drain()
 
     async def _shut_down(self, grace_s: float) -> None:
         shutdown = self.dispatcher.shut_down(grace_s)
@@ -87,10 +111,15 @@ class WorkerRuntime:
         await asyncio.shield(shutdown)
 
     def _drain(self) -> None:
-        if self.dispatcher.is_shutting_down:
+        if not self._started:
+            self._drain_requested = True
+        elif self.dispatcher.is_shutting_down:
             self.dispatcher.force_shutdown()
         else:
             self.dispatcher.shut_down(self._grace_s)
+
+    def _problem(self) -> str:
+        return self.dispatcher.hung.problem()
 
     def _is_ready(self) -> bool:
         return self.session.ready and not self.dispatcher.is_shutting_down

@@ -7,7 +7,7 @@ import logging
 import math
 import random
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
 from typing import Final, Protocol, cast
 
@@ -22,6 +22,7 @@ from anvilmq._worker.leases import Lease, LeaseTable
 from anvilmq._worker.outbox import Outbox, PendingSettlement
 from anvilmq._worker.pools import Slots
 from anvilmq._worker.reconnect import Reconnect
+from anvilmq._worker.watchdog import Pauses
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
@@ -93,7 +94,11 @@ class Session:
         pools: Sequence[Slots],
         listener: Listener,
         rng: Callable[[], float] = random.random,
+        handler_limits: Mapping[int, Sequence[wire.HandlerLimits]] | None = None,
+        jobs_left: Callable[[], int | None] = lambda: None,
     ) -> None:
+        self._handler_limits = handler_limits or {}
+        self._jobs_left = jobs_left
         self.reconnect = Reconnect(rng)
         self.leases_lost = 0
         self.leases: LeaseTable[Attempt] = LeaseTable()
@@ -113,6 +118,7 @@ class Session:
         self._postponed: set[Timer] = set()
         self._timer: Timer | None = None
         self._timer_at = 0.0
+        self._pauses = Pauses()
         self._task: asyncio.Task[None] | None = None
         self._drained = asyncio.Event()
         self._all_settled = asyncio.Event()
@@ -248,7 +254,12 @@ class Session:
         frame.open.max_frame_bytes = MAX_FRAME_BYTES
         for slots in self._pools.values():
             slots.open_credit = 0
-            frame.open.pools.add(id=slots.pool_id, queues=slots.queues, concurrency=slots.slots)
+            frame.open.pools.add(
+                id=slots.pool_id,
+                queues=slots.queues,
+                concurrency=slots.slots,
+                handlers=self._handler_limits.get(slots.pool_id),
+            )
         for lease in self.leases.held():
             frame.open.resume.add(job_id=lease.job_id, lease_token=lease.token)
         return frame
@@ -256,9 +267,13 @@ class Session:
     def _credits(self) -> list[wire.Credit]:
         if self._outbox.draining:
             return []
-        grants = []
+        grants, jobs_left = [], self._jobs_left()
         for slots in self._pools.values():
-            if missing := slots.missing_credit(self.round_trip_s):
+            missing = slots.missing_credit(self.round_trip_s)
+            if jobs_left is not None:
+                # Each pool can use the whole allowance, because an idle pool would otherwise hold on to its share.
+                missing = min(missing, jobs_left - slots.open_credit)
+            if missing > 0:
                 slots.open_credit += missing
                 grants.append(wire.Credit(pool=slots.pool_id, jobs=missing))
         return grants
@@ -330,7 +345,7 @@ class Session:
             self._settle_later(pending, error.retry_after_ms / 1000)
             return
         if error.reason == errors.LeaseLost.reason:
-            self.leases_lost += 1
+            self._record_lost(pending.lease)
             _log.warning(
                 "settlement_came_too_late: the lease on job %s was already lost",
                 pending.lease.job_id,
@@ -363,8 +378,15 @@ class Session:
         if cause.lease_is_dead:
             self.leases.drop(lease.token)
             self._outbox.forget(lease.token)
-            self.leases_lost += cause is Cause.LEASE_LOST
+            if cause is Cause.LEASE_LOST:
+                self._record_lost(lease)
         self._listener.on_interrupt(lease.owner, cause, text)
+
+    def _record_lost(self, lease: Lease[Attempt]) -> None:
+        self.leases_lost += 1
+        if self._timer is not None:
+            self._pauses.record(self._timer_at, self._clock.monotonic())
+        self._pauses.explain_loss(lease)
 
     def _on_go_away(self, stream: _StreamState, go_away: wire.WorkResponse.GoAway) -> None:
         if go_away.drain:
@@ -424,6 +446,7 @@ class Session:
         self._timer = None
         self._drain_inbox()
         now = self._clock.monotonic()
+        self._pauses.record(self._timer_at, now)
         stream = self._stream
         self._sweep(stream, now)
         if stream is not None and now >= stream.ping_at:

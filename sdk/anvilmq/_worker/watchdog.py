@@ -1,4 +1,4 @@
-"""Detects an async handler that blocks the event loop."""
+"""Detects handlers that block the event loop or the whole process."""
 
 from __future__ import annotations
 
@@ -6,9 +6,14 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
+from anvilmq._attempts import Attempt
+from anvilmq._worker import logs
+from anvilmq._worker.leases import RENEW_AT, Lease
+
 _log = logging.getLogger("anvilmq.worker")
 
 BLOCKED_AFTER_S: Final = 5.0
+MIN_PAUSE_S: Final = 0.3
 
 
 class Watchdog:
@@ -21,6 +26,10 @@ class Watchdog:
         self._stack = stack
         self._pinged_at: float | None = None
         self._reported = False
+
+    @property
+    def is_blocked(self) -> bool:
+        return self._reported
 
     def check(self, now: float) -> None:
         """Check the loop. Call this about once per second. Each blockage is logged once."""
@@ -38,3 +47,26 @@ class Watchdog:
 
     def _pong(self) -> None:
         self._pinged_at, self._reported = None, False
+
+
+class Pauses:
+    """Remembers the latest period in which the I/O thread could not run, to explain the leases lost during it."""
+
+    def __init__(self) -> None:
+        self._duration_s = 0.0
+        self._ended_at = 0.0
+
+    def record(self, timer_due_at: float, now: float) -> None:
+        if now - timer_due_at > MIN_PAUSE_S:
+            self._duration_s, self._ended_at = now - timer_due_at, now
+
+    def explain_loss(self, lease: Lease[Attempt]) -> None:
+        renewed_at = lease.expires_at - lease.lease_s
+        if self._ended_at >= renewed_at and self._duration_s > lease.lease_s * RENEW_AT:
+            _log.error(
+                "lease_renewal_blocked: %s lost its lease because the worker could not run for at least %.1f s. If a"
+                ' handler holds the GIL in a long C call, set isolation="process" on it, or use a longer lease.',
+                logs.attempt_name(lease.owner),
+                self._duration_s,
+                extra=logs.attempt_fields(lease.owner),
+            )

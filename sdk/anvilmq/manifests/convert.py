@@ -139,7 +139,7 @@ def _job(job: specs.JobTemplate, encode: JsonEncoder) -> types_pb2.JobSpec:
     )
 
 
-def _policy(job: specs.JobPolicy, **other_fields: int | None) -> types_pb2.JobPolicy:
+def _policy(job: specs.JobPolicy, **other_fields: Any) -> types_pb2.JobPolicy:
     return types_pb2.JobPolicy(
         max_attempts=job.max_attempts,
         backoff=_backoff(job.backoff) if job.backoff else None,

@@ -181,7 +181,7 @@ async def test_closed_handler_cleans_up_in_its_own_context(harness: HandlersHarn
 
     (attempt,) = harness.attempts(waiter, "a")
     await harness.run(attempt)
-    task, attempt.task = attempt.task, None
+    task = attempt.task
     assert task is not None
     cast("Any", task.get_coro()).close()
     assert cleaned == [True]

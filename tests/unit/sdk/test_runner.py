@@ -15,7 +15,8 @@ from anvilmq import outcomes
 from anvilmq._attempts import Attempt, AttemptResult, Cause
 from anvilmq._worker.outbox import PendingSettlement
 from anvilmq._worker.pools import Slots
-from anvilmq._worker.runner import Runner, replace_rejected
+from anvilmq._worker.runner import Runner
+from anvilmq._worker.settlements import replace_rejected
 from anvilmq.context import Interrupted, Job, current_job
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire

@@ -10,6 +10,8 @@ from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.queues.retention import QueueRules
 
 DEFAULT: Final = commands.Policy()
+QUEUE_DEFAULT: Final = -1
+"""As a patch's attempt limit or timeout, this selects the queue's default even if the handler has its own."""
 
 
 def merge(patch: commands.PolicyPatch | None, queue: commands.PolicyPatch | None) -> commands.Policy:
@@ -24,12 +26,39 @@ def merge(patch: commands.PolicyPatch | None, queue: commands.PolicyPatch | None
         for source in (queue, patch)
         if source is not None
         for name in commands.PolicyPatch.__struct_fields__
-        if (value := getattr(source, name)) is not None
+        if (value := getattr(source, name)) is not None and value != QUEUE_DEFAULT
     }
-    merged = commands.Policy(**values)
-    if merged.max_starts < merged.max_attempts:
-        merged = replace(merged, max_starts=merged.max_attempts)
-    return merged
+    return _finalize(
+        commands.Policy(**values),
+        own_attempts=patch is not None and patch.max_attempts is not None,
+        own_timeout=patch is not None and patch.attempt_timeout_ms is not None,
+    )
+
+
+def with_handler_limits(policy: commands.Policy, limits: commands.HandlerLimits, attempt: int) -> commands.Policy:
+    """Apply the handler's limits wherever the job set none (rule 1.15). The current attempt is always allowed."""
+    own_attempts, own_timeout = policy.own_max_attempts, policy.own_attempt_timeout
+    if own_attempts is None:
+        own_attempts = policy.max_attempts != DEFAULT.max_attempts
+    if own_timeout is None:
+        own_timeout = policy.attempt_timeout_ms != DEFAULT.attempt_timeout_ms
+    if not own_attempts and limits.max_attempts is not None:
+        policy = replace(policy, max_attempts=max(limits.max_attempts, attempt))
+    if not own_timeout and limits.attempt_timeout_ms is not None:
+        policy = replace(policy, attempt_timeout_ms=limits.attempt_timeout_ms)
+    return _finalize(policy, own_attempts=own_attempts, own_timeout=own_timeout)
+
+
+def _finalize(policy: commands.Policy, *, own_attempts: bool, own_timeout: bool) -> commands.Policy:
+    """Allow enough starts for all attempts, and record the source of each limit unless its value implies it."""
+    custom_attempts = policy.max_attempts != DEFAULT.max_attempts
+    custom_timeout = policy.attempt_timeout_ms != DEFAULT.attempt_timeout_ms
+    return replace(
+        policy,
+        max_starts=max(policy.max_starts, policy.max_attempts),
+        own_max_attempts=None if own_attempts == custom_attempts else own_attempts,
+        own_attempt_timeout=None if own_timeout == custom_timeout else own_timeout,
+    )
 
 
 def with_retention(policy: commands.Policy, rules: QueueRules) -> commands.Policy:

@@ -79,6 +79,11 @@ class Policy(Value, frozen=True):
     """A job's effective options, resolved when it was added (rule 9.23).
 
     If a retention field is None, the queue's current retention applies.
+
+    Attributes:
+        own_max_attempts: Whether the job set its own attempt limit. None means that it did if the limit differs from
+            the default, which is also the best guess for jobs that were stored without this information.
+        own_attempt_timeout: The same for the attempt timeout.
     """
 
     max_attempts: int = 3
@@ -90,6 +95,8 @@ class Policy(Value, frozen=True):
     retain_completed_ms: int | None = None
     retain_failed_ms: int | None = None
     receipt_ttl_ms: int = 86_400_000
+    own_max_attempts: bool | None = None
+    own_attempt_timeout: bool | None = None
 
 
 class AttemptRecord(Value, frozen=True):

@@ -21,12 +21,22 @@ class ListWorkers(msgspec.Struct, frozen=True, array_like=True, tag=56):
     allowed: list[str] | None = None
 
 
+class HandlerLimits(Value, frozen=True):
+    """The limits that a worker's handler declares for jobs that set none (rule 1.15)."""
+
+    queue: str
+    name: str
+    max_attempts: int | None = None
+    attempt_timeout_ms: int | None = None
+
+
 class Pool(Value, frozen=True):
     """A group of worker slots that serve the same queues. Pool IDs start at 1."""
 
     id: int
     queues: list[str]
     concurrency: int = 0
+    handlers: list[HandlerLimits] = []
 
 
 class WorkerRecord(Value, frozen=True):

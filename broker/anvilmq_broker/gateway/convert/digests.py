@@ -81,6 +81,7 @@ def _normalizer(field: FieldDescriptor) -> tuple[int, Callable[[Any], Any] | Non
 
 _NORMALIZERS: Final[dict[str, Callable[[Any], Any]]] = {
     "idempotency_mode": lambda _: None,
+    "ignore_handler_limits": lambda _: None,
     "content_type": lambda value: None if value == JSON else value,
     # Tracing headers change on every retry, so they are ignored.
     "headers": lambda value: sorted((key, text) for key, text in value.items() if key not in TRACE_HEADERS) or None,

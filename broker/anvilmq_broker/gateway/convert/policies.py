@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final
 
+from google.protobuf.message import Message
+
 from anvilmq_broker.domain import backoff, commands
+from anvilmq_broker.domain.jobs.policies import QUEUE_DEFAULT
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import proto_enum
 from anvilmq_broker.gateway.errors import invalid
@@ -25,19 +29,27 @@ def parse_policy(policy: types_pb2.JobPolicy) -> commands.PolicyPatch:
 def _parse_encoded(encoded: bytes) -> commands.PolicyPatch:
     # Many jobs share a policy, so each distinct policy is validated only once.
     policy = types_pb2.JobPolicy.FromString(encoded)
-    options = {
-        name: validate.number(getattr(policy, name), f"policy.{name}", low, high)
-        for name, (low, high) in _POLICY_RANGES.items()
-        if policy.HasField(name)
-    }
+    options = parse_numbers(policy, _POLICY_RANGES, "policy")
     max_attempts = options.get("max_attempts", _DEFAULT_MAX_ATTEMPTS)
     if options.get("max_starts", max_attempts) < max_attempts:
         raise invalid("policy.max_starts", f"must be at least max_attempts ({max_attempts})")
+    if policy.ignore_handler_limits:
+        options = dict.fromkeys(HANDLER_LIMITS, QUEUE_DEFAULT) | options
     return commands.PolicyPatch(
         backoff=_parse_backoff(policy.backoff) if policy.HasField("backoff") else None, **options
     )
 
 
+def parse_numbers(message: Message, names: Iterable[str], path: str) -> dict[str, int]:
+    """Validate the named job options, and return those that the message sets."""
+    return {
+        name: validate.number(getattr(message, name), f"{path}.{name}", *_POLICY_RANGES[name])
+        for name in names
+        if message.HasField(name)
+    }
+
+
+HANDLER_LIMITS: Final = ("max_attempts", "attempt_timeout_ms")
 _POLICY_RANGES: Final = {
     "max_attempts": (1, limits.MAX_ATTEMPTS),
     "lease_ms": (limits.MIN_LEASE_MS, limits.MAX_LEASE_MS),
@@ -68,10 +80,11 @@ def _parse_backoff(message: types_pb2.Backoff) -> backoff.Backoff:
 def policy_message(policy: commands.Policy | commands.PolicyPatch) -> types_pb2.JobPolicy:
     # A field that is None stays unset.
     return types_pb2.JobPolicy(
-        max_attempts=policy.max_attempts,
+        max_attempts=None if policy.max_attempts == QUEUE_DEFAULT else policy.max_attempts,
         backoff=None if policy.backoff is None else _backoff_message(policy.backoff),
         lease_ms=policy.lease_ms,
-        attempt_timeout_ms=policy.attempt_timeout_ms,
+        attempt_timeout_ms=None if policy.attempt_timeout_ms == QUEUE_DEFAULT else policy.attempt_timeout_ms,
+        ignore_handler_limits=QUEUE_DEFAULT in (policy.max_attempts, policy.attempt_timeout_ms),
         max_stalled=policy.max_stalled,
         max_starts=policy.max_starts,
         retain_completed_ms=policy.retain_completed_ms,

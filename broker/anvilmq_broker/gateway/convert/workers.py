@@ -6,6 +6,7 @@ from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.auth.tokens import Caller
+from anvilmq_broker.gateway.convert.policies import HANDLER_LIMITS, parse_numbers
 from anvilmq_broker.gateway.errors import too_many_entries
 from anvilmq_proto.v1 import worker_service_pb2
 
@@ -27,7 +28,18 @@ def parse_pool(message: worker_service_pb2.Pool, field: str) -> commands.Pool:
     validate.batch(len(message.queues), f"{field}.queues", limits.MAX_POOL_QUEUES, too_many_entries)
     validate.number(message.concurrency, f"{field}.concurrency", 0, 0x7FFF_FFFF)
     queues = [validate.queue(queue, f"{field}.queues[{index}]") for index, queue in enumerate(message.queues)]
-    return commands.Pool(message.id, queues, message.concurrency)
+    if message.handlers:
+        validate.batch(len(message.handlers), f"{field}.handlers", limits.MAX_POOL_HANDLERS, too_many_entries)
+    handlers = [_parse_handler(handler, f"{field}.handlers[{index}]") for index, handler in enumerate(message.handlers)]
+    return commands.Pool(message.id, queues, message.concurrency, handlers)
+
+
+def _parse_handler(message: worker_service_pb2.HandlerLimits, field: str) -> commands.HandlerLimits:
+    return commands.HandlerLimits(
+        validate.queue(message.queue, f"{field}.queue"),
+        validate.name(message.name, f"{field}.name"),
+        **parse_numbers(message, HANDLER_LIMITS, field),
+    )
 
 
 def worker_message(record: commands.WorkerRecord) -> worker_service_pb2.Worker:

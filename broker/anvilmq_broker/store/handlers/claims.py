@@ -13,7 +13,7 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol, ready_queue, schema
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.db.protocol import Database
-from anvilmq_broker.store.handlers import group_followers, group_gate, queue_limits
+from anvilmq_broker.store.handlers import group_followers, group_gate, queue_limits, suspects
 from anvilmq_broker.store.protocol import Applied, Slot
 from anvilmq_broker.store.ready_queue import BEFORE_FIRST_PRIORITY, NEVER, UNKNOWN
 from anvilmq_broker.store.rows import job_rows
@@ -47,16 +47,24 @@ def _claim_ready(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[p
         group_gate.refresh(tx)
     if not slots or tx.ready_hint(queue) > now:
         return started
-    may_have_followers = False
+    may_have_followers = skip_suspects = False
+    tx.only_suspects_ready.discard(queue.name)
     while len(started) < len(slots) and size < MAX_CLAIMED_BYTES:
         free = slots[len(started) : len(started) + _PAGE_SIZE]
-        heads = [DeliveryRow(*row) for row in tx.db.run("claim_heads", queue.id, above, now, len(free))]
+        rows = tx.db.run("claim_heads", queue.id, above, now, len(free), int(skip_suspects))
+        heads = [DeliveryRow(*row) for row in rows]
         if heads:
             above, is_full = heads[0].priority - 1, len(heads) == len(free)
             if may_have_followers and not is_full:
                 heads += group_followers.find(tx, queue, heads, len(free) - len(heads))
             sizes = list(accumulate([head.size for head in heads], initial=size))
             heads = heads[: bisect_left(sizes, MAX_CLAIMED_BYTES)]
+            if any(head.stalled for head in heads):
+                count, free = suspects.assign(tx, heads, slots[len(started) :])
+                slots = [*slots[: len(started)], *free]
+                if count < len(heads):
+                    # No worker can take the next suspect, so read this priority again without suspects.
+                    heads, skip_suspects, is_full = heads[:count], True, True
             tx.claimed_bytes += sizes[len(heads)] - size
             size = sizes[len(heads)]
             _fetch_large_payloads(tx.db, heads)
@@ -80,6 +88,8 @@ def _claim_ready(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[p
                 above = due - 1
         if first is None:
             tx.set_next_ready_at(queue, earliest)
+            if skip_suspects:
+                tx.only_suspects_ready.add(queue.name)
             return started
     tx.set_next_ready_at(queue, UNKNOWN)
     return started
@@ -143,7 +153,7 @@ def _start(tx: Transaction, queue: Queue, heads: list[DeliveryRow], slots: Seque
         by_claim_id.setdefault(slot.claim_id, {})[token] = f"{number} {worker_id}"
         delivery = row.to_delivery(token, queue.name, nodes.get(number) if nodes else None)
         started.append(protocol.Started(slot, delivery, now + timeout if timeout else 0, row.run_at))
-        if row.flags < schema.OWN_RETENTION:
+        if not row.flags & schema.NO_BULK_COMPLETION:
             running[token] = (
                 number,
                 row.created_ms,

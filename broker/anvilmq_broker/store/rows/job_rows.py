@@ -43,6 +43,10 @@ def job_flags(job: Job) -> int:
         bits |= schema.OWN_RETENTION
     if job.deduplication is not None:
         bits |= schema.DEDUPLICATED | (schema.STANDBY if job.standby else 0)
+    if job.policy.own_max_attempts is not None:
+        bits |= schema.ATTEMPTS_SOURCE
+    if job.policy.own_attempt_timeout is not None:
+        bits |= schema.TIMEOUT_SOURCE
     return bits if job.flow is None else bits | schema.NODE
 
 
@@ -91,6 +95,8 @@ def to_job(row: Row, queue_name: Callable[[int], str]) -> Job:
         retain_completed_ms,
         retain_failed_ms,
         receipt_ttl_ms,
+        max_attempts == policies.DEFAULT.max_attempts if flags & schema.ATTEMPTS_SOURCE else None,
+        attempt_timeout_ms == policies.DEFAULT.attempt_timeout_ms if flags & schema.TIMEOUT_SOURCE else None,
     )
     return Job(
         number=number,

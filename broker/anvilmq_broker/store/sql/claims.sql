@@ -1,13 +1,13 @@
 -- name: claim_heads
 -- Get the first due jobs at the next priority. Large payloads are omitted to bound the size of the result.
--- params: queue_id small, above small, now_ms int, jobs small
+-- params: queue_id small, above small, now_ms int, jobs small, skip_suspects small
 SELECT DELIVERY_COLUMNS, CASE WHEN length(b.data) <= 32768 THEN b.data END
 FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id LEFT JOIN job_progress AS p ON p.job_id = j.id
 WHERE j.queue_id = :queue_id AND j.priority = (
     SELECT f.priority FROM jobs AS f
     WHERE f.queue_id = :queue_id AND f.ready_at IS NOT NULL AND f.priority > :above
     ORDER BY f.priority LIMIT 1
-) AND j.ready_at IS NOT NULL AND j.ready_at <= :now_ms
+) AND j.ready_at IS NOT NULL AND j.ready_at <= :now_ms AND (:skip_suspects = 0 OR NOT IS_SUSPECT)
 ORDER BY j.ready_at, j.ready_seq LIMIT :jobs;
 
 -- name: get_payloads
@@ -34,3 +34,18 @@ UPDATE jobs SET
 FROM rows
 WHERE jobs.id = packed_id(:packed) AND jobs.state IN (WAITING, DELAYED)
 AND (jobs.ready_seq IS NOT NULL OR jobs.order_key IS NOT NULL);
+
+-- name: suspects_among
+-- Select the suspects from a list of jobs, each with its worker if it is active.
+-- each: id int
+SELECT j.id, CASE WHEN j.state = ACTIVE THEN j.worker_id END FROM jobs AS j
+WHERE j.id IN (SELECT :id FROM rows) AND IS_SUSPECT;
+
+-- name: set_attempt_limits
+-- Store the limits that active jobs take from their handlers.
+-- rows: id int, max_attempts small, max_starts small, attempt_timeout_ms int, timeout_at int, traits small
+UPDATE jobs SET
+    max_attempts = :max_attempts, max_starts = :max_starts, attempt_timeout_ms = :attempt_timeout_ms,
+    timeout_at = :timeout_at, traits = :traits
+FROM rows
+WHERE jobs.id = :id;

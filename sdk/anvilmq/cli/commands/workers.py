@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Unpack
+from typing import TYPE_CHECKING, Annotated, Literal, Unpack
 
 from anvilmq import _times
 from anvilmq.cli import exits
@@ -46,6 +46,20 @@ def run(
         str | None, option("--http HOST:PORT", "Address for /healthz, /readyz and /metrics, such as :8081.")
     ] = None,
     name: Annotated[str | None, option("--name NAME", "Name to display in `worker list`.")] = None,
+    isolation: Annotated[
+        Literal["none", "process"],
+        option("--isolation MODE", "Use `process` to run handlers in child processes, which are killed on a timeout."),
+    ] = "none",
+    max_jobs: Annotated[
+        int | None, option("--max-jobs N", "Exit gracefully after running this many jobs.", min=1)
+    ] = None,
+    max_memory: Annotated[
+        str | None,
+        option("--max-memory SIZE", "Exit gracefully when resident memory exceeds this size, such as 512Mi."),
+    ] = None,
+    max_hung: Annotated[
+        int, option("--max-hung N", "Number of hung handlers to tolerate before /healthz fails.", min=0)
+    ] = 8,
 ) -> int:
     """Run a worker for an app.
 
@@ -71,6 +85,10 @@ def run(
         grace=grace,
         http=http,
         name=name or "",
+        isolation=isolation,
+        max_jobs=max_jobs,
+        max_memory=max_memory,
+        max_hung=max_hung,
     )
 
 

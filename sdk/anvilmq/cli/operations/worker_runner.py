@@ -12,10 +12,12 @@ from typing import TYPE_CHECKING
 
 from anvilmq import _settings
 from anvilmq._producer.client import Client
+from anvilmq._worker.recycling import parse_memory
 from anvilmq.app import Anvil
 from anvilmq.cli import exits
 from anvilmq.cli.input import times
 from anvilmq.cli.output import worker_logs
+from anvilmq.jobs import Isolation
 from anvilmq.worker import Worker, find_strange_queues
 
 if TYPE_CHECKING:
@@ -36,6 +38,10 @@ def run_worker(
     grace: str | None,
     http: str | None,
     name: str,
+    isolation: Isolation,
+    max_jobs: int | None,
+    max_memory: str | None,
+    max_hung: int,
 ) -> int:
     """Run a worker until it is stopped, and return the exit code."""
     # In a container this is PID 1, which ignores SIGTERM unless it has a handler. Install one now so that a pod deleted
@@ -43,6 +49,10 @@ def run_worker(
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(exits.SUCCESS))
     if grace is not None:
         times.duration_ms("--grace", grace)
+    try:
+        max_bytes = None if max_memory is None else parse_memory(max_memory)
+    except ValueError as error:
+        raise exits.UsageError("--max-memory", str(error)) from error
     worker_logs.write_to(cli.terminal.stderr)
     app = load_app(target)
     idle, message = find_strange_queues(app.registry, [*(queues or ()), *pools], target)
@@ -59,6 +69,11 @@ def run_worker(
             name=name,
             grace=grace,
             http=http,
+            isolation=isolation,
+            import_path=target,
+            max_jobs=max_jobs,
+            max_memory=max_bytes,
+            max_hung=max_hung,
         )
     except ValueError as error:
         raise exits.UsageError("", str(error)) from error

@@ -38,6 +38,10 @@ class JsonLines(logging.Formatter):
         line |= {name: getattr(record, name) for name in _FIELDS if hasattr(record, name)}
         if record.exc_info:
             line["stack"] = self.formatException(record.exc_info)
+        elif record.exc_text:
+            line["stack"] = record.exc_text
+        # File names can contain lone surrogates, which UTF-8 cannot encode.
+        line |= {name: text.encode(errors="replace").decode() for name, text in line.items() if isinstance(text, str)}
         return msgspec.json.encode(line, enc_hook=str).decode()
 
 

@@ -1,0 +1,43 @@
+"""Runs the event loop of a dedicated worker process, which handlers must not be able to stop."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import traceback
+from typing import Any, Final
+
+_log = logging.getLogger("anvilmq.worker")
+
+_RUN_CALLBACK: Final = asyncio.Handle._run.__code__  # noqa: SLF001
+
+
+def run_until_done(future: asyncio.Future[Any]) -> None:
+    """Run the future's loop until it is done, even if a handler's task calls `sys.exit` or `loop.stop`."""
+    loop = future.get_loop()
+    done = False
+
+    def stop(_: object) -> None:
+        nonlocal done
+        done = True
+        loop.stop()
+
+    future.add_done_callback(stop)
+    while not done:
+        try:
+            loop.run_forever()
+        except (SystemExit, KeyboardInterrupt) as error:
+            if not any(frame.f_code is _RUN_CALLBACK for frame, _ in traceback.walk_tb(error.__traceback__)):
+                raise  # The application's own signal handler wants to exit.
+            # The task has stored the exception too, so a handler that awaits it fails as usual.
+            _log.warning("task_tried_to_exit: a task raised %s", type(error).__name__, exc_info=error)
+
+
+def close(loop: asyncio.AbstractEventLoop, timeout_s: float) -> None:
+    """Cancel the remaining tasks, wait briefly for them, and close the loop."""
+    if tasks := asyncio.all_tasks(loop):
+        for task in tasks:
+            task.cancel()
+        run_until_done(loop.create_task(asyncio.wait(tasks, timeout=timeout_s)))
+    run_until_done(loop.create_task(loop.shutdown_asyncgens()))
+    loop.close()

@@ -1,0 +1,99 @@
+"""Makes the options of `@app.job` count for jobs that other clients add, such as schedulers defined in YAML."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+from google.protobuf.message import Message
+
+from anvilmq import errors, options
+from anvilmq._producer.client import Client
+from anvilmq.jobs import JobDef, Registry
+from anvilmq_proto.v1 import job_service_pb2 as jobs
+from anvilmq_proto.v1 import types_pb2 as types
+from anvilmq_proto.v1 import worker_service_pb2 as wire
+
+_log = logging.getLogger("anvilmq.worker")
+
+MAX_HANDLERS: Final = 1_000
+MAX_ATTEMPTS: Final = 1_000
+MAX_TIMEOUT_MS: Final = 100 * 365 * 86_400_000
+
+
+def declare_limits(definitions: Iterable[JobDef[Any, Any]], queues: Sequence[str]) -> list[wire.HandlerLimits]:
+    """Return the limits for the broker to apply. Omit any that would make it reject the whole session."""
+    declared: list[wire.HandlerLimits] = []
+    for job in definitions:
+        limits = {name: job.options[name] for name in options.HANDLER_LIMITS if job.options.get(name) is not None}
+        if not limits or job.queue not in queues:
+            continue
+        policy = _to_spec(limits).policy
+        if len(declared) == MAX_HANDLERS:
+            _warn(job, limits, f"A pool can declare limits for at most {MAX_HANDLERS} handlers.")
+        elif policy.max_attempts > MAX_ATTEMPTS or policy.attempt_timeout_ms > MAX_TIMEOUT_MS:
+            _warn(job, limits, f"Use at most {MAX_ATTEMPTS} attempts and a timeout of at most 100 years.")
+        else:
+            fields = {field.name: value for field, value in policy.ListFields()}
+            declared.append(wire.HandlerLimits(queue=job.queue, name=job.name, **fields))
+    return declared
+
+
+class OptionCheck:
+    """Compares the first scheduled job of each handler with the handler's options, and warns about differences."""
+
+    def __init__(self, client: Client, registry: Registry) -> None:
+        self.unchecked = {(job.queue, job.name): job for job in registry if job.options}
+        self._client = client
+        self._tasks: list[asyncio.Task[None]] = []
+
+    def inspect(self, deliveries: Sequence[wire.Delivery]) -> None:
+        for delivery in deliveries:
+            if delivery.scheduler and (definition := self.unchecked.pop((delivery.queue, delivery.name), None)):
+                self._tasks.append(asyncio.create_task(self._compare(definition, delivery)))
+
+    def stop(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+
+    async def _compare(self, definition: JobDef[Any, Any], delivery: wire.Delivery) -> None:
+        actual = types.JobSpec(priority=delivery.priority, headers=delivery.headers, labels=delivery.labels)
+        remedy = f"Set these options in the job template of scheduler {delivery.scheduler!r}"
+        try:
+            job = (await self._client.call(jobs.GetJobResponse, jobs.GetJobRequest(job_id=delivery.job_id))).job
+        except errors.AnvilError:
+            # The token may lack the read scope, or the job may be gone. The delivery shows only some of the options.
+            remedy += ", unless it already has them"
+            for name in ("max_attempts", "attempt_timeout_ms", "lease_ms"):
+                setattr(actual.policy, name, getattr(delivery, name))
+        else:
+            actual.policy.CopyFrom(job.policy)
+            if job.expires_at_ms:
+                actual.MergeFrom(_to_spec({"expires_after": definition.options.get("expires_after")}))
+        missing = [
+            name
+            for name, value in definition.options.items()
+            # The idempotency mode is irrelevant to a job without a key.
+            if name != "idempotency_mode" and value is not None and not _contains(actual, _to_spec({name: value}))
+        ]
+        if missing:
+            _warn(definition, missing, f"{remedy}.")
+
+
+def _to_spec(values: dict[str, Any]) -> types.JobSpec:
+    spec = types.JobSpec()
+    options.apply(spec, values)
+    return spec
+
+
+def _contains(whole: Message, part: Message) -> bool:
+    merged = type(whole)()
+    merged.CopyFrom(whole)
+    merged.MergeFrom(part)
+    return merged == whole
+
+
+def _warn(job: JobDef[Any, Any], names: Iterable[str], remedy: str) -> None:
+    _log.warning("handler_options_not_applied: %s/%s: %s. %s", job.queue, job.name, ", ".join(names), remedy)

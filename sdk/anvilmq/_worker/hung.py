@@ -1,0 +1,71 @@
+"""Detects handlers that keep running after they have lost their job, and replaces their slots."""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from anvilmq._attempts import Attempt
+from anvilmq._worker import logs
+from anvilmq._worker.handlers import Handlers
+from anvilmq._worker.watchdog import Watchdog
+
+_log = logging.getLogger("anvilmq.worker")
+
+HUNG_AFTER_S: Final = 5.0
+"""Time that a handler gets to return after its attempt has timed out or its lease has been lost."""
+
+
+class HungHandlers:
+    """Runs on the I/O loop. Each hung handler leaks a thread or task, so at most `limit` are replaced at a time."""
+
+    def __init__(self, handlers: Handlers, watchdog: Watchdog, limit: int) -> None:
+        self._handlers = handlers
+        self._watchdog = watchdog
+        self._limit = limit
+        self._deadlines: dict[Attempt, float] = {}
+        self._hung: list[Attempt] = []
+        self._replaced: set[Attempt] = set()
+
+    def watch(self, attempt: Attempt, now: float) -> None:
+        self._deadlines[attempt] = now + HUNG_AFTER_S
+
+    def count(self) -> int:
+        return sum(not attempt.finished for attempt in self._hung)
+
+    def problem(self) -> str:
+        """Return the reason why the worker needs a restart, or an empty string."""
+        if (count := self.count()) > self._limit:
+            return f"{count} handlers are hung, which exceeds the limit of {self._limit}"
+        if self._watchdog.is_blocked and any(attempt.definition.is_async for attempt in self._hung):
+            return "a hung handler is blocking the event loop"
+        return ""
+
+    def check(self, now: float) -> None:
+        self._hung = [attempt for attempt in self._hung if not attempt.finished]
+        self._replaced.intersection_update(self._hung)
+        for attempt in [
+            attempt for attempt, deadline in self._deadlines.items() if attempt.finished or deadline <= now
+        ]:
+            del self._deadlines[attempt]
+            if not attempt.finished:
+                self._hung.append(attempt)
+                self._report(attempt)
+        for attempt in self._hung[: self._limit]:
+            # While the loop is blocked, a new slot would only trap another job.
+            if attempt not in self._replaced and not (attempt.definition.is_async and self._watchdog.is_blocked):
+                self._replaced.add(attempt)
+                if successor := attempt.slots.free(attempt, None):
+                    self._handlers.start([successor])
+
+    def _report(self, attempt: Attempt) -> None:
+        _log.error(
+            'handler_hung: %s is still running after %s. Add a timeout to the blocking call, or use isolation="process"'
+            " so that the worker can stop it. Stack:\n%s",
+            logs.attempt_name(attempt),
+            attempt.cause,
+            self._handlers.stack_of(attempt),
+            extra=logs.attempt_fields(attempt),
+        )
+        if problem := self.problem():
+            _log.error("worker_unhealthy: %s. /healthz is failing. Restart the worker.", problem)

@@ -1,0 +1,1 @@
+"""Runs handlers in child processes, while the worker holds their leases."""

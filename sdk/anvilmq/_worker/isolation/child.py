@@ -1,0 +1,169 @@
+"""The entry point of a child process, which runs one attempt at a time in its main thread."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import ctypes
+import faulthandler
+import importlib
+import logging
+import os
+import signal
+import sys
+import threading
+import time
+import traceback
+from multiprocessing.connection import Connection
+from queue import SimpleQueue
+from typing import Any, Final
+
+from anvilmq._attempts import Attempt, AttemptResult
+from anvilmq._producer.client import Client
+from anvilmq._worker import event_loop, recycling, settlements
+from anvilmq._worker.hooks import Lifespan
+from anvilmq._worker.isolation import loading, messages
+from anvilmq._worker.pools import Slots
+from anvilmq._worker.runner import Runner
+from anvilmq_proto.v1 import worker_service_pb2 as wire
+
+_PR_SET_PDEATHSIG: Final = 1
+
+
+def main(socket_fd: int, stack_fd: int) -> None:
+    if sys.platform == "linux":
+        # Exit with the worker even if a handler is holding the GIL at the time.
+        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    for fd in (socket_fd, stack_fd):
+        os.set_inheritable(fd, False)
+    faulthandler.enable(stack_fd, all_threads=False)
+    faulthandler.register(signal.SIGUSR2, stack_fd, all_threads=False, chain=True)
+    connection = Connection(socket_fd)
+    parent = _Parent(connection)
+    try:
+        child = _Child(parent, connection.recv())
+    except BaseException:  # noqa: BLE001 - importing user code can raise anything
+        parent.send(messages.Ready(traceback.format_exc()))
+        return
+    threading.Thread(target=child.listen, args=(connection,), name="anvilmq-parent", daemon=True).start()
+    parent.send(messages.Ready())
+    child.serve()
+
+
+class _Parent(logging.Handler):
+    """Sends log records, reports and outcomes to the worker from any thread."""
+
+    def __init__(self, connection: Connection) -> None:
+        super().__init__()
+        self._connection = connection
+        self._sending = threading.RLock()
+        # Writes from a process that a handler has forked would corrupt the stream.
+        os.register_at_fork(after_in_child=connection.close)
+
+    def send(self, message: object) -> None:
+        if not self._connection.closed:
+            with self._sending:
+                self._connection.send(message)
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            text = logging.Formatter().format(record)  # This also sets `message` and `exc_text`.
+            if self._connection.closed:
+                sys.stderr.write(f"{text}\n")
+                return
+            fields = vars(record) | {"msg": record.message, "args": None, "exc_info": None}
+            self.send(messages.LogRecord({name: _picklable(value) for name, value in fields.items()}))
+        except Exception:  # noqa: BLE001 - logging handlers must not raise
+            self.handleError(record)
+
+    def report_progress(self, attempt: Attempt, progress_json: str) -> None:
+        self.send(messages.Progress(attempt.token, progress_json))
+
+    def append_log(self, attempt: Attempt, level: str, line: str) -> None:
+        self.send(messages.JobLog(attempt.token, level, line))
+
+    def settle(self, attempt: Attempt, ending: AttemptResult) -> None:
+        assert ending.settlement is not None  # The worker kills the child instead of reporting a lost lease.
+        # A later job may get this process killed, which would discard buffered output.
+        with contextlib.suppress(Exception):
+            sys.stdout.flush()
+        self.send(messages.Finished(ending.settlement.SerializeToString(), ending.is_final, recycling.resident_bytes()))
+
+
+class _Child:
+    def __init__(self, parent: _Parent, setup: messages.Setup) -> None:
+        self._parent = parent
+        self._requests: SimpleQueue[tuple[Attempt, str] | None] = SimpleQueue()
+        self._slots = Slots(1, (), 1)
+        self._loop = asyncio.new_event_loop()
+        asyncio.set_event_loop(self._loop)
+        self._app = app = loading.load(setup.app)
+        app.use_client(Client.over_grpc(setup.settings))
+        # The worker's root logger has the same handlers as the import may have installed here.
+        logging.basicConfig(level=setup.log_level, handlers=[parent], force=True)
+        self._context = contextvars.copy_context()
+        self._lifespan = Lifespan(app.startup_hooks, app.shutdown_hooks)
+        self._loop.run_until_complete(self._loop.create_task(self._lifespan.start(), context=self._context))
+        if missing := set(setup.middleware) - {type(middleware).__name__ for middleware in app.middleware}:
+            names = ", ".join(sorted(missing))
+            raise RuntimeError(
+                f"middleware {names} must be added when {setup.app.module} is imported or in a startup hook"
+            )
+        self._runner = Runner(
+            codec=app.codec, settle=parent.settle, observers=(), monotonic=time.monotonic, middleware=app.middleware
+        )
+
+    def listen(self, connection: Connection) -> None:
+        """Receive the worker's messages, and kill the process group if the worker disappears."""
+        attempt = None
+        with contextlib.suppress(EOFError, OSError):
+            while True:
+                match connection.recv():
+                    case messages.Run() as run:
+                        attempt = self._create_attempt(run)
+                        self._requests.put((attempt, run.handler_module))
+                    case messages.Interrupt(cause, text) if attempt is not None:
+                        attempt.interrupt(cause, text)
+                        self._loop.call_soon_threadsafe(attempt.cancel_task)
+                    case messages.Stop():
+                        self._requests.put(None)
+        os.killpg(0, signal.SIGKILL)
+
+    def serve(self) -> None:
+        while (request := self._requests.get()) is not None:
+            self._run(*request)
+        event_loop.run_until_done(self._loop.create_task(self._lifespan.stop(), context=self._context))
+
+    def _create_attempt(self, run: messages.Run) -> Attempt:
+        delivery = wire.Delivery.FromString(run.delivery)
+        definition: Any = None  # The main thread looks it up, because that may import user code.
+        return Attempt(
+            delivery, definition, self._slots, self._parent, delivery.job_id, delivery.lease_token, 0.0, run.deadline_ms
+        )
+
+    def _run(self, attempt: Attempt, handler_module: str) -> None:
+        try:
+            attempt.definition = self._find_handler(attempt.delivery, handler_module)
+        except Exception as error:  # noqa: BLE001 - importing user code can raise anything
+            self._parent.settle(attempt, settlements.fail(attempt, error))
+            return
+        if attempt.definition.is_async:
+            event_loop.run_until_done(self._loop.create_task(self._run_async(attempt), context=self._context.copy()))
+        else:
+            self._context.copy().run(self._runner.run_sync, attempt)
+
+    async def _run_async(self, attempt: Attempt) -> None:
+        attempt.task = asyncio.current_task()
+        await self._runner.run(attempt)
+
+    def _find_handler(self, delivery: wire.Delivery, module: str) -> Any:
+        if self._app.registry.find(delivery.queue, delivery.name) is None:
+            importlib.import_module(module)
+        if definition := self._app.registry.find(delivery.queue, delivery.name):
+            return definition
+        raise LookupError(f"importing {module} did not register job {delivery.name}. Define it at module level.")
+
+
+def _picklable(value: object) -> object:
+    return value if value is None or type(value) in (str, int, float, bool) else f"{value}"

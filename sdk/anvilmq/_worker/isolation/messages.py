@@ -1,0 +1,67 @@
+"""The messages that a worker and its child processes exchange over a private socket pair."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from anvilmq._attempts import Cause
+from anvilmq._settings import Settings
+
+
+class AppLocation(NamedTuple):
+    """Describes how to import the app. `preparation` is the argument for `multiprocessing.spawn.prepare`."""
+
+    module: str
+    attribute: str
+    preparation: dict[str, Any]
+
+
+class Setup(NamedTuple):
+    """The first message to a child. `middleware` lists the class names that the child's app must have."""
+
+    app: AppLocation
+    settings: Settings
+    middleware: list[str]
+    log_level: int
+
+
+class Run(NamedTuple):
+    delivery: bytes
+    deadline_ms: int
+    handler_module: str
+
+
+class Interrupt(NamedTuple):
+    cause: Cause
+    text: str
+
+
+class Stop(NamedTuple):
+    """Asks an idle child to run its shutdown hooks and exit."""
+
+
+class Ready(NamedTuple):
+    """Reports that a child has started, or the traceback of the error that prevented it."""
+
+    error: str = ""
+
+
+class Progress(NamedTuple):
+    token: str
+    progress_json: str
+
+
+class JobLog(NamedTuple):
+    token: str
+    level: str
+    line: str
+
+
+class LogRecord(NamedTuple):
+    fields: dict[str, object]
+
+
+class Finished(NamedTuple):
+    settlement: bytes
+    is_final: bool
+    resident_bytes: int

@@ -1,0 +1,161 @@
+"""A pool of reusable child processes. One of the worker's handler threads supervises each running attempt."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final
+
+from anvilmq import errors
+from anvilmq._attempts import Attempt, AttemptResult, Cause
+from anvilmq._worker import logs, settlements
+from anvilmq._worker.isolation import messages
+from anvilmq._worker.isolation.process import ChildProcess
+from anvilmq_proto.v1 import worker_service_pb2 as wire
+
+_log = logging.getLogger("anvilmq.worker")
+
+START_TIMEOUT_S: Final = 300.0
+STOP_TIMEOUT_S: Final = 5.0
+"""Time that a child gets to run its shutdown hooks."""
+
+
+class ProcessPool:
+    """Grows on demand, but keeps `min_size` children ready so that imports do not use up a job's timeout."""
+
+    def __init__(self, setup: messages.Setup, min_size: int, max_memory: int | None) -> None:
+        self._setup = setup
+        self._min_size = min_size
+        self._max_memory = max_memory
+        self._lock = threading.Lock()
+        self._children: set[ChildProcess] = set()
+        self._idle: list[ChildProcess] = []
+        self._closed = False
+        # Linux kills a child when the thread that started it exits, so one long-lived thread starts all of them.
+        self._spawner = ThreadPoolExecutor(1, "anvilmq-spawner")
+
+    async def start(self) -> None:
+        """Start the initial children. Raise HandlerCrashed if they cannot load the app."""
+        await asyncio.gather(*(asyncio.to_thread(self._add_idle) for _ in range(self._min_size)))
+
+    def run(self, attempt: Attempt, report: Callable[[AttemptResult], None]) -> None:
+        """Run an attempt and report its outcome. Then replace the child if necessary, while the slot is still held."""
+        child, used_bytes = None, None
+        try:
+            child = self._acquire()
+            ending, used_bytes = self._supervise(child, attempt)
+        except Exception as error:  # noqa: BLE001 - the attempt needs an outcome whatever went wrong
+            ending = settlements.interrupted(attempt) if attempt.cause else settlements.fail(attempt, error)
+        report(ending)
+        if child is None:
+            return
+        if used_bytes is None:
+            self._discard(child)
+        elif self._max_memory is not None and used_bytes > self._max_memory:
+            _log.info("handler_process_recycled: the process uses %d MiB of memory", used_bytes >> 20)
+            self._stop([child])
+        else:
+            self._release(child)
+            return
+        if len(self._children) < self._min_size and attempt.cause is not Cause.SHUTDOWN:
+            # If this fails, the next attempt tries again and reports the error.
+            with contextlib.suppress(errors.AnvilError, OSError):
+                self._add_idle()
+
+    def abort(self) -> None:
+        """Kill the busy children without waiting, and start no more."""
+        with self._lock:
+            self._closed = True
+            for child in self._children.difference(self._idle):
+                child.kill()
+
+    def close(self) -> None:
+        """Kill the busy children, and wait for the idle ones to run their shutdown hooks."""
+        self.abort()
+        with self._lock:
+            idle, self._idle = self._idle, []
+        self._stop(idle)
+        self._spawner.shutdown()
+
+    def _supervise(self, child: ChildProcess, attempt: Attempt) -> tuple[AttemptResult, int | None]:
+        """Return the outcome and the child's memory use, which is None if the child was killed."""
+        if attempt.cause:  # The attempt was interrupted while the child was starting.
+            return settlements.interrupted(attempt), 0
+        module = attempt.definition.fn.__module__
+        child.send(messages.Run(attempt.delivery.SerializeToString(), attempt.deadline_ms, module))
+        notified = False
+        while (cause := attempt.cause) in (None, Cause.SHUTDOWN):
+            if cause is not None and not notified:
+                notified = True
+                child.send(messages.Interrupt(cause, attempt.cause_text))
+            match child.receive():
+                case messages.Progress(attempt.token, progress_json):
+                    attempt.reports.report_progress(attempt, progress_json)
+                case messages.JobLog(attempt.token, level, line):
+                    attempt.reports.append_log(attempt, level, line)
+                case messages.Finished(encoded, is_final, used_bytes):
+                    settlement = wire.Settlement.FromString(encoded)
+                    settlement.job_id, settlement.lease_token = attempt.job_id, attempt.token
+                    return AttemptResult(settlement, len(encoded), is_final=is_final), used_bytes
+        stack = child.abort()
+        _log.warning("handler_process_killed: %s: %s\n%s", logs.attempt_name(attempt), attempt.cause, stack)
+        return settlements.interrupted(attempt), None
+
+    def _acquire(self) -> ChildProcess:
+        while True:
+            with self._lock:
+                child = self._idle.pop() if self._idle and not self._closed else None
+            if child is None:
+                return self._spawn()
+            if child.is_alive:
+                return child
+            self._discard(child)
+
+    def _add_idle(self) -> None:
+        self._release(self._spawn())
+
+    def _spawn(self) -> ChildProcess:
+        with self._lock:
+            if self._closed:
+                raise errors.Closed
+            child = self._spawner.submit(ChildProcess).result()
+            self._children.add(child)
+        try:
+            child.send(self._setup)
+            deadline = time.monotonic() + START_TIMEOUT_S
+            while not isinstance(message := child.receive(), messages.Ready):
+                if time.monotonic() > deadline:
+                    raise errors.HandlerCrashed(f"a handler process took too long to start:\n{child.abort()}")
+            if message.error:
+                raise errors.HandlerCrashed(f"a handler process failed to start:\n{message.error}")
+        except BaseException:
+            self._discard(child)
+            raise
+        return child
+
+    def _release(self, child: ChildProcess) -> None:
+        with self._lock:
+            if not self._closed:
+                self._idle.append(child)
+                return
+        self._discard(child)
+
+    def _stop(self, children: list[ChildProcess]) -> None:
+        deadline = time.monotonic() + STOP_TIMEOUT_S
+        for child in children:
+            child.send(messages.Stop())
+        for child in children:
+            with contextlib.suppress(errors.HandlerCrashed):
+                while time.monotonic() < deadline:
+                    child.receive()
+            self._discard(child)
+
+    def _discard(self, child: ChildProcess) -> None:
+        child.close()
+        with self._lock:
+            self._children.discard(child)

@@ -1,0 +1,69 @@
+"""Options on a handler apply to jobs from other clients, or cause a warning."""
+
+import asyncio
+
+import pytest
+
+from anvilmq import Anvil, exponential, testing
+from anvilmq_proto.v1 import types_pb2 as types
+from tests.support.rules import rule
+
+
+def hanging_job(**options):
+    app = Anvil()
+
+    @app.job(queue="q", **options)
+    async def charge(job, args):
+        await asyncio.Event().wait()
+
+    return app, charge, app.ref("q", "charge")
+
+
+@rule("1.15")
+@pytest.mark.parametrize("max_attempts", [1, 5])
+async def test_a_scheduled_job_gets_the_handlers_attempt_limit_and_timeout(max_attempts, caplog):
+    app, _, foreign = hanging_job(max_attempts=max_attempts, attempt_timeout="1s")
+    async with testing.env(app) as env:
+        await app.schedule("monthly", foreign.spec(None), cron="@manual")
+        await app.trigger("monthly")
+        await env.advance("30s")
+        (job,) = await env.jobs()
+    assert (job.starts, job.finish_reason) == (max_attempts, types.FINISH_REASON_ATTEMPT_TIMEOUT)
+    assert "handler_options_not_applied" not in caplog.text
+
+
+@rule("1.15")
+async def test_the_job_overrides_the_handler_which_overrides_the_queue():
+    app, charge, foreign = hanging_job(max_attempts=1)
+    async with testing.env(app) as env:
+        await app.queue("q").update(defaults={"max_attempts": 7})
+        await foreign.add(None)
+        await app.add_flow(foreign.spec(None))
+        await foreign.add(None, max_attempts=3)
+        await app.add_flow(foreign.spec(None, max_attempts=3))
+        await foreign.add(None, max_attempts=7)
+        await charge.add(None, max_attempts=None)
+        await env.run_until_idle()
+        assert [job.policy.max_attempts for job in await env.jobs()] == [1, 1, 3, 3, 7, 7]
+
+
+@pytest.mark.parametrize("from_definition", [False, True])
+async def test_other_options_cause_one_warning_unless_the_scheduler_has_them(from_definition, caplog):
+    options = {"backoff": exponential("7s", jitter=0.1), "priority": 4, "expires_after": "1h", "retain_failed": "1h"}
+    app, charge, foreign = hanging_job(max_attempts=1, **options)
+    async with testing.env(app) as env:
+        await app.schedule("monthly", (charge if from_definition else foreign).spec(None), cron="@manual")
+        await app.trigger("monthly")
+        await app.trigger("monthly")
+        await env.run_until_idle()
+    warnings = [message.partition(".")[0] for message in caplog.messages if "not_applied" in message]
+    assert warnings == ([] if from_definition else [f"handler_options_not_applied: q/charge: {', '.join(options)}"])
+
+
+async def test_a_limit_that_the_broker_would_reject_does_not_stop_the_worker(caplog):
+    app, _, foreign = hanging_job(max_attempts=5_000)
+    async with testing.env(app) as env:
+        await foreign.add(None)
+        await env.run_until_idle()
+        assert len(await env.jobs(state="active")) == 1
+    assert "at most 1000 attempts" in caplog.text
