@@ -6,7 +6,8 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.e2e.kubernetes.resources import JOB, reference, resource, scheduler
+from tests.e2e.kubernetes import resources
+from tests.e2e.kubernetes.resources import JOB, reference, scheduler
 from tests.e2e.kubernetes.waiting import wait_until
 from tools.cluster import examples
 
@@ -34,7 +35,7 @@ def logged_runs(kubectl):
 
 def test_scheduled_groups_run_in_order_on_three_pods_under_a_rate_limit(kubectl):
     # The queue stays paused until all pods are ready, so that each group starts with a backlog.
-    queue = resource("Queue", "reports", {"paused": True, "rateLimit": {"max": STARTS_PER_SECOND, "windowSeconds": 1}})
+    queue = resources.queue("reports", paused=True, rateLimit={"max": STARTS_PER_SECOND, "windowSeconds": 1})
     schedulers = [
         scheduler(group, schedule=None, everySeconds=1, jobTemplate=JOB | {"groupId": group, "data": {"region": group}})
         for group in GROUPS

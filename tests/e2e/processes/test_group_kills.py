@@ -33,7 +33,7 @@ GROUPS = {
     "serial": Limits(),
     "paused": Limits(),
     "halted": Limits(),
-    "parallel": Limits(4),
+    "parallel": Limits(3),
     "limited": Limits(2, starts=3, window_s=0.6),
 }
 QUEUE_LIMITS = Limits(6, starts=20, window_s=0.1)
@@ -108,22 +108,27 @@ class GroupLoad:
             claimed = await self._submit(claim)
             await asyncio.gather(*(self._run(job, requested_s) for job in claimed.deliveries))
 
-    async def toggle(self, group, pause, resume, interval_s):
+    async def toggle(self, group, pause, resume, max_commits):
         while not self.stopping:
             await self._submit(pause)
             await self._resume_later(group, resume)
-            await asyncio.sleep(self._rng.uniform(0, interval_s))
+            await self._wait_for_commits(self._rng.randrange(max_commits))
+
+    async def _wait_for_commits(self, count):
+        """Wait in step with the engine, so that it has the same chances to start a job on a slow machine."""
+        for _ in range(count):
+            await self._submit(commands.Reap())
 
     async def _resume_later(self, group, resume):
         from_s = monotonic()
-        await asyncio.sleep(self._rng.uniform(0.02, 0.15))
+        await self._wait_for_commits(6 if group == WHOLE_QUEUE else 20)
         self.history.pauses.append(Pause(group, from_s, monotonic()))
         await self._submit(resume)
 
     async def _run(self, job, requested_s):
         received_s, halts, final = monotonic(), fails_permanently(job.name), self._rng.random() < 0.75
         self.history.starts.append(Start(job.name, str(job.number), job.starts, job.attempt, received_s))
-        await asyncio.sleep(self._rng.uniform(0, 0.01))
+        await self._wait_for_commits(self._rng.choice([0, 0, 1, 5]))
         position = int(job.name.split()[1])
         self.history.leases.append(Lease(job.group_id, position, requested_s, received_s, monotonic(), final))
         if not final:
@@ -192,13 +197,14 @@ async def test_kills_preserve_group_order_exclusion_pauses_and_limits(engine):
         for client in (
             *map(load.produce, GROUPS),
             *map(load.work, "abcdefg"),
-            load.toggle("paused", PauseGroup(QUEUE, "paused"), ResumeGroup(QUEUE, "paused"), 0.2),
-            load.toggle(WHOLE_QUEUE, *(commands.UpdateQueue(QUEUE, paused=paused) for paused in (True, False)), 1),
+            load.toggle("paused", PauseGroup(QUEUE, "paused"), ResumeGroup(QUEUE, "paused"), 30),
+            load.toggle(WHOLE_QUEUE, *(commands.UpdateQueue(QUEUE, paused=paused) for paused in (True, False)), 80),
         ):
             tasks.create_task(client)
         for kill in range(1, KILLS + 1):
             await asyncio.sleep(rng.uniform(0, 0.1))
-            while len(history.leases) < 15 * kill:  # noqa: ASYNC110 - the kill must not be aligned with a response
+            while len(history.leases) < 15 * kill:
+                assert not engine.connection.lost.done(), "the engine exited by itself"
                 await asyncio.sleep(rng.uniform(0, 0.05))
             await engine.kill()
         load.stopping = True
