@@ -180,6 +180,10 @@ class _GrpcWire:
         self.source = context.peer()
         self.on_response: Callable[[], None] | None = None
 
+    def detach(self) -> None:
+        """Release the finished call and its buffers. A stream's handler can outlive it in a reference cycle."""
+        del self._context
+
     async def send_headers(self) -> None:
         """Send the initial metadata before any message.
 
@@ -261,6 +265,8 @@ def _handler(gateway: Gateway, intake: Intake, method: Method) -> Any:
         except Broken as error:
             # The client has disconnected, so there is no status to send.
             drop_tracebacks(error)
+        finally:
+            wire.detach()
 
     if method.streams:
         return grpc.stream_stream_rpc_method_handler(stream)
@@ -322,10 +328,16 @@ def _metadata(context: Context) -> dict[str, str]:
 async def _abort(context: Context, failure: Failure) -> NoReturn:
     """End the call with an error status.
 
-    gRPC keeps the abort exception, and with it every calling frame, in a reference cycle. Callers must therefore not
-    hold a reference to the request.
+    gRPC keeps the abort exception in a reference cycle with the call, which owns any partly received message. The cycle
+    is broken when the call's task finishes, so that this memory does not wait for the garbage collector.
     """
     drop_tracebacks(failure)
     details = ((DETAILS_KEY, failure.status.SerializeToString()),)
-    await context.abort(_CODES[failure.code], failure.status.message, trailing_metadata=details)
+    try:
+        await context.abort(_CODES[failure.code], failure.status.message, trailing_metadata=details)
+    except grpc.aio.AbortError as error:
+        aborted, task = error, asyncio.current_task()
+        assert task is not None
+        task.add_done_callback(lambda _: drop_tracebacks(aborted))
+        raise
     raise AssertionError("context.abort() always raises")
