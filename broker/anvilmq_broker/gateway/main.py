@@ -160,8 +160,6 @@ class Process:
             due_ms = self._clock.monotonic_ms() + MONITOR_INTERVAL_S * 1_000
             await asyncio.sleep(MONITOR_INTERVAL_S)
             self._telemetry.lagged(max(0.0, self._clock.monotonic_ms() - due_ms) / 1_000)
-            if self._context.pressure.recent:
-                gc.collect()
             heap.trim()
             if isinstance(self._authenticator, TokensFile):
                 self._authenticator.reload_if_changed(self._gateway.reauthorize)

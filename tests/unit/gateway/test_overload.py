@@ -58,6 +58,8 @@ async def uploads():
     for task in uploads.tasks:
         task.cancel()
     await asyncio.gather(*uploads.tasks, return_exceptions=True)
+    for _ in uploads.started:
+        await uploads.finish_one()
 
 
 async def test_quiet_connection_overtakes_a_busy_one(uploads):
@@ -78,6 +80,17 @@ async def test_cancelled_calls_free_their_slots(uploads):
         task.cancel()
     await run_loop()
     assert uploads.started == ["a", "b", "d", "e"]
+
+
+async def test_cancelling_a_call_lets_its_read_finish(uploads):
+    message = asyncio.Future()
+    call = asyncio.create_task(uploads.intake.read_now(lambda: message, Lane.SESSION))
+    await run_loop()
+    call.cancel()
+    await run_loop()
+    assert (call.cancelled(), message.cancelled()) == (True, False)
+    message.set_result(b"")
+    await run_loop()
 
 
 async def test_idle_clients_lose_their_slots_at_a_growing_rate(uploads):

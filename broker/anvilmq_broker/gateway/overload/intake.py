@@ -26,6 +26,7 @@ _BYTES_PER_S: Final = 50 * MIB
 """Rate limit of a slot while others wait. Reading faster would only spend CPU on requests that are then rejected."""
 
 Read = Callable[[], Awaitable[bytes | None]]
+_Result = asyncio.Future[bytes | None]
 
 
 class Lane(Enum):
@@ -46,7 +47,8 @@ class Intake:
         self.pressure = pressure
         self._lanes = {lane: Slots(READ_SLOTS) for lane in Lane}
         self._responses = Slots(RESPONSE_SLOTS)
-        self._pending: dict[asyncio.Timeout, Lane] = {}
+        self._pending: dict[_Result, Lane] = {}
+        self._readers: dict[_Result, asyncio.Task[None]] = {}
         self._has_shed = False
 
     async def read(self, read: Read, lane: Lane, source: str) -> bytes | None:
@@ -67,15 +69,26 @@ class Intake:
 
     async def read_now(self, read: Read, lane: Lane) -> bytes | None:
         """Read without a slot, from a stream that may be idle. Raises Rejected if the gateway sheds load meanwhile."""
+        # gRPC leaks the message if a read is cancelled, so the read has its own task, which ends with the call.
+        result: _Result = asyncio.get_running_loop().create_future()
+        self._readers[result] = asyncio.create_task(self._deliver(read, result))
+        self._pending[result] = lane
         try:
-            async with asyncio.timeout(None) as scope:
-                self._pending[scope] = lane
-                try:
-                    return await read()
-                finally:
-                    self._pending.pop(scope, None)
-        except TimeoutError:
-            raise low_memory() from None
+            return await result
+        finally:
+            del self._pending[result]
+
+    async def _deliver(self, read: Read, result: _Result) -> None:
+        try:
+            message = await read()
+        except Exception as error:  # noqa: BLE001  # read_now() raises it.
+            if not result.done():
+                result.set_exception(error)
+        else:
+            if not result.done():
+                result.set_result(message)
+        finally:
+            del self._readers[result]
 
     async def reserve_response(self, source: str) -> Callable[[], None]:
         """Wait for a response slot and hold it until the current task, which also sends the response, finishes.
@@ -101,12 +114,12 @@ class Intake:
 
     def _shed(self) -> int:
         # Worker sessions drain the queues, so they are cancelled only if cancelling the other reads was not enough.
-        scopes = [scope for scope, lane in self._pending.items() if lane is not Lane.SESSION or self._has_shed]
+        spared = None if self._has_shed else Lane.SESSION
         self._has_shed = True
-        for scope in scopes:
-            del self._pending[scope]
-            scope.reschedule(0)
-        return len(scopes)
+        results = [result for result, lane in self._pending.items() if lane is not spared and not result.done()]
+        for result in results:
+            result.set_exception(low_memory())
+        return len(results)
 
     async def _acquire(self, slots: Slots, source: str, lane: Lane) -> Permit:
         if self.pressure.high and slots.waiting >= MAX_WAITING_UNDER_PRESSURE and slots.is_waiting(source):
