@@ -8,7 +8,6 @@ from typing import Any, Final, NoReturn
 
 import grpc
 import msgspec
-import structlog
 from google.protobuf.message import DecodeError
 from grpc_health.v1 import health, health_pb2
 
@@ -17,19 +16,16 @@ from anvilmq_broker.gateway.auth import tls
 from anvilmq_broker.gateway.errors import Rejected, drop_tracebacks, malformed, required
 from anvilmq_broker.gateway.methods import METHODS, SERVICES, Method
 from anvilmq_broker.gateway.overload.budget import SMALL_REQUEST_BYTES
-from anvilmq_broker.gateway.overload.intake import CHECK_MS, Intake, Lane
+from anvilmq_broker.gateway.overload.intake import CHECK_MS, LARGE_FRAME_BYTES, Intake, Lane
 from anvilmq_broker.gateway.rpc import Gateway
 from anvilmq_broker.gateway.status import Failure
 from anvilmq_broker.gateway.streams.wire import Broken
-
-log: Final = structlog.get_logger()
 
 DETAILS_KEY: Final = "grpc-status-details-bin"
 STREAMS_END_MS: Final = 1_000
 """How long streams may stay open during shutdown. Leases remain valid after a stream closes."""
 MAX_PENDING: Final = 50_000
 """Maximum number of calls that are waiting for their handler to start."""
-_LARGE_FRAME_BYTES: Final = 2 * limits.MIB
 _LANES: Final = {
     "JobService/AddJobBulk": Lane.BULK,
     "JobService/AddJobStream": Lane.ADD_STREAM,
@@ -141,8 +137,7 @@ class Server:
 
     def _check_memory(self) -> None:
         self._next_check = asyncio.get_running_loop().call_later(CHECK_MS / 1_000, self._check_memory)
-        if cancelled := self._intake.check(self._gateway.clients):
-            log.warning("load_shed", calls=cancelled)
+        self._intake.check(self._gateway.clients)
 
     def _bind(self, server: grpc.aio.Server) -> int:
         address, files = self._binding.address, self._binding.files
@@ -201,7 +196,7 @@ class _GrpcWire:
             message = await self._intake.read(self._receive, self._lane, self.source)
         else:
             message = await self._intake.read_now(self._receive, self._lane)
-        self._expect_large = message is not None and len(message) > _LARGE_FRAME_BYTES
+        self._expect_large = message is not None and len(message) > LARGE_FRAME_BYTES
         return message
 
     async def read_request(self) -> bytes:

@@ -119,6 +119,14 @@ async def test_sessions_are_shed_only_if_memory_keeps_growing(uploads):
     assert session.result() == "NOT_READY"
 
 
+async def test_unexpected_large_frame_under_pressure_ends_the_add_streams(uploads):
+    (other,) = await uploads.start("a", Lane.ADD_STREAM)
+    uploads.memory = pressure.HIGH_BYTES + 1
+    with pytest.raises(Rejected, match="low on memory"):
+        await uploads.intake.read_now(lambda: asyncio.sleep(0, bytes(3 * MIB)), Lane.ADD_STREAM)
+    assert await other == "NOT_READY"
+
+
 async def test_a_large_fleet_is_not_treated_as_overload(uploads):
     (upload,) = await uploads.start("a")
     uploads.memory = pressure.CRITICAL_BYTES + 1

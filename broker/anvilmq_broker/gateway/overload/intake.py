@@ -7,11 +7,16 @@ from collections.abc import Awaitable, Callable
 from enum import Enum, auto
 from typing import Final
 
+import structlog
+
 from anvilmq_broker.gateway.errors import low_memory, overloaded
 from anvilmq_broker.gateway.limits import KIB, MIB
 from anvilmq_broker.gateway.overload.pressure import Pressure
 from anvilmq_broker.gateway.overload.slots import Permit, Slots
 
+log: Final = structlog.get_logger()
+
+LARGE_FRAME_BYTES: Final = 2 * MIB
 CHECK_MS: Final = 50
 """Interval between calls to `Intake.check`."""
 READ_SLOTS: Final = 2
@@ -41,7 +46,7 @@ class Lane(Enum):
 
 
 class Intake:
-    """Paces the reads and large responses of one gateway, and cancels pending reads if memory runs out."""
+    """Paces the reads and large responses of one gateway, and ends the calls being read if memory runs out."""
 
     def __init__(self, pressure: Pressure) -> None:
         self.pressure = pressure
@@ -58,7 +63,7 @@ class Intake:
         slots.start_transfer(permit)
         size = 0
         try:
-            message = await self.read_now(read, lane)
+            message = await self._read(read, lane)
             size = len(message or b"")
             return message
         finally:
@@ -69,6 +74,15 @@ class Intake:
 
     async def read_now(self, read: Read, lane: Lane) -> bytes | None:
         """Read without a slot, from a stream that may be idle. Raises Rejected if the gateway sheds load meanwhile."""
+        message = await self._read(read, lane)
+        if lane is Lane.ADD_STREAM and len(message or b"") > LARGE_FRAME_BYTES and self.pressure.is_high_now():
+            # Other streams may be doing the same, and gRPC would keep receiving from them while this one is processed.
+            del message
+            self._shed({lane})
+            raise low_memory()
+        return message
+
+    async def _read(self, read: Read, lane: Lane) -> bytes | None:
         # gRPC leaks the message if a read is cancelled, so the read has its own task, which ends with the call.
         result: _Result = asyncio.get_running_loop().create_future()
         self._readers[result] = asyncio.create_task(self._deliver(read, result))
@@ -81,7 +95,7 @@ class Intake:
     async def _deliver(self, read: Read, result: _Result) -> None:
         try:
             message = await read()
-        except Exception as error:  # noqa: BLE001  # read_now() raises it.
+        except Exception as error:  # noqa: BLE001  # _read() raises it.
             if not result.done():
                 result.set_exception(error)
         else:
@@ -102,24 +116,25 @@ class Intake:
         task.add_done_callback(lambda _: self._responses.release(permit))
         return lambda: self._responses.start_transfer(permit)
 
-    def check(self, clients: int) -> int:
-        """Measure memory and revoke the slots of slow clients. Return the number of reads that had to be cancelled."""
+    def check(self, clients: int) -> None:
+        """Measure memory, revoke the slots of slow clients, and shed load if necessary."""
         must_shed = self.pressure.update(CHECK_MS, clients)
         max_age_ms = SLOW_UNDER_PRESSURE_MS if self.pressure.high else SLOW_MS
         for slots in (*self._lanes.values(), self._responses):
             slots.revoke_slow(CHECK_MS, max_age_ms, may_grow=not self.pressure.recent)
         if not self.pressure.high:
             self._has_shed = False
-        return self._shed() if must_shed else 0
+        if must_shed:
+            # Worker sessions drain the queues, so they are ended only if ending the other calls was not enough.
+            self._shed(set(Lane) if self._has_shed else set(Lane) - {Lane.SESSION})
+            self._has_shed = True
 
-    def _shed(self) -> int:
-        # Worker sessions drain the queues, so they are cancelled only if cancelling the other reads was not enough.
-        spared = None if self._has_shed else Lane.SESSION
-        self._has_shed = True
-        results = [result for result, lane in self._pending.items() if lane is not spared and not result.done()]
+    def _shed(self, lanes: set[Lane]) -> None:
+        results = [result for result, lane in self._pending.items() if lane in lanes and not result.done()]
         for result in results:
             result.set_exception(low_memory())
-        return len(results)
+        if results:
+            log.warning("load_shed", calls=len(results))
 
     async def _acquire(self, slots: Slots, source: str, lane: Lane) -> Permit:
         if self.pressure.high and slots.waiting >= MAX_WAITING_UNDER_PRESSURE and slots.is_waiting(source):

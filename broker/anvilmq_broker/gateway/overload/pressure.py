@@ -31,6 +31,7 @@ class Pressure:
         self._trim = trim
         self._lowest_since_shed = 0
         self._cooldown_ms = 0
+        self._allowance = 0
         self.high = False
 
     @property
@@ -38,17 +39,20 @@ class Pressure:
         """Whether memory use was high within the last ten seconds."""
         return self._cooldown_ms > 0
 
+    def is_high_now(self) -> bool:
+        """Take a fresh measurement and compare it with the lower threshold."""
+        return self._measure() - self._allowance > HIGH_BYTES
+
     def update(self, elapsed_ms: int, clients: int) -> bool:
         """Take a measurement, and return whether the gateway must shed load.
 
         After shedding once, it sheds again only if memory grows. Memory that shedding cannot free therefore does not
         keep disconnecting clients.
         """
-        allowance = clients * BYTES_PER_CLIENT
-        used = self._measure() - allowance
-        if used > HIGH_BYTES:
+        self._allowance = clients * BYTES_PER_CLIENT
+        if self.is_high_now():
             self._trim()
-            used = self._measure() - allowance
+        used = self._measure() - self._allowance
         self.high = used > HIGH_BYTES
         self._cooldown_ms = _RECENT_MS if self.high else max(0, self._cooldown_ms - elapsed_ms)
         must_shed = used > max(CRITICAL_BYTES, self._lowest_since_shed + _GROWTH_BYTES)
