@@ -168,7 +168,7 @@ def test_largest_bulk_of_flows_fits_the_expansion_limit():
     leaf = {"job": spec(labels={"a": "b"}, policy={"max_attempts": 2}), "key": "k", "on_failure": 1}
     flow = AddFlowBulkRequest(roots=[leaf | {"children": [leaf] * 999}]).SerializeToString()
     limit = expansion.MAX_OVERHEAD_BYTES
-    assert limit / 2 < 100 * expansion.estimate_overhead(AddFlowBulkRequest.DESCRIPTOR, flow, limit) < limit
+    assert limit / 2 < 100 * expansion.estimate_overhead(AddFlowBulkRequest, flow, limit) < limit
 
 
 @pytest.mark.parametrize("data", [b"\xff" * 40_000, b"\x0a\xff\xff\x7f" * 10_000], ids=["varint", "length"])

@@ -34,7 +34,7 @@ class RequestBudget:
         share = self._share(method)
         free = SHARED_BYTES * MAX_OVERSHOOT - share.total
         scan_limit = self._max_overhead if free >= MAX_MESSAGE_BYTES else free - len(data)
-        overhead = expansion.estimate_overhead(method.request.DESCRIPTOR, data, scan_limit)
+        overhead = expansion.estimate_overhead(method.request, data, scan_limit)
         expansion.check(overhead, self._max_overhead)
         # Cap the charge, so that the largest request leaves some of the budget for other connections.
         size = min(len(data) + overhead, MAX_MESSAGE_BYTES)

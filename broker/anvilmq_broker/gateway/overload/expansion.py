@@ -11,6 +11,7 @@ from functools import cache
 from typing import Final, NamedTuple
 
 from google.protobuf.descriptor import Descriptor
+from google.protobuf.message import Message
 
 from anvilmq_broker.gateway.errors import batch_too_large
 from anvilmq_broker.gateway.limits import KIB, MIB
@@ -37,10 +38,10 @@ class _Field(NamedTuple):
 _SCALAR: Final = _Field(_ENTRY_BYTES)
 
 
-def check_frame(descriptor: Descriptor, data: bytes) -> None:
+def check_frame(message_type: type[Message], data: bytes) -> None:
     """Raise Rejected if a stream's message has far more entries than a valid one. Small messages are not scanned."""
     if len(data) > _SMALL_FRAME_BYTES:
-        check(estimate_overhead(descriptor, data, MAX_OVERHEAD_BYTES), MAX_OVERHEAD_BYTES)
+        check(estimate_overhead(message_type, data, MAX_OVERHEAD_BYTES), MAX_OVERHEAD_BYTES)
 
 
 def check(overhead: int, limit: int) -> None:
@@ -51,10 +52,10 @@ def check(overhead: int, limit: int) -> None:
         )
 
 
-def estimate_overhead(descriptor: Descriptor, data: bytes, limit: int) -> int:
+def estimate_overhead(message_type: type[Message], data: bytes, limit: int) -> int:
     """Estimate how many bytes parsing adds to the message. The scan stops once the result exceeds `limit`."""
     overhead = position = 0
-    stack = [(len(data), _fields(descriptor))]
+    stack = [(len(data), _fields(message_type.DESCRIPTOR))]
     # The parser stops at the same malformed byte, and reports it.
     with suppress(IndexError):
         while stack and overhead <= limit:

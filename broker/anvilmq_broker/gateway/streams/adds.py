@@ -90,7 +90,7 @@ class AddStream:
     def _submit(self, message: bytes) -> _Pending:
         """Forward a request to the engine. Errors are deferred so that responses stay in order."""
         try:
-            expansion.check_frame(pb.AddJobStreamRequest.DESCRIPTOR, message)
+            expansion.check_frame(pb.AddJobStreamRequest, message)
             batch = jobs.prepare(self._context, self._call, pb.AddJobStreamRequest.FromString(message), len(message))
             outcome = None if batch.command is None else self._context.broker.ask(batch.command, self._call.source)
             # The response does not need the payloads, and the client may be slow to read it.

@@ -58,7 +58,7 @@ class EventStream:
 
     async def _read_request(self) -> tuple[SeekEvents, EventFilter, bool]:
         data = await self._wire.read() or b""
-        expansion.check_frame(WatchEventsRequest.DESCRIPTOR, data)
+        expansion.check_frame(WatchEventsRequest, data)
         try:
             request = WatchEventsRequest.FromString(data)
         except DecodeError:

@@ -386,7 +386,7 @@ class Session:
 
 
 def _parse(message: bytes) -> pb.WorkRequest:
-    expansion.check_frame(pb.WorkRequest.DESCRIPTOR, message)
+    expansion.check_frame(pb.WorkRequest, message)
     try:
         return pb.WorkRequest.FromString(message)
     except DecodeError:
