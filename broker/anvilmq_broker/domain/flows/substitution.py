@@ -27,9 +27,10 @@ Values = Mapping[str, Any]
 _PLACEHOLDER: Final = re.compile(r"(\$\$\(|\$\([^()]*\)?)")
 _JSON_SYNTAX: Final = {
     b"dollar": rb"(?:\$|\\u0024)",
-    b"open": rb"(?:\(|\\u0028)",
-    b"close": rb"(?:\)|\\u0029)",
-    b"name": rb'[^()"\\]*+(?:\\(?!u002[89])[^()"\\]*+)*+',
+    b"open": rb"[(\x03]",
+    b"close": rb"[)\x04]",
+    # Keep this a character class: early Python 3.11 releases mismatch possessive quantifiers on groups.
+    b"name": rb'[^()"\x03\x04]*+',
 }
 _JSON_TOKEN: Final = re.compile(
     rb"""(
@@ -42,7 +43,7 @@ _JSON_TOKEN: Final = re.compile(
     re.VERBOSE,
 )
 """Finds placeholders in masked JSON. Each branch starts with a literal, which lets the regex skip other text quickly."""
-_MASKS: Final = ((b"\\\\", b"\x01"), (b'\\"', b"\x02"))
+_MASKS: Final = ((b"\\\\", b"\x01"), (b'\\"', b"\x02"), (b"\\u0028", b"\x03"), (b"\\u0029", b"\x04"))
 """Hides escapes behind bytes that valid JSON cannot contain, so that every remaining quote delimits a string."""
 _COMPOSITE: Final = "'$({})' is {}, so it must be the whole value of a JSON string and cannot be combined with text"
 _TOO_DEEP: Final = "is nested too deeply; reduce the depth of the JSON"
