@@ -1,6 +1,7 @@
 """Global pytest configuration. A skipped test fails the run."""
 
 import signal
+import sys
 
 import pytest
 
@@ -8,6 +9,14 @@ import pytest
 def pytest_configure() -> None:
     """Restore SIGINT for tests and their subprocesses, because shells ignore it in background jobs."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+@pytest.fixture(autouse=True)
+def _restore_recursion_limit():
+    """Starting the operator raises the limit for the whole process, which would affect later tests."""
+    limit = sys.getrecursionlimit()
+    yield
+    sys.setrecursionlimit(limit)
 
 
 @pytest.hookimpl(trylast=True)

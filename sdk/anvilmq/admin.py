@@ -1,6 +1,7 @@
 """Low-level access to the broker's unary RPCs, used by the CLI and the operator.
 
 Requests and responses are protobuf messages from `anvilmq_proto.v1`. To add and run jobs, use `anvilmq.Anvil`.
+The module is long because it has one documented method per RPC.
 """
 
 from __future__ import annotations

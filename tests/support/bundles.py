@@ -70,3 +70,8 @@ def await_children(delivery: commands.Delivery) -> commands.Settlement:
 
 def _settlement(delivery: commands.Delivery, outcome: SettleOutcome, **fields: Any) -> commands.Settlement:
     return commands.Settlement(delivery.number, delivery.created_ms, delivery.token, outcome, **fields)
+
+
+def reported_policy(**fields: Any) -> commands.Policy:
+    """Return the policy that GetJob reports, which includes the default retention."""
+    return commands.Policy(retain_completed_ms=86_400_000, retain_failed_ms=604_800_000, **fields)

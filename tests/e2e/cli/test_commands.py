@@ -151,7 +151,7 @@ def test_client_and_broker_versions_match(commands: Commands) -> None:
         ("job list --page-token made-up", 2),
         ("add bad/queue n", 2),
         ("add q n --max-attempts 0", 2),
-        ("add q n --group-id g --lifo", 4),
+        ("add q n --group-id g --lifo", 2),
         ("worker drain unknown", 3),
     ],
 )

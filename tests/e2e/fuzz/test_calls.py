@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import aclosing
 from typing import Any, Final
@@ -10,9 +11,7 @@ import pytest
 from google.protobuf.message import Message
 
 from anvilmq_broker.app.inproc import Failure, Inproc
-from anvilmq_broker.clock import SystemClock
 from anvilmq_broker.engine.inproc import InprocEngine
-from anvilmq_broker.engine.random_source import SystemRandomSource
 from anvilmq_broker.gateway.methods import METHODS, Method
 from anvilmq_broker.store.memory import MemoryStore
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_pb
@@ -20,6 +19,8 @@ from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1 import worker_service_pb2 as pb
 from anvilmq_proto.v1.system_service_pb2 import SetMaintenanceRequest
 from tests.e2e.fuzz.requests import Requests
+from tests.support.clock import FakeClock
+from tests.support.rng import SeededRandom
 from tests.support.rules import rule
 
 SEEDS: Final = (1, 2, 3, 4)
@@ -34,8 +35,11 @@ class Fuzzed:
 
     def __init__(self, seed: int) -> None:
         self.requests = Requests(seed)
-        self._store = MemoryStore(rng=SystemRandomSource())
-        self.broker = Inproc(InprocEngine(self._store, SystemClock()))
+        self._store = MemoryStore(rng=SeededRandom(seed))
+        # A manual clock keeps timers, such as retention, from writing while a request is being checked.
+        clock = FakeClock()
+        self._engine = InprocEngine(self._store, clock, held=True)
+        self.broker = Inproc(self._engine, clock=clock)
 
     async def define(self) -> None:
         """Create the scheduler that generated requests refer to, because random upserts are rarely valid."""
@@ -46,11 +50,14 @@ class Fuzzed:
 
     async def code(self, method: Method) -> int:
         """Make a random call and return its status code. Assert that a rejected unary call wrote nothing."""
-        if method.streams:
-            return await code_of(self._stream(method))
+        await self._engine.advance(5)
         before = self._written()
-        code = await code_of(self._unary(method))
-        assert not code or self._written() == before, method.path
+        call = asyncio.create_task(code_of(self._stream(method) if method.streams else self._unary(method)))
+        while not (await asyncio.wait([call], timeout=0.05))[0]:
+            await self._engine.advance(1_000)  # Let a long poll time out.
+            before = self._written()
+        code = call.result()
+        assert method.streams or not code or self._written() == before, method.path
         if method.request is SetMaintenanceRequest:
             # Leave maintenance mode, or later adds and claims would never reach the store.
             await self.broker.unary(method.path, SetMaintenanceRequest(), timeout_s=20)

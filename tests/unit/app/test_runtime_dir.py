@@ -4,9 +4,19 @@ from __future__ import annotations
 
 import fcntl
 import os
+import tempfile
 from pathlib import Path
 
+import pytest
+
 from anvilmq_broker.app.runtime_dir import LOCK_FILE, PREFIX, runtime_dir
+
+
+@pytest.fixture
+def tmp_path():
+    """Override pytest's fixture, whose paths can be too long for a Unix socket."""
+    with tempfile.TemporaryDirectory(dir="/tmp") as directory:
+        yield Path(directory)
 
 
 def test_directory_is_private_and_removed_on_exit(tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.backoff import Backoff, Kind
 from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, State
 from anvilmq_broker.store import protocol
-from tests.support.bundles import NO_BACKOFF, complete, fail, lease, new_job, policy, ref, release
+from tests.support.bundles import NO_BACKOFF, complete, fail, lease, new_job, policy, ref, release, reported_policy
 from tests.support.rng import SeededRandom
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
@@ -222,7 +222,7 @@ def test_max_starts_defaults_to_100(store: StoreDriver) -> None:
 @rule("1.7")
 def test_default_max_starts_is_raised_to_max_attempts(store: StoreDriver) -> None:
     added = store.add_one(policy=policy(max_attempts=500))
-    assert store.job(added).policy == commands.Policy(max_attempts=500, max_starts=500)
+    assert store.job(added).policy == reported_policy(max_attempts=500, max_starts=500)
 
 
 @rule("1.7")

@@ -7,7 +7,7 @@ import pytest
 
 from anvilmq_broker.domain import commands, ids
 from anvilmq_broker.domain.state import State
-from tests.support.bundles import fail, new_job, policy, ref, release, slots
+from tests.support.bundles import fail, new_job, policy, ref, release, reported_policy, slots
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
 
@@ -56,7 +56,7 @@ def test_fetched_job_matches_the_added_job(store: StoreDriver) -> None:
     job = store.job(added)
     assert ref(job) == added
     assert (job.data, job.headers, job.labels, job.priority) == (b"{}", {"a": "b"}, {"c": "d"}, 3)
-    assert job.policy == commands.Policy(max_attempts=9)
+    assert job.policy == reported_policy(max_attempts=9)
     assert job.created_ms == store.now_ms
 
 

@@ -7,7 +7,7 @@ import pytest
 from anvilmq_broker.domain import commands, ids
 from anvilmq_broker.domain.state import FinishReason, State, WaitReason
 from anvilmq_broker.store import protocol
-from tests.support.bundles import complete, fail, new_job, policy, ref, release
+from tests.support.bundles import complete, fail, new_job, policy, ref, release, reported_policy
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
 
@@ -217,7 +217,7 @@ def test_only_the_full_view_includes_payloads(store: StoreDriver) -> None:
     store.add_one(data=b"1", labels={"a": "b"}, headers={"h": "v"})
     basic, full = (store.query(commands.ListJobs(commands.JobFilter(), full=full)).jobs[0] for full in (False, True))
     assert (basic.data, basic.headers, basic.policy, basic.labels) == (b"", None, None, {"a": "b"})
-    assert (full.data, full.headers, full.policy, full.labels) == (b"1", {"h": "v"}, commands.Policy(), {"a": "b"})
+    assert (full.data, full.headers, full.policy, full.labels) == (b"1", {"h": "v"}, reported_policy(), {"a": "b"})
 
 
 @rule("1.1")

@@ -3,8 +3,6 @@
 import asyncio
 import copy
 import json
-import sys
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -222,12 +220,9 @@ async def test_submission_is_recorded_before_the_flow_starts(flows: Harness) -> 
 
 
 @pytest.fixture
-def deep_objects() -> Iterator[None]:
+def deep_objects() -> None:
     """Raise the recursion limit as the operator does at startup."""
-    before = sys.getrecursionlimit()
     program.raise_recursion_limit()
-    yield
-    sys.setrecursionlimit(before)
 
 
 @pytest.mark.usefixtures("deep_objects")
