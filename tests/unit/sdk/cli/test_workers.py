@@ -132,6 +132,11 @@ def test_options_are_passed_to_the_worker(shell, monkeypatch, directory):
     arguments = RecordingWorker.arguments
     assert isinstance(arguments.pop("app"), Anvil)
     assert arguments == {
+        "isolation": "none",
+        "import_path": "shop_jobs:broker",
+        "max_jobs": None,
+        "max_memory": None,
+        "max_hung": 8,
         "queues": ["a", "pdf"],
         "pools": {"pdf": 2},
         "concurrency": 3,
