@@ -32,12 +32,19 @@ TYPES: Final[Mapping[str, system_service_pb2.DefinitionType]] = {
 
 def spec_hash(name: str, spec: Mapping[str, Any]) -> str:
     """Return the SHA-256 of the name and spec, which the operator uses to detect changes."""
-    return hashlib.sha256(compact_json({"name": name, "spec": spec})).hexdigest()
+    try:
+        return hashlib.sha256(compact_json({"name": name, "spec": spec})).hexdigest()
+    except model.Malformed:
+        # The resource must still be cached, so that reconciliation can report the error.
+        return ""
 
 
 def compact_json(value: Any) -> bytes:
     """Encode a value as canonical JSON, with sorted keys and no whitespace."""
-    return msgspec.json.encode(value, order="deterministic")
+    try:
+        return msgspec.json.encode(value, order="deterministic")
+    except RecursionError:
+        raise model.Malformed("spec: a value is nested too deeply; flatten it") from None
 
 
 def owner(resource: model.Resource, manager: str) -> types_pb2.Owner:

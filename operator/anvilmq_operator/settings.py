@@ -26,6 +26,9 @@ class Access(msgspec.Struct, frozen=True):
     server: str
     token_file: Path
     ca_file: Path
+    kubeconfig: str = ""
+    """If set, this file replaces the fields above."""
+    context: str = ""
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
@@ -41,6 +44,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     log_level: str
     log_format: str
     pod_name: str = ""
+    kinds: tuple[str, ...] = model.KINDS
     resync_seconds: float = 60.0
     watch_timeout_seconds: float = 70.0
     poll_seconds: float = 5.0
@@ -143,6 +147,8 @@ TABLE: Final = (
         SERVICE_ACCOUNT,
         "Directory that contains the token and ca.crt files. Change this when running outside the cluster.",
     ),
+    _setting("kubeconfig", ValueType("FILE", str), "", "Kubeconfig file to use instead of the pod's service account."),
+    _setting("context", ValueType("NAME", str), "", "Kubeconfig context. Defaults to the file's current context."),
     _setting("log_level", LOG_LEVEL, "info", "Minimum severity of log messages."),
     _setting("log_format", one_of("json", "console"), "json", "Log format. Use 'console' for human-readable output."),
     _setting("resync_seconds", _SECONDS, "60", "Interval between comparisons of each namespace with its broker."),
@@ -171,13 +177,18 @@ def read(arguments: Sequence[str] | None = None, environ: Mapping[str, str] | No
     flags = {name: value for name, value in vars(parser().parse_args(arguments)).items() if value not in ("", [""])}
     values, problems = resolve(TABLE, flags, environ)
     server = _server(environ)
-    if not server:
-        problems.append("KUBERNETES_SERVICE_HOST is not set; run in a pod, or set it to the API server's host")
+    kubeconfig, context = values.pop("kubeconfig"), values.pop("context")
+    if context and not kubeconfig:
+        problems.append("--context requires --kubeconfig")
+    if not (server or kubeconfig):
+        problems.append("KUBERNETES_SERVICE_HOST is not set; run in a pod, or pass --kubeconfig")
     if problems:
         raise SettingsInvalid(problems)
     account = values.pop("service_account")
     return Settings(
-        access=Access(server, account / "token", account / "ca.crt"), pod_name=environ.get("HOSTNAME", ""), **values
+        access=Access(server, account / "token", account / "ca.crt", kubeconfig, context),
+        pod_name=environ.get("HOSTNAME", ""),
+        **values,
     )
 
 

@@ -10,6 +10,7 @@ import difflib
 import ipaddress
 import os
 import re
+import socket
 import sys
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -103,6 +104,8 @@ def _parse_address(text: str) -> Address:
     host = host[1:-1] if bracketed else host
     if not colon or not host or (":" in host) != bracketed or not port.isdecimal() or int(port) > 65_535:
         raise ValueError("host:port, such as 127.0.0.1:50051 or [::]:50051 (port 0 picks a free port)")
+    if host == "::" and not socket.has_dualstack_ipv6():
+        host = "0.0.0.0"  # noqa: S104 - all interfaces of a node that has IPv6 disabled
     return Address(host, int(port))
 
 

@@ -15,15 +15,17 @@ from anvilmq_operator.controllers.reconciler import Reconciler
 from anvilmq_operator.plan.run import needs_cancellation
 
 
-def register(registry: kopf.OperatorRegistry, reconciler: Reconciler, *, with_finalizer: bool) -> None:
+def register(
+    registry: kopf.OperatorRegistry, reconciler: Reconciler, kinds: tuple[str, ...], *, with_finalizer: bool
+) -> None:
     """Register the watch and deletion handlers.
 
     If `with_finalizer` is true, deleting an unfinished FlowRun blocks until its flow is cancelled. Namespaced
     installations must disable this. Deleting a namespace removes their RoleBinding first, so the finalizer could never
     be removed.
     """
-    for kind, plural in model.PLURALS.items():
-        _watch(registry, reconciler, kind, (model.GROUP, model.VERSION, plural))
+    for kind in kinds:
+        _watch(registry, reconciler, kind, (model.GROUP, model.VERSION, model.PLURALS[kind]))
     _watch(registry, reconciler, "StatefulSet", ("apps", "v1", "statefulsets"))
 
     if with_finalizer:

@@ -100,6 +100,8 @@ def _probe_response(why: str) -> web.Response:
 
 
 def _listener(host: str, port: int) -> socket.socket:
+    if host == "::" and not socket.has_dualstack_ipv6():
+        host = ""
     if ":" in host or (not host and socket.has_dualstack_ipv6()):
         # asyncio binds [::] as IPv6-only, but the kubelet probes the pod's IPv4 address.
         return socket.create_server((host, port), family=socket.AF_INET6, dualstack_ipv6=True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import signal
 import sys
 from collections.abc import Coroutine
@@ -12,8 +13,8 @@ from typing import Any, Final
 import structlog
 
 from anvilmq_common.settings import SettingsInvalid
-from anvilmq_operator import model
 from anvilmq_operator import settings as operator_settings
+from anvilmq_operator.app import deep_json, scope
 from anvilmq_operator.app.probes import Probes
 from anvilmq_operator.clients import observe
 from anvilmq_operator.clients.kube import Kube
@@ -32,26 +33,22 @@ MAX_DEAD_WATCHES: Final = 2
 """The process exits after this many audits have found a dead watch."""
 
 
-RECURSION_LIMIT: Final = 50_000
-"""The API server accepts JSON nested 10,000 levels deep, and copying it uses two stack frames per level."""
-
-
 def run() -> int:
     """Run the operator and return its exit code."""
-    raise_recursion_limit()
+    deep_json.install()
     try:
         settings = operator_settings.read()
+        configure_logs(settings)
+        program = Program(settings)
     except SettingsInvalid as invalid:
         for problem in invalid.problems:
             sys.stderr.write(f"error: {problem}\n")
         return EXIT_SETTINGS
-    configure_logs(settings)
-    return asyncio.run(Program(settings).run())
-
-
-def raise_recursion_limit() -> None:
-    """Raise the recursion limit, so that one deeply nested object cannot crash the watch for all namespaces."""
-    sys.setrecursionlimit(RECURSION_LIMIT)
+    exit_code = asyncio.run(program.run())
+    if program.needs_restart:
+        # kopf cannot change its watches without permission to watch namespaces and CRDs.
+        os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 - this process's own command
+    return exit_code
 
 
 class Program:
@@ -70,6 +67,8 @@ class Program:
         self._stop = asyncio.Event()
         self._watching = asyncio.Event()
         self._failed = ""
+        self._gaps = scope.Gaps()
+        self.needs_restart = False
         self._probes = Probes(
             settings.http_address, self._telemetry, self._clock, self._why_unready, self._why_unhealthy
         )
@@ -84,14 +83,15 @@ class Program:
         self._log.info("operator_started", http_port=port, namespaces=self._settings.watch_namespaces or "all")
         background: list[asyncio.Task[None]] = [self._background("lag", self._probes.lag.run())]
         try:
-            if await self._unless_stopped(self._wait_for_kinds()):
+            if await self._unless_stopped(self._wait_for_scope()):
                 background += [
                     self._background("resync", self._reconciler.resync.run()),
                     self._background("flow poller", self._reconciler.poller.run()),
                     self._background("audit", self._audit()),
                     self._background("watchdog", self._watchdog()),
+                    self._background("scope", self._restart_on_scope_change()),
                 ]
-                await runtime.run(self._settings, self._reconciler, self._stop, self._watching)
+                await runtime.run(self._ctx.settings, self._reconciler, self._stop, self._watching)
         finally:
             await self._shutdown(background)
         self._log.info("operator_stopped", failed=self._failed)
@@ -131,21 +131,42 @@ class Program:
     async def _endpoint(self, namespace: str) -> Endpoint | None:
         return await observe.endpoint(self._kube, namespace, self._settings.broker_address)
 
-    async def _wait_for_kinds(self) -> None:
-        """Wait until all CRDs are installed, then load the existing Brokers."""
-        reported: set[str] | None = None
+    async def _wait_for_scope(self) -> None:
+        """Wait for the required CRDs and at least one accessible namespace, then load the existing Brokers."""
+        reported = ""
         while True:
             try:
-                missing = await self._missing_kinds()
-                if not missing:
+                await self._refresh_gaps()
+                if (narrowed := self._gaps.narrow(self._settings)) is not None:
+                    self._ctx.settings = narrowed
                     await self._reconciler.load_brokers()
                     return
             except KubeError as error:
-                missing = {str(error)}
-            if missing != reported:
-                self._log.warning("kinds_not_served", missing=sorted(missing))
-                reported = missing
+                if str(error) != reported:
+                    reported = str(error)
+                    self._log.warning("kinds_not_served", missing=[reported])
             await asyncio.sleep(POLL_S)
+
+    async def _refresh_gaps(self) -> bool:
+        """Look for missing CRDs and namespaces, and return whether they have changed."""
+        gaps = await scope.find_gaps(self._kube, self._settings)
+        if gaps == self._gaps:
+            return False
+        self._gaps = gaps
+        if gaps.kinds:
+            self._log.warning("kinds_not_served", missing=sorted(gaps.kinds), remedy="apply the crds/ directory")
+        if gaps.namespaces:
+            remedy = "create them and upgrade the release, or remove them from watchNamespaces"
+            self._log.warning("namespaces_not_accessible", namespaces=sorted(gaps.namespaces), remedy=remedy)
+        return True
+
+    async def _restart_on_scope_change(self) -> None:
+        while not self.needs_restart:
+            await asyncio.sleep(self._settings.resync_seconds)
+            with contextlib.suppress(KubeError):
+                self.needs_restart = await self._refresh_gaps()
+        self._log.info("operator_restarting", why="the available CRDs or namespaces have changed")
+        self._stop.set()
 
     async def _audit(self) -> None:
         await self._watching.wait()
@@ -160,12 +181,9 @@ class Program:
                 self._fail("an AnvilMQ CRD was removed from the cluster")
             await asyncio.sleep(POLL_S)
 
-    async def _missing_kinds(self) -> set[str]:
-        return set(model.KINDS) - await self._kube.served_kinds()
-
     async def _kinds_gone(self) -> bool:
         try:
-            return bool(await self._missing_kinds())
+            return bool(set(self._ctx.settings.kinds) - await self._kube.served_kinds())
         except KubeError:
             return False
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import ssl
 import time
 from collections.abc import Iterable
 from typing import Any, Final
@@ -14,12 +13,11 @@ import kopf
 
 from anvilmq_operator import model
 from anvilmq_operator.app import handlers
+from anvilmq_operator.clients import credentials
 from anvilmq_operator.controllers.reconciler import Reconciler
 from anvilmq_operator.render.names import MANAGED_BY, MANAGER
 from anvilmq_operator.settings import Access, Settings
 
-CONNECTIONS: Final = 40
-"""Each watch uses one connection, so this must exceed the number of kinds times the number of namespaces."""
 SAME_TOKEN_S: Final = 5.0
 
 
@@ -49,7 +47,7 @@ async def run(settings: Settings, reconciler: Reconciler, stop: asyncio.Event, r
     """Watch until SIGTERM, or until `stop` is set."""
     registry = kopf.OperatorRegistry()
     _Login(settings.access).register(registry)
-    handlers.register(registry, reconciler, with_finalizer=settings.is_clusterwide)
+    handlers.register(registry, reconciler, settings.kinds, with_finalizer=settings.is_clusterwide)
     await kopf.operator(
         registry=registry,
         settings=kopf_settings(settings),
@@ -98,7 +96,7 @@ def kopf_settings(settings: Settings) -> kopf.OperatorSettings:
 
 
 class _Login:
-    """Reads the service account token at startup and after each 401 response."""
+    """Reads the credentials at startup and after each 401 response."""
 
     def __init__(self, access: Access) -> None:
         self._access = access
@@ -108,16 +106,15 @@ class _Login:
         kopf.on.login(id="login", registry=registry)(self._login)
 
     async def _login(self, **_: Any) -> kopf.AiohttpSession:
-        token = self._access.token_file.read_text(encoding="utf-8").strip()
+        server, token, tls = await asyncio.to_thread(credentials.for_watches, self._access)
         before, at = self._last
         # kopf exits if the same token is rejected again, so wait for the kubelet to renew it.
         if token == before and time.monotonic() - at < SAME_TOKEN_S:
             raise kopf.TemporaryError("the service account token was rejected and has not been renewed yet", delay=2)
         self._last = (token, time.monotonic())
-        https = self._access.server.startswith("https:")
-        context = ssl.create_default_context(cafile=str(self._access.ca_file)) if https else False
         session = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(limit=CONNECTIONS, ssl=context),
-            headers={"Authorization": f"Bearer {token}"},
+            # Every kind in every namespace has a watch that holds a connection, so any limit would starve some.
+            connector=aiohttp.TCPConnector(limit=0, ssl=tls),
+            headers={"Authorization": token} if token else {},
         )
-        return kopf.AiohttpSession(server=self._access.server, aiohttp_session=session)
+        return kopf.AiohttpSession(server=server, aiohttp_session=session)

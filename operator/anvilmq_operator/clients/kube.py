@@ -15,11 +15,11 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
 import urllib3
-from kubernetes.client import ApiClient, Configuration
 from kubernetes.client.exceptions import ApiException
 from kubernetes.dynamic import DynamicClient, Resource
 
 from anvilmq_operator import model
+from anvilmq_operator.clients import credentials
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.render.names import MANAGER
 from anvilmq_operator.settings import Access
@@ -64,7 +64,7 @@ class Kube:
 
     def __init__(self, access: Access, telemetry: Telemetry) -> None:
         self._telemetry = telemetry
-        self._api = ApiClient(_configuration(access))
+        self._api = credentials.api_client(access, BULK_LANE + BROKER_LANE)
         # API discovery is unnecessary because the resource paths are fixed.
         self._client: Any = _untyped(DynamicClient)(self._api, discoverer=lambda *_: None)
         self._resources = {kind: _resource(kind, self._client) for kind in _TABLE}
@@ -81,7 +81,7 @@ class Kube:
             raise
 
     async def list(
-        self, kind: str, namespace: str | None, *, metadata_only: bool = False
+        self, kind: str, namespace: str | None, *, metadata_only: bool = False, field_selector: str | None = None
     ) -> AsyncIterator[dict[str, Any]]:
         """Yield all objects of a kind, following pagination. A namespace of None lists the whole cluster."""
         resource, continuation = self._resources[kind], ""
@@ -92,6 +92,7 @@ class Kube:
                 resource,
                 namespace=namespace,
                 limit=PAGE,
+                field_selector=field_selector,
                 _continue=continuation or None,
                 header_params=dict(headers),
             )
@@ -209,25 +210,6 @@ class Kube:
 
 
 _OPTIONS: Final[dict[str, Any]] = {"_request_timeout": TIMEOUT_S, "serialize": False}
-
-
-def _configuration(access: Access) -> Configuration:
-    configuration = Configuration(host=access.server)
-    if access.server.startswith("https:"):
-        configuration.ssl_ca_cert = str(access.ca_file)
-    # Automatic retries could duplicate a write, and would occupy a lane for several timeouts.
-    configuration.retries = 0
-    configuration.connection_pool_maxsize = BULK_LANE + BROKER_LANE
-
-    def read_token(into: Configuration) -> None:
-        # The kubelet renews the token about hourly. Reading it for every request is cheaper than handling a 401.
-        with contextlib.suppress(OSError):
-            into.api_key["BearerToken"] = access.token_file.read_text(encoding="utf-8").strip()
-
-    configuration.api_key = {"BearerToken": ""}
-    configuration.api_key_prefix = {"BearerToken": "Bearer"}
-    configuration.refresh_api_key_hook = read_token  # type: ignore[assignment]
-    return configuration
 
 
 def _resource(kind: str, client: Any) -> Any:

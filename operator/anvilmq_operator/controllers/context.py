@@ -13,6 +13,7 @@ from anvilmq_operator import conditions, model
 from anvilmq_operator.clients import kube, observe
 from anvilmq_operator.clients.events import Events
 from anvilmq_operator.clients.rpc import Brokers
+from anvilmq_operator.clients.statuses import StatusWriter
 from anvilmq_operator.clock import Clock
 from anvilmq_operator.controllers.registry import Registry
 from anvilmq_operator.controllers.workqueue import Backoff, Workqueue
@@ -46,6 +47,7 @@ class Context:
         self.clock = clock
         self.telemetry = telemetry
         self.events = Events(api, clock, settings.pod_name)
+        self.statuses = StatusWriter(api, clock)
         self.registry = Registry()
         self.log = structlog.get_logger("anvilmq.operator")
         self.expansion_rejected: dict[str, ExpansionBackoff] = {}
@@ -119,7 +121,7 @@ class Context:
     async def write_status(self, resource: model.Resource, status: Mapping[str, Any]) -> bool:
         """Write the resource's status. Return False if the resource was deleted or replaced."""
         try:
-            await self.kube.apply_status(resource, status)
+            await self.statuses.write(resource, status)
         except KubeError as error:
             if error.is_not_found or error.is_conflict:
                 return False

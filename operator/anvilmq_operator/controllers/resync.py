@@ -176,7 +176,7 @@ class Resync:
 
     async def audit(self) -> None:
         """Compare the names and generations of all resources with the cache. Raises KubeError."""
-        for kind in model.KINDS:
+        for kind in self._ctx.settings.kinds:
             with kube.broker_lane():
                 seen = await self._audit_kind(kind)
             if kind != model.BROKER:
@@ -242,7 +242,7 @@ class Resync:
 
     def _measure(self) -> None:
         telemetry, now = self._ctx.telemetry, self._ctx.clock.monotonic_ms()
-        for kind in model.KINDS:
+        for kind in self._ctx.settings.kinds:
             telemetry.watch_age_seconds.labels(kind).set((now - self._last_alive_ms[kind]) / 1_000)
         counts: dict[tuple[str, str], int] = defaultdict(int)
         for entry in self._ctx.registry.entries.values():

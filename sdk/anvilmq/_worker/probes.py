@@ -39,7 +39,8 @@ class HttpServer:
             self._server = await self._listen()
         except OSError as error:
             raise errors.SettingInvalid("http", f"cannot listen on {self.address}: {error.strerror}") from error
-        self.address = f"{self._host}:{self._server.sockets[0].getsockname()[1]}"
+        host = f"[{self._host}]" if ":" in self._host else self._host
+        self.address = f"{host}:{self._server.sockets[0].getsockname()[1]}"
 
     async def _listen(self) -> asyncio.Server:
         if ":" not in self._host:
@@ -93,4 +94,7 @@ def _split(address: str) -> tuple[str, int]:
     host, separator, port = address.rpartition(":")
     if not separator or not port.isdecimal() or int(port) >= 2**16:
         raise errors.SettingInvalid("http", f"must be host:port, such as 0.0.0.0:8081, got {address!r}")
-    return host.strip("[]") or "0.0.0.0", int(port)  # noqa: S104 - ":8081" means all interfaces
+    host = host.strip("[]")
+    if host in ("", "::"):
+        host = "::" if socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104 - all interfaces
+    return host, int(port)

@@ -89,6 +89,11 @@ class FakeApi:
         """Every status that was written, with its kind."""
         self.served = set(PLURALS)
         self.url = ""
+        self.denied_namespaces: set[str] = set()
+        self.watches: set[tuple[str, str]] = set()
+        self.undeclared: set[str] = set()
+        """Status fields that the CRDs lack. They are rejected, or dropped if `prunes` is true."""
+        self.prunes = False
         self._is_closing = False
         self._change = asyncio.Event()
         self._faults: list[Fault] = []
@@ -166,6 +171,10 @@ class FakeApi:
                 if fault.times > 1:
                     self._faults.append(fault._replace(times=fault.times - 1))
                 return _status(fault.code, fault.message, fault.cause)
+        if namespace in self.denied_namespaces:
+            return _status(403, "forbidden")
+        if call.kind and call.kind not in self.served:
+            return _status(404, "the server could not find the requested resource")
         if not call.kind:
             return _ok(self._discover(str(request.url.path)))
         return self._serve(call, namespace, body, request.params)
@@ -183,6 +192,7 @@ class FakeApi:
 
     def _serve(self, call: Call, namespace: str, body: Any, params: Mapping[str, str]) -> Response:
         if params.get("watch") == "true":
+            self.watches.add((call.kind, namespace))
             return Response(status=200, payload=self._watch(call.kind, int(params["resourceVersion"])))
         place = (call.kind, namespace, call.name)
         live = self.objects.get(place)
@@ -236,6 +246,12 @@ class FakeApi:
         if wanted_uid and wanted_uid != live["metadata"]["uid"]:
             return _status(409, "the UID precondition failed")
         if subresource == "status":
+            for name in self.undeclared & body["status"].keys():
+                if not self.prunes:
+                    return _status(
+                        500, f"failed to create typed patch object: .status.{name}: field not declared in schema"
+                    )
+                del body["status"][name]
             self.statuses.append((place[0], body["status"]))
             kopf = (live.get("status") or {}).get("kopf")
             live["status"] = copy.deepcopy(body["status"]) | ({"kopf": kopf} if kopf else {})

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -279,3 +280,15 @@ def make_scheduler(name: str = "nightly", **spec: Any) -> Object:
         "jobTemplate": {"queue": "reports", "name": "nightly", "data": {"format": "pdf"}},
     }
     return {"metadata": {"name": name}, "spec": base | spec}
+
+
+def write_kubeconfig(directory: Path, server: str) -> Path:
+    config = {
+        "current-context": "test",
+        "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+        "clusters": [{"name": "test", "cluster": {"server": server}}],
+        "users": [{"name": "test", "user": {"token": "laptop"}}],
+    }
+    path = directory / "kubeconfig"
+    path.write_text(json.dumps(config))
+    return path

@@ -10,7 +10,7 @@ import pytest
 
 from anvilmq import errors
 from anvilmq_operator import model
-from anvilmq_operator.app import program
+from anvilmq_operator.app import deep_json
 from anvilmq_operator.plan import run as plan
 from anvilmq_proto.v1 import (
     flow_service_pb2,
@@ -222,7 +222,7 @@ async def test_submission_is_recorded_before_the_flow_starts(flows: Harness) -> 
 @pytest.fixture
 def deep_objects() -> None:
     """Raise the recursion limit as the operator does at startup."""
-    program.raise_recursion_limit()
+    deep_json.install()
 
 
 @pytest.mark.usefixtures("deep_objects")

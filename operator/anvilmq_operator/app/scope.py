@@ -1,0 +1,48 @@
+"""Finds the kinds and namespaces that the operator can watch."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from anvilmq_operator import model
+from anvilmq_operator.clients.kube import Kube, broker_lane
+from anvilmq_operator.errors import KubeError
+from anvilmq_operator.settings import Settings
+
+OPTIONAL_KINDS: Final = frozenset({model.QUEUE})
+"""The operator runs without these CRDs, because it can be upgraded before an administrator applies them."""
+
+
+class Gaps(msgspec.Struct, frozen=True):
+    """The kinds that have no CRD, and the configured namespaces that the operator cannot access."""
+
+    kinds: frozenset[str] = frozenset()
+    namespaces: frozenset[str] = frozenset()
+
+    def narrow(self, settings: Settings) -> Settings | None:
+        """Return the settings without the gaps, or None if the operator cannot run."""
+        namespaces = tuple(name for name in settings.watch_namespaces if name not in self.namespaces)
+        if self.kinds - OPTIONAL_KINDS or (self.namespaces and not namespaces):
+            return None
+        kinds = tuple(kind for kind in settings.kinds if kind not in self.kinds)
+        return msgspec.structs.replace(settings, kinds=kinds, watch_namespaces=namespaces)
+
+
+async def find_gaps(kube: Kube, settings: Settings) -> Gaps:
+    """Check the CRDs and each configured namespace. Raises KubeError."""
+    with broker_lane():
+        kinds = frozenset(settings.kinds) - await kube.served_kinds()
+        return Gaps(kinds, frozenset([name for name in settings.watch_namespaces if await _is_denied(kube, name)]))
+
+
+async def _is_denied(kube: Kube, namespace: str) -> bool:
+    try:
+        await kube.find(model.BROKER, namespace, model.BROKER_NAME)
+    except KubeError as error:
+        # A missing namespace also responds with 403, because its Role is deleted with it.
+        if error.is_forbidden:
+            return True
+        raise
+    return False

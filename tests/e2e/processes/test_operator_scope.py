@@ -1,0 +1,38 @@
+"""The operator process serves the available kinds and namespaces, and picks up the others when they appear."""
+
+import asyncio
+import sys
+
+from tests.unit.operator_.fake_api import serving
+from tests.unit.operator_.harness import make_scheduler, write_kubeconfig
+
+
+async def test_missing_queue_crd_and_namespace_do_not_stop_the_operator(tmp_path):
+    namespaces = [f"team-{number}" for number in range(50)]
+
+    async def wait_until(condition):
+        async with asyncio.timeout(120):
+            while not condition():
+                assert process.returncode is None
+                await asyncio.sleep(0.1)
+
+    async with serving() as api:
+        api.served.remove("Queue")
+        api.denied_namespaces = {"team-7"}
+        scheduler = api.put("JobScheduler", make_scheduler(), "team-49")
+        flags = [
+            f"--kubeconfig={write_kubeconfig(tmp_path, api.url)}",
+            *("--manager=a/b", "--broker-image=broker:1", "--broker-address=127.0.0.1:1"),
+            *("--http-address=127.0.0.1:0", "--resync-seconds=1"),
+            *(f"--watch-namespace={name}" for name in namespaces),
+        ]
+        process = await asyncio.create_subprocess_exec(sys.executable, "-m", "anvilmq_operator", *flags)
+        try:
+            await wait_until(lambda: len(api.watches) == 49 * 5 and "status" in scheduler)
+            api.served.add("Queue")
+            api.denied_namespaces.clear()
+            await wait_until(lambda: len(api.watches) == 50 * 6)
+        finally:
+            process.kill()
+            await process.wait()
+    assert set(api.authorizations) == {"Bearer laptop"}
