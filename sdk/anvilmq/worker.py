@@ -374,7 +374,8 @@ def _pools(queues: Sequence[str], concurrency: int, dedicated: Mapping[str, int]
     common = [queue for queue in dict.fromkeys(queues) if queue not in set(named)]
     pools = (Pool(tuple(common), concurrency), *dedicated) if common else tuple(dedicated)
     if len(named) != len(set(named)):
-        raise ValueError(f"each queue can belong to only one pool, got {', '.join(sorted(named))}")
+        repeated = next(queue for queue in named if named.count(queue) > 1)
+        raise ValueError(f"queue {repeated!r} is listed more than once; each queue can belong to only one pool")
     if not pools:
         raise ValueError("the app has no jobs. Import the modules that define them first, or pass queues=.")
     if len(pools) > MAX_POOLS:

@@ -14,11 +14,11 @@ QUEUE: Final = "mail"
 NAME: Final = "send"
 WORKER: Final = "worker-1"
 NO_BACKOFF: Final = Backoff(Kind.FIXED, 0, 0, 0)
-"""Requeues a failed job immediately."""
+"""A backoff policy that retries a failed job immediately."""
 
 
 def new_job(queue: str = QUEUE, name: str = NAME, **fields: Any) -> commands.NewJob:
-    """Build a job. Like the gateway, calculate its digest if it has a key and is not a singleton."""
+    """Build a job. A non-singleton job with an idempotency key gets a request hash, as it would in the gateway."""
     job = commands.NewJob(queue, name, **fields)
     if job.key and not job.singleton and not job.digest:
         request = msgspec.structs.replace(job, key="")

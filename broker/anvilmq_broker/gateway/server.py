@@ -51,8 +51,8 @@ OPTIONS: Final[tuple[tuple[str, Any], ...]] = (
     ("grpc.so_reuseport", 1),
     ("grpc.max_receive_message_length", limits.MAX_MESSAGE_BYTES),
     ("grpc.max_send_message_length", limits.MAX_MESSAGE_BYTES),
-    # gRPC cancels calls above these limits without a reason. Keep them high, so that the gateway reports overload
-    # itself.
+    # gRPC cancels calls above these limits without an error message. Keep the limits high, so that the gateway
+    # reports overload itself.
     ("grpc.server.max_pending_requests", MAX_PENDING),
     ("grpc.server.max_pending_requests_hard_limit", MAX_PENDING),
     # With probing, gRPC raises the flow control window and buffers megabytes for each call that is not being read.
@@ -191,7 +191,8 @@ class _GrpcWire:
             raise Broken from error
 
     async def read(self) -> bytes | None:
-        # An idle stream would waste its slot, so it takes one only for its first message and after a large one.
+        # Concurrent reads are limited by slots, and an idle stream would hold one indefinitely. A stream therefore
+        # takes a slot only to read its first message, or the message that follows a large one.
         if self._expect_large:
             message = await self._intake.read(self._receive, self._lane, self.source)
         else:
@@ -209,7 +210,7 @@ class _GrpcWire:
     async def read_query(self) -> bytes:
         """Read the only request of a call, and wait for capacity to send a large response."""
         request = await self.read_request()
-        # A large request must not wait in memory. The request budget limits those.
+        # Large requests skip the wait, because they would hold memory during it. The request budget limits them.
         if len(request) <= SMALL_REQUEST_BYTES:
             self.on_response = await self._intake.reserve_response(self.source)
         return request
@@ -307,7 +308,7 @@ def _health_handlers(servicer: Any, intake: Intake) -> grpc.GenericRpcHandler:
 
 
 def _parse_health_request(data: bytes, label: str) -> health_pb2.HealthCheckRequest:
-    # Health checks need no token, and a watch keeps its request for as long as it is open.
+    # Limit the size, because health checks are unauthenticated and each open Watch call holds its request in memory.
     if len(data) > limits.KIB:
         raise malformed(label)
     try:

@@ -1,4 +1,4 @@
-"""Races a merge against the completion of a parent's last child, a thousand times in each order."""
+"""Tests the race between adding a child to an existing flow (a merge) and completing the flow's last child."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ MAX_RACES: Final = 4 * TIMES
 BULK_SIZE: Final = 100
 CONCURRENT_RACES: Final = 50
 LEADS_S: Final = (0.0, 0.002, 0.005, 0.01, 0.02)
-"""Head starts for the first call. Without one, both calls usually land in the same transaction."""
+"""Delays between the two racing calls. Without a delay, both usually run in the same transaction."""
 LAST: Final = "last"
 """The queue for the children that the test claims and settles directly."""
 
@@ -55,7 +55,7 @@ async def test_parent_runs_once_after_all_accepted_children_in_either_order(tmp_
 class Race:
     """Creates flows with one child, and completes that child while merging in another.
 
-    `first` counts the winners. An accepted merge arrived before the parent started, and a rejected one arrived after.
+    `first` counts how often each call wins. A merge is accepted only if it arrives before the parent starts.
     """
 
     def __init__(self, load: Load, merging: Admin, settling: Admin) -> None:

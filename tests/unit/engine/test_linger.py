@@ -1,4 +1,4 @@
-"""Completions that nothing is waiting for share the next commit. Other settlements are written immediately."""
+"""Tests linger, which defers a job's completion to the next commit if nothing is waiting for that job."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class LingerHarness(Harness):
         self.engine.step()
 
     def settle(self, *items: commands.Settlement, patient: bool = True) -> None:
-        """Send a settlement as call 2 and run one iteration."""
+        """Report the job's outcome with request ID 2, and run the engine loop once."""
         self.send(commands.Settle(list(items), patient), 2)
         self.engine.step()
 

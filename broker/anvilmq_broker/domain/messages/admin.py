@@ -11,7 +11,7 @@ from anvilmq_broker.domain.messages.jobs import JobFilter, JobRecord
 
 
 class UpdateJob(msgspec.Struct, frozen=True, array_like=True, tag=400):
-    """Change the fields of an unfinished job that are not None. An active job requires its lease token.
+    """Edit an unfinished job. Fields left as None are unchanged. Editing an active job requires its lease token.
 
     Returns EditedJob, or rejects with JOB_NOT_FOUND, JOB_STATE, LEASE_LOST, REVISION_MISMATCH or INVALID_FIELD.
     """
