@@ -35,7 +35,7 @@ class Engine:
         return nullcontext()
 
     def install(self) -> None:
-        """Install the engine where possible, and check that it works."""
+        """Install the container engine where possible, and check that it works."""
         self("info")
 
     def build(self, tag: str, dockerfile: Path, context: Path) -> None:

@@ -25,7 +25,7 @@ def reference(name: str, tag: str = TAG) -> str:
 
 
 def build(engine: Engine, names: Iterable[str] = NAMES) -> None:
-    """Build images from the working tree. The engine caches the base and dependency layers."""
+    """Build images from the working tree. The container engine caches the base and dependency layers."""
     for name, context in build_context.prepare(names, platform.machine()).items():
         progress(f"Building {reference(name)}")
         engine.build(reference(name), settings.ROOT / "images" / name / "Dockerfile", context)

@@ -1,4 +1,4 @@
-"""The network namespace of the offline engine. It has no route to the host or to any other network."""
+"""The network namespace of the offline container engine. It has no route to the host or to any other network."""
 
 import ctypes
 import os

@@ -41,7 +41,7 @@ def install_from_conda(prefix: Path, *packages: str) -> None:
 
 
 def install_podman() -> None:
-    """Install Podman and the other Debian packages that the offline engine needs."""
+    """Install Podman and the other Debian packages that the offline container engine needs."""
     if missing := [package for package, program in _DEBIAN_PACKAGES.items() if not shutil.which(program)]:
         progress(f"Installing {' '.join(missing)}")
         run("apt-get", "update")

@@ -79,7 +79,7 @@ class LeaseTable(Generic[Owner]):
         return self._leases.get(token)
 
     def settle(self, token: str) -> Lease[Owner] | None:
-        """Mark a lease as settling. Return None if it is missing or already settling."""
+        """Mark that the job's outcome is being reported. Return None if the lease is unknown or already marked."""
         lease = self._leases.get(token)
         if lease is None or lease.settling:
             return None
@@ -90,7 +90,7 @@ class LeaseTable(Generic[Owner]):
         return self._leases.pop(token, None)
 
     def held(self) -> list[Lease[Owner]]:
-        """Return all leases, including settling ones. The broker reclaims any that a new session does not list."""
+        """Return all leases, even those of finished attempts. The broker reclaims any that a new session omits."""
         return list(self._leases.values())
 
     def due(self, now: float, *, connected: bool) -> Due[Owner]:

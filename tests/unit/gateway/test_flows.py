@@ -52,7 +52,7 @@ async def test_keyed_nodes_get_digest_of_whole_request(start) -> None:
 
 @rule("2.1")
 async def test_flow_digest_equals_digest_of_its_message(harness) -> None:
-    # FlowParser builds the canonical content itself, so this covers every field of a node.
+    # FlowParser hashes a node field by field. Set every field, so that the test fails if the parser omits one.
     plain = node(job=spec(data=b"", labels={"b": "2", "a": "1"}, priority=3))
     full = node(plain, node(), key="full", on_failure="CHILD_FAILURE_POLICY_FAIL_PARENT")
     assert len(full.ListFields()) == len(types_pb2.FlowNode.DESCRIPTOR.fields)

@@ -32,7 +32,7 @@ def load(
     ] = False,
     rejected: Annotated[
         Path | None,
-        option("--rejected FILE", "File to write rejected lines to. Defaults to FILE.rejected or stdin.rejected."),
+        option("--rejected FILE", "File for rejected lines. Defaults to the input path (or stdin) plus .rejected."),
     ] = None,
 ) -> int:
     """Add one job per line of a file, in order.

@@ -93,7 +93,8 @@ async def compact(
 
     async with cli.admin() as admin:
         try:
-            # This succeeds if maintenance mode is already on, and otherwise checks permissions and the type of store.
+            # Try to compact first, in case maintenance mode is already on. This also reports a missing permission or
+            # an unsupported store before the broker is paused.
             response = await _with_progress(cli, admin, admin.compact_storage(pb.CompactStorageRequest()))
         except errors.CallError as error:
             if error.reason != "MAINTENANCE_REQUIRED":
