@@ -200,10 +200,18 @@ class Anvil(ScheduleCalls, FlowCalls):
             middleware: An instance of a `Middleware` subclass.
 
         Raises:
-            TypeError: The argument is not a `Middleware` instance.
+            TypeError: The argument is not a `Middleware` instance, or a method lacks its context manager decorator.
         """
         if not isinstance(middleware, Middleware):
             raise TypeError(f"middleware must be an instance of a Middleware subclass, got {middleware!r}")
+        undecorated = (inspect.isgeneratorfunction, inspect.isasyncgenfunction, inspect.iscoroutinefunction)
+        for name in ("enqueue", "attempt", "attempt_async"):
+            if any(check(getattr(middleware, name)) for check in undecorated):
+                keyword, prefix = ("async def", "async") if name == "attempt_async" else ("def", "")
+                raise TypeError(
+                    f"{type(middleware).__name__}.{name} must return a context manager. "
+                    f"Write it with `{keyword}` and `yield`, and decorate it with @contextlib.{prefix}contextmanager."
+                )
         self.middleware.append(middleware)
 
     def on_startup(self, hook: H) -> H:

@@ -151,3 +151,20 @@ async def test_a_failed_startup_hook_prevents_the_start(app, thread_id):
     with pytest.raises(ZeroDivisionError):
         await worker.start()
     assert worker.runtime is None
+
+
+@pytest.mark.parametrize("method", ["enqueue", "attempt", "attempt_async"])
+def test_method_without_a_context_manager_decorator_is_rejected(method):
+    def generator(self, argument):
+        yield
+
+    async def async_generator(self, argument):
+        yield
+
+    async def coroutine(self, argument):
+        pass
+
+    for function in (generator, async_generator, coroutine):
+        middleware = type("Timing", (Middleware,), {method: function})()
+        with pytest.raises(TypeError, match=rf"Timing\.{method} must return a context manager"):
+            Anvil().add_middleware(middleware)

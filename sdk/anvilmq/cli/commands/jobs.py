@@ -229,6 +229,8 @@ def _require_ids_or_filters(job_ids: list[str] | None, flags: FilterFlags, verb:
         raise exits.UsageError("ID", "cannot be combined with filters")
     if not job_ids and job_filters.is_empty(flags):
         raise exits.UsageError("", f"select the jobs to {verb} by ID or with a filter such as --queue")
+    if not job_ids:
+        job_filters.reject_empty_values(flags)
 
 
 async def _run_action(

@@ -65,6 +65,13 @@ def is_empty(flags: FilterFlags) -> bool:
     return not any(flags.get(name) for name in FilterFlags.__annotations__)
 
 
+def reject_empty_values(flags: FilterFlags) -> None:
+    """Raise UsageError if a filter is an empty string, so that an unset shell variable cannot match every job."""
+    for name in FilterFlags.__annotations__:
+        if flags.get(name) == "":
+            raise UsageError(f"--{name.replace('_', '-')}", "is empty; provide a value or omit the option")
+
+
 def require_not_terminal(flags: FilterFlags) -> None:
     """Raise UsageError if --state includes a finished state."""
     for state in _states(flags):
