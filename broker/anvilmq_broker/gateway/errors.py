@@ -66,7 +66,7 @@ def batch_too_large(
 
 
 def too_many_entries(field: str, size: int, limit: int) -> Rejected:
-    """Build the error for a list or map that cannot be split across requests, such as the labels of a job."""
+    """Build the error for a list or map with too many entries, such as the labels of a job."""
     return batch_too_large(field, size, limit, remedy=f"remove at least {size - limit}")
 
 
