@@ -25,6 +25,9 @@ class Settings(msgspec.Struct, frozen=True):
         token_file: A token file, read on first use and again when the broker rejects the token.
         ca_file: The CA certificates to trust, or None to use the default roots.
         grace_s: A worker's shutdown grace period in seconds.
+        client_cert_file: The certificate for mutual TLS, if any.
+        client_key_file: Its private key, or None if the certificate file contains the key.
+        transport: The gRPC library to use: "grpcio", "grpclib" or "auto".
     """
 
     address: str
@@ -33,6 +36,14 @@ class Settings(msgspec.Struct, frozen=True):
     token_file: Path | None = None
     ca_file: Path | None = None
     grace_s: float = 25.0
+    client_cert_file: Path | None = None
+    client_key_file: Path | None = None
+    transport: str = "auto"
+
+    @property
+    def host(self) -> str:
+        """The broker's host name or IP address, without brackets."""
+        return self.address.rpartition(":")[0].strip("[]")
 
     def __repr__(self) -> str:
         token = "***" if self.token else ""
@@ -48,27 +59,43 @@ def read(
     token: str | None = None,
     token_file: str | os.PathLike[str] | None = None,
     ca_file: str | os.PathLike[str] | None = None,
+    client_cert_file: str | os.PathLike[str] | None = None,
+    client_key_file: str | os.PathLike[str] | None = None,
     environ: Mapping[str, str] | None = None,
 ) -> Settings:
     """Build settings from the arguments, falling back to environment variables.
 
     Empty variables count as unset. Passing `token` or `token_file` overrides both token variables. Without TLS,
-    ANVILMQ_CA_FILE is ignored, but passing `ca_file` is an error.
+    the certificate variables are ignored, but passing a certificate as an argument is an error.
     """
     env = os.environ if environ is None else environ
     if token is None and token_file is None:
         token, token_file = env.get("ANVILMQ_TOKEN"), env.get("ANVILMQ_TOKEN_FILE")
     address, tls = _parse_url(url or env.get("ANVILMQ_URL") or DEFAULT_URL)
-    if ca_file and not tls:
-        raise errors.SettingInvalid(
-            "ANVILMQ_CA_FILE", f"a CA file requires TLS. Change the URL to anvilmqs://{address}"
-        )
+
+    def tls_file(variable: str, description: str, argument: str | os.PathLike[str] | None) -> Path | None:
+        if argument and not tls:
+            raise errors.SettingInvalid(variable, f"{description} requires TLS. Change the URL to anvilmqs://{address}")
+        return _existing_file(variable, argument or env.get(variable)) if tls else None
+
+    roots = tls_file("ANVILMQ_CA_FILE", "a CA file", ca_file)
+    if tls and roots is None and (grpc_roots := Path(env.get("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", ""))).is_file():
+        roots = grpc_roots
+    certificate = tls_file("ANVILMQ_CLIENT_CERT_FILE", "a client certificate", client_cert_file)
+    key = tls_file("ANVILMQ_CLIENT_KEY_FILE", "a client key", client_key_file)
+    if key is not None and certificate is None:
+        raise errors.SettingInvalid("ANVILMQ_CLIENT_CERT_FILE", "must be set when a client key is set")
+    if (transport := env.get("ANVILMQ_TRANSPORT") or "auto") not in {"auto", "grpcio", "grpclib"}:
+        raise errors.SettingInvalid("ANVILMQ_TRANSPORT", f"must be auto, grpcio or grpclib, got {transport!r}")
     return Settings(
         address=address,
         tls=tls,
         token=(token or "").strip(),
         token_file=Path(token_file) if token_file and not token else None,
-        ca_file=_ca_file(ca_file or env.get("ANVILMQ_CA_FILE")) if tls else None,
+        ca_file=roots,
+        client_cert_file=certificate,
+        client_key_file=key,
+        transport=transport,
         grace_s=_grace_s(env.get("ANVILMQ_GRACE") or DEFAULT_GRACE),
     )
 
@@ -104,13 +131,13 @@ def _split_port(address: str) -> tuple[str, str]:
     return host, port
 
 
-def _ca_file(name: str | os.PathLike[str] | None) -> Path | None:
+def _existing_file(variable: str, name: str | os.PathLike[str] | None) -> Path | None:
     if not name:
         return None
     path = Path(name)
     if not path.is_file():
         # Falling back to the default roots would trust more certificates than the user intended.
-        raise errors.SettingInvalid("ANVILMQ_CA_FILE", f"file not found: {path}")
+        raise errors.SettingInvalid(variable, f"file not found: {path}")
     return path
 
 

@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, ParamSpec, TypeVar, Unpack, cast, overload
 
-from anvilmq import _values, bulk, durations, queues
+from anvilmq import _settings, _values, bulk, durations, queues
 from anvilmq._app.flows import FlowCalls
 from anvilmq._app.schedules import ScheduleCalls
 from anvilmq._codec import Codec
@@ -51,7 +51,7 @@ class Anvil(ScheduleCalls, FlowCalls):
     """An application's job definitions and its connection to a broker.
 
     The app reads the environment and connects on first use, so you can create it at import time. It is safe to use from
-    any thread or event loop. Use `async with` or `with` to close it automatically.
+    any thread, greenlet, event loop or forked child. Use `async with` or `with` to close it automatically.
 
     Args:
         url: The broker address, as `host:port`, `anvilmq://host:port` or, for TLS, `anvilmqs://host:port`. Defaults to
@@ -60,6 +60,9 @@ class Anvil(ScheduleCalls, FlowCalls):
         token_file: A file that contains the token. It is reloaded when the broker rejects the token. Defaults to
             `ANVILMQ_TOKEN_FILE`.
         ca_file: A PEM file of CA certificates to trust. Defaults to `ANVILMQ_CA_FILE`.
+        client_cert_file: A PEM certificate for mutual TLS. Defaults to `ANVILMQ_CLIENT_CERT_FILE`.
+        client_key_file: The certificate's private key, if it is in a separate file. Defaults to
+            `ANVILMQ_CLIENT_KEY_FILE`.
         codec: An object that transforms payloads and results, for example to encrypt them. Its `encode` and `decode`
             methods each take and return the data and its content type.
     """
@@ -71,9 +74,21 @@ class Anvil(ScheduleCalls, FlowCalls):
         token: str | None = None,
         token_file: str | os.PathLike[str] | None = None,
         ca_file: str | os.PathLike[str] | None = None,
+        client_cert_file: str | os.PathLike[str] | None = None,
+        client_key_file: str | os.PathLike[str] | None = None,
         codec: Codec | None = None,
     ) -> None:
-        super().__init__(url, token, token_file, ca_file)
+        super().__init__(
+            functools.partial(
+                _settings.read,
+                url=url,
+                token=token,
+                token_file=token_file,
+                ca_file=ca_file,
+                client_cert_file=client_cert_file,
+                client_key_file=client_key_file,
+            )
+        )
         self.registry = Registry()
         self.codec = codec
         self.startup_hooks: list[Hook] = []

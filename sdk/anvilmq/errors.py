@@ -532,7 +532,7 @@ class Closed(AnvilError):
 
 
 class UsedAfterFork(AnvilError):
-    """The app was used before this process forked. Create a new app in the child, or use the spawn start method."""
+    """An event stream, worker or test environment was inherited through a fork. Create a new one in the child."""
 
 
 _BY_CODE: Final = {cls.code: cls for cls in CallError.__subclasses__()}

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import math
 from datetime import datetime
 from typing import Final, Generic, Literal, TypedDict, TypeVar, Unpack, cast
@@ -13,7 +15,7 @@ from anvilmq._producer.client import Client
 from anvilmq._protocols import JobType
 from anvilmq._transport import retry
 from anvilmq._transport.iothread import forbid_on_loop
-from anvilmq.admin import Admin
+from anvilmq.admin import CALL_S, Admin
 from anvilmq.durations import Duration
 from anvilmq_proto.v1 import job_service_pb2, types_pb2
 
@@ -23,6 +25,8 @@ State = Literal["waiting", "delayed", "active", "waiting_children", "completed",
 """A job's state. "unspecified" represents a state from a newer broker that this SDK does not recognize."""
 MatchedBy = Literal["receipt", "deduplication"]
 
+LAST_RESPONSE_S: Final = 1.0
+"""Time allowed for the response that reports a job's state when a wait times out."""
 POLL_S: Final = 60.0
 """Maximum duration of one WaitJob long poll."""
 MATCHED_BY: Final[dict[int, MatchedBy]] = {
@@ -287,12 +291,15 @@ async def _wait(client: Client, job_id: str, timeout_s: float | None) -> types_p
     until = math.inf if timeout_s is None else client.clock.monotonic() + timeout_s
     outage_started_at: float | None = None
     while True:
-        wait_s = min(POLL_S, max(0.0, until - client.clock.monotonic()))
+        remaining_s = max(0.0, until - client.clock.monotonic())
+        wait_s = min(POLL_S, remaining_s)
         request = job_service_pb2.WaitJobRequest(
             job_id=job_id, wait_ms=math.ceil(wait_s * 1_000), view=types_pb2.JOB_VIEW_FULL
         )
         try:
-            response = await Admin(client.transport()).wait_job(request)
+            response = await Admin(client.transport()).wait_job(
+                request, timeout_s=min(wait_s + CALL_S, remaining_s + LAST_RESPONSE_S)
+            )
         except errors.CallError as error:
             now = client.clock.monotonic()
             outage_started_at = now if outage_started_at is None else outage_started_at
@@ -307,7 +314,10 @@ async def _wait(client: Client, job_id: str, timeout_s: float | None) -> types_p
         if response.finished:
             return response.job
         if client.clock.monotonic() >= until:
-            why = await _reasons.fetch_explanation(Admin(client.transport()), job_id, client.clock.now_ms())
+            why = None
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(LAST_RESPONSE_S):
+                    why = await _reasons.fetch_explanation(Admin(client.transport()), job_id, client.clock.now_ms())
             raise errors.WaitTimeout(f"job {job_id} is {why or state_of(response.job.state)}")
 
 

@@ -37,7 +37,10 @@ from anvilmq_common.settings import (
 )
 
 PREFIX: Final = "ANVILMQ_"
-CLIENT_VARIABLES: Final = frozenset(f"{PREFIX}{name}" for name in ("URL", "TOKEN", "TOKEN_FILE", "CA_FILE"))
+CLIENT_VARIABLES: Final = frozenset(
+    f"{PREFIX}{name}"
+    for name in ("URL", "TOKEN", "TOKEN_FILE", "CA_FILE", "CLIENT_CERT_FILE", "CLIENT_KEY_FILE", "TRANSPORT")
+)
 """Variables used by the SDK and the CLI, which may share the broker's environment."""
 SERVICE_LINK_VARIABLE: Final = re.compile(r"^ANVILMQ_([A-Z0-9_]+_)?(PORT(_.*)?|SERVICE_(HOST|PORT)(_.*)?)$")
 """Matches the variables that Kubernetes sets for Services named anvilmq or anvilmq-*. No setting may match it."""

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import os
-import threading
-from functools import partial
+from collections.abc import Callable
 from typing import Any, Self
 
-from anvilmq import _settings
 from anvilmq._producer.client import Client
+from anvilmq._settings import Settings
+from anvilmq._transport import threads
 from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq.jobs import JobRef
 from anvilmq.middleware import Middleware
@@ -18,15 +17,8 @@ from anvilmq_proto.v1 import types_pb2
 class AppConnection:
     """Owns the app's client, which is created on first use and shared by all calls."""
 
-    def __init__(
-        self,
-        url: str | None,
-        token: str | None,
-        token_file: str | os.PathLike[str] | None,
-        ca_file: str | os.PathLike[str] | None,
-    ) -> None:
-        self._settings = partial(_settings.read, url=url, token=token, token_file=token_file, ca_file=ca_file)
-        self._lock = threading.Lock()
+    def __init__(self, read_settings: Callable[[], Settings]) -> None:
+        self._read_settings = read_settings
         self._client: Client | None = None
         self.middleware: list[Middleware] = []
 
@@ -36,12 +28,13 @@ class AppConnection:
 
     @property
     def client(self) -> Client:
-        """The internal client, created on first use.
+        """The internal client, created on first use in each process.
 
         Raises:
             SettingInvalid: A connection setting is invalid.
         """
-        return self._client or self._open()
+        client = self._client
+        return self._open() if client is None or client.inherited else client
 
     def use_client(self, client: Client | None) -> Client | None:
         """Replace the internal client. `anvilmq.testing` uses this to connect the app to its broker.
@@ -52,19 +45,19 @@ class AppConnection:
         Returns:
             The previous client, which is left open.
         """
-        with self._lock:
+        with threads.process_lock():
             previous, self._client = self._client, client
         return previous
 
     async def flush(self) -> None:
         """Wait until every `add` call made so far has succeeded or failed."""
-        if (client := self._client) is not None:
+        if (client := self._client) is not None and not client.inherited:
             await client.io.run(client.adds.flush)
 
     def flush_sync(self) -> None:
         """Blocking version of `flush`, for code that is not running in an event loop."""
         forbid_on_loop("flush")
-        if (client := self._client) is not None:
+        if (client := self._client) is not None and not client.inherited:
             client.io.run(client.adds.flush).result()
 
     async def close(self) -> None:
@@ -74,13 +67,13 @@ class AppConnection:
         connection then closes anyway, and unacknowledged adds raise `Unavailable`. The app reconnects if you use it
         again.
         """
-        if (client := self.use_client(None)) is not None:
+        if (client := self.use_client(None)) is not None and not client.inherited:
             await client.close()
 
     def close_sync(self) -> None:
         """Blocking version of `close`, for code that is not running in an event loop."""
         forbid_on_loop("close")
-        if (client := self.use_client(None)) is not None:
+        if (client := self.use_client(None)) is not None and not client.inherited:
             client.close_sync()
 
     async def __aenter__(self) -> Self:
@@ -96,7 +89,10 @@ class AppConnection:
         self.close_sync()
 
     def _open(self) -> Client:
-        with self._lock:
+        with threads.process_lock():
             if self._client is None:
-                self._client = Client.over_grpc(self._settings())
+                self._client = Client.over_grpc(self._read_settings())
+            elif self._client.inherited:
+                # The new client has its own producer IDs, and leaves pending adds to the parent.
+                self._client = Client.over_grpc(self._client.settings)
             return self._client

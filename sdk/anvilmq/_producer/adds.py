@@ -24,7 +24,7 @@ from anvilmq import errors
 from anvilmq._clock import Timer
 from anvilmq._producer.backlog import Backlog
 from anvilmq._producer.entries import ADD_STREAM, Added, EncodedJob, Entry, Frame, deliver, read_outcomes
-from anvilmq._transport import Transport, retry
+from anvilmq._transport import Transport, retry, threads
 from anvilmq._transport.iothread import Io
 from anvilmq_proto.v1 import job_service_pb2
 
@@ -89,7 +89,7 @@ class AddBatcher:
 
     def wait_for_capacity_sync(self, deadline: float) -> None:
         """Blocking version of `wait_for_capacity`, for code that is not running in an event loop."""
-        ticket = Entry(None, 0, deadline, futures.Future(), None)
+        ticket = Entry(None, 0, deadline, threads.new_future(), None)
         self._queue(ticket)
         ticket.future.result()
 
@@ -104,7 +104,7 @@ class AddBatcher:
 
     def add_sync(self, job: EncodedJob, size: int, deadline: float) -> Added:
         """Blocking version of `add`, for code that is not running in an event loop."""
-        future: futures.Future[Added] = futures.Future()
+        future: futures.Future[Added] = threads.new_future()
         self._io.check()
         if self._backlog.put(Entry(job, size, deadline, future, None)):
             self._wake(None)

@@ -7,13 +7,13 @@ is unknown and is estimated from recent jobs, so the byte limit can be exceeded 
 from __future__ import annotations
 
 import math
-import threading
 from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import Final
 
 from anvilmq import errors
 from anvilmq._producer.entries import Entry
+from anvilmq._transport import threads
 
 MAX_JOBS: Final = 10_000
 MAX_BYTES: Final = 64 << 20
@@ -27,7 +27,7 @@ class Backlog:
     def __init__(self) -> None:
         self.next_deadline = math.inf
         """A lower bound on the deadlines of all entries and tickets."""
-        self._lock = threading.Lock()
+        self._lock = threads.native_lock()
         self._waiting: deque[Entry] = deque()
         self._tickets: deque[Entry] = deque()
         self._jobs = 0

@@ -16,7 +16,7 @@ from anvilmq import errors
 from anvilmq._producer.adds import AddBatcher
 from anvilmq._producer.bulks import Lanes
 from anvilmq._settings import Settings
-from anvilmq._transport import Resp, Transport, method_returning, retry
+from anvilmq._transport import Resp, Transport, method_returning, retry, selection
 from anvilmq._transport.iothread import SHARED, Io, Reply
 from anvilmq.admin import CALL_S
 
@@ -61,15 +61,15 @@ class Client:
     @classmethod
     def over_grpc(cls, settings: Settings) -> Client:
         """Create a gRPC client that uses the shared I/O thread."""
-
-        def connect() -> Transport:
-            from anvilmq._transport.channel import Channel
-
-            return Channel(settings)
-
-        client = cls(settings, SHARED.acquire(), connect, release=SHARED.release)
+        client = cls(settings, SHARED.acquire(), lambda: selection.create_transport(settings), release=SHARED.release)
+        client.io.clients.add(client)
         atexit.register(client.exit)
         return client
+
+    @property
+    def inherited(self) -> bool:
+        """Whether this is a parent process's gRPC client, which the child must replace with its own."""
+        return os.getpid() != self._pid and self in self.io.clients
 
     def transport(self) -> Transport:
         """Return the transport, creating it on first use. Call this only on the I/O loop."""
@@ -133,6 +133,7 @@ class Client:
         # The I/O thread is reference counted, so release it only once.
         if not self._io_released:
             self._io_released = True
+            self.io.clients.discard(self)
             self._release(self.io)
 
     async def _exit(self) -> None:

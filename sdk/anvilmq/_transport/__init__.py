@@ -1,6 +1,7 @@
 """The interface through which the SDK calls a broker.
 
-`channel.Channel` implements it over gRPC, and `loopback.Loopback` implements it for an in-process broker.
+`channel.Channel` implements it with grpcio, `fallback.FallbackChannel` with grpclib, and `loopback.Loopback` for an
+in-process broker.
 """
 
 from __future__ import annotations

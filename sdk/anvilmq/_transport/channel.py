@@ -1,20 +1,22 @@
-"""The gRPC transport. Import this module only when connecting, because grpc is slow to import."""
+"""The grpcio transport. Import this module only when connecting, because grpc is slow to import."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import ssl
+import ctypes
+import ipaddress
+import os
+import time
+import weakref
 from collections.abc import AsyncGenerator, AsyncIterator
 from typing import Any, Final, cast
 
-from google.protobuf.message import DecodeError, Message
-from google.rpc import status_pb2
+from google.protobuf.message import Message
 
 from anvilmq import errors
 from anvilmq._settings import Settings, configure_grpc
-from anvilmq._transport import Method, Req, Resp
-from anvilmq._version import __version__
+from anvilmq._transport import Method, Req, Resp, base, failures, tls
 
 # gRPC reads the environment on import, so configure it first.
 configure_grpc()
@@ -23,53 +25,53 @@ import grpc  # noqa: E402
 from grpc import aio  # noqa: E402
 
 MAX_MESSAGE_BYTES: Final = 20 << 20
+REBUILD_AFTER_S: Final = 5.0
 _STATUS_POLL_S: Final = 0.002
 _STATUS_POLLS: Final = 50
 _DETAILS: Final = "grpc-status-details-bin"
 _OPTIONS: Final = (
     ("grpc.max_send_message_length", MAX_MESSAGE_BYTES),
     ("grpc.max_receive_message_length", MAX_MESSAGE_BYTES),
-    # Without keepalive pings, it takes TCP many minutes to detect a lost node.
-    ("grpc.keepalive_time_ms", 10_000),
-    ("grpc.keepalive_timeout_ms", 3_000),
     ("grpc.http2.max_pings_without_data", 0),
     # A broker restarts in about a second, so keep the reconnect backoff short.
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.min_reconnect_backoff_ms", 1_000),
     ("grpc.max_reconnect_backoff_ms", 1_000),
+    # A restarted broker may have a new address. The default is 30 seconds.
+    ("grpc.dns_min_time_between_resolutions_ms", 1_000),
     # The SDK handles retries, because gRPC does not know which calls are safe to repeat.
     ("grpc.enable_retries", 0),
 )
 
+_live_objects: weakref.WeakSet[object] = weakref.WeakSet()
 
-class Channel:
+
+def _leak_inherited_objects() -> None:
+    """Keep a forked child from finalizing channels and streams, even closed ones, because grpcio would abort."""
+    for inherited in _live_objects:
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(inherited))
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_leak_inherited_objects)
+
+
+class Channel(base.BaseChannel):
     """A gRPC `Transport` that connects on first use. Create it on the event loop that will use it."""
 
     def __init__(self, settings: Settings) -> None:
-        self._settings = settings
+        super().__init__(settings)
         self._callables: dict[str, Any] = {}
-        self._client = f"python/{__version__}"
-        self._token = settings.token or _read_token(settings)
-        self._closed = False
         self._reconnect_watch: asyncio.Task[None] | None = None
-        if settings.tls:
-            credentials = grpc.ssl_channel_credentials(root_certificates=_read_roots(settings))
-            self._channel = aio.secure_channel(settings.address, credentials, options=_OPTIONS)
-        else:
-            self._channel = aio.insecure_channel(settings.address, options=_OPTIONS)
-
-    async def unary(self, method: Method[Req, Resp], request: Req, *, timeout_s: float) -> Resp:
-        token = self._token
-        try:
-            return await self._unary_once(method, request, timeout_s)
-        except errors.Unauthenticated:
-            # An unauthenticated call has no effect, so it is safe to retry if the token has changed.
-            if self._token == token:
-                raise
-        return await self._unary_once(method, request, timeout_s)
+        self._active_calls = 0
+        self._failed_at: float | None = None
+        self._channel = _new_channel(settings)
 
     async def stream(self, method: Method[Req, Resp], requests: AsyncIterator[Req]) -> AsyncGenerator[Resp, None]:
+        await self._rebuild_if_failing()
         call = await self._start(method, requests)
+        _live_objects.add(call)
+        self._active_calls += 1
         writer = asyncio.create_task(_write(call, requests)) if method.client_streaming else None
         try:
             while (response := await call.read()) is not aio.EOF:
@@ -83,6 +85,7 @@ class Channel:
             self._raise_if_closed()
             raise
         finally:
+            self._active_calls -= 1
             call.cancel()
             if writer is not None:
                 writer.cancel()
@@ -98,16 +101,36 @@ class Channel:
             # Share one watch between all waiters. gRPC cannot cancel a watch, so they would accumulate during an
             # outage.
             self._reconnect_watch = asyncio.create_task(self._channel.wait_for_state_change(failing))
-        await asyncio.shield(self._reconnect_watch)
+        await asyncio.wait([self._reconnect_watch])
 
     async def close(self) -> None:
         if not self._closed:
             self._closed = True
-            if self._reconnect_watch is not None:
-                self._reconnect_watch.cancel()
-            await self._channel.close()
+            await self._dispose(self._channel)
+
+    async def _dispose(self, channel: aio.Channel) -> None:
+        if self._reconnect_watch is not None:
+            self._reconnect_watch.cancel()
+        await channel.close()
+
+    async def _rebuild_if_failing(self) -> None:
+        """Replace a channel that keeps failing to connect.
+
+        A channel never reloads its certificates, and waits for up to two minutes before it repeats a failed DNS lookup.
+        """
+        if self._failed_at is None or self._active_calls or time.monotonic() - self._failed_at < REBUILD_AFTER_S:
+            return
+        self._failed_at = None
+        if not self._closed and self._channel.get_state() is not grpc.ChannelConnectivity.READY:
+            # Keep the previous certificates if the files are in the middle of a rotation.
+            with contextlib.suppress(errors.SettingInvalid):
+                previous, self._channel = self._channel, _new_channel(self._settings)
+                self._callables.clear()
+                await self._dispose(previous)
 
     async def _unary_once(self, method: Method[Req, Resp], request: Req, timeout_s: float) -> Resp:
+        await self._rebuild_if_failing()
+        self._active_calls += 1
         try:
             response = await self._callable(method)(request, timeout=timeout_s, metadata=self._metadata())
         except aio.AioRpcError as error:
@@ -115,6 +138,8 @@ class Channel:
         except asyncio.CancelledError:
             self._raise_if_closed()
             raise
+        finally:
+            self._active_calls -= 1
         return cast("Resp", response)
 
     def _raise_if_closed(self) -> None:
@@ -146,17 +171,39 @@ class Channel:
             )
         return stub
 
-    def _metadata(self) -> tuple[tuple[str, str], ...]:
-        client_header = ("anvilmq-client", self._client)
-        return (("authorization", f"Bearer {self._token}"), client_header) if self._token else (client_header,)
-
     def _failure(self, error: aio.AioRpcError) -> errors.CallError:
         failure = _read_failure(error, self._settings.address)
-        if isinstance(failure, errors.Unauthenticated) and not self._settings.token:
-            # The token may have been rotated. If the file is unreadable, report the original authentication error.
-            with contextlib.suppress(errors.SettingInvalid):
-                self._token = _read_token(self._settings)
+        self._reload_rejected_token(failure)
+        if self._failed_at is None and isinstance(failure, errors.Unavailable):
+            self._failed_at = time.monotonic()
         return failure
+
+
+def _new_channel(settings: Settings) -> aio.Channel:
+    options = (
+        *_OPTIONS,
+        ("grpc.keepalive_time_ms", int(base.PING_INTERVAL_S * 1_000)),
+        ("grpc.keepalive_timeout_ms", int(base.PING_TIMEOUT_S * 1_000)),
+        # This separate timeout applies when the peer still acknowledges TCP packets. The default is one minute.
+        ("grpc.http2.ping_timeout_ms", int(base.PING_TIMEOUT_S * 1_000)),
+        ("grpc.enable_http_proxy", int(not is_local(settings.host))),
+    )
+    if settings.tls:
+        pem = tls.load(settings)
+        credentials = grpc.ssl_channel_credentials(pem.roots, pem.key, pem.certificate)
+        channel = aio.secure_channel(settings.address, credentials, options=options)
+    else:
+        channel = aio.insecure_channel(settings.address, options=options)
+    _live_objects.add(channel)
+    return channel
+
+
+def is_local(host: str) -> bool:
+    """Return whether a host is this machine or a Kubernetes Service, which an HTTP proxy cannot reach."""
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return f".{host.lower().rstrip('.')}".endswith((".localhost", ".svc", ".cluster.local"))
 
 
 async def _write(call: Any, requests: AsyncIterator[Message]) -> None:
@@ -192,57 +239,5 @@ async def _final_status(call: Any, error: aio.AioRpcError) -> aio.AioRpcError:
 
 
 def _read_failure(error: aio.AioRpcError, address: str) -> errors.CallError:
-    for key, value in error.trailing_metadata() or ():
-        if key == _DETAILS:
-            with contextlib.suppress(DecodeError):
-                return errors.from_status(status_pb2.Status.FromString(cast("bytes", value)))
-    # There are no status details, so the error came from gRPC itself or from a server that is not a broker.
-    code, details = error.code(), error.details() or ""
-    if code is grpc.StatusCode.UNIMPLEMENTED:
-        details = f"unknown RPC ({details}). The server is not an AnvilMQ broker, or runs a different version"
-    if fault := _describe_tls_error(details):
-        return errors.from_code(code.value[0], f"{address}: {fault}")
-    if code is grpc.StatusCode.UNAVAILABLE:
-        # gRPC reports a chain of errors that ends with the root cause.
-        cause = details.removesuffix(": OK").rstrip("]").rpartition(": ")[2] or "unavailable"
-        return errors.Unreachable(address, cause)
-    return errors.from_code(code.value[0], f"{address}: {details}")
-
-
-def _describe_tls_error(details: str) -> str:
-    """Translate a gRPC TLS error into a message with a remedy. Return an empty string for other errors."""
-    cause = details.removesuffix(": OK").rpartition(": ")[2]
-    if "CERTIFICATE_VERIFY_FAILED" in details:
-        return f"the certificate is not trusted ({cause}). Set ANVILMQ_CA_FILE to the CA certificate that signed it"
-    if "Hostname Verification Check failed" in details:
-        return "the certificate does not match the host name. Connect with a name listed in the certificate"
-    if "WRONG_VERSION_NUMBER" in details:
-        return "the server does not use TLS. Use anvilmq:// instead of anvilmqs://"
-    if cause == "Socket closed":
-        return "the server closed the connection. If it requires TLS, use anvilmqs://"
-    return ""
-
-
-def _read_roots(settings: Settings) -> bytes | None:
-    if settings.ca_file is None:
-        return None
-    try:
-        roots = settings.ca_file.read_bytes()
-        # gRPC accepts an invalid file and then fails every connection without explanation, so validate it here.
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=roots.decode("ascii", "replace"))
-    except ssl.SSLError as error:
-        raise errors.SettingInvalid(
-            "ANVILMQ_CA_FILE", f"{settings.ca_file} does not contain a PEM certificate"
-        ) from error
-    except OSError as error:
-        raise errors.SettingInvalid("ANVILMQ_CA_FILE", f"cannot be read: {error}") from error
-    return roots
-
-
-def _read_token(settings: Settings) -> str:
-    if settings.token_file is None:
-        return ""
-    try:
-        return settings.token_file.read_text(encoding="utf-8").strip()
-    except (OSError, UnicodeDecodeError) as error:
-        raise errors.SettingInvalid("ANVILMQ_TOKEN_FILE", f"cannot be read: {error}") from error
+    status = next((value for key, value in error.trailing_metadata() or () if key == _DETAILS), None)
+    return failures.to_error(address, error.code().value[0], error.details() or "", cast("bytes | None", status))

@@ -7,6 +7,7 @@ renewals. `anvilmq.testing` uses the test's own loop instead.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import threading
 from collections import deque
@@ -16,6 +17,7 @@ from typing import Any, Generic, TypeVar
 
 from anvilmq import errors
 from anvilmq._clock import Clock, SystemClock
+from anvilmq._transport import threads
 
 T = TypeVar("T")
 
@@ -77,6 +79,9 @@ class Io:
         self._pid = os.getpid()
         self._inbox = Mailbox(loop)
         self._stopping = False
+        # A forked child never unwinds the I/O thread's stack, so objects in this set are never finalized there.
+        # Finalizing an inherited connection could hang, or write to the parent's socket.
+        self.clients: set[object] = set()
 
     def check(self) -> None:
         """Raise UsedAfterFork if the loop was started in a parent process."""
@@ -96,24 +101,42 @@ class Io:
     def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> Reply[T]:
         """Run `work()` on the I/O loop. It fails with Closed if the loop stops before it finishes."""
         self.check()
-        coroutine = self._run_work(work)
+        future: futures.Future[T] = threads.new_future()
         try:
-            return Reply(asyncio.run_coroutine_threadsafe(coroutine, self.loop))
+            self.loop.call_soon_threadsafe(self._start_work, work, future)
         except RuntimeError as error:
-            coroutine.close()
             raise errors.Closed from error
+        return Reply(future)
 
     def stop(self) -> None:
         """Stop the I/O thread, if there is one, and wait for it to exit. This method is idempotent."""
 
-    async def _run_work(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        try:
+    def _start_work(self, work: Callable[[], Coroutine[Any, Any, T]], future: futures.Future[T]) -> None:
+        """Link a new task to `future`. `asyncio.run_coroutine_threadsafe` cannot use a future that supports gevent."""
+
+        async def run() -> T:
             return await work()
-        except asyncio.CancelledError:
-            if self._stopping:
-                # The caller was not cancelled, so it must not receive CancelledError.
-                raise errors.Closed from None
-            raise
+
+        def cancel_task(_: object) -> None:
+            if future.cancelled():
+                self.call_soon(task.cancel)
+
+        def resolve(_: object) -> None:
+            # The caller can cancel the future at any moment.
+            with contextlib.suppress(futures.InvalidStateError):
+                if task.cancelled() and self._stopping:
+                    # The caller was not cancelled, so it must not receive CancelledError.
+                    future.set_exception(errors.Closed())
+                elif task.cancelled():
+                    future.cancel()
+                elif (error := task.exception()) is not None:
+                    future.set_exception(error)
+                else:
+                    future.set_result(task.result())
+
+        task = self.loop.create_task(run())
+        task.add_done_callback(resolve)
+        future.add_done_callback(cancel_task)
 
 
 class InlineIo(Io):
@@ -127,33 +150,58 @@ class IoThread(Io):
     """Runs I/O in a dedicated thread."""
 
     def __init__(self, clock: Clock | None = None) -> None:
-        loop_ready: futures.Future[asyncio.AbstractEventLoop] = futures.Future()
+        self._startup_error: BaseException | None = None
+        # Wait on a native lock, because the caller holds the process lock and must not switch greenlets.
+        self._starting = threads.native_lock()
+        self._starting.acquire()
         # A daemon thread lets a program exit without closing the app. An atexit hook flushes pending adds.
-        self._thread = threading.Thread(target=_serve, args=(loop_ready,), name="anvilmq-io", daemon=True)
-        self._thread.start()
-        super().__init__(loop_ready.result(), clock or SystemClock())
+        self._thread = threads.start_daemon(self._serve, "anvilmq-io")
+        self._starting.acquire()
+        if self._startup_error is not None:
+            raise self._startup_error
+        super().__init__(self.loop, clock or SystemClock())
 
     def stop(self) -> None:
         if os.getpid() != self._pid or not self._thread.is_alive():
             return
         self._stopping = True
         self.loop.call_soon_threadsafe(self.loop.stop)
-        if threading.current_thread() is not self._thread:
+        if threading.get_native_id() != self._thread_id:
             self._thread.join()
+
+    def _serve(self) -> None:
+        """Create the I/O loop and run it until it is stopped.
+
+        The loop must be created in this thread. Closing a uvloop loop interrupts system calls in the thread that
+        created it, which could truncate a large write in the user's thread.
+        """
+        self._thread_id = threading.get_native_id()
+        try:
+            loop = self.loop = _new_loop()
+        except BaseException as error:  # noqa: BLE001 - raised again in the starting thread
+            self._startup_error = error
+            return
+        finally:
+            self._starting.release()
+        asyncio.set_event_loop(loop)
+        try:
+            loop.run_forever()
+            loop.run_until_complete(_cancel_tasks())
+        finally:
+            loop.close()
 
 
 class SharedIo:
     """A reference-counted I/O thread."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
         self._io: IoThread | None = None
         self._users = 0
         self._pid = 0
 
     def acquire(self) -> IoThread:
         """Return the I/O thread, starting it if necessary. Pair each call with `release`."""
-        with self._lock:
+        with threads.process_lock():
             if self._io is None or self._pid != os.getpid():
                 # Threads do not survive a fork, so a child process starts its own.
                 self._io, self._users, self._pid = IoThread(), 0, os.getpid()
@@ -161,7 +209,7 @@ class SharedIo:
             return self._io
 
     def release(self, io: Io) -> None:
-        with self._lock:
+        with threads.process_lock():
             if io is not self._io or self._pid != os.getpid():
                 return
             self._users -= 1
@@ -182,26 +230,6 @@ def forbid_on_loop(name: str) -> None:
     except RuntimeError:
         return
     raise RuntimeError(f"{name}_sync() blocks the running event loop. Use `await {name}()` instead.")
-
-
-def _serve(loop_ready: futures.Future[asyncio.AbstractEventLoop]) -> None:
-    """Create the I/O loop and run it until it is stopped.
-
-    The loop must be created in this thread. Closing a uvloop loop interrupts system calls in the thread that created
-    it, which could truncate a large write in the user's thread.
-    """
-    try:
-        loop = _new_loop()
-    except BaseException as error:  # noqa: BLE001 - raised again in the starting thread
-        loop_ready.set_exception(error)
-        return
-    asyncio.set_event_loop(loop)
-    loop_ready.set_result(loop)
-    try:
-        loop.run_forever()
-        loop.run_until_complete(_cancel_tasks())
-    finally:
-        loop.close()
 
 
 def _new_loop() -> asyncio.AbstractEventLoop:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 if TYPE_CHECKING:
+    from anvilmq._settings import Settings
     from anvilmq._transport.channel import Channel
     from anvilmq.admin import Admin
 
@@ -22,6 +23,24 @@ class Connection(msgspec.Struct, frozen=True):
     token_file: str | None = None
     ca_file: str | None = None
     timeout_s: float | None = None
+    client_cert_file: str | None = None
+    client_key_file: str | None = None
+
+    @property
+    def overrides_app(self) -> bool:
+        """Whether an address or credential was given on the command line."""
+        return any((self.url, self.token_file, self.ca_file, self.client_cert_file, self.client_key_file))
+
+    def read_settings(self) -> Settings:
+        from anvilmq import _settings
+
+        return _settings.read(
+            url=self.url,
+            token_file=self.token_file,
+            ca_file=self.ca_file,
+            client_cert_file=self.client_cert_file,
+            client_key_file=self.client_key_file,
+        )
 
 
 @asynccontextmanager
@@ -31,11 +50,10 @@ async def open_admin(connection: Connection) -> AsyncIterator[Admin]:
     With --timeout, this waits for a broker that is still starting. Without it, an unreachable broker fails
     immediately.
     """
-    from anvilmq import _settings
     from anvilmq._transport.channel import Channel
     from anvilmq.admin import Admin
 
-    channel = Channel(_settings.read(url=connection.url, token_file=connection.token_file, ca_file=connection.ca_file))
+    channel = Channel(connection.read_settings())
     try:
         if connection.timeout_s is not None:
             await _wait_ready(channel, connection.timeout_s)

@@ -44,6 +44,14 @@ CaFile = Annotated[
         "--ca-file FILE", "CA certificates to trust for TLS. Defaults to ANVILMQ_CA_FILE or the system certificates."
     ),
 ]
+ClientCertFile = Annotated[
+    str | None,
+    option("--client-cert-file FILE", "Certificate for mutual TLS. Defaults to ANVILMQ_CLIENT_CERT_FILE."),
+]
+ClientKeyFile = Annotated[
+    str | None,
+    option("--client-key-file FILE", "Private key for mutual TLS. Defaults to ANVILMQ_CLIENT_KEY_FILE."),
+]
 Timeout = Annotated[
     str | None,
     option(
@@ -72,7 +80,14 @@ def _print_help(context: typer.Context, requested: bool) -> None:
 Help = Annotated[bool, option("-h --help", "Show this message and exit.", is_eager=True, callback=_print_help)]
 HELP_OPTION: Final = inspect.Parameter("help", inspect.Parameter.KEYWORD_ONLY, default=False, annotation=Help)
 _OUTPUT: Final = {"output": Output, "decode": Decode}
-_CONNECTION: Final = {"url": Url, "token_file": TokenFile, "ca_file": CaFile, "timeout": Timeout}
+_CONNECTION: Final = {
+    "url": Url,
+    "token_file": TokenFile,
+    "ca_file": CaFile,
+    "client_cert_file": ClientCertFile,
+    "client_key_file": ClientKeyFile,
+    "timeout": Timeout,
+}
 _DEFAULTS: Final[dict[str, object]] = {"quiet": False, "decode": False}
 
 
@@ -181,6 +196,8 @@ def _cli(environment: Environment, shared: dict[str, Any]) -> Cli:
         url=shared.get("url"),
         token_file=shared.get("token_file"),
         ca_file=shared.get("ca_file"),
+        client_cert_file=shared.get("client_cert_file"),
+        client_key_file=shared.get("client_key_file"),
         timeout_s=times.duration_ms("--timeout", timeout) / 1_000 if timeout else None,
     )
     environment.terminal.quiet = bool(shared.get("quiet"))

@@ -1,8 +1,10 @@
-"""The gRPC transport, tested against a local server."""
+"""Both gRPC transports, tested against a local server."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import os
 import socket
 import sys
 from asyncio.subprocess import PIPE
@@ -19,8 +21,8 @@ from grpc_status import rpc_status
 
 from anvilmq import _settings, errors
 from anvilmq._producer.entries import ADD_STREAM
-from anvilmq._transport import method
-from anvilmq._transport.channel import Channel, _read_failure
+from anvilmq._transport import base, method, selection
+from anvilmq._transport.channel import Channel, _read_failure, is_local
 from anvilmq.cli.output.messages import describe_error
 from anvilmq_proto.v1 import event_service_pb2, job_service_pb2
 from anvilmq_proto.v1 import job_service_pb2 as wire
@@ -34,6 +36,12 @@ WATCH = method(
 Context = Any
 Get = Callable[[wire.GetJobRequest, Context], Awaitable[wire.GetJobResponse]]
 Add = Callable[[AsyncIterator[wire.AddJobStreamRequest], Context], AsyncGenerator[wire.AddJobStreamResponse, None]]
+
+
+@pytest.fixture(autouse=True, params=["grpcio", "grpclib"])
+def library(request, monkeypatch):
+    monkeypatch.setenv("ANVILMQ_TRANSPORT", request.param)
+    monkeypatch.setattr("anvilmq._transport.fallback._POLL_INTERVAL_S", 0.02)
 
 
 async def echo_job(request: wire.GetJobRequest, context: Context) -> wire.GetJobResponse:
@@ -87,7 +95,8 @@ async def serving(
 
 @asynccontextmanager
 async def connected(url: str, **given: Any) -> AsyncIterator[Channel]:
-    channel = Channel(_settings.read(url=url, environ={}, **given))
+    environ = {"ANVILMQ_TRANSPORT": os.environ["ANVILMQ_TRANSPORT"]}
+    channel = selection.create_transport(_settings.read(url=url, environ=environ, **given))
     try:
         yield channel
     finally:
@@ -409,8 +418,90 @@ async def test_tls_trusts_only_the_configured_ca(tmp_path: Path) -> None:
         async with connected(tls_url, ca_file=mine) as channel:
             assert await get(channel) == "1"
         async with connected(tls_url, ca_file=other) as channel:
-            with pytest.raises(errors.Unavailable, match=r"is not trusted \(self signed.*\)\. Set ANVILMQ_CA_FILE"):
+            with pytest.raises(errors.Unavailable, match=r"is not trusted \(self.signed.*\)\. Set ANVILMQ_CA_FILE"):
                 await get(channel)
+
+
+@pytest.mark.parametrize("variable", ["SSL_CERT_FILE", "SSL_CERT_DIR"])
+async def test_system_roots_are_trusted(tmp_path, monkeypatch, variable):
+    pair = certificates.self_signed("localhost", "localhost")
+    file = tmp_path / "0123abcd.0"
+    file.write_bytes("# Société\n".encode() + pair.certificate)
+    monkeypatch.setenv(variable, str(file if variable == "SSL_CERT_FILE" else tmp_path))
+    async with (
+        serving(credentials=grpc.ssl_server_credentials([pair])) as url,
+        connected(url.replace("127.0.0.1", "anvilmqs://localhost")) as channel,
+    ):
+        assert await get(channel) == "1"
+
+
+async def test_client_certificate_is_sent_and_reloaded_after_rejection(tmp_path, monkeypatch):
+    monkeypatch.setattr("anvilmq._transport.channel.REBUILD_AFTER_S", 0)
+    server, trusted, untrusted = (certificates.self_signed(name, "localhost") for name in ("server", "new", "old"))
+    ca_file, cert_file = tmp_path / "ca.crt", tmp_path / "client.pem"
+    ca_file.write_bytes(server.certificate)
+    cert_file.write_bytes(b"".join(untrusted))
+    async with (
+        serving(credentials=grpc.ssl_server_credentials([server], trusted.certificate, True)) as url,
+        connected(
+            url.replace("127.0.0.1", "anvilmqs://localhost"), ca_file=ca_file, client_cert_file=cert_file
+        ) as channel,
+    ):
+        with pytest.raises(errors.Unavailable):
+            await get(channel)
+        cert_file.write_bytes(b"".join(trusted))
+        assert await get(channel) == "1"
+
+
+async def test_client_key_must_match_the_certificate(tmp_path):
+    cert_file, key_file = tmp_path / "tls.crt", tmp_path / "tls.key"
+    cert_file.write_bytes(certificates.self_signed("a", "a").certificate)
+    key_file.write_bytes(certificates.self_signed("b", "b").key)
+    with pytest.raises(errors.SettingInvalid, match=r"ANVILMQ_CLIENT_KEY_FILE: .*tls.key must contain"):
+        async with connected(
+            "anvilmqs://localhost:1", ca_file=cert_file, client_cert_file=cert_file, client_key_file=key_file
+        ):
+            pass
+
+
+async def test_loopback_address_bypasses_the_proxy(monkeypatch):
+    monkeypatch.setenv("grpc_proxy", f"http://127.0.0.1:{unused_port()}")
+    monkeypatch.setenv("no_grpc_proxy", "example.invalid")
+    async with serving() as url, connected(url) as channel:
+        assert await get(channel) == "1"
+
+
+def test_only_loopback_and_service_hosts_are_local():
+    assert all(map(is_local, ["::1", "LOCALHOST", "anvilmq.jobs.svc", "anvilmq.jobs.svc.cluster.local."]))
+    assert not any(map(is_local, ["192.0.2.1", "jobs.svc.example.com", "notlocalhost"]))
+
+
+async def test_silent_connection_is_dropped_after_an_unanswered_ping(monkeypatch):
+    monkeypatch.setattr(base, "PING_INTERVAL_S", 0.5)
+    monkeypatch.setattr(base, "PING_TIMEOUT_S", 1.0)
+    silent, disconnected = asyncio.Event(), asyncio.Event()
+
+    async def forward(reader, writer):
+        with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+            while data := await reader.read(4096):
+                if not silent.is_set():
+                    writer.write(data)
+
+    async def relay(reader, writer):
+        upstream_reader, upstream_writer = await asyncio.open_connection(*url.split(":"))
+        await asyncio.gather(forward(reader, upstream_writer), forward(upstream_reader, writer))
+        disconnected.set()
+
+    async with (
+        serving() as url,
+        await asyncio.start_server(relay, "127.0.0.1", 0) as server,
+        connected(f"127.0.0.1:{server.sockets[0].getsockname()[1]}") as channel,
+    ):
+        await get(channel)
+        silent.set()
+        with pytest.raises(errors.Unavailable):
+            await get(channel, timeout_s=30)
+        await disconnected.wait()
 
 
 async def test_host_name_mismatch_is_explained(tmp_path: Path) -> None:

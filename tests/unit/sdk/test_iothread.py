@@ -203,7 +203,7 @@ def test_repeated_close_releases_the_io_thread_once() -> None:
     io.stop()
 
 
-def test_use_after_fork_raises(program: Program) -> None:
+def test_in_process_client_cannot_be_used_after_a_fork(program: Program) -> None:
     program.job.add_sync(b"a")
     pid, program.io._pid = program.io._pid, -1
     for use in (

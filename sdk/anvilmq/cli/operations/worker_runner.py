@@ -10,7 +10,6 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from anvilmq import _settings
 from anvilmq._producer.client import Client
 from anvilmq._worker.recycling import parse_memory
 from anvilmq.app import Anvil
@@ -86,8 +85,8 @@ def run_worker(
 
 def connect(app: Anvil, connection: Connection) -> None:
     """Override the app's connection settings if any connection option is set."""
-    if connection.url or connection.token_file or connection.ca_file:
-        settings = _settings.read(url=connection.url, token_file=connection.token_file, ca_file=connection.ca_file)
+    if connection.overrides_app:
+        settings = connection.read_settings()
         app.use_client(Client.over_grpc(settings))
 
 

@@ -11,6 +11,8 @@ _FLAGS: Final = {
     "ANVILMQ_URL": "--url (ANVILMQ_URL)",
     "ANVILMQ_TOKEN_FILE": "--token-file (ANVILMQ_TOKEN_FILE)",
     "ANVILMQ_CA_FILE": "--ca-file (ANVILMQ_CA_FILE)",
+    "ANVILMQ_CLIENT_CERT_FILE": "--client-cert-file (ANVILMQ_CLIENT_CERT_FILE)",
+    "ANVILMQ_CLIENT_KEY_FILE": "--client-key-file (ANVILMQ_CLIENT_KEY_FILE)",
     "http": "--http",
 }
 """Maps SDK setting names to the names that CLI users know."""

@@ -9,7 +9,7 @@ import typer
 from anvilmq.cli.main import build_app
 from scripts.cli_reference import commands
 
-SHARED = {"--url", "--token-file", "--ca-file", "--timeout", "--quiet"}
+SHARED = {"--url", "--token-file", "--ca-file", "--client-cert-file", "--client-key-file", "--timeout", "--quiet"}
 WITHOUT_DATA = {"admin maintenance", "dev", "worker run"}
 WITHOUT_BROKER = {"admin restore", "admin verify", "dev", "flow template lint", "flow template render"}
 

@@ -1,0 +1,46 @@
+"""Converts the failures of either gRPC library to SDK errors."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import Final
+
+from google.protobuf.message import DecodeError
+from google.rpc import code_pb2, status_pb2
+
+from anvilmq import errors
+
+SOCKET_CLOSED: Final = "Socket closed"
+
+
+def to_error(address: str, code: int, details: str, status: bytes | None = None) -> errors.CallError:
+    """Create the exception for a failed call. `status` is the serialized `google.rpc.Status`, if one was received."""
+    if status is not None:
+        with contextlib.suppress(DecodeError):
+            return errors.from_status(status_pb2.Status.FromString(status))
+    # There are no status details, so the error came from gRPC itself or from a server that is not a broker.
+    if code == code_pb2.UNIMPLEMENTED:
+        details = f"unknown RPC ({details}). The server is not an AnvilMQ broker, or runs a different version"
+    # gRPC reports a chain of errors that ends with the root cause.
+    cause = details.removesuffix(": OK").rstrip("]").rpartition(": ")[2]
+    if fault := _describe_tls_error(details, cause):
+        return errors.from_code(code, f"{address}: {fault}")
+    if code == code_pb2.UNAVAILABLE:
+        return errors.Unreachable(address, cause or "unavailable")
+    return errors.from_code(code, f"{address}: {details}")
+
+
+def _describe_tls_error(details: str, cause: str) -> str:
+    """Translate a TLS error into a message with a remedy. Return an empty string for other errors."""
+    if "Hostname Verification Check failed" in details or "certificate is not valid for" in details:
+        return "the certificate does not match the host name. Connect with a name listed in the certificate"
+    if "CERTIFICATE_VERIFY_FAILED" in details:
+        return f"the certificate is not trusted ({cause}). Set ANVILMQ_CA_FILE to the CA certificate that signed it"
+    if "WRONG_VERSION_NUMBER" in details:
+        return "the server does not use TLS. Use anvilmq:// instead of anvilmqs://"
+    if cause == SOCKET_CLOSED or "CERTIFICATE_REQUIRED" in details:
+        return (
+            "the server closed the connection. If it requires TLS, use anvilmqs://. "
+            "If it requires a client certificate, set ANVILMQ_CLIENT_CERT_FILE"
+        )
+    return ""

@@ -1,0 +1,89 @@
+"""Producers in forked processes and under gevent."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.broker_process import BrokerProcess
+
+GEVENT = "import gevent.monkey; gevent.monkey.patch_all()\n"
+APP = """
+import asyncio, multiprocessing, os, socket, sys
+import anvilmq
+
+app = anvilmq.Anvil()
+mail = app.ref("mail", "send")
+
+def add(_=None):
+    handles = [mail.add_sync(1), *app.add_bulk_sync([mail.spec(2)])]
+    assert handles[0].state_sync() == "waiting"
+    os.write(1, "".join(f"{handle.id} " for handle in handles).encode())
+
+def in_child(function):
+    if pid := os.fork():
+        assert os.waitpid(pid, 0)[1] == 0
+    else:
+        function()
+        sys.exit()
+"""
+FORKS = """
+add()
+in_child(lambda: (add(), in_child(add), add()))
+in_child(lambda: (app.flush_sync(), app.close_sync(), add()))
+in_child(lambda: None)
+add()
+app.close_sync()
+in_child(add)
+"""
+POOL = """
+add()
+with multiprocessing.get_context("fork").Pool(2) as pool:
+    pool.map(add, range(4))
+"""
+GREENLETS = """
+gevent.joinall([gevent.spawn(add) for _ in range(20)], raise_error=True)
+assert asyncio._get_running_loop() is None
+waiter = gevent.spawn(mail.add_sync(3).result_sync)
+add()
+assert not waiter.ready()
+waiter.kill()
+"""
+SILENT_BROKER = """
+with socket.create_server(("127.0.0.1", 0)) as server:
+    try:
+        anvilmq.Anvil(f"127.0.0.1:{server.getsockname()[1]}").ref("mail", "send").add_sync(1, timeout="100ms")
+    except anvilmq.Unavailable:
+        add()
+"""
+
+
+@pytest.fixture(scope="module")
+def url(tmp_path_factory):
+    with BrokerProcess(tmp_path_factory.mktemp("broker")) as broker:
+        yield broker.url.replace("127.0.0.1", "localhost")
+
+
+@pytest.mark.parametrize(
+    ("program", "jobs"),
+    [
+        pytest.param(APP + FORKS, 14, id="fork"),
+        pytest.param(APP + POOL, 10, id="multiprocessing"),
+        pytest.param(GEVENT + APP + GREENLETS, 42, id="gevent"),
+        pytest.param(APP + GEVENT + GREENLETS, 42, id="gevent-patched-after-import"),
+        pytest.param(GEVENT + APP + FORKS, 14, id="gevent-and-fork"),
+        pytest.param(GEVENT + APP + SILENT_BROKER, 2, id="gevent-after-a-timeout"),
+    ],
+)
+def test_each_add_creates_its_own_job(url, program, jobs):
+    result = subprocess.run(
+        [sys.executable, "-c", program],
+        env=os.environ | {"ANVILMQ_URL": url},
+        capture_output=True,
+        text=True,
+        timeout=60,
+    )
+    assert result.returncode == 0, result.stderr
+    assert "Traceback" not in result.stderr
+    assert len(set(result.stdout.split())) == jobs
