@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Protocol, TypeVar
 
 from anvilmq._codec import Codec
+from anvilmq._codec.checked import CheckedEncoder
 from anvilmq._producer.client import Client
 from anvilmq._producer.enqueue import EnqueueMiddleware
 
@@ -16,6 +17,7 @@ class App(Protocol):
     """The connection, codec and middleware of an `Anvil`."""
 
     codec: Codec | None
+    strict_payloads: bool
 
     @property
     def client(self) -> Client: ...
@@ -30,6 +32,8 @@ class JobType(Protocol[R_co]):
     app: App
     queue: str
     name: str
+    payload_encoder: CheckedEncoder
+    result_encoder: CheckedEncoder
 
     @property
     def result_type(self) -> type[R_co]: ...

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, Generic, TypeVar, Unpack, cast
 
 import msgspec
 
 from anvilmq import _codec, _values, durations, errors, options
+from anvilmq._codec.checked import CheckedEncoder
 from anvilmq._producer.enqueue import Enqueue, EnqueueMiddleware, Operation, intercept
 from anvilmq._producer.entries import Added, EncodedJob
 from anvilmq._protocols import App
@@ -126,6 +127,9 @@ class JobRef(Generic[A, R]):
         self.name = name
         self.options = dict(defaults)
         self._handler_limits = [name for name in options.HANDLER_LIMITS if defaults.get(name) is not None]
+        strict, full_name = app.strict_payloads, f"{queue}/{name}"
+        self.payload_encoder = CheckedEncoder("payload", full_name, lambda: self.payload_type, strict=strict)
+        self.result_encoder = CheckedEncoder("result", full_name, lambda: self.result_type, strict=strict)
         self._defaults = types_pb2.JobSpec(queue=queue, name=name)
         options.apply(self._defaults, self.options)
         self._encoded_defaults = self._defaults.SerializeToString()
@@ -159,7 +163,7 @@ class JobRef(Generic[A, R]):
 
         Raises:
             Unavailable: The timeout expired. The error's `outcome` shows whether the job may have been added.
-            PayloadInvalid: The payload cannot be encoded, or contains a pydantic secret that would be masked.
+            PayloadInvalid: The payload cannot be encoded, or would lose data such as a NaN or a pydantic secret.
             PayloadTooLarge: The payload exceeds the broker's limit.
             QueueFull: The queue has reached its size limit.
             IdempotencyKeyReused: The key was used with a different request.
@@ -194,8 +198,17 @@ class JobRef(Generic[A, R]):
         job, size = self._build(args, options)
         if not self.app.middleware:
             return self._handle_for(adds.add_sync(job, size, deadline))
-        with enqueuing(self.app.middleware, "add", [Spec(self, job, size)]) as (call, (spec,)):
-            handle = self._handle_for(adds.add_sync(spec.job, spec.size, deadline))
+        return self._add_spec_sync(Spec(self, job, size), deadline)
+
+    def _add_later(self, args: A, options: AddOptions) -> Callable[[], Handle[R]]:
+        """Validate and encode a job now, and return a blocking function that adds it."""
+        timeout_s = _timeout_s(options)
+        spec = Spec(self, *self._build(args, options))
+        return lambda: self._add_spec_sync(spec, self.app.client.clock.monotonic() + timeout_s)
+
+    def _add_spec_sync(self, original: Spec[R], deadline: float) -> Handle[R]:
+        with enqueuing(self.app.middleware, "add", [original]) as (call, (spec,)):
+            handle = self._handle_for(self.app.client.adds.add_sync(spec.job, spec.size, deadline))
             call.job_ids = [handle.id]
         return handle
 
@@ -240,7 +253,7 @@ class JobRef(Generic[A, R]):
         return Handle(self, job_id)
 
     def _build(self, args: A, overrides: SpecOptions | AddOptions) -> tuple[EncodedJob, int]:
-        data, content_type = _codec.encode(args, self.app.codec)
+        data, content_type = self.payload_encoder.encode(args, self.app.codec)
         if len(data) > MAX_PAYLOAD_BYTES:
             text = f"the payload is {len(data)} bytes, which exceeds the protocol limit of {MAX_PAYLOAD_BYTES}"
             raise errors.PayloadTooLarge(text, metadata={"field": "data"})

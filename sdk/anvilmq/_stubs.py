@@ -10,6 +10,7 @@ from typing import Any, cast
 
 from anvilmq import _codec
 from anvilmq._attempts import Attempt, Cause
+from anvilmq._codec.checked import CheckedEncoder
 from anvilmq_proto.v1 import flow_service_pb2 as flow
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as work
@@ -98,9 +99,13 @@ def stub_attempt(
     delivery = work.Delivery(**cast("Any", defaults | fields), job_id=id, lease_token="stub")
     if last_progress is not None:
         delivery.progress_json = json.dumps(last_progress)
+    encoder = CheckedEncoder("payload", delivery.name, lambda: Any, strict=False)
     return Attempt(
         delivery=delivery,
-        definition=cast("Any", SimpleNamespace(name=delivery.name, is_async=True, app=_StubApp(children or {}))),
+        definition=cast(
+            "Any",
+            SimpleNamespace(name=delivery.name, is_async=True, app=_StubApp(children or {}), payload_encoder=encoder),
+        ),
         slots=cast("Any", None),
         reports=Reports(),
         job_id=id,

@@ -65,6 +65,8 @@ class Anvil(ScheduleCalls, FlowCalls):
             `ANVILMQ_CLIENT_KEY_FILE`.
         codec: An object that transforms payloads and results, for example to encrypt them. Its `encode` and `decode`
             methods each take and return the data and its content type.
+        strict_payloads: Reject every payload and result that would not arrive equal. By default, conversions such as
+            a tuple that arrives as a list are allowed, and are logged once per job type.
     """
 
     def __init__(
@@ -77,6 +79,7 @@ class Anvil(ScheduleCalls, FlowCalls):
         client_cert_file: str | os.PathLike[str] | None = None,
         client_key_file: str | os.PathLike[str] | None = None,
         codec: Codec | None = None,
+        strict_payloads: bool = False,
     ) -> None:
         super().__init__(
             functools.partial(
@@ -91,6 +94,7 @@ class Anvil(ScheduleCalls, FlowCalls):
         )
         self.registry = Registry()
         self.codec = codec
+        self.strict_payloads = strict_payloads
         self.startup_hooks: list[Hook] = []
         self.shutdown_hooks: list[Hook] = []
 

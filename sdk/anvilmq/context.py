@@ -10,7 +10,7 @@ from typing import Any, Final, TypeVar, overload
 
 import msgspec
 
-from anvilmq import _codec, _convert, _flow_calls, _values, flows
+from anvilmq import _convert, _flow_calls, _values, flows
 from anvilmq._attempts import Attempt, Cause
 from anvilmq._specs import Spec, enqueuing, require_children
 from anvilmq._stubs import stub_attempt
@@ -290,7 +290,7 @@ class Job:
     def _update_payload(self, payload: object) -> Reply[None]:
         app = self._attempt.definition.app
         request = UpdateJobRequest(job_id=self.id, lease_token=self._attempt.token)
-        request.data, request.content_type = _codec.encode(payload, app.codec)
+        request.data, request.content_type = self._attempt.definition.payload_encoder.encode(payload, app.codec)
         client = app.client
 
         async def send() -> None:

@@ -258,7 +258,9 @@ class Handle(Generic[R]):
             )
         request = job_service_pb2.UpdateJobRequest(job_id=self.id)
         if "payload" in changes:
-            request.data, request.content_type = _codec.encode(changes["payload"], self._ref.app.codec)
+            request.data, request.content_type = self._ref.payload_encoder.encode(
+                changes["payload"], self._ref.app.codec
+            )
         # The request uses the same field names as a JobSpec.
         job_options = {name: value for name, value in changes.items() if name != "payload"}
         options.apply(cast("types_pb2.JobSpec", request), job_options)

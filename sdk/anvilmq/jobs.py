@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import functools
 import inspect
+import sys
+import types
 import typing
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from typing import Any, Literal, Protocol, TypeVar, cast, overload
@@ -78,7 +80,6 @@ class JobDef(JobRef[A, R]):
         self.is_async = inspect.iscoroutinefunction(fn)
         self.no_retry_on = no_retry_on
         self._args_name = _second_parameter(fn)
-        self._hints: dict[str, Any] | None = None
         self.__doc__ = fn.__doc__
         self.__module__ = getattr(fn, "__module__", self.__module__)
         self.__wrapped__ = fn
@@ -92,7 +93,7 @@ class JobDef(JobRef[A, R]):
         """
         return cast("type[A]", self._annotation(self._args_name))
 
-    @property
+    @functools.cached_property
     def result_type(self) -> type[R]:
         """The handler's return annotation, or `Any` if it has none.
 
@@ -102,16 +103,22 @@ class JobDef(JobRef[A, R]):
         return cast("type[R]", self._annotation("return"))
 
     def _annotation(self, name: str) -> object:
-        if self._hints is None:
-            # Resolve annotations lazily, because they can refer to names defined later in the module.
-            try:
-                self._hints = typing.get_type_hints(self.fn)
-            except NameError as error:
-                raise TypeError(
-                    f"cannot resolve a type annotation of handler {self.queue}/{self.name}: {error}"
-                ) from error
-        annotation: object = self._hints.get(name, Any)
-        return annotation
+        """Resolve one annotation on first use. The others may name types that are imported only for type checking."""
+        signature = _signature(self.fn)
+        annotation = signature.return_annotation if name == "return" else signature.parameters[name].annotation
+        if annotation is signature.empty:
+            return Any
+        function = inspect.unwrap(self.fn.func if isinstance(self.fn, functools.partial) else self.fn)
+        namespace = getattr(function, "__globals__", None) or getattr(inspect.getmodule(function), "__dict__", {})
+        type_parameters = {parameter.__name__: parameter for parameter in getattr(function, "__type_params__", ())}
+        holder = types.SimpleNamespace(__annotations__={name: annotation})
+        try:
+            return typing.get_type_hints(holder, namespace, type_parameters)[name]
+        except (NameError, AttributeError, SyntaxError) as error:
+            raise TypeError(
+                f"cannot resolve a type annotation of handler {self.queue}/{self.name}: {error}. "
+                "Define or import the type at module level, outside `if TYPE_CHECKING`"
+            ) from error
 
 
 class AsyncJob(JobDef[A, R]):
@@ -168,11 +175,20 @@ class Registry:
             )
 
 
+def _signature(fn: Callable[..., Any]) -> inspect.Signature:
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        # The default format evaluates every annotation.
+        return inspect.signature(fn, annotation_format=Format.FORWARDREF)
+    return inspect.signature(fn)
+
+
 def _second_parameter(fn: Callable[..., Any]) -> str:
     kinds = inspect.Parameter
     positional = [
         parameter
-        for parameter in inspect.signature(fn).parameters.values()
+        for parameter in _signature(fn).parameters.values()
         if parameter.kind in {kinds.POSITIONAL_ONLY, kinds.POSITIONAL_OR_KEYWORD}
     ]
     if len(positional) < 2 or any(parameter.default is kinds.empty for parameter in positional[2:]):

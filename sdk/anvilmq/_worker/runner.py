@@ -150,7 +150,7 @@ class Runner:
             value.close()
             raise TypeError(_unawaited_message(attempt.definition))
         try:
-            result, content_type = _codec.encode(value, self._codec)
+            result, content_type = attempt.definition.result_encoder.encode(value, self._codec)
             if len(result) > MAX_SENDABLE_BYTES:
                 raise errors.PayloadTooLarge(
                     f"the result is {len(result)} bytes. Store it elsewhere and return a reference."

@@ -7,7 +7,7 @@ import msgspec
 import pydantic
 import pytest
 
-from anvilmq import _codec, errors
+from anvilmq import Anvil, _codec, errors
 
 
 class Point(msgspec.Struct):
@@ -115,7 +115,7 @@ class Reverse:
 
 
 def test_custom_codec_is_applied_in_both_directions() -> None:
-    data, content_type = _codec.encode(Point(1), Reverse())
+    data, content_type = Anvil().ref("q", "n", Point).payload_encoder.encode(Point(1), Reverse())
     assert (data, content_type) == (b'}2:"y",1:"x"{', "x-reverse+application/json")
     assert _codec.decode(data, content_type, Point, Reverse()) == Point(1)
 

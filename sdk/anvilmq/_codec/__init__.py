@@ -6,14 +6,13 @@ JSON. Unknown fields are ignored when decoding, so it is safe to add a field tha
 
 from __future__ import annotations
 
-import functools
 import re
-from collections.abc import Callable
 from typing import Any, Final, Protocol, TypeVar, cast
 
 import msgspec
 
-from anvilmq import _pydantic, errors
+from anvilmq import errors
+from anvilmq._codec import decoders, models
 
 T = TypeVar("T")
 
@@ -31,10 +30,14 @@ class Codec(Protocol):
         """Reverse `encode`. Return data from other sources unchanged, and raise ValueError if it is corrupt."""
 
 
-def encode(value: object, codec: Codec | None = None) -> tuple[bytes, str]:
-    """Return the serialized value and its content type, or raise PayloadInvalid."""
-    data, content_type = _encode(value)
-    return codec.encode(data, content_type) if codec is not None else (data, content_type)
+def encode(value: object) -> tuple[bytes, str]:
+    """Return the serialized value and its content type, or raise PayloadInvalid. See also `checked.CheckedEncoder`."""
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        return bytes(value), BINARY
+    try:
+        return _ENCODER.encode(value), JSON
+    except (TypeError, ValueError, OverflowError, RecursionError) as error:
+        raise errors.PayloadInvalid("$", f"{_name(type(value))} cannot be encoded: {error}") from error
 
 
 def decode(data: bytes, content_type: str, type_: type[T], codec: Codec | None = None) -> T:
@@ -51,35 +54,37 @@ def decode(data: bytes, content_type: str, type_: type[T], codec: Codec | None =
             data, content_type = codec.decode(data, content_type)
         except ValueError as error:
             raise errors.PayloadInvalid("$", str(error)) from error
-    if type_ is bytes or (type_ is Any and content_type == BINARY):
+    if type_ is bytes:
         return cast("T", data)
+    if content_type == BINARY:
+        for member in decoders.union_members(type_) or (type_,):
+            if member in (Any, object, bytes, bytearray):
+                return cast("T", bytearray(data) if member is bytearray else data)
     if content_type not in {"", JSON} and not content_type.startswith(f"{JSON};"):
         raise errors.PayloadInvalid("$", f"cannot decode content type {content_type} as {_name(type_)}")
     return cast("T", _decode_json(data or b"null", type_))
 
 
-def _encode(value: object) -> tuple[bytes, str]:
-    if isinstance(value, (bytes, bytearray, memoryview)):
-        return bytes(value), BINARY
-    try:
-        return _ENCODER.encode(value), JSON
-    except (TypeError, ValueError, OverflowError, RecursionError) as error:
-        raise errors.PayloadInvalid("$", f"{_name(type(value))} cannot be encoded: {error}") from error
+def _encode_custom(value: object) -> object:
+    if hasattr(value, "__pydantic_serializer__"):
+        return msgspec.Raw(models.encode(value))
+    # Like json.dumps, accept subclasses such as Django's SafeString and numpy.float64, and ignore their overrides.
+    if isinstance(value, str):
+        return str.__str__(value)
+    if isinstance(value, int):
+        return int.__int__(value)
+    if isinstance(value, float):
+        return float.__float__(value)
+    raise TypeError(f"objects of type {_name(type(value))} are not JSON serializable")
 
 
-def _encode_model(value: object) -> object:
-    if not hasattr(value, "__pydantic_serializer__"):
-        raise TypeError(f"objects of type {_name(type(value))} are not JSON serializable")
-    return msgspec.Raw(_pydantic.encode(value))
-
-
-_ENCODER: Final = msgspec.json.Encoder(enc_hook=_encode_model)
+_ENCODER: Final = msgspec.json.Encoder(enc_hook=_encode_custom)
 """The encoder is stateless, so all threads share it."""
 
 
 def _decode_json(data: bytes, type_: Any) -> Any:
     try:
-        return _decoder(type_)(data)
+        return decoders.decoder(type_)(data)
     except msgspec.ValidationError as error:
         path, message = _split_error_path(str(error))
         raise errors.PayloadInvalid(path, message) from error
@@ -87,24 +92,6 @@ def _decode_json(data: bytes, type_: Any) -> Any:
         raise errors.PayloadInvalid("$", f"invalid JSON: {error}") from error
     except ValueError as error:
         raise errors.PayloadInvalid("$", str(error)) from error
-
-
-@functools.lru_cache(maxsize=1_024)
-def _decoder(type_: Any) -> Callable[[bytes], Any]:
-    """Return a cached decoder. Creating one costs about as much as using it 100 times."""
-    try:
-        return msgspec.json.Decoder(type_, dec_hook=_decode_model).decode
-    except TypeError:
-        # msgspec does not support unions of custom types.
-        if _pydantic.contains_model(type_):
-            return _pydantic.decoder(type_)
-        raise
-
-
-def _decode_model(type_: type, value: object) -> object:
-    if not hasattr(type_, "model_validate"):
-        raise NotImplementedError(f"type {_name(type_)} cannot be decoded")
-    return _pydantic.validate(type_, value)
 
 
 def _split_error_path(message: str) -> tuple[str, str]:

@@ -1,0 +1,115 @@
+"""Encodes a payload or result, and checks it by decoding it as the receiver will."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import logging
+import typing
+from collections.abc import Callable
+from typing import Any, Literal
+
+from anvilmq import _codec, errors
+from anvilmq._codec import decoders, differences
+from anvilmq._codec.differences import Difference, Kind
+
+_log = logging.getLogger("anvilmq.payloads")
+
+
+class CheckedEncoder:
+    """Encodes either the payloads or the results of one job type.
+
+    A change that the receiver cannot undo is always rejected. Programs can rely on other changes, such as a tuple that
+    arrives as a list, so those are rejected only in strict mode and are otherwise logged once.
+    """
+
+    def __init__(
+        self, role: Literal["payload", "result"], job_name: str, annotation: Callable[[], Any], *, strict: bool
+    ) -> None:
+        self._role = role
+        self._job_name = job_name
+        self._resolve_annotation = annotation
+        self._strict = strict
+        self._warned = False
+
+    def encode(self, value: object, codec: _codec.Codec | None) -> tuple[bytes, str]:
+        """Return the serialized value and its content type, or raise PayloadInvalid."""
+        data, content_type = _codec.encode(value)
+        if content_type == _codec.JSON or self._strict:
+            try:
+                unchanged = content_type == _codec.JSON and bool(self._decode(data) == value)
+            except Exception:  # noqa: BLE001 - the full check reports the error
+                unchanged = False
+            if not unchanged:
+                self._check(value, data, content_type)
+        return codec.encode(data, content_type) if codec is not None else (data, content_type)
+
+    @functools.cached_property
+    def _annotation(self) -> Any:
+        try:
+            annotation = self._resolve_annotation()
+        except TypeError:
+            if self._strict:
+                raise
+            # The sender may import the type only for type checking.
+            return Any
+        # A receiver that declares bytes parses the data itself.
+        return Any if annotation is bytes and not self._strict else annotation
+
+    @functools.cached_property
+    def _decode(self) -> decoders.Decoder:
+        return decoders.decoder(self._annotation)
+
+    @functools.cached_property
+    def _union_members(self) -> list[Any]:
+        """The members of every union in the annotation, at any depth."""
+        members: list[Any] = []
+        annotations = [self._annotation]
+        for annotation in annotations:
+            members += decoders.union_members(annotation)
+            children = [*typing.get_args(annotation), getattr(annotation, "__value__", Any)]
+            with contextlib.suppress(NameError):
+                children += decoders.field_types(annotation).values()
+            annotations += [child for child in children if child not in annotations]
+        return members
+
+    def _check(self, value: object, data: bytes, content_type: str) -> None:
+        annotation, failure = self._annotation, None
+        try:
+            received = _codec.decode(data, content_type, annotation)
+        except Exception as error:  # noqa: BLE001 - validators are user code
+            failure = error if isinstance(error, errors.PayloadInvalid) else errors.PayloadInvalid("$", repr(error))
+            received = _codec.decode(data, content_type, typing.cast("type[Any]", Any))
+        try:
+            changes = list(differences.find(value, received))
+        except RecursionError as error:
+            raise errors.PayloadInvalid("$", "the value is nested too deeply") from error
+        for change in changes:
+            self._reject_loss(change, data)
+        if failure is not None:
+            is_declared_model = type(value) is annotation and hasattr(value, "model_validate")
+            if self._strict or (is_declared_model and self._role == "payload"):
+                raise failure
+            self._warn("the value does not match its declared type")
+        elif changes and self._strict:
+            raise errors.PayloadInvalid(changes[0].path, f"{changes[0].message}. Declare its exact type, or convert it")
+        elif changes and changes[0].kind is not Kind.REPRESENTATION:
+            self._warn(changes[0].message)
+
+    def _reject_loss(self, change: Difference, data: bytes) -> None:
+        # Without a null in the data, a custom serializer has handled the number.
+        if change.kind is Kind.KEY_COLLISION or (change.kind is Kind.NOT_FINITE and b"null" in data):
+            raise errors.PayloadInvalid(change.path, change.message)
+        if change.kind is Kind.CLASS and change.sent_type in self._union_members:
+            remedy = "Add a Literal field that distinguishes the members of the union"
+            raise errors.PayloadInvalid(change.path, f"{change.message}. {remedy}")
+
+    def _warn(self, message: str) -> None:
+        if not self._warned:
+            self._warned = True
+            _log.warning(
+                "payload_changed: in the %s of %s, %s. Use Anvil(strict_payloads=True) to locate and reject such values.",
+                self._role,
+                self._job_name,
+                message,
+            )

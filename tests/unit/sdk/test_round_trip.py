@@ -1,0 +1,215 @@
+"""A payload or result arrives equal, or is rejected when it is sent."""
+
+import enum
+import functools
+import json
+import math
+from collections import OrderedDict
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import TYPE_CHECKING, Annotated, Any, Generic, Literal, NamedTuple, NotRequired, TypedDict, TypeVar
+from uuid import UUID
+
+import msgspec
+import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+from pydantic import BaseModel, Field, RootModel
+
+from anvilmq import Anvil, JobFailed, PayloadInvalid, _codec, testing
+
+if TYPE_CHECKING:
+    from numbers import Real
+
+    from anvilmq import Job
+
+T = TypeVar("T")
+seeded = settings(derandomize=True, deadline=None, max_examples=150, suppress_health_check=list(HealthCheck))
+
+
+class Card(BaseModel):
+    number: int
+
+
+class Voucher(BaseModel):
+    number: int
+
+
+class Cash(BaseModel):
+    kind: Literal["cash"] = "cash"
+    amount: float
+
+
+class Cheque(BaseModel):
+    kind: Literal["cheque"] = "cheque"
+    amount: float
+
+
+@dataclass
+class Order:
+    payment: Card | Cash
+    parent: "Order | None" = None
+    total: int = field(default=0, init=False)
+
+
+class Basket(msgspec.Struct, rename="camel", tag=True):
+    all_payments: tuple[Card | Cash, ...]
+    note: str = ""
+
+
+class Invoice(TypedDict):
+    payment: Card | Cash
+    note: NotRequired[str]
+
+
+class Pair(NamedTuple):
+    payment: Annotated[Cash | Cheque, Field(discriminator="kind")]
+
+
+@dataclass
+class Box(Generic[T]):
+    items: list[T]
+
+
+class Text(str):
+    __slots__ = ()
+
+
+class Number(float):
+    pass
+
+
+class Level(enum.IntEnum):
+    HIGH = 3
+
+
+def round_trip(value, annotation=Any, *, strict=False):
+    job = Anvil(strict_payloads=strict).ref("q", "n", annotation).spec(value).wire
+    return _codec.decode(job.data, job.content_type, annotation)
+
+
+finite = st.floats(allow_nan=False, allow_infinity=False)
+scalars = (
+    st.none()
+    | st.booleans()
+    | st.integers()
+    | finite
+    | st.text()
+    | st.text().map(Text)
+    | finite.map(Number)
+    | st.just(Level.HIGH)
+)
+json_values = st.recursive(scalars, lambda inner: st.lists(inner) | st.dictionaries(st.text(), inner), max_leaves=8)
+any_scalars = scalars | st.sampled_from([math.nan, math.inf, "\ud800", 10**400, 2**53 + 1])
+dumpable = st.recursive(
+    any_scalars, lambda inner: st.lists(inner) | st.tuples(inner) | st.dictionaries(any_scalars, inner), max_leaves=6
+)
+payments = st.builds(Card, number=st.integers()) | st.builds(Cash, amount=finite)
+TYPED = {
+    Order: st.builds(Order, payments, st.none() | st.builds(Order, payments)),
+    Basket | Order | Card: st.builds(Basket, st.tuples(payments)) | st.builds(Order, payments),
+    dict[int, Invoice]: st.dictionaries(st.integers(-9, 9), st.fixed_dictionaries({"payment": payments})),
+    Pair: st.builds(Pair, st.builds(Cheque, amount=finite)),
+    Box[Card | Cash]: st.builds(Box, st.lists(payments)),
+    RootModel[set[int]]: st.sets(st.integers()).map(RootModel[set[int]]),
+    tuple[UUID, datetime, Decimal]: st.tuples(st.uuids(), st.datetimes(timezones=st.just(UTC)), st.decimals(-9, 9)),
+    bytes | None: st.binary() | st.none(),
+    OrderedDict: st.dictionaries(st.text(), st.integers()).map(OrderedDict),
+}
+
+
+@seeded
+@given(json_values, st.booleans())
+def test_json_values_arrive_equal(value, strict):
+    assert round_trip(value, strict=strict) == value
+
+
+@pytest.mark.parametrize("annotation", TYPED, ids=str)
+@settings(seeded, max_examples=20)
+@given(data=st.data())
+def test_typed_values_arrive_equal(annotation, data):
+    value = data.draw(TYPED[annotation])
+    assert round_trip(value, annotation, strict=True) == value
+
+
+@seeded
+@given(dumpable, st.sampled_from([Any, Any, dict, float, bytes, tuple, dict[int, Any]]))
+def test_strict_mode_delivers_an_equal_value_or_rejects_it(value, annotation):
+    try:
+        job = Anvil(strict_payloads=True).ref("q", "n", annotation).spec(value).wire
+    except PayloadInvalid:
+        return
+    assert _codec.decode(job.data, job.content_type, annotation) == value
+
+
+@pytest.mark.parametrize(
+    ("value", "annotation", "message"),
+    [
+        ({"limit": math.inf}, dict, r"\$\.limit: JSON cannot represent inf"),
+        ({1: (Number("nan"),)}, Any, r"\$\.1\[0\]: JSON cannot represent nan"),
+        ([math.nan], list[float | None], r"\$\[0\]: JSON cannot"),
+        (Order(Cash(amount=math.nan)), Order, r"\$\.payment\.amount: JSON cannot"),
+        (Basket((Cash(amount=-math.inf),)), Any, r"\$\.all_payments\[0\]\.amount: JSON cannot"),
+        ({"a": {1: "x", "1": "y"}}, Any, r"\$\.a: two keys"),
+        (Box([Card(number=1), Voucher(number=1)]), Box[Card | Voucher], r"\$\.items\[.\]: .* Add a Literal field"),
+        (Card.model_construct(), Card, "number"),
+    ],
+)
+def test_data_loss_is_rejected_with_its_path(value, annotation, message):
+    with pytest.raises(PayloadInvalid, match=message):
+        Anvil().ref("q", "n", annotation).spec(value)
+
+
+@pytest.mark.parametrize("value", [("private",), {1: "private"}])
+def test_json_conversion_is_logged_once_without_the_value(value, caplog):
+    job = Anvil().ref("q", "n")
+    for _ in range(2):
+        assert json.loads(job.spec(value).wire.data) == json.loads(json.dumps(value))
+    [message] = caplog.messages
+    assert "payload of q/n" in message
+    assert "private" not in message
+
+
+def test_dicts_and_instances_are_interchangeable_by_default(caplog):
+    assert round_trip({"number": 1}, Card) == Card(number=1)
+    assert round_trip(Card(number=1)) == {"number": 1}
+    assert not caplog.messages
+
+
+@pytest.mark.parametrize("annotation", [Order, Invoice])
+@pytest.mark.parametrize("data", [b"{}", b'{"payment":{}}'])
+def test_invalid_nested_union_names_the_field(annotation, data):
+    with pytest.raises(PayloadInvalid, match="payment"):
+        _codec.decode(data, "", annotation)
+
+
+async def test_nan_is_rejected_in_results_and_payload_updates():
+    app = Anvil()
+
+    @app.job(queue="q")
+    async def mean(job, args: float) -> float:
+        with pytest.raises(PayloadInvalid):
+            await job.update_payload(math.inf)
+        return math.nan
+
+    async with testing.env(app):
+        handle = await mean.add(1.0)
+        with pytest.raises(JobFailed, match="JSON cannot represent nan"):
+            await handle.result()
+        with pytest.raises(PayloadInvalid):
+            await handle.update(payload=math.nan)
+
+
+async def test_worker_needs_only_the_payload_annotation():
+    app = Anvil()
+
+    async def scale(job: "Job", args: "Card", factor: "Real") -> "Real":
+        return args.number * factor
+
+    double = app.job(queue="q", name="double")(functools.partial(scale, factor=2))
+    async with testing.env(app):
+        handle = await double.add(Card(number=2))
+        assert await app.ref("q", "double").handle(handle.id).result() == 4
+    with pytest.raises(TypeError, match=r"'Real' is not defined.*TYPE_CHECKING"):
+        _ = double.result_type
