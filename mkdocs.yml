@@ -34,6 +34,7 @@ nav:
       - tutorial/first-job.md
       - tutorial/flows.md
   - Jobs and workers:
+      - howto/payloads.md
       - howto/schedule-jobs.md
       - howto/groups.md
       - howto/retries.md
@@ -46,6 +47,11 @@ nav:
       - howto/isolate-jobs.md
       - howto/shutdown.md
       - howto/test-your-handlers.md
+  - Integrations:
+      - howto/django.md
+      - howto/fastapi.md
+      - howto/web-servers.md
+      - howto/tracing.md
   - Operations:
       - howto/install-on-kubernetes.md
       - howto/argocd.md

@@ -9,7 +9,8 @@ export VIRTUAL_ENV=$PWD/build/lowest
 "$uv" venv --quiet --clear --python .venv/bin/python "$VIRTUAL_ENV"
 "$uv" pip compile --quiet pyproject.toml --all-extras --resolution lowest-direct --output-file "$VIRTUAL_ENV/pins.txt"
 "$uv" pip install --quiet --reinstall-package anvilmq . --requirement "$VIRTUAL_ENV/pins.txt" \
-    --requirement <("$uv" pip freeze --quiet --python .venv | grep -E '^(pytest|hypothesis|kmock|cryptography|cronsim|pydantic)')
+    --requirement <("$uv" pip freeze --quiet --python .venv | grep -E '^(pytest|hypothesis|kmock|cryptography|cronsim|pydantic|httpx)') \
+    fastapi opentelemetry-sdk
 
 "$VIRTUAL_ENV/bin/pytest" -q --numprocesses=2 -W ignore::DeprecationWarning "$@" \
     tests/compatibility \
@@ -17,4 +18,6 @@ export VIRTUAL_ENV=$PWD/build/lowest
     tests/unit/domain/test_schedule_accepted.py \
     tests/unit/operator_/test_kube.py \
     tests/unit/operator_/test_program.py \
+    tests/unit/sdk/test_channel.py \
+    tests/unit/sdk/test_round_trip.py \
     tests/unit/sdk/cli/test_help.py

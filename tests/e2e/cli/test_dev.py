@@ -3,6 +3,7 @@
 import signal
 from pathlib import Path
 
+from anvilmq import Anvil
 from tests.e2e.cli.commands import Commands, Running
 from tests.support.broker_process import free_ports
 
@@ -27,6 +28,32 @@ def test_broker_and_worker_run_until_ctrl_c(tmp_path: Path) -> None:
         assert stopped.code == 0, stopped
     assert not directory.exists()
     assert commands.run("job", "list").code == 5
+
+
+def test_reload_survives_a_syntax_error_and_keeps_jobs(tmp_path):
+    commands = Commands("", tmp_path)
+    module = tmp_path / "shop.py"
+    source = module.read_text()
+    running, banner = start_dev(commands, "--app", "shop:app", "--reload")
+    with running, Anvil(banner["broker"]) as app:
+        try:
+            double = app.ref("demo", "double")
+            assert double.add_sync({"n": 4}).result_sync(timeout="60s") == 8
+            module.write_text("def broken(")
+            while "waiting for changes" not in running.read_line("stderr"):
+                pass
+            queued = double.add_sync({"n": 4})
+            module.write_text(source.replace("* 2", "* 10"))
+            assert queued.result_sync(timeout="60s") == 40
+        finally:
+            stopped = running.stop(signal.SIGINT)
+    assert stopped.code == 0, stopped
+
+
+def test_reload_requires_an_app(tmp_path):
+    result = Commands("", tmp_path).run("dev", "--port", "0", "--reload")
+    assert result.code == 2
+    assert "--reload: requires --app" in result.err
 
 
 def test_data_directory_survives_a_restart(tmp_path: Path) -> None:

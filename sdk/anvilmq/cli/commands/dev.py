@@ -19,6 +19,9 @@ async def dev(
     app: Annotated[
         str | None, option("--app MODULE:APP", "Also run a worker for this app, such as shop.jobs:app.")
     ] = None,
+    reload: Annotated[
+        bool, option("--reload", "Restart the worker when a Python file under the current directory changes.")
+    ] = False,
     port: Annotated[
         int, option("--port N", "gRPC port to listen on. Use 0 to pick a free port.", min=0, max=65_535)
     ] = 50_051,
@@ -30,12 +33,14 @@ async def dev(
     """Run a local broker for development.
 
     The broker listens on 127.0.0.1 without authentication. Press Ctrl-C to stop after running jobs finish. Press it
-    again to return those jobs to the queue and stop immediately.
+    again to return those jobs to the queue and stop immediately. With --reload, running jobs get two seconds to finish.
     """
-    if importlib.util.find_spec("structlog") is None or importlib.util.find_spec("croniter") is None:
+    if reload and app is None:
+        raise exits.UsageError("--reload", "requires --app, such as --app shop.jobs:app")
+    if not all(map(importlib.util.find_spec, ("structlog", "croniter", *(["watchfiles"] if reload else [])))):
         from anvilmq_common.install import install_command
 
         raise exits.CommandExit(exits.FAILED, f"error: the broker is not installed; run: {install_command('broker')}")
     from anvilmq.cli.operations.dev_processes import DevBroker
 
-    return await DevBroker(cli, data=data, app=app, port=port, http_port=http_port).run()
+    return await DevBroker(cli, data=data, app=app, reload=reload, port=port, http_port=http_port).run()

@@ -10,6 +10,7 @@ import sys
 import tempfile
 from asyncio.subprocess import DEVNULL, Process
 from collections.abc import Coroutine, Iterator
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from anvilmq import errors
@@ -24,6 +25,8 @@ HOST: Final = "127.0.0.1"
 START_TIMEOUT_S: Final = 60.0
 STOP_TIMEOUT_S: Final = 35.0
 """Time to wait before killing a process. This is longer than the default grace period."""
+RELOAD_GRACE: Final = "2s"
+"""A long job returns to the queue instead of delaying a reload."""
 _POLL_INTERVAL_S: Final = 0.1
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
@@ -34,14 +37,16 @@ class DevBroker:
     Args:
         data: Database directory, or None for a temporary one.
         app: Import path of the app to run a worker for, or None for no worker.
+        reload: Restart the worker when a source file changes.
         port: gRPC port, or 0 for a free one.
         http_port: Metrics port, or 0 for a free one.
     """
 
-    def __init__(self, cli: Cli, *, data: str | None, app: str | None, port: int, http_port: int) -> None:
+    def __init__(self, cli: Cli, *, data: str | None, app: str | None, reload: bool, port: int, http_port: int) -> None:
         self._cli = cli
         self._data = data
         self._app = app
+        self._reload = reload
         self._port = _free_port("--port", port)
         self._http_port = _free_port("--http-port", http_port)
         self._signalled = asyncio.Event()
@@ -55,7 +60,7 @@ class DevBroker:
                 if not await self._finishes_first(self._until_ready(), broker):
                     return self._exit_code("the broker", broker)
                 self._print(directory)
-                return await self._serve(broker)
+                return await (self._serve_with_reload(broker) if self._reload else self._serve(broker))
             finally:
                 await self._stop(broker)
 
@@ -69,6 +74,24 @@ class DevBroker:
         finally:
             if worker is not None:
                 await self._stop(worker)
+
+    async def _serve_with_reload(self, broker: Process) -> int:
+        """Restart the worker after each change. The broker keeps running, even while the worker's code is broken."""
+        from anvilmq.cli.operations.source_watcher import SourceWatcher
+
+        with contextlib.closing(SourceWatcher(Path.cwd())) as sources:
+            while broker.returncode is None and not self._signalled.is_set():
+                sources.reset()
+                worker = await self._start_worker("--grace", RELOAD_GRACE)
+                try:
+                    await self._finishes_first(sources.wait(), broker, worker)
+                    if worker.returncode is not None:
+                        self._cli.terminal.note(f"the worker exited with code {worker.returncode}; waiting for changes")
+                    if await self._finishes_first(sources.wait(), broker):
+                        self._cli.terminal.note("a source file changed; restarting the worker")
+                finally:
+                    await self._stop(worker)
+        return self._exit_code("the broker", broker)
 
     @contextlib.contextmanager
     def _signal_handlers(self) -> Iterator[None]:
@@ -108,8 +131,8 @@ class DevBroker:
         }
         return await _start("anvilmq_broker.app", *(part for flag in flags.items() for part in flag))
 
-    async def _start_worker(self) -> Process:
-        return await _start("anvilmq.cli", "worker", "run", str(self._app), "--url", self._address)
+    async def _start_worker(self, *flags: str) -> Process:
+        return await _start("anvilmq.cli", "worker", "run", str(self._app), "--url", self._address, *flags)
 
     @property
     def _address(self) -> str:

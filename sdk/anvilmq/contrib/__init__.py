@@ -1,0 +1,1 @@
+"""Optional integrations. Each module requires the package extra of the same name."""

@@ -1,0 +1,103 @@
+"""Run handlers that use Django, and add jobs when a transaction commits."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import AsyncIterator, Iterator
+from typing import Any, TypeVar, Unpack
+
+import django
+from asgiref.sync import ThreadSensitiveContext, sync_to_async
+from django import db
+from django.apps import apps
+from django.db import transaction
+from django.utils.module_loading import autodiscover_modules
+
+from anvilmq.app import Anvil
+from anvilmq.context import Job
+from anvilmq.jobs import JobRef
+from anvilmq.middleware import Middleware
+from anvilmq.options import AddOptions
+
+__all__ = ["DjangoMiddleware", "add_on_commit", "setup"]
+
+A = TypeVar("A")
+
+_log = logging.getLogger("anvilmq.django")
+
+
+def setup(app: Anvil, *, module: str = "jobs") -> None:
+    """Load Django, import the handlers of each installed Django app, and add `DjangoMiddleware`.
+
+    Call this in the worker's entry module, after setting `DJANGO_SETTINGS_MODULE`. Producers do not need it.
+
+    Args:
+        app: The app that the worker runs.
+        module: The name of the module that defines handlers in each Django app.
+    """
+    if not apps.ready:
+        django.setup(set_prefix=False)
+    autodiscover_modules(module)
+    if not any(isinstance(middleware, DjangoMiddleware) for middleware in app.middleware):
+        # Make it the outermost middleware, because others may also use the database.
+        app.middleware.insert(0, DjangoMiddleware())
+
+
+def add_on_commit(
+    job: JobRef[A, Any], args: A, *, using: str | None = None, robust: bool = False, **options: Unpack[AddOptions]
+) -> None:
+    """Add a job when the current transaction commits, or immediately if there is no transaction.
+
+    The payload is encoded during this call. If the transaction rolls back, no job is added.
+
+    Args:
+        job: The job to add.
+        args: The payload.
+        using: The database alias. Defaults to "default".
+        robust: Log an error from the broker instead of raising it after the commit.
+        **options: Options for this job. See `AddOptions`.
+
+    Raises:
+        PayloadInvalid: The payload cannot be encoded.
+        TypeError: An option is unknown or has the wrong type.
+        ValueError: An option has an invalid value.
+    """
+    transaction.on_commit(job._add_later(args, options), using=using, robust=robust)  # noqa: SLF001
+
+
+class DjangoMiddleware(Middleware):
+    """Replaces broken and expired database connections around each attempt, as Django does around each request."""
+
+    @contextlib.contextmanager
+    def attempt(self, job: Job) -> Iterator[None]:
+        _release_connections(reuse=True)
+        try:
+            yield
+        finally:
+            _release_connections(reuse=True)
+
+    @contextlib.asynccontextmanager
+    async def attempt_async(self, job: Job) -> AsyncIterator[None]:
+        # Give the attempt its own thread for queries, so that it cannot close another job's connection.
+        async with ThreadSensitiveContext():  # type: ignore[no-untyped-call]
+            try:
+                yield
+            finally:
+                await sync_to_async(_release_connections)(reuse=False)
+
+
+def _release_connections(*, reuse: bool) -> None:
+    # With DEBUG enabled, Django keeps a log of recent queries.
+    db.reset_queries()
+    for connection in db.connections.all(initialized_only=True):
+        try:
+            if reuse:
+                # Without this check, a database restart would cost one attempt per persistent connection.
+                connection.health_check_enabled = True
+                connection.close_if_unusable_or_obsolete()
+            else:
+                connection.close()
+        except db.Error as error:
+            # A cleanup error must not change the job's outcome.
+            _log.warning("database_close_failed: %s: %s", connection.alias, error)

@@ -1,0 +1,130 @@
+"""Trace enqueue calls and attempts with OpenTelemetry."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Mapping
+from datetime import UTC, datetime, timedelta
+from typing import Literal
+
+from opentelemetry import context, propagate, trace
+from opentelemetry.trace import Link, Span, SpanKind, StatusCode
+
+from anvilmq._version import __version__
+from anvilmq.context import Job
+from anvilmq.middleware import Enqueue, Middleware
+from anvilmq.outcomes import AwaitChildren, Release
+
+__all__ = ["OpenTelemetryMiddleware"]
+
+_MAX_BAGGAGE_BYTES = 4 << 10
+
+
+class OpenTelemetryMiddleware(Middleware):
+    """Creates a span for each enqueue call and each attempt, and propagates the trace context in job headers.
+
+    Args:
+        trace_mode: With "link", each attempt starts a new trace that links to the enqueue span. With "parent", attempts
+            are also children of the enqueue span, so they share its trace.
+        tracer_provider: The provider to use. Defaults to the global provider.
+
+    Raises:
+        ValueError: `trace_mode` is invalid.
+    """
+
+    def __init__(
+        self, *, trace_mode: Literal["link", "parent"] = "link", tracer_provider: trace.TracerProvider | None = None
+    ) -> None:
+        if trace_mode not in {"link", "parent"}:
+            raise ValueError(f'trace_mode must be "link" or "parent", got {trace_mode!r}')
+        self._trace_mode = trace_mode
+        self._tracer = trace.get_tracer("anvilmq", __version__, tracer_provider)
+
+    @contextlib.contextmanager
+    def enqueue(self, call: Enqueue) -> Iterator[None]:
+        attributes = {
+            "messaging.operation.type": "send",
+            "messaging.batch.message_count": len(call.jobs) if len(call.jobs) > 1 else None,
+            "anvilmq.job.name": _only({job.name for job in call.jobs}),
+        }
+        with self._span(call.operation, _only({job.queue for job in call.jobs}), SpanKind.PRODUCER, attributes) as span:
+            propagate.inject(call.headers)
+            if len(call.headers.get("baggage", "")) > _MAX_BAGGAGE_BYTES:
+                # Baggage from an incoming request must not push the job over the broker's header limit.
+                del call.headers["baggage"]
+                span.add_event("anvilmq.baggage_dropped")
+            try:
+                yield
+            except Exception as error:
+                _record_error(span, error)
+                raise
+            if len(call.job_ids) == 1:
+                span.set_attribute("messaging.message.id", call.job_ids[0])
+
+    @contextlib.contextmanager
+    def attempt(self, job: Job) -> Iterator[None]:
+        received = propagate.extract(dict(job.headers), context.Context())
+        producer = trace.get_current_span(received).get_span_context()
+        if self._trace_mode == "link" or job.scheduler:
+            received = trace.set_span_in_context(trace.INVALID_SPAN, received)
+        attributes = {
+            "messaging.operation.type": "process",
+            "messaging.message.id": job.id,
+            "anvilmq.job.name": job.name,
+            "anvilmq.attempt": job.attempt,
+            "anvilmq.group.id": job.group_id,
+            "anvilmq.flow.id": job.flow_id,
+            "anvilmq.scheduler": job.scheduler,
+            "anvilmq.wait_ms": max(0, (datetime.now(UTC) - job.created_at) // timedelta(milliseconds=1)),
+        }
+        links = [Link(producer)] if producer.is_valid else []
+        with contextlib.ExitStack() as stack:
+            stack.callback(context.detach, context.attach(received))
+            span = stack.enter_context(self._span("process", job.queue, SpanKind.CONSUMER, attributes, links))
+            try:
+                yield
+            except (Release, AwaitChildren) as outcome:
+                span.set_attribute(
+                    "anvilmq.outcome", "released" if isinstance(outcome, Release) else "waiting_children"
+                )
+                raise
+            except BaseException as error:
+                span.set_attribute("anvilmq.outcome", "interrupted" if job.cause else "failed")
+                _record_error(span, error)
+                raise
+            span.set_attribute("anvilmq.outcome", "completed")
+
+    def _span(
+        self,
+        operation: str,
+        queue: str | None,
+        kind: SpanKind,
+        attributes: Mapping[str, str | int | None],
+        links: list[Link] | None = None,
+    ) -> contextlib.AbstractContextManager[Span]:
+        attributes = {
+            "messaging.system": "anvilmq",
+            "messaging.operation.name": operation,
+            "messaging.destination.name": queue,
+            **attributes,
+        }
+        return self._tracer.start_as_current_span(
+            f"{operation} {queue}" if queue else operation,
+            kind=kind,
+            attributes={name: value for name, value in attributes.items() if value is not None},
+            links=links,
+            record_exception=False,
+            set_status_on_exception=False,
+        )
+
+
+def _only(values: set[str]) -> str | None:
+    return values.pop() if len(values) == 1 else None
+
+
+def _record_error(span: Span, error: BaseException) -> None:
+    span.set_attribute("error.type", type(error).__qualname__)
+    span.set_status(StatusCode.ERROR)
+    # A broken __str__ must not replace the original exception.
+    with contextlib.suppress(Exception):
+        span.record_exception(error)

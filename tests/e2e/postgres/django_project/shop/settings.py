@@ -1,0 +1,19 @@
+"""Settings with persistent connections, which a database restart breaks."""
+
+import os
+
+from psycopg.conninfo import conninfo_to_dict
+
+SECRET_KEY = "test"
+ALLOWED_HOSTS = ["127.0.0.1"]
+INSTALLED_APPS = ["shop"]
+ROOT_URLCONF = "shop.urls"
+DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
+DATABASES = {
+    "default": {
+        "ENGINE": "django.db.backends.postgresql",
+        "NAME": "postgres",
+        "OPTIONS": conninfo_to_dict(os.environ["DATABASE_URL"]),
+        "CONN_MAX_AGE": None,
+    }
+}
