@@ -29,13 +29,12 @@ class CheckedEncoder:
         self._role = role
         self._job_name = job_name
         self._resolve_annotation = annotation
-        self._strict = strict
-        self._warned = False
+        self.strict = strict
 
     def encode(self, value: object, codec: _codec.Codec | None) -> tuple[bytes, str]:
         """Return the serialized value and its content type, or raise PayloadInvalid."""
         data, content_type = _codec.encode(value)
-        if content_type == _codec.JSON or self._strict:
+        if content_type == _codec.JSON or self.strict:
             try:
                 unchanged = content_type == _codec.JSON and bool(self._decode(data) == value)
             except Exception:  # noqa: BLE001 - the full check reports the error
@@ -49,12 +48,12 @@ class CheckedEncoder:
         try:
             annotation = self._resolve_annotation()
         except TypeError:
-            if self._strict:
+            if self.strict:
                 raise
             # The sender may import the type only for type checking.
             return Any
         # A receiver that declares bytes parses the data itself.
-        return Any if annotation is bytes and not self._strict else annotation
+        return Any if annotation is bytes and not self.strict else annotation
 
     @functools.cached_property
     def _decode(self) -> decoders.Decoder:
@@ -88,13 +87,13 @@ class CheckedEncoder:
             self._reject_loss(change, data)
         if failure is not None:
             is_declared_model = type(value) is annotation and hasattr(value, "model_validate")
-            if self._strict or (is_declared_model and self._role == "payload"):
+            if self.strict or (is_declared_model and self._role == "payload"):
                 raise failure
-            self._warn("the value does not match its declared type")
-        elif changes and self._strict:
+            _warn_once(self._role, self._job_name, "the value does not match its declared type")
+        elif changes and self.strict:
             raise errors.PayloadInvalid(changes[0].path, f"{changes[0].message}. Declare its exact type, or convert it")
         elif changes and changes[0].kind is not Kind.REPRESENTATION:
-            self._warn(changes[0].message)
+            _warn_once(self._role, self._job_name, changes[0].message)
 
     def _reject_loss(self, change: Difference, data: bytes) -> None:
         # Without a null in the data, a custom serializer has handled the number.
@@ -104,12 +103,8 @@ class CheckedEncoder:
             remedy = "Add a Literal field that distinguishes the members of the union"
             raise errors.PayloadInvalid(change.path, f"{change.message}. {remedy}")
 
-    def _warn(self, message: str) -> None:
-        if not self._warned:
-            self._warned = True
-            _log.warning(
-                "payload_changed: in the %s of %s, %s. Use Anvil(strict_payloads=True) to locate and reject such values.",
-                self._role,
-                self._job_name,
-                message,
-            )
+
+@functools.lru_cache(maxsize=1_024)
+def _warn_once(role: str, job_name: str, message: str) -> None:
+    remedy = "Use Anvil(strict_payloads=True) to locate and reject such values."
+    _log.warning("payload_changed: in the %s of %s, %s. %s", role, job_name, message, remedy)

@@ -11,6 +11,8 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from anvilmq import _codec, errors
+
 _MISSING: Final = object()
 _SEQUENCES: Final = (list, tuple, set, frozenset, deque)
 
@@ -76,7 +78,11 @@ def _find_in_fields(sent: object, fields: Mapping[Any, Any], received: object, p
 
 
 def _keys_collide(mapping: Mapping[Any, Any]) -> bool:
-    return len(msgspec.to_builtins(dict.fromkeys(mapping), str_keys=True, enc_hook=str)) < len(mapping)
+    try:
+        data, _ = _codec.encode(dict.fromkeys(mapping))
+    except errors.PayloadInvalid:
+        return False  # A pydantic serializer has handled these keys.
+    return len(msgspec.json.decode(data)) < len(mapping)
 
 
 def _fields(value: Any) -> Mapping[Any, Any] | None:

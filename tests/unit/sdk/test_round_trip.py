@@ -163,11 +163,11 @@ def test_data_loss_is_rejected_with_its_path(value, annotation, message):
 
 @pytest.mark.parametrize("value", [("private",), {1: "private"}])
 def test_json_conversion_is_logged_once_without_the_value(value, caplog):
-    job = Anvil().ref("q", "n")
+    job = Anvil().ref("q", "converted")
     for _ in range(2):
         assert json.loads(job.spec(value).wire.data) == json.loads(json.dumps(value))
     [message] = caplog.messages
-    assert "payload of q/n" in message
+    assert "payload of q/converted" in message
     assert "private" not in message
 
 
