@@ -114,7 +114,7 @@ class FallbackChannel(base.BaseChannel):
         self, method: Method[Req, Resp], timeout_s: float | None = None
     ) -> AsyncIterator[Stream[Req, Resp]]:
         channel = await self._connect()
-        cardinality = Cardinality((method.client_streaming, method.server_streaming))
+        cardinality = Cardinality((method.client_streaming, method.server_streaming))  # type: ignore[call-arg]
         try:
             async with channel.request(
                 method.path, cardinality, method.request, method.response, timeout=timeout_s, metadata=self._metadata()

@@ -144,7 +144,7 @@ class Runner:
     def _returned(self, attempt: Attempt, value: object) -> AttemptResult:
         if (cause := attempt.cause) is not None and cause.lease_is_dead:
             return AttemptResult(None)
-        if value is None:
+        if value is None and not attempt.definition.result_encoder.strict:
             return DONE
         if inspect.iscoroutine(value):
             value.close()

@@ -80,7 +80,7 @@ class DjangoMiddleware(Middleware):
     @contextlib.asynccontextmanager
     async def attempt_async(self, job: Job) -> AsyncIterator[None]:
         # Give the attempt its own thread for queries, so that it cannot close another job's connection.
-        async with ThreadSensitiveContext():  # type: ignore[no-untyped-call]
+        async with ThreadSensitiveContext():
             try:
                 yield
             finally:

@@ -42,7 +42,7 @@ class OpenTelemetryMiddleware(Middleware):
 
     @contextlib.contextmanager
     def enqueue(self, call: Enqueue) -> Iterator[None]:
-        attributes = {
+        attributes: dict[str, str | int | None] = {
             "messaging.operation.type": "send",
             "messaging.batch.message_count": len(call.jobs) if len(call.jobs) > 1 else None,
             "anvilmq.job.name": _only({job.name for job in call.jobs}),
@@ -67,7 +67,7 @@ class OpenTelemetryMiddleware(Middleware):
         producer = trace.get_current_span(received).get_span_context()
         if self._trace_mode == "link" or job.scheduler:
             received = trace.set_span_in_context(trace.INVALID_SPAN, received)
-        attributes = {
+        attributes: dict[str, str | int | None] = {
             "messaging.operation.type": "process",
             "messaging.message.id": job.id,
             "anvilmq.job.name": job.name,

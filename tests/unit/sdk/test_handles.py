@@ -119,6 +119,23 @@ async def test_timeout_falls_back_to_the_state(harness: Harness) -> None:
         await waiting
 
 
+async def test_unresponsive_broker_cannot_extend_the_timeout(harness, monkeypatch):
+    handle, timeouts = await add(harness), []
+    monkeypatch.setattr("anvilmq.handles.LAST_RESPONSE_S", 0.01)
+    unary = harness.transport.unary
+
+    async def respond_once(method, request, *, timeout_s):
+        timeouts.append(timeout_s)
+        if len(timeouts) > 1:
+            await asyncio.Event().wait()
+        return await unary(method, request, timeout_s=30)
+
+    monkeypatch.setattr(harness.transport, "unary", respond_once)
+    with pytest.raises(errors.WaitTimeout, match=r"is waiting$"):
+        await handle.result(timeout="0s")
+    assert timeouts[0] == 0.01
+
+
 async def test_timeout_applies_during_an_outage(harness: Harness) -> None:
     handle = await add(harness)
     harness.transport.down = DROP_REQUEST

@@ -201,6 +201,17 @@ async def test_nan_is_rejected_in_results_and_payload_updates():
             await handle.update(payload=math.nan)
 
 
+async def test_strict_mode_rejects_a_missing_result():
+    app = Anvil(strict_payloads=True)
+
+    @app.job(queue="q")
+    async def count(job, args: None) -> int: ...
+
+    async with testing.env(app):
+        with pytest.raises(JobFailed, match="Expected `int`"):
+            await (await count.add(None)).result()
+
+
 async def test_worker_needs_only_the_payload_annotation():
     app = Anvil()
 

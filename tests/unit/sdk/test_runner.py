@@ -13,6 +13,7 @@ import pytest
 
 from anvilmq import outcomes
 from anvilmq._attempts import Attempt, AttemptResult, Cause
+from anvilmq._codec.checked import CheckedEncoder
 from anvilmq._worker.outbox import PendingSettlement
 from anvilmq._worker.pools import Slots
 from anvilmq._worker.runner import Runner
@@ -50,6 +51,7 @@ class RunnerHarness:
     def attempt(self, fn: Callable[..., Any], payload_type: Any = None, **fields: Any) -> Attempt:
         definition = SimpleNamespace(
             fn=fn,
+            result_encoder=CheckedEncoder("result", "f", lambda: Any, strict=False),
             payload_type=payload_type or type(None),
             is_async=asyncio.iscoroutinefunction(fn),
             no_retry_on=(Quota,),

@@ -5,6 +5,7 @@ import os
 from psycopg.conninfo import conninfo_to_dict
 
 SECRET_KEY = "test"
+LOGGING_CONFIG = None  # Print request errors to stderr.
 ALLOWED_HOSTS = ["127.0.0.1"]
 INSTALLED_APPS = ["shop"]
 ROOT_URLCONF = "shop.urls"
