@@ -47,15 +47,15 @@ class Staged(msgspec.Struct):
         pinned: Total number of finished jobs that are kept for a parent.
         new: Queues created by this transaction.
         controls: Changed queue controls, by queue ID.
-        counts: Change in each job count, by count key.
+        counts: Change in each job count, by (queue, state) key.
         touched_groups: Groups to recompute, by queue ID, each with the change in its number of unfinished jobs.
         queued_heads: Earliest ready time among the newly queued group heads, by queue name.
-        group_counts: New number of groups, by the count key of a queue and a group state.
+        group_counts: New number of groups, by (queue, group state) key.
         started: New attempts that are eligible for bulk completion, by lease token.
         ended: Lease tokens that are no longer eligible.
         ended_deduplicated: Jobs that finished or were deleted, whose deduplication IDs have yet to be updated.
         producers: Latest response per producer. None evicts the producer from the cache.
-        retained: Next retention deadline per count key. None removes the timer.
+        retained: Next retention deadline per (queue, state) key. None removes the timer.
         bytes: Estimate of how much the commit adds to the write-ahead log.
     """
 
@@ -182,11 +182,11 @@ class Cache:
         }
 
     def jobs_in(self, key: int) -> int:
-        """Return the count stored under a count key."""
+        """Return the number of jobs for a (queue, state) key."""
         return self.counts.get(key, 0)
 
     def rules(self, key: int) -> retention.QueueRules:
-        """Return the retention rules for a count key's queue."""
+        """Return the retention rules for the queue in a (queue, state) key."""
         return self.queues[self.queue_names[queue_of(key)]].rules
 
     def _remember_producers(self, responses: dict[str, LastResponse | None]) -> None:

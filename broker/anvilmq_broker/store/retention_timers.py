@@ -59,7 +59,7 @@ def update(cache: Cache, staged: Staged, now_ms: int) -> None:
 
 
 def prunable_count(source: Cache | Transaction, key: int) -> int:
-    """Return how many jobs under this count key are subject to the queue's retention."""
+    """Return how many jobs under this (queue, state) key are subject to the queue's retention."""
     jobs_in, queue_id, state = source.jobs_in, queue_of(key), slot_of(key)
     return (
         jobs_in(key)
@@ -75,7 +75,7 @@ def excess(prunable: int, rules: retention.QueueRules, key: int) -> int:
 
 
 def due_times(db: Database, keys: list[int], source: Cache | Transaction) -> dict[int, int | None]:
-    """Return the next retention deadline for each count key, or None if it has no jobs to prune."""
+    """Return the next retention deadline for each (queue, state) key, or None if it has no jobs to prune."""
     return {
         key: None if ended_ms is None else _due_ms(key, ended_ms, prunable_count(source, key), source.rules(key))
         for key, ended_ms in (db.run_each("first_finished", keys) if keys else ())

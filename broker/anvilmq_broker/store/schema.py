@@ -50,12 +50,12 @@ def count_key(queue_id: int, slot: int) -> int:
 
 
 def queue_of(key: int) -> int:
-    """Return the queue ID of a count key."""
+    """Return the queue ID of a (queue, state) key."""
     return key // _SLOTS_PER_QUEUE
 
 
 def slot_of(key: int) -> int:
-    """Return the slot of a count key."""
+    """Return the slot of a (queue, state) key."""
     return key % _SLOTS_PER_QUEUE
 
 

@@ -40,7 +40,7 @@ class Transaction:
         self.started_suspects: set[int] = set()
         self.finished_suspects: set[int] = set()
         self.only_suspects_ready: set[str] = set()
-        """Queues whose latest claim left jobs behind because each worker already had a suspect."""
+        """Queues with jobs held back because each worker is already running a repeatedly stalled job (rule 1.14)."""
         self._slots = SlotPool(protocol.no_slot)
         self.take_slot: TakeSlot = self._slots.take
         self._deleted = False
@@ -139,7 +139,7 @@ class Transaction:
         return sum(self.jobs_in(count_key(queue.id, state)) for state in _UNFINISHED)
 
     def jobs_in(self, key: int) -> int:
-        """Return the count under a count key, including staged changes."""
+        """Return the number of jobs for a (queue, state) key, including staged changes."""
         # Clamp to zero, so that a wrong count cannot violate a constraint and block every commit.
         return max(0, self.cache.jobs_in(key) + self.staged.counts.get(key, 0))
 
@@ -149,7 +149,7 @@ class Transaction:
         touched[group_id] = touched.get(group_id, 0) + change
 
     def groups_in(self, key: int) -> int:
-        """Return the number of groups under a count key, including staged changes."""
+        """Return the number of groups under a (queue, state) key, including staged changes."""
         return self.staged.group_counts.get(key, self.cache.group_counts.get(key, 0))
 
     def has_groups(self, queue_id: int) -> bool:
@@ -165,12 +165,12 @@ class Transaction:
         return range(self.staged.next_number - count, self.staged.next_number)
 
     def rules(self, key: int) -> retention.QueueRules:
-        """Return the retention rules for a count key's queue."""
+        """Return the retention rules for the queue in a (queue, state) key."""
         staged = self.staged.controls.get(schema.queue_of(key))
         return queue_controls.retention_rules(staged.settings) if staged else self.cache.rules(key)
 
     def past_retention(self, limit: int) -> list[int]:
-        """Return the count keys whose retention is due, least recently examined first."""
+        """Return the (queue, state) keys that may have jobs to prune, least recently examined first."""
         keys = self.cache.retained.pop_due(self.now_ms, limit)
         for key in keys:
             # Keep the timer due, in case this transaction is rolled back.

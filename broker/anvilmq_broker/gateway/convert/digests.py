@@ -72,7 +72,7 @@ def _normalizer(field: FieldDescriptor) -> tuple[int, Callable[[Any], Any] | Non
     if field.name in _NORMALIZERS:
         return field.number, _NORMALIZERS[field.name]
     if not field.is_repeated:
-        # An empty submessage differs from an unset one. The tuple is part of the stored encoding.
+        # Stored digests were computed with each submessage wrapped in a tuple, so the wrapper must stay.
         return field.number, (lambda value: (canonical_content(value),)) if is_message else None
     if field.message_type is not None and field.message_type.GetOptions().map_entry:
         return field.number, lambda value: sorted(value.items())

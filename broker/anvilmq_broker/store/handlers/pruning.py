@@ -69,7 +69,7 @@ def _prune_one(tx: Transaction, limit: int) -> commands.Pruned:
 
 
 def _past_retention(tx: Transaction, limit: int) -> tuple[list[Row], list[int], bool]:
-    """Return the expired jobs, the count keys that were examined, and whether more keys are due."""
+    """Return the expired jobs, the (queue, state) keys that were examined, and whether more keys are due."""
     rows, due = list[Row](), tx.past_retention(MAX_KEYS_PER_PASS + 1)
     scanned = due[:MAX_KEYS_PER_PASS]
     for index, key in enumerate(scanned):

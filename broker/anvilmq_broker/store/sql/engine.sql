@@ -30,7 +30,7 @@ SELECT first + transitions FROM events WHERE first = (SELECT max(first) FROM eve
 INSERT INTO events (first, at_ms, transitions, body) VALUES (:first, :at_ms, :transitions, :body);
 
 -- name: set_counts
--- Store job counts by count key. These are totals rather than deltas, because CHECK runs before ON CONFLICT and would
+-- Store job counts by queue and state. These are totals, not deltas, because CHECK runs before ON CONFLICT and would
 -- reject a negative delta.
 -- pairs: id int, jobs int
 INSERT INTO counts (id, jobs) SELECT :id, :jobs

@@ -148,7 +148,7 @@ SELECT count(*) FROM (
 );
 
 -- name: set_group_counts
--- Store the number of groups by count key.
+-- Store the number of groups by (queue, state) key.
 -- pairs: id int, total int
 INSERT INTO group_counts (id, total) SELECT :id, :total
 FROM rows WHERE true

@@ -86,7 +86,7 @@ DELETE FROM receipts WHERE rowid IN (
 );
 
 -- name: first_finished
--- For each count key, get the earliest finish time among the jobs that are subject to queue retention.
+-- For each (queue, state) key, get the earliest finish time among the jobs that are subject to queue retention.
 -- each: key small
 SELECT k.key, (
     SELECT finished_at FROM jobs
