@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
@@ -71,6 +71,12 @@ def one_of(enum: Any) -> Callable[[object], int]:
         return known[word]
 
     return number
+
+
+def string_map(value: object) -> dict[str, object]:
+    if not isinstance(value, Mapping) or not all(isinstance(text, str) for pair in value.items() for text in pair):
+        raise TypeError(f"must be a mapping of strings to strings, got {value!r}")
+    return dict(value)
 
 
 def option_error(option: str, error: TypeError | ValueError) -> TypeError | ValueError:

@@ -253,7 +253,7 @@ def _states(names: Sequence[str]) -> list[int]:
 
 _FILTER_FIELDS: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
     "states": ("states", _states),
-    "labels": ("labels", dict),
+    "labels": ("labels", _values.string_map),
     "finish_reason": ("finish_reason", _values.one_of(types_pb2.FinishReason)),
     **{name: (name, _values.text) for name in ("name", "group_id", "scheduler", "flow_id")},
     **{name: (f"{name}_at_ms", _values.instant_ms) for name in ("created_after", "created_before", "finished_before")},

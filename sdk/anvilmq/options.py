@@ -240,12 +240,6 @@ def _key(key: object) -> str:
     return _values.text(key)
 
 
-def _string_map(value: object) -> dict[str, object]:
-    if not isinstance(value, Mapping) or not all(isinstance(text, str) for pair in value.items() for text in pair):
-        raise TypeError(f"must be a mapping of strings to strings, got {value!r}")
-    return dict(value)
-
-
 def _order_key(key: object) -> int:
     if isinstance(key, bool) or not isinstance(key, int | datetime):
         raise TypeError(f"must be a datetime or an integer in Unix milliseconds, got {key!r}")
@@ -263,8 +257,8 @@ _Field = tuple[str, Callable[[Any], Any]]
 
 _SPEC_FIELDS: Final[dict[str, _Field]] = {
     "priority": ("priority", _values.integer),
-    "headers": ("headers", _string_map),
-    "labels": ("labels", _string_map),
+    "headers": ("headers", _values.string_map),
+    "labels": ("labels", _values.string_map),
     "idempotency_key": ("idempotency_key", _key),
     "idempotency_mode": ("idempotency_mode", _values.one_of(types_pb2.IdempotencyMode)),
     "deduplication": ("deduplication", _deduplication),

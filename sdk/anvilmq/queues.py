@@ -233,7 +233,7 @@ class Queue(BulkActions):
         return self._app.client.run(self._release_deduplication, id, job_id).result()
 
     async def _deduplication(self, client: Client, id: str) -> DeduplicationInfo | None:
-        request = pb.GetDeduplicationRequest(queue=self.name, deduplication_id=id)
+        request = pb.GetDeduplicationRequest(queue=self.name, deduplication_id=_values.text(id))
         try:
             response = await client.call(pb.GetDeduplicationResponse, request)
         except errors.DeduplicationNotFound:
@@ -244,7 +244,9 @@ class Queue(BulkActions):
         )
 
     async def _release_deduplication(self, client: Client, id: str, job_id: str | None) -> bool:
-        request = pb.ReleaseDeduplicationRequest(queue=self.name, deduplication_id=id, expected_job_id=job_id)
+        request = pb.ReleaseDeduplicationRequest(
+            queue=self.name, deduplication_id=_values.text(id), expected_job_id=job_id
+        )
         # Send this only once. A repeat could release the ID from a newer job.
         return (await Admin(client.transport()).release_deduplication(request)).released
 

@@ -76,3 +76,8 @@ async def test_mistaken_filter_is_rejected_instead_of_matching_every_job(harness
     with pytest.raises((TypeError, ValueError), match=option):
         await harness.app.queue("mail").cancel_jobs(**{option: value})
     assert not harness.transport.requests("CancelJobs")
+
+
+async def test_label_filter_requires_string_values(harness):
+    with pytest.raises(TypeError, match="labels: must be a mapping of strings to strings"):
+        await harness.app.queue("mail").cancel_jobs(labels={"tenant": 1})

@@ -61,3 +61,10 @@ async def test_flow_rejects_the_option_even_after_an_identical_job_was_accepted(
 async def test_invalid_option_is_named(resize, value, error):
     with pytest.raises(error, match=r"^deduplication: "):
         resize.spec(1, deduplication=value)
+
+
+async def test_lookup_and_release_require_a_string_id(harness):
+    queue = harness.app.queue("images")
+    for method in (queue.deduplication, queue.release_deduplication):
+        with pytest.raises(TypeError, match="must be a string, got 7"):
+            await method(7)
