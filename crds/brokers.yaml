@@ -418,7 +418,7 @@ spec:
                                     x-kubernetes-list-type: atomic
                                     items:
                                       type: string
-                                      description: A value.
+                                      description: A label value to compare with.
                                       maxLength: 63
                         podSelector:
                           type: object
@@ -460,7 +460,7 @@ spec:
                                     x-kubernetes-list-type: atomic
                                     items:
                                       type: string
-                                      description: A value.
+                                      description: A label value to compare with.
                                       maxLength: 63
                         ipBlock:
                           type: object
@@ -528,7 +528,7 @@ spec:
                                     x-kubernetes-list-type: atomic
                                     items:
                                       type: string
-                                      description: A value.
+                                      description: A label value to compare with.
                                       maxLength: 63
                         podSelector:
                           type: object
@@ -570,7 +570,7 @@ spec:
                                     x-kubernetes-list-type: atomic
                                     items:
                                       type: string
-                                      description: A value.
+                                      description: A label value to compare with.
                                       maxLength: 63
                         ipBlock:
                           type: object

@@ -20,7 +20,7 @@ def must_wait(query: ReadEvents, response: object) -> bool:
 
 
 class EventPolls:
-    """Holds each waiting query until a relevant commit or its timeout, even if its caller has cancelled."""
+    """Long polls for events. Each waits for new events or its timeout, even if the client has cancelled the call."""
 
     def __init__(self) -> None:
         self.waiting: dict[CallKey, Poll] = {}

@@ -180,7 +180,7 @@ class Engine:
         return True
 
     def _postpone_commands(self, iteration: Iteration) -> None:
-        """Read input without writing, so that queries and lease renewals keep working."""
+        """Keep serving queries and lease renewals while commands that write to the database wait."""
         self._postponed = self._postponed or admission.Postponed(iteration.started_ms)
         iteration.bytes = self._postponed.bytes
         self._postponed.add(self._admit(iteration, self._inbox.take(iteration)))
@@ -270,7 +270,8 @@ class Engine:
     def _due(self, iteration: Iteration) -> list[Item]:
         """Return the commands for the timers that are due.
 
-        This must use the batch's timestamp. The store would ignore a later timer, which would then never fire again.
+        Use the batch's timestamp, not the current time. Otherwise a timer could fire before the store considers it
+        due. The store would ignore the command, and the timer would be lost.
         """
         items: list[Item] = []
         reap = self.memory.reap(iteration)

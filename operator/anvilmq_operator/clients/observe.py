@@ -46,7 +46,7 @@ async def broker(kube: Kube, resource: model.Resource) -> Observed:
 
 async def endpoint(kube: Kube, namespace: str, address: str) -> Endpoint | None:
     """Read the broker's connection details, or return None if its admin Secret does not exist."""
-    # All definitions in the namespace depend on this read, so it must not queue behind them.
+    # Every other resource in the namespace needs this read, so it must not wait behind their API requests.
     with broker_lane():
         admin = await kube.find("Secret", namespace, n.ADMIN)
         if admin is None:

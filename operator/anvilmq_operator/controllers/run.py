@@ -27,7 +27,7 @@ MAX_WAIT_S: Final = 60.0
 async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | None) -> None:
     """Submit, update or expire a FlowRun. If `resource` is None, read it from the API server."""
     polled = ctx.registry.flows.pop(key, None)
-    # Apply a poll result to the live resource, because the event's copy may be stale.
+    # After polling the broker, fetch the FlowRun again, because the copy from the watch event may be stale.
     current = resource if resource is not None and polled is None else await observe.resource(ctx.kube, key)
     if current is None:
         ctx.registry.forget(key)

@@ -271,7 +271,7 @@ class Session:
         for slots in self._pools.values():
             missing = slots.missing_credit(self.round_trip_s)
             if jobs_left is not None:
-                # Each pool can use the whole allowance, because an idle pool would otherwise hold on to its share.
+                # Any pool can request all jobs left under max_jobs. If they were split, idle pools would waste theirs.
                 missing = min(missing, jobs_left - slots.open_credit)
             if missing > 0:
                 slots.open_credit += missing
@@ -369,8 +369,8 @@ class Session:
     def _on_interrupts(self, interrupts: Sequence[wire.Interrupt]) -> None:
         for interrupt in interrupts:
             lease = self.leases.find(interrupt.lease_token)
-            # A settling lease may be gone because its settlement succeeded before a reconnect. The response to the
-            # resent settlement decides.
+            # The lease may be gone because the broker accepted the job's outcome before a reconnect. In that case,
+            # wait for the response to the resent outcome.
             if lease is not None and not lease.settling:
                 self._interrupt(lease, _cause(interrupt), interrupt.reason)
 

@@ -234,7 +234,7 @@ def test_stalls_and_retries_respect_max_starts(store: StoreDriver) -> None:
     assert store.job(stalling).finish_reason == FinishReason.MAX_STARTS
     assert store.job(stalling).finish_message == "the job reached its limit of 2 starts; the last attempt stalled"
     store.settle_one(release(store.start("other")))
-    # One attempt remains, but the job has used both of its starts.
+    # One attempt remains, but the job has reached its max_starts limit of 2.
     assert store.settle_one(fail(store.start("other"))) is State.FAILED
     assert store.job(failing).finish_reason == FinishReason.MAX_STARTS
 

@@ -20,7 +20,7 @@ from anvilmq_broker.store.transaction import Transaction
 BYTES_PER_JOB: Final = 700
 """Estimated WAL bytes for a job's rows and index entries, excluding its payload."""
 _SMALL_KIND: Final = 12
-"""When there are several kinds, those with at most this many jobs share one statement."""
+"""Jobs of one kind share a queue, name and priority. Kinds with at most this many jobs are inserted together."""
 _WAITING: Final = int(State.WAITING)
 _WAITING_CHILDREN: Final = int(State.WAITING_CHILDREN)
 _ACTIVE: Final = int(State.ACTIVE)
@@ -221,7 +221,7 @@ class Inserts:
                 tx.log.add_run(events.Kind.ADDED, queue.name, kind.name, state, 0, event_fields)
                 tx.count(queue.id, state, len(numbers))
         tx.staged.bytes += BYTES_PER_JOB * len(nodes)
-        # The packed statement assumes that the flow is being created now, which is not true for a merge.
+        # The bulk insert assumes that the flow is being created now, so it cannot add nodes to an older flow.
         if len(nodes) > _SMALL_KIND and all(position.flow.created_ms == now for _, position in nodes):
             packed = {
                 number: number - node.flow.number | node.level << _LEVEL_BITS | node.children << _CHILDREN_BITS

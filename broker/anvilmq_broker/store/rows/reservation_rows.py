@@ -35,7 +35,7 @@ def find(db: Database, key: Key, now_ms: int) -> Reservation | None:
 
 
 def save(db: Database, changes: Mapping[Key, Reservation | None]) -> None:
-    """Write reservations. None releases the ID."""
+    """Store which jobs hold each deduplication ID. A value of None releases the ID."""
     if rows := [_row(key, reservation) for key, reservation in changes.items() if reservation]:
         db.run_rows("put_reservations", rows)
     if released := [key for key, reservation in changes.items() if reservation is None]:

@@ -422,7 +422,7 @@ spec:
                                     x-kubernetes-list-type: atomic
                                     items:
                                       type: string
-                                      description: A value.
+                                      description: A label value to compare with.
                                       maxLength: 63
                         podSelector:
                           type: object
@@ -464,7 +464,7 @@ spec:
                                     x-kubernetes-list-type: atomic
                                     items:
                                       type: string
-                                      description: A value.
+                                      description: A label value to compare with.
                                       maxLength: 63
                         ipBlock:
                           type: object
@@ -532,7 +532,7 @@ spec:
                                     x-kubernetes-list-type: atomic
                                     items:
                                       type: string
-                                      description: A value.
+                                      description: A label value to compare with.
                                       maxLength: 63
                         podSelector:
                           type: object
@@ -574,7 +574,7 @@ spec:
                                     x-kubernetes-list-type: atomic
                                     items:
                                       type: string
-                                      description: A value.
+                                      description: A label value to compare with.
                                       maxLength: 63
                         ipBlock:
                           type: object

@@ -80,7 +80,7 @@ spec:
                       maxItems: 64
                       x-kubernetes-list-type: atomic
                       items:
-                        description: A value.
+                        description: An allowed value of the parameter.
                         nullable: true
                         x-kubernetes-preserve-unknown-fields: true
                     description:

@@ -83,11 +83,11 @@ class Maintenance:
         return self._has_space
 
     def recover_from_full_disk(self, connection: Connection) -> None:
-        """Delete the ballast on a full volume, so that completions and deletions can still be written."""
+        """Delete the reserve file on a full volume, so that completions and deletions can still be written."""
         self._mark_full()
         if self._ballast.drop():
             self._warn("the volume is full, so its reserved space was released: free some space or expand it")
-        # The ballast is as large as the WAL's size limit, so the checkpoint now fits.
+        # Deleting the reserve file freed as much space as the WAL's size limit, so the checkpoint now fits.
         self._checkpoint(connection, "TRUNCATE")
 
     def _mark_full(self) -> None:

@@ -34,11 +34,11 @@ STAGING: Final = "copy.tmp"
 COMPACT_COPY: Final = f"{STAGING}/anvilmq.db"
 BALLAST_FILE: Final = "ballast"
 BALLAST_BYTES: Final = 64 << 20
-"""Size of the ballast in production."""
+"""Size of the reserve file in production."""
 MIN_FREE_FOR_BALLAST: Final = 128 << 20
-"""Free space, beyond the minimum, that is required before the ballast is created."""
+"""Free space, beyond the minimum, that is required before the reserve file is created."""
 MIN_FREE_TO_START: Final = 32 << 20
-"""With less free space than this, startup deletes the ballast so that it can write the new epoch."""
+"""With less free space than this, startup deletes the reserve file so that it can write the new epoch."""
 FULL_BELOW: Final = 1 << 20
 """With less free space than this, an I/O error at startup is attributed to a full volume."""
 _ESCAPED: Final = re.compile(r"\\([0-7]{3})")
@@ -102,7 +102,7 @@ class Ballast:
     """A file that reserves disk space, because even deletions and checkpoints fail on a completely full disk."""
 
     def __init__(self, directory: Path, size: int) -> None:
-        """Use a size of 0 to disable the ballast."""
+        """Use a size of 0 to disable the reserve file."""
         self._path = directory / BALLAST_FILE
         self._size = size
 
