@@ -82,7 +82,8 @@ spec:
                 description: >-
                   Cron expression, evaluated in timeZone. Use five fields, six fields with seconds first, or a macro
                   such as @daily or "@every 1h30m". With @manual, the schedule runs only when triggered. Names, ranges,
-                  steps, lists, L, 5L and 5#2 are supported. Set exactly one of schedule and everySeconds.
+                  steps, lists, L (last day), 5L (last Friday) and 5#2 (second Friday) are supported.
+                  Set exactly one of schedule and everySeconds.
                 minLength: 1
                 maxLength: 100
                 x-kubernetes-validations:

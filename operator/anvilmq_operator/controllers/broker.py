@@ -259,7 +259,7 @@ class _Reconciliation:
 
 
 def _verdict(action: plan.Action, error: KubeError) -> Verdict | None:
-    """Return a verdict if the Broker's spec caused the API error, or None if the action should be retried."""
+    """Return the failure to report if the Broker's spec caused the API error, or None to retry the action."""
     if isinstance(action, plan.PatchClaim) and action.grows and error.is_forbidden:
         reason = plan.expansion_failure_reason(error.message)
         return Verdict(reason, error.message) if reason is not None else None

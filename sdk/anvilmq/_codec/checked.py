@@ -19,8 +19,8 @@ _log = logging.getLogger("anvilmq.payloads")
 class CheckedEncoder:
     """Encodes either the payloads or the results of one job type.
 
-    A change that the receiver cannot undo is always rejected. Programs can rely on other changes, such as a tuple that
-    arrives as a list, so those are rejected only in strict mode and are otherwise logged once.
+    A value is always rejected if encoding would lose information. Existing programs may rely on other conversions,
+    such as a tuple that arrives as a list, so those are rejected only in strict mode and are otherwise logged once.
     """
 
     def __init__(

@@ -246,7 +246,7 @@ class StoreMachine(RuleBasedStateMachine):
     @precondition(lambda self: self._jobs)
     @rule(data=st.data(), more=more)
     def fire_job_timers(self, data: st.DataObject, more: bool) -> None:
-        """Fire expiry and release timers, which may be early."""
+        """Fire the timers that expire or release jobs, even if they are not due yet."""
         self._send(commands.Reap(expired=[self._job(data)], parked=[self._job(data), self._job(data)]), more)
 
     @precondition(lambda self: self._jobs)

@@ -91,7 +91,10 @@ KNOWN_DIFFERENCES = (gap_at_minutes, fold_at_minutes, gap_at_midnight, half_hour
 
 
 def is_starred_pair(text: str) -> bool:
-    """If both day fields are restricted and one is `*/n`, cronsim requires both to match and the broker either."""
+    """Return whether both day fields are restricted and one is `*/n`.
+
+    In that case, cronsim requires both fields to match, but the broker requires only one.
+    """
     fields = cron.parse(text)
     _, _, day, _, weekday = text.split()
     return fields.day_given and fields.weekday_given and (day[0] in "*?" or weekday[0] in "*?")

@@ -38,7 +38,7 @@ def decide(
         return Decision(fresh)
     if option.mode is not current.mode or option.mode in (Mode.SIMPLE, Mode.THROTTLE):
         return Decision(current, duplicate=True)
-    # A job that has started or has been given children has had effects, so it is never replaced.
+    # Never replace a job that has started or has children, because it may already have caused side effects.
     untouched = holder if holder is not None and not holder.starts and holder.flow is None else None
     if option.mode is Mode.DEBOUNCE:
         if untouched and untouched.state is State.DELAYED and untouched.run_at_ms > now_ms:

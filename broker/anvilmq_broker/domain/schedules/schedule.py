@@ -132,9 +132,9 @@ class Cron(msgspec.Struct, frozen=True):
         )
 
     def slots_in_gap(self, end_ms: int) -> tuple[int, int] | None:
-        """Return the first and last slot that were skipped by a daylight saving gap ending at `end_ms`.
+        """Return the first and last scheduled times that were skipped by a daylight saving gap ending at `end_ms`.
 
-        Return None if no gap ends then, the gap contains no slot, or the hour is a wildcard.
+        Return None if no gap ends then, the gap contains no scheduled time, or the hour is a wildcard.
         """
         end = end_ms // 1000
         (*_, before), (*_, offset) = (next(self._periods(at, at + 1)) for at in (end - 1, end))

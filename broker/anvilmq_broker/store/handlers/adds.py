@@ -433,7 +433,7 @@ class Writer:
 
 
 def _has_options(new: commands.NewJob) -> object:
-    """Return a true value unless the job is plain."""
+    """Return a true value if the job sets an option that the fast insert path does not support."""
     return (
         new.key or new.delay_ms or new.run_at_ms or new.lifo or new.policy is not None or new.headers or new.labels
         or new.expires_at_ms or new.expires_after_ms or new.group_id

@@ -108,7 +108,7 @@ async def limit_for(
     cli: Cli,
     queue: QueueName,
     group_id: GroupId,
-    duration: Annotated[str, argument("DURATION", "Up to 24h. Use 0 to lift the limit.")],
+    duration: Annotated[str, argument("DURATION", "How long to hold jobs back, up to 24h. Use 0 to resume.")],
 ) -> None:
     """Stop delivering a group's jobs for a while."""
     from anvilmq import _times

@@ -181,7 +181,9 @@ async def resume(cli: Cli, queue: QueueName) -> None:
 
 
 async def limit_for(
-    cli: Cli, queue: QueueName, duration: Annotated[str, argument("DURATION", "Up to 24h. Use 0 to lift the limit.")]
+    cli: Cli,
+    queue: QueueName,
+    duration: Annotated[str, argument("DURATION", "How long to hold jobs back, up to 24h. Use 0 to resume.")],
 ) -> None:
     """Stop delivering a queue's jobs for a while."""
     from anvilmq_proto.v1.queue_service_pb2 import RateLimitForRequest
