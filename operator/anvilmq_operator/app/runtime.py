@@ -73,7 +73,7 @@ def kopf_settings(settings: Settings) -> kopf.OperatorSettings:
     config.persistence.progress_storage = kopf.StatusProgressStorage(field="status.kopf.progress")
     config.persistence.diffbase_storage = NoDiffBase()
     config.persistence.finalizer = model.FINALIZER
-    # An idle worker keeps its object's last event in memory, and at startup there is one worker per object.
+    # kopf starts one task per object, which keeps the last event in memory. Stop idle tasks quickly.
     config.queueing.idle_timeout = 0.5
     # These timeouts detect watch connections that have silently died.
     config.watching.server_timeout = 300

@@ -22,7 +22,7 @@ class Gaps(msgspec.Struct, frozen=True):
     namespaces: frozenset[str] = frozenset()
 
     def narrow(self, settings: Settings) -> Settings | None:
-        """Return the settings without the gaps, or None if the operator cannot run."""
+        """Return the settings limited to what the operator can access, or None if it cannot run."""
         namespaces = tuple(name for name in settings.watch_namespaces if name not in self.namespaces)
         if self.kinds - OPTIONAL_KINDS or (self.namespaces and not namespaces):
             return None

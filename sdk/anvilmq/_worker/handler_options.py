@@ -64,7 +64,7 @@ class OptionCheck:
         try:
             job = (await self._client.call(jobs.GetJobResponse, jobs.GetJobRequest(job_id=delivery.job_id))).job
         except errors.AnvilError:
-            # The token may lack the read scope, or the job may be gone. The delivery shows only some of the options.
+            # The token may lack the read scope, or the job may be gone. Compare only the options sent with the job.
             remedy += ", unless it already has them"
             for name in ("max_attempts", "attempt_timeout_ms", "lease_ms"):
                 setattr(actual.policy, name, getattr(delivery, name))

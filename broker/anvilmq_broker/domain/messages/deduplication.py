@@ -49,7 +49,7 @@ class GetDeduplication(msgspec.Struct, frozen=True, array_like=True, tag=711):
 
 
 class ReleaseDeduplication(msgspec.Struct, frozen=True, array_like=True, tag=712):
-    """Release an ID, unless `expected` is set and is not its holder. Returns ReleasedDeduplication."""
+    """Release a deduplication ID. If `expected` is set, that job must hold the ID. Returns ReleasedDeduplication."""
 
     queue: str
     id: str
