@@ -9,6 +9,8 @@ import typing
 from collections.abc import Callable
 from typing import Any, Literal
 
+import msgspec
+
 from anvilmq import _codec, errors
 from anvilmq._codec import decoders, differences
 from anvilmq._codec.differences import Difference, Kind
@@ -30,13 +32,14 @@ class CheckedEncoder:
         self._job_name = job_name
         self._resolve_annotation = annotation
         self.strict = strict
+        self._expects_conversion = False
 
     def encode(self, value: object, codec: _codec.Codec | None) -> tuple[bytes, str]:
         """Return the serialized value and its content type, or raise PayloadInvalid."""
         data, content_type = _codec.encode(value)
         if content_type == _codec.JSON or self.strict:
             try:
-                unchanged = content_type == _codec.JSON and bool(self._decode(data) == value)
+                unchanged = content_type == _codec.JSON and self._matches(value, data)
             except Exception:  # noqa: BLE001 - the full check reports the error
                 unchanged = False
             if not unchanged:
@@ -72,6 +75,18 @@ class CheckedEncoder:
             annotations += [child for child in children if child not in annotations]
         return members
 
+    def _matches(self, value: object, data: bytes) -> bool:
+        received = self._decode(data)
+        if received == value:
+            return True
+        # The full check is slow, so avoid repeating it for instances and UUIDs that are sent without a declared type.
+        # A NaN fails the first comparison, and colliding keys fail the second.
+        return (
+            self._expects_conversion
+            and received == msgspec.to_builtins(value)
+            and msgspec.json.encode(received) == data
+        )
+
     def _check(self, value: object, data: bytes, content_type: str) -> None:
         annotation, failure = self._annotation, None
         try:
@@ -85,6 +100,7 @@ class CheckedEncoder:
             raise errors.PayloadInvalid("$", "the value is nested too deeply") from error
         for change in changes:
             self._reject_loss(change, data)
+        self._expects_conversion = not self.strict
         if failure is not None:
             is_declared_model = type(value) is annotation and hasattr(value, "model_validate")
             if self.strict or (is_declared_model and self._role == "payload"):

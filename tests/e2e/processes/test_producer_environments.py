@@ -52,6 +52,19 @@ add()
 assert not waiter.ready()
 waiter.kill()
 """
+ADD_UNTIL_EOF = """
+ids = set()
+eof = gevent.spawn(gevent.socket.wait_read, 0)
+
+def keep_adding():
+    while not eof.ready():
+        ids.add(mail.add_sync(1, timeout="90s").id)
+        if len(ids) == 100:
+            print("adding", flush=True)
+
+gevent.joinall([gevent.spawn(keep_adding) for _ in range(10)], raise_error=True)
+print(len(ids), app.queue("mail").info_sync().counts["waiting"])
+"""
 SILENT_BROKER = """
 with socket.create_server(("127.0.0.1", 0)) as server:
     try:
@@ -111,3 +124,19 @@ def test_mutual_tls_works_under_gevent_and_from_the_cli(tmp_path):
         added = subprocess.check_output([sys.executable, "-c", program], env=environment, text=True, timeout=60)
         listed = commands.run("job", "list", "-o", "name", "--client-cert-file", certificate, "--client-key-file", key)
     assert sorted(listed.out.split()) == added.split(), listed
+
+
+def test_gevent_producer_adds_each_job_once_across_a_broker_crash(broker):
+    broker.start()
+    with subprocess.Popen(
+        [sys.executable, "-c", GEVENT + APP + ADD_UNTIL_EOF],
+        env=os.environ | {"ANVILMQ_URL": broker.url},
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+    ) as producer:
+        assert producer.stdout.readline() == "adding\n"
+        broker.kill_all()
+        broker.start()
+        acknowledged, stored = map(int, producer.communicate(timeout=90)[0].split())
+    assert acknowledged == stored > 100

@@ -171,6 +171,14 @@ def test_json_conversion_is_logged_once_without_the_value(value, caplog):
     assert "private" not in message
 
 
+@pytest.mark.parametrize("item", [math.nan, {1: "x", "1": "y"}, {UUID(int=1): "x", str(UUID(int=1)): "y"}])
+def test_loss_is_still_rejected_after_an_accepted_conversion(item):
+    job = Anvil().ref("q", "n")
+    job.spec(Box([1]))
+    with pytest.raises(PayloadInvalid):
+        job.spec(Box([item]))
+
+
 def test_dicts_and_instances_are_interchangeable_by_default(caplog):
     assert round_trip({"number": 1}, Card) == Card(number=1)
     assert round_trip(Card(number=1)) == {"number": 1}
