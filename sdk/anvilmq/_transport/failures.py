@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -11,6 +12,11 @@ from google.rpc import code_pb2, status_pb2
 from anvilmq import errors
 
 SOCKET_CLOSED: Final = "Socket closed"
+_HOST_MISMATCH: Final = (
+    "Hostname Verification Check failed",
+    "is not in peer certificate",
+    "certificate is not valid for",
+)
 
 
 def to_error(address: str, code: int, details: str, status: bytes | None = None) -> errors.CallError:
@@ -23,6 +29,7 @@ def to_error(address: str, code: int, details: str, status: bytes | None = None)
         details = f"unknown RPC ({details}). The server is not an AnvilMQ broker, or runs a different version"
     # gRPC reports a chain of errors that ends with the root cause.
     cause = details.removesuffix(": OK").rstrip("]").rpartition(": ")[2]
+    cause = re.sub(r" \(\d+\)$", "", cause)  # Older versions of grpcio append the error number.
     if fault := _describe_tls_error(details, cause):
         return errors.from_code(code, f"{address}: {fault}")
     if code == code_pb2.UNAVAILABLE:
@@ -32,7 +39,7 @@ def to_error(address: str, code: int, details: str, status: bytes | None = None)
 
 def _describe_tls_error(details: str, cause: str) -> str:
     """Translate a TLS error into a message with a remedy. Return an empty string for other errors."""
-    if "Hostname Verification Check failed" in details or "certificate is not valid for" in details:
+    if any(phrase in details for phrase in _HOST_MISMATCH):
         return "the certificate does not match the host name. Connect with a name listed in the certificate"
     if "CERTIFICATE_VERIFY_FAILED" in details:
         return f"the certificate is not trusted ({cause}). Set ANVILMQ_CA_FILE to the CA certificate that signed it"

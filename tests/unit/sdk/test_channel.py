@@ -424,7 +424,7 @@ async def test_tls_trusts_only_the_configured_ca(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("variable", ["SSL_CERT_FILE", "SSL_CERT_DIR"])
 async def test_system_roots_are_trusted(tmp_path, monkeypatch, variable):
-    pair = certificates.self_signed("localhost", "localhost")
+    pair = certificates.self_signed("Test company CA", "localhost")
     file = tmp_path / "0123abcd.0"
     file.write_bytes("# Société\n".encode() + pair.certificate)
     monkeypatch.setenv(variable, str(file if variable == "SSL_CERT_FILE" else tmp_path))
