@@ -111,6 +111,9 @@ class Scheduler(msgspec.Struct, frozen=True):
         last_job_id: The ID of the most recent job.
         last_flow_id: The ID of the most recent flow.
         last_state: The state of the most recent run.
+        last_result: The final state of the run that finished most recently.
+        last_success_at: When a run last completed.
+        consecutive_failures: The number of failed runs since the last success.
         run_count: The number of scheduled runs started.
         skipped_count: The number of runs that the concurrency policy skipped or the broker rejected.
         missed_count: The number of runs dropped after downtime.
@@ -153,6 +156,9 @@ class Scheduler(msgspec.Struct, frozen=True):
     outcome: UpsertOutcome | None = None
     template: str = ""
     last_flow_id: str | None = None
+    last_result: str | None = None
+    last_success_at: datetime | None = None
+    consecutive_failures: int = 0
 
 
 class SchedulePreview(msgspec.Struct, frozen=True):
@@ -270,6 +276,11 @@ def read(message: pb.Scheduler, outcome: UpsertOutcome | None = None) -> Schedul
         last_tick_at=_convert.to_datetime(message.last_tick_at_ms),
         last_job_id=message.last_job_id or None,
         last_state=_convert.enum_name(types_pb2.JobState, message.last_state) if message.last_state else None,
+        last_result=_convert.enum_name(types_pb2.JobState, message.health.last_result)
+        if message.health.last_result
+        else None,
+        last_success_at=_convert.to_datetime(message.health.last_success_at_ms),
+        consecutive_failures=message.health.consecutive_failures,
         run_count=message.run_count,
         skipped_count=message.skipped_count,
         missed_count=message.missed_count,

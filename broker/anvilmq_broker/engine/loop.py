@@ -17,7 +17,7 @@ from anvilmq_broker.clock import BrokerTime, Clock
 from anvilmq_broker.domain import commands, errors
 from anvilmq_broker.domain.messages.events import ReadEvents
 from anvilmq_broker.domain.messages.storage import StorageQuery
-from anvilmq_broker.engine import admission, event_polls
+from anvilmq_broker.engine import admission, event_polls, scheduler_metrics
 from anvilmq_broker.engine.inbox import MAX_BYTES, Inbox
 from anvilmq_broker.engine.iteration import Item, Iteration, split_deliveries
 from anvilmq_broker.engine.memory import Memory
@@ -145,6 +145,7 @@ class Engine:
         state_counts = memory.scheduler.state_counts()
         return (
             self._file_tasks.snapshot()
+            + scheduler_metrics.snapshot(self._store)
             + self._telemetry.snapshot(
                 self._store.counts(),
                 ages,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -15,6 +15,7 @@ from anvilmq_broker.engine.telemetry import Telemetry
 from anvilmq_broker.store import protocol
 
 MAX_PAGE_BYTES: Final = 4 << 20
+Record = TypeVar("Record", commands.SchedulerRecord, commands.DefinitionRecord)
 
 
 class Reader:
@@ -46,6 +47,8 @@ class Reader:
                 return self._annotate_job(self._store.query(query, now_ms))
             case commands.ListJobs():
                 return self._annotate_page(self._store.query(query, now_ms))
+            case commands.GetScheduler() | commands.ListSchedulers() | commands.ListDefinitions():
+                return self._annotate_schedulers(self._store.query(query, now_ms))
             case _:
                 return self._store.query(query, now_ms)
 
@@ -83,6 +86,20 @@ class Reader:
             totals = (added, completed, failed) if self._telemetry.tracks(queue.name) else None
             queues.append(msgspec.structs.replace(queue, workers=workers[queue.name], totals=totals))
         return commands.QueuePage(queues, response.next)
+
+    def _annotate_schedulers(self, response: commands.QueryResult) -> commands.QueryResult:
+        match response:
+            case commands.SchedulerFound(scheduler):
+                return commands.SchedulerFound(self._with_unserved_queue(scheduler))
+            case commands.SchedulerPage(schedulers):
+                return commands.SchedulerPage([self._with_unserved_queue(item) for item in schedulers], response.next)
+            case commands.DefinitionPage(definitions):
+                return commands.DefinitionPage([self._with_unserved_queue(item) for item in definitions], response.next)
+        return response
+
+    def _with_unserved_queue(self, record: Record) -> Record:
+        queue = next((name for name in record.health.waiting_queues if not self._sessions.is_served(name)), "")
+        return msgspec.structs.replace(record, health=msgspec.structs.replace(record.health, unserved_queue=queue))
 
     def _queue_metrics(self, query: commands.GetQueueMetrics, now_ms: int) -> commands.QueryResult:
         response = self._store.query(commands.GetQueue(query.queue), now_ms)

@@ -353,6 +353,9 @@ class Store(Protocol):
     def group_counts(self) -> dict[tuple[str, GroupState], int]:
         """Return the committed number of groups per (queue, state), without querying the database."""
 
+    def scheduler_results(self, limit: int) -> list[tuple[str, int, int]]:
+        """Return the name, last success time and consecutive failures of the oldest `limit` schedulers."""
+
     def queue_controls(self) -> dict[str, commands.QueueControls]:
         """Return the committed controls of every queue, without querying the database."""
 

@@ -74,6 +74,9 @@ class SqlStore:
     def group_counts(self) -> dict[tuple[str, GroupState], int]:
         return group_queries.counts(self.cache)
 
+    def scheduler_results(self, limit: int) -> list[tuple[str, int, int]]:
+        return list(self._require_open().run("oldest_scheduler_results", limit))
+
     def queue_controls(self) -> dict[str, commands.QueueControls]:
         return {name: queue.controls for name, queue in self.cache.queues.items()}
 

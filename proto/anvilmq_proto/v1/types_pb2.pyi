@@ -528,3 +528,17 @@ class JobLogLine(_message.Message):
     line: str
     attempt: int
     def __init__(self, at_ms: _Optional[int] = ..., level: _Optional[str] = ..., line: _Optional[str] = ..., attempt: _Optional[int] = ...) -> None: ...
+
+class RunHealth(_message.Message):
+    __slots__ = ("last_result", "last_message", "last_success_at_ms", "consecutive_failures", "unserved_queue")
+    LAST_RESULT_FIELD_NUMBER: _ClassVar[int]
+    LAST_MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    LAST_SUCCESS_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    CONSECUTIVE_FAILURES_FIELD_NUMBER: _ClassVar[int]
+    UNSERVED_QUEUE_FIELD_NUMBER: _ClassVar[int]
+    last_result: JobState
+    last_message: str
+    last_success_at_ms: int
+    consecutive_failures: int
+    unserved_queue: str
+    def __init__(self, last_result: _Optional[_Union[JobState, str]] = ..., last_message: _Optional[str] = ..., last_success_at_ms: _Optional[int] = ..., consecutive_failures: _Optional[int] = ..., unserved_queue: _Optional[str] = ...) -> None: ...

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from anvilmq_broker.domain.messages.common import JobRef, Value
-from anvilmq_broker.domain.state import DefinitionType
+from anvilmq_broker.domain.state import DefinitionType, StateOrZero
 
 
 class Owner(Value, frozen=True):
@@ -36,6 +36,22 @@ class ReleasedDefinition(msgspec.Struct, frozen=True, array_like=True, tag=114):
     released: bool
 
 
+class RunHealth(Value, frozen=True):
+    """The results of a scheduler's runs (rule 6.10).
+
+    Attributes:
+        waiting_queues: Queues in which the last run has a job that is due.
+        unserved_queue: The first of those queues that has no worker. The engine sets this in query results.
+    """
+
+    last_result: StateOrZero = 0
+    last_message: str = ""
+    last_success_at_ms: int = 0
+    consecutive_failures: int = 0
+    waiting_queues: tuple[str, ...] = ()
+    unserved_queue: str = ""
+
+
 class DefinitionRecord(Value, frozen=True):
     """The owner and status of a definition, without its spec."""
 
@@ -48,6 +64,7 @@ class DefinitionRecord(Value, frozen=True):
     problem_reason: str = ""
     problem_message: str = ""
     last_is_flow: bool = False
+    health: RunHealth = RunHealth()
 
 
 class ListDefinitions(msgspec.Struct, frozen=True, array_like=True, tag=60):

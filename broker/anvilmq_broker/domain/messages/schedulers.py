@@ -8,6 +8,7 @@ from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.common import JobRef, Value
 from anvilmq_broker.domain.messages.owners import (
     Owner,
+    RunHealth,
 )
 from anvilmq_broker.domain.state import CatchUp, Concurrency, StateOrZero, UpsertOutcome
 
@@ -74,6 +75,7 @@ class SchedulerRecord(Value, frozen=True):
     created_at_ms: int
     updated_at_ms: int
     last_is_flow: bool = False
+    health: RunHealth = RunHealth()
 
 
 class UpsertScheduler(msgspec.Struct, frozen=True, array_like=True, tag=11):

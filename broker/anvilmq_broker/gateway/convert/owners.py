@@ -6,6 +6,8 @@ import re
 from typing import Final
 
 from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.owners import RunHealth
+from anvilmq_broker.domain.state import DefinitionType
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum
 from anvilmq_broker.gateway.errors import (
@@ -57,6 +59,18 @@ def definition_message(record: commands.DefinitionRecord) -> system_service_pb2.
         last_flow_id=format_job_id(record.last_run) if record.last_is_flow else "",
         problem_reason=record.problem_reason,
         problem_message=record.problem_message,
+        health=health_message(record.health) if record.type == DefinitionType.SCHEDULER else None,
+    )
+
+
+def health_message(health: RunHealth) -> types_pb2.RunHealth:
+    """Convert the results of a scheduler's runs."""
+    return types_pb2.RunHealth(
+        last_result=proto_enum(health.last_result),
+        last_message=health.last_message,
+        last_success_at_ms=health.last_success_at_ms,
+        consecutive_failures=health.consecutive_failures,
+        unserved_queue=health.unserved_queue,
     )
 
 

@@ -13,7 +13,7 @@ from anvilmq_broker.domain.state import CatchUp, Concurrency
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import enum_or_default, format_job_id, proto_enum
 from anvilmq_broker.gateway.convert.job_specs import job_spec_message, parse_job_spec
-from anvilmq_broker.gateway.convert.owners import owner_message
+from anvilmq_broker.gateway.convert.owners import health_message, owner_message
 from anvilmq_broker.gateway.errors import (
     Rejected,
     invalid,
@@ -166,6 +166,7 @@ def scheduler_message(record: commands.SchedulerRecord) -> pb.Scheduler:
         problem_message=record.problem_message,
         created_at_ms=record.created_at_ms,
         updated_at_ms=record.updated_at_ms,
+        health=health_message(record.health),
     )
     if record.owner is not None:
         message.owner.CopyFrom(owner_message(record.owner))

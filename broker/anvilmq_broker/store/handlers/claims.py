@@ -153,7 +153,7 @@ def _start(tx: Transaction, queue: Queue, heads: list[DeliveryRow], slots: Seque
         by_claim_id.setdefault(slot.claim_id, {})[token] = f"{number} {worker_id}"
         delivery = row.to_delivery(token, queue.name, nodes.get(number) if nodes else None)
         started.append(protocol.Started(slot, delivery, now + timeout if timeout else 0, row.run_at))
-        if not row.flags & schema.NO_BULK_COMPLETION:
+        if not row.flags & schema.NO_BULK_COMPLETION and not row.scheduler:
             running[token] = (
                 number,
                 row.created_ms,

@@ -16,7 +16,7 @@ from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.handlers import group_gate, pins, receipts
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.ready_queue import UNKNOWN
-from anvilmq_broker.store.rows import job_rows
+from anvilmq_broker.store.rows import job_rows, scheduler_results
 from anvilmq_broker.store.transaction import Transaction
 
 
@@ -33,7 +33,9 @@ def save_all(tx: Transaction, changes: Sequence[Change]) -> list[Effect]:
     stored = {change.job.number: change.before for change in reversed(changes)}
     latest = {change.job.number: change.job for change in changes}
     save_without_events(tx, [(stored[number], job) for number, job in latest.items()])
-    receipts.end_receipts(tx, [change.job for change in changes if change.ended])
+    finished = [change.job for change in changes if change.ended]
+    receipts.end_receipts(tx, finished)
+    scheduler_results.record(tx.db, finished)
     ends = [(change.job, change.attempt_end) for change in changes if change.attempt_end is not None]
     if ends:
         tx.db.run_rows("insert_attempts", [job_rows.attempt_row(after.number, end) for after, end in ends])

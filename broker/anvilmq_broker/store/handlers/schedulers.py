@@ -122,4 +122,4 @@ def _change(tx: Transaction, stored: scheduler_rows.Stored, after: Scheduler) ->
 
 
 def _record(tx: Transaction, definition: Scheduler) -> commands.SchedulerRecord:
-    return definitions.record(definition, scheduler_queries.last_state(tx.db, definition, tx.now_ms))
+    return scheduler_queries.record(tx.db, definition, tx.now_ms)

@@ -93,6 +93,9 @@ class _Firing:
                 if plan.ticks and stored.definition.spec.concurrency_policy != Concurrency.ALLOW
             ],
         )
+        self._stranded: set[int] = set()
+        if blocked := [stored.number for stored, _ in plans if self._is_forbidden(stored)]:
+            self._stranded = _find_stranded(tx, blocked)
         self._tick_rows: list[Row] = []
         self._changed: list[Stored] = []
         self._added: dict[str, int] = {}
@@ -144,7 +147,11 @@ class _Firing:
 
     def _is_forbidden(self, stored: Stored) -> bool:
         policy = stored.definition.spec.concurrency_policy
-        return policy == Concurrency.FORBID and bool(self._open_runs.get(stored.number))
+        return (
+            policy == Concurrency.FORBID
+            and bool(self._open_runs.get(stored.number))
+            and stored.number not in self._stranded
+        )
 
     def _fire_tick(self, stored: Stored, tick: int) -> commands.JobRef | Rejection | None:
         """Return the new run, a rejection, or None if the concurrency policy forbids a run (rule 6.6)."""
@@ -152,7 +159,7 @@ class _Firing:
         policy, open_runs = definition.spec.concurrency_policy, self._open_runs.get(stored.number, [])
         if self._is_forbidden(stored):
             return None
-        replaces = policy == Concurrency.REPLACE and open_runs
+        replaces = (policy == Concurrency.REPLACE or stored.number in self._stranded) and open_runs
         target = self._replace(stored, tick) if replaces else self._target(definition, tick)
         if isinstance(target, Rejection):
             self._work += _REJECTED_FLOW_WORK if definition.spec.flow else 1
@@ -191,6 +198,7 @@ class _Firing:
         target = self._tx.undo_if_rejected(cancel_and_render)
         if not isinstance(target, Rejection):
             del self._open_runs[stored.number]
+            self._stranded.discard(stored.number)
             self.effects += effects
         return target
 
@@ -271,6 +279,18 @@ def _find_open_runs(tx: Transaction, numbers: list[int]) -> dict[int, list[comma
     for number, run, created_ms in sorted(tx.db.run_rows("open_runs", _as_rows(numbers))) if numbers else ():
         runs.setdefault(number, []).append(commands.JobRef(run, created_ms))
     return runs
+
+
+def _find_stranded(tx: Transaction, numbers: list[int]) -> set[int]:
+    """Find the schedulers that are blocked only by unstarted jobs in queues that they no longer use (rule 6.6)."""
+    stranded, progressing = set[int](), set[int]()
+    for number, current_queues, queue_id, starts, merged in tx.db.run_rows("open_run_queues", _as_rows(numbers)):
+        # A child that was merged into the flow can use a queue that the template never had.
+        if starts or merged or not current_queues or tx.queue_name(queue_id) in current_queues.split():
+            progressing.add(number)
+        else:
+            stranded.add(number)
+    return stranded - progressing
 
 
 def _due_ms(definition: Scheduler) -> int:

@@ -54,7 +54,7 @@ def execute(cache: Cache, db: Database, query: commands.Query, now_ms: int) -> c
         case commands.ListSchedulers():
             return scheduler_queries.list_schedulers(db, query, now_ms)
         case commands.ListDefinitions():
-            return scheduler_queries.list_definitions(cache, db, query)
+            return scheduler_queries.list_definitions(cache, db, query, now_ms)
         case commands.GetQueue():
             return queue_queries.get_queue(cache, db, query, now_ms)
         case commands.ListQueues():

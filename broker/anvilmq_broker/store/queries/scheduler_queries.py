@@ -5,7 +5,9 @@ from __future__ import annotations
 import heapq
 from collections.abc import Iterator, Sequence
 from operator import itemgetter
-from typing import Any, Final
+from typing import Any, Final, TypeVar
+
+from msgspec.structs import replace
 
 from anvilmq_broker.domain import commands, filters, rejections
 from anvilmq_broker.domain.errors import Rejection
@@ -16,12 +18,13 @@ from anvilmq_broker.domain.state import DefinitionType, State
 from anvilmq_broker.store import schema
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database, Row
-from anvilmq_broker.store.rows import definition_scopes, scheduler_rows
+from anvilmq_broker.store.rows import definition_scopes, scheduler_results, scheduler_rows
 
 PAGE_BYTES: Final = 3 << 20
 """Maximum size of the payloads and parameters on a page. A larger scheduler gets a page to itself."""
 _ROWS: Final = 500
 
+Record = TypeVar("Record", commands.SchedulerRecord, commands.DefinitionRecord)
 Cursor = tuple[str, str, str, int, str]
 """The owner's kind, namespace and name, followed by the definition's type and name."""
 
@@ -32,7 +35,21 @@ def get_scheduler(db: Database, query: commands.GetScheduler, now_ms: int) -> co
     stored = scheduler_rows.find(db, query.name)
     if stored is None:
         return rejections.scheduler_not_found(query.name)
-    return commands.SchedulerFound(definitions.record(stored.definition, last_state(db, stored.definition, now_ms)))
+    return commands.SchedulerFound(record(db, stored.definition, now_ms))
+
+
+def record(db: Database, definition: Scheduler, now_ms: int) -> commands.SchedulerRecord:
+    """Return a scheduler together with the state and results of its runs."""
+    return _with_health(db, [definitions.record(definition, last_state(db, definition, now_ms))], now_ms)[0]
+
+
+def _with_health(db: Database, records: list[Record], now_ms: int) -> list[Record]:
+    names = [
+        item.name if isinstance(item, commands.SchedulerRecord) or item.type == DefinitionType.SCHEDULER else ""
+        for item in records
+    ]
+    health = scheduler_results.load(db, names, now_ms)
+    return [replace(item, health=health.get(name, item.health)) for name, item in zip(names, records, strict=True)]
 
 
 def last_state(db: Database, definition: Scheduler, now_ms: int) -> int:
@@ -51,16 +68,16 @@ def list_schedulers(db: Database, query: commands.ListSchedulers, now_ms: int) -
     last, size = query.after, 0
     for scanned, (name, queue, template_name) in enumerate(_names(db, query)):
         if scanned == filters.MAX_SCANNED_ROWS:
-            return commands.SchedulerPage(page, last)
+            return commands.SchedulerPage(_with_health(db, page, now_ms), last)
         if filters.definition_matches(query, name, queue or "", template_name or ""):
             stored = scheduler_rows.find(db, name)
             assert stored is not None
             size += definitions.listed_size(stored.definition.spec)
             if page and (len(page) == query.limit or size > PAGE_BYTES):
-                return commands.SchedulerPage(page, last)
+                return commands.SchedulerPage(_with_health(db, page, now_ms), last)
             page.append(definitions.record(stored.definition, last_state(db, stored.definition, now_ms)))
         last = name
-    return commands.SchedulerPage(page)
+    return commands.SchedulerPage(_with_health(db, page, now_ms))
 
 
 def _names(db: Database, query: commands.ListSchedulers) -> Iterator[Row]:
@@ -72,7 +89,9 @@ def _names(db: Database, query: commands.ListSchedulers) -> Iterator[Row]:
         after, *_ = rows[-1]
 
 
-def list_definitions(cache: Cache, db: Database, query: commands.ListDefinitions) -> commands.DefinitionPage:
+def list_definitions(
+    cache: Cache, db: Database, query: commands.ListDefinitions, now_ms: int
+) -> commands.DefinitionPage:
     """Return a page of the schedulers, templates and queues that have an owner, ordered by owner."""
     page: list[commands.DefinitionRecord] = []
     last: Cursor = ("", "", "", 0, "")
@@ -84,14 +103,14 @@ def list_definitions(cache: Cache, db: Database, query: commands.ListDefinitions
     )
     for scanned, (cursor, (owner, *row)) in enumerate(rows):
         if len(page) == query.limit or scanned == filters.MAX_SCANNED_ROWS:
-            return commands.DefinitionPage(page, last)
+            return commands.DefinitionPage(_with_health(db, page, now_ms), last)
         *_, kind, name = cursor
         if filters.owner_matches(query, owner) and not definition_scopes.check_definition(
             db, kind, name, query.allowed
         ):
             page.append(_owned_record(cursor, row, owner))
         last = cursor
-    return commands.DefinitionPage(page)
+    return commands.DefinitionPage(_with_health(db, page, now_ms))
 
 
 def _owned(db: Database, query: commands.ListDefinitions, name: str, type_: int) -> Iterator[tuple[Cursor, Row]]:

@@ -22,6 +22,11 @@ def view(now_ms: int) -> View[pb.Scheduler]:
             Column("STATE", state),
             Column("NEXT", lambda scheduler: _until(scheduler.next_tick_at_ms, now_ms)),
             Column("LAST", lambda scheduler: _times.age(scheduler.last_tick_at_ms, now_ms)),
+            Column("RESULT", _result),
+            Column("FAILURES", lambda scheduler: str(scheduler.health.consecutive_failures)),
+            Column(
+                "LAST SUCCESS", lambda scheduler: _times.age(scheduler.health.last_success_at_ms, now_ms), wide=True
+            ),
             Column("LAST JOB", lambda scheduler: scheduler.last_job_id, wide=True),
             Column(
                 "LAST STATE", lambda scheduler: _convert.enum_label(types_pb2.JobState, scheduler.last_state), wide=True
@@ -54,7 +59,7 @@ def outcomes(now_ms: int) -> View[pb.UpsertSchedulerResponse]:
 
 def details(scheduler: pb.Scheduler, now_ms: int) -> list[tuple[str, str]]:
     """Return the labels and values that `schedule get` prints."""
-    spec, schedule = scheduler.spec, scheduler.spec.schedule
+    spec, schedule, health = scheduler.spec, scheduler.spec.schedule, scheduler.health
     return [
         ("Name", scheduler.name),
         ("Description", spec.description),
@@ -73,6 +78,10 @@ def details(scheduler: pb.Scheduler, now_ms: int) -> list[tuple[str, str]]:
                 part for part in (scheduler.last_job_id or scheduler.last_flow_id, _last_state(scheduler)) if part
             ),
         ),
+        ("Last result", ": ".join(part for part in (_last_result(scheduler), health.last_message) if part)),
+        ("Last success", _times.relative(health.last_success_at_ms, now_ms)),
+        ("Failures", f"{health.consecutive_failures} in a row" if health.consecutive_failures else ""),
+        ("Waiting", f"no worker serves queue {health.unserved_queue}" if health.unserved_queue else ""),
         ("Runs", f"{scheduler.run_count} of {schedule.limit}" if schedule.limit else str(scheduler.run_count)),
         ("Skipped", str(scheduler.skipped_count or "")),
         ("Missed", str(scheduler.missed_count or "")),
@@ -123,6 +132,14 @@ def _until(at_ms: int, now_ms: int) -> str:
     if not at_ms:
         return ""
     return f"in {_times.short(at_ms - now_ms)}" if at_ms > now_ms else "now"
+
+
+def _result(scheduler: pb.Scheduler) -> str:
+    return "no worker" if scheduler.health.unserved_queue else _last_result(scheduler)
+
+
+def _last_result(scheduler: pb.Scheduler) -> str:
+    return _convert.enum_label(types_pb2.JobState, scheduler.health.last_result)
 
 
 def _last_state(scheduler: pb.Scheduler) -> str:

@@ -1,0 +1,45 @@
+"""Records and loads the results of scheduled runs (rule 6.10)."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import Final
+
+from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.messages.owners import RunHealth
+from anvilmq_broker.domain.state import State
+from anvilmq_broker.store.db.protocol import Database
+
+_MAX_NODES: Final = 200
+"""Number of a flow's nodes to check for waiting jobs."""
+_MAX_MESSAGE: Final = 256
+
+
+def record(db: Database, finished: list[Job]) -> None:
+    """Record jobs in the order in which they finished. Only single jobs and flow roots from a scheduler count."""
+    results: dict[int, tuple[int, str, int, int]] = {}
+    for job in finished:
+        if job.origin is None or job.level > 1:
+            continue
+        _, _, success_ms, failures = results.get(job.origin.number, (0, "", 0, 0))
+        if job.state is State.COMPLETED:
+            success_ms, failures = job.finished_at_ms, 0
+        elif job.state is State.FAILED:
+            failures += 1
+        results[job.origin.number] = (int(job.state), job.finish_message[:_MAX_MESSAGE], success_ms, failures)
+    if results:
+        db.run_rows("record_scheduler_results", [(number, *result) for number, result in results.items()])
+
+
+def load(db: Database, names: list[str], now_ms: int) -> dict[str, RunHealth]:
+    """Return the health of the named schedulers that exist."""
+    if not names:
+        return {}
+    rows = [(name,) for name in names]
+    waiting: defaultdict[str, set[str]] = defaultdict(set)
+    for name, queue in db.run_rows("last_run_waiting_queues", rows, now_ms, _MAX_NODES):
+        waiting[name].add(queue)
+    return {
+        name: RunHealth(result, message, success_ms, failures, tuple(sorted(waiting[name])))
+        for name, result, message, success_ms, failures in db.run_rows("get_scheduler_results", rows)
+    }

@@ -1,0 +1,37 @@
+-- name: record_scheduler_results
+-- Record finished runs. If one of them succeeded, the failure count restarts from the failures that followed it.
+-- rows: id int, result small, message text, success_ms int, failures int
+UPDATE schedulers SET
+    last_result = :result, last_message = :message,
+    last_success_ms = CASE WHEN :success_ms > 0 THEN :success_ms ELSE last_success_ms END,
+    consecutive_failures = CASE WHEN :success_ms > 0 THEN 0 ELSE consecutive_failures END + :failures
+FROM rows WHERE schedulers.id = :id;
+
+-- name: get_scheduler_results
+-- Get the results of these schedulers' runs.
+-- rows: name text
+SELECT s.name, s.last_result, s.last_message, s.last_success_ms, s.consecutive_failures
+FROM rows CROSS JOIN schedulers AS s ON s.name = :name;
+
+-- name: oldest_scheduler_results
+-- Get the results of the schedulers that were created first.
+-- params: page small
+SELECT name, last_success_ms, consecutive_failures FROM schedulers WHERE id > 0 ORDER BY id LIMIT :page;
+
+-- name: last_run_waiting_queues
+-- Find the queues in which each scheduler's last run has a due job. A flow's nodes have consecutive IDs.
+-- params: now_ms int, max_nodes small
+-- rows: name text
+SELECT s.name, q.name FROM rows CROSS JOIN schedulers AS s ON s.name = :name
+CROSS JOIN jobs AS j ON j.id >= s.last_job_id AND j.id <= s.last_job_id + s.last_is_flow * (:max_nodes - 1)
+CROSS JOIN queues AS q ON q.id = j.queue_id
+WHERE j.scheduler = s.name AND j.state <= DELAYED AND j.run_at <= :now_ms;
+
+-- name: open_run_queues
+-- List these schedulers' queued and active jobs, together with the queues that each scheduler now uses.
+-- The last column is 0 unless the job was merged into its flow later.
+-- rows: scheduler_id int
+SELECT s.id, coalesce(s.queue, s.template_queues), j.queue_id, j.starts,
+    j.created_ms - coalesce(j.flow_created_ms, j.created_ms)
+FROM rows CROSS JOIN schedulers AS s ON s.id = :scheduler_id CROSS JOIN jobs AS j ON j.scheduler_id = s.id
+WHERE j.scheduler_id IS NOT NULL AND j.state IN (WAITING, DELAYED, ACTIVE, WAITING_CHILDREN) AND j.state <> WAITING_CHILDREN;
