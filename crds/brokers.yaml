@@ -3,6 +3,9 @@
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    argocd.argoproj.io/sync-wave: "-2"
   name: brokers.anvilmq.io
 spec:
   group: anvilmq.io
@@ -204,6 +207,7 @@ spec:
                 type: object
                 description: >-
                   Resource requests and limits for the broker container. Defaults to brokerDefaults in the Helm chart.
+                  If that is unset too, the broker requests 100m of CPU and 128Mi of memory, and has no limits.
                 properties:
                   requests:
                     type: object
@@ -347,6 +351,30 @@ spec:
                       podAntiAffinity). They are validated when the StatefulSet is applied.
                     maxProperties: 3
                     x-kubernetes-preserve-unknown-fields: true
+                  securityContext:
+                    type: object
+                    description: >-
+                      User and group IDs of the pod. If unset, all three are 65532. Set this to {} to let the cluster
+                      assign them, as OpenShift requires.
+                    properties:
+                      runAsUser:
+                        type: integer
+                        format: int64
+                        description: User ID of the process.
+                        minimum: 1
+                        maximum: 2147483647
+                      runAsGroup:
+                        type: integer
+                        format: int64
+                        description: Group ID of the process.
+                        minimum: 0
+                        maximum: 2147483647
+                      fsGroup:
+                        type: integer
+                        format: int64
+                        description: Group that owns the volumes and mounted Secrets. Set it unless the cluster does.
+                        minimum: 0
+                        maximum: 2147483647
                   priorityClassName:
                     type: string
                     description: PriorityClass of the pod.

@@ -1,6 +1,9 @@
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    argocd.argoproj.io/sync-wave: "-2"
   name: flowruns.anvilmq.io
 spec:
   group: anvilmq.io
@@ -72,7 +75,7 @@ spec:
                 format: int64
                 description: >-
                   Number of seconds to keep this FlowRun after it finishes. Use 0 to delete it immediately. If unset, it
-                  is kept indefinitely.
+                  is kept indefinitely. It is ignored if Argo CD manages the FlowRun, unless the FlowRun is a hook.
                 minimum: 0
                 maximum: 315360000
               deletionPolicy:

@@ -33,7 +33,7 @@ BROKER_DEFAULTS: Final[Mapping[str, tuple[str, ...]]] = {
     "podTemplate": (),
 }
 """Broker spec fields allowed in brokerDefaults, with their allowed subfields. An empty tuple allows all subfields."""
-_METADATA: Final = "metadata:\n"
+_METADATA: Final = "metadata:\n  annotations:\n"
 _KEEP: Final = "metadata:\n  annotations:\n    helm.sh/resource-policy: keep\n"
 
 
@@ -103,6 +103,9 @@ def _values(broker: Mapping[str, Any]) -> str:
     values["properties"]["brokerDefaults"]["properties"] = {
         name: _only(fields[name], parts) for name, parts in BROKER_DEFAULTS.items()
     }
+    values["properties"]["podTemplate"]["properties"]["securityContext"] = fields["podTemplate"]["properties"][
+        "securityContext"
+    ]
     return _text(values)
 
 
@@ -113,7 +116,7 @@ def _only(field: Mapping[str, Any], parts: tuple[str, ...]) -> dict[str, Any]:
 def _template(name: str, text: str) -> str:
     before, separator, after = text.partition(_METADATA)
     if not separator or "{{" in text:
-        raise SystemExit(f"error: crds/{name} must have metadata and must not contain Helm template syntax")
+        raise SystemExit(f"error: crds/{name} must have annotations and must not contain Helm template syntax")
     body = f"{before}{_KEEP}{after}".rstrip()
     return f"{{{{- /* Generated from crds/{name} by scripts/crds.py. */ -}}}}\n{{{{- if .Values.crds.install }}}}\n{body}\n{{{{- end }}}}\n"
 

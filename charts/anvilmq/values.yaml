@@ -77,6 +77,8 @@ podTemplate:
   affinity: {}
   # PriorityClass of the pod.
   priorityClassName: ""
+  # User and group IDs. Set this to {} to let the cluster assign them, as OpenShift requires.
+  # securityContext: {runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532}
 
 # CustomResourceDefinitions.
 crds:

@@ -63,6 +63,7 @@ class Resource(msgspec.Struct, frozen=True):
     created: str = ""
     deleted: str = ""
     finalizers: tuple[str, ...] = ()
+    managers: tuple[str, ...] = ()
 
     @property
     def fingerprint(self) -> tuple[object, ...]:
@@ -101,6 +102,7 @@ def resource(kind: str, body: Mapping[str, Any]) -> Resource:
         created=meta.get("creationTimestamp", ""),
         deleted=meta.get("deletionTimestamp", ""),
         finalizers=tuple(meta.get("finalizers") or ()),
+        managers=tuple(entry.get("manager", "") for entry in meta.get("managedFields") or ()),
     )
 
 
@@ -159,6 +161,7 @@ class PodTemplate(msgspec.Struct, frozen=True, rename="camel", omit_defaults=Tru
     tolerations: list[dict[str, Any]] | None = None
     affinity: dict[str, Any] | None = None
     priority_class_name: str | None = None
+    security_context: dict[str, int] | None = None
     termination_grace_period_seconds: int | None = None
 
 
@@ -227,6 +230,8 @@ class BrokerDefaults(msgspec.Struct, frozen=True, rename="camel", forbid_unknown
 DEFAULT_SIZE: Final = "10Gi"
 DEFAULT_ACCESS_MODE: Final = "ReadWriteOnce"
 DEFAULT_GRACE_S: Final = 60
+DEFAULT_RESOURCES: Final[dict[str, Any]] = {"requests": {"cpu": "100m", "memory": "128Mi"}}
+"""Without requests, the broker would be the first pod to be evicted."""
 
 
 class EffectiveBroker(msgspec.Struct, frozen=True):
@@ -268,7 +273,7 @@ def effective(spec: BrokerSpec, defaults: BrokerDefaults, image: str, operator_n
         size=storage.size or fallback.size or DEFAULT_SIZE,
         storage_class_name=storage.storage_class_name or fallback.storage_class_name,
         access_mode=storage.access_mode or fallback.access_mode or DEFAULT_ACCESS_MODE,
-        resources=spec.resources if spec.resources is not None else defaults.resources or {},
+        resources=next(item for item in (spec.resources, defaults.resources, DEFAULT_RESOURCES) if item is not None),
         pod=pod,
         grace_s=pod.termination_grace_period_seconds or DEFAULT_GRACE_S,
         operator_namespace=operator_namespace,

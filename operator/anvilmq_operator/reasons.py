@@ -15,6 +15,7 @@ class Condition(StrEnum):
     RECONCILING = "Reconciling"
     STALLED = "Stalled"
     SUSPENDED = "Suspended"
+    RUNS_HEALTHY = "RunsHealthy"
 
 
 class Status(StrEnum):
@@ -51,6 +52,12 @@ class Reason(StrEnum):
     SUBMISSION_UNKNOWN = "SubmissionUnknown"
     PENDING = "Pending"
     RUNNING = "Running"
+    # JobScheduler: RunsHealthy
+    RUN_SUCCEEDED = "RunSucceeded"
+    RUN_FAILED = "RunFailed"
+    RUN_CANCELLED = "RunCancelled"
+    NO_WORKER = "NoWorker"
+    NO_RESULT = "NoResult"
     # Reconciling
     PROGRESSING = "Progressing"
     RETRYING = "Retrying"
@@ -130,7 +137,12 @@ TABLE: Final[Mapping[str, Mapping[tuple[Condition, Status], frozenset[Reason]]]]
         (Condition.READY, Status.FALSE): frozenset({Reason.PROVISIONING, Reason.POD_NOT_READY, Reason.SUSPENDED})
         | STALLED,
     },
-    "JobScheduler": _DEFINITION,
+    "JobScheduler": {
+        **_DEFINITION,
+        (Condition.RUNS_HEALTHY, Status.TRUE): frozenset({Reason.RUN_SUCCEEDED}),
+        (Condition.RUNS_HEALTHY, Status.FALSE): frozenset({Reason.RUN_FAILED, Reason.RUN_CANCELLED, Reason.NO_WORKER}),
+        (Condition.RUNS_HEALTHY, Status.UNKNOWN): frozenset({Reason.NO_RESULT}),
+    },
     "FlowTemplate": _DEFINITION,
     "Queue": _DEFINITION,
     "FlowRun": {

@@ -35,9 +35,15 @@ spec:
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
+        {{- if hasKey .Values.podTemplate "securityContext" }}
+        {{- range $name, $id := .Values.podTemplate.securityContext }}
+        {{ $name }}: {{ int64 $id }}
+        {{- end }}
+        {{- else }}
         runAsUser: 65532
         runAsGroup: 65532
         fsGroup: 65532
+        {{- end }}
         seccompProfile:
           type: RuntimeDefault
       {{- with .Values.imagePullSecrets }}

@@ -37,7 +37,7 @@
 - apiGroups: [""]
   resources: [persistentvolumeclaims]
   verbs: [get, patch]
-# The operator never deletes the claim, but OwnerReferencesPermissionEnforcement requires this to set its owner.
+# The operator deletes the claim only if it was never bound. OwnerReferencesPermissionEnforcement also requires this.
 - apiGroups: [""]
   resources: [persistentvolumeclaims]
   resourceNames: [data-anvilmq-0]
@@ -50,7 +50,7 @@
   verbs: [get]
 - apiGroups: [""]
   resources: [events]
-  verbs: [create, patch]
+  verbs: [create, list, patch]
 {{- end }}
 {{- if .Values.watchNamespaces }}
 {{- range .Values.watchNamespaces }}

@@ -23,11 +23,13 @@ from anvilmq_operator.reasons import Condition, Reason
 from anvilmq_operator.render import names as n
 from anvilmq_operator.render import tokens as t
 from anvilmq_proto.v1 import system_service_pb2
+from anvilmq_proto.v1.scheduler_service_pb2 import Schedule
 
 MAX_PASSES: Final = 3
 """Maximum number of observe-and-apply passes per reconciliation. Remaining work is left for the next one."""
 DELETION_RECHECK_S: Final = 2.0
 """Initial delay before checking whether the garbage collector has removed old objects."""
+_RETRIED_AT: Final = f"{model.GROUP}/retried-at"
 _EXPANSION_UNSUPPORTED: Final = (
     "the storage class does not allow volume expansion; enable it, then edit the Broker or wait up to an hour"
 )
@@ -112,6 +114,7 @@ class _Reconciliation:
         self._namespace = resource.key.namespace
         self._stalled: Verdict | None = None
         self._rotating = False
+        self._connection_error = ""
         # Generate the tokens once, so that all passes use the same ones.
         self._fresh = t.NewTokens(secrets.token_urlsafe(32), secrets.token_urlsafe(32))
 
@@ -122,16 +125,45 @@ class _Reconciliation:
             if (blocker := plan.blocked(observed)) is not None:
                 await self._blocked(blocker)
                 return
+            if not acted and await self._rejects_backup_schedule(observed):
+                break
             acted = await self._act(observed)
             if not acted:
                 break
         assert observed is not None
         self._detect_stall(observed)
+        await self._retry_pod_creation(observed)
         version = await self._fetch_version(observed) if observed.serves else ""
         storage = await self._fetch_storage() if version and self._broker.spec.backup is not None else None
-        outcome = Outcome(version, acted, self._stalled, self._rotating, storage)
+        outcome = Outcome(version, acted, self._stalled, self._rotating, storage, self._connection_error)
         now = self._ctx.clock.wall_ms()
         await self._finish(observed, broker_status.status(observed, self._broker, outcome, now), outcome)
+
+    async def _rejects_backup_schedule(self, observed: plan.Observed) -> bool:
+        """Validate the schedule with the running broker, because its replacement could not start with a bad one."""
+        spec = self._broker.spec
+        if spec.suspend or not (spec.backup and spec.backup.schedule and observed.stateful_set and observed.serves):
+            return False
+        containers = observed.stateful_set["spec"]["template"]["spec"]["containers"]
+        if all(container["image"] != self._broker.image for container in containers):
+            # The new version may accept syntax that the running one does not.
+            return False
+        try:
+            await self._ctx.preview(self._namespace, Schedule(cron=spec.backup.schedule))
+        except errors.InvalidArgument as error:
+            detail = error.message.removeprefix("schedule.cron: ")
+            self._stalled = Verdict(Reason.INVALID_SCHEDULE, f"spec.backup.schedule: {detail}")
+        except errors.AnvilError as error:
+            self._ctx.log.info("broker_silent", namespace=self._namespace, error=str(error))
+        return self._stalled is not None
+
+    async def _retry_pod_creation(self, observed: plan.Observed) -> None:
+        """Touch the StatefulSet once per minute while its pod is denied. Its controller backs off for 16 minutes."""
+        if observed.pod is None and observed.warning and observed.stateful_set is not None:
+            minute = conditions.rfc3339(self._ctx.clock.wall_ms() // 60_000 * 60_000)
+            if (observed.stateful_set["metadata"].get("annotations") or {}).get(_RETRIED_AT) != minute:
+                patch = {"metadata": {"annotations": {_RETRIED_AT: minute}}}
+                await self._ctx.kube.patch("StatefulSet", self._namespace, n.NAME, patch)
 
     async def _act(self, observed: plan.Observed) -> bool:
         """Execute the planned actions and return whether another pass is needed."""
@@ -213,6 +245,9 @@ class _Reconciliation:
             )
         except errors.AnvilError as error:
             self._ctx.log.info("broker_silent", namespace=self._namespace, error=str(error))
+            self._connection_error = (
+                f"the pod is ready, but the operator cannot reach it; check DNS and network policies: {error}"
+            )
             await self._ctx.brokers.refresh_endpoint(self._namespace)
             return ""
         self._ctx.registry.features[self._namespace] = frozenset(info.features)
@@ -249,10 +284,10 @@ class _Reconciliation:
             self._requeue_with_backoff(self._ctx.settings.poll_seconds)
             return
         self._ctx.broker_backoff.forget(self._namespace)
-        if outcome.rotating:
+        # Pods, claims and Events are not watched, so poll for the cause while a starting pod is not ready.
+        is_starting = not observed.serves and conditions.is_true(status, Condition.RECONCILING)
+        if outcome.rotating or is_starting:
             self._ctx.queue.add(self._resource.key, self._ctx.settings.poll_seconds)
-        elif conditions.reason_of(status, Condition.READY) == Reason.PROVISIONING:
-            self._ctx.queue.add(self._resource.key, broker_status.PROVISIONING_MS / 1_000)
 
     def _requeue_with_backoff(self, first_s: float) -> None:
         self._ctx.queue.add(self._resource.key, self._ctx.broker_backoff.next_s(self._namespace, first_s))

@@ -21,9 +21,10 @@ from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import view
 from anvilmq_operator.plan.broker import ExpansionBackoff
 from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
-from anvilmq_operator.reasons import STALLED, Condition, Reason
+from anvilmq_operator.reasons import STALLED, Condition, Reason, Status
 from anvilmq_operator.settings import Settings
 from anvilmq_operator.telemetry import Telemetry
+from anvilmq_proto.v1.scheduler_service_pb2 import PreviewScheduleRequest, PreviewScheduleResponse, Schedule
 
 CREATE_BROKER: Final = "Grace"
 RESYNC: Final = "Round"
@@ -104,6 +105,11 @@ class Context:
         resource = await observe.resource(self.kube, model.Key(model.FLOW_TEMPLATE, namespace, name))
         return TemplateView(name) if resource is None else view.template_view(resource)
 
+    async def preview(self, namespace: str, schedule: Schedule) -> PreviewScheduleResponse:
+        """Ask the broker to validate and describe a schedule. Raises AnvilError."""
+        request = PreviewScheduleRequest(schedule=schedule, count=1)
+        return await self.brokers.call(namespace, "PreviewSchedule", lambda admin: admin.preview_schedule(request))
+
     def needs_broker(self, namespace: str) -> None:
         """Schedule creation of a default Broker. The delay lets a Broker from the same `kubectl apply` arrive first."""
         self.queue.add(model.Key(CREATE_BROKER, namespace, ""), self.settings.implicit_broker_seconds)
@@ -127,7 +133,17 @@ class Context:
                 return False
             raise
         await self._report_transition(resource, status)
+        await self._report_runs(resource, status)
         return True
+
+    async def _report_runs(self, resource: model.Resource, status: Mapping[str, Any]) -> None:
+        """Post Events for new schedule warnings, and when a scheduler's runs become unhealthy or recover."""
+        for warning in status.get("warnings", ()):
+            if warning not in resource.status.get("warnings", ()):
+                await self.events.post(resource, "ScheduleWarning", warning, warning=True)
+        before, after = (conditions.find(item, Condition.RUNS_HEALTHY) for item in (resource.status, status))
+        if before.get("reason") != after.get("reason") and Status.FALSE in (before.get("status"), after.get("status")):
+            await self.events.post(resource, after["reason"], after["message"], warning=after["status"] == Status.FALSE)
 
     async def _report_transition(self, resource: model.Resource, status: Mapping[str, Any]) -> None:
         """Log a status transition and post the matching Event."""

@@ -5,9 +5,11 @@ from __future__ import annotations
 from typing import Any, Final
 
 from anvilmq import errors
+from anvilmq.manifests import field_paths
 from anvilmq.manifests.specs import TemplateSpec
 from anvilmq_operator import definitions, model
 from anvilmq_operator.clients import observe
+from anvilmq_operator.controllers import scheduler
 from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.controllers.registry import Removal, has_drifted
 from anvilmq_operator.plan import definition as plan
@@ -51,6 +53,11 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
     if step.needs_broker:
         ctx.needs_broker(key.namespace)
     status = await _send(ctx, current, broker) if step.send else step.status
+    if key.kind == model.JOB_SCHEDULER and broker.state is BrokerState.READY and not current.is_paused:
+        if status is not None:
+            status = await scheduler.complete_status(ctx, current, status)
+        elif stored is not None and stored.uid == current.uid and entry.is_stalled:
+            status = plan.with_runs(current, dict(current.status), stored, now)
     if status is not None and not plan.same(status, current.status, times=listed or step.send):
         await ctx.write_status(current, status)
 
@@ -120,6 +127,9 @@ async def _send(ctx: Context, resource: model.Resource, broker: BrokerView) -> d
 def _verdict(resource: model.Resource, error: errors.AnvilError) -> Verdict:
     """Translate a broker error. The broker identifies template nodes by index, so add the node's name."""
     verdict = verdicts.from_error(error)
+    if resource.key.kind == model.JOB_SCHEDULER:
+        manifest = {"kind": resource.key.kind, "spec": resource.spec}
+        return Verdict(verdict.reason, field_paths.translate(verdict.message, manifest))
     if resource.key.kind != model.FLOW_TEMPLATE or not isinstance(error, errors.CallError):
         return verdict
     node = definitions.node_at_fault(model.parse(resource.spec, TemplateSpec).nodes, error.fields)

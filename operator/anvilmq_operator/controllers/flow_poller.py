@@ -12,8 +12,9 @@ from anvilmq_operator import model
 from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.controllers.registry import Entry, PollResult
 from anvilmq_operator.errors import KubeError
-from anvilmq_operator.plan import run
-from anvilmq_operator.plan.view import BrokerState
+from anvilmq_operator.plan import run, view
+from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_operator.reasons import WAITING, Reason
 from anvilmq_proto.v1 import flow_service_pb2
 
 RECENT_FLOW_MS: Final = 60_000
@@ -47,7 +48,11 @@ class FlowPoller:
                 due[entry.key.namespace].append(entry)
         for namespace, entries in due.items():
             broker = self._ctx.registry.brokers.get(namespace)
-            if broker is not None and broker.state is BrokerState.READY:
+            if broker is None:
+                continue
+            if obstacle := view.broker_obstacle(broker):
+                self._report_outage(entries, Verdict(*obstacle))
+            else:
                 await self._poll_namespace(namespace, entries, now)
 
     async def _poll_namespace(self, namespace: str, entries: list[Entry], now: float) -> None:
@@ -58,10 +63,19 @@ class FlowPoller:
             except (errors.AnvilError, KubeError) as error:
                 # KubeError is possible because an uncached endpoint is read from the API server.
                 self._ctx.log.info("follow_failed", namespace=namespace, error=str(error))
+                message = f"cannot reach the broker, so the flow's progress is unknown: {error}"
+                self._report_outage(entries[start:], Verdict(Reason.BROKER_NOT_READY, message))
                 return
             for entry in batch:
                 self._checked_ms[entry.key] = now
                 self._queue_if_changed(entry, summaries.get(entry.flow_id), now)
+
+    def _report_outage(self, entries: list[Entry], verdict: Verdict) -> None:
+        for entry in entries:
+            # Comparing only the reason limits an outage to one write per run, even if the error message varies.
+            if entry.reason != verdict.reason and not entry.paused:
+                self._ctx.registry.flows[entry.key] = PollResult(entry.flow_id, None, verdict)
+                self._ctx.queue.add(entry.key)
 
     async def _fetch_flows(self, namespace: str, ids: list[str]) -> dict[str, flow_service_pb2.FlowSummary]:
         request = flow_service_pb2.BatchGetFlowsRequest(flow_ids=ids)
@@ -72,7 +86,7 @@ class FlowPoller:
 
     def _queue_if_changed(self, entry: Entry, summary: flow_service_pb2.FlowSummary | None, now: float) -> None:
         finished = summary is None or run.is_terminal(summary.state)
-        if not finished and summary is not None:
+        if not finished and summary is not None and entry.reason not in WAITING:
             reported = self._reported_ms.get(entry.key)
             throttled = reported is not None and now - reported < run.PROGRESS_EVERY_MS
             if throttled or run.progress(summary.counts) == entry.progress:

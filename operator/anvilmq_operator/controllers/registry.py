@@ -5,12 +5,12 @@ The cache can be stale. Check with the API server before concluding that a resou
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 import msgspec
 
 from anvilmq_operator import conditions, definitions, model
-from anvilmq_operator.plan import definition, run, verdicts, view
+from anvilmq_operator.plan import definition, run, run_health, verdicts, view
 from anvilmq_operator.plan.definition import Rejection, Stored
 from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
 from anvilmq_operator.reasons import STALLED, Condition
@@ -37,6 +37,7 @@ class Entry(msgspec.Struct, frozen=True):
     retains: bool
     template: str
     times: tuple[str, ...]
+    health_reason: str = ""
     flow_id: str = ""
     progress: str = ""
     submitted_ms: int = 0
@@ -50,10 +51,11 @@ class Entry(msgspec.Struct, frozen=True):
 
 
 class PollResult(msgspec.Struct, frozen=True):
-    """Result of polling a flow. `summary` is None if the flow does not exist in the broker."""
+    """Result of polling a flow. `summary` is None if the flow does not exist, or if the poll failed with `error`."""
 
     id: str
     summary: flow_service_pb2.FlowSummary | None
+    error: verdicts.Verdict | None = None
 
 
 class Removal(msgspec.Struct, frozen=True):
@@ -182,6 +184,7 @@ def entry_of(resource: model.Resource) -> Entry:
         retains=resource.retains,
         template=(target.get("templateRef") or {}).get("name", ""),
         times=tuple(str(resource.status.get(name, "")) for name in definition.SCHEDULE_FIELDS),
+        health_reason=conditions.reason_of(resource.status, Condition.RUNS_HEALTHY),
         flow_id=run.flow_id(resource),
         progress=str(resource.status.get("progress", "")),
         submitted_ms=conditions.parse_ms(resource.status.get("submitTime")) or 0,
@@ -194,20 +197,30 @@ def has_drifted(entry: Entry, stored: Stored | None) -> bool:
     return entry.synced and (stored is None or (stored.uid, stored.spec_hash) != (entry.uid, entry.hash))
 
 
-def needs_work(entry: Entry, stored: Stored | None, *, rejected: bool) -> bool:
+def needs_work(entry: Entry, stored: Stored | None, *, rejected: bool, undeclared: Collection[str] = ()) -> bool:
     """Return whether a resync should reconcile this resource, given the broker's copy.
 
-    `rejected` is true if the broker has permanently rejected this generation.
+    `rejected` is true if the broker has permanently rejected this generation. `undeclared` lists the status fields
+    that the CRD lacks.
     """
     if entry.deleting or entry.paused:
         return False
+    if stored is not None and _has_new_runs(entry, stored, undeclared):
+        return True
     if not entry.synced:
         return not (rejected or (entry.is_stalled and stored is not None and _has_same_problem(entry, stored)))
     if has_drifted(entry, stored) or stored is None:
         return True
-    return bool(stored.problem_reason) or (
-        entry.key.kind == model.JOB_SCHEDULER and definition.times_of(stored) != entry.times
-    )
+    return bool(stored.problem_reason)
+
+
+def _has_new_runs(entry: Entry, stored: Stored, undeclared: Collection[str]) -> bool:
+    if entry.key.kind != model.JOB_SCHEDULER or stored.uid != entry.uid:
+        return False
+    if stored.health is not None and run_health.condition(stored.health).reason != entry.health_reason:
+        return True
+    fields = zip(definition.SCHEDULE_FIELDS, definition.times_of(stored), entry.times, strict=True)
+    return any(str(value) != reported for name, value, reported in fields if name not in undeclared)
 
 
 def _has_same_problem(entry: Entry, stored: Stored) -> bool:

@@ -109,7 +109,9 @@ class Resync:
                 # The entry changed during the call, so the list may be stale. Requeue it only if it is waiting.
                 self._enqueue([now] if now is not None and _is_waiting(now) else [])
                 continue
-            if needs_work(entry, stored, rejected=ctx.registry.is_rejected(entry)):
+            if needs_work(
+                entry, stored, rejected=ctx.registry.is_rejected(entry), undeclared=ctx.statuses.undeclared(key.kind)
+            ):
                 self._work(entry, stored)
         for key, orphans in listed.items():
             for orphan in orphans:

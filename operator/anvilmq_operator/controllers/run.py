@@ -36,7 +36,9 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
     if current.deleting:
         return
     if polled is not None and polled.id == plan.flow_id(current) and not plan.is_finished(current):
-        await _write(ctx, current, plan.polled(current, polled.summary, ctx.clock.wall_ms()))
+        now = ctx.clock.wall_ms()
+        status = plan.waiting(current, polled.error, now) if polled.error else plan.polled(current, polled.summary, now)
+        await _write(ctx, current, status)
         return
     broker = await ctx.broker(key.namespace)
     template = await ctx.template(key.namespace, current.spec["templateRef"]["name"])
@@ -157,6 +159,11 @@ async def _expire(ctx: Context, resource: model.Resource, expires_ms: int) -> No
     left_ms = expires_ms - ctx.clock.wall_ms()
     if left_ms > 0:
         ctx.queue.add(resource.key, left_ms / 1_000)
+    elif plan.is_kept_in_git(resource):
+        message = (
+            "the FlowRun is kept because Argo CD would recreate it and run it again; remove it from Git to delete it"
+        )
+        await ctx.events.post(resource, "TTLIgnored", message)
     else:
         await ctx.kube.delete(resource.key.kind, resource.key.namespace, resource.key.name, resource.uid)
 

@@ -43,6 +43,8 @@ class Observed(msgspec.Struct, frozen=True):
     claim: Manifest | None = None
     pod: Manifest | None = None
     tls: Manifest | None = None
+    warning: str = ""
+    """The latest warning Event about a missing pod or an unbound claim."""
 
     @property
     def stateful_set(self) -> Manifest | None:
@@ -131,6 +133,13 @@ def blocked(observed: Observed) -> Blocked | None:
     for (kind, name), live in observed.objects.items():
         if "deletionTimestamp" in live["metadata"] or _belongs_to_previous_broker(live, observed.broker.uid):
             return Blocked(f"waiting for the previous {kind} {name} to be deleted", conflict=False)
+    if (
+        (claim := observed.claim)
+        and is_unbound(claim)
+        and "deletionTimestamp" in claim["metadata"]
+        and not observed.stateful_set
+    ):
+        return Blocked(f"waiting for the unbound volume claim {n.CLAIM} to be deleted", conflict=False)
     return None
 
 
@@ -141,6 +150,8 @@ def decide(
 
     If `expansion_rejected` is true, keep the current volume size and apply the remaining changes.
     """
+    if replacement := _replace_unbound_claim(observed, broker):
+        return replacement
     names = n.Names(observed.broker.key.namespace, observed.broker.uid)
     volume = volume_of(observed, broker, expansion_rejected=expansion_rejected)
     ca = t.decoded(observed.tls, "ca.crt") or None
@@ -154,6 +165,25 @@ def decide(
     if pods.is_stuck(observed.pod, observed.stateful_set) and observed.pod is not None:
         actions.append(Delete("Pod", n.POD, observed.pod["metadata"]["uid"]))
     return actions
+
+
+def is_unbound(claim: Manifest) -> bool:
+    """Return whether the claim has never had a volume, and therefore holds no data."""
+    return (claim.get("status") or {}).get("phase") == "Pending" and not claim["spec"].get("volumeName")
+
+
+def _replace_unbound_claim(observed: Observed, broker: EffectiveBroker) -> list[Action]:
+    """Delete an unbound claim and its StatefulSet if the user has corrected the storage class or access mode."""
+    claim, template = observed.claim, _live_template(observed)
+    if claim is None or not is_unbound(claim) or (claim["metadata"].get("labels") or {}).get(n.MANAGED_BY) != n.MANAGER:
+        return []
+    # The API server fills in the default class on the claim, so only the template shows whether a class was named.
+    named_in = claim if broker.storage_class_name else template
+    storage_class = named_in["spec"].get("storageClassName") if named_in else None
+    if storage_class == broker.storage_class_name and broker.access_mode in claim["spec"]["accessModes"]:
+        return []
+    targets = (("StatefulSet", observed.stateful_set), ("PersistentVolumeClaim", claim))
+    return [Delete(kind, live["metadata"]["name"], live["metadata"]["uid"]) for kind, live in targets if live]
 
 
 def volume_of(observed: Observed, broker: EffectiveBroker, *, expansion_rejected: bool = False) -> Volume:

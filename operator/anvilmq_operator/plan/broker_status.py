@@ -32,6 +32,7 @@ class Outcome(msgspec.Struct, frozen=True):
         stalled: Problem that the user must fix, if any.
         rotating: Whether the broker has yet to load a new token.
         storage: The state of backups, or None if it was not fetched.
+        connection_error: Why the operator could not reach a pod that is ready.
     """
 
     version: str = ""
@@ -39,6 +40,7 @@ class Outcome(msgspec.Struct, frozen=True):
     stalled: Verdict | None = None
     rotating: bool = False
     storage: GetStorageInfoResponse | None = None
+    connection_error: str = ""
 
 
 def status(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, now_ms: int) -> dict[str, Any]:
@@ -74,7 +76,12 @@ def _ready(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, n
         )
     known = outcome.version or observed.broker.status.get("version")
     if observed.serves and known:
-        return DesiredCondition(Condition.READY, Status.TRUE, Reason.AVAILABLE, _shrink_warning(observed, broker))
+        return DesiredCondition(
+            Condition.READY,
+            Status.TRUE,
+            Reason.AVAILABLE,
+            outcome.connection_error or _shrink_warning(observed, broker),
+        )
     if outcome.stalled is not None:
         return DesiredCondition(Condition.READY, Status.FALSE, outcome.stalled.reason, outcome.stalled.message)
     if _is_new(observed, outcome, now_ms):
@@ -82,13 +89,13 @@ def _ready(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, n
             Condition.READY,
             Status.FALSE,
             Reason.PROVISIONING,
-            _unready_message(observed, broker) or "the pod is starting",
+            outcome.connection_error or _unready_message(observed, broker) or "the pod is starting",
         )
     return DesiredCondition(
         Condition.READY,
         Status.FALSE,
         Reason.POD_NOT_READY,
-        _unready_message(observed, broker) or "the pod is not ready",
+        outcome.connection_error or _unready_message(observed, broker) or "the pod is not ready",
     )
 
 
@@ -108,6 +115,12 @@ def _unready_message(observed: plan.Observed, broker: EffectiveBroker) -> str:
         return message
     if observed.serves:
         return "the broker has not responded to the operator yet"
+    if observed.warning:
+        return observed.warning
+    if observed.claim and plan.is_unbound(observed.claim) and not observed.claim["spec"].get("storageClassName"):
+        return (
+            "the cluster has no default StorageClass; set spec.storage.storageClassName or mark a class as the default"
+        )
     if observed.pod is not None:
         return pods.waiting_reason(observed.pod)
     if observed.stateful_set is None:

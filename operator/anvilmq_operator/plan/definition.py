@@ -10,14 +10,14 @@ import msgspec
 from anvilmq.manifests.specs import TemplateSpec
 from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.conditions import DesiredCondition
-from anvilmq_operator.plan import verdicts, view
+from anvilmq_operator.plan import run_health, verdicts, view
 from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
 from anvilmq_operator.reasons import STALLED, Condition, Reason, Status
-from anvilmq_proto.v1 import scheduler_service_pb2, system_service_pb2
+from anvilmq_proto.v1 import scheduler_service_pb2, system_service_pb2, types_pb2
 
 FEATURES: Final = {model.JOB_SCHEDULER: "schedulers", model.FLOW_TEMPLATE: "templates", model.QUEUE: "queues"}
 """Broker feature that each kind requires."""
-SCHEDULE_FIELDS: Final = ("lastScheduleTime", "nextScheduleTime", "lastJobId", "lastFlowId")
+SCHEDULE_FIELDS: Final = ("lastScheduleTime", "nextScheduleTime", "lastJobId", "lastFlowId", *run_health.FIELDS)
 """Status fields that change with every scheduled run. Writes that change only these fields are rate-limited."""
 
 
@@ -33,6 +33,8 @@ class Stored(msgspec.Struct, frozen=True):
     last_flow_id: str = ""
     problem_reason: str = ""
     problem_message: str = ""
+    health: types_pb2.RunHealth | None = None
+    """None unless this is a scheduler and the broker is new enough to report results."""
 
 
 def stored_of(definition: scheduler_service_pb2.Scheduler | system_service_pb2.Definition) -> Stored:
@@ -47,16 +49,18 @@ def stored_of(definition: scheduler_service_pb2.Scheduler | system_service_pb2.D
         last_flow_id=definition.last_flow_id,
         problem_reason=definition.problem_reason,
         problem_message=definition.problem_message,
+        health=definition.health if definition.HasField("health") else None,
     )
 
 
-def times_of(stored: Stored) -> tuple[str, ...]:
+def times_of(stored: Stored) -> tuple[Any, ...]:
     """Return the status values for SCHEDULE_FIELDS, with empty strings for unset fields."""
     return (
         conditions.rfc3339(stored.last_tick_ms) if stored.last_tick_ms else "",
         conditions.rfc3339(stored.next_tick_ms) if stored.next_tick_ms else "",
         stored.last_job_id,
         stored.last_flow_id,
+        *run_health.values(stored.health),
     )
 
 
@@ -139,9 +143,9 @@ def applied(resource: model.Resource, stored: Stored, now_ms: int) -> dict[str, 
     """Build the status of a definition that the broker has stored."""
     problem = verdicts.from_problem(stored.problem_reason, stored.problem_message)
     if problem is not None:
-        return _with_hash(resource, failed(resource, problem, now_ms), stored)
+        return _with_hash(resource, failed(resource, problem, now_ms), stored, now_ms)
     finished = not stored.next_tick_ms and _can_complete(resource.spec)
-    return _with_hash(resource, _ready(resource, now_ms, finished=finished), stored)
+    return _with_hash(resource, _ready(resource, now_ms, finished=finished), stored, now_ms)
 
 
 def failed(resource: model.Resource, verdict: verdicts.Verdict, now_ms: int) -> dict[str, Any]:
@@ -214,12 +218,21 @@ def _too_old(feature: str, broker: BrokerView) -> verdicts.Verdict:
     )
 
 
-def _with_hash(resource: model.Resource, status: dict[str, Any], stored: Stored) -> dict[str, Any]:
+def _with_hash(resource: model.Resource, status: dict[str, Any], stored: Stored, now_ms: int) -> dict[str, Any]:
     status["appliedHash"] = stored.spec_hash
     if resource.key.kind == model.FLOW_TEMPLATE:
         return status | _shape(resource)
+    return with_runs(resource, status, stored, now_ms)
+
+
+def with_runs(resource: model.Resource, status: dict[str, Any], stored: Stored, now_ms: int) -> dict[str, Any]:
+    """Return the status with the times and results of the scheduler's runs."""
+    if stored.health is not None:
+        health = [run_health.condition(stored.health)]
+        updated, *others = conditions.merge(status["conditions"], health, resource.generation, now_ms)
+        status = status | {"conditions": [*others, updated]}
     times = zip(SCHEDULE_FIELDS, times_of(stored), strict=True)
-    return {k: v for k, v in status.items() if k not in SCHEDULE_FIELDS} | {k: v for k, v in times if v}
+    return {k: v for k, v in status.items() if k not in SCHEDULE_FIELDS} | {k: v for k, v in times if v != ""}
 
 
 def _shape(resource: model.Resource) -> dict[str, Any]:

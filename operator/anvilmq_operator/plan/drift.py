@@ -39,8 +39,8 @@ def _mismatches(desired: Any, live: Any, is_quantity: bool = False) -> bool:
         return not isinstance(live, Mapping) or any(
             _mismatches(value, live.get(key), is_quantity or key in ("requests", "limits", "sizeLimit"))
             for key, value in desired.items()
-            # The API server omits empty maps and lists, so treat them as absent.
-            if value not in ({}, []) or live.get(key)
+            # The API server omits empty maps, lists and strings, so treat them as absent.
+            if value not in ({}, [], "") or live.get(key)
         )
     if isinstance(desired, list):
         return not isinstance(live, list) or _list_mismatches(desired, live)

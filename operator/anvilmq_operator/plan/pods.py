@@ -74,7 +74,10 @@ def termination_reason(pod: Live | None) -> tuple[Reason | None, str]:
 
     The reason is None if the broker may recover without user action.
     """
-    for container in ((pod or {}).get("status") or {}).get("containerStatuses") or ():
+    if pod is None or pod_is_ready(pod):
+        # A container keeps its last termination message after it recovers.
+        return None, ""
+    for container in (pod.get("status") or {}).get("containerStatuses") or ():
         for state in (container.get("state") or {}, container.get("lastState") or {}):
             text = (state.get("terminated") or {}).get("message", "")
             report = _parse(text)

@@ -76,6 +76,14 @@ def needs_cancellation(resource: model.Resource) -> bool:
     return not resource.retains and not is_finished(resource)
 
 
+def is_kept_in_git(resource: model.Resource) -> bool:
+    """Return whether Argo CD would recreate the FlowRun after its deletion. Self-healing ignores hooks."""
+    if resource.annotations.keys() & {"argocd.argoproj.io/hook", "helm.sh/hook"}:
+        return False
+    # With label tracking, only the field manager distinguishes Argo CD from other tools that set the same label.
+    return "argocd.argoproj.io/tracking-id" in resource.annotations or "argocd-controller" in resource.managers
+
+
 def submitting(resource: model.Resource, template_hash: str, now_ms: int) -> dict[str, Any]:
     """Build the status to write before submission. After a crash, it shows that a flow may exist."""
     status = _open(resource, Reason.PENDING, "the flow is being started", now_ms)

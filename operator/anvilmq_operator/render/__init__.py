@@ -21,7 +21,7 @@ def objects(
         t.admin(names, tokens),
         t.binding(names, broker, tokens, ca),
         network.service(names, broker),
-        network.headless(names),
+        network.headless(names, broker),
     ]
     if broker.spec.network_policy.enabled:
         manifests.append(network.policy(names, broker))

@@ -20,18 +20,15 @@ def account(names: n.Names) -> dict[str, Any]:
 
 def service(names: n.Names, broker: EffectiveBroker) -> dict[str, Any]:
     """Render the client Service. Clients reconnect faster through a ClusterIP than through a headless Service."""
-    port: dict[str, Any] = {"name": "grpc", "port": n.GRPC_PORT, "protocol": "TCP", "targetPort": "grpc"}
-    if not broker.spec.tls.enabled:
-        port["appProtocol"] = "kubernetes.io/h2c"
     return {
         "apiVersion": "v1",
         "kind": "Service",
         "metadata": names.metadata(n.NAME, annotations=dict(broker.spec.service.annotations)),
-        "spec": {"type": "ClusterIP", "selector": dict(n.SELECTOR), "ports": [port]},
+        "spec": {"type": "ClusterIP", "selector": dict(n.SELECTOR), "ports": [_grpc_port(broker)]},
     }
 
 
-def headless(names: n.Names) -> dict[str, Any]:
+def headless(names: n.Names, broker: EffectiveBroker) -> dict[str, Any]:
     """Render the StatefulSet's headless Service, which also exposes metrics and health checks."""
     return {
         "apiVersion": "v1",
@@ -42,11 +39,17 @@ def headless(names: n.Names) -> dict[str, Any]:
             "publishNotReadyAddresses": True,
             "selector": dict(n.SELECTOR),
             "ports": [
-                {"name": "grpc", "port": n.GRPC_PORT, "protocol": "TCP", "targetPort": "grpc"},
+                _grpc_port(broker),
                 {"name": "http", "port": n.HTTP_PORT, "protocol": "TCP", "targetPort": "http"},
             ],
         },
     }
+
+
+def _grpc_port(broker: EffectiveBroker) -> dict[str, Any]:
+    # Without appProtocol, a service mesh infers plaintext HTTP/2 from the port's name.
+    protocol = "tls" if broker.spec.tls.enabled else "kubernetes.io/h2c"
+    return {"name": "grpc", "port": n.GRPC_PORT, "protocol": "TCP", "targetPort": "grpc", "appProtocol": protocol}
 
 
 def policy(names: n.Names, broker: EffectiveBroker) -> dict[str, Any]:

@@ -10,7 +10,7 @@ from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.render import backup
 from anvilmq_operator.render import names as n
 
-USER: Final = 65532
+_DEFAULT_IDS: Final = dict.fromkeys(("runAsUser", "runAsGroup", "fsGroup"), 65532)
 DRAIN_MARGIN_S: Final = 15
 """Part of the termination grace period that is reserved for the preStop hook and for cleanup after draining."""
 _ADMIN_PATH: Final = "/etc/anvilmq/admin"
@@ -84,9 +84,7 @@ def _pod(broker: EffectiveBroker, names: n.Names) -> dict[str, Any]:
         "terminationGracePeriodSeconds": broker.grace_s,
         "securityContext": {
             "runAsNonRoot": True,
-            "runAsUser": USER,
-            "runAsGroup": USER,
-            "fsGroup": USER,
+            **(_DEFAULT_IDS if broker.pod.security_context is None else broker.pod.security_context),
             "fsGroupChangePolicy": "OnRootMismatch",
             "seccompProfile": {"type": "RuntimeDefault"},
         },

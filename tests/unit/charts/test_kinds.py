@@ -96,3 +96,8 @@ def test_every_kind_is_namespaced_has_a_status_and_belongs_to_the_category(kind:
     # kopf stores only finalizer progress, and only FlowRuns have a finalizer.
     assert ("kopf" in status) == (kind == "flowruns")
     assert status["conditions"]["x-kubernetes-list-map-keys"] == ["type"]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_argo_cd_never_prunes_or_deletes_a_crd(kind: str) -> None:
+    assert KINDS[kind]["metadata"]["annotations"]["argocd.argoproj.io/sync-options"] == "Prune=false,Delete=false"

@@ -212,6 +212,12 @@ class FakeApi:
 
     def _list(self, kind: str, namespace: str, params: Mapping[str, str]) -> Response:
         result = [item for (k, ns, _), item in sorted(self.objects.items()) if k == kind and namespace in ("", ns)]
+        if kind == "Event":
+            result = [
+                item
+                for item in result
+                if f"involvedObject.uid={item['involvedObject']['uid']}" in params["fieldSelector"].split(",")
+            ]
         start, limit = int(params.get("continue", "0")), int(params.get("limit", "500"))
         more = str(start + limit) if start + limit < len(result) else ""
         meta = {"continue": more, "resourceVersion": str(next(self._numbers))}

@@ -51,3 +51,15 @@ async def test_status_shows_the_last_backup_even_while_the_broker_does_not_respo
         harness.link.failures["GetStorageInfo"] = failures
         await harness.work(broker_key(NAMESPACE))
         assert harness.status("Broker", "default")["backup"] == success
+
+
+async def test_invalid_schedule_is_reported_without_restarting_the_broker(harness):
+    await harness.broker_ready()
+    for schedule, reason in (("61 * * * *", "InvalidSchedule"), ("1 * * * *", "OK")):
+        harness.api.forget()
+        spec = {"backup": {"claimName": "anvilmq-backups", "schedule": schedule}}
+        harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": spec})
+        await harness.converge("Broker", "default")
+        assert harness.reason("Broker", "default", "Stalled") == reason
+        assert harness.reason("Broker", "default") == "Available"
+        assert ("PATCH StatefulSet/anvilmq" in harness.api.writes()) == (reason == "OK")

@@ -92,3 +92,9 @@ def test_quantities_are_parsed(text: str, number: float) -> None:
 def test_invalid_quantity_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="quantity"):
         drift.quantity(text)
+
+
+def test_empty_string_that_the_api_server_omits_is_not_drift() -> None:
+    desired = {"env": [{"name": "A", "value": ""}]}
+    assert not drift.differs(desired, {"env": [{"name": "A"}]})
+    assert drift.differs(desired, {"env": [{"name": "A", "value": "1"}]})

@@ -516,3 +516,31 @@ def _upserted(request: Any) -> Any:
     scheduler.CopyFrom(request.scheduler)
     scheduler.next_tick_at_ms = 1_800_000_100_000
     return scheduler_service_pb2.UpsertSchedulerResponse(scheduler=scheduler)
+
+
+async def test_running_flow_reports_an_outage_once_and_recovers(flows: Harness) -> None:
+    await started(flows)
+    for is_down, reason in ((False, "Running"), (True, "BrokerNotReady"), (False, "Running")):
+        flows.link.is_down = is_down
+        flows.api.forget()
+        for _ in range(2):
+            await poll(flows, make_flow(types_pb2.JOB_STATE_WAITING_CHILDREN))
+        assert flows.conditions("FlowRun", "run-1")["Succeeded"] == f"Unknown/{reason}"
+        assert flows.api.writes() == ["PATCH FlowRun/run-1/status"]
+
+
+@pytest.mark.parametrize(
+    ("metadata", "kept"),
+    [
+        ({"annotations": {"argocd.argoproj.io/tracking-id": "shop"}}, True),
+        ({"managedFields": [{"manager": "argocd-controller"}]}, True),
+        ({"annotations": {"argocd.argoproj.io/tracking-id": "shop", "argocd.argoproj.io/hook": "PostSync"}}, False),
+        ({"labels": {"app.kubernetes.io/instance": "shop"}}, False),
+    ],
+)
+async def test_ttl_does_not_delete_a_run_that_argo_cd_would_recreate(flows: Harness, metadata, kept) -> None:
+    await started(flows, ttlSecondsAfterFinished=5)
+    flows.api.get("FlowRun", "run-1")["metadata"] |= metadata
+    await poll(flows, make_flow(types_pb2.JOB_STATE_COMPLETED))
+    assert (("FlowRun", "shop", "run-1") in flows.api.objects) == kept
+    assert ("TTLIgnored" in flows.api.events()) == kept

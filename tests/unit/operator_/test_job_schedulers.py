@@ -132,7 +132,7 @@ async def test_rejected_schedule_stalls_and_is_not_resent(harness: Harness) -> N
         "Suspended": "False/Active",
     }
     (stalled,) = [c for c in harness.status("JobScheduler", "nightly")["conditions"] if c["type"] == "Stalled"]
-    assert "schedule.cron" in stalled["message"]
+    assert stalled["message"].startswith("spec.schedule: ")
     assert harness.api.events() == ["Invalid"]
     harness.link.calls.clear()
     await harness.converge("JobScheduler", "nightly")

@@ -109,3 +109,10 @@ def test_invalid_token_file_is_rebuilt_from_the_published_tokens() -> None:
     actual = t.decide(broken, binding, "", t.NewTokens("a", "b"))
     assert (actual.admin, actual.binding, actual.is_rotating) == ("old-admin", "old-binding", False)
     assert {item["name"] for item in yaml.safe_load(actual.file)} == {"admin", "binding"}
+
+
+@pytest.mark.parametrize("ids", [{}, {"runAsUser": 1234, "fsGroup": 5678}])
+def test_security_context_replaces_the_default_ids(ids):
+    context = rendered({"podTemplate": {"securityContext": ids}})[-1]["spec"]["template"]["spec"]["securityContext"]
+    assert {name: context[name] for name in context.keys() & {"runAsUser", "runAsGroup", "fsGroup"}} == ids
+    assert context["runAsNonRoot"]

@@ -5,6 +5,8 @@ kind: CustomResourceDefinition
 metadata:
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    argocd.argoproj.io/sync-wave: "-2"
   name: flowruns.anvilmq.io
 spec:
   group: anvilmq.io
@@ -76,7 +78,7 @@ spec:
                 format: int64
                 description: >-
                   Number of seconds to keep this FlowRun after it finishes. Use 0 to delete it immediately. If unset, it
-                  is kept indefinitely.
+                  is kept indefinitely. It is ignored if Argo CD manages the FlowRun, unless the FlowRun is a hook.
                 minimum: 0
                 maximum: 315360000
               deletionPolicy:

@@ -5,6 +5,8 @@ kind: CustomResourceDefinition
 metadata:
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    argocd.argoproj.io/sync-wave: "-2"
   name: flowtemplates.anvilmq.io
 spec:
   group: anvilmq.io

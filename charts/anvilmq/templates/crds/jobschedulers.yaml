@@ -5,6 +5,8 @@ kind: CustomResourceDefinition
 metadata:
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    argocd.argoproj.io/sync-wave: "-2"
   name: jobschedulers.anvilmq.io
 spec:
   group: anvilmq.io
@@ -52,9 +54,25 @@ spec:
       type: string
       jsonPath: .status.conditions[?(@.type=="Ready")].status
       description: Whether the broker has stored the current generation.
+    - name: Health
+      type: string
+      jsonPath: .status.conditions[?(@.type=="RunsHealthy")].reason
+      description: Result of the last run, or NoWorker if a run is waiting for a worker.
+    - name: Failures
+      type: integer
+      jsonPath: .status.consecutiveFailures
+      description: Number of failed runs since the last success.
+    - name: Succeeded
+      type: date
+      jsonPath: .status.lastSuccessfulTime
+      description: Time of the last successful run.
     - name: Age
       type: date
       jsonPath: .metadata.creationTimestamp
+    - name: Description
+      type: string
+      jsonPath: .status.description
+      description: The schedule in words.
     schema:
       openAPIV3Schema:
         type: object
@@ -392,9 +410,35 @@ spec:
                 type: string
                 description: ID of the most recently created flow.
                 maxLength: 128
+              lastResult:
+                type: string
+                description: Result of the run that finished most recently.
+                enum: [Succeeded, Failed, Cancelled]
+              lastSuccessfulTime:
+                type: string
+                format: date-time
+                description: Time when a run last completed successfully.
+                maxLength: 64
+              consecutiveFailures:
+                type: integer
+                format: int64
+                description: Number of failed runs since the last success.
+                minimum: 0
+                maximum: 9007199254740991
+              description:
+                type: string
+                description: The applied schedule in words.
+                maxLength: 1024
+              warnings:
+                type: array
+                description: Ways in which the schedule may not do what its author expects.
+                maxItems: 16
+                items:
+                  type: string
+                  maxLength: 1024
               conditions:
                 type: array
-                description: The Ready, Reconciling, Stalled and Suspended conditions of the resource.
+                description: The Ready, Reconciling, Stalled, Suspended and RunsHealthy conditions of the resource.
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]

@@ -10,8 +10,9 @@ from typing import Any, Generic, TypeVar
 import msgspec
 
 from anvilmq.cli.exits import UsageError
-from anvilmq.cli.input import field_paths, files, yaml_loader
+from anvilmq.cli.input import files, yaml_loader
 from anvilmq.cli.output.terminal import Terminal
+from anvilmq.manifests import field_paths
 from anvilmq.manifests.specs import ManifestError
 
 T = TypeVar("T")

@@ -21,9 +21,9 @@ from anvilmq import errors
 from anvilmq._transport import retry
 from anvilmq.cli import exits
 from anvilmq.cli.input import job_specs
-from anvilmq.cli.input.field_paths import camel_case
 from anvilmq.cli.input.json_lines import MAX_LINE_BYTES, Line, Source
 from anvilmq.cli.operations.retrying import RETRY_BUDGET_S, Retrier
+from anvilmq.manifests.field_paths import camel_case
 from anvilmq_proto.v1 import job_service_pb2 as jobs
 from anvilmq_proto.v1.types_pb2 import JobSpec
 

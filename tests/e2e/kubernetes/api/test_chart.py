@@ -36,7 +36,7 @@ RULES: Final = {
     ("", "persistentvolumeclaims/data-anvilmq-0"): "delete",
     ("", "pods"): "delete get",
     ("", "namespaces"): "get",
-    ("", "events"): "create patch",
+    ("", "events"): "create list patch",
 }
 """The complete list of the operator's permissions."""
 PLURALS: Final = ("brokers", "flowruns", "flowtemplates", "jobschedulers", "queues")
@@ -143,3 +143,9 @@ def test_operator_runs_as_a_single_restricted_pod(values: Path, kubectl: Kubectl
 def test_unknown_value_is_rejected_by_name() -> None:
     with pytest.raises(CommandError, match="'replicas' not allowed"):
         chart.render("--set=replicas=2")
+
+
+def test_empty_security_context_leaves_the_ids_to_the_cluster() -> None:
+    assert "runAsUser: 65532" in chart.render()
+    assert "runAsUser: 65532" not in chart.render("--set-json=podTemplate.securityContext={}")
+    assert "runAsUser: 1000680000" in chart.render('--set-json=podTemplate.securityContext={"runAsUser":1000680000}')

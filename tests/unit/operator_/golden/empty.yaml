@@ -129,6 +129,7 @@ spec:
     port: 50051
     protocol: TCP
     targetPort: grpc
+    appProtocol: kubernetes.io/h2c
   - name: http
     port: 9090
     protocol: TCP
@@ -265,6 +266,10 @@ spec:
         - name: admin
           mountPath: /etc/anvilmq/admin
           readOnly: true
+        resources:
+          requests:
+            cpu: 100m
+            memory: 128Mi
       volumes:
       - name: tmp
         emptyDir:

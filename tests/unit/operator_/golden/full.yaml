@@ -100,6 +100,7 @@ spec:
     port: 50051
     protocol: TCP
     targetPort: grpc
+    appProtocol: tls
 ---
 apiVersion: v1
 kind: Service
@@ -131,6 +132,7 @@ spec:
     port: 50051
     protocol: TCP
     targetPort: grpc
+    appProtocol: tls
   - name: http
     port: 9090
     protocol: TCP

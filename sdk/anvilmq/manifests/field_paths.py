@@ -3,7 +3,8 @@
 import re
 from typing import Any, Final
 
-from anvilmq.cli.input import validation
+import msgspec
+
 from anvilmq.manifests import convert, specs
 
 _PATH: Final = re.compile(r"(?:^|(?<=; ))(?:scheduler\.|template\.|(?=root\b|config\.|parameters\[))([^\s:]+)(?=: )")
@@ -36,7 +37,7 @@ def _translate_path(path: str, document: dict[str, Any]) -> str:
         spec = document["spec"] if is_manifest else document
         job = spec.get("jobTemplate") or {}
         if node_path := re.match(r"root(\.children\[\d+\])*", path):
-            index = convert.node_index(validation.decode(spec["nodes"], list[specs.Node]), path) or 0
+            index = convert.node_index(msgspec.convert(spec["nodes"], list[specs.Node]), path) or 0
             path = f"nodes[{index}]{path[node_path.end() :].replace('.key', '.name')}"
             job = spec["nodes"][index]["job"]
         for pattern, replacement in _RENAMES:

@@ -1,0 +1,68 @@
+"""The reconciliation steps that apply only to JobSchedulers."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from anvilmq import errors
+from anvilmq_operator import conditions, definitions, model
+from anvilmq_operator.controllers.context import Context
+from anvilmq_operator.plan import definition as plan
+from anvilmq_operator.reasons import Condition, Reason
+from anvilmq_proto.v1 import scheduler_service_pb2 as pb
+
+MAX_WARNINGS: Final = 16
+
+
+async def complete_status(ctx: Context, resource: model.Resource, status: dict[str, Any]) -> dict[str, Any]:
+    """Describe an applied schedule, or deal with the previous version of one that was not applied."""
+    if conditions.is_true(status, Condition.READY):
+        return await _describe(ctx, resource, status)
+    unreachable = conditions.reason_of(status, Condition.READY) in (Reason.BROKER_NOT_READY, Reason.BROKER_DENIED)
+    return status if unreachable or "appliedHash" not in status else await _sync_previous(ctx, resource, status)
+
+
+async def _describe(ctx: Context, resource: model.Resource, status: dict[str, Any]) -> dict[str, Any]:
+    # Warnings are refreshed because those about daylight saving time expire.
+    is_current = plan.is_applied(resource) and "description" in status and "warnings" not in status
+    if is_current or "description" in ctx.statuses.undeclared(resource.key.kind):
+        return status
+    schedule = definitions.scheduler_request(resource, ctx.settings.manager).scheduler.spec.schedule
+    status = {name: value for name, value in status.items() if name not in ("description", "warnings")}
+    try:
+        preview = await ctx.preview(resource.key.namespace, schedule)
+    except errors.AnvilError as error:
+        ctx.log.info("broker_silent", namespace=resource.key.namespace, error=str(error))
+        return status
+    status["description"] = preview.description[: conditions.MAX_MESSAGE]
+    if preview.warnings:
+        status["warnings"] = [warning[: conditions.MAX_MESSAGE] for warning in preview.warnings[:MAX_WARNINGS]]
+    return status
+
+
+async def _sync_previous(ctx: Context, resource: model.Resource, status: dict[str, Any]) -> dict[str, Any]:
+    """Apply spec.suspend to the generation that the broker still has, and mention that generation in the status."""
+    namespace, suspend = resource.key.namespace, bool(resource.spec.get("suspend"))
+    get = pb.GetSchedulerRequest(name=resource.key.name)
+    try:
+        stored = (await ctx.brokers.call(namespace, "GetScheduler", lambda admin: admin.get_scheduler(get))).scheduler
+        if stored.owner.uid != resource.uid or stored.owner.generation >= resource.generation:
+            return status
+        if stored.spec.suspended != suspend:
+            stored.spec.suspended = suspend
+            upsert = pb.UpsertSchedulerRequest(scheduler=stored)
+            response = await ctx.brokers.call(
+                namespace, "UpsertScheduler", lambda admin: admin.upsert_scheduler(upsert)
+            )
+            stored = response.scheduler
+    except (errors.NotFound, errors.InvalidArgument):
+        # The previous generation is gone or has become invalid too, so it cannot create runs.
+        return status
+    note = f" (generation {stored.owner.generation} is {'suspended' if suspend else 'still running'})"
+    annotated = [
+        item | {"message": item["message"] + note}
+        if item["type"] in (Condition.READY, Condition.STALLED) and item["message"]
+        else item
+        for item in status["conditions"]
+    ]
+    return plan.with_runs(resource, status | {"conditions": annotated}, plan.stored_of(stored), ctx.clock.wall_ms())

@@ -1,0 +1,42 @@
+"""Reports the results of a JobScheduler's runs. They never affect Ready, so a failed job cannot block a deployment."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from anvilmq_operator import conditions
+from anvilmq_operator.conditions import DesiredCondition
+from anvilmq_operator.reasons import Condition, Reason, Status
+from anvilmq_proto.v1 import types_pb2
+
+FIELDS: Final = ("lastResult", "lastSuccessfulTime", "consecutiveFailures")
+_RESULTS: Final = {
+    types_pb2.JOB_STATE_COMPLETED: "Succeeded",
+    types_pb2.JOB_STATE_FAILED: "Failed",
+    types_pb2.JOB_STATE_CANCELLED: "Cancelled",
+}
+
+
+def values(health: types_pb2.RunHealth | None) -> tuple[Any, ...]:
+    """Return the status values for FIELDS, with empty strings for unset fields."""
+    if health is None:
+        return ("",) * len(FIELDS)
+    succeeded = conditions.rfc3339(health.last_success_at_ms) if health.last_success_at_ms else ""
+    return _RESULTS.get(health.last_result, ""), succeeded, health.consecutive_failures
+
+
+def condition(health: types_pb2.RunHealth) -> DesiredCondition:
+    """Build the RunsHealthy condition."""
+    detail = f": {health.last_message}" if health.last_message else ""
+    if health.unserved_queue:
+        message = f"no worker serves queue {health.unserved_queue}; start one or correct the queue name"
+        outcome = Status.FALSE, Reason.NO_WORKER, message
+    elif health.last_result == types_pb2.JOB_STATE_FAILED:
+        outcome = Status.FALSE, Reason.RUN_FAILED, f"the last run failed{detail}"
+    elif health.last_result == types_pb2.JOB_STATE_CANCELLED:
+        outcome = Status.FALSE, Reason.RUN_CANCELLED, f"the last run was cancelled{detail}"
+    elif health.last_result == types_pb2.JOB_STATE_COMPLETED:
+        outcome = Status.TRUE, Reason.RUN_SUCCEEDED, "the last run succeeded"
+    else:
+        outcome = Status.UNKNOWN, Reason.NO_RESULT, "no run has finished yet"
+    return DesiredCondition(Condition.RUNS_HEALTHY, *outcome)

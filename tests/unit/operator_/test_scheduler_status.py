@@ -1,0 +1,87 @@
+"""A JobScheduler's status reflects what the broker is actually running."""
+
+import pytest
+
+from anvilmq.admin import Admin
+from anvilmq_operator import conditions
+from anvilmq_operator.clients.statuses import RETRY_MS
+from anvilmq_proto.v1 import scheduler_service_pb2, system_service_pb2, types_pb2
+from tests.unit.operator_.harness import make_scheduler
+
+NIGHTLY = ("JobScheduler", "nightly")
+
+
+@pytest.fixture(autouse=True)
+async def ready(harness):
+    await harness.broker_ready()
+
+
+async def apply(harness, **spec):
+    harness.api.put("JobScheduler", make_scheduler(**spec))
+    await harness.converge(*NIGHTLY)
+    return harness.status(*NIGHTLY)
+
+
+async def resync(harness):
+    harness.api.forget()
+    await harness.reconciler.resync.sync_namespace("shop")
+    await harness.settle(within_s=2)
+    return harness.status(*NIGHTLY)
+
+
+async def assert_resync_is_idle(harness):
+    await resync(harness)
+    assert [call for call in harness.api.calls if call.kind == "JobScheduler"] == []
+
+
+@pytest.mark.parametrize(("schedule", "reason"), [("0 3 * * *", "Applied"), ("0 24 * * *", "InvalidSchedule")])
+async def test_run_without_a_worker_is_reported_even_after_an_invalid_edit(harness, schedule, reason):
+    await apply(harness)
+    await apply(harness, schedule=schedule)
+    await Admin(harness.link._loopback).trigger_scheduler(scheduler_service_pb2.TriggerSchedulerRequest(name="nightly"))
+    assert "queue reports" in conditions.find(await resync(harness), "RunsHealthy")["message"]
+    await assert_resync_is_idle(harness)
+    assert harness.reason(*NIGHTLY) == reason
+    assert harness.api.events().count("NoWorker") == 1
+
+
+async def test_failures_and_recovery_each_post_one_event(harness):
+    await apply(harness)
+    listing = system_service_pb2.ListDefinitionsResponse(definitions=await harness.definitions())
+    harness.link.responses["ListDefinitions"] = listing
+    health = listing.definitions[0].health
+    for failures in (1, 2):
+        health.CopyFrom(types_pb2.RunHealth(last_result="JOB_STATE_FAILED", consecutive_failures=failures))
+        status = await resync(harness)
+        assert (status["lastResult"], status["consecutiveFailures"]) == ("Failed", failures)
+        assert harness.conditions(*NIGHTLY)["Ready"] == "True/Applied"
+    health.CopyFrom(types_pb2.RunHealth(last_result="JOB_STATE_COMPLETED", last_success_at_ms=86_400_000))
+    assert (await resync(harness))["lastSuccessfulTime"] == "1970-01-02T00:00:00Z"
+    assert harness.api.events() == ["Applied", "RunFailed", "RunSucceeded"]
+
+
+async def test_description_and_warnings_follow_edits(harness):
+    assert "90" in (await apply(harness, schedule="*/90 * * * *"))["warnings"][0]
+    assert "ScheduleWarning" in harness.api.events()
+    status = await apply(harness, schedule="@every 5m")
+    assert (status["description"], status.get("warnings")) == ("Every 5 minutes", None)
+
+
+async def test_suspension_applies_while_the_spec_is_invalid(harness):
+    await apply(harness)
+    for suspend, state in ((False, "still running"), (True, "suspended"), (False, "still running")):
+        status = await apply(harness, schedule="0 24 * * *", suspend=suspend)
+        stored = await harness.scheduler("nightly")
+        assert (stored.spec.suspended, stored.spec.schedule.cron) == (suspend, "30 2 * * *")
+        assert conditions.find(status, "Stalled")["message"].endswith(f"(generation 1 is {state})")
+
+
+@pytest.mark.parametrize("prunes", [True, False])
+async def test_fields_that_the_crd_lacks_are_skipped_until_it_is_upgraded(harness, prunes):
+    harness.api.undeclared, harness.api.prunes = {"description", "consecutiveFailures"}, prunes
+    assert "description" not in await apply(harness)
+    assert harness.reason(*NIGHTLY) == "Applied"
+    await assert_resync_is_idle(harness)
+    harness.api.undeclared.clear()
+    harness.clock.advance(RETRY_MS)
+    assert {"description", "consecutiveFailures"} <= (await resync(harness)).keys()
