@@ -300,6 +300,7 @@ def test_scheduler_message_includes_all_stored_fields() -> None:
         problem_message="full",
     )
     assert scheduler_message(stored) == pb.Scheduler(
+        health=types_pb2.RunHealth(),
         name="nightly",
         spec=pb.SchedulerSpec(
             schedule=pb.Schedule(cron="@daily", time_zone="Europe/Berlin", limit=9),
@@ -463,6 +464,7 @@ async def test_list_definitions_filters_and_paginates(harness) -> None:
     first, second = (item for page in await harness.pages("ListDefinitions", **filters) for item in page.definitions)
 
     assert first == system_service_pb2.Definition(
+        health=types_pb2.RunHealth(unserved_queue="q"),
         type="DEFINITION_TYPE_SCHEDULER",
         name="nightly",
         owner=OWNER_MESSAGE,
