@@ -55,6 +55,8 @@ nav:
   - Operations:
       - howto/install-on-kubernetes.md
       - howto/argocd.md
+      - howto/restricted-clusters.md
+      - howto/migrate-cronjobs.md
       - howto/run-the-broker.md
       - howto/choose-a-store.md
       - howto/back-up-and-restore.md

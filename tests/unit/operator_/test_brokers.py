@@ -80,7 +80,7 @@ async def test_ready_broker_reports_its_version_and_endpoint(harness: Harness) -
 
 async def test_terminating_namespace_is_not_counted_as_a_failure(harness: Harness) -> None:
     harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": {}})
-    harness.api.fail(403, cause="NamespaceTerminating", kind="Service", name="anvilmq")
+    harness.api.fail(403, cause="NamespaceTerminating", kind="Service", name="anvilmq", times=10)
     with capture_logs() as lines:
         await harness.converge("Broker", "default")
     assert harness.ctx.telemetry.reconcile_errors.labels("Broker")._value.get() == 0
@@ -317,7 +317,8 @@ async def test_failed_call_does_not_make_a_ready_broker_unready(harness: Harness
     harness.link.is_down = True
     harness.api.forget()
     await harness.converge("Broker", "default")
-    assert harness.api.writes() == []
+    assert harness.conditions("Broker", "default")["Ready"] == "True/Available"
+    assert "cannot reach" in message(harness, "Ready")
 
 
 # -------------------------------------------------------------------------------------------- the volume

@@ -343,13 +343,13 @@ async def test_missing_flow_is_reported_and_not_resubmitted(flows: Harness) -> N
     assert "RunFlowTemplate" not in flows.link.calls
 
 
-async def test_run_stays_running_during_a_broker_outage(flows: Harness) -> None:
+async def test_run_stays_unfinished_during_a_broker_outage(flows: Harness) -> None:
     await started(flows)
     flows.link.is_down = True
     flows.clock.advance(31_000)
     await flows.reconciler.poller.poll()
     await flows.settle()
-    assert flows.conditions("FlowRun", "run-1")["Succeeded"] == "Unknown/Running"
+    assert flows.conditions("FlowRun", "run-1")["Succeeded"] == "Unknown/BrokerNotReady"
 
 
 async def test_polling_survives_an_api_error_during_endpoint_lookup(flows: Harness) -> None:
@@ -357,7 +357,7 @@ async def test_polling_survives_an_api_error_during_endpoint_lookup(flows: Harne
     await flows.ctx.brokers.forget("shop")
     flows.api.fail(503, kind="Secret", method="GET")
     await poll(flows, make_flow(types_pb2.JOB_STATE_COMPLETED, done=3))
-    assert flows.reason("FlowRun", "run-1", "Succeeded") == "Running"
+    assert flows.reason("FlowRun", "run-1", "Succeeded") == "BrokerNotReady"
     await poll(flows, make_flow(types_pb2.JOB_STATE_COMPLETED, done=3))
     assert flows.reason("FlowRun", "run-1", "Succeeded") == "Succeeded"
 

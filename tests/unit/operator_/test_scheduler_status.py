@@ -63,7 +63,7 @@ async def test_failures_and_recovery_each_post_one_event(harness):
 async def test_description_and_warnings_follow_edits(harness):
     assert "90" in (await apply(harness, schedule="*/90 * * * *"))["warnings"][0]
     assert "ScheduleWarning" in harness.api.events()
-    status = await apply(harness, schedule="@every 5m")
+    status = await apply(harness, schedule="*/5 * * * *")
     assert (status["description"], status.get("warnings")) == ("Every 5 minutes", None)
 
 

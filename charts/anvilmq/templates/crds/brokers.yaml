@@ -56,6 +56,14 @@ spec:
         x-kubernetes-validations:
         - rule: self.metadata.name == 'default'
           message: only one Broker is allowed per namespace; set metadata.name to default
+        # The status has no capacity until the claim is bound. Until then, the operator can replace the claim.
+        - rule: >-
+            !has(self.spec.storage) || !has(oldSelf.spec.storage) ||
+            (has(oldSelf.status) && has(oldSelf.status.storage) && !has(oldSelf.status.storage.capacity)) ||
+            (has(self.spec.storage.storageClassName) ? self.spec.storage.storageClassName : '') ==
+            (has(oldSelf.spec.storage.storageClassName) ? oldSelf.spec.storage.storageClassName : '')
+          fieldPath: .spec.storage
+          message: storageClassName cannot be changed; restore its previous value
         properties:
           spec:
             type: object
@@ -110,10 +118,6 @@ spec:
                     !has(oldSelf.size) || !has(self.size) || quantity(self.size).compareTo(quantity(oldSelf.size)) >= 0
                   message: a volume cannot shrink; set size to at least its previous value
                 - rule: >-
-                    (has(self.storageClassName) ? self.storageClassName : '') ==
-                    (has(oldSelf.storageClassName) ? oldSelf.storageClassName : '')
-                  message: storageClassName cannot be changed; restore its previous value
-                - rule: >-
                     (has(self.accessMode) ? self.accessMode : '') ==
                     (has(oldSelf.accessMode) ? oldSelf.accessMode : '')
                   message: accessMode cannot be changed; restore its previous value
@@ -128,7 +132,8 @@ spec:
                   storageClassName:
                     type: string
                     description: >-
-                      StorageClass of the volume. Immutable. Defaults to brokerDefaults in the Helm chart, or else to
+                      StorageClass of the volume. It can be changed only while the status shows an unbound claim.
+                      Defaults to brokerDefaults in the Helm chart, or else to
                       the cluster's default class.
                     minLength: 1
                     maxLength: 253
