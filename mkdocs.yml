@@ -61,6 +61,8 @@ nav:
       - howto/choose-a-store.md
       - howto/back-up-and-restore.md
       - howto/disk-space.md
+      - howto/monitoring.md
+      - howto/scale-workers.md
       - howto/secure-the-broker.md
       - howto/troubleshooting.md
   - Concepts:

@@ -80,6 +80,34 @@ podTemplate:
   # User and group IDs. Set this to {} to let the cluster assign them, as OpenShift requires.
   # securityContext: {runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532}
 
+# Prometheus and Grafana integration. PodMonitors and alerts require the Prometheus Operator's CRDs.
+monitoring:
+  # Additional labels for these objects. By default, kube-prometheus-stack selects {release: ITS_RELEASE_NAME}.
+  labels: {}
+  podMonitors:
+    # Scrape the operator and the brokers in all watched namespaces.
+    enabled: false
+    # Time between scrapes.
+    interval: 30s
+  alerts:
+    # Create a PrometheusRule.
+    enabled: false
+    # Alert when a queue has had ready jobs but no worker for this long.
+    noWorkerSeconds: 300
+    # Alert when a ready job has waited for this long.
+    backlogAgeSeconds: 900
+    # Alert when this many consecutive runs of a scheduler have failed.
+    scheduleFailures: 1
+    # Alert when less than this percentage of a broker's volume is free.
+    diskFreePercent: 15
+    # Alert when backups are scheduled and the latest one is older than this. The default is 26 hours.
+    backupAgeSeconds: 93600
+  dashboard:
+    # Create a ConfigMap for Grafana's dashboard sidecar.
+    enabled: false
+    # Namespace of the ConfigMap. Defaults to the release namespace.
+    namespace: ""
+
 # CustomResourceDefinitions.
 crds:
   # Install and upgrade the CRDs with the release. They are kept on uninstall, because deleting them would delete all

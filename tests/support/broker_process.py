@@ -34,6 +34,7 @@ class BrokerProcess:
     def __init__(self, folder: Path, *, gateways: int = 1, settings: dict[str, str] | None = None) -> None:
         grpc_port, self._http_port = free_ports(2)
         self.url = f"127.0.0.1:{grpc_port}"
+        self.http_address = f"127.0.0.1:{self._http_port}"
         self.log = folder / "broker.log"
         self.folder = folder
         self.python = sys.executable
@@ -41,7 +42,7 @@ class BrokerProcess:
             "ANVILMQ_STORE": "libsql",
             "ANVILMQ_DATA_DIR": str(folder / "data"),
             "ANVILMQ_GRPC_ADDRESS": self.url,
-            "ANVILMQ_HTTP_ADDRESS": f"127.0.0.1:{self._http_port}",
+            "ANVILMQ_HTTP_ADDRESS": self.http_address,
             "ANVILMQ_AUTH": "none",
             "ANVILMQ_GATEWAYS": str(gateways),
             **(settings or {}),
@@ -109,7 +110,7 @@ class BrokerProcess:
 
     def get(self, path: str) -> str:
         """Fetch an HTTP path and return the body. Raises URLError on failure."""
-        with urllib.request.urlopen(f"http://127.0.0.1:{self._http_port}{path}", timeout=5) as response:
+        with urllib.request.urlopen(f"http://{self.http_address}{path}", timeout=5) as response:
             return str(response.read().decode())
 
     @property

@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from anvilmq_broker.app import control
+from anvilmq_broker.domain.messages.demand import Demand
 from anvilmq_broker.metrics import Snapshot
 
 _LINE_BYTES: Final = 64 << 20
@@ -100,13 +101,23 @@ class Child:
 
     async def fetch_metrics(self, timeout_s: float) -> Snapshot | None:
         """Return the child's metrics, or None if it does not respond in time."""
-        number = next(self._numbers)
+        pong = await self._request(control.Ping(next(self._numbers), metrics=True), timeout_s)
+        return pong.metrics if pong else None
+
+    async def fetch_demand(self, queue: str, timeout_s: float) -> Demand | None:
+        """Return a queue's demand from the engine, or None if it does not respond in time."""
+        pong = await self._request(control.Ping(next(self._numbers), demand_queue=queue), timeout_s)
+        return pong.demand if pong else None
+
+    async def _request(self, ping: control.Ping, timeout_s: float) -> control.Pong | None:
         pong: asyncio.Future[control.Pong] = asyncio.get_running_loop().create_future()
-        self._pings[number] = pong
-        self._send(control.Ping(number, metrics=True))
-        done, _ = await asyncio.wait({pong}, timeout=timeout_s)
-        self._pings.pop(number, None)
-        return pong.result().metrics if done and not pong.cancelled() else None
+        self._pings[ping.number] = pong
+        self._send(ping)
+        try:
+            done, _ = await asyncio.wait({pong}, timeout=timeout_s)
+        finally:
+            self._pings.pop(ping.number, None)
+        return pong.result() if done and not pong.cancelled() else None
 
     def send_heartbeat(self) -> None:
         """Send a heartbeat request, unless one is already pending."""

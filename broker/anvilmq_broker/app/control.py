@@ -13,7 +13,8 @@ from typing import Final
 import msgspec
 
 from anvilmq_broker.app.settings import Settings
-from anvilmq_broker.ipc.reporting import Handler
+from anvilmq_broker.domain.messages.demand import Demand
+from anvilmq_broker.ipc.reporting import DemandSource, Handler
 from anvilmq_broker.metrics import Snapshot
 
 EXIT_STARTUP_ERROR: Final = 78
@@ -44,10 +45,11 @@ class Start(msgspec.Struct, frozen=True, tag="start"):
 
 
 class Ping(msgspec.Struct, frozen=True, tag="ping"):
-    """Requests a `Pong` with the same number, optionally including the child's metrics."""
+    """Requests a `Pong` with the same number, optionally including the child's metrics or a queue's demand."""
 
     number: int
     metrics: bool = False
+    demand_queue: str = ""
 
 
 class Stop(msgspec.Struct, frozen=True, tag="stop"):
@@ -68,6 +70,7 @@ class Pong(msgspec.Struct, frozen=True, tag="pong"):
 
     number: int
     metrics: Snapshot = []
+    demand: Demand | None = None
 
 
 class Stopping(msgspec.Struct, frozen=True, tag="stopping"):
@@ -144,6 +147,8 @@ class ControlChannel:
         *lines, self._received = (self._received + data).split(b"\n")
         for line in lines:
             match self._decoder.decode(line):
+                case Ping() as ping if ping.demand_queue and isinstance(self._handler, DemandSource):
+                    self._send(Pong(ping.number, demand=self._handler.demand(ping.demand_queue)))
                 case Ping() as ping:
                     self._send(Pong(ping.number, self._handler.snapshot() if ping.metrics else []))
                 case Stop() as stop:

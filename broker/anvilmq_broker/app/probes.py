@@ -1,9 +1,10 @@
-"""A minimal HTTP/1.1 server for the health probes and /metrics. It handles one request per connection."""
+"""A minimal HTTP/1.1 server for the health probes, /metrics and /demand. It handles one request per connection."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import socket
 from collections.abc import Awaitable, Callable
 from typing import Final
@@ -20,9 +21,11 @@ _REASONS: Final = {
     503: "Service Unavailable",
 }
 
-Response = tuple[int, str]
-"""An HTTP status code and a response body."""
-Page = Callable[[], Awaitable[Response]]
+Body = str | dict[str, int]
+Response = tuple[int, Body]
+"""An HTTP status code and a response body. A dictionary is sent as JSON."""
+Page = Callable[[str], Awaitable[Response]]
+"""A request handler, which receives the query string."""
 
 
 class Probes:
@@ -49,17 +52,17 @@ class Probes:
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError, TimeoutError, asyncio.IncompleteReadError):
             async with asyncio.timeout(_TIMEOUT_S):
-                status, text, with_body = await self._respond(reader)
-                body = text.encode()
+                status, content, with_body = await self._respond(reader)
+                content_type, body = _encode(content)
                 head = (
-                    f"HTTP/1.1 {status} {_REASONS[status]}\r\ncontent-type: text/plain; version=0.0.4; charset=utf-8\r\n"
+                    f"HTTP/1.1 {status} {_REASONS[status]}\r\ncontent-type: {content_type}\r\n"
                     f"content-length: {len(body)}\r\nconnection: close\r\n\r\n"
                 )
                 writer.write(head.encode() + (body if with_body else b""))
                 await writer.drain()
         writer.close()
 
-    async def _respond(self, reader: asyncio.StreamReader) -> tuple[int, str, bool]:
+    async def _respond(self, reader: asyncio.StreamReader) -> tuple[int, Body, bool]:
         try:
             head = await reader.readuntil(b"\r\n\r\n")
             method, target, _ = head.split(b"\r\n", 1)[0].decode("ascii").split(" ")
@@ -67,9 +70,16 @@ class Probes:
             return 400, "malformed request\n", True
         if method not in ("GET", "HEAD"):
             return 405, "only GET and HEAD are supported\n", True
-        page = self._pages.get(target.partition("?")[0])
-        status, text = (404, "not found\n") if page is None else await page()
-        return status, text, method == "GET"
+        path, _, query_string = target.partition("?")
+        page = self._pages.get(path)
+        status, content = (404, "not found\n") if page is None else await page(query_string)
+        return status, content, method == "GET"
+
+
+def _encode(content: Body) -> tuple[str, bytes]:
+    if isinstance(content, str):
+        return "text/plain; version=0.0.4; charset=utf-8", content.encode()
+    return "application/json", f"{json.dumps(content)}\n".encode()
 
 
 def _listener(address: Address) -> socket.socket:

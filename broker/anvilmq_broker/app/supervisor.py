@@ -22,6 +22,7 @@ import structlog
 from anvilmq_broker import metrics
 from anvilmq_broker.app.child import Child
 from anvilmq_broker.app.control import EXIT_STARTUP_ERROR, Fatal, Start
+from anvilmq_broker.app.demand import DemandEndpoint
 from anvilmq_broker.app.probes import Page, Probes, Response
 from anvilmq_broker.app.runtime_dir import runtime_dir
 from anvilmq_broker.app.settings import Address, Settings
@@ -220,7 +221,13 @@ class Supervisor:
             await asyncio.gather(*tasks)
 
     def _pages(self) -> dict[str, Page]:
-        return {"/livez": self._live, "/readyz": self._readyz, "/startupz": self._startupz, "/metrics": self._metrics}
+        return {
+            "/livez": lambda _: self._live(),
+            "/readyz": lambda _: self._readyz(),
+            "/startupz": lambda _: self._startupz(),
+            "/metrics": lambda _: self._metrics(),
+            "/demand": DemandEndpoint(lambda: self._children.get("engine")).get,
+        }
 
     async def _readyz(self) -> Response:
         return (200, "ready\n") if self._ready() else (503, self._unready_reason())
@@ -255,8 +262,8 @@ class Supervisor:
         )
         build.set(1, (importlib.metadata.version("anvilmq"),))
         restarts = metrics.Counter("anvilmq_restarts_total", "Restarts of the engine and gateway processes.", "process")
-        for name, number in self._restarts.items():
-            restarts.add((name,), number)
+        for name in self._children:
+            restarts.add((name,), self._restarts.get(name, 0))
         return [build.family(), restarts.family()]
 
 

@@ -135,7 +135,9 @@ class BackupManager:
             "Unix time at which the last successful backup started, or 0 if there is none.",
         )
         last_success.set(self._history.at_ms / 1000)
-        return [last_success.family(), self._failures.family()]
+        scheduled = metrics.Gauge("anvilmq_backup_scheduled", "1 if backups run on a schedule, and 0 otherwise.")
+        scheduled.set(int(self._next_backup_ms is not None))
+        return [last_success.family(), scheduled.family(), self._failures.family()]
 
     def close(self) -> None:
         """Cancel the running task, if there is one."""

@@ -46,6 +46,7 @@ from anvilmq_broker.domain.messages.deduplication import (
     ReleaseDeduplication,
     Reservation,
 )
+from anvilmq_broker.domain.messages.demand import Demand, GetDemand
 from anvilmq_broker.domain.messages.events import EventPage, ReadEvents, SeekEvents
 from anvilmq_broker.domain.messages.flows import (
     AddedFlows,
@@ -424,6 +425,7 @@ Query = (
     | GetQueue
     | ListQueues
     | GetQueueMetrics
+    | GetDemand
     | GetInfo
     | StorageQuery
     | GetScheduler
@@ -445,6 +447,7 @@ QueryResult = (
     | WorkerPage
     | QueuePage
     | QueueMetrics
+    | Demand
     | Info
     | StorageResult
     | Done

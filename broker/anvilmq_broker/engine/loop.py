@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from anvilmq_broker import heap
 from anvilmq_broker.clock import BrokerTime, Clock
 from anvilmq_broker.domain import commands, errors
+from anvilmq_broker.domain.messages.demand import Demand, GetDemand
 from anvilmq_broker.domain.messages.events import ReadEvents
 from anvilmq_broker.domain.messages.storage import StorageQuery
 from anvilmq_broker.engine import admission, event_polls, scheduler_metrics
@@ -26,6 +27,7 @@ from anvilmq_broker.engine.reader import Reader
 from anvilmq_broker.engine.storage import FileTasks, NoFileTasks, StorageService
 from anvilmq_broker.engine.telemetry import Telemetry
 from anvilmq_broker.engine.waits import Watch
+from anvilmq_broker.engine.zero_series import with_zero_series
 from anvilmq_broker.ipc import link
 from anvilmq_broker.ipc.server import Hub
 from anvilmq_broker.metrics import Snapshot
@@ -137,13 +139,19 @@ class Engine:
         self._run_maintenance(iteration.wrote)
         self._iteration_ms = self._clock.monotonic_ms() - iteration.started_ms
 
+    def demand(self, queue: str) -> Demand:
+        """Count the jobs in a queue that need a worker."""
+        result = self._store.query(GetDemand(queue), self._time.now_ms())
+        assert isinstance(result, Demand), result
+        return result
+
     def snapshot(self) -> Snapshot:
         """Return the engine's current metrics."""
         memory = self.memory
         now_ms = self._time.now_ms()
         ages = {queue: now_ms - since for queue, since in self._store.waiting_since_ms(now_ms).items()}
         state_counts = memory.scheduler.state_counts()
-        return (
+        return with_zero_series(
             self._file_tasks.snapshot()
             + scheduler_metrics.snapshot(self._store)
             + self._telemetry.snapshot(

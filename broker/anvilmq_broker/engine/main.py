@@ -12,6 +12,7 @@ import msgspec
 
 from anvilmq_broker.clock import Clock, SystemClock
 from anvilmq_broker.domain import errors
+from anvilmq_broker.domain.messages.demand import Demand
 from anvilmq_broker.domain.queues.limits import Limits
 from anvilmq_broker.domain.schedules import localtime
 from anvilmq_broker.engine.inbox import LINGER_MS
@@ -166,6 +167,9 @@ class _Control:
 
     def snapshot(self) -> Snapshot:
         return self._engine.snapshot()
+
+    def demand(self, queue: str) -> Demand:
+        return self._engine.demand(queue)
 
     def stop(self, grace_ms: int) -> None:
         """Stop after the current iteration. The gateways have already drained."""

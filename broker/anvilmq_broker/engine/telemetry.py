@@ -373,4 +373,6 @@ def _volume_gauges(sizes: protocol.Sizes) -> list[Gauge]:
         parts.set(size, (part,))
     free = Gauge("anvilmq_store_free_bytes", "Free space on the data volume.")
     free.set(sizes.free)
-    return [parts, free]
+    capacity = Gauge("anvilmq_store_capacity_bytes", "Total size of the data volume.")
+    capacity.set(sizes.capacity)
+    return [parts, free, capacity]

@@ -33,6 +33,8 @@ class Telemetry:
         self._lag = Histogram(
             "anvilmq_loop_lag_seconds", "Event loop lag, measured as the delay of a timer.", "process"
         )
+        for counter in (self._dropped, self._events, self._gaps):
+            counter.add((process,), 0)
 
     def ended(self, method: str, code: int, seconds: float | None) -> None:
         """Record a finished call. `seconds` is None for a stream."""

@@ -15,6 +15,7 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from anvilmq_broker.domain import ids
+from anvilmq_broker.domain.queues.names import QUEUE_NAME, QUEUE_NAME_RULE
 from anvilmq_broker.gateway import limits
 from anvilmq_broker.gateway.errors import (
     Rejected,
@@ -26,7 +27,6 @@ from anvilmq_broker.gateway.errors import (
     too_many_entries,
 )
 
-_QUEUE: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}")
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _INT64_TYPES: Final = frozenset(
     {
@@ -44,10 +44,8 @@ def queue(text: str, field: str = "queue") -> str:
     """Validate a queue name."""
     if not text:
         raise required(field)
-    if _QUEUE.fullmatch(text) is None:
-        raise invalid(
-            field, "must be 1 to 128 characters from [A-Za-z0-9_.:-] and start with a letter, digit or underscore"
-        )
+    if QUEUE_NAME.fullmatch(text) is None:
+        raise invalid(field, QUEUE_NAME_RULE)
     return text
 
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
+from anvilmq_broker.domain.messages.demand import Demand
 from anvilmq_broker.metrics import Snapshot
 
 
@@ -15,6 +16,14 @@ class Handler(Protocol):
 
     def stop(self, grace_ms: int) -> None:
         """Begin shutting down without blocking. A grace period of 0 means that the supervisor has exited."""
+
+
+@runtime_checkable
+class DemandSource(Protocol):
+    """The additional request that the engine's handler supports."""
+
+    def demand(self, queue: str) -> Demand:
+        """Count the jobs in a queue that need a worker."""
 
 
 class Reporter(Protocol):

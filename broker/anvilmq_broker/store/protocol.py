@@ -322,10 +322,11 @@ class Opening(msgspec.Struct, frozen=True):
 
 
 class Sizes(msgspec.Struct, frozen=True):
-    """The size of each database file and the free space on their volume, in bytes."""
+    """The size of each database file and the free space and capacity of their volume, in bytes."""
 
     parts: dict[str, int]
     free: int
+    capacity: int = 0
 
 
 class Store(Protocol):

@@ -44,7 +44,7 @@ async def _ask(port: int, request: bytes) -> bytes:
 
 
 async def test_probe_server_serves_known_paths_and_rejects_other_requests() -> None:
-    async def page() -> Response:
+    async def page(_query_string) -> Response:
         return 503, "waiting\n"
 
     probes = Probes(Address("127.0.0.1", 0), {"/readyz": page})
@@ -62,7 +62,7 @@ async def test_probe_server_serves_known_paths_and_rejects_other_requests() -> N
 
 
 async def test_ipv6_wildcard_address_also_accepts_ipv4() -> None:
-    async def page() -> Response:
+    async def page(_query_string) -> Response:
         return 200, "ready\n"
 
     probes = Probes(Address("::", 0), {"/readyz": page})

@@ -93,7 +93,7 @@ async def test_undelivered_attempt_is_not_counted() -> None:
         await rig.engine.settle()
         assert rig.metric("anvilmq_attempts_total", bundles.QUEUE, "released") == 0
         (family,) = [one for one in rig.engine.snapshot() if one.name == "anvilmq_attempts_total"]
-        assert family.samples == []
+        assert not any(sample.value for sample in family.samples)
 
 
 def test_lease_tokens_are_unique_and_24_characters_long() -> None:

@@ -50,3 +50,21 @@ async def test_gauges_show_pauses_and_limits():
         await rig.send(commands.UpdateQueue(QUEUE, paused=True))
         await rig.send(commands.LimitQueue(QUEUE, MINUTE))
         assert [rig.metric(name, QUEUE) for name in names] == [1, 1, 4]
+
+
+async def test_series_exist_before_their_first_event():
+    def series(rig):
+        return {(family.name, *sample.labels) for family in rig.engine.snapshot() for sample in family.samples}
+
+    async with Rig() as rig:
+        assert {("anvilmq_flows_created_total",), ("anvilmq_scheduler_ticks_total", "missed")} <= series(rig)
+        await rig.add(*[new_job(policy=policy(max_attempts=1))] * 3, new_job(expires_after_ms=1_000))
+        before = series(rig)
+        worker = await rig.working(3)
+        failing, succeeding, _stalling = worker.deliveries
+        await rig.settle(fail(failing), complete(succeeding))
+        assert series(rig) == before
+        worker.close()
+        await rig.engine.advance(2 * MINUTE)
+        assert rig.metric("anvilmq_attempts_total", QUEUE, "stalled") == 1
+        assert series(rig) == before

@@ -7,12 +7,14 @@ from anvilmq_broker.domain.messages import groups as group_messages
 from anvilmq_broker.domain.messages.deduplication import (
     GetDeduplication,
 )
+from anvilmq_broker.domain.messages.demand import GetDemand
 from anvilmq_broker.domain.messages.events import ReadEvents, SeekEvents
 from anvilmq_broker.domain.messages.storage import GetStorageInfo
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries import (
     deduplication_queries,
+    demand_queries,
     event_queries,
     flow_queries,
     group_queries,
@@ -55,6 +57,8 @@ def execute(cache: Cache, db: Database, query: commands.Query, now_ms: int) -> c
             return scheduler_queries.list_schedulers(db, query, now_ms)
         case commands.ListDefinitions():
             return scheduler_queries.list_definitions(cache, db, query, now_ms)
+        case GetDemand():
+            return demand_queries.get_demand(cache, db, query, now_ms)
         case commands.GetQueue():
             return queue_queries.get_queue(cache, db, query, now_ms)
         case commands.ListQueues():

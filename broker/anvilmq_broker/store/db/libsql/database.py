@@ -167,8 +167,7 @@ class FileDatabase(SqliteDatabase):
         return self._maintenance.accepts_adds(self.connection)
 
     def sizes(self) -> Sizes:
-        free, _ = self._free_space(self.data_dir)
-        return Sizes(volume.sizes(self.data_dir), free)
+        return Sizes(volume.sizes(self.data_dir), *self._free_space(self.data_dir))
 
     def page_usage(self) -> tuple[int, int]:
         """Return the bytes of the file that are in use, and the bytes that compaction would release."""

@@ -1,0 +1,58 @@
+"""Counts the jobs that need a worker.
+
+The stored count of waiting jobs cannot be used. It includes jobs that their group blocks, and it omits delayed jobs that
+have become due.
+"""
+
+from __future__ import annotations
+
+from itertools import takewhile
+from typing import Final
+
+from anvilmq_broker.domain.messages.demand import Demand, GetDemand
+from anvilmq_broker.domain.queues import throttling
+from anvilmq_broker.domain.queues.groups import Group
+from anvilmq_broker.domain.state import State
+from anvilmq_broker.store.cache import Cache, Queue
+from anvilmq_broker.store.db.protocol import Database
+from anvilmq_broker.store.ready_queue import BEFORE_FIRST_PRIORITY
+from anvilmq_broker.store.rows import group_rows
+from anvilmq_broker.store.schema import count_key
+
+MAX_RUNNABLE: Final = 10_000
+"""Counting stops at this number, so that the cost does not grow with the backlog."""
+
+
+def get_demand(cache: Cache, db: Database, query: GetDemand, now_ms: int) -> Demand:
+    queue = cache.queues.get(query.queue)
+    if queue is None:
+        return Demand()
+    active = cache.jobs_in(count_key(queue.id, State.ACTIVE))
+    if throttling.is_blocked(queue.controls, active) or queue.controls.limited_until_ms > now_ms:
+        return Demand(0, active)
+    # A worker that keeps up with a rate limit leaves the bucket empty. Count one job, so that it is not scaled away.
+    limit = max(1, throttling.allowance(queue.controls, active, MAX_RUNNABLE, now_ms))
+    return Demand(_count_runnable(db, queue, limit, now_ms), active)
+
+
+def _count_runnable(db: Database, queue: Queue, limit: int, now_ms: int) -> int:
+    settings = queue.controls.settings
+    remaining, priority = limit, BEFORE_FIRST_PRIORITY
+    while remaining:
+        ((priority, _),) = db.run("next_due_priority", queue.id, priority, now_ms)
+        if priority is None:
+            break
+        remaining -= db.scalar("due_at_priority", queue.id, priority, now_ms, remaining)
+        # Only a group's head is in the ready queue, but its concurrency may allow more members to start.
+        rows = db.run("due_concurrent_groups", queue.id, priority, now_ms, settings.group_concurrency, remaining)
+        for group in group_rows.load(db, queue.id, settings, [group_id for (group_id,) in rows]) if rows else ():
+            remaining -= _count_behind_head(db, queue.id, group, remaining, now_ms)
+    return limit - remaining
+
+
+def _count_behind_head(db: Database, queue_id: int, group: Group, limit: int, now_ms: int) -> int:
+    limit = min(limit, group.allowance(now_ms) - 1)
+    if limit <= 0:
+        return 0
+    members = db.run("members_behind_head", queue_id, group.group_id, limit)
+    return sum(1 for _ in takewhile(lambda member: group.due_at(*member) <= now_ms, members))

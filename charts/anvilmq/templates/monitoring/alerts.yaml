@@ -1,0 +1,79 @@
+{{- $alerts := .Values.monitoring.alerts }}
+{{- if $alerts.enabled }}
+{{- /* Prometheus expands these placeholders when an alert fires. */}}
+{{- $namespace := "{{ $labels.namespace }}" }}
+{{- $queue := "{{ $labels.queue }}" }}
+{{- $scheduler := "{{ $labels.scheduler }}" }}
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: anvilmq
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- merge (include "anvilmq.labels" . | fromYaml) .Values.monitoring.labels | toYaml | nindent 4 }}
+spec:
+  groups:
+  - name: anvilmq
+    rules:
+    - alert: AnvilMQBrokerDown
+      # The HTTP server keeps responding when the engine is down, so look for one of the engine's metrics.
+      expr: up{job="anvilmq-broker"} unless on (namespace, instance) anvilmq_store_commit_seconds_count
+      for: 5m
+      labels: {severity: critical}
+      annotations:
+        summary: The broker in {{ $namespace }} is down or cannot be scraped.
+        description: Run `kubectl anvilmq -n {{ $namespace }} status` to see the cause.
+    - alert: AnvilMQNoWorker
+      expr: |
+        anvilmq_queue_oldest_waiting_age_seconds > 0
+        and ignoring (state) anvilmq_workers{state="working"} == 0
+        unless anvilmq_queue_paused > 0
+        unless anvilmq_queue_rate_limited > 0
+      for: {{ int $alerts.noWorkerSeconds }}s
+      labels: {severity: warning}
+      annotations:
+        summary: Queue {{ $queue }} in {{ $namespace }} has ready jobs but no worker.
+        description: Check that the worker is running and that the queue name is spelled correctly.
+    - alert: AnvilMQOldBacklog
+      expr: anvilmq_queue_oldest_waiting_age_seconds > {{ int $alerts.backlogAgeSeconds }} unless anvilmq_queue_paused > 0
+      for: 5m
+      labels: {severity: warning}
+      annotations:
+        summary: Jobs in queue {{ $queue }} in {{ $namespace }} are waiting too long.
+        description: Add workers, or check the limits with `kubectl anvilmq -n {{ $namespace }} queue get {{ $queue }}`.
+    - alert: AnvilMQScheduleFailing
+      expr: anvilmq_scheduler_consecutive_failures >= {{ int $alerts.scheduleFailures }}
+      for: 5m
+      labels: {severity: warning}
+      annotations:
+        summary: Runs of scheduler {{ $scheduler }} in {{ $namespace }} are failing.
+        description: Run `kubectl anvilmq -n {{ $namespace }} job list --state failed` to see the errors.
+    - alert: AnvilMQDiskLow
+      # Even on a small volume, the broker needs 128 MiB of free space to accept jobs.
+      expr: |
+        anvilmq_store_free_bytes
+        < clamp_min(anvilmq_store_capacity_bytes * {{ int $alerts.diskFreePercent }} / 100, 256 * 2^20)
+      for: 5m
+      labels: {severity: critical}
+      annotations:
+        summary: The broker in {{ $namespace }} is running out of disk space.
+        description: Increase the Broker's spec.storage.size, or remove finished jobs with `anvilmq queue clean`.
+    - alert: AnvilMQBackupOld
+      expr: |
+        time() - (anvilmq_backup_last_success_timestamp_seconds > 0) > {{ int $alerts.backupAgeSeconds }}
+        and anvilmq_backup_scheduled == 1
+      for: 5m
+      labels: {severity: warning}
+      annotations:
+        summary: The broker in {{ $namespace }} has no recent backup.
+        description: Run `kubectl anvilmq -n {{ $namespace }} admin storage` to see the last and next backup.
+    - alert: AnvilMQBackupFailing
+      expr: |
+        increase(anvilmq_backup_failures_total[1h]) > 0
+        and time() - anvilmq_backup_last_success_timestamp_seconds > 3600
+      for: 15m
+      labels: {severity: warning}
+      annotations:
+        summary: Backups of the broker in {{ $namespace }} are failing.
+        description: Run `kubectl anvilmq -n {{ $namespace }} admin storage` to see the error.
+{{- end }}

@@ -1,0 +1,37 @@
+{{- if .Values.monitoring.podMonitors.enabled }}
+{{- range $component := list "broker" "operator" }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: anvilmq-{{ $component }}
+  namespace: {{ $.Release.Namespace }}
+  labels:
+    {{- merge (include "anvilmq.labels" $ | fromYaml) $.Values.monitoring.labels | toYaml | nindent 4 }}
+spec:
+  {{- if eq $component "broker" }}
+  namespaceSelector:
+    {{- if $.Values.watchNamespaces }}
+    matchNames: {{ toJson $.Values.watchNamespaces }}
+    {{- else }}
+    any: true
+    {{- end }}
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: anvilmq
+      app.kubernetes.io/component: broker
+  {{- else }}
+  selector:
+    matchLabels:
+      {{- include "anvilmq.selectorLabels" $ | nindent 6 }}
+  {{- end }}
+  podMetricsEndpoints:
+  - port: http
+    path: /metrics
+    interval: {{ $.Values.monitoring.podMonitors.interval }}
+    relabelings:
+    - action: replace
+      targetLabel: job
+      replacement: anvilmq-{{ $component }}
+{{- end }}
+{{- end }}

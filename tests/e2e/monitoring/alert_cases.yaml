@@ -1,0 +1,91 @@
+# Input for `promtool test rules`, using the chart's default thresholds. Samples are one minute apart.
+rule_files: [rules.yaml]
+tests:
+- name: only a queue with ready jobs needs a worker
+  interval: 1m
+  input_series:
+  - {series: 'anvilmq_queue_oldest_waiting_age_seconds{namespace="shop", queue="mail"}', values: 1+60x30}
+  - {series: 'anvilmq_workers{namespace="shop", queue="mail", state="working"}', values: 0+0x10 1x20}
+  - {series: 'anvilmq_queue_oldest_waiting_age_seconds{namespace="other", queue="mail"}', values: 5x30}
+  - {series: 'anvilmq_workers{namespace="other", queue="mail", state="working"}', values: 1x30}
+  - {series: 'anvilmq_workers{namespace="other", queue="mail", state="draining"}', values: 0+0x30}
+  - {series: 'anvilmq_queue_oldest_waiting_age_seconds{queue="idle"}', values: 0+0x30}
+  - {series: 'anvilmq_workers{queue="idle", state="working"}', values: 0+0x30}
+  - {series: 'anvilmq_queue_oldest_waiting_age_seconds{queue="paused"}', values: 1+60x30}
+  - {series: 'anvilmq_workers{queue="paused", state="working"}', values: 0+0x30}
+  - {series: 'anvilmq_queue_paused{queue="paused"}', values: 1x30}
+  alert_rule_test:
+  - {eval_time: 4m, alertname: AnvilMQNoWorker, exp_alerts: []}
+  - eval_time: 6m
+    alertname: AnvilMQNoWorker
+    exp_alerts:
+    - exp_labels: {severity: warning, namespace: shop, queue: mail}
+      exp_annotations:
+        summary: Queue mail in shop has ready jobs but no worker.
+        description: Check that the worker is running and that the queue name is spelled correctly.
+  - {eval_time: 12m, alertname: AnvilMQNoWorker, exp_alerts: []}
+  promql_expr_test:
+  - eval_time: 25m
+    expr: &firing count by (alertname, namespace) (ALERTS{alertstate="firing"})
+    exp_samples:
+    - {labels: '{alertname="AnvilMQOldBacklog", namespace="shop"}', value: 1}
+
+- name: a broker is down if the scrape fails or the engine is missing
+  interval: 1m
+  input_series:
+  - {series: 'up{job="anvilmq-broker", namespace="unreachable"}', values: 0+0x10}
+  - {series: 'up{job="anvilmq-broker", namespace="no-engine"}', values: 1x10}
+  - {series: 'up{job="anvilmq-broker", namespace="healthy"}', values: 1x10}
+  - {series: 'anvilmq_store_commit_seconds_count{namespace="healthy"}', values: 0+0x10}
+  promql_expr_test:
+  - eval_time: 6m
+    expr: *firing
+    exp_samples:
+    - {labels: '{alertname="AnvilMQBrokerDown", namespace="unreachable"}', value: 1}
+    - {labels: '{alertname="AnvilMQBrokerDown", namespace="no-engine"}', value: 1}
+
+- name: a schedule that recovers does not alert
+  interval: 1m
+  input_series:
+  - {series: 'anvilmq_scheduler_consecutive_failures{namespace="failing"}', values: 1x10}
+  - {series: 'anvilmq_scheduler_consecutive_failures{namespace="recovered"}', values: 1 2 0+0x8}
+  promql_expr_test:
+  - eval_time: 6m
+    expr: *firing
+    exp_samples:
+    - {labels: '{alertname="AnvilMQScheduleFailing", namespace="failing"}', value: 1}
+
+- name: disk space has a relative and an absolute threshold
+  interval: 1m
+  input_series:
+  - {series: 'anvilmq_store_free_bytes{namespace="large"}', values: 1e9x10}
+  - {series: 'anvilmq_store_capacity_bytes{namespace="large"}', values: 1e10x10}
+  - {series: 'anvilmq_store_free_bytes{namespace="small"}', values: 2e8x10}
+  - {series: 'anvilmq_store_capacity_bytes{namespace="small"}', values: 5e8x10}
+  - {series: 'anvilmq_store_free_bytes{namespace="healthy"}', values: 2e9x10}
+  - {series: 'anvilmq_store_capacity_bytes{namespace="healthy"}', values: 1e10x10}
+  promql_expr_test:
+  - eval_time: 6m
+    expr: *firing
+    exp_samples:
+    - {labels: '{alertname="AnvilMQDiskLow", namespace="large"}', value: 1}
+    - {labels: '{alertname="AnvilMQDiskLow", namespace="small"}', value: 1}
+
+- name: backups alert when they are overdue or have never worked
+  interval: 1m
+  input_series:
+  - {series: 'anvilmq_backup_last_success_timestamp_seconds{namespace="overdue"}', values: 1x1620}
+  - {series: 'anvilmq_backup_scheduled{namespace="overdue"}', values: 1x1620}
+  - {series: 'anvilmq_backup_last_success_timestamp_seconds{namespace="manual"}', values: 1x1620}
+  - {series: 'anvilmq_backup_scheduled{namespace="manual"}', values: 0+0x1620}
+  - {series: 'anvilmq_backup_last_success_timestamp_seconds{namespace="healthy"}', values: 1+60x1620}
+  - {series: 'anvilmq_backup_scheduled{namespace="healthy"}', values: 1x1620}
+  - {series: 'anvilmq_backup_last_success_timestamp_seconds{namespace="broken"}', values: 0+0x1620}
+  - {series: 'anvilmq_backup_scheduled{namespace="broken"}', values: 1x1620}
+  - {series: 'anvilmq_backup_failures_total{namespace="broken"}', values: 0+1x1620}
+  promql_expr_test:
+  - eval_time: 27h
+    expr: *firing
+    exp_samples:
+    - {labels: '{alertname="AnvilMQBackupOld", namespace="overdue"}', value: 1}
+    - {labels: '{alertname="AnvilMQBackupFailing", namespace="broken"}', value: 1}

@@ -1,0 +1,118 @@
+"""The chart's monitoring objects work with a real broker and real Prometheus."""
+
+import json
+import re
+import shutil
+from pathlib import Path
+from string import Template
+
+import pytest
+import yaml
+
+from anvilmq_operator.render import names
+from tests.e2e.cli.commands import Commands
+from tests.e2e.kubernetes.waiting import wait_until
+from tests.support import prometheus
+from tests.support.broker_process import BrokerProcess
+from tools.cluster import chart
+from tools.cluster.commands import run
+
+pytestmark = pytest.mark.timeout(300)
+
+ENABLED = [f"monitoring.{part}.enabled=true" for part in ("podMonitors", "alerts", "dashboard")]
+RULES, DASHBOARD = "PrometheusRule/anvilmq", "ConfigMap/anvilmq-grafana-dashboard"
+BROKERS, OPERATOR = "PodMonitor/anvilmq-broker", "PodMonitor/anvilmq-operator"
+SCHEDULER = """
+apiVersion: anvilmq.io/v1alpha1
+kind: JobScheduler
+metadata: {name: doubler}
+spec:
+  everySeconds: 1
+  jobTemplate: {queue: demo, name: double, data: {"n": 1}}
+"""
+
+
+def render(*values):
+    manifests = yaml.safe_load_all(chart.render("--set=crds.install=false", *(f"--set={value}" for value in values)))
+    return {f"{manifest['kind']}/{manifest['metadata']['name']}": manifest for manifest in manifests if manifest}
+
+
+def write_rules(directory, manifests):
+    path = directory / "rules.yaml"
+    path.write_text(yaml.safe_dump(manifests[RULES]["spec"]))
+    return path
+
+
+@pytest.fixture(scope="module")
+def manifests():
+    return render(*ENABLED, "monitoring.alerts.noWorkerSeconds=1", "monitoring.labels.release=metrics")
+
+
+@pytest.fixture
+def broker(tmp_path):
+    with BrokerProcess(tmp_path) as running:
+        yield running
+
+
+@pytest.fixture
+def query(broker, manifests, tmp_path):
+    (relabeling,) = manifests[BROKERS]["spec"]["podMetricsEndpoints"][0]["relabelings"]
+    labels = {"namespace": "shop", relabeling["targetLabel"]: relabeling["replacement"]}
+    with prometheus.serve(tmp_path, broker.http_address, labels, write_rules(tmp_path, manifests)) as run_query:
+        yield run_query
+
+
+def test_monitoring_is_off_by_default(manifests):
+    added = manifests.keys() - render().keys()
+    assert added == {RULES, DASHBOARD, BROKERS, OPERATOR}
+    assert {manifests[name]["metadata"]["labels"]["release"] for name in added} == {"metrics"}
+
+
+def test_pod_monitors_select_the_pods_in_the_watched_namespaces(manifests):
+    operator_labels = manifests["Deployment/anvilmq-operator"]["spec"]["template"]["metadata"]["labels"]
+    assert manifests[OPERATOR]["spec"]["selector"]["matchLabels"].items() <= operator_labels.items()
+    assert manifests[BROKERS]["spec"]["selector"]["matchLabels"].items() <= names.LABELS.items()
+    assert manifests[BROKERS]["spec"]["namespaceSelector"] == {"any": True}
+    assert render(*ENABLED, "watchNamespaces={a,b}")[BROKERS]["spec"]["namespaceSelector"] == {"matchNames": ["a", "b"]}
+
+
+def test_every_alert_passes_promtool_tests(tmp_path):
+    rules = write_rules(tmp_path, render(*ENABLED))
+    cases = Path(shutil.copy(Path(__file__).with_name("alert_cases.yaml"), tmp_path))
+    assert set(re.findall(r"AnvilMQ\w+", rules.read_text())) == set(re.findall(r"AnvilMQ\w+", cases.read_text()))
+    assert "SUCCESS" in run(prometheus.find_binary("promtool"), "test", "rules", cases)
+
+
+def test_no_worker_alert_fires_until_a_worker_connects(broker, query, tmp_path):
+    commands = Commands(broker.url, tmp_path)
+    alert = 'ALERTS{alertname="AnvilMQNoWorker", alertstate="firing", namespace="shop", queue="demo"}'
+    assert commands.run("add", "demo", "fail").code == 0
+    wait_until(lambda: query(alert), "the alert fires")
+    with commands.start("worker", "run", "shop:app"):
+        first_failure = 'increase(anvilmq_jobs_finished_total{state="failed"}[5m]) > 0'
+        wait_until(lambda: query(first_failure), "the first failure is visible as an increase")
+        wait_until(lambda: not query(alert), "the alert is resolved")
+
+
+def test_every_dashboard_query_and_alert_input_returns_data(broker, query, manifests, tmp_path):
+    dashboard = json.loads(manifests[DASHBOARD]["data"]["anvilmq.json"])
+    expressions = [target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", ())]
+    assert expressions
+    for variable in dashboard["templating"]["list"]:
+        if variable["type"] == "query":
+            selector, label = re.fullmatch(r"label_values\((.+), (\w+)\)", variable["query"]).groups()
+            expressions.append(f"count by ({label}) ({selector}) unless on ({label}) vector(0)")
+    for rule in manifests[RULES]["spec"]["groups"][0]["rules"]:
+        expressions += re.findall(r"\b(?:up|anvilmq_\w+)(?:\{.*?\})?", rule["expr"])
+
+    commands = Commands(broker.url, tmp_path)
+    (tmp_path / "scheduler.yaml").write_text(SCHEDULER)
+    for arguments in (["schedule", "apply", "scheduler.yaml"], ["admin", "backup"]):
+        result = commands.run(*arguments)
+        assert result.code == 0, result.err
+    with commands.start("worker", "run", "shop:app", "--queues", "demo"):
+        for expression in expressions:
+            expanded = Template(expression).substitute(namespace="shop", queue=".*", __rate_interval="1m")
+            # The comparison removes NaN, which is the quantile of a histogram that has no observations.
+            wait_until(lambda expanded=expanded: query(f"({expanded}) > -Inf"), f"{expanded} returns data", 60)
+    run(prometheus.find_binary("promtool"), "check", "metrics", stdin=broker.get("/metrics"))

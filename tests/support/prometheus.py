@@ -1,0 +1,78 @@
+"""A real Prometheus server for tests, which listens on loopback and scrapes one broker."""
+
+import json
+import shutil
+import subprocess
+import tempfile
+import urllib.parse
+import urllib.request
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.support.broker_process import free_ports
+from tools.cluster import packages, settings
+
+_PREFIX = settings.CACHE / "prometheus"
+
+
+def find_binary(name: str) -> Path:
+    """Return the path of `prometheus` or `promtool`, installing it from Debian if necessary.
+
+    The package is unpacked into the cache. Its maintainer scripts do not run, so no service is enabled or started.
+    """
+    if path := shutil.which(name):
+        return Path(path)
+    binary = _PREFIX / "usr/bin" / name
+    if not binary.exists():
+        assert shutil.which("apt-get"), f"install {name} and add it to the PATH"
+        _unpack("prometheus")
+    if not binary.exists():
+        # Newer Debian releases package promtool separately.
+        _unpack(name)
+    return binary
+
+
+def _unpack(package: str) -> None:
+    _PREFIX.mkdir(parents=True, exist_ok=True)
+    download = ["apt-get", "download", "-qq", package]
+    with tempfile.TemporaryDirectory() as directory:
+        if subprocess.run(download, cwd=directory).returncode:
+            subprocess.run(["apt-get", "update", "-qq"], check=True)
+            subprocess.run(download, cwd=directory, check=True)
+        subprocess.run(["dpkg-deb", "--extract", *Path(directory).glob("*.deb"), _PREFIX], check=True)
+
+
+@contextmanager
+def serve(directory: Path, target: str, labels: dict[str, str], rules: Path):
+    """Scrape a target and evaluate rules every second. Yield a function that runs an instant query."""
+    config = {
+        "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
+        "rule_files": [str(rules)],
+        "scrape_configs": [{"job_name": "test", "static_configs": [{"targets": [target], "labels": labels}]}],
+    }
+    (directory / "prometheus.yml").write_text(json.dumps(config))
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    flags = ["--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", f"--web.listen-address={address}"]
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+    def query(expression: str) -> list[dict]:
+        assert server.poll() is None, "Prometheus exited"
+        try:
+            with opener.open(f"http://{address}/api/v1/query?query={urllib.parse.quote(expression)}") as response:
+                return json.load(response)["data"]["result"]
+        except OSError as error:
+            # While the server is starting, it refuses connections or responds with 503.
+            if getattr(error, "code", 503) != 503:
+                raise
+            return []
+
+    with subprocess.Popen([find_binary("prometheus"), "--log.level=warn", *flags], cwd=directory) as server:
+        try:
+            yield query
+        finally:
+            server.kill()
+
+
+if __name__ == "__main__":
+    packages.install_clients()
+    print(f"Using {find_binary('prometheus')} and {find_binary('promtool')}")
