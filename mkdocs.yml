@@ -54,6 +54,7 @@ nav:
       - howto/tracing.md
   - Operations:
       - howto/install-on-kubernetes.md
+      - howto/kubectl-plugin.md
       - howto/argocd.md
       - howto/restricted-clusters.md
       - howto/migrate-cronjobs.md
@@ -64,6 +65,7 @@ nav:
       - howto/monitoring.md
       - howto/scale-workers.md
       - howto/secure-the-broker.md
+      - howto/doctor.md
       - howto/troubleshooting.md
   - Concepts:
       - explanation/guarantees.md

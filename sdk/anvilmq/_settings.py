@@ -28,6 +28,7 @@ class Settings(msgspec.Struct, frozen=True):
         client_cert_file: The certificate for mutual TLS, if any.
         client_key_file: Its private key, or None if the certificate file contains the key.
         transport: The gRPC library to use: "grpcio", "grpclib" or "auto".
+        tls_server_name: The name to verify in the broker's certificate when `address` is a forwarded port.
     """
 
     address: str
@@ -39,6 +40,7 @@ class Settings(msgspec.Struct, frozen=True):
     client_cert_file: Path | None = None
     client_key_file: Path | None = None
     transport: str = "auto"
+    tls_server_name: str = ""
 
     @property
     def host(self) -> str:
@@ -98,6 +100,14 @@ def read(
         transport=transport,
         grace_s=_grace_s(env.get("ANVILMQ_GRACE") or DEFAULT_GRACE),
     )
+
+
+def proxy_variable(host: str) -> str:
+    """Return the name of the variable that makes gRPC use a proxy for a remote host, or an empty string."""
+    exemptions = os.environ.get("no_grpc_proxy", os.environ.get("no_proxy", ""))  # noqa: SIM112 - gRPC uses lowercase
+    if any(f".{host}".endswith(f".{entry.strip(' .')}") for entry in exemptions.split(",")):
+        return ""
+    return next((name for name in ("grpc_proxy", "https_proxy", "http_proxy") if os.environ.get(name)), "")
 
 
 def configure_grpc() -> None:

@@ -191,7 +191,8 @@ def _new_channel(settings: Settings) -> aio.Channel:
     if settings.tls:
         pem = tls.load(settings)
         credentials = grpc.ssl_channel_credentials(pem.roots, pem.key, pem.certificate)
-        channel = aio.secure_channel(settings.address, credentials, options=options)
+        name = [("grpc.ssl_target_name_override", settings.tls_server_name)] if settings.tls_server_name else []
+        channel = aio.secure_channel(settings.address, credentials, options=[*options, *name])
     else:
         channel = aio.insecure_channel(settings.address, options=options)
     _live_objects.add(channel)

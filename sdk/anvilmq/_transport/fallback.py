@@ -151,6 +151,7 @@ class FallbackChannel(base.BaseChannel):
                 with contextlib.suppress(errors.SettingInvalid):
                     self._context = tls.load(self._settings).context
         config = Configuration(
+            ssl_target_name_override=self._settings.tls_server_name or None,
             _keepalive_time=base.PING_INTERVAL_S,
             _keepalive_timeout=base.PING_TIMEOUT_S,
             _keepalive_permit_without_calls=True,
@@ -203,7 +204,7 @@ class _ResolvingChannel(Channel):
             address,
             self._port,
             ssl=self._ssl,
-            server_hostname=self._host if self._ssl else None,
+            server_hostname=(self._config.ssl_target_name_override or self._host) if self._ssl else None,
         )
         return protocol
 

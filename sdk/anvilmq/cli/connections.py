@@ -25,6 +25,9 @@ class Connection(msgspec.Struct, frozen=True):
     timeout_s: float | None = None
     client_cert_file: str | None = None
     client_key_file: str | None = None
+    # Only the kubectl plugin sets these.
+    token: str | None = None
+    tls_server_name: str = ""
 
     @property
     def overrides_app(self) -> bool:
@@ -34,13 +37,15 @@ class Connection(msgspec.Struct, frozen=True):
     def read_settings(self) -> Settings:
         from anvilmq import _settings
 
-        return _settings.read(
+        settings = _settings.read(
             url=self.url,
+            token=self.token,
             token_file=self.token_file,
             ca_file=self.ca_file,
             client_cert_file=self.client_cert_file,
             client_key_file=self.client_key_file,
         )
+        return msgspec.structs.replace(settings, tls_server_name=self.tls_server_name)
 
 
 @asynccontextmanager

@@ -26,6 +26,7 @@ class Environment(msgspec.Struct, frozen=True):
     terminal: Terminal
     open_admin: OpenAdmin
     create_clock: Callable[[], Clock]
+    resolve_connection: Callable[[Connection], Connection] | None = None
 
 
 class Cli:
@@ -46,6 +47,11 @@ class Cli:
         """Return the current Unix time in milliseconds."""
         return self.clock.now_ms()
 
+    def resolve_connection(self) -> Connection:
+        """Return the options for connecting. In the kubectl plugin, the first call starts port forwarding."""
+        resolve = self._environment.resolve_connection
+        return resolve(self.connection) if resolve else self.connection
+
     def admin(self) -> AbstractAsyncContextManager[Admin]:
         """Return a context manager that connects to the broker."""
-        return self._environment.open_admin(self.connection)
+        return self._environment.open_admin(self.resolve_connection())

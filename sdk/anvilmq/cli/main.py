@@ -15,6 +15,7 @@ from anvilmq.cli.commands import (
     add,
     deduplication,
     dev,
+    doctor,
     events,
     flow_templates,
     flows,
@@ -44,14 +45,14 @@ _HELP: Final = "Manage jobs, queues, workers, flows and schedules in AnvilMQ, a 
 
 def main() -> NoReturn:
     """Run the `anvilmq` console script."""
-    sys.exit(run(sys.argv[1:], Environment(Terminal(), open_admin, _system_clock)))
+    sys.exit(run(sys.argv[1:], Environment(Terminal(), open_admin, system_clock)))
 
 
-def run(arguments: Sequence[str], environment: Environment) -> int:
+def run(arguments: Sequence[str], environment: Environment, command: Any = None, program: str = "anvilmq") -> int:
     """Run a command line and return its exit code. With no arguments, print the help."""
-    command = _root_command()
+    command = command or _root_command()
     try:
-        code = command.main(list(arguments) or ["--help"], prog_name="anvilmq", standalone_mode=False, obj=environment)
+        code = command.main(list(arguments) or ["--help"], prog_name=program, standalone_mode=False, obj=environment)
         environment.terminal.flush()
     except typer.TyperException as error:
         environment.terminal.error(_describe_usage_error(error))
@@ -86,6 +87,7 @@ def build_app() -> typer.Typer:
     app.add_typer(_deduplication(), name="dedup")
     register(app, "events", events.events)
     app.add_typer(_admin(), name="admin")
+    register(app, "doctor", doctor.doctor)
     register(app, "version", version.version)
     return app
 
@@ -251,7 +253,8 @@ def _describe_usage_error(error: typer.TyperException) -> str:
     return f"error: {' '.join(message.split()).rstrip('.')}; see {path} --help"
 
 
-def _system_clock() -> Clock:
+def system_clock() -> Clock:
+    """Create the real clock."""
     from anvilmq._clock import SystemClock
 
     return SystemClock()

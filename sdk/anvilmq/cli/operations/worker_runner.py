@@ -57,7 +57,7 @@ def run_worker(
     idle, message = find_strange_queues(app.registry, [*(queues or ()), *pools], target)
     if idle:  # If only some queues lack handlers, the worker logs a warning instead.
         raise exits.UsageError("--queues", message)
-    connect(app, cli.connection)
+    connect(app, cli.resolve_connection())
     try:
         worker = Worker(
             app,

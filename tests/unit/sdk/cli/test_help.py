@@ -25,7 +25,7 @@ def test_command_list():
         "queue list", "queue get", "queue top", "queue metrics", "queue set", "queue apply", "queue reset",
         "queue pause", "queue resume", "queue limit-for",
         "admin backup", "admin compact", "admin maintenance", "admin restore", "admin storage", "admin verify",
-        "events", "dedup get", "dedup release",
+        "doctor", "events", "dedup get", "dedup release",
         "group list", "group get", "group set", "group pause", "group resume", "group limit-for",
         "worker run", "worker list", "worker drain",
         "schedule list", "schedule get", "schedule preview", "schedule run", "schedule suspend", "schedule resume",

@@ -1,0 +1,161 @@
+"""The checks that `anvilmq doctor` runs. They only read from the broker."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator, Iterator
+from importlib import metadata
+from typing import Final, Literal
+
+import msgspec
+
+from anvilmq import _settings, _times, errors
+from anvilmq._transport.channel import is_local
+from anvilmq.admin import Admin
+from anvilmq.cli import exits
+from anvilmq.cli.context import Cli
+from anvilmq.cli.operations.paging import pages
+from anvilmq.cli.output.messages import describe_error
+from anvilmq_proto.v1 import system_service_pb2 as system
+from anvilmq_proto.v1.queue_service_pb2 import ListQueuesRequest
+from anvilmq_proto.v1.scheduler_service_pb2 import ListSchedulersRequest
+
+_MAX_CLOCK_SKEW_MS: Final = 2_000
+_MIN_FREE_BYTES: Final = 256 << 20
+_MAX_NAMES: Final = 5
+
+
+class Finding(msgspec.Struct, frozen=True):
+    """The result of one check."""
+
+    check: str
+    status: Literal["ok", "warning", "failed", "skipped"]
+    detail: str
+    remedy: str = ""
+
+
+async def run_checks(cli: Cli) -> AsyncIterator[Finding]:
+    """Yield each result as it becomes known. If the broker cannot be reached, the last result gives the cause."""
+    try:
+        settings = cli.resolve_connection().read_settings()
+        async for finding in _check_network(settings):
+            yield finding
+        async with cli.admin() as admin:
+            async for finding in _check_broker(cli, admin):
+                yield finding
+    except exits.CommandExit as error:
+        yield Finding("cluster", "failed", str(error).removeprefix("error: "))
+    except socket.gaierror as error:
+        remedy = "Check --url. To reach a broker from outside its cluster, use `kubectl anvilmq`."
+        yield Finding("dns", "failed", f"cannot resolve {settings.host}: {error.strerror}", remedy)
+    except UnicodeError:
+        yield Finding("dns", "failed", f"{settings.host} is not a valid host name", "Check --url.")
+    except errors.SettingInvalid as error:
+        yield Finding("settings", "failed", describe_error(error))
+    except errors.Unauthenticated as error:
+        yield Finding("token", "failed", describe_error(error), "Set --token-file or ANVILMQ_TOKEN to a valid token.")
+    except errors.CallError as error:
+        yield Finding("connection", "failed", describe_error(error))
+
+
+async def _check_network(settings: _settings.Settings) -> AsyncIterator[Finding]:
+    has_token = bool(settings.token or settings.token_file)
+    detail = f"{settings.address}, {'TLS' if settings.tls else 'no TLS'}, {'token set' if has_token else 'no token'}"
+    yield Finding("settings", "ok", detail)
+    if not is_local(settings.host):
+        if has_token and not settings.tls:
+            yield Finding("tls", "warning", "the token is sent unencrypted", "Enable TLS and use an anvilmqs:// URL.")
+        if variable := _settings.proxy_variable(settings.host):
+            remedy = f"If the proxy cannot reach the broker, add {settings.host} to no_proxy."
+            yield Finding("proxy", "warning", f"connections use the proxy in {variable}", remedy)
+            # The proxy resolves the name, so a local lookup would prove nothing.
+            return
+    records = await asyncio.to_thread(socket.getaddrinfo, settings.host, None, type=socket.SOCK_STREAM)
+    yield Finding("dns", "ok", _list_names([str(address[0]) for *_, address in records]))
+
+
+async def _check_broker(cli: Cli, admin: Admin) -> AsyncIterator[Finding]:
+    sent_ms = cli.now_ms()
+    info = await admin.get_server_info(system.GetServerInfoRequest())
+    received_ms = cli.now_ms()
+    yield Finding("connection", "ok", f"the broker responded in {received_ms - sent_ms} ms")
+    # The broker read its clock at some point during the call, so only a time outside that interval shows skew.
+    if (skew_ms := max(sent_ms - info.now_at_ms, info.now_at_ms - received_ms)) > _MAX_CLOCK_SKEW_MS:
+        remedy = "Enable time synchronization on both machines."
+        yield Finding("clock", "warning", f"the broker's clock differs by {_times.short(skew_ms)}", remedy)
+    else:
+        yield Finding("clock", "ok", "in sync with the broker")
+    for finding in _check_configuration(info):
+        yield finding
+    for name, check in (("storage", _check_storage), ("workers", _check_workers), ("schedules", _check_schedules)):
+        try:
+            async for finding in check(admin):
+                yield finding
+        except errors.PermissionDenied as error:
+            yield Finding(name, "skipped", describe_error(error), "Use a token with the read scope on all queues.")
+        except errors.Unimplemented:
+            yield Finding(name, "skipped", "the broker does not support this check", "Upgrade the broker.")
+
+
+def _check_configuration(info: system.GetServerInfoResponse) -> Iterator[Finding]:
+    if (version := metadata.version("anvilmq")) == info.version:
+        yield Finding("version", "ok", version)
+    else:
+        remedy = "Upgrade the older one to use all features."
+        yield Finding("version", "warning", f"client {version}, broker {info.version}", remedy)
+    limits = info.limits
+    yield Finding(
+        "limits", "ok", f"{limits.max_payload_bytes:,} bytes per payload, {limits.max_flow_nodes:,} jobs per flow"
+    )
+    if info.durability == system.DURABILITY_RELAXED:
+        remedy = "Set the broker's durability to full."
+        yield Finding("durability", "warning", "a power failure can lose acknowledged jobs", remedy)
+    if info.maintenance:
+        remedy = "Run `anvilmq admin maintenance off` when the maintenance is finished."
+        yield Finding("maintenance", "failed", "the broker is not accepting or starting jobs", remedy)
+
+
+async def _check_storage(admin: Admin) -> AsyncIterator[Finding]:
+    storage = await admin.get_storage_info(system.GetStorageInfoRequest(skip_counts=True))
+    detail = f"{storage.database_bytes >> 20:,} MiB used, {storage.disk_free_bytes >> 20:,} MiB free"
+    if not storage.database_bytes:
+        yield Finding("storage", "skipped", "this store does not use a data volume")
+    elif storage.disk_free_bytes < max(_MIN_FREE_BYTES, storage.database_bytes // 5):
+        yield Finding("storage", "warning", detail, "Expand the volume, or remove old jobs with `anvilmq queue clean`.")
+    else:
+        yield Finding("storage", "ok", detail)
+    if storage.last_backup_error:
+        yield Finding("backup", "failed", storage.last_backup_error, "Fix the cause, then run `anvilmq admin backup`.")
+
+
+async def _check_workers(admin: Admin) -> AsyncIterator[Finding]:
+    unserved = [
+        queue.queue
+        async for page in pages(admin.list_queues, ListQueuesRequest(), lambda page: page.queues, None)
+        for queue in page.queues
+        if queue.oldest_waiting_age_ms and not queue.connected_workers and not queue.config.paused
+    ]
+    if unserved:
+        remedy = "Check the queue names, or start a worker with `anvilmq worker run`."
+        yield Finding("workers", "warning", f"ready jobs but no worker: {_list_names(unserved)}", remedy)
+    else:
+        yield Finding("workers", "ok", "no queue is missing a worker")
+
+
+async def _check_schedules(admin: Admin) -> AsyncIterator[Finding]:
+    unhealthy = [
+        scheduler.name
+        async for page in pages(admin.list_schedulers, ListSchedulersRequest(), lambda page: page.schedulers, None)
+        for scheduler in page.schedulers
+        if scheduler.problem_reason or scheduler.health.consecutive_failures
+    ]
+    if unhealthy:
+        remedy = "Run `anvilmq schedule get NAME` to see the cause."
+        yield Finding("schedules", "warning", f"stopped or failing: {_list_names(unhealthy)}", remedy)
+    else:
+        yield Finding("schedules", "ok", "no schedule reports a problem")
+
+
+def _list_names(names: list[str]) -> str:
+    return ", ".join(names[:_MAX_NAMES]) + (f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else "")

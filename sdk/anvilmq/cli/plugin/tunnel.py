@@ -1,0 +1,45 @@
+"""Connects to the broker in a namespace, using the Secrets that the operator creates."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from anvilmq.cli import exits
+from anvilmq.cli.connections import Connection
+from anvilmq.cli.output.terminal import Terminal
+from anvilmq.cli.plugin.kubectl import Kubectl
+
+POD: Final = "pod/anvilmq-0"
+_BINDING: Final = "anvilmq-binding"
+_ADMIN: Final = "anvilmq-admin"
+
+
+@contextmanager
+def open_tunnel(kubectl: Kubectl, terminal: Terminal, options: Connection) -> Iterator[Connection]:
+    """Forward a port to the broker, and fill in the credentials that the command line does not provide."""
+    if options.url:
+        raise exits.UsageError("--url", "the plugin finds the broker itself; use -n, or run anvilmq without kubectl")
+    binding = kubectl.secret(_BINDING)
+    if not binding.keys() >= {"uri", "host", "port", "token"}:
+        raise kubectl.no_broker()
+    if not options.token_file:
+        token = kubectl.secret(_ADMIN, optional=True).get("token")
+        if not token:
+            terminal.note(f"cannot read secret/{_ADMIN}; using the application token, which has fewer permissions")
+        options = replace(options, token=token or binding["token"])
+    with (
+        tempfile.TemporaryDirectory(prefix="anvilmq-") as directory,
+        kubectl.port_forward(POD, binding["port"]) as address,
+    ):
+        if "ca.crt" in binding and not options.ca_file:
+            ca_file = Path(directory, "ca.crt")
+            ca_file.write_text(binding["ca.crt"], encoding="utf-8")
+            options = replace(options, ca_file=str(ca_file))
+        scheme = binding["uri"].partition("://")[0]
+        yield replace(options, url=f"{scheme}://{address}", tls_server_name=binding["host"])

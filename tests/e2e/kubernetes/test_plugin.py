@@ -1,0 +1,65 @@
+"""`kubectl anvilmq` reaches a broker that requires TLS and a token, with no other setup."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.cli.commands import APP, Running
+from tests.e2e.kubernetes.resources import BROKER, POD, broker
+from tests.e2e.kubernetes.test_examples import tls_secret
+from tools.cluster import settings
+
+pytestmark = pytest.mark.deployed
+
+
+def start(kubectl, arguments, cwd=None):
+    env = settings.environment()
+    env["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{env['PATH']}"
+    command = ["kubectl", "anvilmq", f"--context=kind-{settings.CLUSTER_NAME}", "-n", kubectl.namespace]
+    pipe = subprocess.PIPE
+    return subprocess.Popen([*command, *arguments.split()], env=env, cwd=cwd, stdout=pipe, stderr=pipe, text=True)
+
+
+def run(kubectl, arguments, code=0):
+    with start(kubectl, arguments) as process:
+        out, err = process.communicate()
+    assert process.returncode == code, out + err
+    return (err if code else out).strip()
+
+
+def test_plugin_manages_jobs_across_a_broker_restart(kubectl, tmp_path):
+    assert "no broker is deployed" in run(kubectl, "job list", code=5)
+    kubectl.apply(tls_secret(kubectl.namespace), broker(tls={"enabled": True}))
+    kubectl.wait("--for=condition=Ready", BROKER)
+    status = run(kubectl, "status")
+    assert all(word in status for word in ("True", "Running", "Bound"))
+
+    job_id = run(kubectl, "add demo fail --max-attempts 1")
+    checks = {finding["check"]: finding["status"] for finding in json.loads(run(kubectl, "doctor -o json"))["checks"]}
+    assert (checks["connection"], checks["workers"]) == ("ok", "warning")
+    demand = kubectl(
+        "get", "--raw", f"/api/v1/namespaces/{kubectl.namespace}/services/anvilmq-headless:http/proxy/demand?queue=demo"
+    )
+    assert json.loads(demand)["demand"] == 1
+
+    rules = ("--verb=get,create", "--resource=secrets,pods,pods/portforward")
+    kubectl("create", "role", "developer", *rules, "--resource-name=anvilmq-binding", "--resource-name=anvilmq-0")
+    kubectl("create", "rolebinding", "developer", "--role=developer", "--user=developer")
+    assert run(kubectl, "--as developer job list -o name") == job_id
+    assert "using the application token" in run(kubectl, "--as developer queue pause demo", code=6)
+    run(kubectl, "queue set demo --max-active 2")
+
+    (tmp_path / "shop.py").write_text(APP)
+    with Running(start(kubectl, "worker run shop:app", tmp_path)) as worker:
+        run(kubectl, f"job wait {job_id} --timeout 90s", code=1)
+        assert run(kubectl, "job list --state failed -o name") == job_id
+        kubectl("delete", POD)
+        kubectl.wait("--for=create", POD)
+        kubectl.wait("--for=condition=Ready", POD)
+        assert "42" in run(kubectl, 'add demo double -d {"n":21} --wait --timeout 90s')
+        assert worker.stop(signal.SIGINT).code == 0

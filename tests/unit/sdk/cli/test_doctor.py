@@ -1,0 +1,68 @@
+"""`anvilmq doctor` reports problems with the connection and the broker."""
+
+import socket
+
+import pytest
+
+
+def problems(shell, *arguments):
+    result = shell.run("doctor -o json", *arguments)
+    findings = result.json["checks"]
+    assert result.code == any(finding["status"] == "failed" for finding in findings)
+    return {finding["check"]: finding["detail"] for finding in findings if finding["status"] in {"warning", "failed"}}
+
+
+def test_healthy_broker_has_no_problems(shell):
+    assert problems(shell) == {}
+    assert "ok clock in sync with the broker" in shell.run("doctor").lines
+
+
+def test_only_queues_with_ready_jobs_need_a_worker(shell, broker):
+    broker.add("mial")
+    broker.add("later", delay_ms=60_000)
+    broker.add("paused")
+    shell.run("queue pause paused")
+    broker.advance(1)
+    assert problems(shell) == {"workers": "ready jobs but no worker: mial"}
+
+
+def test_maintenance_mode_fails_until_the_remedy_is_applied(shell, broker):
+    broker.call("SetMaintenance", enabled=True)
+    result = shell.run("doctor")
+    assert result.code == 1
+    shell.run(result.out.split("`")[1].removeprefix("anvilmq"))
+    assert problems(shell) == {}
+
+
+@pytest.mark.parametrize("skew_ms", [-30_000, 30_000])
+def test_clock_skew_is_reported(shell, broker, monkeypatch, skew_ms):
+    now_ms = broker.now_ms()
+    monkeypatch.setattr(broker, "now_ms", lambda: now_ms + skew_ms)
+    assert problems(shell) == {"clock": "the broker's clock differs by 30s"}
+
+
+def test_invalid_setting_is_reported_by_its_flag(shell):
+    assert "--url" in problems(shell, "--url", "localhost:0")["settings"]
+
+
+def test_name_is_resolved_only_without_a_proxy(shell, monkeypatch):
+    def fail_lookup(*args, **kwargs):
+        raise socket.gaierror(socket.EAI_NONAME, "unknown name")
+
+    monkeypatch.setattr(socket, "getaddrinfo", fail_lookup)
+    monkeypatch.setenv("ANVILMQ_URL", "broker.invalid")
+    monkeypatch.setenv("grpc_proxy", "http://user:password@proxy.invalid")
+    assert problems(shell) == {"proxy": "connections use the proxy in grpc_proxy"}
+    monkeypatch.setenv("no_grpc_proxy", "other,.invalid")
+    assert problems(shell) == {"dns": "cannot resolve broker.invalid: unknown name"}
+
+
+def test_failing_schedule_is_reported(shell, broker, tmp_path):
+    (tmp_path / "scheduler.yaml").write_text(
+        "{apiVersion: anvilmq.io/v1alpha1, kind: JobScheduler, metadata: {name: digest},"
+        " spec: {schedule: '@manual', jobTemplate: {queue: mail, name: send, maxAttempts: 1}}}"
+    )
+    assert shell.run("schedule apply scheduler.yaml").code == 0
+    shell.run("schedule run digest")
+    broker.fail(broker.claim())
+    assert problems(shell) == {"schedules": "stopped or failing: digest"}
