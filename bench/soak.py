@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import itertools
+import logging
 import statistics
 import sys
 import time
@@ -36,6 +37,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> report.Result:
+    logging.getLogger("anvilmq").setLevel(logging.ERROR)  # The retries are intentional.
     with harness.folder(options.folder) as directory:
         broker = Broker(directory)
         # A small event log reaches its limit during the warm-up.

@@ -21,6 +21,11 @@ def record_and_cut(directory, durability):
         migrated = recording.position
         recording.work(client, rounds=15)
         recording.back_up(client)
+        backed_up = recording.position
+        client.call("System/SetMaintenance", enabled=True)
+        client.call("System/CompactStorage")
+        client.call("System/SetMaintenance", enabled=False)
+        compacted = recording.position
         recording.work(client, rounds=5)
     assert recording.ticks
     operations = list(read_log(recording.log))
@@ -31,6 +36,7 @@ def record_and_cut(directory, durability):
         lambda operation: operation.position < migrated,
         lambda operation: operation.position > migrated and operation.path.name == "anvilmq.db",
         lambda operation: "backups" in operation.path.parts and operation.kind != "w",
+        lambda operation: backed_up <= operation.position < compacted and operation.kind != "w",
     ):
         positions = [operation.position for operation in operations if phase(operation)]
         assert positions
