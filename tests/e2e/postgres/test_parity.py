@@ -29,7 +29,7 @@ def test_columns_have_the_same_types_nullability_and_defaults(store, sqlite):
         SELECT table_name::text, column_name::text,
             CASE WHEN data_type = 'bigint' THEN 'INTEGER' WHEN data_type = 'bytea' THEN 'BLOB'
                 WHEN collation_name = 'C' THEN 'TEXT' END,
-            is_nullable = 'NO', column_default::text
+            is_nullable = 'NO', replace(column_default, '::text', '')
         FROM information_schema.columns WHERE table_schema = current_schema() AND table_name <> 'anvilmq_schema'""")
     assert sorted(actual) == sorted(expected)
 

@@ -100,3 +100,12 @@ def test_crash_before_the_flow_id_is_recorded_does_not_duplicate_the_flow(kubect
     # Only the root remains. A duplicate flow would add two leaves.
     assert [process_jobs(broker) for _ in range(2)] == [1, 0]
     wait_for_state(kubectl, "Succeeded")
+
+
+def test_run_that_argo_cd_applied_outlives_its_ttl(kubectl, operator, broker):
+    apply_template(kubectl)
+    kubectl.apply(run(params=PARAMS, ttlSecondsAfterFinished=0), flags=["--field-manager=argocd-controller"])
+    wait_for_state(kubectl, "Running")
+    assert [process_jobs(broker) for _ in range(2)] == [2, 1]
+    wait_until(lambda: "TTLIgnored" in kubectl("get", "events"), "the TTL has expired")
+    assert kubectl.condition(RUN, "Succeeded")["status"] == "True"
