@@ -28,13 +28,13 @@ async def _describe(ctx: Context, resource: model.Resource, status: dict[str, An
     if is_current or "description" in ctx.statuses.undeclared(resource.key.kind):
         return status
     schedule = definitions.scheduler_request(resource, ctx.settings.manager).scheduler.spec.schedule
-    status = {name: value for name, value in status.items() if name not in ("description", "warnings")}
+    cleared = {name: value for name, value in status.items() if name not in ("description", "warnings")}
     try:
         preview = await ctx.preview(resource.key.namespace, schedule)
     except errors.AnvilError as error:
         ctx.log.info("broker_silent", namespace=resource.key.namespace, error=str(error))
-        return status
-    status["description"] = preview.description[: conditions.MAX_MESSAGE]
+        return status if plan.is_applied(resource) else cleared
+    status = cleared | {"description": preview.description[: conditions.MAX_MESSAGE]}
     if preview.warnings:
         status["warnings"] = [warning[: conditions.MAX_MESSAGE] for warning in preview.warnings[:MAX_WARNINGS]]
     return status

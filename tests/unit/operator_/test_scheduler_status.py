@@ -85,3 +85,9 @@ async def test_fields_that_the_crd_lacks_are_skipped_until_it_is_upgraded(harnes
     harness.api.undeclared.clear()
     harness.clock.advance(RETRY_MS)
     assert {"description", "consecutiveFailures"} <= (await resync(harness)).keys()
+
+
+async def test_warnings_are_kept_if_they_cannot_be_refreshed(harness):
+    before = await apply(harness, schedule="*/90 * * * *")
+    harness.link.is_down = True
+    assert await apply(harness, schedule="*/90 * * * *") == before
