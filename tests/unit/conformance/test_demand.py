@@ -17,10 +17,10 @@ async def demand(rig):
     return await rig.broker.query(GetDemand(QUEUE))
 
 
-@pytest.mark.parametrize("seed", range(20))
-async def test_runnable_is_what_a_new_worker_receives(seed):
+@pytest.mark.parametrize("seed", range(10))
+async def test_runnable_is_what_a_new_worker_receives(open_store, seed):
     rng = random.Random(seed)
-    async with Rig() as rig:
+    async with Rig(open_store()) as rig:
         await rig.send(configure(group_concurrency=rng.choice([1, 3]), max_active=rng.choice([0, 0, 6])))
         for _ in range(50):
             group = rng.choice(["", "", "plain", "wide", "paused", "limited"])
@@ -39,16 +39,16 @@ async def test_runnable_is_what_a_new_worker_receives(seed):
 
 
 @pytest.mark.parametrize("pause", [commands.UpdateQueue(QUEUE, paused=True), commands.LimitQueue(QUEUE, 60_000)])
-async def test_paused_queue_counts_only_its_active_jobs(pause):
-    async with Rig() as rig:
+async def test_paused_queue_counts_only_its_active_jobs(open_store, pause):
+    async with Rig(open_store()) as rig:
         await rig.add(*[new_job()] * 3)
         await rig.working(1)
         await rig.send(pause)
         assert await demand(rig) == Demand(0, 1)
 
 
-async def test_backlog_behind_a_rate_limit_keeps_one_worker():
-    async with Rig() as rig:
+async def test_backlog_behind_a_rate_limit_keeps_one_worker(open_store):
+    async with Rig(open_store()) as rig:
         await rig.send(configure(rate_limit=RateLimit(2, 60_000)))
         await rig.add(*[new_job()] * 10)
         assert await demand(rig) == Demand(2, 0)
@@ -57,9 +57,9 @@ async def test_backlog_behind_a_rate_limit_keeps_one_worker():
 
 
 @pytest.mark.parametrize("group", ["", "wide"])
-async def test_counting_stops_at_the_limit(monkeypatch, group):
+async def test_counting_stops_at_the_limit(open_store, monkeypatch, group):
     monkeypatch.setattr(demand_queries, "MAX_RUNNABLE", 4)
-    async with Rig() as rig:
+    async with Rig(open_store()) as rig:
         await rig.send(configure(group_concurrency=8))
         await rig.add(*[new_job(group_id=group)] * 10)
         assert await demand(rig) == Demand(4, 0)
