@@ -41,7 +41,7 @@ test: lint ## Run static checks, unit tests and real-process tests (needs no roo
 unit: $(STAMP) ## Run the unit tests (ARGS="-k receipt")
 	@$(PYTEST) tests/unit $(ARGS)
 
-e2e: e2e-lowest e2e-disk e2e-postgres e2e-s3 e2e-monitoring e2e-cluster ## Test with the lowest dependency versions, on PostgreSQL, on S3 and on kind
+e2e: e2e-lowest e2e-disk e2e-postgres e2e-s3 e2e-monitoring e2e-cluster ## Run the tests that need other servers, a compiler or a cluster
 
 e2e-lowest: $(STAMP) ## Test the wheel with the lowest supported version of each dependency
 	@UV=$(BIN)/uv scripts/test-lowest.sh $(ARGS)
