@@ -8,7 +8,10 @@ from anvilmq_broker.domain.queues import queue_scope
 
 
 def may_match(run: Run, wanted: EventFilter) -> bool:
-    """Return whether any event in the run can match. The flow and scheduler need a lookup, so they are not checked."""
+    """Return whether any of these events can match the filter.
+
+    The filter's flow and scheduler are not checked, because that needs a database lookup.
+    """
     return (
         (not wanted.kinds or run.kind in wanted.kinds)
         and (not wanted.queues or run.queue in wanted.queues)

@@ -13,7 +13,7 @@ MAX_PROGRESS_CHARS: Final = 1_024
 """Larger progress values are not copied into the log, which would otherwise grow by up to 64 KiB per event."""
 
 Links = tuple[str, int, str, JobRef | None]
-"""A job's scheduler, tick time, group and flow."""
+"""The scheduler that created a job, its scheduled fire time, its group ID and the root job of its flow."""
 
 
 class Kind(IntEnum):
@@ -77,7 +77,7 @@ class Run(msgspec.Struct, array_like=True):
 
 
 class Log:
-    """Collects the events of one transaction in order, merging similar consecutive events into runs."""
+    """Collects the events of one transaction in order, merging similar consecutive events into one `Run`."""
 
     __slots__ = ("_last", "count", "runs")
 

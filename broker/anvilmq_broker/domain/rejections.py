@@ -31,7 +31,7 @@ def lease_lost(lease: commands.LeaseRef | commands.Settlement, holder: Job | Non
             "job_id": job_id,
             "state": holder.state.name if holder else "",
             "worker_id": unscoped(holder.worker_id) if holder and holder.token else "",
-            # The gateway removes this after it has checked whether the caller may see the other details.
+            # The gateway uses the queue name to decide whether the caller may see the other details, then removes it.
             **({"queue": holder.queue} if holder else {}),
         },
         index,
@@ -78,7 +78,7 @@ def queue_not_authorized(queue: str) -> Rejection:
 
 
 def author_not_authorized(scheduler: str, queue: str) -> Rejection:
-    """Reject a run whose template has gained a queue outside the scope of the scheduler's author."""
+    """Reject a scheduled run whose template now uses a queue that the token that saved the scheduler cannot access."""
     message = (
         f"the template now uses queue {queue!r}, but scheduler {scheduler!r} was stored with a token that was not "
         "authorized for it; apply the scheduler again with a token that is"

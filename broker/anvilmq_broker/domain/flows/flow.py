@@ -47,7 +47,7 @@ class Step(msgspec.Struct, frozen=True):
 
 
 class Clears(msgspec.Struct, frozen=True):
-    """Which of a parent's edges to release: the edge to `this` child, or `all` of them."""
+    """Whether a parent stops waiting for `this` child, for `all` of its children, or for none."""
 
     this: bool = False
     all: bool = False
@@ -59,7 +59,7 @@ ALL: Final = Clears(this=True, all=True)
 
 
 def levels(nodes: Sequence[commands.NewNode], above: int = 0) -> list[int]:
-    """Return the level of each node. `above` is the level of the job that they are attached to."""
+    """Return each node's depth in the flow. `above` is the depth of the job that they are attached to."""
     depths: list[int] = []
     for node in nodes:
         depths.append(above + 1 if node.parent < 0 else depths[node.parent] + 1)
@@ -119,7 +119,7 @@ def _sibling_index(nodes: Sequence[commands.NewNode], index: int) -> int:
 def replay(
     target: job.Job, nodes: Sequence[commands.NewNode], existing: Sequence[commands.JobRef | None]
 ) -> list[commands.JobRef | None] | Rejection | None:
-    """Detect a repeated merge (rule 5.5).
+    """Detect a repeated request to add children to a job (rule 5.5).
 
     Args:
         existing: For each node, the job that already has its key, if any.

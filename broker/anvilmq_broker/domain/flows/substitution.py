@@ -42,7 +42,10 @@ _JSON_TOKEN: Final = re.compile(
     % _JSON_SYNTAX,
     re.VERBOSE,
 )
-"""Finds placeholders in masked JSON. Each branch starts with a literal, which lets the regex skip other text quickly."""
+"""Finds placeholders in JSON whose escape sequences have been replaced using `_MASKS`.
+
+Each branch starts with a literal, which lets the regex skip other text quickly.
+"""
 _MASKS: Final = ((b"\\\\", b"\x01"), (b'\\"', b"\x02"), (b"\\u0028", b"\x03"), (b"\\u0029", b"\x04"))
 """Hides escapes behind bytes that valid JSON cannot contain, so that every remaining quote delimits a string."""
 _COMPOSITE: Final = "'$({})' is {}, so it must be the whole value of a JSON string and cannot be combined with text"
@@ -124,7 +127,7 @@ def render_json(data: bytes, values: Values, budget: Budget | None = None) -> by
 
 
 def _substitute(pieces: list[AnyStr], replace: Callable[[AnyStr], AnyStr], budget: Budget | None) -> list[AnyStr]:
-    """Replace the tokens, which are at the odd indexes. The budget is charged before any value is repeated."""
+    """Replace the placeholders, which are at the odd indexes. The size budget is checked before building the output."""
     tokens = pieces[1::2]
     replacements: dict[AnyStr, AnyStr] = {}
     for token, count in Counter(tokens).items():
@@ -136,7 +139,7 @@ def _substitute(pieces: list[AnyStr], replace: Callable[[AnyStr], AnyStr], budge
 
 
 def _split_json(data: bytes) -> list[bytes]:
-    """Split a document into alternating text and tokens, both masked."""
+    """Split JSON into alternating text and placeholders, with escape sequences replaced using `_MASKS`."""
     _validate_json(data)
     if b"$" not in data and b"\\u0024" not in data:
         return [data]

@@ -13,7 +13,7 @@ from anvilmq_broker.domain.jobs.transitions import transition
 from anvilmq_broker.domain.state import State
 
 NextPosition = Callable[[], int]
-"""Returns a `ready_seq` that sorts after every existing job."""
+"""Returns a sequence number (`ready_seq`) that sorts after that of every existing job in the ready queue."""
 
 
 def check(job: Job, command: commands.UpdateJob, now_ms: int) -> Rejection | None:
@@ -36,7 +36,7 @@ def check(job: Job, command: commands.UpdateJob, now_ms: int) -> Rejection | Non
 
 
 def update(job: Job, command: commands.UpdateJob, context: Context, next_position: NextPosition) -> Change:
-    """Apply an update that has passed `check`. A new priority or due time gives the job a new position."""
+    """Apply an update that has passed `check`. A new priority or due time moves the job in the ready queue."""
     now, due_ms = context.now_ms, _new_due_time(command, context.now_ms)
     priority = job.priority if command.priority is None else command.priority
     after = replace(job, priority=priority, revision=job.revision + 1)

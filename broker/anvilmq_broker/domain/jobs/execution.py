@@ -66,7 +66,7 @@ def must_await(job: Job, item: commands.Settlement) -> bool:
 
 
 def replayed_state(job: Job, item: commands.Settlement) -> int | None:
-    """If this repeats the job's latest settlement, return the state that was reported for it (rules 1.4 and 9.3)."""
+    """If a worker repeats the last outcome that it reported, return the same job state as before (rules 1.4, 9.3)."""
     if job.last_token == item.token and job.last_outcome == item.outcome:
         return job.last_state
     return None
@@ -102,7 +102,7 @@ def time_out(job: Job, context: Context) -> Change:
 
 
 def undeliver(job: Job, context: Context) -> Change:
-    """Undo a claim that never reached its worker, and return the job to the front of its priority."""
+    """Undo a claim that never reached its worker, and requeue the job ahead of others with the same priority."""
     return _take_back(job, replace(job, attempt=job.attempt - 1, starts=job.starts - 1), context)
 
 

@@ -20,7 +20,10 @@ from anvilmq_broker.domain.state import (
 )
 
 FRONT_READY_AT: Final = 0
-"""The `ready_at_ms` of jobs at the front of their priority. A decreasing `ready_seq` puts the newest first."""
+"""The `ready_at_ms` that puts a job ahead of others with the same priority.
+
+Such jobs get decreasing `ready_seq` values, so the one that was moved last starts first.
+"""
 
 
 class Context(msgspec.Struct, frozen=True):
@@ -38,7 +41,7 @@ class Context(msgspec.Struct, frozen=True):
 
 
 class Origin(msgspec.Struct, frozen=True):
-    """The scheduler and tick that created a job. `number` is the scheduler's row ID, which is never reused."""
+    """The scheduler and fire time that created a job. `number` is the scheduler's row ID, which is never reused."""
 
     number: int
     scheduler: str
@@ -75,7 +78,8 @@ class Job(msgspec.Struct, frozen=True):
         pending: Number of children that the job is waiting for.
         past_starts: Number of starts before the last manual retry.
         dated: Whether the producer gave an absolute start or expiry time.
-        standby: Whether this is a pending keep-last job, which stays out of the ready queue and its group.
+        standby: Whether the job is waiting for another job with the same deduplication ID to finish (keep-last mode).
+            Until then, it stays out of the ready queue and its group.
         group_id: The job's group, if any. The group then decides the job's position in the ready queue, so the store
             ignores any position that a transition sets.
     """
@@ -129,7 +133,7 @@ class Job(msgspec.Struct, frozen=True):
 
     @property
     def links(self) -> events.Links | None:
-        """The links to store with an event after which the job's row may be deleted."""
+        """The job's scheduler, fire time, group and flow, for events that may outlive the job's row."""
         if self.origin is None and self.flow is None and not self.group_id:
             return None
         return self.scheduler, self.origin.tick_ms if self.origin else 0, self.group_id, self.flow

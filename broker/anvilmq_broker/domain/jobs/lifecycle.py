@@ -23,7 +23,7 @@ from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, State
 
 
 def unpark(job: Job, context: Context) -> Change | None:
-    """Requeue a released job once its delay has passed (rule 1.7). Return None if the timer no longer applies."""
+    """Requeue a job that its worker returned with a delay (rule 1.7). Return None if the timer no longer applies."""
     if job.group_id or job.state is not State.DELAYED or job.ready_at_ms is not None or job.run_at_ms > context.now_ms:
         return None
     return None if job.standby else Change(job, requeue_at_front(job, context), events.Kind.RELEASED)

@@ -11,7 +11,7 @@ from anvilmq_broker.domain.queues.retention import QueueRules
 
 DEFAULT: Final = commands.Policy()
 QUEUE_DEFAULT: Final = -1
-"""As a patch's attempt limit or timeout, this selects the queue's default even if the handler has its own."""
+"""Use this as the attempt limit or timeout in a PolicyPatch to prefer the queue's default to the job handler's."""
 
 
 def merge(patch: commands.PolicyPatch | None, queue: commands.PolicyPatch | None) -> commands.Policy:
@@ -36,7 +36,10 @@ def merge(patch: commands.PolicyPatch | None, queue: commands.PolicyPatch | None
 
 
 def with_handler_limits(policy: commands.Policy, limits: commands.HandlerLimits, attempt: int) -> commands.Policy:
-    """Apply the handler's limits wherever the job set none (rule 1.15). The current attempt is always allowed."""
+    """Apply the limits declared by the worker's job handler wherever the job set none (rule 1.15).
+
+    The current attempt is always allowed.
+    """
     own_attempts, own_timeout = policy.own_max_attempts, policy.own_attempt_timeout
     if own_attempts is None:
         own_attempts = policy.max_attempts != DEFAULT.max_attempts
@@ -50,7 +53,10 @@ def with_handler_limits(policy: commands.Policy, limits: commands.HandlerLimits,
 
 
 def _finalize(policy: commands.Policy, *, own_attempts: bool, own_timeout: bool) -> commands.Policy:
-    """Allow enough starts for all attempts, and record the source of each limit unless its value implies it."""
+    """Raise `max_starts` to at least `max_attempts`, and record which limits the job set itself.
+
+    An `own_*` field is None in the usual cases: the job set a non-default value, or it inherited the default.
+    """
     custom_attempts = policy.max_attempts != DEFAULT.max_attempts
     custom_timeout = policy.attempt_timeout_ms != DEFAULT.attempt_timeout_ms
     return replace(

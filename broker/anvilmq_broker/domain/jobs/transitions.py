@@ -72,7 +72,7 @@ def _wait_for_children(job: Job, due_ms: int) -> Job:
 
 
 def park(job: Job, until_ms: int) -> Job:
-    """Hold a released job outside the ready queue. A timer moves it to the front at `until_ms`."""
+    """Delay a job that its worker returned. A timer moves it to the front of the ready queue at `until_ms`."""
     if job.pending:
         return _wait_for_children(job, until_ms)
     return _drop_lease(job, State.DELAYED, run_at_ms=until_ms, ready_at_ms=None, ready_seq=None)

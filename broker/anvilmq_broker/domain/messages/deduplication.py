@@ -10,7 +10,7 @@ from anvilmq_broker.domain.messages.common import JobRef, Value
 
 
 class Mode(IntEnum):
-    """How an ID treats later adds. The values match the gRPC API."""
+    """How to treat a new job whose deduplication ID is already in use. The values match the gRPC API."""
 
     SIMPLE = 1
     THROTTLE = 2
@@ -31,7 +31,7 @@ class Reservation(msgspec.Struct, frozen=True, array_like=True, tag=710):
 
     Attributes:
         expires_at_ms: When the window ends, or 0 if the ID is reserved until `holder` finishes.
-        pending: The keep-last job that takes over when `holder` finishes.
+        pending: In keep-last mode, the job that takes over the ID when `holder` finishes.
     """
 
     mode: Mode
@@ -42,7 +42,7 @@ class Reservation(msgspec.Struct, frozen=True, array_like=True, tag=710):
 
 
 class GetDeduplication(msgspec.Struct, frozen=True, array_like=True, tag=711):
-    """Look up an ID. Returns Reservation, or rejects with DEDUPLICATION_NOT_FOUND."""
+    """Look up a deduplication ID. Returns Reservation, or rejects with DEDUPLICATION_NOT_FOUND."""
 
     queue: str
     id: str

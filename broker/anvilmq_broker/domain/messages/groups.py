@@ -38,7 +38,7 @@ class PauseGroup(msgspec.Struct, frozen=True, array_like=True, tag=300):
 
 
 class ResumeGroup(msgspec.Struct, frozen=True, array_like=True, tag=301):
-    """End a pause and a halt. Returns Done."""
+    """Resume a group that was paused by a client or halted by a failed job. Returns Done."""
 
     queue: str
     group_id: str

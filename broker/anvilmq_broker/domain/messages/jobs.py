@@ -83,7 +83,7 @@ class Policy(Value, frozen=True):
     Attributes:
         own_max_attempts: Whether the job set its own attempt limit. None means that it did if the limit differs from
             the default, which is also the best guess for jobs that were stored without this information.
-        own_attempt_timeout: The same for the attempt timeout.
+        own_attempt_timeout: Whether the job set its own attempt timeout, with the same meaning for None.
     """
 
     max_attempts: int = 3

@@ -14,7 +14,7 @@ class Reap(msgspec.Struct, frozen=True, array_like=True, tag=6):
         stalled: Leases that expired (rule 1.5).
         timed_out: Attempts that exceeded their timeout (rule 1.4).
         expired: Jobs that did not start before their expiry time (rule 1.9).
-        parked: Released jobs whose delay has passed (rule 1.7).
+        parked: Jobs that a worker returned with a delay that has now passed (rule 1.7).
         undelivered: Claims that were never sent to the worker and must be undone.
         abandoned: Leases that a worker did not resume when it reconnected (rule 1.7).
     """

@@ -9,7 +9,7 @@ from anvilmq_broker.domain.state import StateOrZero
 
 
 class ReleaseReceipt(msgspec.Struct, frozen=True, array_like=True, tag=9):
-    """Release a key only if the job `expected` holds it. Returns FreedReceipt."""
+    """Release an idempotency key only if the job `expected` holds it. Returns FreedReceipt."""
 
     queue: str
     name: str
@@ -33,7 +33,10 @@ class FreedReceipt(msgspec.Struct, frozen=True, array_like=True, tag=109):
 
 
 class ReceiptRecord(Value, frozen=True):
-    """A receipt. `job_state` is unset if the job was removed, and `expires_at_ms` is 0 until the job finishes."""
+    """The record of an idempotency key.
+
+    `job_state` is unset if the job was removed, and `expires_at_ms` is 0 until the job finishes.
+    """
 
     queue: str
     name: str

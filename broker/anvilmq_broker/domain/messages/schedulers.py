@@ -1,4 +1,7 @@
-"""Messages for managing and firing schedulers."""
+"""Messages for managing and firing schedulers.
+
+A tick is one scheduled fire time. A run is the job or flow that a scheduler creates.
+"""
 
 from __future__ import annotations
 

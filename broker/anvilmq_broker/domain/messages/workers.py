@@ -1,4 +1,8 @@
-"""Messages for worker sessions, and the notices that the engine sends to them."""
+"""Messages for worker sessions, and the notices that the engine sends to them.
+
+A session is a worker's streaming connection, and a notice is a one-way message. Credit is the number of jobs that a
+worker has requested and not yet received.
+"""
 
 from __future__ import annotations
 
@@ -81,14 +85,14 @@ class AddCredit(msgspec.Struct, frozen=True, array_like=True, tag=71):
 
 
 class DrainSession(msgspec.Struct, frozen=True, array_like=True, tag=72):
-    """Withdraw the credit of these pools, or drain the whole worker if none are listed. The response is Drained."""
+    """Stop deliveries to these worker pools, or drain the whole worker if none are listed. The response is Drained."""
 
     session: int
     pools: list[int] = []
 
 
 class CloseSession(msgspec.Struct, frozen=True, array_like=True, tag=73):
-    """Report that a stream has closed. Its credit is dropped, but its leases are kept so that it can resume."""
+    """Report that a worker's stream has closed. Deliveries stop, but the worker keeps its leases and can reconnect."""
 
     session: int
 
@@ -135,7 +139,7 @@ class Interrupts(msgspec.Struct, frozen=True, array_like=True, tag=172):
 
 
 class Drained(msgspec.Struct, frozen=True, array_like=True, tag=173):
-    """Confirms that no more jobs will be delivered against the withdrawn credit."""
+    """Confirms that deliveries have stopped after a DrainSession request."""
 
     session: int
     pools: list[int]

@@ -1,4 +1,8 @@
-"""Decides what happens to jobs that share a deduplication ID (rule 2.3)."""
+"""Decides what happens to jobs that share a deduplication ID (rule 2.3).
+
+A reservation records the job that holds an ID. In keep-last mode, it can also name one pending job. That job is on
+standby: it stays out of the ready queue until the holder finishes.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +36,11 @@ def reserve(option: Deduplication, job: JobRef, now_ms: int) -> Reservation:
 def decide(
     option: Deduplication, new: JobRef, current: Reservation | None, holder: Job | None, now_ms: int
 ) -> Decision:
-    """Decide an add, given the ID's unexpired reservation and its holder, which retention may have deleted."""
+    """Decide whether a new job is added, dropped as a duplicate, or replaces an earlier job.
+
+    `current` is the deduplication ID's unexpired reservation. `holder` is the job that holds it, if that job still
+    exists.
+    """
     fresh = reserve(option, new, now_ms)
     if current is None:
         return Decision(fresh)
@@ -57,7 +65,8 @@ def without(current: Reservation, job: Job) -> Reservation | None:
         return current
     if current.pending is not None:
         return replace(current, holder=current.pending, pending=None)
-    # Every add extends a debounce window, so a cancelled job could otherwise suppress its ID indefinitely.
+    # Release the ID of a cancelled job. Each duplicate extends the debounce window, so new jobs could otherwise be
+    # dropped indefinitely.
     abandoned = current.mode is Mode.DEBOUNCE and job.state is State.CANCELLED
     return current if current.ttl_ms and job.terminal and not abandoned else None
 
@@ -67,13 +76,13 @@ def enter_standby(job: Job) -> Job:
 
 
 def keep_on_standby(change: Change) -> Change:
-    """Prevent an edit or a promotion from queueing a pending job."""
+    """Keep a job that is waiting for its deduplication ID out of the ready queue after an edit or a promotion."""
     job = change.job
     return replace(change, job=replace(job, standby=False) if job.terminal else enter_standby(job))
 
 
 def leave_standby(job: Job, now_ms: int) -> Job:
-    """Put a pending job at the back of the ready queue. Any remaining delay still applies."""
+    """Queue a job that was waiting for its deduplication ID. Any remaining delay still applies."""
     ready_at = max(job.run_at_ms, now_ms) if job.state is State.DELAYED else now_ms
     return replace(job, standby=False, run_at_ms=ready_at, ready_at_ms=ready_at, ready_seq=job.number)
 

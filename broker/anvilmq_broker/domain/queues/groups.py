@@ -75,7 +75,7 @@ class Group(msgspec.Struct, gc=False):
         return RateLimit(self.rate_max, self.rate_window_ms or 0) if self.rate_max else self.settings.group_rate_limit
 
     def due_at(self, run_at: int, order_key: int) -> int:
-        """Return when a member's own delay and the ordering delay have both passed (rule 3.3)."""
+        """Return when a job's own delay and the queue's `ordering_delay_ms` have both passed (rule 3.3)."""
         delay_ms = self.settings.ordering_delay_ms
         return max(run_at, order_key + delay_ms) if delay_ms else run_at
 
@@ -87,7 +87,7 @@ class Group(msgspec.Struct, gc=False):
         return until
 
     def allowance(self, now_ms: int) -> int:
-        """Return how many jobs may start now, provided that the head may."""
+        """Return how many more jobs the group's concurrency limit and token bucket allow to start now."""
         free, limit = self.concurrency - self.active, self.rate_limit
         return min(free, limit.tokens(self.rate_level, self.rate_at, now_ms)) if limit.max else free
 
@@ -103,7 +103,7 @@ class Group(msgspec.Struct, gc=False):
             self.rate_level, self.rate_at = limit.level_after(self.rate_level, self.rate_at, now_ms, count), now_ms
 
     def evaluate(self, now_ms: int) -> tuple[GroupState, tuple[int, int] | None]:
-        """Return the group's state, and the position that its head must have in the ready queue, if any."""
+        """Return the group's state, and the position that its next job must have in the ready queue, if any."""
         if self.halted_at is not None:
             return GroupState.HALTED, None
         if self.paused_at is not None:

@@ -1,4 +1,7 @@
-"""Idempotency receipts, which record the job that was created for each key (rules 2.1 and 2.2)."""
+"""Idempotency receipts, which record the job that was created for each key (rules 2.1 and 2.2).
+
+A singleton key is released as soon as its job finishes. Other keys are kept for a time after that.
+"""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ _MINUTE: Final = 60_000
 _DAY: Final = 24 * 60 * _MINUTE
 
 PRODUCER_IDLE_MS: Final = 10 * _MINUTE
-"""How long a producer's last response is kept for replay."""
+"""How long the last response to a producer is kept, so that a retried request gets the same response."""
 EVENTS_MAX_AGE_MS: Final = _DAY
 TICKS_MS: Final = 8 * _DAY
 """How long a tick is remembered after both its scheduled and actual time, so that it cannot fire twice (rule 6.2)."""

@@ -148,7 +148,7 @@ class Cron(msgspec.Struct, frozen=True):
     def _wall_ranges(self, after_s: int, until_s: int) -> Iterator[_WallRange]:
         """Yield the wall time ranges that can contain ticks in the interval (after_s, until_s]."""
         seen = before = None
-        # Look back far enough to detect wall times that already occurred in the first pass of a fold.
+        # Look back far enough to detect local times that already occurred before the clocks were set back.
         look_back = 0 if self.fields.wild else _LOOK_BACK_S
         for start, end, offset in self._periods(after_s + 1 - look_back, until_s + 1):
             low, high = start + offset, end + offset
@@ -156,7 +156,7 @@ class Cron(msgspec.Struct, frozen=True):
                 if before is not None and offset > before and after_s < start:
                     skipped = self._first_slot(start + before, low) is not None
                     if skipped and self._first_slot(low, low + 1) is None:
-                        # All slots in the gap fire as one tick when the gap ends.
+                        # All scheduled times that daylight saving time skips fire once, when the skipped period ends.
                         yield _WallRange(low, low + 1, offset, moved=True)
                 low = low if seen is None else max(low, seen)
                 seen = high if seen is None else max(high, seen)
