@@ -37,7 +37,7 @@ _MUST_NOT_BE_LOST: Final = (
     commands.FollowClock,
     commands.ReanchorSchedulers,
 )
-"""Commands that workers and timers do not send again."""
+"""Commands that must be postponed rather than rejected, because workers and timers do not send them again."""
 
 
 def reject_adds(iteration: Iteration, items: list[Item]) -> list[Item]:

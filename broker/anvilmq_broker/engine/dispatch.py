@@ -3,6 +3,8 @@
 Workers grant credit, which is the number of jobs they are willing to receive. The least recently served queue goes
 first. Within a queue, the worker pools that have credit are served round robin. Queues without credit or without ready
 jobs cost nothing.
+
+A slot is a worker's capacity for one job. Its handle is an integer that identifies the worker pool it belongs to.
 """
 
 from __future__ import annotations
@@ -99,7 +101,7 @@ class Dispatcher:
             state.ring.pop(pool, None)
 
     def find(self, handle: int) -> Pool | None:
-        """Return the open pool that owns a slot handle."""
+        """Return the open worker pool with this `Slot.handle`, if any."""
         return self._by_handle.get(handle)
 
     def add_credit(self, pool: Pool, jobs: int) -> None:
@@ -277,7 +279,7 @@ class Dispatcher:
         return other.served < state.served and other.ready_at is not None and other.ready_at <= self._now_ms
 
     def _next_pool(self, state: QueueState) -> Pool | None:
-        """Return the next pool that can receive a job, removing those that cannot from the ring."""
+        """Return the next pool that can receive a job. Pools that cannot are removed from the round-robin order."""
         ring = state.ring
         while ring:
             pool = next(iter(ring))
@@ -289,7 +291,7 @@ class Dispatcher:
         return None
 
     def _serve(self, state: QueueState, pool: Pool) -> None:
-        """Consume one credit and move the pool to the back of the ring.
+        """Consume one credit and move the pool to the back of the round-robin order.
 
         A pool with more credit than slots is prefetching short jobs, so it stays in front for one job per slot.
         Otherwise each job would be sent in its own frame, which costs more than running it.

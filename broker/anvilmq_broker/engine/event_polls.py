@@ -38,7 +38,7 @@ class EventPolls:
         return [self.waiting.pop(key) for key in self._deadlines.pop_due(now_ms, len(self.waiting))]
 
     def pop_matching(self, runs: list[Run], end: Position) -> list[Poll]:
-        """Return the queries that may match a commit's events, and move the others past those events."""
+        """Return the waiting queries that may match a commit's events. Advance the other queries' cursors past them."""
         polls = []
         for key, (peer, call, query) in list(self.waiting.items()) if runs else ():
             if any(may_match(run, query.filter) for run in runs):

@@ -1,6 +1,8 @@
 """Decodes messages from the gateways.
 
 Messages that only affect in-memory state are handled immediately. The rest are passed to the loop to be written.
+
+Commands are passed in chunks, and the loop checks its time and size limits after each chunk.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ MAX_BYTES: Final = 8 << 20
 LINGER_MS: Final = 5
 """How long a completion can be deferred so that it shares a commit with other writes."""
 _BULK_COMMANDS: Final = frozenset({commands.BulkBatch, commands.CancelFlow, commands.RetryFlow})
-"""Commands that can change hundreds of jobs, and therefore end their chunk."""
+"""Commands that can change hundreds of jobs. Each counts as CHUNK_ITEMS jobs towards the size of the batch."""
 _QUERIES: Final = get_args(commands.Query)
 _OPEN_ENDED: Final = frozenset(
     {
@@ -41,12 +43,12 @@ _OPEN_ENDED: Final = frozenset(
         commands.RetryFlow,
     }
 )
-"""Commands that can process many jobs. Each ends its chunk, so that the budgets are checked after it."""
+"""Commands that can process many jobs. Reading stops after each one, so that the loop can check its limits."""
 _COMPLETE: Final = int(SettleOutcome.COMPLETE)
 
 
 class Inbox:
-    """Reads frames from the hub and converts them to commands.
+    """Reads frames from the gateway connections and converts them to commands.
 
     A commit costs about the same for one settlement as for twenty. Completions that nothing is waiting for are
     therefore deferred until the next write, for at most `linger_ms`. A value of 0 disables this.

@@ -24,7 +24,7 @@ class Item(NamedTuple):
 
 
 class PendingNotices:
-    """Session notices to send after the commit, split into those that precede its deliveries and those that follow."""
+    """Messages to send to workers after the commit, split by whether they precede or follow the job deliveries."""
 
     __slots__ = ("after", "before")
 

@@ -196,7 +196,7 @@ class Engine:
 
     def _resume(self, iteration: Iteration, postponed: admission.Postponed) -> list[Item]:
         self._postponed = None
-        # Renewals may have been stuck behind the postponed commands.
+        # Extend the leases, because their renewals may have been stuck behind the postponed commands.
         self.memory.leases.postpone(iteration.started_ms - postponed.since_ms)
         iteration.bytes += postponed.bytes
         iteration.reaped += postponed.reaped
@@ -339,7 +339,7 @@ class Engine:
         if late_ms > PAUSE_THRESHOLD_MS:
             self._telemetry.paused(late_ms)
             self.memory.leases.postpone(late_ms)
-        # A gateway starts listening for clients before it connects to the engine.
+        # Workers can renew once a gateway is connected, because a gateway listens for clients before it connects.
         self.memory.leases.set_renewable(self._hub.connected)
 
     def _send_responses(self, iteration: Iteration) -> None:

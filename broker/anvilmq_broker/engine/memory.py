@@ -43,7 +43,7 @@ class _Outgoing:
     def __init__(self) -> None:
         self.deliveries: dict[Session, list[commands.Delivery]] = {}
         self.targets: dict[int, tuple[int, list[commands.Delivery]] | None] = {}
-        """Maps a slot handle to its pool ID and its session's delivery list, or to None if it has no session."""
+        """Maps `Slot.handle` to the pool ID and the worker's delivery list, or to None if there is no session."""
         self.interrupts: dict[str, tuple[Session, commands.Interrupt]] = {}
 
     def notices(self) -> Iterator[tuple[Peer, commands.Notice]]:
@@ -110,7 +110,7 @@ class Memory:
         return bool(self._undelivered or any(not peer.saturated for peer, _, _ in self.queries))
 
     def next_wall_ms(self) -> float | None:
-        """Return the earliest deadline that is measured in broker time."""
+        """Return the earliest deadline on the broker's wall clock (`BrokerTime`)."""
         moments = (
             self.dispatcher.next_ms(),
             self._expiries.next_ms(),
@@ -172,7 +172,7 @@ class Memory:
                 dispatcher.queued(effect.queue, effect.ready_at_ms)  # type: ignore[union-attr]
 
     def undo(self, iteration: Iteration) -> None:
-        """After a rollback, restore the batch's credit and discard its hints, responses and waiting claims."""
+        """After a rollback, restore worker credit and discard the batch's ready times, responses and claims."""
         dispatcher = self.dispatcher
         for effect in iteration.effects:
             if isinstance(effect, protocol.Started):
@@ -240,7 +240,7 @@ class Memory:
         self._telemetry.started(starts, now_ms)
 
     def _target(self, handle: int, out: _Outgoing) -> tuple[int, list[commands.Delivery]] | None:
-        """Return the pool ID and delivery list for a slot handle, or None if it has no session."""
+        """Return the pool ID and the worker's delivery list for a `Slot.handle`, or None if there is no session."""
         session, pool = self.sessions.by_handle(handle), self.dispatcher.find(handle)
         if session is None or pool is None:
             return None

@@ -45,7 +45,7 @@ class Pruner:
 
     @property
     def next_expiry_ms(self) -> int | None:
-        """The broker time at which the next row expires, if known."""
+        """The Unix time in milliseconds at which the next row expires, if known."""
         return self._next_expiry_ms
 
     def due(self, now_ms: int, taken: int) -> commands.Prune | None:

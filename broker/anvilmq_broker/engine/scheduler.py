@@ -73,7 +73,7 @@ class Scheduler:
             self._states.pop(effect.uid, None)
 
     def next_wall_ms(self) -> float | None:
-        """Return the broker time at which the next scheduler is due, or 0 if work is already pending."""
+        """Return the Unix time in milliseconds at which the next scheduler is due, or 0 if work is already pending."""
         if self._reanchor_after is not None:
             return 0
         return None if self._full_until is not None else self._timers.next_ms()

@@ -105,14 +105,15 @@ class Sessions:
         listed = {ref.token for ref in message.resume}
         held = list(self._leases.held_by(worker_id))
         if unscoped(worker_id) != worker_id:
-            # Leases stored without an identity belong to this worker only if it serves their queue.
+            # A lease stored without an authenticated identity (see `client_ids`) may belong to another client with the
+            # same worker ID. Count it as this worker's only if the worker serves its queue.
             queues = {queue for pool in message.pools for queue in pool.queues}
             held += [lease for lease in self._leases.held_by(unscoped(worker_id)) if lease.queue in queues]
         missing = [lease.ref for lease in held if not lease.claim_id and lease.token not in listed]
         return commands.Reap(abandoned=missing) if missing else None
 
     def add_credit(self, peer: Peer, message: commands.AddCredit) -> None:
-        """Add credit to a session's pools. Unknown pools are ignored."""
+        """Allow more jobs to be sent to a session's worker pools. Unknown pools are ignored."""
         session = self._by_key.get((peer.id, message.session))
         if session is not None:
             self._mark_responsive(session)
@@ -121,7 +122,7 @@ class Sessions:
                     self._dispatcher.add_credit(pool, jobs)
 
     def drain(self, peer: Peer, message: commands.DrainSession, notices: PendingNotices) -> None:
-        """Revoke the pools' credit. The `Drained` notice is sent after any pending deliveries."""
+        """Stop assigning jobs to the worker pools. The `Drained` notice is sent after any pending deliveries."""
         session = self._by_key.get((peer.id, message.session))
         if session is None:
             return
@@ -198,11 +199,11 @@ class Sessions:
         self._callers[claim.worker.worker_id] = _Caller(claim.worker, claim.queues, first, now, polled_ms)
 
     def slot(self, worker_id: str, claim_id: str = "") -> protocol.Slot:
-        """Create a slot with a unique handle."""
+        """Create a `Slot` with a unique `handle`, which is used to route started jobs back to the worker."""
         return protocol.Slot(worker_id, claim_id, next(self._handles))
 
     def by_handle(self, handle: int) -> Session | None:
-        """Return the open session that owns a slot handle, if any."""
+        """Return the open session that has a worker pool with this `Slot.handle`, if any."""
         return self._by_handle.get(handle)
 
     def by_lease(self, lease: Lease) -> Session | None:

@@ -307,7 +307,7 @@ class Telemetry:
         limited = Gauge("anvilmq_queue_rate_limited", "1 if a rate limit is stopping jobs from starting.", "queue")
         max_active = Gauge("anvilmq_queue_max_active", "Concurrency limit, for queues that have one.", "queue")
         for queue, controls in queues.items():
-            # An idle queue without limits must not use up one of the label values.
+            # Only a limited number of queues get their own metric label, so skip idle queues that have no limits.
             if not (queue in self._queues or throttling.applies(controls, now_ms)):
                 continue
             labels = (self._queues(queue),)

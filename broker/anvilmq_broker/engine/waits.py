@@ -73,7 +73,7 @@ class WaitingClaims:
         self._dispatcher.close(waiting.pool)
 
     def by_handle(self, handle: int) -> WaitingClaim | None:
-        """Return the claim that owns a slot handle, if any."""
+        """Return the waiting claim with this `Slot.handle`, if any."""
         return self._by_handle.get(handle)
 
     def forget(self, key: CallKey) -> None:
@@ -86,7 +86,7 @@ class WaitingClaims:
         if not waiting.callers:
             self.end(waiting)
         else:
-            # Apply backpressure based on a gateway that is still waiting.
+            # Deliveries pause while the pool's gateway is congested, so use a gateway whose call is still waiting.
             waiting.pool.peer = next(iter(waiting.callers.values()))
 
     def drop_peer(self, peer: Peer) -> None:
