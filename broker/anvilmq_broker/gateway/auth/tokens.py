@@ -48,7 +48,7 @@ class Caller:
         self._decisions: dict[tuple[tuple[str, ...], str], bool] = {}
 
     def scoped(self, client_id: str) -> str:
-        """Scope a producer ID or worker ID to this caller's identity. An empty ID stays empty."""
+        """Append this caller's identity tag to a producer ID or worker ID. An empty ID stays empty."""
         return client_id and client_id + self._identity_tag
 
     def allows(self, scopes: tuple[str, ...], queue: str) -> bool:
@@ -59,7 +59,7 @@ class Caller:
         allowed = any(scope in self._regexes and self._regexes[scope].fullmatch(queue) for scope in scopes)
         if len(self._decisions) >= _MOST_REMEMBERED:
             self._decisions.clear()
-        # The name has not been validated yet, so it can be as large as the request.
+        # Do not cache an overlong queue name. It has not been validated yet, so it can be as large as the request.
         if len(queue) <= MAX_NAME_BYTES:
             self._decisions[scopes, queue] = allowed
         return allowed

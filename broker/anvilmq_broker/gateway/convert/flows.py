@@ -49,7 +49,7 @@ class FlowParser:
         return self._nodes
 
     def read_merge(self, request: pb.AddFlowMergeRequest) -> list[commands.NewNode]:
-        """Parse the subtrees of a merge. Each needs a key so that a retried request can be recognized."""
+        """Parse the subtrees to attach to an existing job. Each needs a key so that a retry can be recognized."""
         for index, child in enumerate(request.children):
             if not child.key:
                 raise required(f"children[{index}].key")

@@ -1,4 +1,4 @@
-"""The budget for the bytes of the unary requests that a gateway is processing."""
+"""Limits the total size of the unary requests that a gateway is processing."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from anvilmq_broker.ipc.fair_share import MAX_OVERSHOOT, FairShare
 SMALL_REQUEST_BYTES: Final = 32 * KIB
 """Requests up to this size are not counted, so large ones cannot crowd them out."""
 SHARED_BYTES: Final = 6 * MIB
-"""Above this total, each connection is limited to its share. FairShare caps the total at four times this."""
+"""Above this many bytes in flight, each connection gets an equal share. The hard limit is four times this value."""
 _BYTES_PER_FLOW_NODE: Final = 600
 
 
@@ -36,7 +36,7 @@ class RequestBudget:
         scan_limit = self._max_overhead if free >= MAX_MESSAGE_BYTES else free - len(data)
         overhead = expansion.estimate_overhead(method.request, data, scan_limit)
         expansion.check(overhead, self._max_overhead)
-        # Cap the charge, so that the largest request leaves some of the budget for other connections.
+        # Cap the counted size, so that the largest request leaves some of the budget for other connections.
         size = min(len(data) + overhead, MAX_MESSAGE_BYTES)
         if not share.admits(source, size):
             raise low_memory() if share is self._workers else overloaded()

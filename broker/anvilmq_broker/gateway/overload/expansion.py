@@ -17,7 +17,7 @@ from anvilmq_broker.gateway.errors import batch_too_large
 from anvilmq_broker.gateway.limits import KIB, MIB
 
 MAX_OVERHEAD_BYTES: Final = 64 * MIB
-"""The largest bulk of flows, with 100,000 nodes, needs about 60% of this."""
+"""Maximum memory that parsing may add to a request. An AddFlowBulk request with 100,000 jobs needs about 60% of it."""
 _MESSAGE_BYTES: Final = 200
 _ENTRY_BYTES: Final = 32
 _SMALL_FRAME_BYTES: Final = 512 * KIB

@@ -1,4 +1,7 @@
-"""Decides when to read a client's next message. Until then, HTTP/2 flow control keeps the message at the client."""
+"""Decides when to read a client's next message. Until then, HTTP/2 flow control keeps the message at the client.
+
+A slot is permission to transfer one message. RPCs are divided by type into lanes, each with its own read slots.
+"""
 
 from __future__ import annotations
 
@@ -25,10 +28,10 @@ SLOW_MS: Final = 400
 """A transfer gives up its slot after this long, so that a slow client cannot block the others."""
 SLOW_UNDER_PRESSURE_MS: Final = 2_000
 MAX_WAITING_UNDER_PRESSURE: Final = 256
-"""While memory use is high, a lane with this many waiting calls admits only one per connection."""
+"""While memory use is high and this many calls of one type are waiting, each connection may queue only one call."""
 _PACED_BYTES: Final = 256 * KIB
 _BYTES_PER_S: Final = 50 * MIB
-"""Rate limit of a slot while others wait. Reading faster would only spend CPU on requests that are then rejected."""
+"""Maximum rate of each read while other calls wait. Reading faster would waste CPU on requests that are rejected."""
 
 Read = Callable[[], Awaitable[bytes | None]]
 _Result = asyncio.Future[bytes | None]
@@ -73,10 +76,14 @@ class Intake:
                 slots.release(permit, size)
 
     async def read_now(self, read: Read, lane: Lane) -> bytes | None:
-        """Read without a slot, from a stream that may be idle. Raises Rejected if the gateway sheds load meanwhile."""
+        """Read from a stream that may be idle, without counting towards the limit on concurrent reads.
+
+        Raises Rejected if the gateway sheds load in the meantime.
+        """
         message = await self._read(read, lane)
         if lane is Lane.ADD_STREAM and len(message or b"") > LARGE_FRAME_BYTES and self.pressure.is_high_now():
-            # Other streams may be doing the same, and gRPC would keep receiving from them while this one is processed.
+            # End the other AddJobStream reads too. They may also be receiving large messages, which gRPC would keep
+            # buffering while this one is processed.
             del message
             self._shed({lane})
             raise low_memory()

@@ -10,7 +10,7 @@ from anvilmq_broker.gateway.limits import KIB, MIB
 HIGH_BYTES: Final = 130 * MIB
 CRITICAL_BYTES: Final = 190 * MIB
 BYTES_PER_CLIENT: Final = 96 * KIB
-"""Both thresholds rise by this much for each open stream or long poll, so that a large fleet is not an overload."""
+"""Extra memory allowed per open stream or long poll, so that having many clients does not count as overload."""
 _GROWTH_BYTES: Final = 16 * MIB
 _RECENT_MS: Final = 10_000
 

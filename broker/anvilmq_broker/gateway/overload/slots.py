@@ -48,7 +48,7 @@ class Slots:
         return source in self._waiters
 
     def start_transfer(self, permit: Permit) -> None:
-        """Record that the holder now depends on its client's speed, so that the permit can be revoked."""
+        """Start timing a transfer, so that its permit can be revoked if the client is too slow."""
         self._ages_ms[permit] = 0
 
     def release(self, permit: Permit, size: int = 0) -> None:

@@ -69,7 +69,7 @@ async def add_flow_bulk(context: Context, call: Call, request: pb.AddFlowBulkReq
 
 async def _yield_after(nodes: list[commands.NewNode]) -> None:
     if len(nodes) >= _YIELD_NODES:
-        # A call takes many loop iterations, and a delay of 0 would allow only one.
+        # Other RPCs need many event loop iterations to finish, and sleep(0) would give them only one.
         await asyncio.sleep(0.001)
 
 

@@ -89,7 +89,8 @@ async def claim_jobs(context: Context, call: Call, request: pb.ClaimJobsRequest)
     claim = commands.Claim(worker, queues, max_jobs, wait_ms, claim_id)
     # If a claim without an ID is cancelled, the IPC client returns its jobs without using up an attempt.
     claimed = await context.long_poll(context.submit(claim, commands.Claimed))
-    # A replayed claim may have been made with another token of this identity, or before the token lost a queue.
+    # Authorize the queues again. A repeated claim ID returns the original jobs, which may have been claimed with
+    # another token of the same name, or before this token lost access to a queue.
     for queue in {delivery.queue for delivery in claimed.deliveries}:
         call.caller.require(call.scopes, queue)
     count = count_fitting(claimed.deliveries, limits.MAX_FRAME_BYTES, limits.MAX_CLAIM_JOBS)
@@ -212,7 +213,7 @@ def _undeliver(context: Context, deliveries: list[commands.Delivery]) -> None:
 
 
 async def _sessions_to_drain(context: Context, call: Call, worker_id: str) -> list[str]:
-    """Return the scoped IDs of the sessions that use this worker ID and that the caller is authorized to drain."""
+    """Find the sessions with this worker ID that the caller may drain. Return their IDs, including identity tags."""
     sessions: list[str] = []
     denied: list[str] = []
     async for worker in _all_workers(context):

@@ -50,7 +50,7 @@ MAX_BACKLOG_BYTES: Final = 16 << 20
 """Dispatch to a worker pauses above this many bytes of unsent deliveries, and resumes at half that amount."""
 LOW_MEMORY_BACKLOG_BYTES: Final = 64 << 10
 MAX_RESUME: Final = limits.MAX_POOLS * limits.MAX_CREDIT
-"""Maximum number of leases that a worker can resume. It equals the total credit that a session can have."""
+"""Maximum number of leases that a reconnecting worker can resume. It equals the most jobs it can request at once."""
 
 
 class Session:
@@ -190,7 +190,7 @@ class Session:
         )
 
     async def _handle_frame(self, frame: pb.WorkRequest) -> None:
-        # A settlement ends its lease, so the parts that need the lease go first.
+        # Reporting a job's outcome ends its lease, so first handle the parts of the frame that need the lease.
         if frame.HasField("renew"):
             await self._renew(frame.renew)
         if frame.progress or frame.logs:
