@@ -161,7 +161,8 @@ class SqlBatch(Transaction):
         if self.staged.group_counts:
             self.db.run_pairs("set_group_counts", self.staged.group_counts)
         if self.staged.next_front != self.cache.next_front or self._deleted:
-            # Startup recovers the counters from the rows, which is impossible for deleted jobs and front positions.
+            # Startup normally derives the counters from the job rows. It cannot do so after jobs were deleted or moved
+            # to the front of a queue, so save the counters now.
             self.db.run("set_counters", self.staged.next_number, self.staged.next_front)
         self.db.commit(self.staged.bytes)
         self.cache.apply(self.staged, self.now_ms)

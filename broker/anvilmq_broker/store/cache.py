@@ -161,7 +161,7 @@ class Cache:
         self.next_queue = max(self.next_queue, queue.id + 1)
 
     def set_controls(self, queue: Queue, controls: commands.QueueControls) -> None:
-        """Replace a queue's controls and the values that are derived from them."""
+        """Replace a queue's settings, pauses and owner, and the values that are derived from them."""
         if (settings := controls.settings) != queue.controls.settings:
             queue.defaults = queue_controls.job_defaults(settings)
             queue.rules = queue_controls.retention_rules(settings)

@@ -105,7 +105,7 @@ class Interrupted(msgspec.Struct, frozen=True):
 
 
 class Parked(msgspec.Struct, frozen=True):
-    """A released job stays out of the ready queue until `at_ms`, when the engine sends `Reap.parked`."""
+    """A worker returned a job with a delay. The engine requeues it at `at_ms` by sending `Reap.parked`."""
 
     number: int
     created_ms: int
@@ -128,7 +128,7 @@ class Queued(msgspec.Struct, frozen=True):
 
 
 class Added(msgspec.Struct, frozen=True):
-    """Counts adds for metrics. `existing` counts matches by receipt, and `source` is "api" or "scheduler"."""
+    """Counts added jobs for metrics. `existing` counts repeated idempotency keys. `source` is "api" or "scheduler"."""
 
     queue: str
     count: int
@@ -237,7 +237,7 @@ def effects_of(change: Change) -> list[Effect]:
     elif after.state is State.DELAYED and not after.group_id:
         effects.append(Parked(after.number, after.created_ms, after.run_at_ms))
     if after.expires_at_ms and not after.starts and (before.starts or not before.expires_at_ms):
-        # Restart the expiry timer after an undelivered claim, or start it when a flow node is released.
+        # Restart the expiry timer after an undelivered claim, or start it when a parent stops waiting for children.
         effects.append(Expires(after.number, after.created_ms, after.expires_at_ms))
     return effects
 
@@ -358,7 +358,7 @@ class Store(Protocol):
         """Return the name, last success time and consecutive failures of the oldest `limit` schedulers."""
 
     def queue_controls(self) -> dict[str, commands.QueueControls]:
-        """Return the committed controls of every queue, without querying the database."""
+        """Return the committed settings, pauses and owner of every queue, without querying the database."""
 
     def limits_concurrency(self, queue: str) -> bool:
         """Return whether the queue has a concurrency limit, without querying the database."""

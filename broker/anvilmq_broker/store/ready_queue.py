@@ -12,7 +12,7 @@ NEVER: Final = 1 << 62
 """The `next_ready_at` of an empty queue."""
 
 UNKNOWN: Final = -1
-"""The `next_ready_at` of a queue whose first job may have left. It must be read from the database again."""
+"""The `next_ready_at` of a queue whose first job may have been removed. It must be read from the database again."""
 
 BEFORE_FIRST_PRIORITY: Final = -1
 

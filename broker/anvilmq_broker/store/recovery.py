@@ -13,7 +13,7 @@ from anvilmq_broker.store.schema import slot_of
 
 
 def recover(db: Database) -> tuple[Cache, protocol.Opening]:
-    """Fence any previous broker, and return the store's cache and the engine's initial state."""
+    """Stop any previous broker from writing, and return the store's cache and the engine's initial state."""
     db.begin()
     (engine_row,) = db.run("take_epoch")
     db.commit()

@@ -15,12 +15,15 @@ NODE: Final = 4
 OWN_RETENTION: Final = 8
 """The job overrides its queue's retention."""
 ATTEMPTS_SOURCE: Final = 16
-"""The attempt limit is an explicit default or an inherited custom value. See `Policy.own_max_attempts`."""
+"""Set if the job explicitly chose the default attempt limit, or inherited a non-default one.
+
+In these two cases, the value alone does not show whether the job set it. See `Policy.own_max_attempts`.
+"""
 TIMEOUT_SOURCE: Final = 32
-"""The same for the attempt timeout."""
+"""Set if the job explicitly chose the default attempt timeout, or inherited a non-default one."""
 DEDUPLICATED: Final = 64
 STANDBY: Final = 128
-"""The job is a pending keep-last job."""
+"""The job is waiting for another job with the same deduplication ID to finish (keep-last mode)."""
 NO_BULK_COMPLETION: Final = 0xFFFF & ~(DATED | SINGLETON | NODE | ATTEMPTS_SOURCE | TIMEOUT_SOURCE)
 """The bits that exclude a job from bulk completion."""
 
@@ -45,7 +48,10 @@ _SLOTS_PER_QUEUE: Final = 16
 
 
 def count_key(queue_id: int, slot: int) -> int:
-    """Return the ID of a row in the `counts` table. A slot is a job state, an `own_slot` or a `pinned_slot`."""
+    """Return the ID of a row in the `counts` table, also called a (queue, state) key.
+
+    `slot` selects one of the queue's counters. It is a job state, or the result of `own_slot` or `pinned_slot`.
+    """
     return queue_id * _SLOTS_PER_QUEUE + slot
 
 
@@ -55,15 +61,18 @@ def queue_of(key: int) -> int:
 
 
 def slot_of(key: int) -> int:
-    """Return the slot of a (queue, state) key."""
+    """Return the counter index that was passed to `count_key`, which is usually a job state."""
     return key % _SLOTS_PER_QUEUE
 
 
 def own_slot(state: int) -> int:
-    """Return the slot that counts unpinned jobs that are in a terminal state and have their own retention."""
+    """Return the counter index for finished jobs that override their queue's retention.
+
+    Jobs that are counted under `pinned_slot` are excluded.
+    """
     return state + 8
 
 
 def pinned_slot(state: int) -> int:
-    """Return the slot that counts pinned jobs in a terminal state."""
+    """Return the counter index for finished jobs that are kept past their retention because a parent needs them."""
     return state + 3

@@ -81,7 +81,7 @@ class Transaction:
         return name if name is not None else next(q.name for q in self.staged.new.values() if q.id == queue_id)
 
     def controls(self, queue: Queue) -> commands.QueueControls:
-        """Return the queue's controls, including staged changes."""
+        """Return the queue's settings, pauses and owner, including this transaction's changes."""
         return self.staged.controls.get(queue.id, queue.controls)
 
     def is_throttled(self, queue: Queue) -> bool:

@@ -61,7 +61,7 @@ class Writer:
         self._take_slot: protocol.TakeSlot = tx.take_slot
 
     def prefetch(self, group: list[commands.AddJobs]) -> None:
-        """Load the producer responses and receipts that the commands need, with one statement each."""
+        """Load the producer responses and idempotency records that the commands need, with one statement each."""
         db = self._tx.db
         producer_ids = {command.producer_id for command in group if command.producer_id}
         if unknown := [name for name in producer_ids if self._tx.cached_response(name) is None]:
@@ -197,7 +197,7 @@ class Writer:
     def _replayed_response(self, command: commands.AddJobs) -> commands.AddedJobs | Rejection | None:
         producer = command.producer_id
         known = self._responses.get(producer) or self._tx.cached_response(producer)
-        # Fall back to a response that was stored without an identity.
+        # Fall back to a response that was stored under the producer ID without its identity tag (see `client_ids`).
         known = known or self._responses.get(unscoped(producer))
         if known is None:
             return None
@@ -329,7 +329,7 @@ class Writer:
         position: FlowPosition,
         node: commands.Node,
     ) -> None:
-        """Start a plain leaf node directly on an idle worker."""
+        """Start a flow job that has default options and no children directly on an idle worker."""
         if slot.claim_id:
             self._create(new, number, effects, slot=slot, position=position, node=node)
             return
@@ -370,10 +370,11 @@ class Writer:
         due = job.run_at_ms if job.state is State.DELAYED else 0
         tx.log.add(events.Kind.ADDED, job.queue, job.name, job.state, 0, number, job.created_ms, 0, due_at_ms=due)
         if job.group_id:
-            # This also prevents a direct start, because an earlier member may still be buffered.
+            # Marking the group as changed also keeps this job from starting immediately, which could overtake an
+            # earlier job of the group that is still buffered.
             tx.touch_group(queue.id, job.group_id, 1)
-        # Check the backlog even for a delayed job. An unknown ready time must be read from the database before any rows
-        # are buffered for that queue.
+        # Call can_start_directly even for a delayed job. It loads the queue's next ready time from the database if
+        # necessary, which must happen before any rows are buffered for that queue.
         if slot is None and tx.can_start_directly(queue) and job.state is State.WAITING:
             slot = self._take_slot(new.queue)
         if slot is not None:

@@ -60,7 +60,8 @@ def matches(command: BulkBatch, job: Candidate, cursor: BulkCursor, now_ms: int)
         return False
     match command.action:
         case BulkAction.RETRY:
-            # A child that was retried together with its parent may fail again before the cursor reaches it.
+            # Skip jobs that finished after the bulk retry began. A child that was retried with its parent may have
+            # failed again, and must not be retried twice.
             return job.finished_at_ms <= cursor.started_ms
         case BulkAction.DRAIN:
             return not job.starts

@@ -63,7 +63,8 @@ def _claim_ready(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[p
                 count, free = suspects.assign(tx, heads, slots[len(started) :])
                 slots = [*slots[: len(started)], *free]
                 if count < len(heads):
-                    # No worker can take the next suspect, so read this priority again without suspects.
+                    # The next job is suspected of crashing workers, and every available worker already runs such a job.
+                    # Read this priority again without the suspected jobs.
                     heads, skip_suspects, is_full = heads[:count], True, True
             tx.claimed_bytes += sizes[len(heads)] - size
             size = sizes[len(heads)]
@@ -121,7 +122,8 @@ def _held(tx: Transaction, command: commands.Claim) -> list[commands.Delivery]:
     held = _held_by(tx, worker_id, command.claim_id)
     if held or unscoped(worker_id) == worker_id:
         return held
-    # A claim stored without an identity is replayed only for the requested queues, which the gateway has authorized.
+    # Fall back to the worker ID without its identity tag (see `client_ids`). Return only the jobs in the requested
+    # queues, which the gateway has authorized.
     held = _held_by(tx, unscoped(worker_id), command.claim_id)
     return [delivery for delivery in held if delivery.queue in command.queues]
 

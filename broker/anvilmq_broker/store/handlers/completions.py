@@ -105,7 +105,7 @@ class Completions:
 
 
 def _release_parents(tx: Transaction, numbers: list[int]) -> list[Effect]:
-    """Update the parents of completed nodes, and unpin the nodes' children."""
+    """Update the parents of completed flow jobs, and let retention delete the completed jobs' children."""
     db = tx.db
     pins.unpin_children(tx, numbers)
     order = {number: at for at, number in enumerate(numbers)}
@@ -131,7 +131,11 @@ def _release_parents(tx: Transaction, numbers: list[int]) -> list[Effect]:
 
 
 def _count_down(tx: Transaction, freed: dict[int, int]) -> list[Effect]:
-    """Decrement the parents that need no special handling on release, and remove them from `freed`."""
+    """Reduce the parents' counts of pending children with one statement.
+
+    `freed` maps each parent to its number of newly completed children. Updated parents are removed from it, and the
+    caller must handle the rest.
+    """
     effects: list[Effect] = []
     now = tx.now_ms
     for number, created_ms, queue_id, name, state, attempt, group_id in (

@@ -50,7 +50,7 @@ def _add_batch(tx: Transaction, command: commands.AddJobs) -> Applied:
 
 
 class _DeduplicatingWriter(adds.Writer):
-    """Decides the jobs of one command in order, and then writes them with a fixed number of statements."""
+    """Deduplicates the jobs of one command in order, and then writes them with a fixed number of statements."""
 
     def __init__(self, tx: Transaction, command: commands.AddJobs) -> None:
         super().__init__(tx)
@@ -99,7 +99,8 @@ class _DeduplicatingWriter(adds.Writer):
         self._jobs = {job.number: job for job in tx.load_many(numbers)}
 
     def _add_item(self, index: int, new: commands.NewJob) -> Rejection | None:
-        # The receipt goes first, so that a repeated call cannot replace a newer job or extend a window.
+        # Check the idempotency key first, so that a retried call cannot replace a newer job or extend a debounce
+        # window.
         match = self._match_key(new, {}) if new.key else None
         if isinstance(match, Rejection):
             return match
@@ -167,9 +168,10 @@ class _DeduplicatingWriter(adds.Writer):
             del self._receipts[key]
 
     def _put_receipt(self, new: commands.NewJob, ref: commands.JobRef, holder: Job | None) -> None:
-        """Record a dropped add, so that repeating it creates no job even after the ID has been released."""
+        """Store a dropped duplicate's idempotency key, so that a retry creates no job once deduplication has ended."""
         queue, now = self._tx.get_or_create_queue(new.queue), self._tx.now_ms
-        # A job starts the lifetime of its own receipt when it finishes. It does not know about any others.
+        # When a job finishes, it sets the expiry time of its own idempotency key only. Any other key that refers to the
+        # job needs an expiry time now.
         is_own = holder and not holder.terminal and (holder.name, holder.key) == (new.name, new.key)
         expires_at = None if is_own else now + policies.merge(new.policy, queue.defaults).receipt_ttl_ms
         key = (new.queue, new.name, new.key)

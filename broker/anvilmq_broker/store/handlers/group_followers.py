@@ -1,6 +1,7 @@
-"""Finds the jobs that can start together with their group's head, when its concurrency is above 1.
+"""Finds additional jobs to start from groups whose concurrency is above 1.
 
-Only heads are in the ready queue, so a claim would otherwise repeat its statements for each of these followers.
+Only a group's next job, its head, is in the ready queue. The jobs behind it are its followers. Loading them together
+saves a claim from repeating its statements for each one.
 """
 
 from __future__ import annotations

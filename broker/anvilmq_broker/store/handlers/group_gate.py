@@ -1,4 +1,4 @@
-"""Keeps the head of each unblocked group in the ready queue, and every other grouped job out of it (rule 3.6).
+"""Keeps each unblocked group's next job (its head) in the ready queue, and other grouped jobs out (rule 3.6).
 
 Handlers only record which groups they touched. `refresh` then recomputes those groups from their jobs, with a fixed
 number of statements per queue. There is no lock that a crash or a removal could leave behind.
@@ -26,20 +26,20 @@ _PAGE_SIZE: Final = 1_000
 
 
 def refresh(tx: Transaction) -> None:
-    """Recompute the touched groups. Buffered rows must be written first."""
+    """Recompute the state and next job of each changed group. Buffered rows must be written first."""
     touched, tx.staged.touched_groups = tx.staged.touched_groups, {}
     for queue_id, changes in touched.items():
         _recompute(tx, tx.get_or_create_queue(tx.queue_name(queue_id)), changes, {})
 
 
 def take_effects(tx: Transaction) -> list[protocol.Effect]:
-    """Return the effects that notify the dispatcher of the heads that were queued since the last call."""
+    """Return the effects that notify the dispatcher of the grouped jobs that were queued since the last call."""
     queued, tx.staged.queued_heads = tx.staged.queued_heads, {}
     return [protocol.Queued(queue, at_ms) for queue, at_ms in queued.items()]
 
 
 def record_starts(tx: Transaction, queue: Queue, group_ids: Sequence[str]) -> bool:
-    """Recompute the group of each job that just started. Return whether any of them queued a new head."""
+    """Recompute the group of each job that just started. Return whether any group queued its next job."""
     # Taking sequence numbers from the job counter lets groups and ungrouped jobs alternate within one millisecond.
     counts = Counter(group_ids)
     numbered = zip(group_ids, tx.skip_numbers(len(group_ids)), strict=True)
@@ -48,7 +48,7 @@ def record_starts(tx: Transaction, queue: Queue, group_ids: Sequence[str]) -> bo
 
 
 def record_completions(tx: Transaction, numbers: Sequence[int]) -> None:
-    """Touch the groups of jobs that were completed without being loaded."""
+    """Mark the groups of these jobs for recomputation, after the jobs were completed in bulk."""
     for queue_id, group_id in tx.db.run_each("groups_of_jobs", numbers):
         tx.touch_group(queue_id, group_id, -1)
 
@@ -95,7 +95,11 @@ def follow_clock(tx: Transaction, queue: Queue, back_ms: int) -> None:
 def _recompute(
     tx: Transaction, queue: Queue, changes: Mapping[str, int], starts: Mapping[str, tuple[int, int]]
 ) -> bool:
-    """Apply each group's change in members and its starts, as (count, sequence). Return whether a head was queued."""
+    """Update the groups, and return whether any of them queued its next job.
+
+    `changes` holds the change in each group's number of unfinished jobs. `starts` holds how many jobs each group just
+    started, and its new sequence number in the ready queue.
+    """
     now, writes = tx.now_ms, _Writes(tx, queue)
     for group in group_rows.load(tx.db, queue.id, tx.controls(queue).settings, list(changes)):
         group.members += changes[group.group_id]

@@ -49,7 +49,7 @@ def update(tx: Transaction, command: messages.UpdateGroup) -> Applied:
 
 
 def limit_for(tx: Transaction, command: messages.LimitGroup) -> Applied:
-    """Hold a group back for a fixed time."""
+    """Stop a group's jobs from starting for a fixed time."""
     with _edit(tx, command.queue, command.group_id) as group:
         group.limited_until = tx.now_ms + command.duration_ms if command.duration_ms else None
     return Applied(messages.LimitedGroup(group.limited_until or 0), [])

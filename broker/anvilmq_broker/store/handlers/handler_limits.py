@@ -1,4 +1,4 @@
-"""Applies a handler's attempt limit and timeout to jobs that did not set their own (rule 1.15)."""
+"""Applies the attempt limit and timeout of a worker's job handler to jobs that set none (rule 1.15)."""
 
 from __future__ import annotations
 

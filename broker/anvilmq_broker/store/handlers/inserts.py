@@ -1,6 +1,7 @@
 """Buffers the rows of new jobs and writes them with a few bulk statements.
 
-Plain jobs are grouped by kind, meaning queue, name and priority, so that shared values are bound only once.
+A plain job has default options. Plain jobs are grouped by kind, meaning queue, name and priority, so that shared values
+are bound only once.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ class Kind:
 
 
 class NodeKind:
-    """Plain, unstarted flow nodes that share a queue, name and priority."""
+    """Unstarted flow jobs that have default options and share a queue, name and priority."""
 
     __slots__ = ("name", "nodes", "priority", "queue")
 
@@ -94,7 +95,7 @@ class Inserts:
         self._flows: list[Row] = []
 
     def kind(self, queue: Queue, name: str, priority: int) -> Kind:
-        """Return the buffer for plain jobs of this kind."""
+        """Return the buffer for jobs with default options and this queue, name and priority."""
         buffer = self._kinds.get((queue.name, name, priority))
         if buffer is None:
             buffer = self._kinds[queue.name, name, priority] = Kind(queue, name, priority)
@@ -138,7 +139,7 @@ class Inserts:
         self._edges.setdefault(int(policy), {})[child] = f"{parent} {key}"
 
     def node_kind(self, queue: Queue, name: str, priority: int) -> NodeKind:
-        """Return the buffer for plain flow nodes of this kind."""
+        """Return the buffer for flow jobs with default options and this queue, name and priority."""
         buffer = self._node_kinds.get((queue.name, name, priority))
         if buffer is None:
             buffer = self._node_kinds[queue.name, name, priority] = NodeKind(queue, name, priority)
@@ -147,7 +148,7 @@ class Inserts:
     def put_started_node(
         self, number: int, new: commands.NewJob, queue: Queue, position: FlowPosition, token: str, worker_id: str
     ) -> None:
-        """Buffer a plain node that starts immediately, and record its events and count."""
+        """Buffer a flow job that has default options and starts immediately, and record its events and count."""
         log, event_fields = self._tx.log, (number, self._tx.now_ms)
         log.add_run(events.Kind.ADDED, queue.name, new.name, State.WAITING, 0, [*event_fields, 0])
         log.add_run(

@@ -40,7 +40,8 @@ def merge(tx: Transaction, command: commands.MergeFlow) -> Applied:
 def _find_target(tx: Transaction, command: commands.MergeFlow) -> Job | Rejection:
     if command.lease is not None:
         job = tx.load(command.lease)
-        # A replay succeeds with an expired lease, so the caller must either know a token or be authorized for the queue.
+        # A repeated merge succeeds even after its lease has expired. The caller must therefore present the job's
+        # current or last lease token, or be authorized for its queue.
         if job and (
             command.lease.token in (job.token, job.last_token) or queue_scope.allowed(job.queue, command.allowed)
         ):

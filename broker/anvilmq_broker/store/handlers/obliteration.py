@@ -52,7 +52,7 @@ def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
 
 
 def _verify(tx: Transaction, command: BulkBatch) -> BulkResult | Rejection:
-    """Check the descendants of the next flow nodes, because they can be in other queues."""
+    """Check that the next batch of flow jobs can be deleted, including their descendants in other queues."""
     selection = bulk_selection.select(tx, command, MAX_SCANNED)
     nodes = [job for job in selection.matches if job.flow is not None]
     trees, cursor = selection._replace(matches=nodes).load_subtrees(tx)

@@ -1,4 +1,4 @@
-"""Tracks finished children that outlive their retention because a parent still needs them."""
+"""Tracks pinned jobs: finished children that are kept past their retention because a parent still needs them."""
 
 from __future__ import annotations
 
@@ -40,5 +40,5 @@ def unpin_children(tx: Transaction, parents: list[int]) -> bool:
 
 
 def unpin(tx: Transaction, numbers: list[int]) -> None:
-    """Unpin jobs that are about to be retried."""
+    """Clear the retention exemption (`pinned`) of jobs that are about to be retried."""
     count_pinned(tx, tx.db.run_each("unpin_jobs", numbers), -1)

@@ -49,7 +49,7 @@ def reset(tx: Transaction, command: commands.ResetQueue) -> Applied:
 
 
 def limit(tx: Transaction, command: commands.LimitQueue) -> Applied:
-    """Set or lift a temporary limit."""
+    """Stop a queue's jobs from starting for a fixed time, or lift that restriction."""
     current = _find_controls(tx, command.queue)
     if current is None:
         return Applied(rejections.queue_not_found(command.queue), [])
@@ -66,12 +66,12 @@ def release(tx: Transaction, command: commands.ReleaseDefinition) -> Applied:
 
 
 def forget(tx: Transaction, queue: Queue) -> list[Effect]:
-    """Remove all of an empty queue's controls, and hide the queue until it is used again."""
+    """Remove an empty queue's settings, pauses and owner, and hide the queue until it is used again."""
     return save(tx, queue, QueueControls(obliterated=True))
 
 
 def save(tx: Transaction, queue: Queue, after: QueueControls) -> list[Effect]:
-    """Store a queue's controls, log the change, and prompt the dispatcher to check the queue again."""
+    """Store a queue's settings, pauses and owner, log the change, and have the dispatcher check the queue again."""
     before = tx.controls(queue)
     if after == before:
         return []
@@ -114,5 +114,5 @@ def _upsert(tx: Transaction, name: str, after: QueueControls | Rejection, *, dry
 
 
 def _configuration(state: QueueControls) -> tuple[object, ...]:
-    """Return the values that the revision tracks."""
+    """Return the values that increment the queue's revision number when they change."""
     return state.settings, state.paused_at_ms, state.declared_pause_at_ms, state.owner and state.owner.uid

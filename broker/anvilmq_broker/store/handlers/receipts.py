@@ -45,7 +45,7 @@ def find_receipt(tx: Transaction, queue: str, name: str, key: str) -> receipt.Re
 
 
 def end_receipts(tx: Transaction, jobs: Sequence[Job]) -> None:
-    """Release the singleton keys of finished jobs, and start the lifetimes of their other receipts (rule 2.1)."""
+    """Release the singleton keys of finished jobs, and set when their other idempotency keys expire (rule 2.1)."""
     if singletons := [(*_key_of(tx, job), job.number) for job in jobs if job.key and job.singleton]:
         tx.db.run_rows("free_receipts", singletons)
     if retained := [(*_key_of(tx, job), job.number) for job in jobs if job.key and not job.singleton]:

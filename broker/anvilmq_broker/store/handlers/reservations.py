@@ -20,7 +20,7 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 def release(tx: Transaction, command: ReleaseDeduplication) -> Applied:
-    """Release an ID on request. A pending job is queued, because it has nothing left to wait for."""
+    """Release a deduplication ID on request, and queue the job that was waiting for it, if any."""
     queue = tx.find_queue(command.queue)
     current = reservation_rows.find(tx.db, (queue.id, command.id), tx.now_ms) if queue else None
     if queue is None or current is None:
@@ -32,7 +32,7 @@ def release(tx: Transaction, command: ReleaseDeduplication) -> Applied:
 
 
 def release_ended(tx: Transaction) -> list[Effect]:
-    """Update the IDs of the jobs that a handler finished or deleted.
+    """Update the deduplication IDs of the jobs that a handler finished or deleted.
 
     This runs after the handler, which could otherwise overwrite a pending job with a copy that it loaded earlier.
     """
@@ -51,7 +51,7 @@ def release_ended(tx: Transaction) -> list[Effect]:
 
 
 def conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
-    """Return a rejection for each job to retry whose ID is held, or is needed by an earlier job in the list."""
+    """Reject each retry whose deduplication ID is held by another job, or is needed by an earlier job in the list."""
     needed = _needed_for_retry(tx, jobs)
     reserved = reservation_rows.load(tx.db, dict(needed), tx.now_ms)
     return {
@@ -62,12 +62,12 @@ def conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
 
 
 def restore(tx: Transaction, jobs: Sequence[Job]) -> None:
-    """Reserve the IDs of retried jobs that have no conflicts."""
+    """Reserve the deduplication IDs of retried jobs. The caller must check `conflicts` first."""
     reservation_rows.save(tx.db, dict(_needed_for_retry(tx, jobs)))
 
 
 def _needed_for_retry(tx: Transaction, jobs: Sequence[Job]) -> list[tuple[Key, Reservation]]:
-    # A window limits adds rather than runs, so a retry neither checks nor restarts it.
+    # Throttle and debounce windows limit how often jobs are added, so a retry neither checks nor restarts them.
     return [
         (_key_of(tx, job), deduplication.reserve(job.deduplication, job.ref, tx.now_ms))
         for job in jobs

@@ -62,7 +62,7 @@ def save_without_events(tx: Transaction, pairs: list[tuple[Job, Job]]) -> None:
     tx.staged.ended.update(before.token for before, _ in pairs if before.token is not None)
     for before, after in pairs:
         if after.group_id:
-            # The job was saved outside the ready queue. If it is the head, the group gate puts it back.
+            # Saving removed the job from the ready queue. `group_gate` puts it back if it is next in its group.
             queue = tx.get_or_create_queue(after.queue)
             tx.mark_dequeued(queue, before)
             tx.touch_group(queue.id, after.group_id, 0 if after.terminal else 1)

@@ -14,11 +14,14 @@ from anvilmq_broker.store.rows.job_rows import DeliveryRow
 from anvilmq_broker.store.transaction import Transaction
 
 RECHECK_MS: Final = 100
-"""How often the engine looks for a worker while a queue has only suspects ready."""
+"""How often to look for a worker while all of a queue's ready jobs are suspected of crashing workers."""
 
 
 def assign(tx: Transaction, heads: list[DeliveryRow], slots: Sequence[Slot]) -> tuple[int, list[Slot]]:
-    """Return how many leading jobs can start, and the slots reordered so that the first ones receive those jobs."""
+    """Match jobs to worker slots so that no worker runs two jobs that are suspected of causing crashes.
+
+    Return how many jobs from the start of `heads` can run, and the slots reordered to match those jobs.
+    """
     stalled = {head.number for head in heads if head.stalled}
     workers: dict[int, str | None] = dict(
         tx.db.run_each("suspects_among", sorted(stalled | tx.cache.suspects | tx.started_suspects))

@@ -31,9 +31,9 @@ Tick = tuple[int, int]
 MAX_WORK: Final = 2_000
 """Number of jobs after which a command stops firing. The remaining ticks stay due and fire in later batches."""
 _BYTES_PER_JOB: Final = 2_048
-"""This many payload bytes count as one more job."""
+"""Number of payload bytes that count as one extra job towards MAX_WORK."""
 _REJECTED_FLOW_WORK: Final = 100
-"""A rejected flow creates no jobs, but it may have been rendered."""
+"""Number of jobs that a rejected flow counts towards MAX_WORK, to cover the cost of rendering its template."""
 
 
 def fire_due(tx: Transaction, group: list[commands.FireDue]) -> list[Applied]:
@@ -139,7 +139,10 @@ class _Firing:
             self.effects.append(protocol.Ticked(self._late_ms, self._skipped, self._missed))
 
     def _must_defer(self, stored: Stored, plan: Plan) -> bool:
-        """Return whether the next tick must wait. A single small job never waits for another scheduler's backlog."""
+        """Return whether a scheduled run must wait for a later batch because this one has reached MAX_WORK.
+
+        A scheduler that has only one small job due never waits.
+        """
         if self._work < MAX_WORK or self._is_forbidden(stored):
             return False
         job = stored.definition.spec.job
@@ -209,7 +212,7 @@ class _Firing:
         runs = {job.number: job for job in tx.load_many([run.number for run in self._open_runs[stored.number]])}
         for flow in {job.flow for job in runs.values() if job.flow is not None}:
             runs |= {job.number: job for job in flows.nodes_of(tx, flow)}
-        # An earlier version of the scheduler may have started runs in a queue that its current author cannot access.
+        # The scheduler may have earlier runs in a queue that the token that last saved it cannot access.
         scope = definition_scopes.author_scope(tx.db, stored.definition.name)
         foreign = {job.ref for job in runs.values() if job.level <= 1 and not queue_scope.allowed(job.queue, scope)}
         top_down = [job for _, job in sorted(runs.items()) if (job.flow or job.ref) not in foreign]

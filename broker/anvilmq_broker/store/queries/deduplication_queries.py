@@ -24,7 +24,7 @@ def get(cache: Cache, db: Database, query: GetDeduplication, now_ms: int) -> Res
 
 
 def explain(cache: Cache, db: Database, job: Job, now_ms: int) -> commands.Wait:
-    """Return the wait reason of a job on standby."""
+    """Return the wait reason of a job that is waiting for another job with the same deduplication ID."""
     assert job.deduplication is not None
     reservation = reservation_rows.find(db, (cache.queues[job.queue].id, job.deduplication.id), now_ms)
     holder = records.find_job(cache, db, reservation.holder) if reservation else None

@@ -54,7 +54,7 @@ def read(cache: Cache, db: Database, query: ReadEvents) -> EventPage:
 
 
 def _find_gap(cache: Cache, db: Database, after: Position) -> EventPage | None:
-    """Return a page that reports a gap, or None if the log continues directly from the position."""
+    """Return a page that reports missing events after the position, or None if no events are missing."""
     at_ms, last = _commit_of(db, after.number)
     if after.number >= cache.next_event or at_ms not in (0, after.at_ms):
         # The position is from before a restore or from another database, so only its time is meaningful.

@@ -86,7 +86,7 @@ def to_record(db: Database, queue_id: int, group: Group, now_ms: int) -> message
 def explain(
     db: Database, queue_id: int, group: Group, member: commands.JobRef, due_at: int, now_ms: int
 ) -> commands.Wait | None:
-    """Explain how the group holds back a member that is due at `due_at`, or return None if it does not."""
+    """Return why a job that is due at `due_at` is blocked by its group, or None if it is not blocked."""
     if due_at > now_ms:
         return commands.Wait(WaitReason.DELAY, since_at_ms=member.created_ms, until_at_ms=due_at)
     state, _ = group.evaluate(now_ms)

@@ -17,7 +17,7 @@ from anvilmq_broker.store.schema import count_key
 
 
 def is_visible(queue_id: int, controls: commands.QueueControls, jobs_in: Callable[[int], int]) -> bool:
-    """Return False for a queue that was obliterated and has no new jobs."""
+    """Return False for a queue that was deleted with ObliterateQueue and has no new jobs."""
     return not controls.obliterated or any(jobs_in(count_key(queue_id, state)) for state in State)
 
 

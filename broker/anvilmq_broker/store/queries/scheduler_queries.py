@@ -1,4 +1,4 @@
-"""Queries about schedulers and about the owners of definitions."""
+"""Queries about schedulers, and about the Kubernetes resources that own schedulers, templates and queues."""
 
 from __future__ import annotations
 

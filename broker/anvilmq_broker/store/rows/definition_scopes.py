@@ -16,7 +16,7 @@ from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows import template_rows
 
 _EVERY_QUEUE: Final = "*"
-"""Stands in for unknown queues. No restricted token matches it."""
+"""A placeholder for queue names that are unknown. Only a token that is authorized for every queue matches it."""
 
 
 def check_definition(db: Database, kind: int, name: str, allowed: list[str] | None) -> Rejection | None:
@@ -41,7 +41,7 @@ def check_template(db: Database, name: str, allowed: list[str] | None) -> Reject
 
 
 def check_template_users(db: Database, name: str, allowed: list[str] | None) -> Rejection | None:
-    """Return a rejection if a new template with this name would be run by a scheduler of an unauthorized queue."""
+    """Reject a new template if a scheduler that refers to its name used a queue that the caller cannot access."""
     if allowed is None:
         return None
     recorded = {queues or _EVERY_QUEUE for _, queues in db.run("scopes_of_template_users", name)}
@@ -55,14 +55,14 @@ def author_scope(db: Database, scheduler: str) -> list[str]:
 
 
 def record_author(db: Database, command: commands.UpsertScheduler) -> None:
-    """Record the caller's scope on a scheduler that it has just stored."""
+    """Record the caller's authorized queue patterns on a scheduler that it has just stored."""
     queues = _template_queues(db, command.spec.flow.template) if command.spec.flow else []
     patterns = _EVERY_QUEUE if command.allowed is None else " ".join(command.allowed)
     db.run("set_scheduler_scope", command.name, patterns, " ".join(queues))
 
 
 def record_template(db: Database, name: str, spec: commands.TemplateSpec) -> None:
-    """Record a template's queues on the schedulers that may run it, so that they stay protected if it is deleted."""
+    """Copy a template's queue names to its schedulers, so that access can be checked after the template is deleted."""
     queues = spec.queues
     text = " ".join(queues)
     for patterns in sorted({scope for scope, recorded in db.run("scopes_of_template_users", name) if recorded != text}):

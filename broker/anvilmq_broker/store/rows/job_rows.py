@@ -37,7 +37,7 @@ def unpack_strings(blob: bytes | None) -> dict[str, str] | None:
 
 
 def job_flags(job: Job) -> int:
-    """Return the value of the `traits` column."""
+    """Return the job's bit flags, which are stored in the `traits` column."""
     bits = (schema.SINGLETON if job.singleton else 0) | (schema.DATED if job.dated else 0)
     if job.policy.retain_completed_ms is not None or job.policy.retain_failed_ms is not None:
         bits |= schema.OWN_RETENTION

@@ -1,4 +1,4 @@
-"""Reads and writes the controls in the `queues` table."""
+"""Reads and writes the settings, pauses and owners (`QueueControls`) in the `queues` table."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from anvilmq_broker.store.rows.scheduler_rows import decode_owner
 
 
 def load_all(db: Database) -> Iterator[tuple[int, str, QueueControls]]:
-    """Yield the ID, name and controls of every queue."""
+    """Yield the ID, name and `QueueControls` of every queue."""
     for (
         queue_id, name, revision, max_active, rate_max, rate_window_ms, group_concurrency, group_rate_max,
         group_rate_window_ms, on_group_failure, ordering_delay_ms, defaults, max_completed, max_failed, max_jobs,
@@ -33,7 +33,7 @@ def load_all(db: Database) -> Iterator[tuple[int, str, QueueControls]]:
 
 
 def save(db: Database, queue_id: int, controls: QueueControls) -> None:
-    """Overwrite a queue's controls."""
+    """Overwrite a queue's settings, pauses, rate limit state and owner."""
     settings, encode = controls.settings, msgspec.msgpack.encode
     rate, group_rate = settings.rate_limit, settings.group_rate_limit
     db.run(

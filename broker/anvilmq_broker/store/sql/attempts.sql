@@ -37,7 +37,7 @@ DELETE FROM attempts WHERE job_id IN (SELECT :job_id FROM rows) AND start <= (
 );
 
 -- name: settled_attempt
--- Get the state that was returned when this token was first settled.
+-- Get the job state that was returned when a worker first reported this outcome with this lease token.
 -- params: job_id int, token text, settle_outcome small
 SELECT answer FROM attempts WHERE job_id = :job_id AND token = :token AND settle_outcome = :settle_outcome;
 

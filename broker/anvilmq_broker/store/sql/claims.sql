@@ -36,7 +36,7 @@ WHERE jobs.id = packed_id(:packed) AND jobs.state IN (WAITING, DELAYED)
 AND (jobs.ready_seq IS NOT NULL OR jobs.order_key IS NOT NULL);
 
 -- name: suspects_among
--- Select the suspects from a list of jobs, each with its worker if it is active.
+-- Select the given jobs that are suspected of crashing workers, each with its worker if it is active.
 -- each: id int
 SELECT j.id, CASE WHEN j.state = ACTIVE THEN j.worker_id END FROM jobs AS j
 WHERE j.id IN (SELECT :id FROM rows) AND IS_SUSPECT;

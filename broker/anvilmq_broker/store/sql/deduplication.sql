@@ -7,7 +7,7 @@ FROM rows CROSS JOIN dedup AS d ON d.queue_id = :queue_id AND d.dedup_id = :dedu
 WHERE coalesce(d.expires_at > :now_ms, true);
 
 -- name: put_reservations
--- Create or replace reservations.
+-- Store which job holds each deduplication ID.
 -- rows: queue_id small, dedup_id text, mode small, job_id int, job_created_ms int, ttl_ms int, expires_at int
 -- rows: pending_job_id int, pending_created_ms int
 INSERT INTO dedup (queue_id, dedup_id, mode, job_id, job_created_ms, ttl_ms, expires_at, pending_job_id, pending_created_ms)
@@ -35,7 +35,7 @@ SELECT queue_id, dedup_id FROM dedup WHERE expires_at IS NOT NULL AND expires_at
 UPDATE dedup SET expires_at = expires_at - :back_ms WHERE expires_at > :now_ms AND expires_at - ttl_ms > :now_ms;
 
 -- name: set_deduplication
--- Store the option of new jobs. It is separate from the inserts, so that other jobs do not have to bind it.
+-- Store the deduplication option of new jobs. This is separate from the inserts, so other jobs need not bind it.
 -- rows: id int, traits small, deduplication text
 UPDATE jobs SET traits = :traits, deduplication = :deduplication FROM rows WHERE jobs.id = :id;
 
@@ -55,12 +55,12 @@ SELECT queue_id, dedup_id, mode, job_id, job_created_ms, ttl_ms, expires_at, pen
 FROM dedup ORDER BY queue_id, dedup_id;
 
 -- name: derived_reservation_without_holder
--- Count the deduplication IDs that have neither a window nor an unfinished job. They would never be released.
+-- Count the deduplication IDs that have neither an expiry time nor an unfinished job. They would never be released.
 SELECT count(*) FROM dedup
 WHERE expires_at IS NULL AND NOT EXISTS (SELECT 1 FROM jobs WHERE jobs.id = dedup.job_id AND jobs.state < COMPLETED);
 
 -- name: derived_standby_differs
--- Count the jobs whose standby flag disagrees with the reservations or the ready queue.
+-- Count the jobs whose standby flag (waiting for a deduplication ID) disagrees with `dedup` or the ready queue.
 SELECT count(*) FROM jobs
 WHERE (traits & FLAG_STANDBY <> 0) <> (id IN (SELECT pending_job_id FROM dedup WHERE pending_job_id IS NOT NULL))
 OR (traits & FLAG_STANDBY <> 0 AND (ready_at IS NOT NULL OR state > DELAYED));

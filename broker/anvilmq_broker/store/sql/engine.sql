@@ -8,7 +8,7 @@ UPDATE engine SET
 WHERE id = 1;
 
 -- name: take_epoch
--- Increment the epoch, which fences the previous broker.
+-- Increment the epoch, a counter that every transaction checks, so that the previous broker can no longer write.
 UPDATE engine SET epoch = epoch + 1 WHERE id = 1 RETURNING epoch, now_ms, next_number, next_front, next_event;
 
 -- name: set_counters

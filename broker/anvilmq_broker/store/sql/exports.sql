@@ -24,15 +24,15 @@ SELECT producer_id, seq, answer, used_at FROM producers ORDER BY producer_id;
 SELECT first, at_ms, body FROM events ORDER BY first;
 
 -- name: export_ticks
--- Export all ticks.
+-- Export the records of scheduled times that have fired.
 SELECT scheduler_id, tick_ms, fired_at, job_id FROM ticks ORDER BY scheduler_id, tick_ms;
 
 -- name: export_triggers
--- Export all triggers.
+-- Export the records of manually triggered scheduler runs.
 SELECT scheduler_id, run_key, job_id, job_created_ms, at_ms, is_flow FROM triggers ORDER BY scheduler_id, run_key;
 
 -- name: export_edges
--- Export all edges.
+-- Export all links between parent and child jobs.
 SELECT parent_id, child_id, key, policy, held FROM edges ORDER BY parent_id, child_id;
 
 -- name: export_flows

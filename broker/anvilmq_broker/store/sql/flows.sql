@@ -78,13 +78,13 @@ FROM rows CROSS JOIN jobs AS j ON j.id = :id
 LEFT JOIN edges AS e ON e.child_id = j.id LEFT JOIN jobs AS p ON p.id = e.parent_id;
 
 -- name: free_edges
--- Stop completed children from blocking their parents. Edges that are already free are not returned again.
+-- Stop parents from waiting for these completed children, and return only the links that changed.
 -- each: id int
 UPDATE edges SET held = 0 WHERE child_id IN (SELECT :id FROM rows) AND held = 1 RETURNING parent_id, child_id;
 
 -- name: count_down
--- Decrement the pending count of parents, and queue those that reach zero. Parents with options that take effect on
--- release are skipped and left to the domain rules.
+-- Reduce each parent's count of pending children, and queue those that reach zero. Skip parents that are not due yet,
+-- or have options that apply when their last child finishes (`gate`). The caller handles those.
 -- params: now_ms int
 -- pairs: id int, freed int
 UPDATE jobs SET

@@ -38,12 +38,12 @@ SELECT j.queue_id, j.group_id FROM rows CROSS JOIN jobs AS j ON j.id = :id WHERE
 UPDATE jobs SET ready_at = NULL, ready_seq = NULL WHERE id IN (SELECT :id FROM rows);
 
 -- name: enqueue_heads
--- Put group heads in the ready queue. If `solo` is set, a unique index also prevents a second active job.
+-- Put each group's next job in the ready queue. If `solo` is set, a unique index also prevents a second active job.
 -- rows: id int, ready_at int, ready_seq int, solo small
 UPDATE jobs SET ready_at = :ready_at, ready_seq = :ready_seq, solo = :solo FROM rows WHERE jobs.id = :id;
 
 -- name: claim_followers
--- Get the first jobs behind the head of each group, with the columns of `claim_heads`.
+-- Get the jobs that follow each group's next job, with the columns of `claim_heads`.
 -- params: queue_id small, depth small
 -- each: group_id text
 SELECT DELIVERY_COLUMNS, CASE WHEN length(b.data) <= 32768 THEN b.data END
@@ -121,7 +121,7 @@ UPDATE groups SET rate_level = 0 WHERE queue_id = :queue_id AND rate_max IS NULL
 SELECT group_id, state FROM groups WHERE queue_id = :queue_id AND group_id >= :first ORDER BY group_id LIMIT :page;
 
 -- name: group_head_created
--- Get the creation time of a group's head, which is part of its public ID.
+-- Get the creation time of a group's next job, which is part of the job's public ID.
 -- params: id int
 SELECT created_ms FROM jobs WHERE id = :id;
 
@@ -168,7 +168,7 @@ UPDATE groups SET
 WHERE queue_id = :queue_id;
 
 -- name: rewind_waiting_members
--- After the clock is set back, keep the waiting jobs behind each head due.
+-- After the clock is set back, keep the jobs that are waiting for their turn in a group due.
 -- params: queue_id small, now_ms int
 UPDATE jobs SET run_at = :now_ms
 WHERE queue_id = :queue_id AND state = WAITING AND group_id IS NOT NULL AND run_at > :now_ms;

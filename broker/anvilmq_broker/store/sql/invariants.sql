@@ -55,7 +55,7 @@ WHERE expires_at IS NOT NULL AND EXISTS (
 );
 
 -- name: derived_pinned_count
--- Check the stored counts of pinned jobs (schema.pinned_slot).
+-- Check the stored counts of jobs that are kept past their retention for a parent (schema.pinned_slot).
 SELECT coalesce(sum(jobs), 0) - (SELECT count(*) FROM jobs WHERE pinned = 1) FROM counts WHERE id % 16 BETWEEN 8 AND 10;
 
 -- name: derived_pending_differs
@@ -64,7 +64,7 @@ SELECT count(*) FROM jobs
 WHERE pending <> (SELECT count(*) FROM edges WHERE edges.parent_id = jobs.id AND edges.held = 1);
 
 -- name: derived_pinned_without_parent
--- Count pinned jobs that no parent needs. They would never be deleted.
+-- Count jobs that are exempt from retention although no parent needs them. They would never be deleted.
 SELECT count(*) FROM jobs
 WHERE pinned = 1 AND (state < COMPLETED OR NOT EXISTS (
     SELECT 1 FROM edges INNER JOIN jobs AS p ON p.id = edges.parent_id WHERE edges.child_id = jobs.id AND p.state <> COMPLETED

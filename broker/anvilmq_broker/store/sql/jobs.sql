@@ -79,7 +79,7 @@ FROM queues AS q CROSS JOIN jobs AS j CROSS JOIN job_bodies AS b
 WHERE j.queue_id = q.id AND j.state = ACTIVE AND b.job_id = j.id ORDER BY q.id, j.id;
 
 -- name: parked_jobs
--- List the released jobs that are waiting outside the ready queue.
+-- List the jobs that workers returned with a delay, which wait outside the ready queue.
 SELECT id, created_ms, run_at FROM jobs WHERE state = DELAYED AND ready_at IS NULL AND group_id IS NULL ORDER BY run_at;
 
 -- name: expiring_jobs

@@ -30,14 +30,14 @@ DELETE FROM jobs WHERE id IN (SELECT :id FROM rows) AND state >= COMPLETED;
 UPDATE jobs SET pinned = 1 WHERE id IN (SELECT :id FROM rows) RETURNING queue_id, state, prune_at;
 
 -- name: unpin_children
--- Unpin the children of parents that have completed or are being deleted.
+-- Let retention delete the children of parents that have completed or are being deleted.
 -- each: parent_id int
 UPDATE jobs SET pinned = 0
 WHERE id IN (SELECT e.child_id FROM rows CROSS JOIN edges AS e ON e.parent_id = :parent_id) AND pinned = 1
 RETURNING queue_id, state, prune_at;
 
 -- name: unpin_jobs
--- Unpin jobs that are being retried.
+-- Clear the retention exemption of jobs that are being retried.
 -- each: id int
 UPDATE jobs SET pinned = 0 WHERE id IN (SELECT :id FROM rows) AND pinned = 1 RETURNING queue_id, state, prune_at;
 
@@ -95,7 +95,8 @@ SELECT k.key, (
 ) FROM (SELECT :key AS key FROM rows) AS k;
 
 -- name: oldest_kept
--- Get the oldest timestamp of every other kind of row that expires, and the first event number.
+-- Get the oldest timestamp of each kind of row that expires independently of queue retention, and the first event
+-- number.
 SELECT
     (SELECT min(expires_at) FROM groups WHERE expires_at IS NOT NULL),
     (SELECT min(prune_at) FROM jobs WHERE prune_at IS NOT NULL AND pinned = 0),

@@ -4,18 +4,18 @@
 SELECT queue, template, author_scope, template_queues FROM schedulers WHERE name = :name;
 
 -- name: set_scheduler_scope
--- Record the scope of a scheduler's author and the queues of its template, unless they are unchanged.
+-- Record the queue patterns of the token that saved a scheduler, and its template's queues, if they have changed.
 -- params: name text, author_scope text, template_queues text
 UPDATE schedulers SET author_scope = :author_scope, template_queues = :template_queues
 WHERE name = :name AND (author_scope != :author_scope OR template_queues != :template_queues);
 
 -- name: scopes_of_template_users
--- Get the scope columns of the schedulers that use a template.
+-- Get the authorization columns of the schedulers that use a template.
 -- params: template text
 SELECT author_scope, template_queues FROM schedulers WHERE template = :template AND template IS NOT NULL;
 
 -- name: set_template_queues
--- Record a template's queues on those of its schedulers that have this author scope.
+-- Record a template's queues on those of its schedulers that were saved by a token with these queue patterns.
 -- params: template text, author_scope text, template_queues text
 UPDATE schedulers SET template_queues = :template_queues
 WHERE template = :template AND template IS NOT NULL AND author_scope = :author_scope;

@@ -38,7 +38,7 @@ BALLAST_BYTES: Final = 64 << 20
 MIN_FREE_FOR_BALLAST: Final = 128 << 20
 """Free space, beyond the minimum, that is required before the reserve file is created."""
 MIN_FREE_TO_START: Final = 32 << 20
-"""With less free space than this, startup deletes the reserve file so that it can write the new epoch."""
+"""With less free space than this, startup deletes the reserve file so that it can write to the database."""
 FULL_BELOW: Final = 1 << 20
 """With less free space than this, an I/O error at startup is attributed to a full volume."""
 _ESCAPED: Final = re.compile(r"\\([0-7]{3})")
@@ -150,7 +150,7 @@ def check_not_lost(directory: Path) -> None:
     exists = path.exists()
     if exists and path.stat().st_size:
         return
-    # Older directories have no marker, but a ballast file also shows that a broker has run here.
+    # Older directories have no marker, but the reserve file (`ballast`) also shows that a broker has run here.
     markers = [name for name in (CREATED_MARKER, *([BALLAST_FILE] if exists else [])) if (directory / name).exists()]
     if markers:
         raise StartupError(
