@@ -6,7 +6,7 @@ import time
 from typing import Final, Protocol
 
 MAX_STANDSTILL_MS: Final = 60_000
-"""The largest backward clock step that the broker waits out. It follows larger steps."""
+"""If the wall clock is set back by at most this much, the broker's time pauses until the clock catches up."""
 
 
 class Clock(Protocol):

@@ -35,7 +35,8 @@ def run() -> int:
     logs.configure(settings, "supervisor")
     for text in app_settings.warnings(settings):
         structlog.get_logger("anvilmq.app").warning("settings_warning", text=text)
-    # On Kubernetes, exiting puts the reason in the Broker's status, and the kubelet retries.
+    # On Kubernetes, exit instead of waiting for disk space. The reason then appears in the Broker resource's status,
+    # and the kubelet restarts the container.
     supervisor = Supervisor(
         settings, app_settings.runtime_dirs(), waits_for_space=not (settings.namespace and TERMINATION_LOG.exists())
     )

@@ -36,7 +36,10 @@ _LIVENESS_TIMEOUT_S: Final = 15.0
 """/livez fails if a child takes longer than this to respond to a heartbeat."""
 _HEARTBEAT_INTERVAL_S: Final = 0.6
 _READINESS_TIMEOUT_S: Final = 2.2
-"""The same limit for /readyz. It allows for a 2-second batch and still detects a frozen child within 3 seconds."""
+"""/readyz fails if a child takes longer than this to respond to a heartbeat.
+
+The limit allows for a 2-second transaction and still detects a frozen child within 3 seconds.
+"""
 _METRICS_TIMEOUT_S: Final = 2.0
 
 

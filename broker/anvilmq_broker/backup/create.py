@@ -1,4 +1,4 @@
-"""Creates backups and applies their retention."""
+"""Creates backups and deletes the oldest scheduled ones."""
 
 from __future__ import annotations
 

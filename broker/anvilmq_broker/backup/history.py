@@ -22,7 +22,10 @@ class History(msgspec.Struct, frozen=True):
 
 
 def load(data_dir: Path) -> History:
-    """Read the record. Without one, the database gets a new identity, so no existing backup can be deleted."""
+    """Read the record of the last backup.
+
+    If there is none, the database gets a new ID. Earlier backups have a different ID, so retention never deletes them.
+    """
     try:
         return msgspec.json.decode((data_dir / _FILE).read_bytes(), type=History)
     except (OSError, msgspec.DecodeError):

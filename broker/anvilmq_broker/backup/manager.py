@@ -50,7 +50,7 @@ class BackupManager:
         self._keep = policy.keep
         self._schedule = schedule.parse_cron(policy.schedule or "@manual")
         self._history = history.load(database.data_dir)
-        # Counting from the last backup makes up for one that was missed during downtime.
+        # Calculate the next backup time from the last backup, so that one missed during downtime runs now.
         now_ms = clock.wall_ms()
         self._next_backup_ms = self._schedule.next_after(min(self._history.at_ms or now_ms, now_ms))
         self._last_error = ""
@@ -81,7 +81,7 @@ class BackupManager:
         if wrote:
             self._reclaim_ms = max(monotonic_ms + IDLE_MS, self._reclaim_backoff_ms)
             if self._is_compacting():
-                # The copy lacks this write, so it must never replace the database.
+                # The compacted copy lacks the write that just committed, so cancel the compaction.
                 assert not self.blocks_writes
                 self.close()
         if self._task is not None:

@@ -49,7 +49,8 @@ def restore(
             volume.flush_file(database)
             # The rename fails if a broker has created a database in the meantime.
             volume.replace_durably(database.parent, data_dir / "db")
-        # The restore is complete. Without this record, the only loss is that earlier backups are never deleted.
+        # The restore is complete, so ignore errors. Without the backup history, earlier backups are never deleted, but
+        # nothing else is affected.
         with suppress(OSError):
             history.save(data_dir, history.History(manifest.store_id, manifest.created_at_ms, f"{manifest.name}.db"))
         return Verified(f"{location.url}/{manifest.name}.db", *contents)
@@ -78,7 +79,7 @@ def _remove_if_empty(directory: Path) -> None:
 
 
 def _prepare(database: Path, now_ms: int, rng: protocol.RandomSource) -> None:
-    """Migrate the copy, requeue its active jobs, and skip the ticks that the original broker may have fired."""
+    """Migrate the copy, requeue its active jobs, and skip scheduled runs that may already have fired."""
     connection = drivers.connect(database.absolute())
     connection.execute("PRAGMA foreign_keys = ON")
     store = SqlStore(SqliteDatabase(connection), rng=rng)

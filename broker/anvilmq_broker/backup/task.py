@@ -21,7 +21,7 @@ from anvilmq_broker.store.db.libsql import readers, volume
 
 
 class Backup(msgspec.Struct, frozen=True, tag=True):
-    """A request for a backup. `keep` is the retention of a scheduled backup, or 0 for a manual one."""
+    """A request for a backup. `keep` is the number of scheduled backups to keep, or 0 for a manual backup."""
 
     url: str
     now_ms: int

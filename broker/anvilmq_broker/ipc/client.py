@@ -17,7 +17,7 @@ from anvilmq_broker.ipc.fair_share import FairShare
 
 OVERLOADED_RETRY_AFTER_MS: Final = 200
 MAX_IN_FLIGHT_ADD_BYTES: Final = link.MAX_IN_FLIGHT_BYTES * 3 // 4
-"""Adds have a lower limit than other calls, so that running jobs can still finish under overload."""
+"""Requests that add jobs have a lower in-flight limit than others, so that running jobs can finish under overload."""
 _ADDING: Final = frozenset({commands.AddJobs, commands.AddFlows})
 _NEVER_REJECTED: Final = frozenset({commands.Settle, commands.Renew, commands.Report, commands.Reap})
 OVERLOADED: Final = errors.Rejection(

@@ -2,6 +2,8 @@
 
 A hub buffers incoming frames, hands them to the engine round robin, and sends the responses once per loop iteration. It
 never decodes them. `SocketHub` uses a Unix socket, and `InprocHub` serves clients in the same process.
+
+A peer is one gateway connection, and a hub is the set of all peers.
 """
 
 from __future__ import annotations
