@@ -1,4 +1,4 @@
-"""Tracks a bulk action across the calls that it takes. The SDK and the CLI each supply their own loop."""
+"""Sends a bulk action, such as retrying all failed jobs, one page at a time and adds up the results."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class ActionResult(msgspec.Struct, frozen=True):
 
 
 class ActionPages:
-    """Call `send` while `more` is true. `result` holds the totals so far."""
+    """The state of one bulk action. Call `send` while `more` is true. `result` holds the totals so far."""
 
     def __init__(self, request: Request, *, dry_run: bool = False) -> None:
         self._request = copy.deepcopy(request)

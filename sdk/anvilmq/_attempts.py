@@ -52,8 +52,8 @@ class Attempt(msgspec.Struct, eq=False):
         received_at: Monotonic time of delivery.
         deadline_ms: Unix time at which the attempt times out, or 0 for no limit.
         started_at: Monotonic time at which the handler started, or 0 if it has not.
-        cause: Set by the I/O thread and read by the handler. A stale read is harmless, because the lease table decides
-            whether a settlement is sent.
+        cause: Why the attempt was interrupted, if it was. The I/O thread sets this. The handler can safely read a stale
+            value, because the I/O thread decides whether the outcome is sent.
         codec_error: The error from decoding the payload or encoding the result, which a retry cannot fix.
         thread_id: The thread that runs a sync handler.
         coroutine: The coroutine of a suspended async handler.

@@ -98,13 +98,13 @@ def bulk_flow_request(specs: Iterable[Spec[Any]]) -> pb.AddFlowBulkRequest:
 
 
 def merge_by_key(under: JobRef[Any, Any], key: str, children: Mapping[str, Spec[Any]]) -> pb.AddFlowMergeRequest:
-    """Build a merge request that identifies the parent by its idempotency key."""
+    """Build a request that adds children to the job with the given idempotency key."""
     target = pb.AddFlowMergeRequest.KeyTarget(queue=under.queue, name=under.name, idempotency_key=key)
     return _merge(pb.AddFlowMergeRequest(key=target), children)
 
 
 def merge_under(lease: types_pb2.Lease, children: Mapping[str, Spec[Any]]) -> pb.AddFlowMergeRequest:
-    """Build a merge request that identifies the parent by its lease."""
+    """Build a request that adds children to a running job, which is identified by its lease."""
     return _merge(pb.AddFlowMergeRequest(lease=lease), children)
 
 

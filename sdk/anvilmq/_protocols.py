@@ -27,7 +27,7 @@ class App(Protocol):
 
 
 class JobType(Protocol[R_co]):
-    """The part of a `JobRef` that handles use."""
+    """The attributes of a `JobRef` that a `Handle` needs."""
 
     app: App
     queue: str

@@ -36,7 +36,7 @@ class Reports:
 
 
 class _StubApp:
-    """Replaces the app, client and I/O loop so that a handler can read and add children."""
+    """A fake app, client and I/O loop that lets a handler read and add child jobs without a broker."""
 
     codec = None
     middleware = ()

@@ -113,7 +113,7 @@ def steps(
             raise errors.BulkStopped(error, result) from error
         if on_progress is not None:
             on_progress(len(result), total)
-    # After an error the lane is not reused, because its last batch may still be in flight.
+    # After an error, the producer ID is not reused, because its last batch may still be in flight.
     client.lanes.release(lane)
     return result
 

@@ -31,7 +31,7 @@ class DeduplicationInfo(msgspec.Struct, frozen=True):
         job_id: The job that holds the ID.
         mode: The mode of the add that reserved the ID.
         expires_at: When the window ends, or None if the ID is held until the job finishes.
-        pending_job_id: The keep-last job that runs next, or an empty string.
+        pending_job_id: With `keep_last_if_active`, the job that runs next, or an empty string.
     """
 
     job_id: str

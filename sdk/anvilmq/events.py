@@ -153,7 +153,7 @@ class EventStream:
                 start_timeout_s=CALL_S,
                 on_disconnect=lambda error: _log.warning("lost the event stream, reconnecting: %s", error),
             )
-        # The read is kept until `_accept` has its response, so that a cancelled caller can wait for it again.
+        # Keep the pending read until `_accept` consumes its response, so that cancelling a caller loses no events.
         reading = self._reading = self._reading or asyncio.ensure_future(anext(self._responses))
         await asyncio.wait([reading])
         return None if reading.cancelled() and self._closed else reading.result()
@@ -212,5 +212,5 @@ def _read_result(event: pb.Event, codec: _codec.Codec | None) -> Any:
     try:
         return _codec.decode(event.result, event.result_content_type, cast("type[Any]", Any), codec)
     except errors.PayloadInvalid:
-        # A watcher also sees the jobs of other apps, whose formats must not end the stream.
+        # The job may belong to another app with a different encoding, so a decoding error must not end the stream.
         return event.result

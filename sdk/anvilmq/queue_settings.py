@@ -27,7 +27,8 @@ class QueueSettings(TypedDict, total=False):
         group_concurrency: Maximum number of running jobs per group. Defaults to 1.
         group_rate_limit: Rate limit for each group. None removes the limit.
         on_group_failure: Whether a group continues (the default) or halts after one of its jobs fails permanently.
-        ordering_delay: How long a grouped job waits after its order key, so that late arrivals can go first.
+        ordering_delay: How long a grouped job waits after the time in its `order_key`, so that late arrivals can go
+            first.
     """
 
     max_active: int

@@ -216,7 +216,9 @@ class Queue(BulkActions):
         return self._app.client.run(self._deduplication, id).result()
 
     async def release_deduplication(self, id: str, *, job_id: str | None = None) -> bool:
-        """Release a deduplication ID, so that the next add creates a job. A pending keep-last job stops waiting.
+        """Release a deduplication ID, so that the next add creates a job.
+
+        A job that is waiting because of `keep_last_if_active` can then start.
 
         Args:
             id: The deduplication ID.

@@ -268,7 +268,7 @@ class Env:
         return self._clock.now_ms(), self._runs.total()
 
     def _flush_settlements(self) -> None:
-        """Send settlements now, because a handler's thread can be slow to request the flush."""
+        """Send finished jobs' outcomes now, instead of waiting for a handler's thread to request it."""
         if self._worker is not None and self._worker.runtime is not None:
             self._worker.runtime.session.schedule_flush()
         self._ended.set()
@@ -278,7 +278,7 @@ class Env:
         runtime = None if self._worker is None else self._worker.runtime
         if runtime is None:
             return False
-        # A slot is freed before its settlement is queued, so check the leases too.
+        # A job frees its concurrency slot before its outcome is queued, so check the leases too.
         unsettled = (lease.owner for lease in runtime.session.leases.held() if not lease.settling)
         return any(not attempt.definition.is_async for attempt in (*runtime.dispatcher.running(), *unsettled))
 
@@ -357,7 +357,7 @@ class _EngineClock:
         return round(self._clock.monotonic() * 1_000)
 
     def limit_step(self, by_ms: int) -> int:
-        """Shorten a step so that it ends at the SDK's next timer."""
+        """Limit how far the clock advances, so that it stops at the SDK's next timer."""
         if (due_at := self._clock.next_due_at()) is None:
             return by_ms
         return max(1, math.ceil(min(by_ms, due_at * 1_000 - 1e-6 - self.monotonic_ms())))

@@ -96,7 +96,8 @@ class Worker:
         max_jobs: Shut down after this many attempts. Running jobs finish first, however long they take.
         max_memory: Shut down in the same way when resident memory exceeds this size, in bytes or as a string such as
             "512Mi". A child process that exceeds it is replaced after its job.
-        max_hung: The number of hung handlers whose slots are replaced. `/healthz` fails while there are more.
+        max_hung: How many handlers can keep running after a timeout or a lost lease without counting toward
+            `concurrency`. `/healthz` fails while there are more.
 
     Raises:
         ValueError: There are no queues to serve, or a limit is out of range.
@@ -305,7 +306,7 @@ class Worker:
             asyncio.set_event_loop(None)
 
     def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
-        # No task of the worker's own exists while jobs run, so a handler that cancels all tasks cannot stop it.
+        # The worker has no task on this loop while jobs run, so a handler that cancels all tasks cannot stop it.
         context = contextvars.copy_context()
         # Signals keep their usual effect during preparation, so that a slow startup can be interrupted.
         runtime = loop.run_until_complete(loop.create_task(self._prepare(), context=context))
@@ -346,7 +347,7 @@ def find_strange_queues(jobs: Registry, asked: Iterable[str], app: str = "the ap
     """Check for requested queues that the app has no handlers for.
 
     Returns:
-        Whether that applies to every queue, and a message for the user. The message is empty if there are none.
+        Whether all of the queues lack handlers, and a message for the user that is empty if all of them have handlers.
     """
     asked, known = dict.fromkeys(asked), dict.fromkeys(job.queue for job in jobs)
     if not known:

@@ -93,6 +93,6 @@ class AppConnection:
             if self._client is None:
                 self._client = Client.over_grpc(self._read_settings())
             elif self._client.inherited:
-                # The new client has its own producer IDs, and leaves pending adds to the parent.
+                # After a fork, the child needs its own client. Only the parent sends the jobs that were pending.
                 self._client = Client.over_grpc(self._client.settings)
             return self._client

@@ -53,7 +53,7 @@ class CheckedEncoder:
         except TypeError:
             if self.strict:
                 raise
-            # The sender may import the type only for type checking.
+            # The annotation cannot be resolved, for example because it is imported under `if TYPE_CHECKING`.
             return Any
         # A receiver that declares bytes parses the data itself.
         return Any if annotation is bytes and not self.strict else annotation
@@ -79,7 +79,8 @@ class CheckedEncoder:
         received = self._decode(data)
         if received == value:
             return True
-        # The full check is slow, so avoid repeating it for instances and UUIDs that are sent without a declared type.
+        # Without a declared type, instances and UUIDs arrive as dicts and strings. Accept that here, because the
+        # field-by-field comparison is slow.
         # A NaN fails the first comparison, and colliding keys fail the second.
         return (
             self._expects_conversion
@@ -112,7 +113,7 @@ class CheckedEncoder:
             _warn_once(self._role, self._job_name, changes[0].message)
 
     def _reject_loss(self, change: Difference, data: bytes) -> None:
-        # Without a null in the data, a custom serializer has handled the number.
+        # NaN and infinity are normally encoded as null. If there is no null, a custom serializer has preserved them.
         if change.kind is Kind.KEY_COLLISION or (change.kind is Kind.NOT_FINITE and b"null" in data):
             raise errors.PayloadInvalid(change.path, change.message)
         if change.kind is Kind.CLASS and change.sent_type in self._union_members:

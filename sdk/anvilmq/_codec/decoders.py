@@ -111,7 +111,7 @@ def _supported(annotation: Any) -> Any:
 
 def _union_decoder(union: Any) -> Decoder:
     if models.contains_model(union):
-        # Pydantic selects the best match, but it does not support members such as structs.
+        # Prefer pydantic, which picks the best-matching union member. It raises for members such as msgspec structs.
         with contextlib.suppress(TypeError, RuntimeError):
             return models.decoder(union)
     members = [member for member in union_members(union) if member is not msgspec.UnsetType]

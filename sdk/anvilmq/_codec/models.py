@@ -21,8 +21,9 @@ def contains_model(annotation: object) -> bool:
 def encode(model: Any) -> bytes:
     """Serialize a model in a form that decodes to an equal model.
 
-    The model's default JSON is preferred, because other consumers and idempotency receipts depend on those bytes.
-    Aliases, computed fields and `Json` fields can make it unreadable, in which case a round-trip form is used.
+    The model's default JSON is preferred, because other consumers expect it and the broker compares those bytes when an
+    idempotency key is reused. Aliases, computed fields and `Json` fields can make it unreadable, in which case a
+    round-trip form is used.
     """
     serializer = model.__pydantic_serializer__
     default: bytes = serializer.to_json(model)
@@ -43,7 +44,8 @@ def encode(model: Any) -> bytes:
             readable.append(data)
             if decoded == model:
                 return data
-    # Excluded fields, private attributes and validators that transform their input all prevent equality.
+    # No encoding gave an equal model, which is normal with excluded fields, private attributes or validators that
+    # transform their input. Use the first one that can be decoded.
     return readable[0] if readable else default
 
 

@@ -1,4 +1,4 @@
-"""Batches concurrent `add` calls into frames on one gRPC stream.
+"""Batches concurrent `add` calls into messages, called frames, on one gRPC stream.
 
 Only one frame is in flight at a time, so jobs are added in call order. Jobs that arrive in the meantime form the next
 frame, and no batching timer is needed.
@@ -135,7 +135,7 @@ class AddBatcher:
     async def flush(self) -> None:
         """Wait until every job queued so far has succeeded or failed."""
         if self._stream_state is None and self._frame is not None and self._frame.abandoned:
-            # An abandoned frame must not delay the flush until the next reconnect.
+            # If every caller has stopped waiting for the current batch, do not wait for a reconnect to send it.
             self._fail_frame(_unavailable(self._frame.outcome, "all callers stopped waiting"))
         newest = self._backlog.newest()
         self._on_new_entries()

@@ -1,7 +1,8 @@
 """A bounded, thread-safe FIFO queue of jobs that are waiting to be sent.
 
-When the queue is full, a caller takes a ticket and waits before it encodes its payload. The size of a waiting payload
-is unknown and is estimated from recent jobs, so the byte limit can be exceeded by about one frame.
+When the queue is full, a caller queues a placeholder, called a ticket, and waits before it encodes its payload. The
+size of a waiting payload is unknown and is estimated from recent jobs, so the byte limit can be exceeded by about one
+frame.
 """
 
 from __future__ import annotations
@@ -22,7 +23,10 @@ FRAME_BYTES: Final = 1 << 20
 
 
 class Backlog:
-    """Counts an entry against the limits from `put` until `finished`, including while it is in flight."""
+    """The queue of unsent jobs.
+
+    A job counts toward the size limits from `put` until `finished`, including while it is being sent.
+    """
 
     def __init__(self) -> None:
         self.next_deadline = math.inf
@@ -41,7 +45,7 @@ class Backlog:
 
     @property
     def full(self) -> bool:
-        """Whether a new caller must take a ticket. Callers that already have one go first."""
+        """Whether a new caller must wait for capacity. Callers that are already waiting go first."""
         return self._jobs >= MAX_JOBS or self._bytes >= MAX_BYTES or bool(self._tickets)
 
     @property
@@ -61,7 +65,7 @@ class Backlog:
             return self._track_deadline(entry.deadline) if entry.deadline < self.next_deadline else not self._notified
 
     def queue(self, ticket: Entry) -> bool:
-        """Append a ticket, which resolves when there is capacity. Return whether to wake the I/O loop."""
+        """Register a caller that is waiting for capacity. Return whether to wake the I/O loop."""
         with self._lock:
             if self._closed:
                 raise errors.Closed
@@ -110,7 +114,7 @@ class Backlog:
             self._release(entries)
 
     def admit(self) -> list[Entry]:
-        """Remove and return the tickets that now fit. Call this whenever capacity is freed."""
+        """Remove and return the waiting callers that now have capacity. Call this whenever capacity is freed."""
         if not self._tickets:
             return []
         with self._lock:
@@ -123,7 +127,10 @@ class Backlog:
             return admitted
 
     def expire(self, now: float, framed: Iterable[Entry] = ()) -> tuple[list[Entry], list[Entry]]:
-        """Remove and return the expired entries and tickets. The `framed` entries count toward `next_deadline`."""
+        """Remove and return the queued jobs and the waiting callers whose deadlines have passed.
+
+        `framed` lists the jobs that are being sent. They are only used to update `next_deadline`.
+        """
         with self._lock:
             entries = _remove_expired(self._waiting, now)
             tickets = _remove_expired(self._tickets, now)
@@ -142,7 +149,7 @@ class Backlog:
         return self._serial
 
     def close(self) -> list[Entry]:
-        """Reject further entries and return the outstanding tickets."""
+        """Reject further jobs, and return the callers that are still waiting for capacity."""
         with self._lock:
             self._closed = True
             tickets = list(self._tickets)

@@ -25,7 +25,10 @@ BATCH_TIMEOUT_S: Final = 30.0
 
 
 class Lane:
-    """A producer ID and its last sequence number. A lane carries one batch at a time."""
+    """A producer ID and its last sequence number, by which the broker recognizes a resent batch.
+
+    Only one batch at a time can be in flight for each ID.
+    """
 
     __slots__ = ("producer_id", "seq")
 
@@ -35,7 +38,7 @@ class Lane:
 
 
 class Lanes:
-    """A thread-safe pool of lanes. Each bulk add uses its own lane, which keeps its batches in order."""
+    """A thread-safe pool of producer IDs. Each bulk add uses its own ID, which keeps its batches in order."""
 
     def __init__(self, clock: Clock, transport: Callable[[], Transport], *, rng: Callable[[], float]) -> None:
         self._clock = clock
@@ -50,7 +53,7 @@ class Lanes:
             return Lane()
 
     def release(self, lane: Lane) -> None:
-        """Return a lane to the pool. It must not have a batch in flight."""
+        """Return a producer ID to the pool. It must not have a batch in flight."""
         self._free.append(lane)
 
     async def send(

@@ -52,7 +52,7 @@ def put_jobs(jobs: RepeatedCompositeFieldContainer[types_pb2.JobSpec], encoded: 
 
 
 class Entry(msgspec.Struct, eq=False):
-    """A pending add, or a ticket that waits for backlog capacity.
+    """A job that is waiting to be sent, or a placeholder (ticket) for a caller that is waiting for buffer space.
 
     Attributes:
         job: The job to send, or None for a ticket.

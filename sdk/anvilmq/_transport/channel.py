@@ -98,8 +98,8 @@ class Channel(base.BaseChannel):
         if self._channel.get_state() is not failing:
             await asyncio.Event().wait()
         if self._reconnect_watch is None or self._reconnect_watch.done():
-            # Share one watch between all waiters. gRPC cannot cancel a watch, so they would accumulate during an
-            # outage.
+            # All callers share one wait for a channel state change. gRPC cannot cancel such waits, so they would
+            # accumulate during an outage.
             self._reconnect_watch = asyncio.create_task(self._channel.wait_for_state_change(failing))
         await asyncio.wait([self._reconnect_watch])
 

@@ -88,7 +88,8 @@ class _GreenletFuture(futures.Future[T]):
         from gevent.event import Event
 
         loop, done = get_hub().loop, Event()
-        # Without an active watcher, the hub would conclude that nothing can wake this greenlet and raise LoopExit.
+        # Without an active watcher, gevent's event loop would conclude that nothing can wake this greenlet and raise
+        # LoopExit.
         with loop.async_() as watcher:
             watcher.start(lambda: None)
             self.add_done_callback(lambda _: loop.run_callback_threadsafe(done.set))

@@ -42,7 +42,7 @@ CLEANUP_FRACTION: Final = 1 / 5
 """Cancelled handlers get this fraction of the grace period to clean up, capped at CLEANUP_S."""
 SHUTDOWN_REASON: Final = "the worker is shutting down"
 FINAL_ACK_TIMEOUT_S: Final = 4.0
-"""Time after the grace period for the broker to acknowledge the last settlements."""
+"""Time after the grace period for the broker to acknowledge the last job outcomes."""
 
 
 class Dispatcher:
@@ -143,7 +143,7 @@ class Dispatcher:
             self._finish(error)
 
     def ended(self) -> None:
-        """Send the settlements of attempts that have finished. This method is thread-safe."""
+        """Send the outcomes of finished attempts to the broker. This method is thread-safe."""
         self._session.schedule_flush()
         if self._shutdown is not None:
             self._io.call_soon(self._wakeup.set)
@@ -164,7 +164,7 @@ class Dispatcher:
         return self._shutdown is not None
 
     async def kill(self) -> None:
-        """Simulate a crash for tests by stopping without settling any job."""
+        """Simulate a crash for tests by stopping without reporting any job's outcome."""
         await self._session.close()
         self.on_fatal_error(errors.Cancelled("the worker was killed"))
 
@@ -203,7 +203,7 @@ class Dispatcher:
         timer.cancel()
 
     async def _wait_acknowledged(self) -> None:
-        """Wait briefly for the broker to acknowledge the drain request and all settlements."""
+        """Wait briefly for the broker to acknowledge the shutdown notice and all job outcomes."""
 
         async def acknowledged() -> None:
             await self._session.wait_drained()
@@ -241,12 +241,15 @@ class Dispatcher:
             _log.warning("job_not_known: no handler for %s/%s, returning the job to the queue", *name)
 
     def _check(self) -> None:
-        """Check the handlers, prefetched jobs and recycling limits. This runs periodically while jobs are active."""
+        """Check for hung handlers, prefetched jobs that have waited too long, and `max_jobs` or `max_memory`.
+
+        This runs periodically while jobs are active.
+        """
         self._timer = None
         now = self._clock.monotonic()
         self.hung.check(now)
         self._recycle_if_due()
-        # A handler that blocks the loop must not delay the settlements of jobs that have already finished.
+        # A handler that blocks the loop must not delay the outcomes of jobs that have already finished.
         self._session.schedule_flush()
         if not self.running() and not self._is_recycling:
             return
@@ -263,7 +266,8 @@ class Dispatcher:
             _log.info("worker_recycling: %s. It will exit when its running jobs have finished.", reason)
             self._is_recycling = True
             self._session.drain()
-        # The grace period starts only once the worker is idle, so recycling never interrupts a long job.
+        # Start the grace period only once the worker is idle, so that reaching `max_jobs` or `max_memory` never
+        # interrupts a long job.
         if self._is_recycling and not len(self._session.leases):
             self.shut_down(self._grace_s)
 

@@ -1,4 +1,4 @@
-"""Makes the options of `@app.job` count for jobs that other clients add, such as schedulers defined in YAML."""
+"""Applies a handler's limits to jobs from other clients, and warns about `@app.job` options that do not apply."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ MAX_TIMEOUT_MS: Final = 100 * 365 * 86_400_000
 
 
 def declare_limits(definitions: Iterable[JobDef[Any, Any]], queues: Sequence[str]) -> list[wire.HandlerLimits]:
-    """Return the limits for the broker to apply. Omit any that would make it reject the whole session."""
+    """Return each handler's `max_attempts` and `attempt_timeout` for the broker to enforce.
+
+    Values beyond the broker's limits are omitted with a warning, because it would reject the worker's connection.
+    """
     declared: list[wire.HandlerLimits] = []
     for job in definitions:
         limits = {name: job.options[name] for name in options.HANDLER_LIMITS if job.options.get(name) is not None}

@@ -145,7 +145,7 @@ class Handlers:
                     self._flush()
 
     def _on_finished(self, successor: Attempt | None) -> None:
-        """Schedule a flush, and queue the attempt that took over the freed slot."""
+        """Arrange to report a finished attempt, and queue the attempt that runs next in its slot."""
         if successor is not None:
             self._next_attempts.append(successor)
         if not self._flush_scheduled:

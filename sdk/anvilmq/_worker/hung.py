@@ -1,4 +1,4 @@
-"""Detects handlers that keep running after they have lost their job, and replaces their slots."""
+"""Detects handlers that keep running after a timeout or a lost lease, and lets other jobs run in their place."""
 
 from __future__ import annotations
 
@@ -17,7 +17,11 @@ HUNG_AFTER_S: Final = 5.0
 
 
 class HungHandlers:
-    """Runs on the I/O loop. Each hung handler leaks a thread or task, so at most `limit` are replaced at a time."""
+    """Tracks hung handlers and frees their concurrency slots.
+
+    It runs on the I/O loop. Each hung handler leaks a thread or task, so at most `limit` have their slots freed at a
+    time.
+    """
 
     def __init__(self, handlers: Handlers, watchdog: Watchdog, limit: int) -> None:
         self._handlers = handlers
@@ -52,7 +56,7 @@ class HungHandlers:
                 self._hung.append(attempt)
                 self._report(attempt)
         for attempt in self._hung[: self._limit]:
-            # While the loop is blocked, a new slot would only trap another job.
+            # Do not free the slot while the event loop is blocked, because the next job could not run either.
             if attempt not in self._replaced and not (attempt.definition.is_async and self._watchdog.is_blocked):
                 self._replaced.add(attempt)
                 if successor := attempt.slots.free(attempt, None):

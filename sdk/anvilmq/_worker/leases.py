@@ -1,6 +1,6 @@
 """Tracks when a worker's leases expire and need renewal. All times are monotonic seconds.
 
-Most leases are settled long before they need renewal, so the table is not sorted. It keeps a lower bound on the next
+Most jobs finish long before their lease needs renewal, so the table is not sorted. It keeps a lower bound on the next
 due time and scans all leases when that time arrives.
 """
 
@@ -28,7 +28,7 @@ class Lease(msgspec.Struct, Generic[Owner], eq=False):
 
     Attributes:
         times_out_at: When the attempt timeout expires, or infinity if there is none.
-        settling: Whether a settlement is pending. Such a lease is neither renewed nor expired locally.
+        settling: Whether the job's outcome is being reported. Such a lease is neither renewed nor expired locally.
     """
 
     job_id: str

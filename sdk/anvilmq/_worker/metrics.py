@@ -28,7 +28,10 @@ class _Histogram:
 
 
 class Metrics:
-    """An attempt observer and Prometheus collector. Each argument is a function that returns a current value."""
+    """An attempt observer and Prometheus collector.
+
+    Each constructor argument is a function that returns the current value of a metric.
+    """
 
     def __init__(
         self,

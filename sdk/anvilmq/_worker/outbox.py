@@ -1,6 +1,6 @@
-"""Buffers a worker's outgoing messages and packs them into frames.
+"""Buffers a worker's outgoing data and packs it into gRPC stream messages, called frames.
 
-A settlement is kept until the broker acknowledges it, and is resent after a reconnect.
+A settlement (the outcome of an attempt) is kept until the broker acknowledges it, and is resent after a reconnect.
 
 The broker processes the settlements in a frame first, which invalidates their lease tokens. A job's last progress
 update and log lines are therefore sent in an earlier frame.
@@ -30,7 +30,7 @@ MAX_BUFFERED_LINES: Final = 1_000
 MAX_BUFFERED_BYTES: Final = 1 << 20
 """Limit on a job's buffered log lines, chosen so that they fit in one frame."""
 REPORT_EVERY_S: Final = 0.125
-"""Minimum interval between reports for one job. The final report is exempt."""
+"""Minimum interval between sending a job's progress and log lines. The final update is exempt."""
 _ENTRY_BYTES: Final = 192
 """Upper bound on the size of an item, excluding its payload."""
 
@@ -41,7 +41,7 @@ Renewing = tuple[int, Sequence[Lease[Attempt]]]
 
 
 class PendingSettlement(msgspec.Struct, eq=False):
-    """An unacknowledged settlement. `size` is an upper bound on its payload size in bytes."""
+    """A job outcome that the broker has not acknowledged yet. `size` is an upper bound on its payload size in bytes."""
 
     lease: Lease[Attempt]
     settlement: wire.Settlement
@@ -81,7 +81,7 @@ class Outbox:
         self._ping_at_ms = 0
 
     def settle(self, pending: PendingSettlement) -> None:
-        """Queue a settlement behind the job's buffered progress and log lines."""
+        """Queue a job's outcome to be sent after its buffered progress and log lines."""
         self._settlements.append(pending)
         if not self._reports or (report := self._reports.pop(pending.lease.token, None)) is None:
             return
@@ -99,7 +99,7 @@ class Outbox:
             report.lines_bytes -= report.lines.popleft().ByteSize() + 4
 
     def forget(self, token: str) -> None:
-        """Discard the reports of a lost lease, because the broker would reject them."""
+        """Discard a job's unsent progress and log lines, which the broker rejects once the lease is lost."""
         self._reports.pop(token, None)
         self._unreported.pop(token, None)
 
@@ -111,7 +111,7 @@ class Outbox:
         self._ping_at_ms = at_ms
 
     def next_report_at(self) -> float | None:
-        """Return the earliest time at which a buffered report can be sent, if there is one."""
+        """Return the earliest time at which buffered progress or log lines can be sent, if there are any."""
         if not self._unreported:
             return None
         return min(report.next_at for report in self._unreported.values())
@@ -229,7 +229,7 @@ class Outbox:
 
 
 def _put_report(frame: wire.WorkRequest, report: _Report) -> None:
-    """Move a report's contents into the frame."""
+    """Move a job's buffered progress and log lines into the outgoing message."""
     if report.progress_json is not None:
         frame.progress.add(job_id=report.job_id, lease_token=report.token, progress_json=report.progress_json)
     lines = list(report.lines)

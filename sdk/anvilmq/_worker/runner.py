@@ -1,4 +1,4 @@
-"""Runs one attempt and converts the handler's return value or exception into a settlement."""
+"""Runs one attempt and converts the handler's return value or exception into an outcome for the broker."""
 
 from __future__ import annotations
 
@@ -171,7 +171,7 @@ class Runner:
         if FORKS.depth != self._fork_depth:
             _exit_forked_process(ending.error)
         run_s = self._monotonic() - attempt.started_at if attempt.started_at else None
-        # Free the slot first, so that the frame with the settlement also requests the next job.
+        # Free the slot first, so that the message that reports this outcome also requests the next job.
         successor = attempt.slots.free(attempt, run_s)
         self._report(attempt, ending, run_s)
         return successor

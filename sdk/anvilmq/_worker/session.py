@@ -53,12 +53,15 @@ class Listener(Protocol):
         """Accept new jobs. Each lease must be added to `Session.leases` before this returns."""
 
     def on_interrupt(self, attempt: Attempt, cause: Cause, text: str) -> None:
-        """Stop an attempt. It must still be settled unless `cause.lease_is_dead` is true."""
+        """Stop an attempt. Its outcome must still be reported unless `cause.lease_is_dead` is true."""
 
     def on_settlement_rejected(
         self, pending: PendingSettlement, error: types.ItemError
     ) -> tuple[wire.Settlement, int] | None:
-        """Return a replacement for a permanently rejected settlement and its size, or None to drop the lease."""
+        """Handle a job outcome that the broker has permanently rejected.
+
+        Return another outcome to send and its size, or None to give up the lease.
+        """
 
     def on_drain_requested(self, reason: str) -> None:
         """Begin a graceful shutdown at the broker's request."""
@@ -83,7 +86,7 @@ class _StreamState(msgspec.Struct, eq=False):
 
 
 class Session:
-    """Receives jobs, renews leases and sends settlements, reconnecting as needed."""
+    """Receives jobs, renews leases and reports job outcomes, reconnecting as needed."""
 
     def __init__(
         self,
@@ -103,7 +106,7 @@ class Session:
         self.leases_lost = 0
         self.leases: LeaseTable[Attempt] = LeaseTable()
         self.round_trip_s = 0.0
-        """Moving average of the time to acknowledge a settlement, or 0 before the first measurement."""
+        """Moving average of the time that the broker takes to acknowledge a job outcome. It starts at 0."""
         self._io = io
         self._clock = io.clock
         self._connect = connect
@@ -126,11 +129,11 @@ class Session:
     # Thread-safe methods
 
     def end(self, attempt: Attempt, ending: AttemptResult) -> None:
-        """Queue an attempt's settlement for the next `schedule_flush`. It is dropped if the lease has been lost."""
+        """Queue an attempt's outcome for the next `schedule_flush`. It is dropped if the lease has been lost."""
         self._inbox.append((attempt, ending))
 
     def schedule_flush(self) -> None:
-        """Ask the I/O loop to send the queued settlements and reports."""
+        """Ask the I/O loop to send the queued job outcomes, progress updates and log lines."""
         if not self._flush_scheduled:
             self._flush_scheduled = True
             self._io.call_soon(self._flush)
@@ -155,7 +158,7 @@ class Session:
 
     @property
     def unsettled(self) -> int:
-        """The number of unacknowledged settlements."""
+        """The number of job outcomes that the broker has not acknowledged."""
         return self._outbox.unsettled + len(self._postponed) + len(self._inbox)
 
     def wake(self) -> None:
@@ -164,7 +167,7 @@ class Session:
             self._stream.wake.set()
 
     def drain(self) -> None:
-        """Stop requesting jobs. Renewals and settlements continue."""
+        """Stop requesting jobs. The session still renews leases and reports outcomes."""
         if not self._outbox.draining:
             self._outbox.drain()
             self.wake()
@@ -175,7 +178,7 @@ class Session:
             await self._drained.wait()
 
     async def wait_settled(self) -> None:
-        """Wait until every settlement has been acknowledged."""
+        """Wait until the broker has acknowledged every job outcome."""
         while self.unsettled:
             self._all_settled.clear()
             await self._all_settled.wait()
@@ -271,7 +274,8 @@ class Session:
         for slots in self._pools.values():
             missing = slots.missing_credit(self.round_trip_s)
             if jobs_left is not None:
-                # Any pool can request all jobs left under max_jobs. If they were split, idle pools would waste theirs.
+                # Let each pool request all the jobs that `max_jobs` still allows. If that number were divided between
+                # the pools, an idle pool would never use its share.
                 missing = min(missing, jobs_left - slots.open_credit)
             if missing > 0:
                 slots.open_credit += missing

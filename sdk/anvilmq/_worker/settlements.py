@@ -1,4 +1,4 @@
-"""Builds the settlements that report unsuccessful attempts, whatever the handler has raised."""
+"""Builds the messages (settlements) that report a failed or interrupted attempt to the broker."""
 
 from __future__ import annotations
 
@@ -141,7 +141,7 @@ def _message(error: BaseException) -> str:
 
 
 def _full_stack(error: BaseException) -> str:
-    # Skip the runner's own frame. The worker's frames say nothing about a crash in a child process.
+    # Omit the SDK's stack frame that called the handler. If a child process crashed, omit this process's whole stack.
     stack = None if isinstance(error, errors.HandlerCrashed) else error.__traceback__ and error.__traceback__.tb_next
     parts = traceback.format_exception(type(error), error, stack)
     # Truncate each part, so that a long message cannot displace the frames.

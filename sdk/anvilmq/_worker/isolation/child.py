@@ -100,7 +100,8 @@ class _Child:
         asyncio.set_event_loop(self._loop)
         self._app = app = loading.load(setup.app)
         app.use_client(Client.over_grpc(setup.settings))
-        # The worker's root logger has the same handlers as the import may have installed here.
+        # Replace any logging handlers that the import installed. The worker has them too, so each record would
+        # otherwise be logged twice.
         logging.basicConfig(level=setup.log_level, handlers=[parent], force=True)
         self._context = contextvars.copy_context()
         self._lifespan = Lifespan(app.startup_hooks, app.shutdown_hooks)

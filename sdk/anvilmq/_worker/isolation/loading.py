@@ -40,7 +40,7 @@ def load(location: AppLocation) -> Any:
 
 def _find_variable(app: object) -> str:
     for name, module in list(sys.modules.items()):
-        # Inspecting a subclass could trigger a lazy import.
+        # Skip subclasses of ModuleType, because reading their attributes could trigger a lazy import.
         if type(module) is ModuleType and vars(module).get("__file__"):
             for attribute, value in list(vars(module).items()):
                 if value is app:

@@ -11,7 +11,10 @@ from anvilmq.jobs import Isolation, JobDef, Registry
 
 
 class IsolatedJob:
-    """Stands in for a definition in the worker, where an isolated attempt occupies a thread like a sync handler."""
+    """Wraps a job definition whose handler runs in a child process.
+
+    The worker treats it as a sync handler, because a thread waits for the child during each attempt.
+    """
 
     is_async = False
 
@@ -34,7 +37,10 @@ class Router:
         return cast("RunnableJob", IsolatedJob(job)) if job is not None and self._is_isolated(job) else job
 
     def initial_processes(self, pools: Iterable[Slots]) -> int:
-        """Count one process per slot of a fully isolated pool, and one for a pool that also runs other jobs."""
+        """Return the number of child processes to start in advance.
+
+        A pool needs one per concurrency slot if all of its jobs are isolated, and just one if only some are.
+        """
         total = 0
         for pool in pools:
             isolated = [self._is_isolated(job) for job in self._registry if job.queue in pool.queues]

@@ -36,7 +36,8 @@ def add(
     \b
     anvilmq add images resize -d '{"url": "https://example.org/cat.png"}' --max-attempts 5
 
-    Unset options use the queue's defaults. Options declared with @app.job apply only to jobs added through that app.
+    Unset options use the queue's defaults. Of the options declared with @app.job, only max_attempts and attempt_timeout
+    apply, and they take precedence over those defaults.
 
     If the connection fails, the job may or may not have been added. Use --idempotency-key to make it safe to retry.
     """

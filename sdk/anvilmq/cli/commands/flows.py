@@ -103,7 +103,7 @@ async def _add(cli: Cli, entries: list[Entry[FlowNode]], trees: list[FlowNode], 
 
 
 async def _add_one(admin: Admin, tree: FlowNode) -> tuple[AddFlowResponse, str]:
-    """Add a flow. The second value names the kind of key that matched an existing flow, or is empty."""
+    """Add a flow. Return the response, and "idempotency key" if the flow already existed or "" if it is new."""
     from anvilmq import errors
     from anvilmq_proto.v1.flow_service_pb2 import AddFlowRequest, AddFlowResponse
 

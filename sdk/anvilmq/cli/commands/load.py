@@ -44,7 +44,8 @@ def load(
     \b
     {"name": "resize", "data": {"url": "https://example.org/cat.png"}, "priority": 5}
 
-    Unset fields use the queue's defaults, not the options declared with @app.job.
+    Unset fields use the queue's defaults. Of the options declared with @app.job, only max_attempts and attempt_timeout
+    apply, and they take precedence over those defaults.
 
     An interrupted load is safe to run again. A line without an idempotencyKey gets one based on the file's hash and
     the line number. By default, these keys expire one day after the job finishes.

@@ -55,6 +55,6 @@ def _build(name: str, spec: TemplateSpec) -> FlowTemplate:
     template = convert.template(name, spec, msgspec.json.encode)
     if template.root.on_failure:
         raise ManifestError("nodes[0].onFailure: cannot be set on the root, which has no parent")
-    # Keys distinguish siblings, and the root has none.
+    # A node's key only distinguishes it from its siblings, so the root needs no key.
     template.root.key = ""
     return template

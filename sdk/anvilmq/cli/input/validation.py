@@ -27,14 +27,14 @@ _type_info: Callable[[Any], inspect.Type] = cache(inspect.type_info)
 
 
 def is_manifest(document: Any) -> bool:
-    """Return whether a document has a Kubernetes envelope."""
+    """Return whether a document is a full Kubernetes manifest rather than only a spec."""
     if not isinstance(document, dict):
         raise ManifestError("expected a mapping of field names to values")
     return "kind" in document or "apiVersion" in document
 
 
 def from_manifest(document: dict[str, Any], kind: str, spec_type: type[T], build: Callable[[str, T], M]) -> M:
-    """Check a manifest's envelope, then call `build` with its name and spec."""
+    """Check a manifest's top-level fields, then call `build` with its name and spec."""
     if (document.get("kind"), document.get("apiVersion")) != (kind, API_VERSION):
         actual = f"{document.get('kind')} ({document.get('apiVersion')})"
         raise ManifestError(f"expected a {kind} ({API_VERSION}), got {actual}; use kubectl for other resources")
