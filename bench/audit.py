@@ -1,4 +1,4 @@
-"""Counts one account's writes in the API server's audit log."""
+"""Counts one account's write requests in the Kubernetes API server's audit log."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Measures whether the store's cost to claim and settle a job depends on the number of waiting jobs."""
+"""Measures whether the database cost of starting and completing a job depends on the number of waiting jobs."""
 
 from __future__ import annotations
 
@@ -63,7 +63,10 @@ def _fill(store: protocol.Store, backlog: int, payload: bytes) -> None:
 
 
 def _round(store: protocol.Store, options: argparse.Namespace) -> float:
-    """Return the CPU microseconds to claim and settle a batch, excluding commits, and refill the backlog."""
+    """Start and complete a batch of jobs, then refill the queue.
+
+    Return the CPU time in microseconds for starting and completing the jobs, excluding commits.
+    """
     batch = store.begin(_now_ms())
     at = time.thread_time_ns()
     started = _claim(batch, options)

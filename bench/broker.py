@@ -20,14 +20,14 @@ class Server(ABC):
 
     @abstractmethod
     def pids(self) -> dict[int, str]:
-        """Map each process ID to its role."""
+        """Map each process ID to its role, such as "engine" or "gateway"."""
 
     def completed(self, queue: str) -> int | None:
         """Return the number of completed jobs, or None if the server does not count them."""
         return None
 
     def cpu_s(self) -> dict[str, float]:
-        """Return the user and system CPU seconds of each role."""
+        """Return the user and system CPU seconds used, by process role (such as "engine")."""
         spent = {"supervisor": 0.0, "engine": 0.0, "gateway": 0.0}
         for pid, part in self.pids().items():
             fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
@@ -35,7 +35,7 @@ class Server(ABC):
         return spent
 
     def rss_mib(self) -> dict[str, float]:
-        """Return the resident memory of each role."""
+        """Return the resident memory in MiB, by process role."""
         held = {"supervisor": 0.0, "engine": 0.0, "gateway": 0.0}
         for pid, part in self.pids().items():
             pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
@@ -53,7 +53,7 @@ class Broker(BrokerProcess, Server):
         return sum(int(float(line.rsplit(" ", 1)[1])) for line in lines if all(part in line for part in wanted))
 
     def counted(self, start: str) -> int:
-        """Sum the metric samples that start with a prefix."""
+        """Sum the broker's Prometheus samples whose lines start with the prefix."""
         lines = self.get("/metrics").splitlines()
         return sum(int(float(line.rsplit(" ", 1)[1])) for line in lines if line.startswith(start))
 

@@ -1,8 +1,8 @@
 """Compares the throughput of grouped jobs with GroupMQ on Redis, and checks the order within every group.
 
-Both sides get the same processes, adds in flight and worker slots, and their runs alternate. AnvilMQ flushes every
-commit, retains finished jobs, and is timed until the last completion is on disk. GroupMQ keeps its default of deleting
-finished jobs, and is timed until the last handler starts.
+Both systems get the same number of client processes, concurrent adds and concurrent handlers, and their runs alternate.
+AnvilMQ flushes every commit, retains finished jobs, and is timed until the last completion is on disk. GroupMQ keeps
+its default of deleting finished jobs, and is timed until the last handler starts.
 """
 
 from __future__ import annotations

@@ -44,8 +44,9 @@ class Load(msgspec.Struct, frozen=True):
 class Outcome(msgspec.Struct):
     """The measurements of a run.
 
-    `ack_us` and `wait_us` have one entry per job. In an open-loop run, `backlog` holds samples of (elapsed seconds,
-    jobs due, jobs handled). `start_order` has the key of each job, in the order in which the handlers started.
+    `ack_us` and `wait_us` have one entry per job. If jobs are added at a fixed rate, `backlog` holds samples of
+    (elapsed seconds, jobs due, jobs handled). `start_order` has the key of each job, in the order in which the handlers
+    started.
     """
 
     jobs: int
@@ -135,7 +136,10 @@ def measure(
     during: Callable[[Broker], Any] | None = None,
     after: Callable[[Broker], Any] | None = None,
 ) -> Outcome:
-    """Run a load on a new broker, calling the hooks before, just after the start of, and after the timed part."""
+    """Run a load on a new broker.
+
+    The hooks are called before timing starts, just after it starts, and after it ends.
+    """
     with folder(parent) as place, ExitStack() as stack:
         flush = machine.flush_us(place)
         broker = stack.enter_context(Broker(place, gateways=load.gateways))
@@ -229,7 +233,7 @@ class _Run:
         )
 
     def _watch(self, began: int, warm: int, jobs: int) -> list[tuple[float, float, int]]:
-        """Wait until all jobs are handled, sampling the backlog in an open-loop run."""
+        """Wait until all jobs are handled, sampling the backlog if jobs are added at a fixed rate."""
         samples: list[tuple[float, float, int]] = []
 
         def done() -> bool:

@@ -58,7 +58,7 @@ class _Phase(NamedTuple):
 def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--objects", type=int, default=5_000, help="JobSchedulers (default 5000)")
     parser.add_argument("--edits", type=int, default=3, help="edits per JobScheduler (default 3)")
-    # The operator resyncs every 48 to 72 seconds, so the default includes at least one resync.
+    # The operator rechecks all resources every 48 to 72 seconds, so the default covers at least one such check.
     parser.add_argument("--minute", type=float, default=75, help="idle seconds after each phase (default 75)")
     parser.set_defaults(runs=1)
 
@@ -124,7 +124,7 @@ class _Scenario:
         yield self._end("restart", ready_at, started)
 
     def _write(self, verb: str, edit: int) -> None:
-        """Create or replace every scheduler. They fire on 29 February, so ticks do not cause status writes."""
+        """Create or replace every scheduler. They fire only on 29 February, so no runs cause status writes."""
         objects = [resources.scheduler(f"s{n:05}", schedule=f"{edit} {n % 24} 29 2 *") for n in range(self._count)]
         chunks = [objects[start : start + _CHUNK] for start in range(0, self._count, _CHUNK)]
         with ThreadPoolExecutor(_WRITERS) as pool:

@@ -148,7 +148,7 @@ async def _repeat(channel: grpc.aio.Channel, load: Load, counts: Counter[str]) -
 
 def _frames(load: Load) -> Iterator[bytes]:
     if load.starts_small:
-        # The broker does not pace a stream whose last message was small.
+        # Send a small message first, because the broker then reads the next one without throttling it.
         yield _encode(load.rpc, jobs=[_SMALL_JOB])
     yield load.request
 

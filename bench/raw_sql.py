@@ -1,4 +1,7 @@
-"""A lower bound for the store's cost: one table without history, constraints or receipts, on the same driver."""
+"""Measures a minimal SQL queue, as a lower bound for the cost of the broker's storage layer.
+
+It uses the same database driver, but only one table without history, constraints or idempotency records.
+"""
 
 from __future__ import annotations
 

@@ -86,7 +86,7 @@ class _Minute:
         time.sleep(self._at_ms / 1000 - _BEFORE_S - now)
 
     def collect(self, broker: Broker) -> None:
-        """Collect the delay of each tick, and check that each scheduler fired exactly once."""
+        """Record how late each scheduler fired, and check that it fired exactly once."""
         if not self._count:
             return
         end = time.monotonic() + _TIMEOUT_S

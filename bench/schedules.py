@@ -34,7 +34,7 @@ async def define(url: str, count: int, cron: str, payload: int) -> None:
 
 
 async def runs(url: str) -> list[tuple[str, int, int]]:
-    """Return (scheduler name, tick time, creation time) for every scheduled job."""
+    """Return (scheduler name, scheduled time, creation time) for every scheduled job."""
     results: list[tuple[str, int, int]] = []
     request = job_service_pb2.ListJobsRequest(page_size=1_000)
     async with _client(url) as client:

@@ -1,7 +1,7 @@
 """Runs a mixed workload with retention active, and fails if delivery is not exact or the broker keeps growing.
 
-Each round adds ordinary, keyed, retried and grouped jobs and a flow, using a new connection and a new worker. The first
-half of the run warms the broker up. The last quarter is then compared with the third.
+Each round adds ordinary jobs, jobs with idempotency keys, retried jobs, grouped jobs and a flow, using a new connection
+and a new worker. The first half of the run warms the broker up. The last quarter is then compared with the third.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def run(options: argparse.Namespace) -> report.Result:
     logging.getLogger("anvilmq").setLevel(logging.ERROR)  # The retries are intentional.
     with harness.folder(options.folder) as directory:
         broker = Broker(directory)
-        # A small event log reaches its limit during the warm-up.
+        # Keep the event log small, so that it stops growing during the warm-up.
         broker.settings["ANVILMQ_MAX_EVENTS"] = "5000"
         with broker:
             samples = asyncio.run(_soak(broker, options))

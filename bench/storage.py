@@ -1,4 +1,4 @@
-"""Helpers for benchmarks that drive the store directly."""
+"""Helpers for benchmarks that call the broker's storage layer directly, without gRPC."""
 
 from __future__ import annotations
 

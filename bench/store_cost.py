@@ -72,7 +72,7 @@ def measure(folder: Path, jobs: int, batch: int, payload: bytes, *, direct: bool
 
 
 class _Steady:
-    """A minimal engine loop that times each stage."""
+    """A minimal version of the broker's main loop that times each stage of a transaction."""
 
     def __init__(self, store: protocol.Store, batch: int, payload: bytes, *, direct: bool) -> None:
         self._store = store

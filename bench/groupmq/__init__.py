@@ -18,7 +18,7 @@ _BUILD = _SOURCE.parents[1] / "build"
 
 
 class GroupMQ(Server):
-    """A running Redis server, which is reported as the engine."""
+    """A running Redis server. Reports label it "engine", like the process that owns AnvilMQ's database."""
 
     def __init__(self, pid: int, port: int, auto_batch: bool) -> None:
         self._pid = pid

@@ -15,7 +15,7 @@ from tools.cluster.commands import CommandError, progress, run
 EXTRAS: Final = {"operator": ["operator"], "broker": ["broker", "postgres", "s3"], "worker": []}
 """The package extras that each image installs."""
 ARCHITECTURES: Final = {"amd64": "x86_64", "x86_64": "x86_64", "arm64": "aarch64", "aarch64": "aarch64"}
-"""Maps the names that Docker, macOS and Linux use to the names in wheel tags."""
+"""Maps the CPU architecture names that Docker, macOS and Linux use to the names in wheel tags."""
 
 DIRECTORY: Final = settings.ROOT / "build" / "images"
 _PYTHON: Final = "3.13"

@@ -1,4 +1,4 @@
-"""Docker or Podman with access to an image registry."""
+"""Runs the cluster with Docker or Podman on a machine that can reach an image registry."""
 
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path

@@ -9,7 +9,7 @@ kubeadmConfigPatches:
   kind: ClusterConfiguration
   apiServer:
     extraArgs:
-      # Hardened clusters enable the second plugin, so the chart's RBAC rules must satisfy it.
+      # Hardened clusters enable OwnerReferencesPermissionEnforcement, so the chart's RBAC rules must satisfy it.
       enable-admission-plugins: NodeRestriction,OwnerReferencesPermissionEnforcement
       audit-policy-file: /audit/audit-policy.yaml
       audit-log-path: /audit/audit.log
