@@ -35,7 +35,7 @@ def spec_hash(name: str, spec: Mapping[str, Any]) -> str:
     try:
         return hashlib.sha256(compact_json({"name": name, "spec": spec})).hexdigest()
     except model.Malformed:
-        # The resource must still be cached, so that reconciliation can report the error.
+        # Do not raise. The resource must still be cached, so that reconciliation can report the error.
         return ""
 
 

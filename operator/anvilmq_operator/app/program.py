@@ -30,7 +30,7 @@ EXIT_FAILED: Final = 1
 EXIT_SETTINGS: Final = 78
 POLL_S: Final = 2.0
 MAX_DEAD_WATCHES: Final = 2
-"""The process exits after this many audits have found a dead watch."""
+"""The process exits after this many periodic checks have found that a Kubernetes watch missed changes."""
 
 
 def run() -> int:

@@ -62,7 +62,10 @@ async def run(settings: Settings, reconciler: Reconciler, stop: asyncio.Event, r
 
 
 def kopf_identity(settings: Settings) -> Any:
-    """Return this instance's name. It is informational, because peering is disabled."""
+    """Return the name by which kopf identifies this process.
+
+    It is only informational, because kopf's coordination between operators (peering) is disabled.
+    """
     return settings.pod_name or MANAGER
 
 
@@ -113,7 +116,7 @@ class _Login:
             raise kopf.TemporaryError("the service account token was rejected and has not been renewed yet", delay=2)
         self._last = (token, time.monotonic())
         session = aiohttp.ClientSession(
-            # Every kind in every namespace has a watch that holds a connection, so any limit would starve some.
+            # Do not limit the connection pool, because each watch (one per kind and namespace) keeps a connection open.
             connector=aiohttp.TCPConnector(limit=0, ssl=tls),
             headers={"Authorization": token} if token else {},
         )

@@ -17,7 +17,7 @@ from anvilmq_operator.settings import Access
 def api_client(access: Access, connections: int) -> ApiClient:
     """Create the client for ordinary requests. Raises SettingsInvalid if the kubeconfig is unusable."""
     configuration = _load(access)
-    # Automatic retries could duplicate a write, and would occupy a lane for several timeouts.
+    # Automatic retries could duplicate a write, and would occupy a request thread for several timeouts.
     configuration.retries = 0
     configuration.connection_pool_maxsize = connections
     client = ApiClient(configuration)

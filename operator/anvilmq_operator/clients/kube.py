@@ -1,7 +1,8 @@
 """Async wrapper around the blocking Kubernetes client. Objects are plain JSON values.
 
-Requests run in a thread pool that is divided into two lanes. The bulk lane serves definitions and FlowRuns. The broker
-lane is reserved for Brokers and resyncs, so that they never queue behind thousands of definitions.
+Requests run in a thread pool whose capacity is divided into two parts, called lanes. The broker lane is reserved for
+Brokers and periodic resyncs, so that they never wait behind thousands of other resources. The bulk lane serves all
+other requests.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ _TABLE: Final[Mapping[str, tuple[str, str, str]]] = {
 
 @contextlib.contextmanager
 def broker_lane() -> Iterator[None]:
-    """Send the requests in this block through the reserved broker lane."""
+    """Run this block's API requests on the threads that are reserved for Brokers and resyncs."""
     token = _LANE.set("broker")
     try:
         yield

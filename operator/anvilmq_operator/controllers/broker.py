@@ -140,13 +140,16 @@ class _Reconciliation:
         await self._finish(observed, broker_status.status(observed, self._broker, outcome, now), outcome)
 
     async def _rejects_backup_schedule(self, observed: plan.Observed) -> bool:
-        """Validate the schedule with the running broker, because its replacement could not start with a bad one."""
+        """Return whether the running broker rejects `spec.backup.schedule`.
+
+        This is checked before the pod is replaced, because a new pod could not start with an invalid schedule.
+        """
         spec = self._broker.spec
         if spec.suspend or not (spec.backup and spec.backup.schedule and observed.stateful_set and observed.serves):
             return False
         containers = observed.stateful_set["spec"]["template"]["spec"]["containers"]
         if all(container["image"] != self._broker.image for container in containers):
-            # The new version may accept syntax that the running one does not.
+            # Skip the check during an upgrade, because the new image may accept syntax that the old one rejects.
             return False
         try:
             await self._ctx.preview(self._namespace, Schedule(cron=spec.backup.schedule))
@@ -158,7 +161,10 @@ class _Reconciliation:
         return self._stalled is not None
 
     async def _retry_pod_creation(self, observed: plan.Observed) -> None:
-        """Touch the StatefulSet once per minute while its pod is denied. Its controller backs off for 16 minutes."""
+        """Patch the StatefulSet once per minute while Kubernetes refuses to create its pod.
+
+        Each patch triggers a retry. The StatefulSet controller would otherwise back off for up to 16 minutes.
+        """
         if observed.pod is None and observed.warning and observed.stateful_set is not None:
             minute = conditions.rfc3339(self._ctx.clock.wall_ms() // 60_000 * 60_000)
             if (observed.stateful_set["metadata"].get("annotations") or {}).get(_RETRIED_AT) != minute:

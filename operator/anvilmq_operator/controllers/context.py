@@ -29,7 +29,7 @@ from anvilmq_proto.v1.scheduler_service_pb2 import PreviewScheduleRequest, Previ
 CREATE_BROKER: Final = "Grace"
 RESYNC: Final = "Round"
 REMOVAL: Final = "Removal"
-"""Work queue key kinds for tasks other than reconciling a resource. The values also appear as metric labels."""
+"""Values of `Key.kind` for queued tasks that do not reconcile a resource. The values also appear as metric labels."""
 
 BROKER_LOOKUP_INTERVAL_MS: Final = 5_000
 
@@ -72,7 +72,8 @@ class Context:
         if key.kind == model.FLOW_TEMPLATE:
             self.queue_dependents(key)
         elif self.registry.brokers[key.namespace].state is not (before.state if before else BrokerState.MISSING):
-            # The resync sends pending definitions if the broker became ready, and otherwise marks them as waiting.
+            # Recheck the namespace's other resources. They are sent to the broker if it became ready, and are otherwise
+            # marked as waiting.
             self.queue.add(model.Key(RESYNC, key.namespace, ""))
 
     def queue_dependents(self, template: model.Key) -> None:

@@ -142,7 +142,7 @@ def _rejected(ctx: Context, resource: model.Resource, broker: BrokerView, verdic
         ctx.registry.rejected[resource.key] = plan.rejection(resource, broker)
         return plan.failed(resource, verdict, now)
     if verdict.reason is Reason.BROKER_NOT_READY:
-        # A single resync retries all waiting definitions in the namespace.
+        # Schedule one retry for the whole namespace instead of one per waiting resource.
         ctx.retry_resync(resource.key.namespace)
     # A definition that is already applied stays Ready during a broker outage.
     return None if plan.is_applied(resource) else plan.failed(resource, verdict, now)

@@ -75,7 +75,7 @@ class Registry:
         self.templates: dict[tuple[str, str], TemplateView] = {}
         self.rejected: dict[model.Key, Rejection] = {}
         self.stored: dict[model.Key, Stored | None] = {}
-        """Broker state that a resync passes to the controller. None means that the definition is missing."""
+        """The broker's copy of each resource, as fetched by a resync. None means that the broker has no copy."""
         self.flows: dict[model.Key, PollResult] = {}
         self.removals: dict[model.Key, Removal] = {}
         self.from_watch: dict[model.Key, model.Resource] = {}

@@ -52,7 +52,10 @@ class Resync:
         self.is_kind_gone = False
         """Whether the last failed audit found that a CRD was missing."""
         self.is_listed = False
-        """Whether the first audit has finished. Until then, uncached definitions are not treated as orphans."""
+        """Whether all resources have been listed once.
+
+        Until then, a resource that is missing from the cache may still exist, so its copy in the broker is kept.
+        """
 
     def mark_alive(self, kind: str) -> None:
         """Record that the watch for this kind is working."""
@@ -67,7 +70,10 @@ class Resync:
                 self._ctx.queue.add(model.Key(RESYNC, namespace, ""))
 
     async def run_audits(self) -> None:
-        """Audit periodically, starting immediately because orphan cleanup depends on the first audit."""
+        """Compare the cache with the API server periodically.
+
+        The first comparison runs immediately, because the broker's copies of deleted resources are kept until it ends.
+        """
         while True:
             try:
                 await self.audit()
@@ -100,7 +106,8 @@ class Resync:
             ctx.log.info("round_failed", namespace=namespace, error=str(error))
             return
         for key, entry in before.items():
-            # A Queue that was recreated with another queueName has two definitions. The older one is an orphan.
+            # If a Queue is recreated with another queueName, the broker has two entries for it. The older one must be
+            # cleaned up.
             owned = listed.get(key, [])
             owned.sort(key=lambda definition: definition.owner.uid == entry.uid)
             stored = stored_of(owned.pop()) if owned else None
@@ -121,7 +128,8 @@ class Resync:
         registry, queue = self._ctx.registry, self._ctx.queue
         registry.stored[entry.key] = stored
         if entry.synced and not has_drifted(entry, stored):
-            # A queued key already has a write slot. Reserving another on every resync would make delays grow forever.
+            # A queued resource already has a time reserved for its status write. Reserving another on every resync
+            # would make the delays grow forever.
             if not queue.is_queued(entry.key):
                 queue.add(entry.key, self._slot_s())
         else:
@@ -155,7 +163,7 @@ class Resync:
             request.page_token = page.next_page_token
 
     async def _sweep(self, namespace: str, key: model.Key, stored: system_service_pb2.Definition) -> None:
-        """Clean up an orphaned definition after confirming that its resource no longer exists."""
+        """Clean up the broker's copy of a resource after confirming that the resource no longer exists."""
         ctx = self._ctx
         entry = ctx.registry.entries.get(key)
         if not self.is_listed or (entry is not None and entry.uid == stored.owner.uid):
@@ -173,7 +181,7 @@ class Resync:
         try:
             await definition_controller.delete_or_release(ctx, key, stored.name, stored.owner)
         except errors.AnvilError as error:
-            # For example, a scheduler may still use the template. The next resync tries again.
+            # Removal can fail, for example if a scheduler still uses the template. The next resync tries again.
             ctx.log.info("sweep_failed", kind=key.kind, namespace=namespace, name=key.name, error=str(error))
 
     async def audit(self) -> None:

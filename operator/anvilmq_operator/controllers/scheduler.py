@@ -15,7 +15,11 @@ MAX_WARNINGS: Final = 16
 
 
 async def complete_status(ctx: Context, resource: model.Resource, status: dict[str, Any]) -> dict[str, Any]:
-    """Describe an applied schedule, or deal with the previous version of one that was not applied."""
+    """Add scheduler-specific details to the status.
+
+    If the broker has accepted the spec, add the schedule's description and warnings. Otherwise, apply `spec.suspend` to
+    the previous version that the broker still has, and mention that version.
+    """
     if conditions.is_true(status, Condition.READY):
         return await _describe(ctx, resource, status)
     unreachable = conditions.reason_of(status, Condition.READY) in (Reason.BROKER_NOT_READY, Reason.BROKER_DENIED)

@@ -67,7 +67,8 @@ class Workqueue:
             if waiting.when() <= due:
                 return
             waiting.cancel()
-        # Use an empty context. The caller's may select the broker lane, and kopf's keeps a whole object in memory.
+        # Do not inherit the caller's context variables. They may select the API threads that are reserved for Brokers,
+        # and those set by kopf keep a whole Kubernetes object in memory.
         self._waiting[key] = loop.call_at(due, self._due, key, context=contextvars.Context())
 
     def is_queued(self, key: Key) -> bool:

@@ -80,7 +80,7 @@ class PatchClaim(msgspec.Struct, frozen=True):
 
 
 class Unlabel(msgspec.Struct, frozen=True):
-    """Remove the implicit label after a user has given the Broker a spec."""
+    """Remove the `anvilmq.io/implicit` label after a user has given the Broker a spec."""
 
     label: str = model.IMPLICIT
 
@@ -299,7 +299,7 @@ def _stateful_set(manifest: Manifest, observed: Observed) -> list[Action]:
     if drift.quantity(requested(template)) != drift.quantity(requested(desired)):
         # Claim templates are immutable, so recreate the StatefulSet. The new one adopts the running pod.
         return [Delete("StatefulSet", n.NAME, live["metadata"]["uid"], orphan=True)]
-    # Keep the existing notation. The API server would reject an equivalent quantity as a change.
+    # Keep the size as it is written in the live object. The API server would reject an equal size in other units.
     desired["spec"]["resources"]["requests"]["storage"] = requested(template)
     return [Apply(manifest)] if drift.differs(manifest, live) else []
 

@@ -77,10 +77,13 @@ def needs_cancellation(resource: model.Resource) -> bool:
 
 
 def is_kept_in_git(resource: model.Resource) -> bool:
-    """Return whether Argo CD would recreate the FlowRun after its deletion. Self-healing ignores hooks."""
+    """Return whether Argo CD would recreate the FlowRun after its deletion.
+
+    Argo CD's self-healing does not recreate resources that are marked as sync hooks.
+    """
     if resource.annotations.keys() & {"argocd.argoproj.io/hook", "helm.sh/hook"}:
         return False
-    # With label tracking, only the field manager distinguishes Argo CD from other tools that set the same label.
+    # Argo CD can also track resources by a label that other tools set too, so check its field manager instead.
     return "argocd.argoproj.io/tracking-id" in resource.annotations or "argocd-controller" in resource.managers
 
 

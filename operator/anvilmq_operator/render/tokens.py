@@ -87,7 +87,7 @@ def decide(
         admin, binding = fresh.admin, fresh.binding
     rotated = rotation or last
     file = _write(user_entries, {_ADMIN: admin, _BINDING: binding, **previous})
-    # If the binding Secret is missing, no client can be locked out, so publish the new token immediately.
+    # If the `anvilmq-binding` Secret is missing, no client can be locked out, so publish the new token immediately.
     if published_binding and (binding != published_binding or admin != published_admin):
         return Tokens(file, published_admin or admin, published_binding, rotated, admin, binding)
     return Tokens(file, admin, binding, rotated)
