@@ -159,6 +159,7 @@ def _parse_duration_ms(text: str) -> int:
 
 def _parse_boolean(text: str) -> bool:
     if text not in ("0", "1"):
+        # resolve() reports this as "<setting> is <value>; it must be 0 or 1".
         raise ValueError("0 or 1")
     return text == "1"
 

@@ -168,7 +168,11 @@ def warnings(text: str) -> list[str]:
 
 
 def _is_aws_style(text: str) -> bool:
-    """AWS requires `?` as the day or the weekday. In our six-field layout, those positions are hour and month."""
+    """Return whether the text looks like an AWS cron expression.
+
+    AWS requires `?` in the third field (day of the month) or the fifth (weekday). AnvilMQ reads those fields as the
+    hour and the month, where `?` is unusual.
+    """
     fields = text.split()
     return len(fields) == 6 and "?" in (fields[2], fields[4])
 
