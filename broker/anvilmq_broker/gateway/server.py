@@ -191,8 +191,8 @@ class _GrpcWire:
             raise Broken from error
 
     async def read(self) -> bytes | None:
-        # Concurrent reads are limited by slots, and an idle stream would hold one indefinitely. A stream therefore
-        # takes a slot only to read its first message, or the message that follows a large one.
+        # `Intake.read` holds one of a limited number of read slots while it waits, so idle streams could use them all.
+        # Take a slot only when a large message is likely: on the first read, and after another large message.
         if self._expect_large:
             message = await self._intake.read(self._receive, self._lane, self.source)
         else:
