@@ -56,6 +56,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         return not self.watch_namespaces
 
 
+# Each parser's ValueError completes the message "<setting> is <value>; it must be ...".
 def _parse_manager(text: str) -> str:
     namespace, slash, name = text.partition("/")
     if not (namespace and slash and name) or "/" in name:

@@ -173,7 +173,7 @@ class Resync:
         if live is not None and live.uid == stored.owner.uid:
             return
         if live is not None and stored_name(live) == stored.name:
-            # The resource was recreated with the same name. Its upsert will take over the definition.
+            # The resource was recreated with the same name. Reconciling it makes it the owner of the broker's copy.
             ctx.queue.add(key)
             return
         ctx.telemetry.drift.labels(key.kind, "release" if stored.owner.retain else "delete").inc()
