@@ -86,7 +86,8 @@ class WaitingClaims:
         if not waiting.callers:
             self.end(waiting)
         else:
-            # Deliveries pause while the pool's gateway is congested, so use a gateway whose call is still waiting.
+            # Move the pool to the gateway of a remaining caller. Otherwise, congestion on the removed call's gateway
+            # would pause deliveries to the other callers.
             waiting.pool.peer = next(iter(waiting.callers.values()))
 
     def drop_peer(self, peer: Peer) -> None:

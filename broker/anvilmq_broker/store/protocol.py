@@ -256,7 +256,8 @@ class Batch(Protocol):
         """Execute the commands in order and return one result for each.
 
         A rejected command changes nothing and does not affect the others. A new job starts immediately if `take_slot`
-        offers a slot and no other job is ready in its queue. Claim never waits, and the engine handles Renew itself.
+        offers a slot and no other job is ready in its queue. A `Claim` command does not wait for a job to become
+        ready. `Renew` commands are handled by the engine, not the store.
 
         Raises:
             StoreError: The batch failed and must not be committed.
