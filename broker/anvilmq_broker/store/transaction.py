@@ -184,7 +184,8 @@ class Transaction:
 
     def track_attempt(self, started: Job, queue: Queue) -> None:
         """Register a new attempt for bulk completion, if it is eligible."""
-        if not (flags := job_rows.job_flags(started)) & schema.NO_BULK_COMPLETION and started.token is not None:
+        flags = job_rows.job_flags(started)
+        if not flags & schema.NO_BULK_COMPLETION and started.origin is None and started.token is not None:
             self.staged.started[started.token] = (
                 started.number, started.created_ms, queue, started.name, started.attempt, started.worker_id,
                 started.started_at_ms, flags, started.key,

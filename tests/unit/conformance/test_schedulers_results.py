@@ -2,9 +2,11 @@
 
 import pytest
 
+from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.state import Concurrency, State
 from anvilmq_broker.engine import scheduler_metrics
-from tests.support.bundles import complete, fail, new_job, policy
+from anvilmq_broker.store.protocol import Started
+from tests.support.bundles import complete, fail, new_job, policy, slots
 from tests.support.rules import rule
 from tests.unit.conformance import test_flow_templates as templates
 from tests.unit.conformance.scheduling import SECOND
@@ -81,3 +83,15 @@ def test_correcting_a_queue_in_the_template_unblocks_a_forbidden_flow(store):
     assert [templates.tick(store).run_count for _ in range(2)] == [1, 1]
     templates.upsert(store, templates.spec())
     assert [templates.tick(store).run_count for _ in range(2)] == [2, 2]
+
+
+@rule("6.10")
+@pytest.mark.parametrize("restart", [False, True])
+def test_success_is_recorded_for_a_run_that_started_on_an_idle_worker(schedules, store, restart):
+    schedules.define()
+    schedules.send(commands.TriggerScheduler("s"), idle=slots(1))
+    (delivery,) = [effect.delivery for effect in store.effects if isinstance(effect, Started)]
+    if restart:
+        store.reopen()
+    store.settle_one(complete(delivery))
+    assert schedules.get().health.last_result == State.COMPLETED
