@@ -89,7 +89,7 @@ def _prepare(database: Path, now_ms: int, rng: protocol.RandomSource) -> None:
         leases = sorted(opening.leases, key=lambda lease: -lease.number)
         active = [commands.LeaseRef(lease.number, lease.created_ms, lease.token) for lease in leases]
         batch = store.begin(max(now_ms, opening.now_ms))
-        batch.apply([commands.Reap(undelivered=active)], protocol.no_slot)
+        batch.apply([commands.Reap(abandoned=active)], protocol.no_slot)
         schedulers.skip_past_ticks(batch)
         batch.commit()
     finally:

@@ -18,6 +18,7 @@ from anvilmq_broker.store.db.libsql import drivers, volume
 from anvilmq_broker.store.db.sqlite.stdlib import StdlibConnection
 from tests.compatibility.broker import BASELINE
 from tests.support import bundles
+from tests.support.bulk_actions import run_bulk
 from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
 from tests.support.rules import rule
@@ -77,6 +78,29 @@ def test_newest_backup_restores_exactly_the_rows_it_was_taken_with(site):
     assert site.open(site.target).rows() == expected
     assert history.load(site.target).store_id == "original"
     assert contents(site.backups) == files
+
+
+@rule("8.2")
+def test_restored_jobs_that_were_active_are_neither_drained_nor_expired(site):
+    started, unstarted = site.live.add(bundles.new_job(expires_after_ms=10), bundles.new_job())
+    site.live.start()
+    site.back_up()
+    site.restore()
+    restored = site.open(site.target)
+    site.clock.advance(10)
+    restored.reap(expired=[started])
+    assert run_bulk(restored, "drain").changed == 1
+    assert not restored.exists(unstarted)
+    assert bundles.ref(restored.start()) == started
+
+
+@rule("8.2")
+def test_restore_does_not_let_a_job_exceed_max_starts(site):
+    job = site.live.add_one(policy=bundles.policy(max_attempts=1, max_starts=1))
+    site.live.start()
+    site.back_up()
+    site.restore()
+    assert "limit of 1 starts" in site.open(site.target).job(job).finish_message
 
 
 @rule("8.2")

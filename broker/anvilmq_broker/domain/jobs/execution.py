@@ -107,14 +107,16 @@ def undeliver(job: Job, context: Context) -> Change:
 
 
 def abandon(job: Job, context: Context) -> Change:
-    """Release a job whose worker reconnected without it (rule 1.7).
+    """Release a job whose worker reconnected without it (rule 1.7), or that was active in a restored backup.
 
     The delivery may have been lost, so it does not use an attempt. The job may also have crashed the worker, so it does
     count toward `max_starts`.
     """
     refunded = replace(job, attempt=job.attempt - 1)
     if job.starts_exhausted and not job.cancel_requested:
-        after = _fail_max_starts(refunded, "was lost when its worker restarted or reconnected", context)
+        after = _fail_max_starts(
+            refunded, "was lost when its worker restarted or reconnected, or in a restore", context
+        )
         return Change(job, after, events.Kind.FAILED)
     return _take_back(job, refunded, context)
 
