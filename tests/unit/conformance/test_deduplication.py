@@ -300,3 +300,13 @@ def test_random_histories_keep_ids_exclusive_and_leave_no_job_stuck(store, seed)
         store.clock.advance(600_000)
         running = store.claim(100)
     assert {state for _, state in store.store.counts()} <= TERMINAL
+
+
+def test_bulk_retry_can_take_an_id_that_a_bulk_cancel_freed_in_the_same_batch(store):
+    store.send(commands.AddJobs([new_job()], deduplication={0: SIMPLE}))
+    _, retried = store.batch(
+        commands.BulkBatch(commands.BulkAction.CANCEL, commands.JobFilter(QUEUE, [State.WAITING])),
+        commands.BulkBatch(commands.BulkAction.RETRY, commands.JobFilter(QUEUE, [State.CANCELLED])),
+    )
+    assert retried.outcome == commands.BulkResult(changed=1)
+    assert store.query(GetDeduplication(QUEUE, SIMPLE.id)).holder == ref(store.start())

@@ -15,6 +15,7 @@ from anvilmq_broker.store.handlers import (
     edits,
     obliteration,
     removals,
+    reservations,
     retries,
 )
 from anvilmq_broker.store.handlers.bulk_selection import MAX_JOBS, Selection
@@ -37,7 +38,11 @@ def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
     selection = bulk_selection.select(tx, command, min(command.limit, MAX_JOBS))
     if not selection.matches:
         return Applied(BulkResult(next=selection.next), [])
-    return _ACTIONS[command.action](tx, command, selection)
+    applied = _ACTIONS[command.action](tx, command, selection)
+    if tx.staged.ended_deduplicated:
+        # The next bulk action in this transaction may be a retry that needs these IDs.
+        applied.effects.extend(reservations.release_ended(tx))
+    return applied
 
 
 def _exists(tx: Transaction, name: str) -> bool:
