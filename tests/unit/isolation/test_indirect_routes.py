@@ -7,10 +7,9 @@ import pytest
 from anvilmq_proto.v1.types_pb2 import JOB_STATE_WAITING
 from tests.support.rules import rule
 
-pytestmark = rule("6.9")
-
 
 @pytest.mark.parametrize("rpc", ["GetScheduler", "DeleteScheduler", "SetSchedulerSuspended", "TriggerScheduler"])
+@rule("6.9")
 async def test_scheduler_stays_private_after_its_template_is_deleted(a, b, rpc):
     await b.schedule_flow("report")
     await b.call("DeleteFlowTemplate", name="report", force=True)
@@ -18,6 +17,7 @@ async def test_scheduler_stays_private_after_its_template_is_deleted(a, b, rpc):
     assert (await b.call("DeleteScheduler", name="report")).deleted
 
 
+@rule("6.9")
 async def test_name_of_a_deleted_template_is_reserved_while_a_scheduler_uses_it(harness, a, b):
     await a.schedule_flow("report")
     await a.call("DeleteFlowTemplate", name="report", force=True)
@@ -27,6 +27,7 @@ async def test_name_of_a_deleted_template_is_reserved_while_a_scheduler_uses_it(
     assert (len(await a.jobs()), len(await b.jobs())) == (1, 0)
 
 
+@rule("6.9")
 async def test_scheduler_does_not_follow_its_template_into_an_unauthorized_queue(harness, a, b):
     await a.schedule_flow("report")
     await harness.admin.call("UpsertFlowTemplate", template=b.template("report"))
@@ -41,6 +42,7 @@ async def test_scheduler_does_not_follow_its_template_into_an_unauthorized_queue
     assert len(await b.jobs()) == 1
 
 
+@rule("6.9")
 async def test_unrestricted_scheduler_moves_with_its_template(harness, a, b):
     await a.call("UpsertFlowTemplate", template=a.template("report"))
     await harness.admin.call("UpsertScheduler", scheduler=a.scheduler("report", flow={"template": "report"}))

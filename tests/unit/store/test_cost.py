@@ -22,7 +22,7 @@ from anvilmq_broker.store.db.libsql.driver import LibsqlConnection
 from anvilmq_broker.store.db.sqlite import dialect
 from anvilmq_broker.store.db.sqlite.connection import Connection
 from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
-from anvilmq_broker.store.handlers import group_gate
+from anvilmq_broker.store.handlers import group_gate, handler_limits
 from tests.support import bundles
 from tests.support.bulk_actions import run_bulk
 from tests.support.bundles import complete, fail, new_job, policy, release
@@ -307,6 +307,13 @@ def deduplication_workload(store: StoreDriver) -> Iterator[str]:
         store.send(commands.AddJobs([new_job("unique", key=key)], deduplication={0: Deduplication("d")}))
     store.settle(complete(store.start("unique")))
     yield "deduplicate"
+    store.add_one(queue="limited")
+    batch = store.store.begin(store.now_ms)
+    (started,) = batch.claim("limited", bundles.slots(1))
+    handler_limits.apply(batch, [(started, commands.HandlerLimits("limited", bundles.NAME, max_attempts=1))])
+    batch.commit()
+    store.settle(complete(started.delivery))
+    yield "apply handler limits"
 
 
 def template_workload(store: StoreDriver) -> Iterator[str]:

@@ -21,7 +21,7 @@ log: Final = structlog.get_logger()
 SCOPES: Final = ("produce", "work", "read", "operate", "admin")
 _PATTERN: Final = re.compile(r"[A-Za-z0-9_.:*-]{1,128}")
 _SHA256: Final = re.compile(r"[0-9a-fA-F]{64}")
-_MOST_REMEMBERED: Final = 4_096
+_MAX_CACHED: Final = 4_096
 _ROTATED_SUFFIX: Final = "-previous"
 """During a rotation, the operator keeps the old token under its entry's name plus this suffix."""
 
@@ -57,7 +57,7 @@ class Caller:
         if cached is not None:
             return cached
         allowed = any(scope in self._regexes and self._regexes[scope].fullmatch(queue) for scope in scopes)
-        if len(self._decisions) >= _MOST_REMEMBERED:
+        if len(self._decisions) >= _MAX_CACHED:
             self._decisions.clear()
         # Do not cache an overlong queue name. It has not been validated yet, so it can be as large as the request.
         if len(queue) <= MAX_NAME_BYTES:

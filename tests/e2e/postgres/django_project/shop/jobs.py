@@ -1,7 +1,6 @@
 """Handlers with a single attempt, so that a retry cannot hide a broken connection."""
 
 from django.db.models import F
-
 from shop import app
 from shop.models import Order
 

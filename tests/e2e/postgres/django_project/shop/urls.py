@@ -3,10 +3,10 @@
 from django.db import transaction
 from django.http import HttpResponse
 from django.urls import path
-
-from anvilmq.contrib.django import add_on_commit
 from shop.jobs import ship
 from shop.models import Order
+
+from anvilmq.contrib.django import add_on_commit
 
 
 @transaction.atomic

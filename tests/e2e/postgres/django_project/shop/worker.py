@@ -1,6 +1,7 @@
 """The worker's entry point."""
 
-from anvilmq.contrib.django import setup
 from shop import app
+
+from anvilmq.contrib.django import setup
 
 setup(app)
