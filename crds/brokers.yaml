@@ -129,9 +129,9 @@ spec:
                   storageClassName:
                     type: string
                     description: >-
-                      StorageClass of the volume. It can be changed only while the status shows an unbound claim.
-                      Defaults to brokerDefaults in the Helm chart, or else to
-                      the cluster's default class.
+                      StorageClass of the volume. It can be changed only while the Broker's status reports that the
+                      PersistentVolumeClaim is not bound. Defaults to brokerDefaults in the Helm chart, or else to the
+                      cluster's default class.
                     minLength: 1
                     maxLength: 253
                   accessMode:
@@ -197,16 +197,16 @@ spec:
                   restoreFrom:
                     type: string
                     description: >-
-                      Backup to start from if the volume has no database: either "latest" or the name of a .db file in
-                      the backup location. Existing data is never replaced. If the backup is missing or damaged, the
-                      broker does not start.
+                      Backup to restore at startup if the volume has no database: either "latest" or the name of a .db
+                      file in the backup location. Existing data is never replaced. If the backup is missing or damaged,
+                      the broker does not start.
                     maxLength: 255
                     pattern: ^(latest|[A-Za-z0-9._-]+\.db)$
               durability:
                 type: string
                 description: >-
-                  Full flushes each write to disk before acknowledging it. Relaxed flushes shortly afterwards, so a
-                  power failure can lose the most recent writes. Defaults to Full.
+                  Controls when writes reach the disk. Full flushes each write to disk before acknowledging it. Relaxed
+                  flushes shortly afterwards, so a power failure can lose the most recent writes. Defaults to Full.
                 enum: [Full, Relaxed]
               resources:
                 type: object
@@ -254,8 +254,8 @@ spec:
                   mode:
                     type: string
                     description: >-
-                      Token requires clients to present a token from the anvilmq-binding or anvilmq-admin Secret, which
-                      the operator creates. None disables authentication. Defaults to Token.
+                      Authentication mode. If set to Token, clients must present a token from the anvilmq-binding or
+                      anvilmq-admin Secret, which the operator creates. None disables authentication. Defaults to Token.
                     enum: [Token, None]
               env:
                 type: array
@@ -359,8 +359,8 @@ spec:
                   securityContext:
                     type: object
                     description: >-
-                      User and group IDs of the pod. If unset, all three are 65532. Set this to {} to let the cluster
-                      assign them, as OpenShift requires.
+                      User and group IDs of the pod. If unset, runAsUser, runAsGroup and fsGroup are all 65532. Set this
+                      to {} to let the cluster assign them, as OpenShift requires.
                     properties:
                       runAsUser:
                         type: integer
@@ -377,7 +377,9 @@ spec:
                       fsGroup:
                         type: integer
                         format: int64
-                        description: Group that owns the volumes and mounted Secrets. Set it unless the cluster does.
+                        description: >-
+                          ID of the group that owns the volumes and mounted Secrets. Set it unless the cluster assigns
+                          one automatically.
                         minimum: 0
                         maximum: 2147483647
                   priorityClassName:
@@ -389,8 +391,9 @@ spec:
                     type: integer
                     format: int64
                     description: >-
-                      Number of seconds that the pod has to shut down gracefully. Clients can use all but 15 seconds of
-                      it to finish running jobs. Defaults to brokerDefaults in the Helm chart, or else to 60.
+                      Number of seconds that the pod has to shut down gracefully. The broker waits for workers to finish
+                      their running jobs, but reserves the last 15 seconds for its own shutdown. Defaults to
+                      brokerDefaults in the Helm chart, or else to 60.
                     minimum: 30
                     maximum: 86400
               networkPolicy:
@@ -402,7 +405,7 @@ spec:
                     type: boolean
                     description: >-
                       Creates a NetworkPolicy that allows connections from pods in this namespace, the operator and the
-                      peers listed here. Defaults to false.
+                      peers listed in the from and metricsFrom fields. Defaults to false.
                   from:
                     type: array
                     description: Additional peers that can connect to the gRPC port.

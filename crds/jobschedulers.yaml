@@ -50,7 +50,7 @@ spec:
     - name: Ready
       type: string
       jsonPath: .status.conditions[?(@.type=="Ready")].status
-      description: Whether the broker has stored the current generation.
+      description: Whether the latest spec has been applied to the broker.
     - name: Health
       type: string
       jsonPath: .status.conditions[?(@.type=="RunsHealthy")].reason
@@ -69,7 +69,7 @@ spec:
     - name: Description
       type: string
       jsonPath: .status.description
-      description: The schedule in words.
+      description: Human-readable description of the schedule.
     schema:
       openAPIV3Schema:
         type: object
@@ -100,9 +100,9 @@ spec:
                 type: string
                 description: >-
                   Cron expression, evaluated in timeZone. Use five fields, six fields with seconds first, or a macro
-                  such as @daily or "@every 1h30m". With @manual, the schedule runs only when triggered. Names, ranges,
-                  steps, lists, L (last day), 5L (last Friday) and 5#2 (second Friday) are supported.
-                  Set exactly one of schedule and everySeconds.
+                  such as @daily or "@every 1h30m". With @manual, the schedule runs only when you trigger it manually.
+                  Month and weekday names, ranges, steps, lists, L (last day), 5L (last Friday) and 5#2 (second Friday)
+                  are supported. Set exactly one of schedule and everySeconds.
                 minLength: 1
                 maxLength: 100
                 x-kubernetes-validations:
@@ -112,8 +112,8 @@ spec:
                 type: integer
                 format: int64
                 description: >-
-                  Interval between runs in seconds, aligned to the Unix epoch. Set exactly one of schedule and
-                  everySeconds.
+                  Interval between runs in seconds, aligned to the Unix epoch. For example, 3600 runs at the start of
+                  every UTC hour. Set exactly one of schedule and everySeconds.
                 minimum: 1
                 maximum: 315360000
               offsetSeconds:
@@ -128,7 +128,8 @@ spec:
                 type: string
                 description: >-
                   IANA time zone for the cron expression. If a daylight saving change skips a scheduled time, the run
-                  starts right after the gap. If it repeats a scheduled time, the run starts only once.
+                  starts as soon as the clocks have moved forward. If the change repeats a scheduled time, the run
+                  starts only once.
                 default: Etc/UTC
                 maxLength: 64
                 pattern: ^[A-Za-z][A-Za-z0-9_+-]*(/[A-Za-z0-9_+-]+){0,2}$
@@ -156,7 +157,9 @@ spec:
               limit:
                 type: integer
                 format: int64
-                description: Total number of runs after which the schedule is complete. If unset, there is no limit.
+                description: >-
+                  Maximum total number of runs. The schedule stops when it reaches this number. If unset, there is no
+                  limit.
                 minimum: 1
                 maximum: 2147483647
               jitterSeconds:
@@ -164,13 +167,15 @@ spec:
                 format: int64
                 description: >-
                   Maximum delay added to each run, in seconds. Use it to spread out schedules that fire at the same
-                  time. The delay is deterministic for a given run.
+                  time. The delay varies between runs, but restarting the broker does not change it.
                 default: 0
                 minimum: 0
                 maximum: 3600
               suspend:
                 type: boolean
-                description: Pauses the schedule. Runs that are missed while it is suspended are not caught up.
+                description: >-
+                  Pauses the schedule. Runs that are missed while it is suspended are skipped, and do not start when it
+                  resumes.
                 default: false
               concurrencyPolicy:
                 type: string
@@ -255,8 +260,8 @@ spec:
                     type: integer
                     format: int32
                     description: >-
-                      Priority of the job. Lower values run first. It does not affect the order within a group. Defaults
-                      to 0.
+                      Priority of the job. Lower values run first. It does not reorder jobs that have the same groupId.
+                      Defaults to 0.
                     minimum: 0
                     maximum: 2097151
                   delaySeconds:
@@ -280,8 +285,8 @@ spec:
                       type:
                         type: string
                         description: >-
-                          Fixed waits delaySeconds before every retry. Exponential doubles the delay after each retry.
-                          Defaults to Exponential.
+                          Backoff strategy. Fixed waits delaySeconds before every retry. Exponential doubles the delay
+                          after each retry. Defaults to Exponential.
                         enum: [Fixed, Exponential]
                       delaySeconds:
                         type: integer
@@ -306,8 +311,8 @@ spec:
                     format: int64
                     description: >-
                       Duration of a worker's lease on the job (the visibility timeout), in seconds. Workers renew leases
-                      automatically. An attempt whose lease expires is considered stalled. Defaults to the queue's
-                      setting.
+                      automatically. If the lease expires, the job is requeued, up to maxStalled times. Defaults to the
+                      queue's setting.
                     minimum: 1
                     maximum: 3600
                   attemptTimeoutSeconds:
@@ -327,13 +332,15 @@ spec:
                     type: integer
                     format: int32
                     description: >-
-                      Number of times that the job's lease can expire without failing the job. Defaults to the queue's
-                      setting.
+                      Maximum number of times that the job is requeued because its lease expired, such as after a worker
+                      crash. The job fails if its lease expires again. Defaults to the queue's setting.
                     minimum: 0
                     maximum: 100
                   groupId:
                     type: string
-                    description: Optional group ID. Jobs in the same group run one at a time, in order.
+                    description: >-
+                      ID of the job's group, similar to a partition key. Jobs in a queue that share a group ID start in
+                      order and, by default, run one at a time.
                     minLength: 1
                     maxLength: 255
                   ttlSecondsAfterFinished:
@@ -346,7 +353,8 @@ spec:
                     maximum: 315360000
               flow:
                 type: object
-                description: Flow to create on each run. Set exactly one of jobTemplate and flow.
+                description: >-
+                  Flow (a tree of dependent jobs) to create on each run. Set exactly one of jobTemplate and flow.
                 required: [templateRef]
                 properties:
                   templateRef:
@@ -363,7 +371,7 @@ spec:
                     type: object
                     description: >-
                       Values for the template's parameters, keyed by name. Strings can contain $(run.id), $(run.time)
-                      and $(run.date), which refer to the scheduled run.
+                      and $(run.date), which are replaced with the ID, time and date of the scheduled run.
                     maxProperties: 32
                     additionalProperties:
                       description: Parameter value. It must have the type that the template declares.
@@ -373,7 +381,8 @@ spec:
                 type: string
                 description: >-
                   Controls what happens to the schedule in the broker when this resource is deleted. Delete removes it.
-                  Retain keeps it running without an owner. Existing jobs and flows are kept in both cases.
+                  Retain keeps it running, but the operator no longer manages it. Existing jobs and flows are kept in
+                  both cases.
                 default: Delete
                 enum: [Delete, Retain]
           status:
@@ -424,11 +433,11 @@ spec:
                 maximum: 9007199254740991
               description:
                 type: string
-                description: The applied schedule in words.
+                description: Human-readable description of the schedule that is stored in the broker.
                 maxLength: 1024
               warnings:
                 type: array
-                description: Ways in which the schedule may not do what its author expects.
+                description: Warnings about a schedule that is valid but may behave unexpectedly.
                 maxItems: 16
                 items:
                   type: string

@@ -119,7 +119,8 @@ TABLE: Final = (
         "manager",
         ValueType("NAMESPACE/RELEASE", _parse_manager),
         "",
-        "Namespace and release name of this installation, recorded as the owner of what it creates. Required.",
+        "Namespace and release name of this installation, recorded as the owner of the objects that the "
+        "operator creates. Required.",
     ),
     _setting(
         "watch_namespaces",
@@ -152,8 +153,18 @@ TABLE: Final = (
     _setting("context", ValueType("NAME", str), "", "Kubeconfig context. Defaults to the file's current context."),
     _setting("log_level", LOG_LEVEL, "info", "Minimum severity of log messages."),
     _setting("log_format", one_of("json", "console"), "json", "Log format. Use 'console' for human-readable output."),
-    _setting("resync_seconds", _SECONDS, "60", "Interval between comparisons of each namespace with its broker."),
-    _setting("watch_timeout_seconds", _SECONDS, "70", "Reconnect a watch that has been silent for this long."),
+    _setting(
+        "resync_seconds",
+        _SECONDS,
+        "60",
+        "Interval between checks that each broker's state matches the custom resources in its namespace.",
+    ),
+    _setting(
+        "watch_timeout_seconds",
+        _SECONDS,
+        "70",
+        "Reconnect a Kubernetes API watch after this many seconds without activity.",
+    ),
     _setting(
         "poll_seconds", _SECONDS, "5", "Initial interval for polling running flows and brokers that are not ready."
     ),

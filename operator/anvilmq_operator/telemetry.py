@@ -26,12 +26,19 @@ class Telemetry:
         )
         self.reconcile_errors = self._counter("reconcile_errors", "Reconciliations that failed.", "kind")
         self.watch_age_seconds = self._gauge(
-            "watch_age_seconds", "Time since the last watch event or successful audit.", "kind"
+            "watch_age_seconds",
+            "Time since the operator last received a watch event or verified its cache against the API server.",
+            "kind",
         )
         self.api_requests = self._counter("api_requests", "Requests to the API server.", "verb", "code")
         self.broker_rpc = self._counter("broker_rpc", "RPCs sent to brokers.", "method", "code")
         self.objects = self._gauge("objects", "Number of custom resources.", "kind", "ready")
-        self.drift = self._counter("drift", "Inconsistencies corrected by resyncs and audits.", "kind", "action")
+        self.drift = self._counter(
+            "drift",
+            "Inconsistencies corrected by the operator's periodic checks against brokers and the API server.",
+            "kind",
+            "action",
+        )
         self.event_loop_lag_seconds = self._gauge("event_loop_lag_seconds", "Scheduling delay of the event loop.")
         build = self._gauge("build_info", "Always 1. The label holds the operator version.", "version")
         build.labels(metadata.version("anvilmq")).set(1)

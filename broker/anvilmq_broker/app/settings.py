@@ -193,7 +193,8 @@ TABLE: Final = (
         "max_events",
         integer(1, 1 << 52),
         "1000000",
-        "Number of events to keep for watchers that resume or fall behind. Events also expire after 24 hours.",
+        "Maximum number of events to store, so that clients can catch up after they disconnect or fall "
+        "behind. Events also expire after 24 hours.",
     ),
     _setting(
         "reflection", BOOLEAN, "1", "Set to 0 to disable gRPC server reflection, which tools such as grpcurl use."

@@ -41,7 +41,9 @@ class Telemetry:
             "matched_by",
         )
         self._replaced = Counter(
-            "anvilmq_jobs_replaced_total", "Jobs replaced by a newer debounce or keep-last job.", "queue"
+            "anvilmq_jobs_replaced_total",
+            "Jobs replaced by a newer duplicate in the debounce or keep_last_if_active deduplication mode.",
+            "queue",
         )
         self._finished = Counter(
             "anvilmq_jobs_finished_total", "Jobs that reached a terminal state.", "queue", "state", "reason"
@@ -64,7 +66,7 @@ class Telemetry:
         )
         self._administered = Counter(
             "anvilmq_admin_jobs_total",
-            "Jobs that were updated, promoted, retried or removed on request.",
+            "Jobs that were updated, promoted, retried or removed through the API. Promoting a job ends its delay.",
             "queue",
             "action",
         )
@@ -74,8 +76,12 @@ class Telemetry:
             "anvilmq_flow_parent_failures_total",
             "Parent jobs that failed because a child with the FAIL_PARENT policy failed.",
         )
-        self._merges = Counter("anvilmq_flow_merges_total", "Merge requests that added children to an existing job.")
-        self._merge_nodes = Counter("anvilmq_flow_merge_nodes_total", "Jobs added to flows by merge requests.")
+        self._merges = Counter(
+            "anvilmq_flow_merges_total", "AddFlowMerge calls that added children to an existing job."
+        )
+        self._merge_nodes = Counter(
+            "anvilmq_flow_merge_nodes_total", "Child jobs added to existing jobs by AddFlowMerge calls."
+        )
         self._commit = Histogram("anvilmq_store_commit_seconds", "Duration of database commits.")
         self._batch = Histogram(
             "anvilmq_store_batch_commands", "Number of commands per database transaction.", bounds=metrics.COUNTS
@@ -273,7 +279,8 @@ class Telemetry:
     def _group_gauge(self, counts: dict[tuple[str, GroupState], int]) -> Gauge:
         gauge = Gauge(
             "anvilmq_groups",
-            "Number of groups that are ready, busy, delayed, paused, halted or no_backlog, as of their last change.",
+            "Number of job groups in each state: ready, busy, delayed, paused, halted or no_backlog (no queued "
+            "jobs). A group's state is updated only when the group changes.",
             "queue",
             "state",
         )
@@ -335,7 +342,8 @@ class Telemetry:
         workers = Gauge("anvilmq_workers", "Connected workers that serve the queue.", "queue", "state")
         slots = Gauge(
             "anvilmq_worker_slots",
-            "Busy and open worker slots. An open slot is counted once for each queue that it serves.",
+            "Number of jobs that workers hold (busy) or have spare capacity to accept (open). Spare capacity that"
+            " is shared between queues is counted once for each queue.",
             "queue",
             "state",
         )

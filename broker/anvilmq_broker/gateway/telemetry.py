@@ -19,12 +19,14 @@ class Telemetry:
         self._seconds = Histogram("anvilmq_rpc_seconds", "Duration of unary RPCs.", "method", "process")
         self._streams = Gauge("anvilmq_rpc_streams", "Open streaming RPCs.", "method", "process")
         self._dropped = Counter(
-            "anvilmq_reports_dropped_total", "Invalid progress and log reports dropped from streams.", "process"
+            "anvilmq_reports_dropped_total",
+            "Progress updates and log messages from workers that were dropped because they were invalid.",
+            "process",
         )
-        self._events = Counter("anvilmq_events_sent_total", "Events sent to watchers.", "process")
+        self._events = Counter("anvilmq_events_sent_total", "Events sent to clients on WatchEvents streams.", "process")
         self._gaps = Counter(
             "anvilmq_event_gaps_total",
-            "Times that a watcher missed events because they were no longer stored.",
+            "Number of times that a client watching events missed some because they were no longer stored.",
             "process",
         )
         self._flows_rejected = Counter(

@@ -48,7 +48,10 @@ class Metrics:
                 loop_stalls,
             ),
             "worker_reconnects": ("Number of broker sessions that were lost or failed to open.", reconnects),
-            "worker_leases_lost": ("Number of leases lost before the attempt was settled.", leases_lost),
+            "worker_leases_lost": (
+                "Number of times a job's lease was lost before its outcome was recorded.",
+                leases_lost,
+            ),
         }
         self._adds_pending = adds_pending
         self._hung_handlers = hung_handlers

@@ -56,8 +56,9 @@ Timeout = Annotated[
     str | None,
     option(
         "--timeout DURATION",
-        "Time limit for each request, or for the whole wait. Defaults to 5s for requests, 30s for bulk requests "
-        "and no limit for waits. If set, the command also waits this long for the broker to start.",
+        "Time limit for each request, or the total time limit for commands that wait, such as `job wait`. "
+        "Defaults to 5s for requests, 30s for bulk requests and no limit for waits. If set, the command also "
+        "waits this long for the broker to start.",
     ),
 ]
 Quiet = Annotated[bool, option("-q --quiet", "Print only results and errors.")]

@@ -49,7 +49,9 @@ spec:
         properties:
           spec:
             type: object
-            description: Template and parameters to run. Immutable. Create another FlowRun to use different values.
+            description: >-
+              The FlowTemplate to run and the values of its parameters. Immutable. Create another FlowRun to use
+              different values.
             required: [templateRef]
             x-kubernetes-validations:
             - rule: self == oldSelf
@@ -78,7 +80,8 @@ spec:
                 format: int64
                 description: >-
                   Number of seconds to keep this FlowRun after it finishes. Use 0 to delete it immediately. If unset, it
-                  is kept indefinitely. It is ignored if Argo CD manages the FlowRun, unless the FlowRun is a hook.
+                  is kept indefinitely. It is ignored if Argo CD manages the FlowRun, unless the FlowRun is an Argo CD
+                  hook.
                 minimum: 0
                 maximum: 315360000
               deletionPolicy:

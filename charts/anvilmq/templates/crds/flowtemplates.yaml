@@ -27,11 +27,11 @@ spec:
     - name: Nodes
       type: integer
       jsonPath: .status.nodeCount
-      description: Number of jobs in the tree.
+      description: Number of jobs that the template defines.
     - name: Ready
       type: string
       jsonPath: .status.conditions[?(@.type=="Ready")].status
-      description: Whether the broker has stored the current generation.
+      description: Whether the latest spec has been applied to the broker.
     - name: Age
       type: date
       jsonPath: .metadata.creationTimestamp
@@ -48,18 +48,20 @@ spec:
         properties:
           spec:
             type: object
-            description: Parameters and nodes of the tree.
+            description: >-
+              The jobs that each run of this template creates, their dependencies, and the parameters that a run can
+              set.
             required: [nodes]
             properties:
               params:
                 type: array
-                description: Parameters that the template accepts. Nodes refer to them as $(params.NAME).
+                description: Parameters that the template accepts. Jobs in spec.nodes refer to them as $(params.NAME).
                 maxItems: 32
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [name]
                 items:
                   type: object
-                  description: A parameter.
+                  description: Definition of a template parameter.
                   required: [name]
                   properties:
                     name:
@@ -92,8 +94,9 @@ spec:
               nodes:
                 type: array
                 description: >-
-                  Jobs in the tree. List each parent before its children. The first node is the root, which has no
-                  parent and runs last. The broker also limits the depth and total size of the tree.
+                  Jobs to create on each run. Each entry is a node in a dependency tree, in which a parent waits for its
+                  children. List each parent before its children. The first node is the root, which has no parent and
+                  runs last. The broker also limits the depth and total size of the tree.
                 minItems: 1
                 maxItems: 128
                 x-kubernetes-list-type: map
@@ -107,7 +110,7 @@ spec:
                   message: a parent must be listed before its children; move it up, or correct the name in parent
                 items:
                   type: object
-                  description: A job in the tree.
+                  description: A job and its position in the dependency tree.
                   required: [name, job]
                   properties:
                     name:
@@ -118,14 +121,16 @@ spec:
                       pattern: ^[^\x00-\x1f\x7f]+$
                     parent:
                       type: string
-                      description: Name of the node that runs after this one. Omit it for the root.
+                      description: >-
+                        Name of the parent node, which waits for this job to finish. Omit it for the first (root) node.
                       minLength: 1
                       maxLength: 128
                     job:
                       type: object
                       description: >-
                         Job to create for this node. You can use $(params.NAME), $(run.id), $(run.time) and $(run.date)
-                        in data, dataJSON, groupId, header values and label values. Write $$( for a literal $(.
+                        in data, dataJSON, groupId, header values and label values. To include the literal text "$(",
+                        escape it as "$$(".
                       required: [queue, name]
                       x-kubernetes-validations:
                       - rule: '!(has(self.data) && has(self.dataJSON))'
@@ -179,8 +184,8 @@ spec:
                           type: integer
                           format: int32
                           description: >-
-                            Priority of the job. Lower values run first. It does not affect the order within a group.
-                            Defaults to 0.
+                            Priority of the job. Lower values run first. It does not reorder jobs that have the same
+                            groupId. Defaults to 0.
                           minimum: 0
                           maximum: 2097151
                         delaySeconds:
@@ -204,8 +209,8 @@ spec:
                             type:
                               type: string
                               description: >-
-                                Fixed waits delaySeconds before every retry. Exponential doubles the delay after each
-                                retry. Defaults to Exponential.
+                                Backoff strategy. Fixed waits delaySeconds before every retry. Exponential doubles the
+                                delay after each retry. Defaults to Exponential.
                               enum: [Fixed, Exponential]
                             delaySeconds:
                               type: integer
@@ -230,8 +235,8 @@ spec:
                           format: int64
                           description: >-
                             Duration of a worker's lease on the job (the visibility timeout), in seconds. Workers renew
-                            leases automatically. An attempt whose lease expires is considered stalled. Defaults to the
-                            queue's setting.
+                            leases automatically. If the lease expires, the job is requeued, up to maxStalled times.
+                            Defaults to the queue's setting.
                           minimum: 1
                           maximum: 3600
                         attemptTimeoutSeconds:
@@ -252,13 +257,15 @@ spec:
                           type: integer
                           format: int32
                           description: >-
-                            Number of times that the job's lease can expire without failing the job. Defaults to the
-                            queue's setting.
+                            Maximum number of times that the job is requeued because its lease expired, such as after a
+                            worker crash. The job fails if its lease expires again. Defaults to the queue's setting.
                           minimum: 0
                           maximum: 100
                         groupId:
                           type: string
-                          description: Optional group ID. Jobs in the same group run one at a time, in order.
+                          description: >-
+                            ID of the job's group, similar to a partition key. Jobs in a queue that share a group ID
+                            start in order and, by default, run one at a time.
                           minLength: 1
                           maxLength: 255
                         ttlSecondsAfterFinished:
@@ -272,9 +279,10 @@ spec:
                     onFailure:
                       type: string
                       description: >-
-                        Controls what happens to the parent when this job fails. Ignore treats the job as finished.
-                        FailParent fails the parent. ContinueParent runs the parent immediately. BlockParent keeps the
-                        parent waiting until this job is retried or removed. Defaults to Ignore.
+                        Controls what happens to the parent when this job fails. Ignore runs the parent after its other
+                        children finish. FailParent fails the parent. ContinueParent runs the parent immediately.
+                        BlockParent keeps the parent waiting until this job is retried successfully or removed. Defaults
+                        to Ignore.
                       enum: [Ignore, FailParent, ContinueParent, BlockParent]
           status:
             type: object
@@ -292,13 +300,13 @@ spec:
               nodeCount:
                 type: integer
                 format: int32
-                description: Number of jobs in the tree.
+                description: Number of jobs that the template defines.
                 minimum: 0
                 maximum: 100000
               depth:
                 type: integer
                 format: int32
-                description: Number of levels in the tree.
+                description: Number of levels in the template's dependency tree.
                 minimum: 0
                 maximum: 1000
               queues:

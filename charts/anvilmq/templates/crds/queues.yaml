@@ -31,7 +31,7 @@ spec:
     - name: Rate
       type: integer
       jsonPath: .spec.rateLimit.max
-      description: Number of jobs that can start per window.
+      description: Number of jobs that can start per rate limit window.
     - name: Window
       type: integer
       jsonPath: .spec.rateLimit.windowSeconds
@@ -39,7 +39,7 @@ spec:
     - name: Ready
       type: string
       jsonPath: .status.conditions[?(@.type=="Ready")].status
-      description: Whether the broker has stored the current generation.
+      description: Whether the latest spec has been applied to the broker.
     - name: Age
       type: date
       jsonPath: .metadata.creationTimestamp
@@ -64,15 +64,15 @@ spec:
               queueName:
                 type: string
                 description: >-
-                  Name of the queue in the broker. Set it if that is not a valid Kubernetes name. Defaults to
-                  metadata.name. This field is immutable.
+                  Name of the queue in the broker. Set it if the queue's name is not a valid Kubernetes object name.
+                  Defaults to metadata.name. This field is immutable.
                 maxLength: 128
                 pattern: ^[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}$
               paused:
                 type: boolean
                 description: >-
-                  Stops delivering jobs. A pause from the CLI or API is separate, so setting this to false does
-                  not end it.
+                  Stops delivering the queue's jobs to workers. Setting this to false does not resume a queue that was
+                  paused with the CLI or API.
               maxActive:
                 type: integer
                 format: int64
@@ -83,7 +83,8 @@ spec:
                 type: integer
                 format: int64
                 description: >-
-                  Maximum number of unfinished jobs. Further jobs are rejected. The default, 0, means no limit.
+                  Maximum number of unfinished jobs. New jobs are rejected while the queue is at this limit. The
+                  default, 0, means no limit.
                 minimum: 0
                 maximum: 1000000000000
               rateLimit:
@@ -94,18 +95,22 @@ spec:
                   max:
                     type: integer
                     format: int64
-                    description: Number of jobs that can start per window. This is also the largest burst.
+                    description: >-
+                      Number of jobs that can start per rate limit window. After an idle period, up to this many jobs
+                      can start at once.
                     minimum: 1
                     maximum: 100000000
                   windowSeconds:
                     type: integer
                     format: int64
-                    description: Length of the window, in seconds.
+                    description: Length of the rate limit window, in seconds.
                     minimum: 1
                     maximum: 86400
               groups:
                 type: object
-                description: Settings that apply to each group in the queue.
+                description: >-
+                  Settings that apply to each group in the queue. A group is a set of jobs that share a group ID and
+                  start in order.
                 properties:
                   concurrency:
                     type: integer
@@ -121,13 +126,15 @@ spec:
                       max:
                         type: integer
                         format: int64
-                        description: Number of jobs that can start per window. This is also the largest burst.
+                        description: >-
+                          Number of jobs that can start per rate limit window. After an idle period, up to this many
+                          jobs can start at once.
                         minimum: 1
                         maximum: 100000000
                       windowSeconds:
                         type: integer
                         format: int64
-                        description: Length of the window, in seconds.
+                        description: Length of the rate limit window, in seconds.
                         minimum: 1
                         maximum: 86400
                   onFailure:
@@ -140,13 +147,15 @@ spec:
                     type: integer
                     format: int64
                     description: >-
-                      How long a grouped job waits after its order key, so that late arrivals can go first. Defaults
-                      to 0.
+                      Number of milliseconds to delay each job in a group, so that jobs that arrive out of order can be
+                      sorted. The delay is measured from the job's order key, a timestamp that is its arrival time
+                      unless the producer sets it. Defaults to 0.
                     minimum: 0
                     maximum: 315360000000
               jobDefaults:
                 type: object
-                description: Options for new jobs that do not set their own. Existing jobs are not changed.
+                description: >-
+                  Default options for new jobs. A job can override each of them. Existing jobs are not changed.
                 properties:
                   maxAttempts:
                     type: integer
@@ -161,8 +170,8 @@ spec:
                       type:
                         type: string
                         description: >-
-                          Fixed waits delaySeconds before every retry. Exponential doubles the delay after each
-                          retry. Defaults to Exponential.
+                          Backoff strategy. Fixed waits delaySeconds before every retry. Exponential doubles the delay
+                          after each retry. Defaults to Exponential.
                         enum: [Fixed, Exponential]
                       delaySeconds:
                         type: integer
@@ -185,32 +194,39 @@ spec:
                   leaseSeconds:
                     type: integer
                     format: int64
-                    description: Duration of a worker's lease on a job (the visibility timeout). Defaults to 30.
+                    description: >-
+                      Duration of a worker's lease on a job (the visibility timeout), in seconds. Defaults to 30.
                     minimum: 1
                     maximum: 3600
                   attemptTimeoutSeconds:
                     type: integer
                     format: int64
-                    description: Maximum duration of one attempt. The default, 0, means no limit.
+                    description: Maximum duration of one attempt, in seconds. The default, 0, means no limit.
                     minimum: 0
                     maximum: 315360000
                   maxStalled:
                     type: integer
                     format: int64
-                    description: Number of times that a lease can expire without failing the job. Defaults to 3.
+                    description: >-
+                      Maximum number of times that a job is requeued because its lease expired, such as after a worker
+                      crash. The job fails if its lease expires again. Defaults to 3.
                     minimum: 0
                     maximum: 100
                   maxStarts:
                     type: integer
                     format: int64
                     description: >-
-                      Maximum number of starts for any reason. It must be at least maxAttempts. Defaults to 100.
+                      Maximum number of times that a job can be delivered to a worker. Unlike maxAttempts, this also
+                      counts deliveries in which the lease expires or the worker returns the job to the queue. It must
+                      be at least maxAttempts. Defaults to 100.
                     minimum: 1
                     maximum: 10000
                   receiptTTLSeconds:
                     type: integer
                     format: int64
-                    description: How long an idempotency key is kept after its job finishes. Defaults to one day.
+                    description: >-
+                      Number of seconds to keep an idempotency key after its job finishes. Until then, repeating the
+                      request returns the original job instead of adding a duplicate. Defaults to one day.
                     minimum: 0
                     maximum: 315360000
               retention:
@@ -222,26 +238,27 @@ spec:
                   completedSeconds:
                     type: integer
                     format: int64
-                    description: How long to keep a completed job. Defaults to one day.
+                    description: Number of seconds to keep a completed job. Defaults to one day.
                     minimum: 0
                     maximum: 315360000
                   failedSeconds:
                     type: integer
                     format: int64
-                    description: How long to keep a failed or cancelled job. Defaults to seven days.
+                    description: Number of seconds to keep a failed or cancelled job. Defaults to seven days.
                     minimum: 0
                     maximum: 315360000
                   maxCompleted:
                     type: integer
                     format: int64
-                    description: Number of completed jobs to keep, or 0 for no limit. Defaults to 10,000.
+                    description: Maximum number of completed jobs to keep, or 0 for no limit. Defaults to 10,000.
                     minimum: 0
                     maximum: 1000000000000
                   maxFailed:
                     type: integer
                     format: int64
                     description: >-
-                      Number of failed jobs, and of cancelled jobs, to keep. The default, 0, means no limit.
+                      Maximum number of failed jobs to keep. The same limit applies separately to cancelled jobs. The
+                      default, 0, means no limit.
                     minimum: 0
                     maximum: 1000000000000
               deletionPolicy:

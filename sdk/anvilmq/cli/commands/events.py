@@ -27,15 +27,24 @@ _FLAGS: Final = {
 async def events(
     cli: Cli,
     *,
-    queue: Annotated[list[str] | None, option("--queue QUEUE", "Only show this queue. Can be repeated.")] = None,
-    kind: Annotated[
-        list[str] | None, option("--kind KIND", "Only show these kinds, such as completed,failed. Can be repeated.")
+    queue: Annotated[
+        list[str] | None, option("--queue QUEUE", "Only show events from this queue. Can be repeated.")
     ] = None,
-    job: Annotated[str | None, option("--job ID", "Only show this job.")] = None,
-    flow: Annotated[str | None, option("--flow ID", "Only show the jobs of this flow.")] = None,
-    schedule: Annotated[str | None, option("--schedule NAME", "Only show this schedule and its jobs.")] = None,
+    kind: Annotated[
+        list[str] | None,
+        option("--kind KIND", "Only show these kinds of events, such as completed,failed. Can be repeated."),
+    ] = None,
+    job: Annotated[str | None, option("--job ID", "Only show events for this job.")] = None,
+    flow: Annotated[str | None, option("--flow ID", "Only show events for the jobs in this flow.")] = None,
+    schedule: Annotated[
+        str | None, option("--schedule NAME", "Only show events for this schedule and its jobs.")
+    ] = None,
     since: Annotated[
-        str | None, option("--since CURSOR|oldest", "Start after this cursor, or with the oldest stored event.")
+        str | None,
+        option(
+            "--since CURSOR|oldest",
+            "Resume after the event that has this cursor. Use `oldest` to replay all stored events.",
+        ),
     ] = None,
     payload: Annotated[bool, option("--payload", "Include results and progress values.")] = False,
     limit: Annotated[int | None, option("--limit N", "Exit after this many events.")] = None,

@@ -124,7 +124,8 @@ async def run(
     run_key: Annotated[
         str | None,
         option(
-            "--run-key KEY", "Return the existing flow if this template already ran with the same key and parameters."
+            "--run-key KEY",
+            "Idempotency key. Return the existing flow if this template already ran with the same key and parameters.",
         ),
     ] = None,
     header: Annotated[

@@ -56,7 +56,11 @@ async def set_group(
         int | None, option("--concurrency N", "Maximum number of running jobs. Use 0 for the queue's setting.")
     ] = None,
     rate_limit: Annotated[
-        str | None, option("--rate-limit RATE", "Maximum start rate, such as 10/s. Use none for the queue's setting.")
+        str | None,
+        option(
+            "--rate-limit RATE",
+            "Maximum rate at which the group's jobs start, such as 10/s. Use none for the queue's setting.",
+        ),
     ] = None,
 ) -> None:
     """Override the queue's limits for one group. To change all groups, use `queue set`."""
@@ -108,7 +112,7 @@ async def limit_for(
     cli: Cli,
     queue: QueueName,
     group_id: GroupId,
-    duration: Annotated[str, argument("DURATION", "How long to hold jobs back, up to 24h. Use 0 to resume.")],
+    duration: Annotated[str, argument("DURATION", "How long to stop delivering jobs, up to 24h. Use 0 to resume.")],
 ) -> None:
     """Stop delivering a group's jobs for a while."""
     from anvilmq import _times

@@ -32,7 +32,10 @@ def load(
     ] = False,
     rejected: Annotated[
         Path | None,
-        option("--rejected FILE", "File for rejected lines. Defaults to the input path (or stdin) plus .rejected."),
+        option(
+            "--rejected FILE",
+            "File for rejected lines. Defaults to the input path plus .rejected, or stdin.rejected for stdin.",
+        ),
     ] = None,
 ) -> int:
     """Add one job per line of a file, in order.

@@ -40,8 +40,13 @@ async def clean(
     cli: Cli,
     queue: QueueName,
     *,
-    state: Annotated[list[str], option("--state A,B", "Delete jobs in these states, except active. Can be repeated.")],
-    older_than: Annotated[str | None, option("--older-than DURATION", "Minimum age, such as 7d.")] = None,
+    state: Annotated[
+        list[str],
+        option("--state A,B", "Delete jobs in these states. The active state is not allowed. Can be repeated."),
+    ],
+    older_than: Annotated[
+        str | None, option("--older-than DURATION", "Delete only jobs older than this, such as 7d.")
+    ] = None,
     name: Annotated[str | None, option("--name NAME", "Delete only jobs with this name.")] = None,
     group_id: Annotated[str | None, option("--group-id ID", "Delete only jobs in this group.")] = None,
     yes: Yes = False,

@@ -183,7 +183,7 @@ async def resume(cli: Cli, queue: QueueName) -> None:
 async def limit_for(
     cli: Cli,
     queue: QueueName,
-    duration: Annotated[str, argument("DURATION", "How long to hold jobs back, up to 24h. Use 0 to resume.")],
+    duration: Annotated[str, argument("DURATION", "How long to stop delivering jobs, up to 24h. Use 0 to resume.")],
 ) -> None:
     """Stop delivering a queue's jobs for a while."""
     from anvilmq_proto.v1.queue_service_pb2 import RateLimitForRequest

@@ -119,7 +119,8 @@ async def run(
     name: Name,
     *,
     run_key: Annotated[
-        str | None, option("--run-key KEY", "Return the existing run if this key was used in the last 24 hours.")
+        str | None,
+        option("--run-key KEY", "Idempotency key. Return the existing run if this key was used in the last 24 hours."),
     ] = None,
     wait: Wait = False,
     log: Log = False,

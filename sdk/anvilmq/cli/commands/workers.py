@@ -58,7 +58,12 @@ def run(
         option("--max-memory SIZE", "Exit gracefully when resident memory exceeds this size, such as 512Mi."),
     ] = None,
     max_hung: Annotated[
-        int, option("--max-hung N", "Number of hung handlers to tolerate before /healthz fails.", min=0)
+        int,
+        option(
+            "--max-hung N",
+            "Fail /healthz when more than this many handlers are still running after a timeout or a lost lease.",
+            min=0,
+        ),
     ] = 8,
 ) -> int:
     """Run a worker for an app.

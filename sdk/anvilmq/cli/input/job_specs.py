@@ -54,22 +54,38 @@ class _SpecFlags(TypedDict):
         ),
     ]
     dedup_id: Annotated[
-        str | None, option("--dedup-id ID", "Deduplicate against other jobs in the queue that have this ID.")
+        str | None,
+        option(
+            "--dedup-id ID",
+            "Deduplication ID. Jobs in the queue that share it are treated as duplicates, according to --dedup-mode.",
+        ),
     ]
     dedup_mode: Annotated[
         str | None,
-        option("--dedup-mode MODE", "One of simple (the default), throttle, debounce and keep-last-if-active."),
+        option(
+            "--dedup-mode MODE",
+            "How to handle duplicates. `simple` (the default) drops them until the existing job finishes. "
+            "`throttle` drops them for --dedup-ttl. `debounce` replaces the delayed job and restarts its delay. "
+            "`keep-last-if-active` keeps only the newest one, which waits for any running job with the same "
+            "deduplication ID.",
+        ),
     ]
     dedup_ttl: Annotated[
         str | None, option("--dedup-ttl DURATION", "Length of the throttle or debounce window, up to 30d.")
     ]
     group_id: Annotated[
-        str | None, option("--group-id ID", "Run one at a time and in order with the other jobs that have this ID.")
+        str | None,
+        option(
+            "--group-id ID",
+            "Group to add the job to. Jobs in a group start in order and, by default, run one at a time.",
+        ),
     ]
     order_key: Annotated[
         str | None,
         option(
-            "--order-key TIME", "Position in the group, as a time or Unix milliseconds. Defaults to the arrival time."
+            "--order-key TIME",
+            "Sort key within the job's group, as a timestamp or Unix milliseconds. Earlier values run first. "
+            "Defaults to the arrival time.",
         ),
     ]
     label: Annotated[list[str] | None, option("--label KEY=VALUE", "Label for filtering jobs. Can be repeated.")]
@@ -110,10 +126,20 @@ class PolicyFlags(TypedDict):
         str | None, option("--attempt-timeout DURATION", "Time limit for each attempt. Use 0 for no limit.")
     ]
     max_stalled: Annotated[
-        int | None, option("--max-stalled N", "Number of expired leases to tolerate before the job fails (0 to 100).")
+        int | None,
+        option(
+            "--max-stalled N",
+            "Maximum number of times to requeue the job when its lease expires, such as after a worker crash (0 "
+            "to 100). The job fails if its lease expires again.",
+        ),
     ]
     max_starts: Annotated[
-        int | None, option("--max-starts N", "Maximum number of times the job can start for any reason (up to 10000).")
+        int | None,
+        option(
+            "--max-starts N",
+            "Maximum number of times the job can be delivered to a worker (up to 10000). Unlike --max-attempts, "
+            "this also counts deliveries in which the lease expires or the worker returns the job to the queue.",
+        ),
     ]
     retain_completed: Annotated[
         str | None,

@@ -34,7 +34,11 @@ class _SettingFlags(TypedDict):
     ]
     max_failed: Annotated[
         int | None,
-        option("--max-failed N", "Number of failed jobs, and of cancelled jobs, to keep. Use 0 for no limit."),
+        option(
+            "--max-failed N",
+            "Maximum number of failed jobs to keep. The same limit applies separately to cancelled jobs. Use 0 "
+            "for no limit.",
+        ),
     ]
     group_concurrency: Annotated[
         int | None, option("--group-concurrency N", "Maximum number of running jobs per group.")
@@ -44,11 +48,19 @@ class _SettingFlags(TypedDict):
     ]
     on_group_failure: Annotated[
         str | None,
-        option("--on-group-failure continue|halt", "What a group does after one of its jobs fails permanently."),
+        option(
+            "--on-group-failure continue|halt",
+            "Whether a group runs its next job (continue) or stops until it is resumed (halt) after one of its "
+            "jobs fails permanently.",
+        ),
     ]
     ordering_delay: Annotated[
         str | None,
-        option("--ordering-delay DURATION", "How long a grouped job waits after its order key for late arrivals."),
+        option(
+            "--ordering-delay DURATION",
+            "Time to delay each job in a group, so that jobs that arrive out of order can be sorted. It is "
+            "measured from the job's order key, a timestamp that defaults to its arrival time.",
+        ),
     ]
 
 
@@ -56,7 +68,10 @@ class QueueFlags(_SettingFlags, PolicyFlags):
     """Queue settings and default job options."""
 
     clear_defaults: Annotated[
-        bool, option("--clear-defaults", "Remove the default job options that this command does not set.")
+        bool,
+        option(
+            "--clear-defaults", "Clear the queue's default job options before applying the ones given in this command."
+        ),
     ]
 
 

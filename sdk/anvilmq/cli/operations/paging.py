@@ -22,7 +22,7 @@ class PageFlags(TypedDict):
     limit: Annotated[int | None, option("--limit N", "Maximum number of items to list. Defaults to 100.", min=1)]
     all: Annotated[bool, option("--all", "List all items.")]
     page_token: Annotated[
-        str | None, option("--page-token TOKEN", "Continue from the token that a previous command printed.")
+        str | None, option("--page-token TOKEN", "Fetch the next page, using the token printed with the previous page.")
     ]
 
 
