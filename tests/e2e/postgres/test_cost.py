@@ -5,6 +5,7 @@ import pytest
 from anvilmq_broker.domain import commands
 from tests.support.bundles import complete, new_job
 from tests.support.trees import flat, node
+from tests.unit.conformance.grouping import configure
 
 
 def index_entries_read(store):
@@ -60,3 +61,17 @@ def test_reads_per_grouped_job_stay_low_with_a_backlog(store, groups, ungrouped_
     for _ in range(10):
         complete_jobs(store, 10)
     assert (index_entries_read(store) - before) / 100 < 80
+
+
+@pytest.mark.parametrize("analyzed_with", [None, [], [""] * 500, ["a"] * 500, list("abc")])
+def test_reads_per_group_stay_low_when_settings_change(store, analyzed_with):
+    if analyzed_with:
+        store.add(*(new_job("other", group_id=group_id) for group_id in analyzed_with))
+    if analyzed_with is not None:
+        store.store.database.execute("VACUUM ANALYZE")
+    store.add(new_job(group_id="caches the plans"))
+    configure(store, ordering_delay_ms=1, group_concurrency=2)
+    store.add(*(new_job(group_id=str(n)) for n in range(500)))
+    before = index_entries_read(store)
+    configure(store, ordering_delay_ms=5_000, group_concurrency=1)
+    assert (index_entries_read(store) - before) / 500 < 40

@@ -231,8 +231,8 @@ def group_workload(store: StoreDriver) -> Iterator[str]:
     batch = store.store.begin(store.now_ms)
     queue = batch.find_queue("grouped")
     group_gate.follow_clock(batch, queue, HOUR)
-    group_gate.refresh_queue(batch, queue, refill=True)
-    group_gate.forget_queue(batch, queue)
+    previous = commands.QueueSettings(group_concurrency=2, group_rate_limit=RateLimit(1, HOUR))
+    group_gate.apply_settings(batch, queue, previous, queue.controls.settings)
     batch.rollback()
     store.settle(*map(complete, store.claim(2, "grouped")))
     yield "recompute and empty groups"

@@ -4,6 +4,7 @@ import pytest
 
 from anvilmq_broker.domain.messages.groups import GetGroup, UpdateGroup
 from anvilmq_broker.domain.queues.groups import GroupState
+from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.store.db.libsql import drivers
 from anvilmq_broker.store.db.sqlite.memory import MemoryDatabase
 from anvilmq_broker.store.db.sqlite.stdlib import StdlibConnection
@@ -13,6 +14,7 @@ from tests.support.clock import START_MS, FakeClock
 from tests.support.rng import SeededRandom
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
+from tests.unit.conformance.grouping import HALT, configure
 from tests.unit.store.test_cost import StepRecorder
 
 # The groups are paused, halted, busy or waiting for a delayed head. Each has a first job and one behind it.
@@ -47,13 +49,18 @@ class ProgressRecorder(StepRecorder):
         return rows
 
 
-def steps(*, blocked, runnable, concurrency=1, connect=drivers.connect):
-    """Run three rounds of jobs in each runnable group, and return the statements with their step counts."""
+def store_with_groups(blocked, connect=drivers.connect):
     database = MemoryDatabase(connect)
     store = StoreDriver(lambda: SqlStore(database, rng=SeededRandom()), FakeClock())
     for statement in BLOCKED_GROUPS:
         database.execute(statement.replace(":groups", str(blocked)))
     store.reopen()
+    return store, database
+
+
+def steps(*, blocked, runnable, concurrency=1, connect=drivers.connect):
+    """Run three rounds of jobs in each runnable group, and return the statements with their step counts."""
+    store, database = store_with_groups(blocked, connect)
     store.send(UpdateGroup(QUEUE, "runnable-0", concurrency))
     if blocked < 100:
         assert store.store.violations() == []
@@ -84,3 +91,23 @@ def test_batches_of_2_and_200_jobs_run_the_same_statements():
 def test_statements_do_not_grow_with_a_groups_concurrency():
     small, large = ([name for name, _ in steps(blocked=8, runnable=1, concurrency=jobs)] for jobs in (3, 200))
     assert small == large
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"group_concurrency": 2},
+        {"group_rate_limit": RateLimit(1, 1_000)},
+        {"ordering_delay_ms": 500},
+        {"on_group_failure": HALT},
+    ],
+)
+def test_changing_settings_runs_the_same_statements_with_8_and_2000_groups(settings):
+    def statements(blocked):
+        store, database = store_with_groups(blocked)
+        recorder = database.connection = StepRecorder(database.connection)
+        configure(store, **settings)
+        store.store.stop()
+        return [name for name, _ in recorder.recorded]
+
+    assert statements(8) == statements(2_000)

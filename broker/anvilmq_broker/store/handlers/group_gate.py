@@ -7,11 +7,12 @@ number of statements per queue. There is no lock that a crash or a removal could
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Final
 
 from anvilmq_broker.domain import events
+from anvilmq_broker.domain.commands import QueueSettings
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.queues.groups import Group, GroupState
 from anvilmq_broker.store import protocol
@@ -64,23 +65,25 @@ def record_failures(tx: Transaction, failed: Sequence[Job]) -> None:
         tx.log.add_control(events.Kind.GROUP_HALTED, job.queue, job.group_id, (job.number, job.created_ms))
 
 
-def refresh_queue(tx: Transaction, queue: Queue, *, refill: bool = False) -> None:
-    """Recompute all of a queue's groups after its group settings change. Set `refill` if the rate limit changed."""
-    if refill:
-        tx.db.run("refill_group_buckets", queue.id)
+def apply_settings(tx: Transaction, queue: Queue, before: QueueSettings, after: QueueSettings) -> None:
+    """Update the groups that a change to their queue's settings affects. The new settings must already be staged."""
+    if rate_changed := after.group_rate_limit != before.group_rate_limit:
+        tx.db.run("refill_group_buckets", queue.id, tx.now_ms)
     refresh(tx)
-    groups = group_rows.scan(tx.db, queue.id, "", _PAGE_SIZE)
-    while page := {group_id: 0 for group_id, _ in islice(groups, _PAGE_SIZE)}:
-        _recompute(tx, queue, page, {})
+    if after.group_concurrency != before.group_concurrency:
+        low, high = sorted((before.group_concurrency, after.group_concurrency))
+        _recompute_pages(tx, queue, tx.db.run("groups_with_active_between", queue.id, low, high))
+    if (rate_changed or after.ordering_delay_ms != before.ordering_delay_ms) and tx.has_groups(queue.id):
+        _reschedule_heads(tx, queue, after)
 
 
-def forget_queue(tx: Transaction, queue: Queue) -> None:
-    """Delete the groups of a queue that has no jobs left, including their settings."""
-    tx.staged.touched_groups.pop(queue.id, None)
-    tx.db.run("delete_groups_of_queue", queue.id)
-    for state in GroupState:
-        if tx.groups_in(key := count_key(queue.id, state)):
-            tx.staged.group_counts[key] = 0
+def delete_empty(tx: Transaction, queue: Queue, limit: int) -> bool:
+    """Delete up to `limit` groups that have no jobs, including their settings. Return whether more may remain."""
+    refresh(tx)
+    deleted = tx.db.run("delete_groups_of_queue", queue.id, limit)
+    for (state,), count in Counter(deleted).items():
+        _adjust_count(tx, queue, state, -count)
+    return len(deleted) == limit
 
 
 def follow_clock(tx: Transaction, queue: Queue, back_ms: int) -> None:
@@ -89,7 +92,31 @@ def follow_clock(tx: Transaction, queue: Queue, back_ms: int) -> None:
     if tx.has_groups(queue.id):
         tx.db.run("rewind_waiting_members", queue.id, tx.now_ms)
         tx.db.run("rewind_order_keys", queue.id, tx.now_ms)
-    refresh_queue(tx, queue)
+    refresh(tx)
+    _recompute_pages(tx, queue, group_rows.scan(tx.db, queue.id, "", _PAGE_SIZE))
+
+
+def _reschedule_heads(tx: Transaction, queue: Queue, settings: QueueSettings) -> None:
+    """Update the ready time of every queued head without loading the groups."""
+    limit, ready, delayed = settings.group_rate_limit, int(GroupState.READY), int(GroupState.DELAYED)
+    tx.db.run("reschedule_heads", queue.id, settings.ordering_delay_ms, limit.max, limit.window_ms)
+    tx.set_next_ready_at(queue, UNKNOWN)
+    tx.db.run("update_queued_group_states", queue.id, tx.now_ms, ready, delayed)
+    change = tx.db.scalar("count_groups_in_state", queue.id, delayed) - tx.groups_in(count_key(queue.id, delayed))
+    _adjust_count(tx, queue, delayed, change)
+    _adjust_count(tx, queue, ready, -change)
+
+
+def _adjust_count(tx: Transaction, queue: Queue, state: int, change: int) -> None:
+    if change and state != GroupState.EMPTY:
+        key = count_key(queue.id, state)
+        tx.staged.group_counts[key] = tx.groups_in(key) + change
+
+
+def _recompute_pages(tx: Transaction, queue: Queue, rows: Iterable[Row]) -> None:
+    group_ids = (group_id for group_id, *_ in rows)
+    while page := dict.fromkeys(islice(group_ids, _PAGE_SIZE), 0):
+        _recompute(tx, queue, page, {})
 
 
 def _recompute(
@@ -162,6 +189,4 @@ class _Writes:
         if self._deleted:
             tx.db.run_rows("delete_groups", self._deleted)
         for state, change in enumerate(self._count_changes):
-            if change and state != GroupState.EMPTY:
-                key = count_key(queue.id, state)
-                staged.group_counts[key] = tx.groups_in(key) + change
+            _adjust_count(tx, queue, state, change)

@@ -24,7 +24,7 @@ from anvilmq_broker.store.protocol import Applied, administered
 from anvilmq_broker.store.transaction import Transaction
 
 MAX_KEYS: Final = 2_000
-"""Maximum number of receipts, and of deduplication IDs, to delete in one transaction."""
+"""Maximum number of receipts, of deduplication IDs and of groups to delete in one transaction."""
 
 
 def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
@@ -43,10 +43,9 @@ def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
     paused = controls.pause(tx.controls(queue), "the queue is being obliterated", tx.now_ms)
     effects = queues.save(tx, queue, replace(paused, obliterated=False))
     effects += removals.delete_all(tx, trees.jobs) + administered(command.action, trees.jobs)
-    if cursor is None and _delete_keys(tx, queue):
+    if cursor is None and (_delete_keys(tx, queue) or group_gate.delete_empty(tx, queue, MAX_KEYS)):
         cursor = command.cursor
     if cursor is None:
-        group_gate.forget_queue(tx, queue)
         effects += queues.forget(tx, queue)
     return Applied(BulkResult(len(trees.jobs), next=cursor), effects)
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from operator import attrgetter
-
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import commands, events, ownership, rejections
@@ -19,8 +17,6 @@ from anvilmq_broker.store.queries.queue_queries import is_visible
 from anvilmq_broker.store.rows import queue_rows
 from anvilmq_broker.store.schema import count_key
 from anvilmq_broker.store.transaction import Transaction
-
-_group_settings = attrgetter("group_concurrency", "group_rate_limit", "on_group_failure", "ordering_delay_ms")
 
 
 def update(tx: Transaction, command: commands.UpdateQueue) -> Applied:
@@ -87,8 +83,7 @@ def save(tx: Transaction, queue: Queue, after: QueueControls) -> list[Effect]:
 
 
 def _update_existing_jobs(tx: Transaction, queue: Queue, before: QueueSettings, after: QueueSettings) -> None:
-    if _group_settings(after) != _group_settings(before):
-        group_gate.refresh_queue(tx, queue, refill=after.group_rate_limit != before.group_rate_limit)
+    group_gate.apply_settings(tx, queue, before, after)
     if controls.retention_rules(after) != controls.retention_rules(before):
         keys = [count_key(queue.id, state) for state in sorted(TERMINAL)]
         tx.staged.retained |= retention_timers.due_times(tx.db, keys, tx)

@@ -106,14 +106,68 @@ DELETE FROM groups WHERE rowid IN (
 );
 
 -- name: delete_groups_of_queue
--- Delete all of a queue's groups.
--- params: queue_id small
-DELETE FROM groups WHERE queue_id = :queue_id;
+-- Delete a page of a queue's groups that have no unfinished jobs, and return their states.
+-- params: queue_id small, page small
+DELETE FROM groups WHERE rowid IN (SELECT rowid FROM groups WHERE queue_id = :queue_id AND members = 0 LIMIT :page)
+RETURNING state;
 
 -- name: refill_group_buckets
--- Refill the token buckets of the groups that use their queue's rate limit.
--- params: queue_id small
-UPDATE groups SET rate_level = 0 WHERE queue_id = :queue_id AND rate_max IS NULL AND rate_level > 0;
+-- Refill the token buckets of the groups that use their queue's rate limit, and let the empty groups expire.
+-- params: queue_id small, now_ms int
+UPDATE groups SET rate_level = 0, expires_at = CASE WHEN expires_at IS NOT NULL THEN coalesce(limited_until, :now_ms) END
+WHERE queue_id = :queue_id AND rate_max IS NULL AND rate_level > 0;
+
+-- name: groups_with_active_between
+-- List the groups that are busy at the lower of two concurrency limits but not at the higher one.
+-- params: queue_id small, low small, high small
+SELECT group_id FROM jobs INDEXED BY jobs_group_active
+WHERE queue_id = :queue_id AND group_id IS NOT NULL AND state = ACTIVE
+GROUP BY group_id HAVING count(*) >= :low AND count(*) < :high;
+
+-- name: reschedule_heads
+-- Move queued heads to the positions that `Group.evaluate` gives them under the queue's ordering delay and rate limit.
+-- A head that is already queued at its due time is skipped, because a new rate limit starts with full buckets.
+-- This statement and the next look up the group of each head in a subquery, because a join can get a quadratic plan.
+-- params: queue_id small, delay_ms int, rate_max int, rate_window_ms int
+UPDATE jobs INDEXED BY jobs_group_one_in_line SET (ready_at, ready_seq) = (
+    SELECT
+        greatest(start_at, served_at),
+        CASE WHEN (start_at, jobs.id) > (served_at, served_seq) THEN jobs.id ELSE served_seq END
+    FROM (
+        SELECT served_at, served_seq, greatest(
+            jobs.run_at,
+            CASE WHEN :delay_ms > 0 THEN jobs.order_key + :delay_ms ELSE 0 END,
+            coalesce(limited_until, 0),
+            CASE WHEN tokens > 0 AND rate_level > (tokens - 1) * window_ms
+                THEN rate_at + (rate_level - (tokens - 1) * window_ms + tokens - 1) / tokens ELSE 0 END
+        ) AS start_at
+        FROM (
+            SELECT
+                served_at, served_seq, limited_until, rate_level, rate_at,
+                coalesce(rate_max, :rate_max) AS tokens, coalesce(rate_window_ms, :rate_window_ms) AS window_ms
+            FROM groups WHERE groups.queue_id = :queue_id AND groups.group_id = jobs.group_id
+        ) AS limits
+    ) AS times
+)
+WHERE queue_id = :queue_id AND group_id IS NOT NULL AND ready_at IS NOT NULL
+    AND (ready_seq <> id OR ready_at <> greatest(run_at, CASE WHEN :delay_ms > 0 THEN order_key + :delay_ms ELSE 0 END));
+
+-- name: update_queued_group_states
+-- Switch groups between the ready and delayed states where the ready time of the head contradicts the stored state.
+-- params: queue_id small, now_ms int, ready small, delayed small
+UPDATE groups SET state = CASE WHEN state = :ready THEN :delayed ELSE :ready END
+WHERE rowid IN (
+    SELECT (
+        SELECT g.rowid FROM groups AS g WHERE g.queue_id = :queue_id AND g.group_id = h.group_id
+            AND g.state = CASE WHEN h.ready_at > :now_ms THEN :ready ELSE :delayed END
+    ) FROM jobs AS h INDEXED BY jobs_group_one_in_line
+    WHERE h.queue_id = :queue_id AND h.group_id IS NOT NULL AND h.ready_at IS NOT NULL
+);
+
+-- name: count_groups_in_state
+-- Count a queue's groups in one state.
+-- params: queue_id small, state small
+SELECT count(*) FROM groups WHERE queue_id = :queue_id AND state = :state;
 
 -- name: groups_from
 -- Get a page of a queue's groups, starting at the given ID.
