@@ -19,6 +19,12 @@ def _restore_recursion_limit():
     sys.setrecursionlimit(limit)
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_logreport(report):
+    """Escape lone surrogates in captured logs, because pytest-xdist cannot send them between processes."""
+    report.sections = [(name, text.encode(errors="backslashreplace").decode()) for name, text in report.sections]
+
+
 @pytest.hookimpl(trylast=True)
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     if skipped := terminalreporter.stats.get("skipped"):

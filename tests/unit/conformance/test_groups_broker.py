@@ -55,7 +55,7 @@ async def test_blocked_groups_run_no_statements_until_they_are_unblocked(lab):
         database, spy = rig.store.database, mock.Mock()
         with mock.patch.multiple(database, begin=spy, run=spy, run_each=spy, run_rows=spy, run_pairs=spy):
             await rig.engine.advance(200_000)
-            assert [rig.metric("anvilmq_groups", QUEUE, state) for state in ("busy", "paused", "delayed")] == [1, 1, 1]
+        assert [rig.metric("anvilmq_groups", QUEUE, state) for state in ("busy", "paused", "delayed")] == [1, 1, 1]
         spy.assert_not_called()
         await rig.engine.advance(1_000)
         for command in (ResumeGroup(QUEUE, "b"), commands.DeleteJob(active, force=True)):

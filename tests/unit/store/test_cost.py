@@ -14,6 +14,7 @@ import pytest
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.messages import groups
 from anvilmq_broker.domain.messages.deduplication import Deduplication
+from anvilmq_broker.domain.messages.demand import GetDemand
 from anvilmq_broker.domain.messages.events import Position, ReadEvents, SeekEvents
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.store import recovery
@@ -238,6 +239,7 @@ def group_workload(store: StoreDriver) -> Iterator[str]:
     yield "recompute and empty groups"
     store.send(groups.UpdateGroup("grouped", "a", concurrency=4))
     store.add(*[new_job("grouped", group_id="a")] * 4)
+    assert store.query(GetDemand("grouped")).runnable == 4
     store.settle(*map(complete, store.claim(4, "grouped")))
     yield "start several jobs of one group"
 
