@@ -120,7 +120,7 @@ class Admin:
         return await self._call(job.GetJobResponse, request, timeout_s)
 
     async def list_jobs(self, request: job.ListJobsRequest, *, timeout_s: float | None = None) -> job.ListJobsResponse:
-        """Return a page of matching jobs, newest first. Only an empty page token marks the last page."""
+        """Return a page of matching jobs, newest first. Continue until `next_page_token` is empty."""
         return await self._call(job.ListJobsResponse, request, timeout_s, BULK_S)
 
     async def wait_job(self, request: job.WaitJobRequest, *, timeout_s: float | None = None) -> job.WaitJobResponse:
@@ -309,7 +309,10 @@ class Admin:
     async def delete_receipt(
         self, request: receipt.DeleteReceiptRequest, *, timeout_s: float | None = None
     ) -> receipt.DeleteReceiptResponse:
-        """Free an idempotency key if any job holds it. A retry can take the key from a newer job."""
+        """Delete the receipt for an idempotency key, so that the key can be reused.
+
+        The call is not safe to retry. If a new job has reused the key, a second call deletes that job's receipt too.
+        """
         return await self._call(receipt.DeleteReceiptResponse, request, timeout_s)
 
     # Schedulers
@@ -340,7 +343,7 @@ class Admin:
     async def list_schedulers(
         self, request: scheduler.ListSchedulersRequest, *, timeout_s: float | None = None
     ) -> scheduler.ListSchedulersResponse:
-        """Return a page of schedulers, sorted by name. Only an empty page token marks the last page."""
+        """Return a page of schedulers, sorted by name. Continue until `next_page_token` is empty."""
         return await self._call(scheduler.ListSchedulersResponse, request, timeout_s)
 
     async def delete_scheduler(
@@ -461,7 +464,7 @@ class Admin:
     async def add_flow_merge(
         self, request: flow.AddFlowMergeRequest, *, timeout_s: float | None = None
     ) -> flow.AddFlowMergeResponse:
-        """Add children to an existing job. The child keys make the call safe to retry.
+        """Add children to an existing job. The call is safe to retry, because children are matched by key.
 
         Raises:
             FlowTargetNotFound: The parent does not exist.
@@ -530,7 +533,7 @@ class Admin:
     async def list_groups(
         self, request: queue.ListGroupsRequest, *, timeout_s: float | None = None
     ) -> queue.ListGroupsResponse:
-        """Return a page of a queue's groups, sorted by ID. Only an empty page token marks the last page."""
+        """Return a page of a queue's groups, sorted by ID. Continue until `next_page_token` is empty."""
         return await self._call(queue.ListGroupsResponse, request, timeout_s)
 
     async def get_group(
@@ -604,7 +607,7 @@ class Admin:
     async def rate_limit_for(
         self, request: queue.RateLimitForRequest, *, timeout_s: float | None = None
     ) -> queue.RateLimitForResponse:
-        """Stop the jobs of a queue or group from starting for a while."""
+        """Stop the jobs of a queue or group from starting for the requested duration."""
         return await self._call(queue.RateLimitForResponse, request, timeout_s)
 
     async def get_queue_metrics(
@@ -636,7 +639,7 @@ class Admin:
     async def create_backup(
         self, request: system.CreateBackupRequest, *, timeout_s: float | None = None
     ) -> system.CreateBackupResponse:
-        """Store a verified backup in the broker's backup location. It continues if the call times out."""
+        """Store a verified backup in the broker's backup location. The backup continues if the call times out."""
         return await self._call(system.CreateBackupResponse, request, timeout_s, STORAGE_S)
 
     async def compact_storage(

@@ -43,7 +43,7 @@ class Database(ABC):
 
     @abstractmethod
     def run(self, name: str, *args: Scalar) -> list[Row]:
-        """Run a statement that takes no input rows."""
+        """Run the named SQL statement with scalar parameters and return its result rows."""
 
     def scalar(self, name: str, *args: Scalar) -> Any:
         """Run a statement and return its only value, or None if it returns no rows."""
@@ -51,15 +51,15 @@ class Database(ABC):
 
     @abstractmethod
     def run_rows(self, name: str, rows: Sequence[Row], *args: Scalar) -> list[Row]:
-        """Run a statement declared with `-- rows:` over one or more tuples."""
+        """Run a batch statement, marked `-- rows:` in its SQL file, on one or more tuples."""
 
     @abstractmethod
     def run_each(self, name: str, values: Sequence[int | str], *args: Scalar, expect: int | None = None) -> list[Row]:
-        """Run a statement declared with `-- each:` over a list of values."""
+        """Run a batch statement, marked `-- each:` in its SQL file, on a list of values."""
 
     @abstractmethod
     def run_pairs(self, name: str, pairs: Pairs, *args: Scalar, expect: int | None = None) -> list[Row]:
-        """Run a statement declared with `-- pairs:` over the items of a mapping."""
+        """Run a batch statement, marked `-- pairs:` in its SQL file, on the items of a mapping."""
 
     @abstractmethod
     def execute(self, sql: str) -> list[Row]:

@@ -51,7 +51,7 @@ def job_flags(job: Job) -> int:
 
 
 def is_plain(job: Job) -> bool:
-    """Return whether `insert_waiting_jobs` or `insert_runs` has all the columns that this job needs."""
+    """Return whether this job can be stored with `insert_waiting_jobs` or `insert_runs`, which omit most options."""
     return job.policy is policies.DEFAULT and not (job.dated or job.expires_at_ms or job.key or job.token)
 
 
@@ -69,13 +69,13 @@ def grouped_row(job: Job, queue_id: int) -> tuple[Scalar, ...]:
 
 
 def origin_columns(job: Job) -> tuple[Scalar, ...]:
-    """Return the ID, name and tick of the scheduler that created the job."""
+    """Return the ID and name of the scheduler that created the job, and the scheduled fire time."""
     origin = job.origin
     return (None, None, None) if origin is None else (origin.number, origin.scheduler, origin.tick_ms)
 
 
 def to_job(row: Row, queue_name: Callable[[int], str]) -> Job:
-    """Convert a row of JOB_COLUMNS."""
+    """Build a Job from a database row with the columns in JOB_COLUMNS."""
     (
         number, created_ms, queue_id, name, state, priority, run_at, ready_at, ready_seq, expires_at, attempt, starts,
         stalled, token, worker_id, claim_id, started_at, timeout_at, finished_at, finish_reason, finish_message,
@@ -144,7 +144,7 @@ def to_job(row: Row, queue_name: Callable[[int], str]) -> Job:
 
 
 def is_plain_node(job: Job) -> bool:
-    """Return whether `insert_plain_nodes` has all the columns that this node needs."""
+    """Return whether this flow job can be stored with `insert_plain_nodes`, a shorter INSERT that omits most options."""
     policy, ttl_ms = job.policy, policies.DEFAULT.receipt_ttl_ms
     return (
         (policy is policies.DEFAULT or msgspec.structs.replace(policy, receipt_ttl_ms=ttl_ms) == policies.DEFAULT)
@@ -183,7 +183,7 @@ _COUNT: Final = (1 << 32) - 1
 
 
 def to_nodes(rows: list[Row]) -> dict[int, commands.Node]:
-    """Convert the rows of `nodes_of`, one per parent, into nodes by job number."""
+    """Build flow nodes, keyed by job number, from the `nodes_of` query. A node has one row for each of its parents."""
     nodes: dict[int, commands.Node] = {}
     for number, flow, flow_created, key, policy, parent, parent_created, children in rows:
         earlier = nodes[number].parents if number in nodes else []
@@ -303,14 +303,14 @@ def attempt_row(number: int, end: AttemptEnd) -> tuple[Scalar, ...]:
 
 
 def to_attempt(row: Sequence[Any]) -> commands.AttemptRecord:
-    """Convert a row of `list_attempts`."""
+    """Build an AttemptRecord from a row of the `list_attempts` query."""
     number, start, worker_id, started_at, ended_at, outcome, *error_fields = row
     error = commands.ErrorInfo(*(text or "" for text in error_fields)) if any(error_fields) else None
     return commands.AttemptRecord(number, start, worker_id, started_at, ended_at, outcome, error)
 
 
 def to_receipt(row: Sequence[Any], queue: str, name: str, key: str, content_hash: str = "") -> receipt.Receipt:
-    """Convert a row of `get_receipt`."""
+    """Build a Receipt from a row of the `get_receipt` query."""
     singleton, number, job_created_ms, digest, created_ms, expires_at = row
     return receipt.Receipt(
         queue, name, key, bool(singleton), number, job_created_ms, digest, created_ms, expires_at or 0, content_hash
