@@ -32,6 +32,7 @@ def test_deduplication_is_reported_in_events_and_metrics(broker):
         sample.name: sample
         for family in text_string_to_metric_families(broker.get("/metrics"))
         for sample in family.samples
+        if sample.value
     }
     dropped, replaced = samples["anvilmq_jobs_existing_total"], samples["anvilmq_jobs_replaced_total"]
     assert (dropped.labels["matched_by"], dropped.value, replaced.value) == ("deduplication", 1, 1)
