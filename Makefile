@@ -36,7 +36,7 @@ run: $(STAMP) ## Start a broker and run sample jobs until Ctrl-C
 	@PYTHONSAFEPATH= exec $(BIN)/python -m examples.hello
 
 test: lint ## Run static checks, unit tests and real-process tests (needs no root or container engine)
-	@$(PYTEST) tests --ignore=tests/e2e/kubernetes --ignore=tests/e2e/postgres --ignore=tests/e2e/disk --ignore=tests/e2e/s3 --ignore=tests/e2e/monitoring $(ARGS)
+	@$(PYTEST) tests --ignore=tests/e2e/kubernetes --ignore=tests/e2e/argocd --ignore=tests/e2e/postgres --ignore=tests/e2e/disk --ignore=tests/e2e/s3 --ignore=tests/e2e/monitoring $(ARGS)
 
 unit: $(STAMP) ## Run the unit tests (ARGS="-k receipt")
 	@$(PYTEST) tests/unit $(ARGS)
@@ -78,6 +78,10 @@ docs: $(STAMP) ## Build the manual into build/docs and check its links
 
 e2e-cluster: $(STAMP) ## Run the Kubernetes tests on a kind cluster
 	@PYTHONSAFEPATH= PYTHONDONTWRITEBYTECODE= exec $(BIN)/python -m tests.e2e.kubernetes $(ARGS)
+
+.PHONY: e2e-argocd
+e2e-argocd: $(STAMP) ## Test with Argo CD on a kind cluster (needs Go; not part of make e2e)
+	@PYTHONSAFEPATH= exec $(BIN)/python -m tests.e2e.argocd $(ARGS)
 
 images: $(STAMP) ## Build the operator, broker and worker images (ARGS=--help)
 	@$(CLUSTER) images $(ARGS)

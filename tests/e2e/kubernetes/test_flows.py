@@ -5,12 +5,12 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Any, Final
 
 import pytest
 
 from tests.e2e.kubernetes import signals
+from tests.e2e.kubernetes.example_flow import CODE, blocked_thumbnails, completed_jobs, wait_for_progress
 from tests.e2e.kubernetes.resources import BROKER
 from tests.e2e.kubernetes.waiting import wait_until
 from tests.support.rules import rule
@@ -22,8 +22,6 @@ pytestmark = pytest.mark.deployed
 API: Final = "anvilmq.io/v1alpha1"
 TEMPLATE: Final = "flowtemplate/import-catalogue"
 SCHEDULE: Final = "jobscheduler/nightly-import"
-CODE: Final = Path(__file__).with_name("pods") / "logging_handlers.py"
-BLOCK_FILE: Final = "/tmp/held"
 LARGE_BYTES: Final = 800_000
 """Exceeds the annotation size limit, but not the payload limit."""
 OVERSIZED_BYTES: Final = 1_100_000
@@ -45,30 +43,10 @@ def create_run(kubectl: Kubectl, template: str = "import-catalogue", **params: A
     return kubectl("create", "-f", "-", "-o", "name", stdin=json.dumps(run)).strip()
 
 
-def completed_jobs(kubectl: Kubectl, text: str) -> list[str]:
-    """Return the worker's log entries for completed jobs that contain the text, sorted."""
-    log = kubectl("logs", examples.WORKER, "--tail=-1").splitlines()
-    return sorted(line.removeprefix("completed ") for line in log if line.startswith("completed ") and text in line)
-
-
 def wait_for_state(kubectl: Kubectl, run: str, reason: str) -> Object:
     kubectl.wait_for_reason(run, reason, type="Succeeded")
     status: Object = kubectl.get(run)["status"]
     return status
-
-
-def wait_for_progress(kubectl: Kubectl, run: str, progress: str) -> None:
-    kubectl.wait(f"--for=jsonpath={{.status.progress}}={progress}", run)
-
-
-@contextmanager
-def blocked_thumbnails(kubectl: Kubectl) -> Iterator[None]:
-    """Prevent thumbnail jobs from finishing until the block exits."""
-    kubectl("exec", examples.WORKER, "--", "touch", BLOCK_FILE)
-    try:
-        yield
-    finally:
-        kubectl("exec", examples.WORKER, "--", "rm", BLOCK_FILE)
 
 
 @contextmanager

@@ -1,10 +1,8 @@
 """The command in the Argo CD guide adds the health checks without erasing other settings."""
 
-import re
-
 import pytest
 
-from tools.cluster.commands import run
+from tests.support.argocd_guide import add_health_checks
 from tools.cluster.settings import ROOT
 
 
@@ -14,10 +12,8 @@ def test_documented_command_preserves_existing_argocd_cm(kubectl, flags):
     data = {"url": "https://argocd.example.com", "oidc.config": "name: example\n"}
     metadata = {"name": "argocd-cm", "labels": labels}
     kubectl.apply({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}, flags=flags)
-    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/howto/argocd.md").read_text(), re.DOTALL)
-    (command,) = [block for block in blocks if "argocd-cm" in block]
 
-    run("bash", "-eo", "pipefail", "-c", command.replace("--namespace argocd", f"--namespace {kubectl.namespace}"))
+    add_health_checks(kubectl.namespace)
 
     scripts = ROOT / "deploy/argocd/resource_customizations/anvilmq.io"
     health_checks = {

@@ -1,0 +1,81 @@
+"""An Application from deploy/argocd/applications.yaml whose source is a local Git repository."""
+
+import os
+
+import yaml
+
+from tests.e2e.kubernetes.waiting import wait_until
+from tools.cluster.commands import run
+from tools.cluster.settings import ROOT
+
+EXAMPLES = ROOT / "deploy/argocd"
+REFRESH = "argocd.argoproj.io/refresh"
+
+
+class Application:
+    def __init__(self, argocd, name, repository, namespace):
+        examples = yaml.safe_load_all((EXAMPLES / "applications.yaml").read_text())
+        (self.manifest,) = [example for example in examples if example["metadata"]["name"] == name]
+        self.manifest["metadata"]["namespace"] = argocd.namespace
+        self.spec = self.manifest["spec"]
+        self.spec["source"]["repoURL"] = repository.as_uri()
+        self.spec["destination"]["namespace"] = namespace
+        self.directory = repository / self.spec["source"]["path"]
+        self.directory.mkdir(parents=True)
+        self._argocd = argocd
+        self._repository = repository
+        self._resource = f"applications.argoproj.io/{name}"
+        self._git("init", "--initial-branch=main")
+
+    def commit(self):
+        """Commit the source directory, apply the Application and notify Argo CD as a webhook would."""
+        self._git("add", "--all")
+        self._git("commit", "--allow-empty", "--message=Update the manifests")
+        self._argocd.apply(self.manifest)
+        self.refresh()
+
+    def refresh(self):
+        """Make Argo CD compare the latest commit with the cluster, and wait for the comparison."""
+        revision = self._git("rev-parse", "HEAD").strip()
+        self._argocd("annotate", "--overwrite", self._resource, f"{REFRESH}=normal")
+
+        def is_compared():
+            live = self._argocd.get(self._resource)
+            return REFRESH not in live["metadata"]["annotations"] and live["status"]["sync"].get("revision") == revision
+
+        wait_until(is_compared, f"Argo CD has compared commit {revision}")
+
+    def wait_for(self, sync, health):
+        """Wait until the Application has these states and no sync is in progress."""
+
+        def has_states():
+            live = self._argocd.get(self._resource)
+            states = live["status"]["sync"]["status"], live["status"]["health"]["status"]
+            return "operation" not in live and states == (sync, health)
+
+        wait_until(has_states, f"the Application is {sync} and {health}")
+
+    def resources(self):
+        """Return Argo CD's status for each resource, keyed by kind/name."""
+        return _by_reference(self._argocd.get(self._resource)["status"]["resources"])
+
+    def last_sync(self):
+        return self._argocd.get(self._resource)["status"]["operationState"]
+
+    def sync_results(self):
+        """Return the result of the last sync for each resource, keyed by kind/name."""
+        return _by_reference(self.last_sync()["syncResult"]["resources"])
+
+    def delete(self, *, cascade=False):
+        if cascade:
+            finalizers = ["resources-finalizer.argocd.argoproj.io"]
+            self._argocd.patch(self._resource, {"metadata": {"finalizers": finalizers}})
+        self._argocd("delete", self._resource, "--ignore-not-found")
+
+    def _git(self, *arguments):
+        identity = ("-c", "user.name=Test", "-c", "user.email=test@example.com")
+        return run("git", "-C", self._repository, *identity, *arguments, env={"PATH": os.environ["PATH"]})
+
+
+def _by_reference(entries):
+    return {f"{entry['kind'].lower()}/{entry['name']}": entry for entry in entries}
