@@ -24,14 +24,17 @@ from pathlib import Path
 _START_S = 30.0
 _STOP_S = 20.0
 _POLL_INTERVAL_S = 0.25
+_STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+_received_signals: list[int] = []
 
 
 def run_with_broker(main: Callable[[], Coroutine[object, object, None]]) -> None:
     """Run `main` until a signal arrives. Exit with code 1 if the broker stops unexpectedly."""
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)  # Flush each line even when the output is piped.
-    for sig in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(sig, signal.default_int_handler)  # Treat these like Ctrl-C during startup.
+    for sig in _STOP_SIGNALS:
+        # Only record the signal. An exception raised inside Popen would leave the broker running.
+        signal.signal(sig, lambda number, _: _received_signals.append(number))
     try:
         with _broker() as broker:
             asyncio.run(_run_until_stopped(main, broker))
@@ -50,8 +53,10 @@ async def _run_until_stopped(
     main: Callable[[], Coroutine[object, object, None]], broker: subprocess.Popen[bytes]
 ) -> None:
     task = asyncio.ensure_future(main())
-    for sig in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+    for sig in _STOP_SIGNALS:
         asyncio.get_running_loop().add_signal_handler(sig, task.cancel)
+    if _received_signals:
+        task.cancel()
     while broker.poll() is None and not task.done():
         await asyncio.wait([task], timeout=_POLL_INTERVAL_S)
     if broker.poll() is None:
@@ -112,6 +117,8 @@ def _end_with_parent() -> None:
 def _wait_ready(process: subprocess.Popen[bytes], url: str, log: Path) -> None:
     deadline = time.monotonic() + _START_S
     while process.poll() is None and time.monotonic() < deadline:
+        if _received_signals:
+            raise KeyboardInterrupt
         with contextlib.suppress(OSError):
             urllib.request.urlopen(url, timeout=1).close()  # noqa: S310 - our own address
             return
