@@ -3,6 +3,7 @@
 import pytest
 
 from tests.e2e.kubernetes.operator_.process import OperatorProcess, create_credentials
+from tests.e2e.kubernetes.waiting import wait_until
 from tests.support.broker_process import BrokerProcess
 
 
@@ -15,7 +16,12 @@ def broker(cluster, tmp_path_factory):
 @pytest.fixture
 def credentials(kubectl, tmp_path, request):
     """Authorize the operator for the test's namespace, or for all namespaces if the test is exclusive."""
-    return create_credentials(tmp_path, None if request.node.get_closest_marker("exclusive") else kubectl.namespace)
+    if not request.node.get_closest_marker("exclusive"):
+        return create_credentials(tmp_path, kubectl.namespace)
+    # The operator sends every namespace's definitions to this test's broker, where their names would conflict.
+    query = ["get", "flowtemplates,jobschedulers", "--all-namespaces", "-o=jsonpath={.items[*].metadata.namespace}"]
+    wait_until(lambda: "test-" not in kubectl(*query), "the definitions of earlier tests are deleted")
+    return create_credentials(tmp_path, None)
 
 
 @pytest.fixture
