@@ -102,7 +102,9 @@ class OperatorProcess:
         wait_until(lambda: self.metric(*listings) >= target, "the operator has resynced")
 
     def denied_requests(self) -> list[str]:
-        return [line for line in self.log.read_text().splitlines() if '"code": 403' in line or "orbidden" in line]
+        # The API server also returns 403 until it has discovered newly installed CRDs. The operator retries those calls.
+        lines = [line for line in self.log.read_text().splitlines() if "cannot find RESTMapping" not in line]
+        return [line for line in lines if '"code": 403' in line or "orbidden" in line]
 
     def _get(self, path: str) -> str:
         with urllib.request.urlopen(f"http://127.0.0.1:{self._http_port}{path}", timeout=30) as response:
