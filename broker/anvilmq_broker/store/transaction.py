@@ -238,7 +238,7 @@ class Transaction:
         # A savepoint copies every page that changes. If nothing has been written yet, it is cheaper to restart the
         # transaction on failure.
         can_restart, self._pristine = self._pristine, False
-        snapshot, logged = None if can_restart else self.staged.copy(), self.log.mark()
+        snapshot, logged, taken = None if can_restart else self.staged.copy(), self.log.mark(), self._slots.mark()
         if not can_restart:
             # An error from an earlier, deferred statement must not be attributed to this action.
             self.db.flush()
@@ -258,16 +258,15 @@ class Transaction:
                 self.staged.restore(snapshot)
             self.log.reset(logged)
             self._backlogged.clear()
-            self._slots.rollback()
+            self._slots.reset(taken)
             raise
         if not can_restart:
             self.db.release("run")
-        self._slots.commit()
         return result
 
     def undo_if_rejected(self, action: Callable[[], T | Rejection]) -> T | Rejection:
         """Run `action`, and undo all of its changes if it returns a rejection. Call this only inside `attempt`."""
-        snapshot, logged = self.staged.copy(), self.log.mark()
+        snapshot, logged, taken = self.staged.copy(), self.log.mark(), self._slots.mark()
         self.db.savepoint("undo_if_rejected")
         result = action()
         if isinstance(result, Rejection):
@@ -275,6 +274,7 @@ class Transaction:
             self.staged.restore(snapshot)
             self.log.reset(logged)
             self._backlogged.clear()
+            self._slots.reset(taken)
         self.db.release("undo_if_rejected")
         return result
 
@@ -297,9 +297,10 @@ class SlotPool:
         index = next((i for i, (name, _) in enumerate(self._spare) if name == queue), None)
         return self._take(queue) if index is None else self._spare.pop(index)[1]
 
-    def rollback(self) -> None:
-        self._spare += self._taken
-        self._taken = []
+    def mark(self) -> int:
+        return len(self._taken)
 
-    def commit(self) -> None:
-        self._taken = []
+    def reset(self, mark: int) -> None:
+        """Make the slots that were taken since `mark` available again."""
+        self._spare += self._taken[mark:]
+        del self._taken[mark:]

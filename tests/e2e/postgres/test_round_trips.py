@@ -6,7 +6,6 @@ from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.commands import AddJobs, BulkAction, BulkBatch, JobFilter, Settle
 from anvilmq_broker.domain.messages.deduplication import Deduplication
 from anvilmq_broker.domain.state import ChildFailure, Concurrency, State
-from anvilmq_broker.store.handlers.ticks import MAX_REPLACEMENTS
 from tests.support.bundles import NO_BACKOFF, complete, fail, identity, lease, new_job, policy, release
 from tests.support.trees import add_flow, flat, node
 from tests.unit.conformance.scheduling import spec
@@ -29,7 +28,9 @@ def attempts(store, queue, size, kind):
     yield "fail and retry", 6, [Settle([fail(one) for one in store.claim(size, queue)])]
     yield "fail separately", 6, [Settle([fail(one)]) for one in store.claim(size, queue)]
     yield "release", 7, [Settle([release(one) for one in store.claim(size, queue)])]
-    yield "stall", 7, [commands.Reap(stalled=[lease(one) for one in store.claim(size, queue)])]
+    stalled = store.claim(size, queue)
+    yield "stall", 7, [commands.Reap(stalled=[lease(one) for one in stalled])]
+    yield "settle too late", 8, [Settle([*map(complete, stalled), *map(release, store.claim(size, queue))])]
     running = store.claim(size, queue)
     yield (
         "report progress",
@@ -88,26 +89,40 @@ def flows(store, queue, size, kind):
     yield "delete flow", 11, [commands.DeleteJob(flow)]
 
 
+def merges(store, queue, size, kind):
+    store.add(new_job(queue, name="parent", key="parent"))
+    children = flat(*(node(f"leaf{n}", name="leaf", queue=queue, **JOB_OPTIONS[kind](n)) for n in range(size)))
+    yield "merge children", 10, [commands.MergeFlow(children, commands.FlowKey(queue, "parent", "parent"))]
+
+
 def ticks(store, queue, size, kind):
     concurrency, target = kind.split("-")
-    store.send(commands.UpsertTemplate(queue, commands.TemplateSpec(flat(node("root", node("leaf", queue=queue))))))
-    targets = {"job": {"job": new_job(queue)}, "flow": {"job": None, "flow": commands.FlowTarget(queue)}}
-    schedule = spec(concurrency_policy=Concurrency[concurrency.upper()], **targets[target])
-    created = store.batch(*(commands.UpsertScheduler(f"{queue}-{n}", schedule) for n in range(size)))
+
+    def define(name):
+        leaf = node("leaf", queue=queue, **({"key": name, "singleton": True} if target == "singleton" else {}))
+        store.send(commands.UpsertTemplate(name, commands.TemplateSpec(flat(node("root", leaf)))))
+        runs = {"job": new_job(queue)} if target == "job" else {"job": None, "flow": commands.FlowTarget(name)}
+        return commands.UpsertScheduler(name, spec(concurrency_policy=Concurrency[concurrency.upper()], **runs))
+
+    created = store.batch(*(define(f"{queue}-{n}") for n in range(size)))
     fire = [commands.FireDue([applied.outcome.scheduler.uid for applied in created], 0)]
     store.clock.advance(1_000)
     yield "first tick", 8, fire
     store.clock.advance(1_000)
-    yield "overlapping tick", 7, fire
+    yield "overlapping tick", 16 if concurrency == "replace" else 9, fire
 
 
 @pytest.mark.parametrize(
     ("workload", "variant"),
     [
-        *((workload, kind) for workload in (attempts, bulk_actions, claims, flows) for kind in JOB_OPTIONS),
+        *((workload, kind) for workload in (attempts, bulk_actions, claims, flows, merges) for kind in JOB_OPTIONS),
         (claims, "large"),
         *((deduplication, mode) for mode in (1, 2, 3, 4)),
-        *((ticks, f"{rule}-{target}") for rule in ("allow", "forbid") for target in ("job", "flow")),
+        *(
+            (ticks, f"{rule}-{target}")
+            for rule in ("allow", "forbid", "replace")
+            for target in ("job", "flow", "singleton")
+        ),
     ],
 )
 def test_round_trips_do_not_depend_on_the_number_of_jobs(store, workload, variant):
@@ -124,15 +139,3 @@ def test_round_trips_do_not_depend_on_the_number_of_jobs(store, workload, varian
     small, large = measure("small", 20), measure("large", 100)
     assert large == small
     assert {label: used for label, (used, budget) in large.items() if used > budget} == {}
-
-
-@pytest.mark.parametrize(("target", "per_run"), [("job", 3), ("flow", 6)])
-def test_replacements_are_spread_over_batches_with_bounded_round_trips(store, target, per_run):
-    for _, _, batch in ticks(store, "runs", 2 * MAX_REPLACEMENTS, f"replace-{target}"):
-        store.batch(*batch)
-    assert store.store.counts()["runs", State.CANCELLED] == MAX_REPLACEMENTS
-    pipeline = store.store.database.pipeline
-    before = pipeline.round_trips
-    store.batch(*batch)
-    assert pipeline.round_trips - before <= per_run * MAX_REPLACEMENTS + 10
-    assert store.store.counts()["runs", State.CANCELLED] == 2 * MAX_REPLACEMENTS

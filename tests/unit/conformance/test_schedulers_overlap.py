@@ -229,3 +229,36 @@ def test_trigger_into_a_full_queue_is_rejected_and_writes_nothing(schedules: Sch
     assert isinstance(rejection, Rejection)
     assert rejection.reason == "QUEUE_FULL"
     assert store.rows() == rows
+
+
+@rule("6.6")
+@pytest.mark.parametrize("bounds", [limits.Limits(max_queue_jobs=1)])
+@pytest.mark.parametrize(("count", "rejected"), [(9, ()), (9, (0,)), (9, (4, 8)), (150, range(0, 150, 2))])
+def test_rejected_replacement_keeps_its_predecessor_and_does_not_affect_other_schedulers(
+    schedules, store, count, rejected
+):
+    for n in range(count):
+        schedules.define(f"s{n}", concurrency_policy=REPLACE, job=new_job(f"q{n}"))
+    schedules.after(SECOND)
+    store.add(new_job("full"))
+    for n in rejected:
+        schedules.define(f"s{n}", concurrency_policy=REPLACE, job=new_job("full"))
+    schedules.after(SECOND)
+    for n in range(count):
+        runs, skipped = schedules.runs(f"s{n}"), schedules.get(f"s{n}").skipped_count
+        if n in rejected:
+            assert ([run.state for run in runs], skipped) == ([State.WAITING], 1)
+        else:
+            assert ([run.state for run in runs], skipped) == ([State.CANCELLED, State.WAITING], 0)
+            assert runs[0].caused_by == ref(runs[1])
+
+
+@rule("6.6")
+@pytest.mark.parametrize("bounds", [limits.Limits(max_queue_jobs=1)])
+def test_replacement_keeps_the_capacity_that_its_predecessor_frees(schedules):
+    schedules.define("allows")
+    schedules.define("replaces", concurrency_policy=REPLACE)
+    schedules.trigger("replaces")
+    schedules.after(SECOND)
+    assert schedules.runs("allows") == []
+    assert [run.state for run in schedules.runs("replaces")] == [State.CANCELLED, State.WAITING]

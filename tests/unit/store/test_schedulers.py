@@ -8,7 +8,7 @@ from anvilmq_broker.domain import commands
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.db.sqlite.connection import Connection
 from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
-from anvilmq_broker.store.handlers.ticks import MAX_REPLACEMENTS
+from anvilmq_broker.store.handlers.scheduled_runs import MAX_PASSES
 from tests.support import bundles
 from tests.support.bundles import new_job
 from tests.support.clock import START_MS
@@ -104,7 +104,7 @@ def test_replacing_runs_takes_linear_work(store: StoreDriver, monkeypatch: pytes
     for ticks in (20, 200):
         store.clock.advance(ticks * SECOND)
         counted.clear()
-        for _ in range(0, ticks, MAX_REPLACEMENTS):
+        for _ in range(0, ticks, MAX_PASSES):
             store.send(commands.FireDue([uid], store.clock.wall_ms()))
         cost[ticks] = sum(counted)
     assert get(store, "often").run_count == 220

@@ -87,8 +87,6 @@ class AddJobsWriter(JobWriter):
         self._keyed = bool(keyed)
         if keyed:
             self.prefetch_receipts(keyed)
-            holders = self._tx.load_many([held.number for held in self._receipts.values()])
-            self._keyed_states |= {job.number: int(job.state) for job in holders}
 
     def add(self, command: commands.AddJobs) -> Applied:
         """Validate one command and buffer its jobs."""
@@ -185,7 +183,8 @@ class AddJobsWriter(JobWriter):
         return receipt.deduplicate(held, new) if held is not None else None
 
     def _state_of(self, ref: commands.JobRef) -> int:
-        return self._keyed_states.get(ref.number, 0)
+        holder = self._holders.get(ref.number)
+        return int(holder.state) if holder is not None else 0
 
     def _create_all(self, new_jobs: list[commands.NewJob], first: int, effects: list[Effect]) -> bytes:
         """Buffer the jobs, numbered from `first`, and return their states.

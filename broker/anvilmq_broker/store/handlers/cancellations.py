@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from anvilmq_broker.domain import commands, rejections
 from anvilmq_broker.domain.jobs import lifecycle
@@ -30,9 +30,11 @@ def cancel_job(tx: Transaction, command: commands.CancelJob) -> Applied:
 
 
 def cancel_all(
-    tx: Transaction, jobs: Sequence[Job], reason: str = "", caused_by: commands.JobRef | None = None
+    tx: Transaction, jobs: Sequence[Job], reason: str = "", causes: Mapping[int, commands.JobRef] | None = None
 ) -> tuple[int, int, list[Effect]]:
     """Cancel jobs in order. Parents must come first, so that they do not react to their children's cancellation.
+
+    `causes` maps the number of each job to the run that replaces it.
 
     Returns:
         The number of cancelled jobs, the number of active jobs that were asked to stop, and the effects.
@@ -41,7 +43,7 @@ def cancel_all(
     cancelled, interrupts = 0, list[Effect]()
     for job in jobs:
         # Cancelling an earlier node may have changed this one.
-        change = lifecycle.cancel(changes.jobs[job.number], reason, tx.now_ms, caused_by)
+        change = lifecycle.cancel(changes.jobs[job.number], reason, tx.now_ms, causes[job.number] if causes else None)
         if change is None:
             continue
         changes.apply(change)

@@ -175,15 +175,10 @@ class Validator:
             return rejections.duplicate_key(new)
         self._keys.add(key)
         held = self._writer.find_receipt(new)
-        if held is None:
-            return None
-        # The job that holds the key may still be buffered.
-        self._writer.flush()
-        holder = self._tx.load(commands.JobRef(held.number, held.job_created_ms))
-        return receipt.reused(held, new, holder.flow if holder else None)
+        return receipt.reused(held, new, self._writer.flow_of_holder(held)) if held is not None else None
 
 
-def nodes_of(tx: Transaction, ref: commands.JobRef) -> list[Job]:
-    """Load every node of a flow, parents first."""
-    rows = tx.db.run("flow_nodes", ref.number)
-    return tx.load_many([number for number, created_ms in rows if created_ms == ref.created_ms])
+def nodes_of(tx: Transaction, *roots: commands.JobRef) -> list[Job]:
+    """Load every node of these flows, parents first."""
+    rows = tx.db.run_rows("flow_nodes", [(root.number, root.created_ms) for root in roots]) if roots else []
+    return tx.load_many(sorted(number for (number,) in rows))

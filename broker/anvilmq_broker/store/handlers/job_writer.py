@@ -32,7 +32,7 @@ class JobWriter:
         self._inserts = Inserts(tx)
         self._receipts: dict[ReceiptKey, receipt.Receipt] = {}
         self._receipt_rows: dict[ReceiptKey, Row] = {}
-        self._keyed_states: dict[int, int] = {}
+        self._holders: dict[int, Job] = {}
         self._queued: set[str] = set()
         self._take_slot: protocol.TakeSlot = tx.take_slot
 
@@ -49,7 +49,7 @@ class JobWriter:
         return commands.JobRef(number, self._tx.now_ms)
 
     def prefetch_receipts(self, new_jobs: list[commands.NewJob]) -> None:
-        """Load the receipts for these jobs with one statement."""
+        """Load the receipts for these jobs and the jobs that hold them, with one statement each."""
         queue_names = {
             (queue.id, new.name, new.key): new.queue
             for new in new_jobs
@@ -61,10 +61,13 @@ class JobWriter:
             held = job_rows.to_receipt(rest, queue_names[queue_id, name, key], name, key)
             if held.live(self._tx.now_ms):
                 self._receipts[held.queue, name, key] = held
+        holders = self._tx.load_many([held.number for held in self._receipts.values()])
+        self._holders |= {job.number: job for job in holders}
 
-    def forget_keys(self) -> None:
-        """Discard the loaded receipts. Call this before finishing jobs, which can release their keys."""
-        self._receipts.clear()
+    def flow_of_holder(self, held: receipt.Receipt) -> commands.JobRef | None:
+        """Return the flow of the job that holds a key, if that job still exists and is in a flow."""
+        holder = self._holders.get(held.number)
+        return holder.flow if holder is not None else None
 
     def find_receipt(self, new: commands.NewJob) -> receipt.Receipt | None:
         """Return the live receipt for the job's key, if this writer has loaded or created one."""
@@ -214,7 +217,7 @@ class JobWriter:
         tx.count(queue.id, job.state, 1)
         self._inserts.put(job, new, queue)
         if new.key:
-            self._keyed_states[number] = int(job.state)
+            self._holders[number] = job
             self._receipts[receipt_key(new)] = new_receipt(new, number, job.created_ms)
             self._receipt_rows[receipt_key(new)] = (
                 queue.id, new.name, new.key, int(new.singleton), number, new.digest

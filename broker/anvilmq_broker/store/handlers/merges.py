@@ -56,12 +56,16 @@ def _find_target(tx: Transaction, command: commands.MergeFlow) -> Job | Rejectio
 
 
 def _find_replay(tx: Transaction, target: Job, nodes: Nodes) -> list[commands.JobRef | None]:
-    existing: list[commands.JobRef | None] = []
-    for node in nodes:
-        parent = target.ref if node.parent < 0 else existing[node.parent]
-        rows = tx.db.run("child_by_key", parent.number, node.key) if parent else []
-        existing.append(commands.JobRef(*rows[0]) if rows else None)
-    return existing
+    """Find the stored job for each node, with one statement per level."""
+    existing = {-1: target.ref}
+    level = dict(existing)
+    while wanted := {
+        (level[node.parent].number, node.key): index for index, node in enumerate(nodes) if node.parent in level
+    }:
+        rows = tx.db.run_rows("children_by_key", list(wanted))
+        level = {wanted[parent, key]: commands.JobRef(number, created_ms) for parent, key, number, created_ms in rows}
+        existing |= level
+    return [existing.get(index) for index in range(len(nodes))]
 
 
 def _check_size(tx: Transaction, target: Job, nodes: Nodes) -> Rejection | None:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+
 import msgspec
 
 from anvilmq_broker.domain import commands, rejections
@@ -12,18 +15,20 @@ from anvilmq_broker.store.handlers.saving import ChangeBuffer
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.transaction import Transaction
 
+_Responses = dict[tuple[int, str, int], int]
+"""The job states that earlier settlements returned, by job number, lease token and outcome."""
+
 
 def settle(tx: Transaction, group: list[commands.Settle]) -> list[Applied]:
     """Write the eligible completions in bulk, then process the remaining settlements in order."""
     completions = Completions(tx)
     parts = [completions.take(command) for command in group]
     opened = completions.write()
-    numbers = [
-        command.items[index].number for command, (_, rest, _) in zip(group, parts, strict=True) for index in rest
-    ]
-    if numbers:
-        changes = ChangeBuffer(tx, tx.load_many(numbers))
-        applied = [_settle_rest(tx, changes, command, *part) for command, part in zip(group, parts, strict=True)]
+    items = [command.items[index] for command, (_, rest, _) in zip(group, parts, strict=True) for index in rest]
+    if items:
+        changes = ChangeBuffer(tx, tx.load_many([item.number for item in items]))
+        settle_one = partial(_settle_one, tx, changes, _load_earlier_responses(tx, changes, items))
+        applied = [_settle_rest(settle_one, command, *part) for command, part in zip(group, parts, strict=True)]
         applied[-1].effects.extend(changes.write())
     else:
         applied = [Applied(commands.Settled(bytes(states), []), effects) for states, _, effects in parts]
@@ -32,9 +37,14 @@ def settle(tx: Transaction, group: list[commands.Settle]) -> list[Applied]:
     return applied
 
 
+def _load_earlier_responses(tx: Transaction, changes: ChangeBuffer, items: list[commands.Settlement]) -> _Responses:
+    stale = [(item.number, item.token) for item in items if (job := changes.find(item)) and job.token != item.token]
+    rows = tx.db.run_rows("settled_attempts", stale) if stale else []
+    return {(number, token, outcome): state for number, token, outcome, state in rows}
+
+
 def _settle_rest(
-    tx: Transaction,
-    changes: ChangeBuffer,
+    settle_one: Callable[[commands.Settlement], int | Rejection],
     command: commands.Settle,
     states: bytearray,
     rest: list[int],
@@ -42,7 +52,7 @@ def _settle_rest(
 ) -> Applied:
     rejected: list[Rejection] = []
     for index in rest:
-        response = _settle_one(tx, command.items[index], changes)
+        response = settle_one(command.items[index])
         if isinstance(response, Rejection):
             rejected.append(msgspec.structs.replace(response, index=index))
         else:
@@ -50,7 +60,9 @@ def _settle_rest(
     return Applied(commands.Settled(bytes(states), rejected), effects)
 
 
-def _settle_one(tx: Transaction, item: commands.Settlement, changes: ChangeBuffer) -> int | Rejection:
+def _settle_one(
+    tx: Transaction, changes: ChangeBuffer, earlier: _Responses, item: commands.Settlement
+) -> int | Rejection:
     job = changes.find(item)
     if job is None:
         return rejections.lease_lost(item, None)
@@ -62,6 +74,4 @@ def _settle_one(tx: Transaction, item: commands.Settlement, changes: ChangeBuffe
         return int(change.job.state)
     if (response := execution.replayed_state(job, item)) is not None:
         return response
-    if earlier := tx.db.scalar("settled_attempt", item.number, item.token, int(item.outcome)):
-        return int(earlier)
-    return rejections.lease_lost(item, job)
+    return earlier.get((item.number, item.token, item.outcome)) or rejections.lease_lost(item, job)

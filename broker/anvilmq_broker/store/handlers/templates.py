@@ -9,7 +9,6 @@ from msgspec.structs import replace
 from anvilmq_broker.domain import commands, ids, ownership, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import flow, template
-from anvilmq_broker.domain.jobs.job import Origin
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers import flows, rendering
@@ -128,43 +127,6 @@ def _find_run(
 def _check_nodes(tx: Transaction, writer: JobWriter, nodes: list[commands.NewNode]) -> Rejection | None:
     writer.prefetch_receipts([node.job for node in nodes])
     return flow.check_size(nodes, tx.limits) or flows.Validator(tx, writer).check(nodes, "root")
-
-
-def nodes_of_tick(
-    tx: Transaction,
-    writer: JobWriter,
-    inputs: definition_scopes.RunInputs,
-    scheduler: str,
-    spec: commands.SchedulerSpec,
-    tick_ms: int,
-) -> list[commands.NewNode] | Rejection:
-    """Render and validate the flow for a scheduler's tick."""
-    assert spec.flow is not None
-    stored = inputs.find_template(spec.flow.template)
-    if stored is None:
-        return rejections.template_not_found(spec.flow.template)
-    author_scope = inputs.author_scope(scheduler)
-    for queue in stored.spec.queues:
-        if not queue_scope.allowed(queue, author_scope):
-            return rejections.author_not_authorized(scheduler, queue)
-    run_info = template.Run(ids.encode(tx.now_ms, tx.staged.next_number), tick_ms, spec.time_zone)
-    nodes = rendering.render(tx, stored, spec.flow, run_info)
-    if isinstance(nodes, Rejection):
-        return nodes
-    return _check_nodes(tx, writer, nodes) or nodes
-
-
-def create_run(
-    tx: Transaction,
-    writer: JobWriter,
-    nodes: list[commands.NewNode],
-    origin: Origin,
-    name: str,
-    effects: list[Effect],
-) -> commands.JobRef:
-    """Buffer a scheduler's flow. `name` is the template's name."""
-    effects.append(protocol.FlowsAdded(1, len(nodes)))
-    return commands.JobRef(flows.create(tx, writer, nodes, effects, origin, name), tx.now_ms)
 
 
 def check_target(tx: Transaction, target: commands.FlowTarget | None, allowed: list[str] | None) -> Rejection | None:

@@ -1,10 +1,12 @@
-"""Creates the runs for scheduler ticks and manual triggers.
+"""Fires scheduler ticks and manual triggers.
 
 A tick, its jobs and the time of the next tick are written in one transaction.
 """
 
 from __future__ import annotations
 
+from collections import deque
+from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
@@ -12,16 +14,15 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain import commands, events, rejections
 from anvilmq_broker.domain.errors import Constraint, Rejection
-from anvilmq_broker.domain.jobs.job import Origin
 from anvilmq_broker.domain.messages.long_calls import AwaitingRender
-from anvilmq_broker.domain.queues import queue_scope, retention
+from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.schedules import scheduler
 from anvilmq_broker.domain.schedules.scheduler import Plan, Scheduler
 from anvilmq_broker.domain.state import Concurrency
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.db.protocol import Row
-from anvilmq_broker.store.handlers import cancellations, flows, rendering, templates
-from anvilmq_broker.store.handlers.job_writer import JobWriter
+from anvilmq_broker.store.handlers import flows, rendering
+from anvilmq_broker.store.handlers.scheduled_runs import Run, RunStarter
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.rows import definition_scopes, scheduler_rows
 from anvilmq_broker.store.rows.scheduler_rows import Stored
@@ -32,8 +33,6 @@ Tick = tuple[int, int]
 
 MAX_WORK: Final = 2_000
 """Number of jobs after which a command stops firing. The remaining ticks stay due and fire in later batches."""
-MAX_REPLACEMENTS: Final = 100
-"""Number of runs that one command can replace. Each takes several round trips to a remote database."""
 _BYTES_PER_JOB: Final = 2_048
 """Number of payload bytes that count as one extra job towards MAX_WORK."""
 _REJECTED_FLOW_WORK: Final = 100
@@ -82,199 +81,142 @@ def _fire(tx: Transaction, command: commands.FireDue, error: Constraint | None =
             plan = Plan([], stored.definition)
         plans.append((stored, plan))
         planned += len(plan.ticks)
-    firing = _Firing(tx, plans, error)
-    for stored, plan in plans:
-        firing.fire(stored, plan)
-    firing.flush()
-    return firing.effects
+    return _Firing(tx, plans, error).fire()
+
+
+class _Progress:
+    """One scheduler's state while its ticks fire.
+
+    Attributes:
+        ticks: The due ticks that have been neither fired nor skipped.
+        is_stranded: Whether the open runs are replaced even though the policy is Forbid (rule 6.6).
+        is_cheap: Whether only one small job is due, which is exempt from MAX_WORK.
+        waits_for: NOT_RENDERED or BLOCKED if the next tick must be retried later.
+    """
+
+    def __init__(self, stored: Stored, plan: Plan, fired: set[Tick], open_runs: list[commands.JobRef]) -> None:
+        self.stored = stored
+        self.after = plan.after
+        self.ticks = deque(tick for tick in plan.ticks if (stored.number, tick) not in fired)
+        self.policy = stored.definition.spec.concurrency_policy
+        self.open_runs = open_runs
+        self.is_stranded = False
+        self.waits_for: Rejection | None = None
+        job = stored.definition.spec.job
+        self.is_cheap = job is not None and len(plan.ticks) == 1 and len(job.data) <= _BYTES_PER_JOB
+
+    @property
+    def is_forbidden(self) -> bool:
+        return self.policy == Concurrency.FORBID and bool(self.open_runs) and not self.is_stranded
+
+
+_Decision = tuple[_Progress, Run | Rejection | None]
+"""What to do with a scheduler's next tick: start a run, skip it with an error, or skip it because of an overlap."""
 
 
 class _Firing:
-    """Buffers the rows and effects of one FireDue command."""
+    """Executes one FireDue command."""
 
     def __init__(self, tx: Transaction, plans: list[tuple[Stored, Plan]], error: Constraint | None) -> None:
-        self.effects: list[Effect] = []
         self._tx = tx
-        self._error = error
-        self._writer = JobWriter(tx)
-        self._inputs = definition_scopes.RunInputs(tx.db, [stored.definition.name for stored, _ in plans])
-        self._fired = _fired_before(tx, [(stored.number, tick) for stored, plan in plans for tick in plan.ticks])
-        self._open_runs = _find_open_runs(
-            tx,
-            [
-                stored.number
-                for stored, plan in plans
-                if plan.ticks and stored.definition.spec.concurrency_policy != Concurrency.ALLOW
-            ],
+        self._rejection = rejections.constraint_violated(error.name) if error else None
+        due = [stored for stored, plan in plans if plan.ticks]
+        self._starter = RunStarter(tx, [stored.definition for stored in due])
+        fired = _fired_before(tx, [(stored.number, tick) for stored, plan in plans for tick in plan.ticks])
+        open_runs = _find_open_runs(
+            tx, [stored.number for stored in due if stored.definition.spec.concurrency_policy != Concurrency.ALLOW]
         )
-        self._stranded: set[int] = set()
-        if blocked := [stored.number for stored, _ in plans if self._is_forbidden(stored)]:
-            self._stranded = _find_stranded(tx, blocked)
+        self._schedulers = [_Progress(stored, plan, fired, open_runs.get(stored.number, [])) for stored, plan in plans]
+        if blocked := {progress.stored.number: progress for progress in self._schedulers if progress.is_forbidden}:
+            for number in _find_stranded(tx, list(blocked)):
+                blocked[number].is_stranded = True
         self._tick_rows: list[Row] = []
-        self._changed: list[Stored] = []
-        self._added: dict[str, int] = {}
+        self._added: list[commands.NewNode] = []
         self._late_ms: list[int] = []
-        self._skipped = 0
-        self._missed = 0
         self._work = 0
-        self._replacements = 0
 
-    def fire(self, stored: Stored, plan: Plan) -> None:
-        """Fire one scheduler's planned ticks."""
-        before, after = stored.definition, plan.after
-        run = None
-        for tick in plan.ticks:
-            if (stored.number, tick) in self._fired:
-                continue
-            if self._must_defer(stored, plan):
-                after = replace(after, next_tick_ms=tick)
-                break
-            run = self._fire_tick(stored, tick)
-            if run is protocol.NOT_RENDERED or run is protocol.BLOCKED:
-                after, self._work = replace(after, next_tick_ms=tick), MAX_WORK
-                break
-            if isinstance(run, commands.JobRef):
-                after = scheduler.fired(after, tick, run)
-                self._late_ms.append(self._tx.now_ms - (_due_ms(before) if tick == before.next_tick_ms else tick))
-                self._tick_rows.append((stored.number, tick, run.number))
-            else:
-                after = scheduler.skipped(after, run.reason, run.message) if run else scheduler.skipped(after)
-                self._tx.log.add_tick(events.Kind.SCHEDULER_SKIPPED, after.name, tick, after.spec.queue)
-                self._tick_rows.append((stored.number, tick, None))
-        if after != before:
-            self._changed.append(Stored(stored.number, after))
-        self._skipped += after.skipped_count - before.skipped_count
-        self._missed += after.missed_count - before.missed_count
-        timer = protocol.ticks_of(after)
-        if run is protocol.NOT_RENDERED:
-            timer = replace(timer, due_ms=self._tx.now_ms + _RENDER_RETRY_MS, awaits_render=True)
-        elif run is protocol.BLOCKED:
-            timer = replace(timer, due_ms=self._tx.now_ms + _BLOCKED_RETRY_MS)
-        self.effects.append(timer)
+    def fire(self) -> list[Effect]:
+        """Fire as many ticks as the limits allow, and return the effects."""
+        while self._starter.passes_left and (decisions := list(self._decide())):
+            outcomes = iter(self._starter.start([run for _, run in decisions if isinstance(run, Run)]))
+            for progress, decision in decisions:
+                if not isinstance(decision, Run):
+                    self._record_skip(progress, decision)
+                elif (outcome := next(outcomes, None)) is None:
+                    break
+                elif isinstance(outcome, Rejection):
+                    self._record_skip(progress, outcome)
+                else:
+                    self._record_run(progress, decision.nodes, outcome)
+        return self._save()
 
-    def flush(self) -> None:
-        """Write the buffered rows."""
-        self._writer.flush()
+    def _decide(self) -> Iterator[_Decision]:
+        """Decide each tick that does not depend on the outcome of an earlier one."""
+        number = self._tx.staged.next_number
+        for progress in self._schedulers:
+            definition = progress.stored.definition
+            for tick in progress.ticks:
+                if progress.is_forbidden:
+                    yield progress, None
+                    continue
+                if progress.waits_for or (self._work >= MAX_WORK and not progress.is_cheap):
+                    break
+                nodes = self._rejection or self._starter.render(definition, tick, number)
+                if nodes is protocol.NOT_RENDERED or nodes is protocol.BLOCKED:
+                    progress.waits_for, self._work = nodes, MAX_WORK
+                elif isinstance(nodes, Rejection):
+                    self._work += _REJECTED_FLOW_WORK if definition.spec.flow else 1
+                    yield progress, nodes
+                else:
+                    self._work += sum(1 + len(node.job.data) // _BYTES_PER_JOB for node in nodes)
+                    yield progress, Run(progress.stored, tick, number, nodes, progress.open_runs)
+                    number += len(nodes)
+                    if progress.policy != Concurrency.ALLOW:
+                        break
+
+    def _record_run(self, progress: _Progress, nodes: list[commands.NewNode], run: commands.JobRef) -> None:
+        tick, before, root = progress.ticks.popleft(), progress.stored.definition, nodes[0].job
+        progress.after = scheduler.fired(progress.after, tick, run)
+        if progress.policy != Concurrency.ALLOW:
+            # Forget the cancelled runs, so that catching up on many ticks takes linear time.
+            progress.open_runs, progress.is_stranded = [run], False
+        self._added += nodes
+        self._late_ms.append(self._tx.now_ms - (_due_ms(before) if tick == before.next_tick_ms else tick))
+        self._tick_rows.append((progress.stored.number, tick, run.number))
+        self._tx.log.add_tick(
+            events.Kind.SCHEDULER_TICKED, before.name, tick, root.queue, root.name, (run.number, run.created_ms)
+        )
+
+    def _record_skip(self, progress: _Progress, error: Rejection | None) -> None:
+        tick, after = progress.ticks.popleft(), progress.after
+        progress.after = scheduler.skipped(after, error.reason, error.message) if error else scheduler.skipped(after)
+        self._tick_rows.append((progress.stored.number, tick, None))
+        self._tx.log.add_tick(events.Kind.SCHEDULER_SKIPPED, after.name, tick, after.spec.queue)
+
+    def _save(self) -> list[Effect]:
+        effects, changed = self._starter.effects, list[Stored]()
+        skipped = missed = 0
+        for progress in self._schedulers:
+            before = progress.stored.definition
+            after = replace(progress.after, next_tick_ms=progress.ticks[0]) if progress.ticks else progress.after
+            if after != before:
+                changed.append(Stored(progress.stored.number, after))
+            skipped += after.skipped_count - before.skipped_count
+            missed += after.missed_count - before.missed_count
+            effects.append(self._timer(after, progress.waits_for))
         if self._tick_rows:
             self._tx.db.run_rows("insert_ticks", self._tick_rows, self._tx.now_ms)
-        scheduler_rows.save_states(self._tx.db, self._changed)
-        self.effects += [protocol.Added(queue, count, source="scheduler") for queue, count in self._added.items()]
-        if self._late_ms or self._skipped or self._missed:
-            self.effects.append(protocol.Ticked(self._late_ms, self._skipped, self._missed))
-
-    def _must_defer(self, stored: Stored, plan: Plan) -> bool:
-        """Return whether a scheduled run must wait for a later batch because this one has reached a limit.
-
-        A scheduler that has only one small job due is exempt from MAX_WORK.
-        """
-        if self._replacements >= MAX_REPLACEMENTS and self._replaces(stored):
-            return True
-        if self._work < MAX_WORK or self._is_forbidden(stored):
-            return False
-        job = stored.definition.spec.job
-        return job is None or len(plan.ticks) > 1 or len(job.data) > _BYTES_PER_JOB
-
-    def _replaces(self, stored: Stored) -> bool:
-        policy = stored.definition.spec.concurrency_policy
-        return (policy == Concurrency.REPLACE or stored.number in self._stranded) and bool(
-            self._open_runs.get(stored.number)
-        )
-
-    def _is_forbidden(self, stored: Stored) -> bool:
-        policy = stored.definition.spec.concurrency_policy
-        return (
-            policy == Concurrency.FORBID
-            and bool(self._open_runs.get(stored.number))
-            and stored.number not in self._stranded
-        )
-
-    def _fire_tick(self, stored: Stored, tick: int) -> commands.JobRef | Rejection | None:
-        """Return the new run, a rejection, or None if the concurrency policy forbids a run (rule 6.6)."""
-        definition, tx = stored.definition, self._tx
-        if self._is_forbidden(stored):
-            return None
-        target = self._replace(stored, tick) if self._replaces(stored) else self._target(definition, tick)
-        if isinstance(target, Rejection):
-            self._work += _REJECTED_FLOW_WORK if definition.spec.flow else 1
-            return target
-        origin, root = Origin(stored.number, definition.name, tick), target[0].job
-        run = _create_run(tx, self._writer, definition, target, origin, self.effects)
-        for node in target:
-            self._work += 1 + len(node.job.data) // _BYTES_PER_JOB
-            self._added[node.job.queue] = self._added.get(node.job.queue, 0) + 1
-        self._open_runs.setdefault(stored.number, []).append(run)
-        tx.log.add_tick(
-            events.Kind.SCHEDULER_TICKED, definition.name, tick, root.queue, root.name, (run.number, run.created_ms)
-        )
-        return run
-
-    def _target(self, definition: Scheduler, tick: int) -> list[commands.NewNode] | Rejection:
-        if self._error is not None:
-            return rejections.constraint_violated(self._error.name)
-        return _target(self._tx, self._writer, self._inputs, definition, tick)
-
-    def _replace(self, stored: Stored, tick: int) -> list[commands.NewNode] | Rejection:
-        """Cancel the unfinished runs and return the nodes that replace them.
-
-        Cancellation comes first because the new run may need their keys or capacity. It is rolled back if the new run
-        is rejected anyway. Cancelled runs are then forgotten, so that catching up on many ticks takes linear time.
-        """
-        self._replacements += 1
-        # A buffered run must be written before it can be cancelled, and cancelling it may release its key.
-        self._writer.flush()
-        self._writer.forget_keys()
-        effects: list[Effect] = []
-
-        def cancel_and_render() -> list[commands.NewNode] | Rejection:
-            effects.extend(self._cancel_runs(stored))
-            return self._target(stored.definition, tick)
-
-        target = self._tx.undo_if_rejected(cancel_and_render)
-        if not isinstance(target, Rejection):
-            del self._open_runs[stored.number]
-            self._stranded.discard(stored.number)
-            self.effects += effects
-        return target
-
-    def _cancel_runs(self, stored: Stored) -> list[Effect]:
-        """Cancel a scheduler's unfinished runs, including every node of their flows."""
-        tx = self._tx
-        replacement = commands.JobRef(tx.staged.next_number, tx.now_ms)
-        runs = {job.number: job for job in tx.load_many([run.number for run in self._open_runs[stored.number]])}
-        for flow in {job.flow for job in runs.values() if job.flow is not None}:
-            runs |= {job.number: job for job in flows.nodes_of(tx, flow)}
-        # The scheduler may have earlier runs in a queue that the token that last saved it cannot access.
-        scope = self._inputs.author_scope(stored.definition.name)
-        foreign = {job.ref for job in runs.values() if job.level <= 1 and not queue_scope.allowed(job.queue, scope)}
-        top_down = [job for _, job in sorted(runs.items()) if (job.flow or job.ref) not in foreign]
-        _, _, effects = cancellations.cancel_all(tx, top_down, caused_by=replacement)
+        scheduler_rows.save_states(self._tx.db, changed)
+        effects += flows.added_effects(self._added, "scheduler")
+        if self._late_ms or skipped or missed:
+            effects.append(protocol.Ticked(self._late_ms, skipped, missed))
         return effects
 
-
-def _target(
-    tx: Transaction, writer: JobWriter, inputs: definition_scopes.RunInputs, definition: Scheduler, tick: int
-) -> list[commands.NewNode] | Rejection:
-    """Return the nodes that a run creates. A job target is a single node."""
-    if definition.spec.flow is not None:
-        return templates.nodes_of_tick(tx, writer, inputs, definition.name, definition.spec, tick)
-    if definition.spec.job is None:
-        return rejections.no_target(definition.name)
-    if tx.staged.steps.conflicts_with([definition.spec.job]):
-        return protocol.BLOCKED
-    return writer.check_capacity(definition.spec.job.queue) or [commands.NewNode(definition.spec.job)]
-
-
-def _create_run(
-    tx: Transaction,
-    writer: JobWriter,
-    definition: Scheduler,
-    target: list[commands.NewNode],
-    origin: Origin,
-    effects: list[Effect],
-) -> commands.JobRef:
-    if definition.spec.flow is not None:
-        return templates.create_run(tx, writer, target, origin, definition.spec.flow.template, effects)
-    return writer.add_run(target[0].job, origin, effects)
+    def _timer(self, definition: Scheduler, waits_for: Rejection | None) -> protocol.Ticks:
+        timer = protocol.ticks_of(definition)
+        if waits_for is protocol.NOT_RENDERED:
+            return replace(timer, due_ms=self._tx.now_ms + _RENDER_RETRY_MS, awaits_render=True)
+        return replace(timer, due_ms=self._tx.now_ms + _BLOCKED_RETRY_MS) if waits_for else timer
 
 
 def trigger(tx: Transaction, command: commands.TriggerScheduler) -> Applied:
@@ -287,23 +229,21 @@ def trigger(tx: Transaction, command: commands.TriggerScheduler) -> Applied:
     earlier = tx.db.run("get_trigger", stored.number, command.run_key) if command.run_key else []
     for number, created_ms, triggered_ms, was_flow in earlier:
         if triggered_ms > tx.now_ms - retention.TRIGGERS_MS:
-            run = commands.JobRef(number, created_ms)
-            return Applied(commands.TriggeredScheduler(run, existing=True, is_flow=bool(was_flow)), [])
-    writer, effects = JobWriter(tx), list[Effect]()
-    inputs = definition_scopes.RunInputs(tx.db, [command.name])
-    target, is_flow = _target(tx, writer, inputs, stored.definition, tx.now_ms), stored.definition.spec.flow is not None
-    if isinstance(target, Rejection):
-        return rendering.to_applied(target)
-    run = _create_run(
-        tx, writer, stored.definition, target, Origin(stored.number, stored.definition.name, tx.now_ms), effects
-    )
-    writer.flush()
+            previous = commands.JobRef(number, created_ms)
+            return Applied(commands.TriggeredScheduler(previous, existing=True, is_flow=bool(was_flow)), [])
+    starter, is_flow = RunStarter(tx, [stored.definition]), stored.definition.spec.flow is not None
+    nodes = starter.render(stored.definition, tx.now_ms, tx.staged.next_number)
+    if isinstance(nodes, Rejection):
+        return rendering.to_applied(nodes)
+    (run,) = starter.start([Run(stored, tx.now_ms, tx.staged.next_number, nodes)])
+    if isinstance(run, Rejection):
+        return Applied(run, [])
     if command.run_key:
         key = (stored.number, command.run_key)
         tx.db.run("put_trigger", *key, run.number, run.created_ms, tx.now_ms, int(is_flow))
     after = replace(stored.definition, last_run=run, last_is_flow=is_flow)
     scheduler_rows.save(tx.db, stored, after)
-    effects += [*flows.added_effects(target, "scheduler"), protocol.ticks_of(after)]
+    effects = [*starter.effects, *flows.added_effects(nodes, "scheduler"), protocol.ticks_of(after)]
     return Applied(commands.TriggeredScheduler(run, is_flow=is_flow), effects)
 
 

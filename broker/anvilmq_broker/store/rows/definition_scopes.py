@@ -6,16 +6,19 @@ caller's queue patterns, or None if the caller is authorized for every queue.
 
 from __future__ import annotations
 
-from functools import cache, partial
 from typing import Final
 
 from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows.template import Template
 from anvilmq_broker.domain.queues import queue_scope
+from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.state import DefinitionType
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows import template_rows
 
+_MAX_PREFETCHED_BYTES: Final = 16 << 10
+"""Larger templates are loaded one at a time, because a command can run only a few of them."""
 _EVERY_QUEUE: Final = "*"
 """A placeholder for queue names that are unknown. Only a token that is authorized for every queue matches it."""
 
@@ -52,11 +55,20 @@ def check_template_users(db: Database, name: str, allowed: list[str] | None) -> 
 class RunInputs:
     """Loads the authorized queues and templates that some schedulers need for their runs, reading each only once."""
 
-    def __init__(self, db: Database, schedulers: list[str]) -> None:
+    def __init__(self, db: Database, schedulers: list[Scheduler]) -> None:
         self._db = db
-        self._schedulers = schedulers
+        self._schedulers = [scheduler.name for scheduler in schedulers]
         self._scopes: dict[str, str] = {}
-        self.find_template = cache(partial(template_rows.find, db))
+        names = sorted({scheduler.spec.flow.template for scheduler in schedulers if scheduler.spec.flow})
+        rows = db.run_each("get_small_templates", names, _MAX_PREFETCHED_BYTES) if names else []
+        self._templates: dict[str, Template | None] = {
+            template.name: template for template in map(template_rows.to_template, rows)
+        }
+
+    def find_template(self, name: str) -> Template | None:
+        if name not in self._templates:
+            self._templates[name] = template_rows.find(self._db, name)
+        return self._templates[name]
 
     def author_scope(self, scheduler: str) -> list[str]:
         """Return the queue patterns of the token that last stored the scheduler."""

@@ -36,10 +36,11 @@ DELETE FROM attempts WHERE job_id IN (SELECT :job_id FROM rows) AND start <= (
     SELECT a.start FROM attempts AS a WHERE a.job_id = attempts.job_id ORDER BY a.start DESC LIMIT 1 OFFSET :kept
 );
 
--- name: settled_attempt
--- Get the job state that was returned when a worker first reported this outcome with this lease token.
--- params: job_id int, token text, settle_outcome small
-SELECT answer FROM attempts WHERE job_id = :job_id AND token = :token AND settle_outcome = :settle_outcome;
+-- name: settled_attempts
+-- Get the outcome that a worker first reported with each lease token, and the job state that was returned.
+-- rows: job_id int, token text
+SELECT a.job_id, a.token, a.settle_outcome, a.answer
+FROM rows CROSS JOIN attempts AS a ON a.job_id = :job_id WHERE a.token = :token;
 
 -- name: set_progress
 -- Store a job's latest progress.

@@ -135,11 +135,11 @@ UPDATE edges SET held = :held FROM rows WHERE edges.parent_id = :parent_id AND e
 SELECT j.id, e.parent_id, j.queue_id FROM jobs AS j CROSS JOIN edges AS e ON e.child_id = j.id
 WHERE j.flow_id = :flow_id AND j.flow_id IS NOT NULL;
 
--- name: child_by_key
--- Find a child by its key.
--- params: parent_id int, key text
-SELECT c.id, c.created_ms FROM edges AS e CROSS JOIN jobs AS c ON c.id = e.child_id
-WHERE e.parent_id = :parent_id AND e.key = :key;
+-- name: children_by_key
+-- Find children by their parents and keys.
+-- rows: parent_id int, key text
+SELECT e.parent_id, e.key, c.id, c.created_ms
+FROM rows CROSS JOIN edges AS e ON e.parent_id = :parent_id AND e.key = :key CROSS JOIN jobs AS c ON c.id = e.child_id;
 
 -- name: flow_size
 -- Get a flow's node count and depth.
@@ -147,9 +147,10 @@ WHERE e.parent_id = :parent_id AND e.key = :key;
 SELECT count(*), max(level) FROM jobs WHERE flow_id = :flow_id AND flow_id IS NOT NULL;
 
 -- name: flow_nodes
--- List a flow's nodes, parents first.
--- params: flow_id int
-SELECT id, flow_created_ms FROM jobs WHERE flow_id = :flow_id AND flow_id IS NOT NULL ORDER BY id;
+-- List the nodes of several flows.
+-- rows: flow_id int, created_ms int
+SELECT j.id FROM rows CROSS JOIN jobs AS j ON j.flow_id = :flow_id AND j.flow_id IS NOT NULL
+WHERE j.flow_created_ms = :created_ms;
 
 -- name: flow_states
 -- Get the node states for the summaries of several flows.

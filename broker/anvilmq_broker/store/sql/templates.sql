@@ -3,6 +3,13 @@
 -- params: name text
 SELECT name, content_hash, owner, spec, created_ms, updated_ms FROM templates WHERE name = :name;
 
+-- name: get_small_templates
+-- Load the templates with these names, except those above a size.
+-- params: max_bytes int
+-- each: name text
+SELECT t.name, t.content_hash, t.owner, t.spec, t.created_ms, t.updated_ms
+FROM rows CROSS JOIN templates AS t ON t.name = :name WHERE length(t.spec) <= :max_bytes;
+
 -- name: put_template
 -- Insert or update a template.
 -- params: name text, content_hash text, owner_kind text, owner_namespace text, owner_name text, owner blob, spec blob
