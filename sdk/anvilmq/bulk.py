@@ -10,13 +10,12 @@ from anvilmq import errors
 from anvilmq._producer.bulks import BATCH_BYTES, BATCH_JOBS
 from anvilmq._producer.client import Client
 from anvilmq._producer.enqueue import EnqueueMiddleware
-from anvilmq._producer.entries import Added, read_outcomes
+from anvilmq._producer.entries import Added, BatchResponse, read_outcomes
 from anvilmq._specs import Spec, enqueuing, not_a_spec_error
 from anvilmq._transport.iothread import Reply
 from anvilmq._transport.steps import drive as drive  # noqa: PLC0414
 from anvilmq._transport.steps import drive_sync as drive_sync  # noqa: PLC0414
 from anvilmq.handles import Handle
-from anvilmq_proto.v1 import job_service_pb2
 
 R = TypeVar("R")
 
@@ -78,12 +77,12 @@ class BulkResult(Generic[R]):
                 raise outcome
 
     def _extend(self, batch: list[Spec[Any]], outcomes: list[Added | Exception]) -> None:
-        self._refs.extend(spec.ref for spec in batch)
+        self._refs += [spec.ref for spec in batch]
         self._outcomes.extend(outcomes)
 
 
-Batch = Reply["job_service_pb2.AddJobBulkResponse"]
-Steps = Generator[Batch, "job_service_pb2.AddJobBulkResponse", BulkResult[R]]
+Batch = Reply[BatchResponse]
+Steps = Generator[Batch, BatchResponse, BulkResult[R]]
 
 
 def steps(

@@ -1,5 +1,6 @@
-"""Sends the batches of a bulk add as unary calls.
+"""Sends the batches of a bulk add.
 
+Repeated small batches share a stream. Other batches, and any that the stream fails to add, are sent as unary calls.
 If a response is lost, the batch is resent with the same sequence number and the broker replays its response.
 """
 
@@ -7,11 +8,12 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Final, TypeVar
 
 from anvilmq import errors
 from anvilmq._clock import Clock
-from anvilmq._producer.entries import EncodedJob, put_jobs
+from anvilmq._producer.bulk_stream import BulkStream
+from anvilmq._producer.entries import BatchResponse, EncodedJob, put_jobs
 from anvilmq._transport import Transport, method, retry
 from anvilmq_proto.v1 import job_service_pb2
 
@@ -22,6 +24,10 @@ BATCH_JOBS: Final = 1_000
 BATCH_BYTES: Final = 8 << 20
 """Half of the broker's limit, because sizes are estimates and a single job can be large."""
 BATCH_TIMEOUT_S: Final = 30.0
+MAX_STREAMED_BYTES: Final = 256 << 10
+"""A larger batch gains little from the stream, and would delay the batches behind it."""
+
+_Request = TypeVar("_Request", job_service_pb2.AddJobBulkRequest, job_service_pb2.AddJobStreamRequest)
 
 
 class Lane:
@@ -45,6 +51,7 @@ class Lanes:
         self._transport = transport
         self._rng = rng
         self._free: list[Lane] = []
+        self._stream: BulkStream | None = None
 
     def take(self) -> Lane:
         try:
@@ -56,21 +63,33 @@ class Lanes:
         """Return a producer ID to the pool. It must not have a batch in flight."""
         self._free.append(lane)
 
-    async def send(
-        self, lane: Lane, batch: Sequence[EncodedJob], timeout_s: float, *, atomic: bool
-    ) -> job_service_pb2.AddJobBulkResponse:
+    async def send(self, lane: Lane, batch: Sequence[EncodedJob], timeout_s: float, *, atomic: bool) -> BatchResponse:
         """Send a batch from the I/O loop, retrying until the timeout."""
         lane.seq += 1
-        request = job_service_pb2.AddJobBulkRequest(
-            atomic=job_service_pb2.ATOMICITY_ALL_OR_NOTHING if atomic else job_service_pb2.ATOMICITY_PER_ITEM,
-            producer_id=lane.producer_id,
-            seq=lane.seq,
-        )
-        put_jobs(request.jobs, batch)
         deadline = self._clock.monotonic() + timeout_s
+        # Opening a stream does not pay off for a program that sends only one batch.
+        if lane.seq > 1 and sum([len(spec) + len(data) for spec, data in batch]) <= MAX_STREAMED_BYTES:
+            if self._stream is None or not self._stream.is_open:
+                self._stream = BulkStream(self._transport(), self._clock)
+            frame = _build_request(job_service_pb2.AddJobStreamRequest, lane, batch, atomic=atomic)
+            response = await self._stream.send(frame, min(timeout_s, BATCH_TIMEOUT_S))
+            if response is not None and not response.HasField("refused"):
+                return response
+        request = _build_request(job_service_pb2.AddJobBulkRequest, lane, batch, atomic=atomic)
         try:
             return await retry.call_until(
                 deadline, self._transport, self._clock, self._rng, ADD_BULK, request, try_s=BATCH_TIMEOUT_S
             )
         except (errors.DeadlineExceeded, errors.Cancelled) as error:
             raise errors.Unavailable(error.message) from error
+
+    async def close(self) -> None:
+        if self._stream is not None:
+            await self._stream.close()
+
+
+def _build_request(message: type[_Request], lane: Lane, batch: Sequence[EncodedJob], *, atomic: bool) -> _Request:
+    atomicity = job_service_pb2.ATOMICITY_ALL_OR_NOTHING if atomic else job_service_pb2.ATOMICITY_PER_ITEM
+    request = message(atomic=atomicity, producer_id=lane.producer_id, seq=lane.seq)
+    put_jobs(request.jobs, batch)
+    return request

@@ -142,6 +142,7 @@ class Client:
     async def _shut_down(self) -> None:
         self._closed = True
         await self.adds.close()
+        await self.lanes.close()
         transport, self._transport = self._transport, None
         if transport is not None:
             await transport.close()

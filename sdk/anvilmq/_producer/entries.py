@@ -18,6 +18,8 @@ ADD_STREAM: Final = method(
     "JobService", "AddJobStream", job_service_pb2.AddJobStreamRequest, job_service_pb2.AddJobStreamResponse
 )
 
+BatchResponse = job_service_pb2.AddJobStreamResponse | job_service_pb2.AddJobBulkResponse
+
 
 class Duplicate(NamedTuple):
     """The result of an add that matched or replaced an existing job."""
@@ -103,9 +105,7 @@ class Frame:
         return all(entry.abandoned for entry in self.entries)
 
 
-def read_outcomes(
-    count: int, response: job_service_pb2.AddJobStreamResponse | job_service_pb2.AddJobBulkResponse
-) -> list[Added | Exception]:
+def read_outcomes(count: int, response: BatchResponse) -> list[Added | Exception]:
     """Return a result or error for each of the `count` jobs in a request."""
     outcomes: list[Added | Exception] = list(response.job_ids)
     if len(outcomes) != count:

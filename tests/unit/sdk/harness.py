@@ -24,7 +24,7 @@ class Harness:
 
     @property
     def batches(self):
-        return self.transport.requests("AddJobStream") + self.transport.requests("AddJobBulk")
+        return [call.request for call in self.transport.calls if call.name in ("AddJobStream", "AddJobBulk")]
 
     async def jobs(self):
         """Return all stored jobs, oldest first."""

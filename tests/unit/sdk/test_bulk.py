@@ -6,6 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from anvilmq import Spec, errors
+from anvilmq._producer.bulks import BATCH_TIMEOUT_S, MAX_STREAMED_BYTES
 from anvilmq_proto.v1 import job_service_pb2 as wire
 from tests.support.faulty_transport import DROP_REQUEST, DROP_RESPONSE, run_until_idle
 from tests.support.rules import rule
@@ -87,13 +88,14 @@ async def test_lanes_are_reused_but_not_shared_concurrently(harness: Harness) ->
     await harness.app.add_bulk(specs(harness, b"b"))
     await asyncio.gather(harness.app.add_bulk(specs(harness, b"c")), harness.app.add_bulk(specs(harness, b"d")))
     lanes = [(frame.producer_id, frame.seq) for frame in harness.batches]
-    assert [seq for _, seq in lanes] == [1, 2, 3, 1]
+    assert sorted(seq for _, seq in lanes) == [1, 1, 2, 3]
     assert len({producer for producer, _ in lanes}) == 2
 
 
 async def test_failed_batch_raises_with_partial_results(harness: Harness) -> None:
     adding = asyncio.create_task(harness.app.add_bulk(specs(harness, *[b"x"] * 1_500), timeout="5s"))
     harness.transport.inject("AddJobBulk", None, *[DROP_REQUEST] * 50)
+    harness.transport.inject("AddJobStream", DROP_REQUEST)
     await harness.advance(6)
     with pytest.raises(errors.BulkStopped, match="after 1000 jobs") as caught:
         await adding
@@ -102,16 +104,61 @@ async def test_failed_batch_raises_with_partial_results(harness: Harness) -> Non
     assert caught.value.error.outcome == "unknown"
 
 
+async def test_repeated_small_batches_share_one_stream(harness):
+    for payload in (b"a", b"b", bytes(MAX_STREAMED_BYTES), b"c"):
+        await harness.app.add_bulk(specs(harness, payload))
+    assert [call.name for call in harness.transport.calls] == ["AddJobBulk", "AddJobStream"] * 2
+    await harness.app.close()
+    assert [stream.closed for stream in harness.transport.streams] == [True]
+
+
 @rule("1.10")
-async def test_atomic_add_is_rejected_entirely(harness: Harness) -> None:
+@pytest.mark.parametrize("fault", [None, DROP_REQUEST, DROP_RESPONSE])
+async def test_concurrent_streamed_batches_are_added_once_and_get_their_own_results(harness, fault):
+    async def add(*payloads):
+        results = await asyncio.gather(*(harness.app.add_bulk(specs(harness, payload)) for payload in payloads))
+        return {result.ids[0]: payload for result, payload in zip(results, payloads, strict=True)}
+
+    harness.transport.inject("AddJobStream", None, fault)
+    added = await add(b"a", b"b", b"c") | await add(b"d", b"e", b"f") | await add(b"g")
+    assert added == dict(zip(await harness.ids(), await harness.payloads(), strict=True))
+    assert len(added) == 7
+    assert len(harness.transport.streams) == (2 if fault else 1)
+
+
+async def test_cancelled_batch_does_not_pass_its_response_to_the_next_one(harness):
+    await asyncio.gather(*(harness.app.add_bulk(specs(harness, b"a")) for _ in range(2)))
+    harness.transport.hold()
+    cancelled, kept = (asyncio.create_task(harness.app.add_bulk(specs(harness, data))) for data in (b"b", b"c"))
+    await run_until_idle()
+    cancelled.cancel()
+    await run_until_idle()
+    harness.transport.release()
+    assert (await kept).ids == (await harness.ids())[3:]
+
+
+async def test_unresponsive_stream_is_closed_and_its_batch_is_resent(harness):
+    await harness.app.add_bulk(specs(harness, b"a"))
+    harness.transport.hold()
+    adding = asyncio.create_task(harness.app.add_bulk(specs(harness, b"b"), timeout="1m"))
+    await harness.advance(BATCH_TIMEOUT_S + 1)
+    assert harness.transport.streams[0].closed
+    harness.transport.release()
+    assert (await adding).ids == (await harness.ids())[1:]
+
+
+@rule("1.10")
+@pytest.mark.parametrize("earlier", [[], [b"earlier"]])
+async def test_atomic_add_is_rejected_entirely(harness: Harness, earlier) -> None:
+    await harness.app.add_bulk(specs(harness, *earlier))
     invalid = harness.app.ref("images", "resize").spec("b", priority=2**22)
     with pytest.raises(errors.InvalidArgument) as caught:
         await harness.app.add_bulk([*specs(harness, b"a"), invalid], atomic=True)
     assert caught.value.index == 1
-    assert harness.batches[0].atomic == wire.ATOMICITY_ALL_OR_NOTHING
+    assert harness.batches[-1].atomic == wire.ATOMICITY_ALL_OR_NOTHING
     with pytest.raises(ValueError, match="at most 1000 jobs"):
         await harness.app.add_bulk(specs(harness, *[b"x"] * 1_001), atomic=True)
-    assert await harness.payloads() == []
+    assert await harness.payloads() == earlier
 
 
 async def test_add_bulk_sync_raises_inside_an_event_loop(harness: Harness) -> None:
