@@ -10,7 +10,7 @@ from pathlib import Path
 
 import libsql
 
-_PRAGMAS = ("journal_mode=WAL", "synchronous=FULL", "wal_autocheckpoint=0", "mmap_size=0", "cache_size=-65536")
+_PRAGMAS = ("journal_mode=WAL", "synchronous=FULL", "wal_autocheckpoint=0", "mmap_size=0", "cache_size=-8192")
 _SCHEMA = (
     (
         "CREATE TABLE jobs (id INTEGER PRIMARY KEY, queue INTEGER, state INTEGER, priority INTEGER, ready_at INTEGER,"

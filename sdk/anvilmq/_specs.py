@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, Final, Generic, TypeVar, Unpack, cast
+from typing import Any, Final, Generic, TypeVar, Unpack
 
 import msgspec
 
@@ -109,6 +110,13 @@ def _with_defaults(spec: Spec[R], defaults: bytes) -> Spec[R]:
     )
 
 
+@functools.lru_cache(maxsize=4_096)
+def _with_group(defaults: bytes, group_id: str) -> bytes:
+    spec = types_pb2.JobSpec.FromString(defaults)
+    options.apply(spec, {"group_id": group_id})
+    return spec.SerializeToString()
+
+
 class JobRef(Generic[A, R]):
     """A job type, identified by queue and name, with a typed payload and result.
 
@@ -130,9 +138,9 @@ class JobRef(Generic[A, R]):
         strict, full_name = app.strict_payloads, f"{queue}/{name}"
         self.payload_encoder = CheckedEncoder("payload", full_name, lambda: self.payload_type, strict=strict)
         self.result_encoder = CheckedEncoder("result", full_name, lambda: self.result_type, strict=strict)
-        self._defaults = types_pb2.JobSpec(queue=queue, name=name)
-        options.apply(self._defaults, self.options)
-        self._encoded_defaults = self._defaults.SerializeToString()
+        spec = types_pb2.JobSpec(queue=queue, name=name)
+        options.apply(spec, self.options)
+        self._encoded_defaults = spec.SerializeToString()
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.queue}/{self.name}>"
@@ -242,7 +250,7 @@ class JobRef(Generic[A, R]):
         """
         if children:
             require_children(children)
-        return Spec(self, *self._build(args, options), dict(children or {}), on_failure)
+        return Spec(self, *self._build(args, options), dict(children) if children else {}, on_failure)
 
     def handle(self, job_id: str) -> Handle[R]:
         """Return a handle to an existing job without contacting the broker.
@@ -257,18 +265,25 @@ class JobRef(Generic[A, R]):
         if len(data) > MAX_PAYLOAD_BYTES:
             text = f"the payload is {len(data)} bytes, which exceeds the protocol limit of {MAX_PAYLOAD_BYTES}"
             raise errors.PayloadTooLarge(text, metadata={"field": "data"})
-        encoded = self._encoded_defaults
-        if overrides or content_type != _codec.JSON:
-            spec = types_pb2.JobSpec()
-            spec.MergeFrom(self._defaults)
-            if content_type != _codec.JSON:
-                spec.content_type = content_type
-            options.apply(spec, cast("Mapping[str, Any]", overrides))
-            for name in self._handler_limits:
-                if overrides.get(name, ...) is None:
-                    spec.policy.ignore_handler_limits = True
-            encoded = spec.SerializeToString()
+        if content_type != _codec.JSON:
+            encoded = self._encode_options(overrides, content_type)
+        elif not overrides:
+            encoded = self._encoded_defaults
+        elif len(overrides) == 1 and type(group_id := overrides.get("group_id")) is str:
+            encoded = _with_group(self._encoded_defaults, group_id)
+        else:
+            encoded = self._encode_options(overrides)
         return EncodedJob(encoded, data), len(encoded) + len(data) + _FRAMING_BYTES
+
+    def _encode_options(self, overrides: Mapping[str, Any], content_type: str = "") -> bytes:
+        spec = types_pb2.JobSpec.FromString(self._encoded_defaults)
+        if content_type:
+            spec.content_type = content_type
+        options.apply(spec, overrides)
+        for name in self._handler_limits:
+            if overrides.get(name, ...) is None:
+                spec.policy.ignore_handler_limits = True
+        return spec.SerializeToString()
 
     def _handle_for(self, added: Added) -> Handle[R]:
         if isinstance(added, str):

@@ -34,8 +34,8 @@ class Queue(msgspec.Struct):
     rules: retention.QueueRules = retention.DEFAULT
 
 
-Running = tuple[int, int, Queue, str, int, str, int, int, str]
-"""An active attempt: job number, created_ms, queue, job name, attempt, worker ID, start time, flags and key."""
+Running = tuple[int, int, Queue, str, int, str, int, int, str, str]
+"""An active attempt: job number, created_ms, queue, job name, attempt, worker ID, start time, flags, key and group."""
 
 LastResponse = tuple[int, commands.AddedJobs]
 """The sequence number of a producer's latest request, and the response to it."""

@@ -58,13 +58,15 @@ def _load_cache(db: Database, engine_row: Row) -> Cache:
 def _restore_attempt(cache: Cache, row: Row) -> protocol.HeldLease:
     (
         number, created_ms, token, queue_id, worker_id, claim_id, lease_ms, timeout_at, started_at, cancel_requested,
-        name, attempt, flags, pending, key, stalled, scheduler,
+        name, attempt, flags, pending, key, stalled, scheduler, group_id,
     ) = row  # fmt: skip
     if stalled:
         cache.suspects.add(number)
     queue, worker_id, started_at = cache.queues[cache.queue_names[queue_id]], worker_id or "", started_at or 0
     if not cancel_requested and not flags & schema.NO_BULK_COMPLETION and not pending and not scheduler:
-        cache.running[token] = (number, created_ms, queue, name, attempt, worker_id, started_at, flags, key or "")
+        cache.running[token] = (
+            number, created_ms, queue, name, attempt, worker_id, started_at, flags, key or "", group_id or ""
+        )  # fmt: skip
     return protocol.HeldLease(
         number, created_ms, token, queue.name, worker_id, claim_id or "", lease_ms, timeout_at or 0, started_at,
         bool(cancel_requested),

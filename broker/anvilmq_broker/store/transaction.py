@@ -193,7 +193,7 @@ class Transaction:
         if not flags & schema.NO_BULK_COMPLETION and started.origin is None and started.token is not None:
             self.staged.started[started.token] = (
                 started.number, started.created_ms, queue, started.name, started.attempt, started.worker_id,
-                started.started_at_ms, flags, started.key,
+                started.started_at_ms, flags, started.key, started.group_id,
             )  # fmt: skip
 
     def cached_response(self, name: str) -> LastResponse | None:

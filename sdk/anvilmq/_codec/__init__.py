@@ -45,7 +45,7 @@ def decode(data: bytes, content_type: str, type_: type[T], codec: Codec | None =
 
     An empty content type means JSON, and empty data means JSON null. The type `bytes` accepts any content type.
     """
-    if not content_type and codec is None and type_ is not bytes:
+    if content_type in ("", JSON) and codec is None and type_ is not bytes:
         # Fast path for the common case.
         value: T = _decode_json(data, type_)
         return value

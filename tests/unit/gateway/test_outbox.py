@@ -74,13 +74,13 @@ def test_each_renew_response_gets_its_own_frame() -> None:
 @rule("1.4")
 def test_a_frame_has_at_most_256_deliveries() -> None:
     box = outbox()
-    box.deliveries(delivery(number) for number in range(600))
+    box.deliveries([delivery(number) for number in range(600)])
     assert [len(frame.deliveries) for frame in all_frames(box)] == [256, 256, 88]
 
 
 def test_frames_respect_size_limit() -> None:
     box = outbox(2 * MIB)
-    box.deliveries(delivery(number, data=b"x" * (MIB // 3)) for number in range(20))
+    box.deliveries([delivery(number, data=b"x" * (MIB // 3)) for number in range(20)])
     result = all_frames(box)
     assert sum(len(frame.deliveries) for frame in result) == 20
     assert all(frame.ByteSize() <= 2 * MIB for frame in result)
@@ -113,7 +113,7 @@ def test_oversized_delivery_gets_its_own_frame() -> None:
 
 def test_interrupts_and_drained_do_not_overtake_deliveries() -> None:
     box = outbox()
-    box.deliveries(delivery(number) for number in range(300))
+    box.deliveries([delivery(number) for number in range(300)])
     box.interrupts([commands.Interrupt(299, START_MS, "token-299", 1)])
     box.drained([1])
     first, second = all_frames(box)

@@ -3,35 +3,40 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from functools import lru_cache
+from operator import attrgetter
 from typing import Any, Final
 
 from anvilmq_broker.domain import commands, ids
 from anvilmq_broker.gateway import limits
 from anvilmq_broker.gateway.convert.common import JSON, format_job_id
+from anvilmq_proto.v1 import worker_service_pb2
 
 DELIVERY_OVERHEAD_BYTES: Final = 1_024
+_SHARED: Final = (
+    "queue", "name", "content_type", "attempt", "max_attempts", "lease_ms", "attempt_timeout_ms", "pool", "starts"
+)  # fmt: skip
+"""Fields that most deliveries have in common. Merging them as bytes is faster than setting each one."""
+_shared_fields: Final = attrgetter(*_SHARED)
+
+
+@lru_cache(maxsize=1_024)
+def _encode_shared(values: tuple[Any, ...]) -> bytes:
+    message = worker_service_pb2.Delivery(**dict(zip(_SHARED, values, strict=True)))
+    message.content_type = message.content_type or JSON
+    return message.SerializeToString()
 
 
 def append_deliveries(target: Any, deliveries: Sequence[commands.Delivery]) -> None:
     """Append the deliveries to a repeated Delivery field."""
     add, encode = target.add, ids.encode
     for delivery in deliveries:
-        message = add(
-            job_id=encode(delivery.created_ms, delivery.number),
-            lease_token=delivery.token,
-            queue=delivery.queue,
-            name=delivery.name,
-            data=delivery.data,
-            content_type=delivery.content_type or JSON,
-            attempt=delivery.attempt,
-            max_attempts=delivery.max_attempts,
-            lease_ms=delivery.lease_ms,
-            created_at_ms=delivery.created_ms,
-            pool=delivery.pool,
-            starts=delivery.starts,
-        )
-        if delivery.attempt_timeout_ms:
-            message.attempt_timeout_ms = delivery.attempt_timeout_ms
+        message = add()
+        message.MergeFromString(_encode_shared(_shared_fields(delivery)))
+        message.job_id = encode(delivery.created_ms, delivery.number)
+        message.lease_token = delivery.token
+        message.data = delivery.data
+        message.created_at_ms = delivery.created_ms
         if delivery.headers:
             message.headers.update(delivery.headers)
         if delivery.labels:

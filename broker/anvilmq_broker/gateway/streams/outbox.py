@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from anvilmq_broker.domain import commands
@@ -60,11 +60,10 @@ class Outbox:
         """Queue the response to a settle request."""
         self._settled.append(message)
 
-    def deliveries(self, deliveries: Iterable[commands.Delivery]) -> None:
+    def deliveries(self, deliveries: Sequence[commands.Delivery]) -> None:
         """Queue jobs for the worker."""
-        for delivery in deliveries:
-            self._deliveries.append(delivery)
-            self.backlog_bytes += _backlog_size(delivery)
+        self._deliveries += deliveries
+        self.backlog_bytes += _backlog_size(deliveries)
 
     def renewed(self, message: pb.RenewLeasesResponse) -> None:
         """Queue the response to a renew request."""
@@ -129,7 +128,7 @@ class Outbox:
             if remaining < 0 and (sent or frame.settled):
                 break
             sent.append(waiting.popleft())
-            self.backlog_bytes -= _backlog_size(sent[-1])
+        self.backlog_bytes -= _backlog_size(sent)
         append_deliveries(frame.deliveries, sent)
         return sent
 
@@ -147,5 +146,5 @@ class Outbox:
             self._pong = None
 
 
-def _backlog_size(delivery: commands.Delivery) -> int:
-    return len(delivery.data) + DELIVERY_OVERHEAD_BYTES
+def _backlog_size(deliveries: Sequence[commands.Delivery]) -> int:
+    return sum([len(delivery.data) for delivery in deliveries]) + DELIVERY_OVERHEAD_BYTES * len(deliveries)

@@ -233,7 +233,7 @@ class AddJobsWriter(JobWriter):
                 if worker_events is None:
                     worker_events = kind.started_events[worker_id] = []
                 worker_events += (number, now, 1)
-                running[token] = (number, now, kind.queue, name, 1, worker_id, now, 0, "")
+                running[token] = (number, now, kind.queue, name, 1, worker_id, now, 0, "", "")
                 delivery = commands.Delivery(
                     number, now, token, queue, name, new.data, new.content_type, 1, MAX_ATTEMPTS, LEASE_MS, 0, None, None,
                     priority,

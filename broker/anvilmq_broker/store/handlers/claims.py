@@ -173,6 +173,7 @@ def _start(tx: Transaction, queue: Queue, heads: list[DeliveryRow], slots: Seque
                 now,
                 row.flags,
                 row.key or "",
+                row.group_id or "",
             )
         started_events.setdefault((row.name, row.state, worker_id), []).extend((number, row.created_ms, row.attempt))
     for claim_id, leases in by_claim_id.items():

@@ -10,7 +10,7 @@ from anvilmq_broker.domain.state import FinishReason, SettleOutcome, State
 from anvilmq_broker.store import protocol, schema
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.db.protocol import Row
-from anvilmq_broker.store.handlers import group_gate, pins, saving
+from anvilmq_broker.store.handlers import pins, saving
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.transaction import Transaction
 
@@ -51,7 +51,7 @@ class Completions:
                 self._has_deferred_items = True
                 continue
             seen.add(number)
-            leased_number, created, queue, name, attempt, worker_id, started_at, flags, key = running
+            leased_number, created, queue, name, attempt, worker_id, started_at, flags, key, group_id = running
             if (
                 leased_number != number
                 or created != item.created_ms
@@ -74,6 +74,8 @@ class Completions:
             if done is None:
                 done = by_queue[queue.name] = []
             done.append((number, created, token, started_at))
+            if group_id:
+                self._tx.touch_group(queue.id, group_id, -1)
             if item.result:
                 self._results.append((number, item.result_content_type or None, item.result))
             if key:
@@ -93,8 +95,6 @@ class Completions:
             )  # fmt: skip
             tx.count(queue_id, State.ACTIVE, -(len(jobs) // 3))
             tx.count(queue_id, State.COMPLETED, len(jobs) // 3)
-        if any(tx.has_groups(queue_id) for queue_id, _, _ in self._event_groups):
-            group_gate.record_completions(tx, self._numbers)
         if self._results:
             db.run_rows("insert_results", self._results)
         if self._retained:

@@ -62,12 +62,6 @@ def record_starts(tx: Transaction, queue: Queue, group_ids: Sequence[str]) -> bo
     return _recompute(tx, queue, dict.fromkeys(starts, 0), starts)
 
 
-def record_completions(tx: Transaction, numbers: Sequence[int]) -> None:
-    """Mark the groups of these jobs for recomputation, after the jobs were completed in bulk."""
-    for queue_id, group_id in tx.db.run_each("groups_of_jobs", numbers):
-        tx.touch_group(queue_id, group_id, -1)
-
-
 def record_failures(tx: Transaction, failed: Sequence[Job]) -> None:
     """Halt the groups of permanently failed jobs, in the queues that are configured to do so (rule 3.2)."""
     first: dict[tuple[int, str], Job] = {}

@@ -151,7 +151,7 @@ class JobWriter:
         tx, now, token = self._tx, self._tx.now_ms, self._tx.rng.token()
         queue = tx.get_or_create_queue(new.queue)
         self._inserts.put_started_node(number, new, queue, position, token, slot.worker_id)
-        tx.staged.started[token] = (number, now, queue, new.name, 1, slot.worker_id, now, schema.NODE, "")
+        tx.staged.started[token] = (number, now, queue, new.name, 1, slot.worker_id, now, schema.NODE, "", "")
         delivery = commands.Delivery(
             number, now, token, queue.name, new.name, new.data, new.content_type, 1, MAX_ATTEMPTS, LEASE_MS, 0, None, None,
             new.priority, node=node,

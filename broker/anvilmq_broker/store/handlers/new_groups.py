@@ -51,7 +51,8 @@ class NewGroups:
         now, token, policy = self._tx.now_ms, self._tx.rng.token(), policies.DEFAULT
         self._rows[new.group_id] = (number, new.name, new.priority, token, slot.worker_id, new.group_id)
         kind.started_events.setdefault(slot.worker_id, []).extend((number, now, 1))
-        self._tx.staged.started[token] = (number, now, self._queue, new.name, 1, slot.worker_id, now, 0, "")
+        running = self._tx.staged.started
+        running[token] = (number, now, self._queue, new.name, 1, slot.worker_id, now, 0, "", new.group_id)
         delivery = commands.Delivery(
             number, now, token, new.queue, new.name, new.data, new.content_type, 1, policy.max_attempts, policy.lease_ms,
             0, None, None, new.priority, group_id=new.group_id, order_key=now,

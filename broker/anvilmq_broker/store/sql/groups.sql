@@ -64,11 +64,6 @@ LEFT JOIN jobs AS h ON h.id = (
     ORDER BY m.order_key, m.id LIMIT 1
 );
 
--- name: groups_of_jobs
--- Get the group of each job that has one.
--- each: id int
-SELECT j.queue_id, j.group_id FROM rows CROSS JOIN jobs AS j ON j.id = :id WHERE j.order_key IS NOT NULL;
-
 -- name: dequeue_heads
 -- Take jobs out of the ready queue. This must precede `enqueue_heads`, because uniqueness is checked row by row.
 -- each: id int

@@ -25,7 +25,8 @@ PRAGMAS: Final[tuple[tuple[str, str | int, str | int], ...]] = (
     ("busy_timeout", 5000, 5000),
     ("mmap_size", 0, 0),
     ("cell_size_check", "ON", 1),
-    ("cache_size", -65536, -65536),
+    # The operating system caches the file too. A larger cache is slower, because many commits scan all of it.
+    ("cache_size", -8192, -8192),
     ("journal_size_limit", 67108864, 67108864),
 )
 """Each pragma's name, the value to set, and the value that SQLite should then report."""
