@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import statistics
 import time
+from contextlib import ExitStack
 from itertools import product
 
 from anvilmq_broker.domain import commands
@@ -30,29 +31,36 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("--batch", type=int, default=50, help="jobs per transaction (default 50)")
     parser.add_argument("--rounds", type=int, default=60, help="transactions measured (default 60)")
-    parser.set_defaults(runs=1, payload=100)
+    parser.set_defaults(payload=100)
 
 
 def run(options: argparse.Namespace) -> report.Result:
-    sizes = list(product(options.backlogs, options.groups))
-    cases = [report.Case(f"{backlog:,} waiting, {groups:,} groups", []) for backlog, groups in sizes]
-    for _ in range(options.runs):
-        measured = [_run_once(options, *size) for size in sizes]
-        for index, figures in enumerate(measured):
-            cases[index].runs.append(figures | {"ratio": figures["us"] / measured[0]["us"]})
-    return report.Result(NAME, "Cost against the backlog", _COLUMNS, cases)
+    with ExitStack() as stack:
+        backlogs = [_Backlog(stack, options, *size) for size in product(options.backlogs, options.groups)]
+        for _ in range(options.runs):
+            # Alternate after every transaction, so that changes in the machine's speed affect all cases equally.
+            rounds = [[_round(one.store, options, one.groups) for one in backlogs] for _ in range(options.rounds)]
+            costs = [statistics.median(times) / options.batch for times in zip(*rounds, strict=True)]
+            for backlog, us in zip(backlogs, costs, strict=True):
+                backlog.case.runs.append(backlog.figures | {"us": us, "ratio": us / costs[0]})
+    return report.Result(NAME, "Cost against the backlog", _COLUMNS, [backlog.case for backlog in backlogs])
 
 
-def _run_once(options: argparse.Namespace, backlog: int, groups: int) -> dict[str, float]:
-    with harness.temporary_directory(options.directory) as directory:
-        with storage.fresh_store(directory) as store:
-            begun = time.perf_counter()
-            _fill(store, backlog, b"x" * options.payload, groups)
-            filled = time.perf_counter() - begun
-            us = statistics.median(_round(store, options, groups) for _ in range(options.rounds)) / options.batch
-            counted = _steps(store, options) / options.batch
-        size = sum(path.stat().st_size for path in (directory / "data").rglob("*.db")) / 2**20
-    return {"us": us, "steps": counted, "fill_s": filled, "file_mib": size}
+class _Backlog:
+    """A store that is filled with waiting jobs."""
+
+    def __init__(self, stack: ExitStack, options: argparse.Namespace, jobs: int, groups: int) -> None:
+        directory = stack.enter_context(harness.temporary_directory(options.directory))
+        self.store = stack.enter_context(storage.fresh_store(directory))
+        self.groups = groups
+        self.case = report.Case(f"{jobs:,} waiting, {groups:,} groups", [])
+        begun = time.perf_counter()
+        _fill(self.store, jobs, b"x" * options.payload, groups)
+        self.figures = {
+            "fill_s": time.perf_counter() - begun,
+            "steps": _steps(self.store, options) / options.batch,
+            "file_mib": sum(path.stat().st_size for path in (directory / "data").rglob("*.db")) / 2**20,
+        }
 
 
 def _fill(store: protocol.Store, backlog: int, payload: bytes, groups: int) -> None:

@@ -48,8 +48,13 @@ class Server(ABC):
 
 
 class Broker(BrokerProcess, Server):
-    def __init__(self, directory: Path, *, gateways: int = 1, durability: str = "full") -> None:
+    """Runs the broker and the SDK that are installed for the interpreter `python`."""
+
+    def __init__(
+        self, directory: Path, *, gateways: int = 1, durability: str = "full", python: str = sys.executable
+    ) -> None:
         super().__init__(directory, gateways=gateways, settings={"ANVILMQ_DURABILITY": durability})
+        self.python, self.client_command = python, (python, *self.client_command[1:])
 
     def completed(self, queue: str) -> int:
         wanted = ("anvilmq_jobs_finished_total{", f'queue="{queue}"', 'state="completed"')

@@ -147,6 +147,7 @@ def measure(
     load: Load,
     parent: Path | None,
     *,
+    python: str = sys.executable,
     before: Callable[[Broker], Any] | None = None,
     during: Callable[[Broker], Any] | None = None,
     after: Callable[[Broker], Any] | None = None,
@@ -157,7 +158,7 @@ def measure(
     """
     with temporary_directory(parent) as directory, ExitStack() as stack:
         flush = machine.flush_us(directory)
-        broker = stack.enter_context(Broker(directory, gateways=load.gateways))
+        broker = stack.enter_context(Broker(directory, gateways=load.gateways, python=python))
         run = _Run(load, directory, broker, flush, stack)
         if before is not None:
             before(broker)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import sys
 import time
 from collections import Counter
 
@@ -32,18 +33,25 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--definitions", type=int, default=10_000)
     parser.add_argument("--rate", type=float, default=200, help="arrivals per second in the other queue (default 200)")
     parser.add_argument("--seconds", type=float, default=4, help="length of the open loop around :00 (default 4)")
+    parser.add_argument("--baseline", metavar="PYTHON", help="an interpreter with another AnvilMQ version installed")
     parser.set_defaults(runs=3, payload=300)
 
 
 def run(options: argparse.Namespace) -> report.Result:
-    cases = [
-        report.Case(name, [_run_once(options, count) for _ in range(options.runs)])
-        for name, count in (("nothing due", 0), (f"{options.definitions} due", options.definitions))
-    ]
-    return report.Result(NAME, "Schedulers due at once", _COLUMNS, cases)
+    quiet, due, baseline = (report.Case(name, []) for name in ("nothing due", f"{options.definitions} due", "baseline"))
+    for _ in range(options.runs):
+        quiet.runs.append(_run_once(options, 0))
+        due.runs.append(_run_once(options, options.definitions))
+        if options.baseline:
+            baseline.runs.append(_run_once(options, options.definitions, options.baseline))
+    result = report.Result(NAME, "Schedulers due at once", _COLUMNS, [quiet, due])
+    if options.baseline:
+        result.cases.append(baseline)
+        result.notes.append(f"Time to fire all ÷ baseline: {report.summarize(due.ratios(baseline, 'all_ms'), 2)}")
+    return result
 
 
-def _run_once(options: argparse.Namespace, count: int) -> dict[str, float]:
+def _run_once(options: argparse.Namespace, count: int, python: str = sys.executable) -> dict[str, float]:
     load = harness.Load(
         mode="rate",
         jobs=int(options.rate * options.seconds),
@@ -53,7 +61,7 @@ def _run_once(options: argparse.Namespace, count: int) -> dict[str, float]:
         rate=options.rate,
     )
     minute = _Minute(count, options.payload)
-    outcome = harness.measure(load, options.directory, before=minute.prepare, after=minute.collect)
+    outcome = harness.measure(load, options.directory, python=python, before=minute.prepare, after=minute.collect)
     lags = sorted(minute.lags_ms)
     figures = {
         "other_p50_ms": report.percentile(outcome.wait_us, 0.5) / 1e3,
@@ -77,9 +85,10 @@ class _Minute:
 
     def prepare(self, broker: Broker) -> None:
         """Create the schedulers, and return one second before the next minute starts."""
+        if not self._count:
+            return
         began = time.monotonic()
-        if self._count:
-            asyncio.run(schedules.define(broker.url, self._count, "* * * * *", self._payload))
+        asyncio.run(schedules.define(broker.url, self._count, "* * * * *", self._payload))
         self.define_s = time.monotonic() - began
         now = time.time()
         self._at_ms = int((now + _MIN_LEAD_S) // 60 + 1) * 60_000

@@ -17,7 +17,7 @@ from anvilmq_broker.engine.pruner import FIRST_CHECK_MS
 from bench import harness, report
 from bench.broker import Broker, Server
 from bench.peers import install, workloads
-from bench.peers.systems import OURS, SYSTEMS, System, with_python_client
+from bench.peers.systems import OURS, SYSTEMS, System
 from bench.peers.workloads import WORKLOADS, Workload
 
 NAME = "peers"
@@ -34,7 +34,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> list[report.Result]:
     systems = dict(SYSTEMS)
     if options.baseline:
-        systems["baseline"] = System("Baseline", partial(with_python_client, python=options.baseline))
+        systems["baseline"] = System("Baseline", partial(Broker, python=options.baseline))
     results = []
     for name in options.workloads:
         selected = options.systems or (*OURS, *WORKLOADS[name].peers)

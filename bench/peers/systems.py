@@ -35,13 +35,6 @@ class Redis(Server):
         return {self._pid: "engine"}
 
 
-def with_python_client(directory: Path, python: str = sys.executable) -> Broker:
-    """Run the broker and the SDK that are installed for the interpreter `python`."""
-    broker = Broker(directory)
-    broker.python, broker.client_command = python, (python, *broker.client_command[1:])
-    return broker
-
-
 def _with_node_client(directory: Path) -> Broker:
     install.node_client()
     broker = Broker(directory)
@@ -78,7 +71,7 @@ def _client_command(library: str, url: str) -> tuple[str, ...]:
 
 OURS = ("python", "node")
 SYSTEMS = {
-    "python": System("AnvilMQ, Python", with_python_client),
+    "python": System("AnvilMQ, Python", Broker),
     "node": System("AnvilMQ, Node.js", _with_node_client),
     "bullmq": System("BullMQ", partial(_on_redis, "bullmq", "everysec")),
     "bullmq-always": System("BullMQ, always", partial(_on_redis, "bullmq", "always")),

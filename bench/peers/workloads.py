@@ -56,8 +56,8 @@ WORKLOADS = {
         for rate in (250, 350, 400, 2_000)
     },
     "latency": Workload(
-        "One add at a time, 2 clients",
-        replace(_ONE_PAIR, jobs=1_000, concurrency=16),
+        "One job every 10 ms, 2 clients",
+        replace(_ONE_PAIR, mode="rate", rate=100, jobs=300, concurrency=16),
         ("bullmq-always", "baseline"),
         ("p50_ms",),
     ),
