@@ -112,6 +112,8 @@ class Env:
         self._client = Client(
             Settings(address="testing:1"), InlineIo(self._clock), lambda: self._loopback, rng=lambda: 0.0
         )
+        # `lose_answer("AddJobBulk")` must apply to every bulk add.
+        self._client.lanes.may_stream = False
         self._previous_client = self.app.use_client(self._client)
         if self._work:
             await self._start_worker()

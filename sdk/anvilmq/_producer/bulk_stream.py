@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing, suppress
 
 from anvilmq import errors
@@ -13,58 +12,54 @@ from anvilmq._producer.entries import ADD_STREAM
 from anvilmq._transport import Transport
 from anvilmq_proto.v1.job_service_pb2 import AddJobStreamRequest, AddJobStreamResponse
 
-_Reply = asyncio.Future[AddJobStreamResponse | None]
-
 
 class BulkStream:
-    """One stream, on which the broker responds in request order. It never retries or reconnects."""
+    """A stream that carries one batch at a time, so that a slow batch delays no other. It never retries."""
 
-    def __init__(self, transport: Transport, clock: Clock) -> None:
+    def __init__(self, transport: Callable[[], Transport], clock: Clock) -> None:
+        self._transport = transport
         self._clock = clock
-        self._unsent: asyncio.Queue[tuple[AddJobStreamRequest, _Reply]] = asyncio.Queue()
-        self._sent: deque[_Reply] = deque()
-        self._reader = asyncio.create_task(self._read(transport))
-        self._reader.add_done_callback(self._release_callers)
-
-    @property
-    def is_open(self) -> bool:
-        return not self._reader.done()
+        self._reader: asyncio.Task[None] | None = None
+        self._requests: asyncio.Queue[AddJobStreamRequest]
+        self._responses: asyncio.Queue[AddJobStreamResponse | None]
+        self.is_busy = False
 
     async def send(self, request: AddJobStreamRequest, timeout_s: float) -> AddJobStreamResponse | None:
-        """Return the broker's response, or None if the stream ends first. A timeout ends the stream."""
-        reply: _Reply = asyncio.get_running_loop().create_future()
-        self._unsent.put_nowait((request, reply))
-        timer = self._clock.call_later(timeout_s, self._reader.cancel)
+        """Return the broker's response, or None if the stream ends first. A timeout or cancellation ends it."""
+        reader = self._reader
+        if reader is None or reader.done() or reader.cancelling():
+            reader = self._reader = self._open()
+        self._requests.put_nowait(request)
+        timer = self._clock.call_later(timeout_s, reader.cancel)
+        self.is_busy = True
         try:
-            return await reply
+            return await self._responses.get()
+        except asyncio.CancelledError:
+            reader.cancel()
+            raise
         finally:
+            self.is_busy = False
             timer.cancel()
 
     async def close(self) -> None:
-        self._reader.cancel()
-        await asyncio.wait([self._reader])
+        if self._reader is not None:
+            self._reader.cancel()
+            await asyncio.wait([self._reader])
 
-    async def _read(self, transport: Transport) -> None:
-        with suppress(errors.AnvilError):
-            async with aclosing(transport.stream(ADD_STREAM, self._write())) as responses:
-                async for response in responses:
-                    _resolve(self._sent.popleft(), response)
+    def _open(self) -> asyncio.Task[None]:
+        self._requests, self._responses = asyncio.Queue(), asyncio.Queue()
+        transport, requests, responses = self._transport(), self._requests, self._responses
 
-    async def _write(self) -> AsyncIterator[AddJobStreamRequest]:
-        while True:
-            request, reply = await self._unsent.get()
-            if not reply.cancelled():
-                self._sent.append(reply)
-                yield request
+        async def write() -> AsyncIterator[AddJobStreamRequest]:
+            while True:
+                yield await requests.get()
 
-    def _release_callers(self, _reader: object) -> None:
-        for reply in self._sent:
-            _resolve(reply, None)
-        while not self._unsent.empty():
-            _, reply = self._unsent.get_nowait()
-            _resolve(reply, None)
+        async def read() -> None:
+            with suppress(errors.AnvilError):
+                async with aclosing(transport.stream(ADD_STREAM, write())) as stream:
+                    async for response in stream:
+                        responses.put_nowait(response)
 
-
-def _resolve(reply: _Reply, response: AddJobStreamResponse | None) -> None:
-    if not reply.done():
-        reply.set_result(response)
+        reader = asyncio.create_task(read())
+        reader.add_done_callback(lambda _: responses.put_nowait(None))
+        return reader

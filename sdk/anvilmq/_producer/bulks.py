@@ -25,7 +25,7 @@ BATCH_BYTES: Final = 8 << 20
 """Half of the broker's limit, because sizes are estimates and a single job can be large."""
 BATCH_TIMEOUT_S: Final = 30.0
 MAX_STREAMED_BYTES: Final = 256 << 10
-"""A larger batch gains little from the stream, and would delay the batches behind it."""
+"""A larger batch gains little from the stream."""
 
 _Request = TypeVar("_Request", job_service_pb2.AddJobBulkRequest, job_service_pb2.AddJobStreamRequest)
 
@@ -51,7 +51,8 @@ class Lanes:
         self._transport = transport
         self._rng = rng
         self._free: list[Lane] = []
-        self._stream: BulkStream | None = None
+        self._stream = BulkStream(transport, clock)
+        self.may_stream = True
 
     def take(self) -> Lane:
         try:
@@ -67,13 +68,9 @@ class Lanes:
         """Send a batch from the I/O loop, retrying until the timeout."""
         lane.seq += 1
         deadline = self._clock.monotonic() + timeout_s
-        # Opening a stream does not pay off for a program that sends only one batch.
-        if lane.seq > 1 and sum([len(spec) + len(data) for spec, data in batch]) <= MAX_STREAMED_BYTES:
-            if self._stream is None or not self._stream.is_open:
-                self._stream = BulkStream(self._transport(), self._clock)
+        if self._should_stream(lane, batch):
             frame = _build_request(job_service_pb2.AddJobStreamRequest, lane, batch, atomic=atomic)
-            response = await self._stream.send(frame, min(timeout_s, BATCH_TIMEOUT_S))
-            if response is not None and not response.HasField("refused"):
+            if (response := await self._try_stream(frame, min(timeout_s, BATCH_TIMEOUT_S) / 2)) is not None:
                 return response
         request = _build_request(job_service_pb2.AddJobBulkRequest, lane, batch, atomic=atomic)
         try:
@@ -84,8 +81,24 @@ class Lanes:
             raise errors.Unavailable(error.message) from error
 
     async def close(self) -> None:
-        if self._stream is not None:
-            await self._stream.close()
+        await self._stream.close()
+
+    def _should_stream(self, lane: Lane, batch: Sequence[EncodedJob]) -> bool:
+        # Opening a stream does not pay off for a program that sends only one batch.
+        if lane.seq == 1 or self._stream.is_busy or not self.may_stream:
+            return False
+        return sum([len(spec) + len(data) for spec, data in batch]) <= MAX_STREAMED_BYTES
+
+    async def _try_stream(self, frame: job_service_pb2.AddJobStreamRequest, timeout_s: float) -> BatchResponse | None:
+        """Return the response, or None if the batch must be resent as a unary call."""
+        deadline = self._clock.monotonic() + timeout_s
+        response = await self._stream.send(frame, timeout_s)
+        # If the token loses its scope, an open stream rejects each job, whereas a new call fails as a whole.
+        if response is None or any(response.job_ids):
+            return response
+        if wait_ms := response.refused.retry_after_ms:
+            await self._clock.sleep(min(wait_ms / 1_000, max(0.0, deadline - self._clock.monotonic())))
+        return None
 
 
 def _build_request(message: type[_Request], lane: Lane, batch: Sequence[EncodedJob], *, atomic: bool) -> _Request:

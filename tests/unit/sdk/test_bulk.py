@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from anvilmq import Spec, errors
-from anvilmq._producer.bulks import BATCH_TIMEOUT_S, MAX_STREAMED_BYTES
+from anvilmq._producer.bulks import MAX_STREAMED_BYTES
 from anvilmq_proto.v1 import job_service_pb2 as wire
 from tests.support.faulty_transport import DROP_REQUEST, DROP_RESPONSE, run_until_idle
 from tests.support.rules import rule
@@ -114,12 +114,12 @@ async def test_repeated_small_batches_share_one_stream(harness):
 
 @rule("1.10")
 @pytest.mark.parametrize("fault", [None, DROP_REQUEST, DROP_RESPONSE])
-async def test_concurrent_streamed_batches_are_added_once_and_get_their_own_results(harness, fault):
+async def test_concurrent_batches_are_added_once_and_get_their_own_results(harness, fault):
     async def add(*payloads):
         results = await asyncio.gather(*(harness.app.add_bulk(specs(harness, payload)) for payload in payloads))
         return {result.ids[0]: payload for result, payload in zip(results, payloads, strict=True)}
 
-    harness.transport.inject("AddJobStream", None, fault)
+    harness.transport.inject("AddJobStream", fault)
     added = await add(b"a", b"b", b"c") | await add(b"d", b"e", b"f") | await add(b"g")
     assert added == dict(zip(await harness.ids(), await harness.payloads(), strict=True))
     assert len(added) == 7
@@ -129,19 +129,40 @@ async def test_concurrent_streamed_batches_are_added_once_and_get_their_own_resu
 async def test_cancelled_batch_does_not_pass_its_response_to_the_next_one(harness):
     await asyncio.gather(*(harness.app.add_bulk(specs(harness, b"a")) for _ in range(2)))
     harness.transport.hold()
-    cancelled, kept = (asyncio.create_task(harness.app.add_bulk(specs(harness, data))) for data in (b"b", b"c"))
+    cancelled = asyncio.create_task(harness.app.add_bulk(specs(harness, b"b")))
     await run_until_idle()
     cancelled.cancel()
+    await run_until_idle()
+    kept = asyncio.create_task(harness.app.add_bulk(specs(harness, b"c")))
     await run_until_idle()
     harness.transport.release()
     assert (await kept).ids == (await harness.ids())[3:]
 
 
+async def test_streamed_batch_waits_for_the_delay_that_the_broker_requests(harness):
+    await harness.app.add_bulk(specs(harness, b"a"))
+    overloaded = wire.AddJobStreamResponse(refused={"reason": "OVERLOADED", "retry_after_ms": 2_000})
+    harness.transport.inject("AddJobStream", overloaded)
+    adding = asyncio.create_task(harness.app.add_bulk(specs(harness, b"b")))
+    await harness.advance(1)
+    assert await harness.payloads() == [b"a"]
+    await harness.advance(2)
+    assert (await adding).ids == (await harness.ids())[1:]
+
+
+async def test_losing_permission_while_the_stream_is_open_raises(harness):
+    await harness.app.add_bulk(specs(harness, b"a"))
+    harness.transport.inject("AddJobStream", wire.AddJobStreamResponse(job_ids=[""], errors=[{"message": "no scope"}]))
+    harness.transport.inject("AddJobBulk", errors.PermissionDenied("no scope"))
+    with pytest.raises(errors.BulkStopped, match="no scope"):
+        await harness.app.add_bulk(specs(harness, b"b"))
+
+
 async def test_unresponsive_stream_is_closed_and_its_batch_is_resent(harness):
     await harness.app.add_bulk(specs(harness, b"a"))
     harness.transport.hold()
-    adding = asyncio.create_task(harness.app.add_bulk(specs(harness, b"b"), timeout="1m"))
-    await harness.advance(BATCH_TIMEOUT_S + 1)
+    adding = asyncio.create_task(harness.app.add_bulk(specs(harness, b"b"), timeout="10s"))
+    await harness.advance(6)
     assert harness.transport.streams[0].closed
     harness.transport.release()
     assert (await adding).ids == (await harness.ids())[1:]
