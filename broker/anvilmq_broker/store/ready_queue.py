@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from itertools import starmap
 from typing import Final, NamedTuple
 
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.db.protocol import Database
+from anvilmq_broker.store.rows.job_rows import DeliveryRow
 
 NEVER: Final = 1 << 62
 """The `next_ready_at` of an empty queue."""
@@ -52,6 +54,13 @@ def next_priority_head(db: Database, queue_id: int, priority: int) -> Head | Non
     """Return the first job at the next priority after the given one."""
     rows = db.run("next_priority_head", queue_id, priority)
     return Head(*rows[0]) if rows else None
+
+
+def load(db: Database, numbers: list[int]) -> list[DeliveryRow]:
+    """Load queued jobs in the given order, without their payloads."""
+    rows = db.run_each("get_queued_jobs", numbers) if numbers else []
+    by_number = {job.number: job for job in starmap(DeliveryRow, rows)}
+    return [by_number[number] for number in numbers]
 
 
 def waiting_since_ms(db: Database, queues: Mapping[str, Queue], now_ms: int) -> dict[str, int]:

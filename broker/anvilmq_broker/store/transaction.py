@@ -45,7 +45,7 @@ class Transaction:
         self._slots = SlotPool(protocol.no_slot)
         self.take_slot: TakeSlot = self._slots.take
         self._backlogged: set[int] = set()
-        """IDs of the queues whose next ready time is UNKNOWN, but in which this transaction has found a due job."""
+        """IDs of the queues whose next ready time is UNKNOWN, but which this transaction treats as having a due job."""
         self._deleted = False
         self._pristine = True
         # The context must not refer back to the transaction, so that reference counting alone can free it.
@@ -115,6 +115,11 @@ class Transaction:
             and self._ready_at(queue) > self.now_ms
             and not self.is_throttled(queue)
         )
+
+    def assume_backlogs(self, names: Iterable[str]) -> None:
+        """Have new jobs enter these queues, unless it is known without a read that they can start directly."""
+        queues = filter(None, map(self.find_queue, names))
+        self._backlogged.update(queue.id for queue in queues if self.ready_hint(queue) == UNKNOWN)
 
     def set_next_ready_at(self, queue: Queue, at_ms: int) -> None:
         """Stage the queue's next ready time, which may be NEVER or UNKNOWN."""

@@ -53,9 +53,11 @@ def bulk_actions(store, queue, size, kind):
 
 
 def claims(store, queue, size, kind):
-    options = {"large": lambda n: {"data": bytes(40_000)}, **JOB_OPTIONS}[kind]
+    options = {"large": lambda n: {"data": bytes(40_000)}, "prioritized": lambda n: {"priority": n}, **JOB_OPTIONS}[
+        kind
+    ]
     store.add(*(new_job(queue, **options(n)) for n in range(size)))
-    yield "claim", 6, [commands.Claim(identity(), [queue], size)]
+    yield "claim", 10 if kind == "prioritized" else 6, [commands.Claim(identity(), [queue], size)]
 
 
 def deduplication(store, queue, size, mode):
@@ -101,7 +103,7 @@ def ticks(store, queue, size, kind):
     def define(name):
         leaf = node("leaf", queue=queue, **({"key": name, "singleton": True} if target == "singleton" else {}))
         store.send(commands.UpsertTemplate(name, commands.TemplateSpec(flat(node("root", leaf)))))
-        runs = {"job": new_job(queue)} if target == "job" else {"job": None, "flow": commands.FlowTarget(name)}
+        runs = {"job": new_job(name)} if target == "job" else {"job": None, "flow": commands.FlowTarget(name)}
         return commands.UpsertScheduler(name, spec(concurrency_policy=Concurrency[concurrency.upper()], **runs))
 
     created = store.batch(*(define(f"{queue}-{n}") for n in range(size)))
@@ -117,6 +119,7 @@ def ticks(store, queue, size, kind):
     [
         *((workload, kind) for workload in (attempts, bulk_actions, claims, flows, merges) for kind in JOB_OPTIONS),
         (claims, "large"),
+        (claims, "prioritized"),
         *((deduplication, mode) for mode in (1, 2, 3, 4)),
         *(
             (ticks, f"{rule}-{target}")

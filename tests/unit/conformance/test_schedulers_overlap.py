@@ -262,3 +262,17 @@ def test_replacement_keeps_the_capacity_that_its_predecessor_frees(schedules):
     schedules.after(SECOND)
     assert schedules.runs("allows") == []
     assert [run.state for run in schedules.runs("replaces")] == [State.CANCELLED, State.WAITING]
+
+
+@rule("6.6")
+@pytest.mark.parametrize("bounds", [limits.Limits(max_queue_jobs=1)])
+def test_many_rejected_replacements_do_not_delay_other_policies(schedules, store):
+    store.add(new_job("full"))
+    for n in range(120):
+        schedules.define(f"s{n}", job=new_job(f"q{n}"))
+        schedules.trigger(f"s{n}")
+        schedules.define(f"s{n}", concurrency_policy=REPLACE, job=new_job("full"))
+    schedules.define("last")
+    store.clock.advance(SECOND)
+    schedules.fire(*schedules.due)
+    assert len(schedules.runs("last")) == 1

@@ -227,6 +227,9 @@ def admin_workload(store: StoreDriver) -> Iterator[str]:
     store.send(commands.UpdateJob(job, b"x", "text/plain", priority=3, delay_ms=HOUR))
     store.send(commands.PromoteJob(job))
     yield "update, promote"
+    store.add(*(new_job("priorities", priority=n) for n in range(6)))
+    store.settle(*map(complete, store.claim(5, "priorities")))
+    yield "claim across priorities"
     assert store.send(commands.BulkBatch(commands.BulkAction.CANCEL, commands.JobFilter("mail", [1]), 5)).changed == 5
     yield "cancel part of a large backlog"
     flow = add_flow(store, node("root", node("child", queue="other"), queue="admin"))

@@ -60,6 +60,9 @@ def _claim_ready(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[p
             above, is_full = heads[0].priority - 1, len(heads) == len(free)
             if may_have_followers and not is_full:
                 heads += group_followers.find(tx, queue, heads, len(free) - len(heads))
+            elif started and not (is_full or skip_suspects or tx.staged.steps.by_id):
+                # The jobs are spread over several priorities, so read the remaining ones together.
+                heads += ready_queue.load(tx.db, _independent_jobs(tx, queue, above, len(free))[len(heads) :])
             sizes = list(accumulate([head.size for head in heads], initial=size))
             heads = heads[: bisect_left(sizes, MAX_CLAIMED_BYTES)]
             if any(head.stalled for head in heads):
@@ -101,6 +104,17 @@ def _claim_ready(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[p
 
 def _heads(tx: Transaction, queue: Queue, above: int, limit: int) -> list[DeliveryRow]:
     return [DeliveryRow(*row) for row in tx.db.run("claim_heads", queue.id, above, tx.now_ms, limit)]
+
+
+def _independent_jobs(tx: Transaction, queue: Queue, above: int, limit: int) -> list[int]:
+    """List the next due jobs in claim order, up to the first one that can affect which jobs start after it."""
+    numbers = []
+    for number, ready_at, is_independent in tx.db.run("first_queued_jobs", queue.id, above, limit):
+        if ready_at <= tx.now_ms:
+            if not is_independent:
+                break
+            numbers.append(number)
+    return numbers
 
 
 def _fetch_large_payloads(db: Database, rows: list[DeliveryRow]) -> None:

@@ -63,25 +63,26 @@ class RunStarter:
             return protocol.BLOCKED
         return nodes
 
-    def start(self, runs: Sequence[Run]) -> list[Outcome]:
-        """Start runs in order. If no passes are left, the last runs are not started and have no outcome.
+    def start(self, runs: Sequence[Run]) -> dict[int, Outcome]:
+        """Start runs in order, and return the outcomes by number. Replacements are omitted once no passes are left.
 
         Replaced runs are cancelled first, because the new runs may need their keys or capacity. If a replacement is
         rejected anyway, its predecessor must keep running, so the pass is undone and repeated with fewer runs.
         """
-        outcomes: list[Outcome] = []
+        outcomes: dict[int, Outcome] = {}
         size = len(runs)
         while self.passes_left and (part := runs[len(outcomes) : len(outcomes) + size]):
             self.passes_left -= 1
-            run_pass = partial(self._run_pass, part)
-            result = self._tx.undo_if_rejected(run_pass) if any(run.replaces for run in part) else run_pass()
-            if not isinstance(result, Rejection):
-                outcomes += result
+            run_pass = partial(self._run_pass, part, outcomes)
+            rejection = self._tx.undo_if_rejected(run_pass) if any(run.replaces for run in part) else run_pass()
+            if rejection is None:
                 size *= 2
             elif len(part) == 1:
-                outcomes.append(result)
+                outcomes[part[0].number] = rejection
             else:
                 size = len(part) // 2
+        if others := [run for run in runs[len(outcomes) :] if not run.replaces]:
+            self._run_pass(others, outcomes)
         return outcomes
 
     def _render_flow(
@@ -96,19 +97,22 @@ class RunStarter:
                 return rejections.author_not_authorized(scheduler, queue)
         return rendering.render(self._tx, stored, target, run)
 
-    def _run_pass(self, runs: Sequence[Run]) -> list[Outcome] | Rejection:
+    def _run_pass(self, runs: Sequence[Run], outcomes: dict[int, Outcome]) -> Rejection | None:
+        """Start the runs and record their outcomes, or return the rejection of the first replacement that fails."""
         effects = self._cancel_replaced([run for run in runs if run.replaces])
+        self._tx.assume_backlogs({node.job.queue for run in runs for node in run.nodes})
         writer = JobWriter(self._tx)
         writer.prefetch_receipts([node.job for run in runs for node in run.nodes])
-        outcomes: list[Outcome] = []
+        results: dict[int, Outcome] = {}
         for run in runs:
             rejection = flows.Validator(self._tx, writer).check(run.nodes, "root")
             if rejection is not None and run.replaces:
                 return rejection
-            outcomes.append(rejection or self._create(writer, run, effects))
+            results[run.number] = rejection or self._create(writer, run, effects)
         writer.flush()
         self.effects += effects
-        return outcomes
+        outcomes |= results
+        return None
 
     def _create(self, writer: JobWriter, run: Run, effects: list[Effect]) -> commands.JobRef:
         tx, definition = self._tx, run.scheduler.definition

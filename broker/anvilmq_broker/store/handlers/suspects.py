@@ -56,6 +56,4 @@ def heads_without_suspects(tx: Transaction, queue: Queue, above: int, limit: int
     if not rows:
         staged.suspects_from = {**staged.suspects_from, key: staged.next_front + 1}
     rows += tx.db.run("unsuspected_due_jobs", *key, tx.now_ms, limit - len(rows))
-    order = {number: index for index, (number,) in enumerate(rows)}
-    heads = [DeliveryRow(*row) for row in tx.db.run_each("get_queued_jobs", list(order))] if order else []
-    return sorted(heads, key=lambda head: order[head.number])
+    return ready_queue.load(tx.db, [number for (number,) in rows])

@@ -137,16 +137,14 @@ class _Firing:
 
     def fire(self) -> list[Effect]:
         """Fire as many ticks as the limits allow, and return the effects."""
-        while self._starter.passes_left and (decisions := list(self._decide())):
-            outcomes = iter(self._starter.start([run for _, run in decisions if isinstance(run, Run)]))
+        while decisions := list(self._decide()):
+            outcomes = self._starter.start([run for _, run in decisions if isinstance(run, Run)])
             for progress, decision in decisions:
                 if not isinstance(decision, Run):
                     self._record_skip(progress, decision)
-                elif (outcome := next(outcomes, None)) is None:
-                    break
-                elif isinstance(outcome, Rejection):
+                elif isinstance(outcome := outcomes.get(decision.number), Rejection):
                     self._record_skip(progress, outcome)
-                else:
+                elif outcome is not None:
                     self._record_run(progress, decision.nodes, outcome)
         return self._save()
 
@@ -159,7 +157,8 @@ class _Firing:
                 if progress.is_forbidden:
                     yield progress, None
                     continue
-                if progress.waits_for or (self._work >= MAX_WORK and not progress.is_cheap):
+                is_over_budget = self._work >= MAX_WORK and not progress.is_cheap
+                if progress.waits_for or is_over_budget or not self._starter.passes_left:
                     break
                 nodes = self._rejection or self._starter.render(definition, tick, number)
                 if nodes is protocol.NOT_RENDERED or nodes is protocol.BLOCKED:
@@ -235,7 +234,7 @@ def trigger(tx: Transaction, command: commands.TriggerScheduler) -> Applied:
     nodes = starter.render(stored.definition, tx.now_ms, tx.staged.next_number)
     if isinstance(nodes, Rejection):
         return rendering.to_applied(nodes)
-    (run,) = starter.start([Run(stored, tx.now_ms, tx.staged.next_number, nodes)])
+    (run,) = starter.start([Run(stored, tx.now_ms, tx.staged.next_number, nodes)]).values()
     if isinstance(run, Rejection):
         return Applied(run, [])
     if command.run_key:

@@ -10,6 +10,14 @@ WHERE j.queue_id = :queue_id AND j.priority = (
 ) AND j.ready_at IS NOT NULL AND j.ready_at <= :now_ms
 ORDER BY j.ready_at, j.ready_seq LIMIT :jobs;
 
+-- name: first_queued_jobs
+-- List the first queued jobs across priorities, due or not. The last column is 1 if starting the job cannot make
+-- another one ready, and any worker may run it.
+-- params: queue_id small, above small, jobs small
+SELECT id, ready_at, CASE WHEN stalled = 0 AND (order_key IS NULL OR solo = 1) THEN 1 ELSE 0 END FROM jobs
+WHERE queue_id = :queue_id AND ready_at IS NOT NULL AND priority > :above
+ORDER BY priority, ready_at, ready_seq LIMIT :jobs;
+
 -- name: unsuspected_front_jobs
 -- List the jobs that were moved to the front, ahead of a position, and are not suspected of crashing workers.
 -- params: queue_id small, priority small, before_seq int, jobs small
