@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain import commands, ids, ownership, rejections
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.flows import flow, template
+from anvilmq_broker.domain.flows import template
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers import flows, rendering
@@ -92,7 +92,8 @@ def run(tx: Transaction, command: commands.RunTemplate) -> Applied:
     if key:
         nodes[0] = replace(nodes[0], job=replace(nodes[0].job, key=key, singleton=False, digest=request_digest))
     writer = JobWriter(tx)
-    if (rejection := _check_nodes(tx, writer, nodes)) is not None:
+    writer.prefetch_receipts([node.job for node in nodes])
+    if (rejection := flows.Validator(tx, writer).check(nodes, "root")) is not None:
         return Applied(rejection, [])
     if command.dry_run:
         return Applied(commands.RanTemplate(None, stored.content_hash, nodes=nodes), [])
@@ -122,11 +123,6 @@ def _find_run(
                 return commands.RanTemplate(ref, content_hash, existing=True)
             return template.reused(command, commands.NewJob(tx.queue_name(queue_id), name), ref)
     return None
-
-
-def _check_nodes(tx: Transaction, writer: JobWriter, nodes: list[commands.NewNode]) -> Rejection | None:
-    writer.prefetch_receipts([node.job for node in nodes])
-    return flow.check_size(nodes, tx.limits) or flows.Validator(tx, writer).check(nodes, "root")
 
 
 def check_target(tx: Transaction, target: commands.FlowTarget | None, allowed: list[str] | None) -> Rejection | None:
