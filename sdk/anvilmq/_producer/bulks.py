@@ -96,8 +96,9 @@ class Lanes:
         # If the token loses its scope, an open stream rejects each job, whereas a new call fails as a whole.
         if response is None or any(response.job_ids):
             return response
-        if wait_ms := response.refused.retry_after_ms:
-            await self._clock.sleep(min(wait_ms / 1_000, max(0.0, deadline - self._clock.monotonic())))
+        if response.HasField("refused") and retry.is_transient(error := errors.from_item_error(response.refused)):
+            remaining_s = max(0.0, deadline - self._clock.monotonic())
+            await self._clock.sleep(min(retry.delay_s(0.0, self._rng(), error), remaining_s))
         return None
 
 

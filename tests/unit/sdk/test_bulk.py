@@ -141,7 +141,7 @@ async def test_cancelled_batch_does_not_pass_its_response_to_the_next_one(harnes
 
 async def test_streamed_batch_waits_for_the_delay_that_the_broker_requests(harness):
     await harness.app.add_bulk(specs(harness, b"a"))
-    overloaded = wire.AddJobStreamResponse(refused={"reason": "OVERLOADED", "retry_after_ms": 2_000})
+    overloaded = wire.AddJobStreamResponse(refused={"code": 8, "reason": "OVERLOADED", "retry_after_ms": 2_000})
     harness.transport.inject("AddJobStream", overloaded)
     adding = asyncio.create_task(harness.app.add_bulk(specs(harness, b"b")))
     await harness.advance(1)
@@ -185,3 +185,11 @@ async def test_atomic_add_is_rejected_entirely(harness: Harness, earlier) -> Non
 async def test_add_bulk_sync_raises_inside_an_event_loop(harness: Harness) -> None:
     with pytest.raises(RuntimeError, match=r"await add_bulk\(\)"):
         harness.app.add_bulk_sync([])
+
+
+async def test_full_queue_rejects_a_streamed_batch_without_waiting(harness):
+    await harness.app.queue("images").update(max_jobs=1)
+    await harness.app.add_bulk(specs(harness, b"a"))
+    adding = asyncio.create_task(harness.app.add_bulk(specs(harness, b"b"), atomic=True))
+    await harness.advance(0.1)
+    assert isinstance(adding.exception(), errors.QueueFull)
