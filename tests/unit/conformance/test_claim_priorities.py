@@ -31,3 +31,11 @@ def test_large_claims_match_single_claims(store, seed):
     expected = claim_order("single", 1)
     assert len(expected) > 30
     assert claim_order("partial", 13) == claim_order("whole", 100) == expected
+
+
+@rule("1.3")
+def test_group_whose_concurrency_was_raised_is_not_overtaken(store):
+    groups = [(0, ""), (1, ""), (2, "g"), (2, "g"), (3, "")]
+    store.add(*(new_job("mail", priority=priority, group_id=group) for priority, group in groups))
+    store.send(commands.UpdateQueue("mail", commands.QueueSettings(group_concurrency=2), ["group_concurrency"]))
+    assert [job.priority for job in store.claim(4, "mail")] == [0, 1, 2, 2]

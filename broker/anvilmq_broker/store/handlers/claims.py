@@ -63,6 +63,7 @@ def _claim_ready(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[p
             elif started and not (is_full or skip_suspects or tx.staged.steps.by_id):
                 # The jobs are spread over several priorities, so read the remaining ones together.
                 heads += ready_queue.load(tx.db, _independent_jobs(tx, queue, above, len(free))[len(heads) :])
+                is_full = len(heads) == len(free)
             sizes = list(accumulate([head.size for head in heads], initial=size))
             heads = heads[: bisect_left(sizes, MAX_CLAIMED_BYTES)]
             if any(head.stalled for head in heads):
@@ -108,8 +109,8 @@ def _heads(tx: Transaction, queue: Queue, above: int, limit: int) -> list[Delive
 
 def _independent_jobs(tx: Transaction, queue: Queue, above: int, limit: int) -> list[int]:
     """List the next due jobs in claim order, up to the first one that can affect which jobs start after it."""
-    numbers = []
-    for number, ready_at, is_independent in tx.db.run("first_queued_jobs", queue.id, above, limit):
+    numbers, concurrency = [], tx.controls(queue).settings.group_concurrency
+    for number, ready_at, is_independent in tx.db.run("first_queued_jobs", queue.id, above, concurrency, limit):
         if ready_at <= tx.now_ms:
             if not is_independent:
                 break

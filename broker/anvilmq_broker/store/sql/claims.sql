@@ -13,10 +13,12 @@ ORDER BY j.ready_at, j.ready_seq LIMIT :jobs;
 -- name: first_queued_jobs
 -- List the first queued jobs across priorities, due or not. The last column is 1 if starting the job cannot make
 -- another one ready, and any worker may run it.
--- params: queue_id small, above small, jobs small
-SELECT id, ready_at, CASE WHEN stalled = 0 AND (order_key IS NULL OR solo = 1) THEN 1 ELSE 0 END FROM jobs
-WHERE queue_id = :queue_id AND ready_at IS NOT NULL AND priority > :above
-ORDER BY priority, ready_at, ready_seq LIMIT :jobs;
+-- params: queue_id small, above small, group_concurrency small, jobs small
+SELECT j.id, j.ready_at, CASE WHEN j.stalled = 0 AND (j.order_key IS NULL OR coalesce(
+    (SELECT g.concurrency FROM groups AS g WHERE g.queue_id = j.queue_id AND g.group_id = j.group_id), :group_concurrency
+) = 1) THEN 1 ELSE 0 END
+FROM jobs AS j WHERE j.queue_id = :queue_id AND j.ready_at IS NOT NULL AND j.priority > :above
+ORDER BY j.priority, j.ready_at, j.ready_seq LIMIT :jobs;
 
 -- name: unsuspected_front_jobs
 -- List the jobs that were moved to the front, ahead of a position, and are not suspected of crashing workers.
