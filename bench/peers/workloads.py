@@ -59,7 +59,7 @@ WORKLOADS = {
         "One job every 10 ms, 2 clients",
         replace(_ONE_PAIR, mode="rate", rate=100, jobs=300, concurrency=16),
         ("bullmq-always", "baseline"),
-        ("p50_ms",),
+        ("p50_ms", "cpu_us"),
     ),
     "memory": Workload(
         "1,000,000 waiting jobs",
