@@ -14,7 +14,7 @@ from anvilmq_broker.store.schema import slot_of
 
 def recover(db: Database, *, check: bool = True) -> tuple[Cache, protocol.Opening]:
     """Stop any previous broker from writing, and return the store's cache and the engine's initial state."""
-    transfer_marker.load(db).require_active()
+    transfer_marker.require_active(db)
     db.begin()
     (engine_row,) = db.run("take_epoch")
     db.commit()

@@ -51,13 +51,19 @@ class Result(msgspec.Struct, frozen=True, rename="camel"):
         return f"{verb} to {self.store} (jobs: {self.job_count}); start the broker with ANVILMQ_STORE={self.store}"
 
 
-class TargetReady(msgspec.Struct, frozen=True):
+class TargetReady(msgspec.Struct, frozen=True, rename="camel"):
     """The outcome of a successful check."""
 
     store: str = "postgres"
     ready: bool = True
+    holds_old_copy: bool = False
 
     def __str__(self) -> str:
+        if self.holds_old_copy:
+            return (
+                "PostgreSQL holds a copy from an earlier migration, so it can receive data only from the same broker; "
+                "for any other broker, choose an empty schema"
+            )
         return "PostgreSQL is ready to receive the data"
 
 
@@ -85,8 +91,9 @@ def check_target(options: Options) -> TargetReady:
         postgres, empty = _create_postgres(options), SqliteDatabase(StdlibConnection(":memory:"))
         _open(postgres, stack)
         _open(empty, stack)
-        if transfer_marker.load(postgres).state == "active":
-            require_empty(postgres, SqliteTables(empty).discover())
+        if transfer_marker.load(postgres).state != "active":
+            return TargetReady(holds_old_copy=True)
+        require_empty(postgres, SqliteTables(empty).discover())
     return TargetReady()
 
 
@@ -122,7 +129,7 @@ def _open_stores(options: Options, stack: ExitStack) -> tuple[SqliteTables, Post
             )
         if _is_missing(data_dir / volume.DATABASE):
             # Opening the target creates it, so reject the migration first. A new target has no migration to resume.
-            transfer_marker.load(postgres).require_active()
+            transfer_marker.require_active(postgres)
             volume.check_mount(data_dir, options.allow_filesystem)
         _open(file, stack)
     if options.durability == "relaxed":

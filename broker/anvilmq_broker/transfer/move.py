@@ -40,7 +40,7 @@ def move(source: TableAccess, target: TableAccess, tables: Sequence[Table], on_p
         if destination.state == "active":
             return False
     else:
-        origin.require_active()
+        transfer_marker.require_active(source.db)
         if destination.state == "active" or destination.dataset != origin.dataset:
             require_empty(target.db, tables)
         if not origin.dataset:

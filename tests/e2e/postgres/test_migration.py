@@ -240,6 +240,22 @@ def test_rejected_source_creates_no_data_directory(stores, state, reason):
     assert not stores.data_dir.exists()
 
 
+@pytest.mark.parametrize(("source", "target"), OTHER.items())
+def test_retired_store_names_its_successor_and_the_command_that_moves_the_data_back(stores, source, target):
+    stores.fill(source)
+    stores.migrate(target)
+    with pytest.raises(StartupError, match=f"ANVILMQ_STORE={target}.*migrate --to {source}"), stores.open(source):
+        pass
+
+
+def test_check_warns_that_only_the_same_broker_can_replace_an_old_copy(stores):
+    stores.fill("postgres")
+    stores.migrate("libsql")
+    result = stores.run("anvilmq", "admin", "migrate", "--to", "postgres", "--check")
+    assert result.returncode == 0
+    assert "only from the same broker" in result.stdout
+
+
 def test_broker_command_reports_progress_and_its_outcome(stores):
     def run(*args):
         result = stores.run("anvilmq-broker", "migrate", "--to", "postgres", *args)
@@ -272,7 +288,7 @@ def test_admin_command_checks_the_target_while_the_source_is_in_use(stores):
 
     assert check("libsql").returncode == 2
     with stores.open("libsql"):
-        assert json.loads(check("postgres").stdout) == {"store": "postgres", "ready": True}
+        assert json.loads(check("postgres").stdout) == {"store": "postgres", "ready": True, "holdsOldCopy": False}
     with stores.open("postgres") as driver:
         driver.add_one()
     result = check("postgres")

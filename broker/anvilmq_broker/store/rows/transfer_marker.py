@@ -23,20 +23,6 @@ class Marker(msgspec.Struct, frozen=True):
     dataset: str = ""
     copy: str = ""
 
-    def require_active(self) -> None:
-        """Raise StartupError unless the database may serve."""
-        if self.state == "retired":
-            raise StartupError(
-                "store_migrated",
-                "this store's data was migrated to another store: use that store, or move the data back with "
-                "`anvilmq-broker migrate`",
-            )
-        if self.state == "incomplete":
-            raise StartupError(
-                "migration_incomplete",
-                "a migration into this store has not finished: run that `anvilmq-broker migrate` command again",
-            )
-
 
 def load(db: Database) -> Marker:
     return msgspec.json.decode(db.scalar("get_transfer_marker") or "{}", type=Marker)
@@ -44,3 +30,20 @@ def load(db: Database) -> Marker:
 
 def save(db: Database, marker: Marker) -> None:
     db.run("set_transfer_marker", msgspec.json.encode(marker).decode())
+
+
+def require_active(db: Database) -> None:
+    """Raise StartupError unless the database may serve."""
+    state = load(db).state
+    store, other = ("postgres", "libsql") if db.driver == "psycopg" else ("libsql", "postgres")
+    command = f"`anvilmq-broker migrate --to {store}`"
+    if state == "retired":
+        raise StartupError(
+            "store_migrated",
+            f"the data in this {store} store was migrated to {other}: start the broker with ANVILMQ_STORE={other}, "
+            f"or move the data back with {command}",
+        )
+    if state == "incomplete":
+        raise StartupError(
+            "migration_incomplete", f"a migration into this {store} store has not finished: run {command} again"
+        )
