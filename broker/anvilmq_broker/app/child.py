@@ -29,6 +29,7 @@ class Child:
         serving: Whether it last reported that it can serve requests.
         fatal: The error that it reported before exiting, if any.
         election: The last report of a running engine on PostgreSQL.
+        link_error: Why a gateway cannot connect to the leader, or an empty string.
         restart_requested: Whether it was killed by `restart`.
     """
 
@@ -45,6 +46,7 @@ class Child:
         self.serving = False
         self.fatal: control.Fatal | None = None
         self.election: ElectionStatus | None = None
+        self.link_error = ""
         self.restart_requested = False
         self._election_at = 0.0
         self._route: ElectionStatus | None = None
@@ -167,6 +169,7 @@ class Child:
         match message:
             case control.Ready():
                 self.ready, self.serving = True, message.serving
+                self.link_error = ""
                 self._changed()
             case control.Pong():
                 if self._heartbeat is not None and self._heartbeat[0] == message.number:
@@ -177,6 +180,8 @@ class Child:
             case ElectionStatus():
                 self.election, self._election_at = message, time.monotonic()
                 self._changed()
+            case control.LinkFailed():
+                self.link_error = message.message
             case control.Stopping():
                 self.serving = False
             case control.Fatal():

@@ -77,6 +77,12 @@ class Pong(msgspec.Struct, frozen=True, tag="pong"):
     demand: Demand | None = None
 
 
+class LinkFailed(msgspec.Struct, frozen=True, tag="link_failed"):
+    """Reports why a gateway cannot connect to the leader on another replica."""
+
+    message: str
+
+
 class Stopping(msgspec.Struct, frozen=True, tag="stopping"):
     """Reports that the child is shutting down cleanly."""
 
@@ -89,7 +95,7 @@ class Fatal(msgspec.Struct, frozen=True, tag="fatal"):
 
 
 ToChild = Start | Ping | Stop | ElectionStatus
-FromChild = Ready | Pong | Stopping | Fatal | ElectionStatus
+FromChild = Ready | Pong | LinkFailed | Stopping | Fatal | ElectionStatus
 
 
 def camel_case(reason: str) -> str:
@@ -179,6 +185,9 @@ class ControlChannel:
 
     def election(self, status: ElectionStatus) -> None:
         self._send(status)
+
+    def link_failed(self, message: str) -> None:
+        self._send(LinkFailed(message))
 
     def stopping(self) -> None:
         self._send(Stopping())

@@ -76,12 +76,14 @@ class Replica:
     def describe(self, *, ready: bool) -> dict[str, object]:
         """Return the body of /statusz."""
         status = self.status
+        link_errors = (child.link_error for child in self._children.values() if child.link_error)
         return {
             "replica": self._name,
             "role": status.role,
             "ready": ready,
             "leader": status.leader.candidate.name if status.leader else "",
             "epoch": status.leader.epoch if status.leader else 0,
+            "linkError": next(link_errors, "") if status.leader else "",
             "database": {
                 "available": status.database_available,
                 "reason": camel_case(status.reason),

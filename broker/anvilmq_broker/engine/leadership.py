@@ -32,6 +32,16 @@ _LEADERLESS_POLL_S: Final = 0.05
 _RECONNECT_S: Final = 1.0
 _MIN_LOCK_WAIT_MS: Final = 1_000
 _TRANSIENT_REASONS: Final = frozenset({"database_unreachable", "database_read_only"})
+_STARTING: Final = ElectionStatus(
+    "starting",
+    message="the engine is opening the database; if this does not finish, check whether PostgreSQL is waiting for a "
+    "lock or a synchronous standby",
+)
+_REPLICATION_STALLED: Final = ElectionStatus(
+    reason="database_replication_stalled",
+    message="PostgreSQL cannot commit because no synchronous standby is responding: restore a standby, or correct "
+    "synchronous_standby_names",
+)
 
 
 class Leadership:
@@ -66,7 +76,7 @@ class Leadership:
         while True:
             try:
                 self._stand_by(max(lock_wait_ms, _MIN_LOCK_WAIT_MS))
-                self._report(ElectionStatus("starting"))
+                self._report(_STARTING)
                 opening = self._store.start(check=always_check or self._election.last_leader is None)
                 self._page_token_key = self._election.page_token_key()
             except StoreError as error:
@@ -105,9 +115,13 @@ class Leadership:
         election.join()
         deadline_ms = self._clock.monotonic_ms() + lock_wait_ms
         while not election.poll():
+            status = ElectionStatus("standby", election.leader)
+            if election.replication_stalled:
+                # The blocked session may belong to this broker's previous engine. It ends when its commit returns.
+                status, deadline_ms = _REPLICATION_STALLED, self._clock.monotonic_ms() + lock_wait_ms
             if not (self._candidate.host or election.awaits_handover) and self._clock.monotonic_ms() > deadline_ms:
                 raise Busy("the schema is locked")
-            self._report(ElectionStatus("standby", election.leader))
+            self._report(status)
             time.sleep(_POLL_S if election.leader else _LEADERLESS_POLL_S)
             self._reporter.readable()
 

@@ -98,7 +98,7 @@ class Process:
         self._server = Server(self._gateway, config.binding)
         self._stop_ms: asyncio.Future[int] | None = None
         self._writing = False
-        self._connector = Connector(config.engine_socket, config.link_credentials)
+        self._connector = Connector(config.engine_socket, config.link_credentials, self._report_link_error)
         self._exit_code = 0
 
     def snapshot(self) -> Snapshot:
@@ -166,6 +166,7 @@ class Process:
 
     def _release_clients(self) -> None:
         if self._config.link_credentials is not None:
+            log.warning("clients_disconnected", text="the leader is unavailable, so this gateway is restarting")
             self._exit_code = EXIT_RESTART
             self.stop(1_000)
 
@@ -191,6 +192,10 @@ class Process:
 
     def _report_readiness(self, *, serving: bool) -> None:
         self._reporter.ready(serving=serving)
+        self._watch_unsent()
+
+    def _report_link_error(self, message: str) -> None:
+        self._reporter.link_failed(message)
         self._watch_unsent()
 
     def _from_supervisor(self) -> None:

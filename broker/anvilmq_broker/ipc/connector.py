@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import socket
+import ssl
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -22,9 +25,10 @@ _REMOTE_RETRY_S: Final = 0.5
 class Connector:
     """Connects to the local engine's socket until `follow` names a leader on another replica."""
 
-    def __init__(self, engine_socket: Path, credentials: Credentials | None) -> None:
+    def __init__(self, engine_socket: Path, credentials: Credentials | None, on_error: Callable[[str], None]) -> None:
         self._engine_socket = engine_socket
         self._credentials = credentials
+        self._on_error = on_error
         self._remote: Candidate | None = None
         self._attempt: asyncio.Timeout | None = None
         self._broker: SocketBroker | None = None
@@ -72,7 +76,17 @@ class Connector:
             try:
                 return await SocketBroker.connect_remote(leader, self._credentials)
             except (OSError, EngineLost) as error:
-                if (message := str(error) or type(error).__name__) != logged:
+                if (message := _explain(error)) != logged:
                     log.warning("leader_unreachable", leader=leader.name, host=leader.host, error=message)
+                    self._on_error(message)
                     logged = message
             await asyncio.sleep(_REMOTE_RETRY_S)
+
+
+def _explain(error: OSError | EngineLost) -> str:
+    cause = str(error) or type(error).__name__
+    if isinstance(error, ssl.SSLError):
+        return f"{cause}: give every replica the same ANVILMQ_LINK_CA_FILE and a valid certificate from that CA"
+    if isinstance(error, ConnectionError | TimeoutError | socket.gaierror):
+        return f"{cause}: check that this replica can reach the leader's ANVILMQ_ADVERTISE_HOST and link port"
+    return cause

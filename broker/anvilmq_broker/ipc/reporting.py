@@ -70,5 +70,8 @@ class Reporter(Protocol):
     def election(self, status: ElectionStatus) -> None:
         """Report the engine's role and the current leader."""
 
+    def link_failed(self, message: str) -> None:
+        """Report why a gateway cannot connect to the leader. The next call to `ready` clears the error."""
+
     def stopping(self) -> None:
         """Report that the process is shutting down cleanly."""

@@ -44,9 +44,11 @@ def leadership(reports: Sequence[ReplicaReport]) -> dict[str, Any]:
 
 
 def condition(observed: Observed, reports: Sequence[ReplicaReport]) -> DesiredCondition:
-    """Build the DatabaseAvailable condition, which is True if any replica is connected."""
+    """Build the DatabaseAvailable condition, which is True if any replica is connected and commits can finish."""
     # If the operator cannot reach the pods directly, a ready replica still shows that the database works.
-    if any(report.database.available for report in reports) or (not reports and observed.serves):
+    is_connected = any(report.database.available for report in reports) if reports else observed.serves
+    # An engine that is blocked in its first commit still reports a connection. Only the other replicas see the cause.
+    if is_connected and not any(report.database.reason == "DatabaseReplicationStalled" for report in reports):
         return DesiredCondition(Condition.DATABASE_AVAILABLE, Status.TRUE, Reason.CONNECTED)
     if failure := problem(observed, reports):
         return DesiredCondition(Condition.DATABASE_AVAILABLE, Status.FALSE, failure.reason, failure.message)

@@ -56,6 +56,43 @@ async def test_promoting_a_synchronous_standby_breaks_no_guarantee(tmp_path):
             await workload.progress(replicas)
 
 
+@pytest.mark.parametrize("count", [1, 2])
+async def test_missing_synchronous_standby_is_reported_until_it_returns(tmp_path, count):
+    def reasons():
+        return {replica.status()["database"]["reason"] for replica in replicas}
+
+    primary = postgres.Server()
+    standby = postgres.Server(primary=primary)
+    with primary.schema() as url, replica_set(tmp_path, url, TWO_HOSTS[:count]) as replicas:
+        if count == 1:
+            replicas[0].settings = {key: value for key, value in replicas[0].settings.items() if "_LINK_" not in key}
+        await start_all(replicas)
+        standby.crash()
+        try:
+            await eventually(lambda: reasons() == {"DatabaseReplicationStalled"})
+            for replica in replicas:
+                assert replica.status()["leader"] == ""
+                assert "anvilmq_database_available 0.0" in replica.get("/metrics")
+        finally:
+            standby.start()
+        await wait_for_leader(replicas)
+        assert reasons() == {"Connected"}
+
+
+async def test_engine_that_starts_without_a_synchronous_standby_suggests_the_cause(tmp_path):
+    primary = postgres.Server()
+    standby = postgres.Server(primary=primary)
+    with primary.schema() as url, replica_set(tmp_path, url, TWO_HOSTS) as replicas:
+        standby.crash()
+        try:
+            for replica in replicas:
+                replica.start(wait=False)
+            await eventually(lambda: all("synchronous standby" in str(replica.status()) for replica in replicas))
+        finally:
+            standby.start()
+        await wait_for_leader(replicas)
+
+
 async def test_add_and_completion_are_applied_once_when_the_commit_response_is_lost(url, tmp_path):
     async with database_proxy(url) as proxy:
         with replica_set(tmp_path, proxy.url, TWO_HOSTS) as replicas:

@@ -10,12 +10,14 @@ from pathlib import Path
 import pytest
 
 import anvilmq_broker
+from anvilmq_broker.ipc.remote import REPLICA_DNS_NAME
 from anvilmq_broker.store.db import migrations
 from anvilmq_proto.v1.job_service_pb2 import ListJobsRequest
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest
 from tests.e2e.cli.commands import Commands
 from tests.e2e.failover.workload import checked_workload
 from tests.e2e.processes.load import Load, admin
+from tests.support.certificates import self_signed
 from tests.support.replicas import eventually, replica_set, start_all, wait_for_leader
 
 pytestmark = pytest.mark.timeout(300)
@@ -60,6 +62,21 @@ async def test_replica_restarts_its_stuck_engine_and_stays_alive(url, tmp_path):
         assert await wait_for_leader(replicas) is not stuck
 
 
+async def test_replica_with_another_ca_explains_why_it_is_unready(url, tmp_path):
+    pem = tmp_path / "other.pem"
+    pem.write_bytes(b"".join(self_signed("other", REPLICA_DNS_NAME)))
+    with replica_set(tmp_path, url, ["127.0.0.1"] * 2) as (leader, standby):
+        await start_all([leader])
+        standby.settings |= {f"ANVILMQ_LINK_{part}_FILE": str(pem) for part in ("CERT", "KEY", "CA")}
+        standby.start(wait=False)
+        error = await eventually(lambda: standby.status().get("linkError"))
+        assert "CERTIFICATE_VERIFY_FAILED" in error
+        assert "ANVILMQ_LINK_CA_FILE" in error
+        shutil.copy(leader.settings["ANVILMQ_LINK_CA_FILE"], pem)
+        await wait_for_leader([leader, standby])
+        assert standby.status()["linkError"] == ""
+
+
 @pytest.fixture
 def next_release(tmp_path):
     """Settings that run a copy of the broker with a different message format and one more migration."""
@@ -89,6 +106,7 @@ async def test_incompatible_rolling_update_completes_under_load(url, tmp_path, n
             assert not old_leader.ready()
             # A gateway that cannot reach the leader restarts, which disconnects its clients.
             await eventually(lambda: 'anvilmq_restarts_total{process="gateway-0"} 1' in old_leader.get("/metrics"))
+            assert "clients_disconnected" in old_leader.log.read_text()
             await upgrade(old_leader)
         async with admin(old_leader.url) as api:
             assert (await api.get_server_info(GetServerInfoRequest())).schema_version == NEXT_SCHEMA_VERSION

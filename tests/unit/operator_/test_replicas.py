@@ -1,5 +1,6 @@
 """A Broker on PostgreSQL: its objects, rolling updates and status."""
 
+import itertools
 import json
 
 import pytest
@@ -49,11 +50,11 @@ def environment(harness, name="anvilmq"):
 
 @pytest.fixture
 async def report(monkeypatch):
-    """Serve /statusz for the pods whose address is the loopback interface."""
+    """Serve /statusz for the pods whose address is the loopback interface. An iterator gives each pod a value."""
     body = {"leader": "a", "epoch": 1, "database": {"available": True, "reason": "Connected"}}
 
     async def respond(_):
-        return web.json_response(body)
+        return web.json_response(text=json.dumps(body, default=next))
 
     async with RawTestServer(respond) as server:
         monkeypatch.setattr(n, "HTTP_PORT", server.port)
@@ -118,6 +119,16 @@ async def test_status_and_events_follow_the_leader_and_a_database_outage(harness
     assert (await harness.broker_status())["leader"] == "b"
     recovery = ["LeaderElected", "DatabaseAvailable"]
     assert harness.api.events() == [*recovery, "BrokerUnavailable", "DatabaseUnavailable", *recovery]
+
+
+async def test_stalled_replication_is_reported_although_the_blocked_engine_is_connected(harness, report):
+    await harness.set_broker(storage=STORAGE, replicas=2)
+    add_pod(harness, "a", RUNNING)
+    add_pod(harness, "b", RUNNING)
+    roll_out(harness, readyReplicas=0)
+    stalled = {"available": False, "reason": "DatabaseReplicationStalled", "message": "no standby"}
+    report["database"] = itertools.cycle([report["database"], stalled])
+    assert (await harness.broker_status())["DatabaseAvailable"] == "False/DatabaseUnreachable: no standby"
 
 
 @pytest.mark.parametrize(

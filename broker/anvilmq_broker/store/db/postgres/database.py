@@ -99,7 +99,8 @@ class PostgresDatabase(Database):
             return StartupError(
                 "database_in_use",
                 "another broker is using this PostgreSQL schema: stop that broker, or wait for it to exit by setting "
-                "ANVILMQ_LOCK_WAIT=60s",
+                "ANVILMQ_LOCK_WAIT=60s. To run several replicas, give each one a link certificate "
+                "(ANVILMQ_LINK_CERT_FILE)",
             )
         if isinstance(error, StorageIO):
             return StartupError("database_unreachable", f"{error}: check that the PostgreSQL server is running")

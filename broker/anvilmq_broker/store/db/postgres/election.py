@@ -37,6 +37,7 @@ _SCHEMA: Final = "quote_ident(current_schema())::regnamespace::oid"
 _NOW_MS: Final = "ceil(extract(epoch FROM clock_timestamp()) * 1000)::bigint"
 _LAST_ACTIVE_MS: Final = "(extract(epoch FROM state_change) * 1000)::bigint"
 _WAITING_FOR_CLIENT: Final = "(wait_event_type = 'Client' AND state_change IS NOT NULL)"
+_REPLICATION_STALLED: Final = "(wait_event = 'SyncRep' AND state_change < clock_timestamp() - interval '3 seconds')"
 _ENGINE_HOLDING_LOCK: Final = f"""
     SELECT pid FROM pg_locks
     WHERE locktype = 'advisory' AND granted AND classid IN ({LOCK_CLASS}, {_CANDIDATE_LOCK_CLASS}) AND objid = {_SCHEMA}
@@ -57,6 +58,7 @@ class _Session(NamedTuple):
     pid: int
     last_active_ms: int | None
     waiting_for_client: bool | None
+    replication_stalled: bool | None
 
 
 class Election:
@@ -81,6 +83,8 @@ class Election:
         """The most recently announced leader, which may have stopped since."""
         self.leader: Leader | None = None
         """The current leader, if there is one."""
+        self.replication_stalled = False
+        """Whether the lock holder's commit is stuck waiting for a synchronous standby of the database."""
 
     def join(self) -> None:
         """Connect as a standby. Raises StartupError if the server is unreachable or unsuitable."""
@@ -108,6 +112,7 @@ class Election:
             self._db.execute("RESET lock_timeout")
             return True
         holder = self._find_holder()
+        self.replication_stalled = bool(holder and holder.replication_stalled)
         if self.leader is None or not self._candidate.is_compatible(self.leader.candidate):
             migrations.check_version(self._version, self._supported_version)
         if eligible and self.awaits_handover:
@@ -176,7 +181,8 @@ class Election:
 
     def _find_session(self, pid: int, condition: str = "true") -> _Session | None:
         rows = self._db.execute(
-            f"SELECT pid, {_LAST_ACTIVE_MS}, {_WAITING_FOR_CLIENT} FROM pg_stat_get_activity({pid}) WHERE {condition}"
+            f"SELECT pid, {_LAST_ACTIVE_MS}, {_WAITING_FOR_CLIENT}, {_REPLICATION_STALLED} "
+            f"FROM pg_stat_get_activity({pid}) WHERE {condition}"
         )
         return _Session(*rows[0]) if rows else None
 
