@@ -36,8 +36,9 @@ SETTINGS_FOOT: Final = f"""
 
 The broker counts the CPUs it may run on, or uses its cgroup CPU limit, rounded up, if that is lower. One CPU is left
 for the engine. Under a memory limit, it reserves {resources.RESERVED_BYTES >> 20} MiB for the engine and the supervisor
-and allows one gateway per {resources.GATEWAY_BYTES >> 20} MiB of the remainder. Kubernetes resource requests have no
-effect on the default. The gateways share the remainder equally, up to three quarters of the limit.
+and allows one gateway per {resources.GATEWAY_BYTES >> 20} MiB of the remainder. By default, the remainder is divided
+equally between the gateways, which together get at most three quarters of the limit. Kubernetes resource requests
+affect neither default.
 """
 METRICS_HEAD: Final = """\
 # Metrics

@@ -210,8 +210,8 @@ async def remove(
     This also deletes their payloads, results and logs. Filters must include --state, and the command asks for
     confirmation. Active jobs are skipped unless you set --force. The exit code is 4 if any job is skipped.
 
-    Deleting a job in a flow also deletes its descendants, which are included in the count. Its parent stops waiting
-    for it.
+    Deleting a job in a flow also deletes its descendants, which are included in the final count. Its parent stops
+    waiting for it.
 
     \b
     anvilmq job rm --queue mail --state failed --before 7d
