@@ -16,6 +16,7 @@ _BENCHMARKS = [
     "single_adds",
     "bulk_adds",
     "open_loop",
+    "commit_interval",
     "latency",
     "postgres",
     "backlog",

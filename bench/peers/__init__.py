@@ -52,14 +52,15 @@ def _compare(name: str, systems: dict[str, System], options: argparse.Namespace)
     for number in range(1, runs + 1):
         print(f"{workload.title}: run {number} of {runs}", file=sys.stderr)
         for key, system in systems.items():
-            figures = _measure(system, load, options.directory)
+            figures = measure(system, load, options.directory)
             assert key not in OURS or not figures.get("reordered"), "jobs started out of order"
             cases[key].runs.append(figures)
     columns = [column for column in workloads.COLUMNS if any(case.values(column.key) for case in cases.values())]
     return report.Result(name, workload.title, columns, list(cases.values()), _describe_ratios(workload, cases))
 
 
-def _measure(system: System, load: harness.Load, parent: Path | None) -> dict[str, float]:
+def measure(system: System, load: harness.Load, parent: Path | None) -> dict[str, float]:
+    """Run a load on a new server and return its figures."""
     load = replace(load, jobs=min(load.jobs, system.max_jobs))
     with harness.temporary_directory(parent) as directory, system.start(directory) as server:
         if not load.workers:

@@ -29,6 +29,7 @@ def _run(start: Start, channel: ControlChannel) -> int:
         durability=settings.durability,
         socket=Path(start.engine_socket),
         lock_wait_ms=settings.lock_wait,
+        commit_interval_ms=settings.commit_interval,
         limits=Limits(
             max_queue_jobs=settings.max_queue_jobs,
             max_events=settings.max_events,

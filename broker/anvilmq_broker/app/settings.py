@@ -13,6 +13,7 @@ import re
 import socket
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -93,6 +94,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     gateway_memory: int
     lock_wait: int
     durability: str
+    commit_interval: int
     namespace: str
     grace: int
     max_flow_depth: int
@@ -147,6 +149,22 @@ def _parse_schema(text: str) -> str:
     if text and not re.fullmatch(r"(?!pg_)[a-z_][a-z0-9_]{0,62}", text):
         raise ValueError("up to 63 lowercase letters, digits and underscores, not starting with a digit or pg_")
     return text
+
+
+def _parse_failover_timeout(text: str) -> int:
+    timeout_ms: int = DURATION_MS.parse(text)
+    if timeout_ms < 1_000:
+        raise ValueError("at least 1s")
+    return timeout_ms
+
+
+def _parse_commit_interval(text: str) -> int:
+    # Lease renewals also wait for the interval, so it must stay well below the shortest lease.
+    with suppress(ValueError):
+        interval_ms: int = DURATION_MS.parse(text)
+        if interval_ms <= 100:
+            return interval_ms
+    raise ValueError("a duration from 0 to 100ms, such as 20ms")
 
 
 def _parse_backup_schedule(text: str) -> str:
@@ -209,7 +227,10 @@ TABLE: Final = (
         "Rollout number. Increase it with each upgrade, so that new replicas take over from an incompatible leader.",
     ),
     _setting(
-        "failover_timeout", DURATION_MS, "3s", "How long the leader can be unresponsive before a standby replaces it."
+        "failover_timeout",
+        ValueType("DURATION", _parse_failover_timeout),
+        "3s",
+        "How long the leader can be unresponsive before a standby replaces it.",
     ),
     _setting(
         "postgres_schema",
@@ -267,6 +288,13 @@ TABLE: Final = (
         one_of("full", "relaxed"),
         "full",
         "'full' flushes writes to disk before acknowledging them. 'relaxed' can lose recent writes on power loss.",
+    ),
+    _setting(
+        "commit_interval",
+        ValueType("DURATION", _parse_commit_interval),
+        "0",
+        "Time to collect requests between commits, up to 100ms. A value such as 20ms reduces "
+        "CPU use but delays requests. It does not affect durability. Use 0 to commit immediately.",
     ),
     _setting("namespace", TEXT, "", "Kubernetes namespace that the broker reports to clients."),
     _setting("grace", DURATION_MS, "25s", "Maximum time for a graceful shutdown after SIGTERM."),
@@ -453,12 +481,10 @@ def _check_files(settings: Settings) -> list[str]:
 
 
 def _check_replication(settings: Settings) -> list[str]:
-    problems = []
-    if settings.failover_timeout < 1_000:
-        problems.append("ANVILMQ_FAILOVER_TIMEOUT must be at least 1s")
     files = [getattr(settings, name) for name in _LINK_FILES]
     if not any(files) and not settings.advertise_host:
-        return problems
+        return []
+    problems = []
     if not all(files):
         problems.append("a replica needs all of ANVILMQ_LINK_CERT_FILE, ANVILMQ_LINK_KEY_FILE and ANVILMQ_LINK_CA_FILE")
     if settings.store != "postgres":

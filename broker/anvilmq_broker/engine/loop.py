@@ -50,7 +50,8 @@ class Engine:
     """Executes the gateways' commands against a store.
 
     The caller starts the store. `durability` is the level reported to clients (1 for full, 2 for relaxed). See `Inbox`
-    for `linger_ms`. Without a `renderer`, templates are rendered in the loop.
+    for `linger_ms`. Without a `renderer`, templates are rendered in the loop. After a batch that leaves no work pending,
+    the next one starts no sooner than `commit_interval_ms` after it began.
     """
 
     def __init__(
@@ -63,6 +64,7 @@ class Engine:
         linger_ms: int = 0,
         file_tasks: FileTasks | None = None,
         renderer: Renderer | None = None,
+        commit_interval_ms: int = 0,
     ) -> None:
         self._store = store
         self._hub = hub
@@ -78,6 +80,8 @@ class Engine:
         self._storage = StorageService(store, self._file_tasks, hub, self.memory.dispatcher, telemetry)
         self._postponed: admission.Postponed | None = None
         self._maintenance_ms: float | None = None
+        self._commit_interval_ms = commit_interval_ms
+        self._next_batch_ms: float | None = None
         self._iteration_ms = 0.0
         self._taken = 0
         self.confirm_leadership: Callable[[], None] | None = None
@@ -93,6 +97,8 @@ class Engine:
 
     def wait_ms(self, longest_ms: float = MAX_WAIT_MS) -> float:
         """Return how long the loop can sleep, up to `longest_ms`. A result of 0 means that work is pending."""
+        if self._next_batch_ms is not None:
+            return min(longest_ms, max(0.0, self._next_batch_ms - self._clock.monotonic_ms()))
         memory = self.memory
         longest_ms = self._file_tasks.wait_ms(longest_ms)
         if (postponed := self._postponed) is not None:
@@ -136,6 +142,10 @@ class Engine:
         iteration = Iteration(self._clock.monotonic_ms())
         if self.confirm_leadership is not None:
             self.confirm_leadership()
+        if self._next_batch_ms is not None and iteration.started_ms < self._next_batch_ms:
+            # The hub keeps transferring frames in the meantime, so that socket buffers do not limit large messages.
+            return
+        self._next_batch_ms = None
         if self._file_tasks.blocks_writes or (self._postponed and iteration.started_ms < self._postponed.until_ms):
             self._postpone_commands(iteration)
         else:
@@ -145,6 +155,8 @@ class Engine:
         self._run_queries()
         self._run_maintenance(iteration.wrote)
         self._iteration_ms = self._clock.monotonic_ms() - iteration.started_ms
+        if iteration.wrote and self._iteration_ms < self._commit_interval_ms and self.wait_ms() > 0:
+            self._next_batch_ms = iteration.started_ms + self._commit_interval_ms
 
     def demand(self, queue: str) -> Demand:
         """Count the jobs in a queue that need a worker."""

@@ -54,6 +54,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     postgres_schema: str = ""
     postgres_ca_file: str = ""
     lock_wait_ms: int = 0
+    commit_interval_ms: int = 0
     limits: Limits = Limits()
     allow_filesystem: str = ""
     startup_check: str = "auto"
@@ -99,7 +100,15 @@ def run_engine(config: Config, reporter: Reporter, warn: Callable[[str], None], 
     file_tasks = _create_file_tasks(config, store, clock)
     render_thread = ThreadPoolExecutor(1, "renderer")
     engine = Engine(
-        store, hub, clock, telemetry, DURABILITIES[config.durability], LINGER_MS, file_tasks, Renderer(render_thread)
+        store,
+        hub,
+        clock,
+        telemetry,
+        durability=DURABILITIES[config.durability],
+        linger_ms=LINGER_MS,
+        file_tasks=file_tasks,
+        renderer=Renderer(render_thread),
+        commit_interval_ms=config.commit_interval_ms,
     )
     control = _Control(engine)
     reporter.serve(control)

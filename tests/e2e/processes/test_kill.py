@@ -61,7 +61,9 @@ async def _kill(broker: BrokerProcess, load: Load, rng: random.Random, parts: tu
 
 
 @rule("8")
-async def test_acknowledged_jobs_survive_killing_all_processes(broker: BrokerProcess) -> None:
+@pytest.mark.parametrize("commit_interval", ["0", "20ms"])
+async def test_acknowledged_jobs_survive_killing_all_processes(broker: BrokerProcess, commit_interval: str) -> None:
+    broker.settings["ANVILMQ_COMMIT_INTERVAL"] = commit_interval
     broker.start()
     load = Load(broker.url)
     flows = FlowLoad(load, random.Random(SEED))

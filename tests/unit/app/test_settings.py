@@ -32,6 +32,7 @@ def test_default_values() -> None:
     assert settings.http_address == Address("127.0.0.1", 9090)
     assert settings.lock_wait == 0
     assert settings.durability == "full"
+    assert settings.commit_interval == 0
     assert settings.grace == 25_000
     assert (settings.max_flow_depth, settings.max_flow_nodes, settings.max_flow_bulk) == (10, 1000, 100)
     assert settings.max_payload_bytes == 1 << 20
@@ -52,6 +53,7 @@ def test_flag_overrides_variable_and_empty_variable_is_unset() -> None:
         ("LOCK_WAIT", "1h30m", 5_400_000),
         ("LOCK_WAIT", "250ms", 250),
         ("LOCK_WAIT", "0", 0),
+        ("COMMIT_INTERVAL", "100ms", 100),
         ("MAX_PAYLOAD_BYTES", "2048", 2048),
         ("MAX_PAYLOAD_BYTES", "15MiB", 15 << 20),
         ("GRPC_ADDRESS", "127.0.0.1:0", Address("127.0.0.1", 0)),
@@ -71,6 +73,8 @@ def test_valid_value_is_parsed(name: str, text: str, value: Any) -> None:
         ("GRACE", "25", "a duration with a unit"),
         ("GRACE", "soon", "a duration with a unit"),
         ("GRACE", "1s1m", "a duration with a unit"),
+        ("COMMIT_INTERVAL", "101ms", "from 0 to 100ms"),
+        ("COMMIT_INTERVAL", "20", "such as 20ms"),
         ("STORE", "redis", "one of libsql, memory"),
         ("GRPC_ADDRESS", "50051", "host:port"),
         ("GRPC_ADDRESS", "::1:50051", "host:port"),
@@ -91,6 +95,7 @@ def test_invalid_value_error_names_the_variable_and_the_expected_format(name: st
 
 def test_invalid_flag_error_names_the_flag() -> None:
     assert "--grace is '25'" in problems("--grace", "25")
+    assert "--failover-timeout is '500ms'" in problems("--failover-timeout", "500ms")
 
 
 def test_all_problems_are_reported_together() -> None:

@@ -50,12 +50,20 @@ class Harness:
     """An engine with one peer, which the test runs one iteration at a time."""
 
     linger_ms = 0
+    commit_interval_ms = 0
 
     def __init__(self, clock: FakeClock | None = None) -> None:
         self.clock = clock or FakeClock()
         self.hub = LateHub(self.clock)
         self.store = MemoryStore(rng=SeededRandom())
-        self.engine = Engine(self.store, self.hub, self.clock, Telemetry(), linger_ms=self.linger_ms)
+        self.engine = Engine(
+            self.store,
+            self.hub,
+            self.clock,
+            Telemetry(),
+            linger_ms=self.linger_ms,
+            commit_interval_ms=self.commit_interval_ms,
+        )
         self.engine.start(self.store.start())
         self._splitter = link.Splitter()
         self.resume: list[tuple[int, link.Reply]] = []
