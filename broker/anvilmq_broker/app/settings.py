@@ -164,7 +164,7 @@ def _parse_commit_interval(text: str) -> int:
         interval_ms: int = DURATION_MS.parse(text)
         if interval_ms <= 100:
             return interval_ms
-    raise ValueError("a duration from 0 to 100ms, such as 20ms")
+    raise ValueError("whole milliseconds from 0 to 100ms, such as 20ms")
 
 
 def _parse_backup_schedule(text: str) -> str:

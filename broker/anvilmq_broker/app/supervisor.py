@@ -82,7 +82,13 @@ class Supervisor:
             except OSError as error:
                 raise AddressTaken(f"ANVILMQ_HTTP_ADDRESS {self._settings.http_address}: {error.strerror}") from error
             self._watch_signals()
-            self._log.info("broker_starting", grpc=str(grpc), http=str(http), store=self._settings.store)
+            self._log.info(
+                "broker_starting",
+                grpc=str(grpc),
+                http=str(http),
+                store=self._settings.store,
+                commit_interval_ms=self._settings.commit_interval,
+            )
             try:
                 self._start_children(grpc, engine_socket, link_port)
                 heartbeats = asyncio.create_task(self._send_heartbeats())

@@ -120,7 +120,9 @@ class Leadership:
                 # The blocked session may belong to this broker's previous engine. It ends when its commit returns.
                 status, deadline_ms = _REPLICATION_STALLED, self._clock.monotonic_ms() + lock_wait_ms
             if not (self._candidate.host or election.awaits_handover) and self._clock.monotonic_ms() > deadline_ms:
-                raise Busy("the schema is locked")
+                in_use = self._store.database.startup_error(Busy("the schema is locked"))
+                remedy = "To run several replicas, give each one a link certificate (ANVILMQ_LINK_CERT_FILE)"
+                raise StartupError(in_use.reason, f"{in_use.message}. {remedy}")
             self._report(status)
             time.sleep(_POLL_S if election.leader else _LEADERLESS_POLL_S)
             self._reporter.readable()

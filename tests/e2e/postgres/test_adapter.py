@@ -27,7 +27,9 @@ def startup_error(url):
 
 
 def test_second_broker_is_rejected_and_the_first_keeps_working(store, url):
-    assert startup_error(url).reason == "database_in_use"
+    error = startup_error(url)
+    assert error.reason == "database_in_use"
+    assert "replicas" not in str(error), "a migration also reports this error"
     assert store.exists(store.add_one())
 
 

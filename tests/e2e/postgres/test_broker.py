@@ -76,4 +76,5 @@ def test_second_broker_exits_with_an_explanation(store, url, tmp_path):
     finally:
         broker.stop()
     assert "another broker is using this PostgreSQL schema" in broker.log.read_text()
+    assert "ANVILMQ_LOCK_WAIT=60s. To run several replicas" in broker.log.read_text()
     assert postgres.PASSWORD not in broker.log.read_text()

@@ -24,7 +24,9 @@ from anvilmq_proto.v1.scheduler_service_pb2 import ListSchedulersRequest
 _MAX_CLOCK_SKEW_MS: Final = 2_000
 _MIN_FREE_BYTES: Final = 256 << 20
 _MAX_NAMES: Final = 5
-_NOT_READY_REMEDY: Final = "The broker has no active engine. Fetch /statusz from its HTTP port (9090) to see the cause."
+_NOT_READY_REMEDY: Final = (
+    "The broker has no active engine. Fetch /statusz from its HTTP port (9090 by default) to see the cause."
+)
 
 
 class Finding(msgspec.Struct, frozen=True):

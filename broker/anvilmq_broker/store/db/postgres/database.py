@@ -99,8 +99,7 @@ class PostgresDatabase(Database):
             return StartupError(
                 "database_in_use",
                 "another broker is using this PostgreSQL schema: stop that broker, or wait for it to exit by setting "
-                "ANVILMQ_LOCK_WAIT=60s. To run several replicas, give each one a link certificate "
-                "(ANVILMQ_LINK_CERT_FILE)",
+                "ANVILMQ_LOCK_WAIT=60s",
             )
         if isinstance(error, StorageIO):
             return StartupError("database_unreachable", f"{error}: check that the PostgreSQL server is running")
