@@ -9,6 +9,7 @@ import sys
 
 from pytest import ExitCode  # noqa: PT013
 
+from tests.e2e.kubernetes import release
 from tools.cluster import chart, lifecycle
 from tools.cluster.commands import CommandError, progress
 
@@ -26,6 +27,8 @@ PYTEST = [sys.executable, "-m", "pytest", "--override-ini=testpaths=tests/e2e/ku
 def main(args):
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # Clean up as for Ctrl-C.
     codes = {}
+    with lifecycle.locked() as engine:
+        release.build_images(engine)
     with lifecycle.running():
         for markers, flags in STAGES.items():
             progress(f"Running the tests that are {markers}")

@@ -1,9 +1,11 @@
 """Extract the last release from the Git history and build its images with its own Dockerfiles."""
 
 import sys
+import tempfile
+from pathlib import Path
 
 from tools.cluster import images
-from tools.cluster.commands import run
+from tools.cluster.commands import progress, run
 
 COMMIT = "0c682d2"
 TAG = "0.1.0"
@@ -21,12 +23,16 @@ def extract(directory):
     run("tar", "-xf", archive, "-C", directory)
 
 
-def build_images(engine, checkout):
-    """Build the images unless the engine still has them, and give them their default names."""
-    if missing := [name for name in images.NAMES if not engine("images", "--quiet", images.reference(name, COMMIT))]:
+def build_images(engine):
+    """Build the images unless the engine still has them. This downloads packages, so it fails in an offline cluster."""
+    missing = [name for name in images.NAMES if not engine("images", "--quiet", images.reference(name, COMMIT))]
+    if not missing:
+        return
+    progress("Building the images of the last release")
+    with tempfile.TemporaryDirectory() as directory:
+        checkout = Path(directory)
+        extract(checkout)
         run(sys.executable, checkout / "scripts" / "images.py", "--context-only")
-    for name in missing:
-        dockerfile, context = checkout / "images" / name / "Dockerfile", checkout / "build" / "images" / name
-        engine.build("--tag", images.reference(name, COMMIT), "--file", dockerfile, context)
-    for name in images.NAMES:
-        engine("tag", images.reference(name, COMMIT), default_name(name))
+        for name in missing:
+            dockerfile, context = checkout / "images" / name / "Dockerfile", checkout / "build" / "images" / name
+            engine.build("--tag", images.reference(name, COMMIT), "--file", dockerfile, context)

@@ -31,10 +31,13 @@ async def step(job: Job, args: None) -> None:
 
 @pytest.fixture(scope="session")
 def checkout(tmp_path_factory):
-    """Build the release. This is a session fixture, so it runs before the test enters the cluster's network."""
+    """Extract the release, and build its images in case this module is run without `make e2e-cluster`.
+
+    If no other module runs first, a session fixture is set up before pytest enters the cluster's network.
+    """
     directory = tmp_path_factory.mktemp("release")
     release.extract(directory)
-    release.build_images(lifecycle.select_engine(), directory)
+    release.build_images(lifecycle.select_engine())
     return directory
 
 
@@ -42,6 +45,7 @@ def checkout(tmp_path_factory):
 def released_chart(cluster, checkout):
     engine = lifecycle.select_engine()
     for name in images.NAMES:
+        engine("tag", images.reference(name, release.COMMIT), release.default_name(name))
         engine("tag", images.reference(name), release.default_name(name, images.UPGRADE_TAG))
     tags = (release.TAG, images.UPGRADE_TAG)
     engine.load_into_node(*(release.default_name(name, tag) for name in images.NAMES for tag in tags))
