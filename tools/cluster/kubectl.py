@@ -101,3 +101,8 @@ class Kubectl:
 
     def _command(self, args: Sequence[str]) -> Sequence[str]:
         return ["kubectl", f"--context=kind-{settings.CLUSTER_NAME}", f"--namespace={self.namespace}", *args]
+
+
+def complete_lines(process: subprocess.Popen[str]) -> Iterator[str]:
+    """Yield the lines of a process's output, omitting a last line that was cut short when the process was killed."""
+    return (line for line in process.stdout or () if line.endswith("\n"))

@@ -12,7 +12,7 @@ from typing import Final
 from tests.support.history import Add, AddOutcome, End, History, Start
 from tests.support.history import Final as FinalState
 from tools.cluster import examples
-from tools.cluster.kubectl import Kubectl
+from tools.cluster.kubectl import Kubectl, complete_lines
 
 CODE: Final = Path(__file__).with_name("pods") / "load.py"
 ADDS: Final = 60
@@ -65,18 +65,19 @@ class Load:
         self._reader.join()
 
     def _read(self) -> None:
-        assert self._producers.stdout is not None
-        for line in self._producers.stdout:
-            event, payload, seconds, *job = line.split()
+        try:
+            for line in complete_lines(self._producers):
+                self._record_add(*line.split())
+        finally:
             with self._changed:
-                self._adds.append(
-                    Add(payload, AddOutcome.ACKNOWLEDGED if event == "added" else AddOutcome.UNKNOWN, *job)
-                )
-                self._acknowledged += event == "added"
-                self.longest_s = max(self.longest_s, float(seconds))
+                self._exited = True
                 self._changed.notify_all()
+
+    def _record_add(self, event: str, payload: str, seconds: str, *job: str) -> None:
         with self._changed:
-            self._exited = True
+            self._adds.append(Add(payload, AddOutcome.ACKNOWLEDGED if event == "added" else AddOutcome.UNKNOWN, *job))
+            self._acknowledged += event == "added"
+            self.longest_s = max(self.longest_s, float(seconds))
             self._changed.notify_all()
 
 

@@ -11,7 +11,7 @@ from tests.e2e.kubernetes import load, signals
 from tests.e2e.kubernetes.load import under_load
 from tests.e2e.kubernetes.resources import BROKER, POD, STATEFULSET, broker
 from tools.cluster import chart, examples, images
-from tools.cluster.kubectl import Kubectl, Object
+from tools.cluster.kubectl import Kubectl, Object, complete_lines
 
 pytestmark = [pytest.mark.deployed, pytest.mark.exclusive]
 
@@ -34,7 +34,7 @@ def watched(kubectl: Kubectl, field: str) -> Iterator[set[tuple[str, ...]]]:
         seen.add(tuple(watch.stdout.readline().split()))
         yield seen
         watch.kill()
-        seen.update(tuple(line.split()) for line in watch.stdout)
+        seen.update(tuple(line.split()) for line in complete_lines(watch))
 
 
 def container_status(pod: Object) -> Object:
