@@ -182,7 +182,7 @@ async def test_unreachable_error_has_address_and_cause() -> None:
             await get(channel)
     assert (caught.value.address, caught.value.cause) == (url, "Connection refused")
     assert str(caught.value).startswith(f"cannot connect to a broker at {url} (Connection refused). Check")
-    assert f"cannot reach a broker at {url} (Connection refused); start one" in describe_error(caught.value)
+    assert f"cannot reach a broker at {url} (Connection refused); check that" in describe_error(caught.value)
 
 
 def test_grpc_error_chain_is_reduced_to_its_root_cause() -> None:

@@ -20,6 +20,7 @@ _FLAGS: Final = {
 
 def describe_error(error: AnvilError) -> str:
     """Format an error on one line, including its field paths and reason code."""
+    from anvilmq._settings import DEFAULT_URL
     from anvilmq.errors import CallError, SettingInvalid, Unreachable
 
     text = " ".join(error.message.split())
@@ -28,7 +29,9 @@ def describe_error(error: AnvilError) -> str:
     if not isinstance(error, CallError):
         return text
     if isinstance(error, Unreachable):
-        remedy = "start one with `anvilmq dev` or set --url"
+        remedy = "check that it is running and that --url is correct"
+        if error.address == DEFAULT_URL:
+            remedy = "start one with `anvilmq dev` or set --url"
         return f"cannot reach a broker at {error.address} ({error.cause}); {remedy}"
     for setting in ("ANVILMQ_TOKEN_FILE", "ANVILMQ_CA_FILE"):
         text = _with_flag(setting, text)

@@ -79,11 +79,16 @@ def test_version_prints_the_client_version_without_a_broker(shell, broker):
     assert (alone.code, alone.out, alone.err) == (0, result.out, "")
 
 
-def test_unreachable_broker_error_suggests_a_remedy():
-    result = describe_error(errors.Unreachable("b:1", "Connection refused: by a proxy"))
-    assert result.startswith(
-        "cannot reach a broker at b:1 (Connection refused: by a proxy); start one with `anvilmq dev`"
-    )
+@pytest.mark.parametrize(
+    ("address", "remedy"),
+    [
+        ("localhost:50051", "start one with `anvilmq dev` or set --url"),
+        ("anvilmq.shop:50051", "check that it is running and that --url is correct"),
+    ],
+)
+def test_development_broker_is_suggested_only_for_the_default_address(address, remedy):
+    result = describe_error(errors.Unreachable(address, "Connection refused: by a proxy"))
+    assert result == f"cannot reach a broker at {address} (Connection refused: by a proxy); {remedy}"
 
 
 def test_tls_error_names_the_option():
