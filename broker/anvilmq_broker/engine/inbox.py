@@ -30,9 +30,9 @@ CHUNK_ITEMS: Final = 256
 MAX_BYTES: Final = 8 << 20
 """Maximum total size of the frames read and the jobs claimed in one loop iteration."""
 LINGER_MS: Final = 5
-"""How long a completion can be deferred so that it shares a commit with other writes."""
+"""How long a completion waits for another write while a client is waiting for a result or an event."""
 GATHER_MS: Final = 15
-"""How long completions accumulate while jobs keep being added. Workers batch further completions in the meantime."""
+"""How long completions accumulate before they join a write. Workers batch further completions in the meantime."""
 _QUERIES: Final = get_args(commands.Query)
 _COMPLETE: Final = int(SettleOutcome.COMPLETE)
 _is_singleton: Final = attrgetter("singleton")
@@ -42,8 +42,8 @@ class Inbox:
     """Reads frames from the gateway connections and converts them to commands.
 
     A commit costs about the same for one settlement as for twenty. Completions that nothing is waiting for are
-    therefore deferred until the next write, for at most `linger_ms`. A value of 0 disables this. While adds keep
-    arriving and no client waits for a result, completions are gathered for GATHER_MS before they join a write.
+    therefore deferred. They get a commit of their own after GATHER_MS without a write, or after `linger_ms` if a client
+    is waiting for any result or event. A `linger_ms` of 0 disables deferral.
     """
 
     def __init__(
@@ -138,7 +138,7 @@ class Inbox:
             return [*reports, *others]
         if not reports and self._keeps_gathering(others or iteration.items) and self._can_defer(settlements):
             self._defer(settlements)
-            self._linger_deadline_ms = self._clock.monotonic_ms() + self._linger_ms
+            self._restart_linger()
             return others
         return [*reports, *self.pop_deferred(), *settlements, *others]
 
@@ -153,9 +153,14 @@ class Inbox:
 
     def _defer(self, settlements: list[Item]) -> None:
         if settlements and not self._deferred:
-            now_ms = self._clock.monotonic_ms()
-            self._linger_deadline_ms, self._gather_until_ms = now_ms + self._linger_ms, now_ms + GATHER_MS
+            self._gather_until_ms = self._clock.monotonic_ms() + GATHER_MS
+            self._restart_linger()
         self._deferred += settlements
+
+    def _restart_linger(self) -> None:
+        # A worker may be holding the completion that a client is waiting for until these ones are acknowledged.
+        is_observed = self._memory.watches or self._memory.event_polls.waiting
+        self._linger_deadline_ms = self._clock.monotonic_ms() + (self._linger_ms if is_observed else GATHER_MS)
 
     def _keeps_gathering(self, writes: list[Item]) -> bool:
         """Return whether completions can wait for a later commit than these writes."""
@@ -165,6 +170,9 @@ class Inbox:
 
     def _can_defer(self, settlements: list[Item]) -> bool:
         if not self._linger_ms or len(self._deferred) + len(settlements) > CHUNK_ITEMS:
+            return False
+        # A WaitJob that has not run yet has no watch, but may be for one of these jobs.
+        if any(type(query) is commands.WaitJob for _, _, query in self._memory.queries):
             return False
         return not any(self._is_awaited(cast("commands.Settle", item.command)) for item in settlements)
 

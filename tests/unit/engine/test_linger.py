@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from anvilmq_broker.domain import commands, errors
 from anvilmq_broker.domain.jobs import policies
 from anvilmq_broker.domain.messages.deduplication import Deduplication
+from anvilmq_broker.domain.messages.events import ReadEvents, SeekEvents
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.engine.inbox import GATHER_MS
 from anvilmq_broker.engine.pruner import FIRST_CHECK_MS
@@ -51,7 +54,7 @@ def test_completions_are_gathered_while_jobs_keep_being_added() -> None:
     harness = LingerHarness()
     harness.settle(bundles.complete(harness.running))
     assert not harness.is_acknowledged
-    assert harness.engine.wait_ms() == LINGER_MS
+    assert harness.engine.wait_ms() == GATHER_MS
     for call in range(3, 3 + GATHER_MS):
         assert not harness.is_acknowledged
         harness.clock.advance(1)
@@ -96,16 +99,57 @@ def test_waiting_for_a_result_writes_its_deferred_completion() -> None:
     assert isinstance(dict(harness.resume)[3], commands.JobFound)
 
 
-def test_completion_is_written_when_the_linger_time_expires() -> None:
+def test_completion_that_arrives_with_the_wait_for_its_result_is_written_immediately() -> None:
     harness = LingerHarness()
+    harness.send(commands.WaitJob(bundles.ref(harness.running), wait_ms=60_000), 3)
     harness.settle(bundles.complete(harness.running))
-    harness.clock.advance(LINGER_MS - 1)
+    assert harness.is_acknowledged
+    assert isinstance(dict(harness.resume)[3], commands.JobFound)
+
+
+def wait_for_another_job(harness):
+    harness.send(commands.AddJobs([bundles.new_job()]), 3)
+    harness.engine.step()
+    harness.send(commands.WaitJob(bundles.ref(harness.delivered()[1]), wait_ms=60_000), 4)
+
+
+def wait_for_events(harness):
+    end = harness.store.query(SeekEvents(), 0).position
+    harness.send(ReadEvents(end, wait_ms=60_000), 3)
+
+
+@pytest.mark.parametrize(
+    ("observe", "deferred_ms"),
+    [(lambda _: None, GATHER_MS), (wait_for_another_job, LINGER_MS), (wait_for_events, LINGER_MS)],
+    ids=["unobserved", "result", "events"],
+)
+def test_completion_is_written_sooner_while_a_client_is_waiting(observe, deferred_ms) -> None:
+    harness = LingerHarness()
+    observe(harness)
+    harness.engine.step()
+    harness.settle(bundles.complete(harness.running))
+    harness.clock.advance(deferred_ms - 1)
     harness.engine.step()
     assert not harness.is_acknowledged
     harness.clock.advance(1)
     harness.engine.step()
     assert harness.is_acknowledged
-    assert harness.store.counts() == {(bundles.QUEUE, State.COMPLETED): 1}
+    assert harness.store.counts()[bundles.QUEUE, State.COMPLETED] == 1
+
+
+def test_hundred_jobs_per_second_need_one_commit_each(monkeypatch) -> None:
+    harness, jobs = LingerHarness(), 20
+    monkeypatch.setattr(harness.store, "begin", begin := Mock(wraps=harness.store.begin))
+    for _ in range(jobs):
+        harness.send(commands.AddCredit(1, [(1, 1)]))
+        harness.settle(bundles.complete(harness.delivered()[-1]))
+        for _ in range(10):
+            harness.clock.advance(1)
+            harness.engine.step()
+        harness.send(commands.AddJobs([bundles.new_job()]), 3)
+        harness.engine.step()
+    assert harness.store.counts()[bundles.QUEUE, State.COMPLETED] == jobs
+    assert begin.call_count == jobs
 
 
 def test_deferred_completion_does_not_delay_the_next_delivery() -> None:
@@ -205,7 +249,7 @@ def test_expired_lease_is_still_recovered_after_a_full_disk_rollback(monkeypatch
     harness.engine.step()
     harness.clock.advance(LEASE_MS - 1)
     harness.settle(bundles.complete(harness.running))
-    harness.clock.advance(LINGER_MS)
+    harness.clock.advance(GATHER_MS)
     begin, failures = harness.store.begin, [errors.StorageFull("no room")]
 
     def full_once(now_ms: int) -> protocol.Batch:
