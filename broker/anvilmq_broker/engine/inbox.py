@@ -171,7 +171,7 @@ class Inbox:
     def _can_defer(self, settlements: list[Item]) -> bool:
         if not self._linger_ms or len(self._deferred) + len(settlements) > CHUNK_ITEMS:
             return False
-        # A WaitJob that has not run yet has no watch, but may be for one of these jobs.
+        # A WaitJob that has not run yet has no watch, but may be for a new or already deferred completion.
         if any(type(query) is commands.WaitJob for _, _, query in self._memory.queries):
             return False
         return not any(self._is_awaited(cast("commands.Settle", item.command)) for item in settlements)
@@ -191,9 +191,6 @@ class Inbox:
 
     def _query(self, peer: Peer, call: int, message: commands.Query, iteration: Iteration) -> None:
         self._memory.queries.append((peer, call, message))
-        if type(message) is commands.WaitJob:
-            # The job's completion may be among the deferred ones.
-            self._linger_deadline_ms = self._gather_until_ms = 0.0
 
     def _renew(self, peer: Peer, call: int, message: commands.Renew, iteration: Iteration) -> None:
         renew, worker_id = self._memory.sessions.renew, message.worker_id
