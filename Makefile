@@ -59,7 +59,7 @@ soak: $(STAMP) ## Check exact delivery and resource use for 20 minutes
 e2e-postgres: $(STAMP) ## Test on a real PostgreSQL server (installed with micromamba if there is none)
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.pgbouncer
-	@ANVILMQ_TEST_DATABASES=postgres $(PYTEST) tests/e2e/postgres tests/unit/conformance $(ARGS)
+	@ANVILMQ_TEST_DATABASES=postgres $(PYTEST) tests/e2e/postgres tests/unit/conformance tests/compatibility/test_data.py $(ARGS)
 
 .PHONY: e2e-failover failovers
 e2e-failover: $(STAMP) ## Test replicas on PostgreSQL under faults, in a private network namespace (needs root)
@@ -149,7 +149,7 @@ lint: docs ## Check style, types, imports, the gRPC API and the manual
 	@$(BIN)/mypy $(TYPED)
 	@$(BIN)/lint-imports --no-logo
 	@$(BIN)/buf lint
-	@$(BIN)/buf breaking --against proto/baseline.binpb
+	@for baseline in proto/baseline*.binpb; do $(BIN)/buf breaking --against $$baseline || exit; done
 	@$(BIN)/python scripts/proto.py --check
 
 $(BIN)/python:

@@ -1,7 +1,6 @@
 """Lists the public interfaces of this checkout, one fact per line. `buf breaking` covers the gRPC API.
 
-At a release, record them with: python -m tests.compatibility.interfaces
-Then remove the Python names that the SDK reference does not list.
+At a release, build clients/node and record them with: python -m tests.compatibility.interfaces RELEASE
 """
 
 import importlib
@@ -19,6 +18,8 @@ import yaml
 
 import anvilmq
 from anvilmq.cli.main import build_app
+from tests.compatibility.broker import BASELINE
+from tests.compatibility.node_exports import node
 
 ROOT = Path(__file__).parents[2]
 REQUIRED = " requires "
@@ -27,14 +28,27 @@ SPECIAL_METHODS = {"__init__", "__call__", "__enter__", "__aenter__", "__await__
 
 
 def python():
-    yield from (f"anvilmq.{name}" for name in anvilmq.__all__ if getattr(anvilmq, name))
-    for info in pkgutil.iter_modules(anvilmq.__path__, "anvilmq."):
-        if "._" in info.name or info.name == "anvilmq.cli":
-            continue
-        module = importlib.import_module(info.name)
-        for name in dir(module):
-            if not name.startswith("_"):
-                yield from _describe(f"{info.name}.{name}", getattr(module, name))
+    for path, value in _python_names():
+        yield from _describe(path, value)
+
+
+def documented_python():
+    """Omit the names that a public module only imports, and those that the SDK reference does not list."""
+    listed = re.findall(r"(?m)^::: (\S+)", (ROOT / "docs/reference/sdk.md").read_text())
+    exported = [getattr(anvilmq, name) for name in anvilmq.__all__]
+    for path, value in _python_names():
+        module = path.rpartition(".")[0]
+        defined_here = getattr(value, "__module__", None) == module
+        if module == "anvilmq" or path in listed or (defined_here and (module in listed or value in exported)):
+            yield from _describe(path, value)
+
+
+def _python_names():
+    yield from ((f"anvilmq.{name}", getattr(anvilmq, name)) for name in anvilmq.__all__)
+    for info in pkgutil.walk_packages(anvilmq.__path__, "anvilmq."):
+        if "._" not in info.name and not info.name.startswith("anvilmq.cli"):
+            module = importlib.import_module(info.name)
+            yield from ((f"{info.name}.{name}", getattr(module, name)) for name in dir(module) if name[0] != "_")
 
 
 def _describe(path, value):
@@ -141,10 +155,18 @@ def _schema(path, schema, document):
 INTERFACES = [python, cli, settings, metrics, crds, helm]
 
 
-def baseline(interface):
-    return Path(__file__).parent / "baseline" / f"{interface.__name__}.txt"
+def incompatibilities(interface):
+    """Return the facts that any release had and this checkout lacks, and the new requirements on their callers."""
+    current = set(interface())
+    released = {fact for file in BASELINE.rglob(f"{interface.__name__}.txt") for fact in file.read_text().splitlines()}
+    assert released
+    removed = sorted(fact for fact in released - current if REQUIRED not in fact)
+    return removed + sorted(fact for fact in current - released if fact.partition(REQUIRED)[0] in released)
 
 
 if __name__ == "__main__":
-    for interface in INTERFACES:
-        baseline(interface).write_text("".join(f"{fact}\n" for fact in sorted(set(interface()))))
+    directory = BASELINE / sys.argv[1]
+    directory.mkdir()
+    recorders = {interface.__name__: interface for interface in [*INTERFACES, node]} | {"python": documented_python}
+    for name, recorder in recorders.items():
+        (directory / f"{name}.txt").write_text("".join(f"{fact}\n" for fact in sorted(set(recorder()))))

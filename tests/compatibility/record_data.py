@@ -1,15 +1,18 @@
-"""Records a data directory, and the responses that the installed broker gives after reopening it.
+"""Records a data directory, a PostgreSQL schema and a backup, and the responses that the broker serves from each.
 
-Run this once per released schema, in a checkout of the release: python -m tests.compatibility.record_data schema-1
+Run this once per released schema, in a checkout of the release: python -m tests.compatibility.record_data schema-7
 """
 
+import gzip
 import json
+import subprocess
 import sys
 import tarfile
 import tempfile
 from pathlib import Path
 
 from tests.compatibility.broker import BASELINE, HOUR_MS, RECORDED_AT_MS, encode, lease, running
+from tests.support import postgres
 
 ERROR = {"type": "ValueError", "message": "card declined", "stack": "line 1\nline 2", "details_json": '{"code":7}'}
 
@@ -36,6 +39,21 @@ TEMPLATE = {
     "root": {"job": job("reports", "render", data=encode("$(params.region)")), "children": [node("reports", "query")]},
 }
 OWNER = {"kind": "JobScheduler", "namespace": "shop", "name": "evening", "uid": "u1", "generation": 3}
+POLICY = {
+    "max_attempts": 9,
+    "backoff": {"kind": "BACKOFF_KIND_EXPONENTIAL", "delay_ms": 2000, "max_delay_ms": 60_000, "jitter": 0.25},
+    "lease_ms": 45_000,
+    "attempt_timeout_ms": 90_000,
+    "max_stalled": 4,
+    "retain_completed_ms": 48 * HOUR_MS,
+}
+QUEUE_CONFIG = {
+    "max_active": 5,
+    "rate_limit": {"max": 1000, "window_ms": 1000},
+    "on_group_failure": "GROUP_FAILURE_POLICY_HALT",
+    "defaults": {"max_attempts": 6},
+    "max_failed": 50,
+}
 # Repeating these calls must change nothing, which shows that stored digests and content hashes still match.
 IDEMPOTENT_CALLS = [
     ("Job/AddJob", {"job": job("keys", "retained", idempotency_key="k1", labels={"a": "b"}, priority=2)}),
@@ -56,6 +74,13 @@ IDEMPOTENT_CALLS = [
         concurrency_policy="CONCURRENCY_POLICY_FORBID",
     ),
     ("Scheduler/TriggerScheduler", {"name": "hourly", "run_key": "manual"}),
+    (
+        "FlowTemplate/UpsertFlowTemplate",
+        {"template": {"name": "policy", "root": {"job": job("policies", "templated", policy=POLICY)}}},
+    ),
+    scheduler("policy", {"cron": "30 15 * * *"}, job=job("policies", "scheduled", policy=POLICY, group_id="g")),
+    ("Queue/ApplyQueue", {"queue": "groups", "config": QUEUE_CONFIG}),
+    ("Job/AddJob", {"job": job("unique", "keyed", idempotency_key="k4", deduplication={"id": "keyed"}, policy=POLICY)}),
 ]
 
 
@@ -96,12 +121,44 @@ def write_flows(client):
     client.settle(client.claim("blocked")[0], "FAIL", error=ERROR, non_retryable=True)
 
 
+def write_groups(client):
+    """Create a halted group, a paused group, and a group with its own limits and explicit order keys."""
+    for name in ("halting", "after-halt"):
+        client.call("Job/AddJob", job=job("groups", name, group_id="halted"))
+    client.settle(client.claim("groups")[0], "FAIL", error=ERROR, non_retryable=True)
+    client.call("Queue/PauseGroup", queue="groups", group_id="paused")
+    client.call("Job/AddJob", job=job("groups", "paused", group_id="paused"))
+    client.call("Queue/UpdateGroup", queue="groups", group_id="ordered", rate_limit={"max": 50, "window_ms": 1000})
+    for name, order_key in (("later", 20), ("earlier", 10)):
+        client.call("Job/AddJob", job=job("groups", name, group_id="ordered", order_key=order_key))
+
+
+def write_deduplicated_jobs(client):
+    """Create a holder for each deduplication mode, and a job that waits for an active holder."""
+
+    def add(name, mode, **fields):
+        deduplication = {"id": mode, "mode": f"DEDUPLICATION_MODE_{mode}", **fields}
+        client.call("Job/AddJob", job=job("unique", name, deduplication=deduplication, policy={"lease_ms": HOUR_MS}))
+
+    client.settle(client.claim("unique")[0])
+    add("holder", "KEEP_LAST_IF_ACTIVE")
+    client.claim("unique")
+    add("kept", "KEEP_LAST_IF_ACTIVE")
+    add("simple", "SIMPLE")
+    add("throttled", "THROTTLE", ttl_ms=24 * HOUR_MS)
+    add("debounced", "DEBOUNCE", ttl_ms=HOUR_MS)
+
+
 def reads(client):
     yield "Job/ListJobs", {"view": "JOB_VIEW_FULL", "page_size": 1000}
     yield "Flow/ListFlows", {}
     yield "FlowTemplate/GetFlowTemplate", {"name": "report"}
     yield "FlowTemplate/ListFlowTemplates", {}
     yield "Scheduler/ListSchedulers", {}
+    yield "Queue/ListQueues", {}
+    yield "Queue/ListGroups", {"queue": "groups"}
+    for mode in ("KEEP_LAST_IF_ACTIVE", "SIMPLE", "THROTTLE", "DEBOUNCE"):
+        yield "Queue/GetDeduplication", {"queue": "unique", "deduplication_id": mode}
     jobs = client.jobs()
     for queue in sorted({stored["queue"] for stored in jobs}):
         yield "Receipt/ListReceipts", {"queue": queue}
@@ -114,20 +171,55 @@ def reads(client):
             yield "Flow/GetChildrenValues", request
 
 
-def record(name, directory):
-    with running(directory, RECORDED_AT_MS - HOUR_MS) as client:
+def write(directory, **settings):
+    """Fill a new store, and return the lease of its active job."""
+    with running(directory, RECORDED_AT_MS - HOUR_MS, **settings) as client:
         for method, request in IDEMPOTENT_CALLS:
             client.call(method, **request)
-    with running(directory, RECORDED_AT_MS) as client:
+    with running(directory, RECORDED_AT_MS, **settings) as client:
         active = write_jobs(client)
         write_flows(client)
-    with tarfile.open(BASELINE / f"{name}.tar.gz", "x:gz") as archive:
-        archive.add(directory / "data", "data")
-    with running(directory, RECORDED_AT_MS) as client, (BASELINE / f"{name}.jsonl").open("x") as transcript:
+        write_groups(client)
+        write_deduplicated_jobs(client)
+    return active
+
+
+def archive(name, directory):
+    with tarfile.open(BASELINE / f"{name}.tar.gz", "x:gz") as file:
+        file.add(directory, directory.name)
+
+
+def transcribe(name, client, active):
+    with (BASELINE / f"{name}.jsonl").open("x") as transcript:
         for method, request in [*IDEMPOTENT_CALLS, *reads(client), ("Worker/RenewLeases", {"leases": [active]})]:
             print(json.dumps([method, request, client.call(method, **request)]), file=transcript)
 
 
+def record_libsql(name, directory, restored):
+    active = write(directory)
+    archive(name, directory / "data")
+    with running(directory, RECORDED_AT_MS, ANVILMQ_BACKUP_LOCATION=str(directory / "backups")) as client:
+        transcribe(name, client, active)
+        client.call("System/CreateBackup", label="baseline")
+    archive(f"{name}-backup", directory / "backups")
+    with running(restored, RECORDED_AT_MS, ANVILMQ_RESTORE_FROM=str(directory / "backups")) as client:
+        transcribe(f"{name}-backup", client, active)
+
+
+def record_postgres(name, directory):
+    with postgres.server().schema() as url:
+        settings = {"ANVILMQ_STORE": "postgres", "ANVILMQ_POSTGRES_URL": url, "ANVILMQ_POSTGRES_SCHEMA": "released"}
+        postgres.server().execute("CREATE SCHEMA released AUTHORIZATION broker")
+        active = write(directory, **settings)
+        command = [postgres.find_binaries() / "pg_dump", "--schema=released", "--no-owner", "--inserts", url]
+        with gzip.open(BASELINE / f"{name}.sql.gz", "xb") as dump:
+            dump.write(subprocess.check_output(command))
+        with running(directory, RECORDED_AT_MS, **settings) as client:
+            transcribe(name, client, active)
+
+
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as scratch:
-        record(sys.argv[1], Path(scratch))
+        original, restored, external = (Path(tempfile.mkdtemp(dir=scratch)) for _ in range(3))
+        record_libsql(sys.argv[1], original, restored)
+        record_postgres(f"{sys.argv[1]}-postgres", external)

@@ -1,22 +1,58 @@
-"""A data directory written by each released schema opens whole, and its unfinished work can be finished."""
+"""Data written by each release opens whole, and its unfinished work can be finished."""
 
+import functools
+import gzip
 import json
+import re
 import subprocess
 from collections import Counter
+from types import SimpleNamespace
 
+import psycopg
 import pytest
 
 from anvilmq_proto.v1.types_pb2 import JobState
 from tests.compatibility.broker import BASELINE, HOUR_MS, RECORDED_AT_MS, encode, running
+from tests.compatibility.record_data import POLICY
+from tests.support import postgres
+from tests.support.databases import SELECTED
 
 LEASE_END = "lease_expires_at_ms"
+QUEUES_SINCE_SCHEMA_7 = {"groups", "policies", "unique"}
+SCHEMA_7 = ["schema-7-postgres"] if SELECTED == ["postgres"] else ["schema-7"]
+STORES = SCHEMA_7 if SELECTED == ["postgres"] else ["schema-1", *SCHEMA_7]
 
 
-@pytest.fixture(params=["schema-1"])
-def transcript(request, tmp_path):
-    """Unpack a data directory into tmp_path, and return the calls that its release served from it."""
-    subprocess.run(["tar", "-xzf", BASELINE / f"{request.param}.tar.gz", "-C", tmp_path], check=True)
-    return [json.loads(line) for line in (BASELINE / f"{request.param}.jsonl").read_text().splitlines()]
+def load_dump(name, url):
+    """Load a plain pg_dump file into the URL's schema, without its psql commands and session settings."""
+    sql = gzip.decompress((BASELINE / f"{name}.sql.gz").read_bytes()).decode()
+    sql = re.sub(r"(?m)^(\\|SET |SELECT pg_catalog.set_config|CREATE SCHEMA ).*", "", sql)
+    with psycopg.connect(url) as connection:
+        connection.execute(re.sub(r"(?<=[ '])released\.", "", sql))
+
+
+@pytest.fixture
+def stored(request, tmp_path):
+    """Unpack recorded data, and provide a way to open it and the calls that its release served from it."""
+    name = request.param
+    transcript = [json.loads(line) for line in (BASELINE / f"{name}.jsonl").read_text().splitlines()]
+
+    def opened_with(**settings):
+        return SimpleNamespace(transcript=transcript, running=functools.partial(running, tmp_path, **settings))
+
+    if name.endswith("-postgres"):
+        with postgres.server().schema() as url:
+            load_dump(name, url)
+            yield opened_with(ANVILMQ_STORE="postgres", ANVILMQ_POSTGRES_URL=url)
+    else:
+        subprocess.run(["tar", "-xzf", BASELINE / f"{name}.tar.gz", "-C", tmp_path], check=True)
+        yield opened_with(**{"ANVILMQ_RESTORE_FROM": str(tmp_path / "backups")} if name.endswith("-backup") else {})
+
+
+def drain(client, queue):
+    while deliveries := client.claim(queue):
+        client.settle(deliveries[0], result=encode("new result"))
+        yield deliveries[0]
 
 
 def without_new_fields(actual, recorded):
@@ -30,41 +66,42 @@ def without_new_fields(actual, recorded):
     return actual
 
 
-def test_reads_and_repeated_writes_return_the_recorded_responses(transcript, tmp_path):
-    with running(tmp_path, RECORDED_AT_MS) as client:
-        assert len({job["state"] for job in client.jobs()}) == 7
-        for method, request, recorded in transcript:
+@pytest.mark.parametrize("stored", [*STORES, "schema-7-backup"], indirect=True)
+def test_reads_and_repeated_writes_return_the_recorded_responses(stored):
+    with stored.running(RECORDED_AT_MS) as client:
+        assert len({job["state"] for job in client.jobs()} | {"JOB_STATE_ACTIVE"}) == 7  # A restore ends leases.
+        for method, request, recorded in stored.transcript:
             assert without_new_fields(client.call(method, **request), recorded) == recorded, (method, request)
 
 
-def test_unfinished_work_runs_once_and_in_order(transcript, tmp_path):
-    [active] = next(request["leases"] for method, request, _ in transcript if method == "Worker/RenewLeases")
-    with running(tmp_path, RECORDED_AT_MS + 2 * HOUR_MS) as client:
+@pytest.mark.parametrize("stored", STORES, indirect=True)
+def test_unfinished_work_runs_once_and_in_order(stored):
+    [active] = next(request["leases"] for method, request, _ in stored.transcript if method == "Worker/RenewLeases")
+    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
         client.settle(active)
         ids = {job["name"]: job["job_id"] for job in client.jobs()}
         client.call("Job/RetryJob", job_id=ids["blocker"])
 
-        def drain(queue):
-            while deliveries := client.claim(queue):
-                client.settle(deliveries[0], result=encode("new result"))
-                yield deliveries[0]
-
         def names(queue):
-            return [delivery["name"] for delivery in drain(queue)]
+            return [delivery["name"] for delivery in drain(client, queue)]
 
         assert names("order") == ["lifo", "first", "second", "delayed", "low"]
         assert names("flow") == ["right", "middle", "top"]
         assert names("blocked") == ["blocker", "parent"]
         assert names("keys") == ["singleton", "retained"]
         assert names("bulk") == ["one", "two"]
-        assert {job["name"]: job["attempt"] for job in drain("work")} == {"retrying": 2, "released": 1}
+        assert {job["name"]: job["attempt"] for job in drain(client, "work")} == {"retrying": 2, "released": 1}
         # One manual run and one tick were stored, and two ticks were missed while the broker was down.
         assert names("ticks") == ["hourly"] * 4
-        assert [job["data"] for job in drain("reports") if job["name"] == "render"] == [encode("us"), encode("eu")]
+        assert [job["data"] for job in drain(client, "reports") if job["name"] == "render"] == [
+            encode("us"),
+            encode("eu"),
+        ]
 
         children = client.call("Flow/GetChildrenValues", job_id=ids["middle"])["children"]
         assert [child["value"] for child in children] == [encode("left result"), encode("new result")]
-        assert Counter(job["finish_reason"].removeprefix("FINISH_REASON_") for job in client.jobs()) == {
+        jobs = [job for job in client.jobs() if job["queue"] not in QUEUES_SINCE_SCHEMA_7]
+        assert Counter(job["finish_reason"].removeprefix("FINISH_REASON_") for job in jobs) == {
             "COMPLETED": 27,
             "NON_RETRYABLE": 1,
             "CANCEL_REQUESTED": 1,
@@ -72,8 +109,31 @@ def test_unfinished_work_runs_once_and_in_order(transcript, tmp_path):
         }
 
 
-def test_stored_events_lead_to_the_state_of_each_job(transcript, tmp_path):
-    with running(tmp_path, RECORDED_AT_MS) as client:
+@pytest.mark.parametrize("stored", SCHEMA_7, indirect=True)
+def test_groups_deduplication_and_policies_stay_in_effect(stored):
+    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
+
+        def names(queue):
+            return [delivery["name"] for delivery in drain(client, queue)]
+
+        assert names("groups") == ["earlier", "later"]
+        client.call("Queue/ResumeGroup", queue="groups", group_id="paused")
+        client.call("Queue/ResumeGroup", queue="groups", group_id="halted")
+        assert sorted(names("groups")) == ["after-halt", "paused"]
+
+        duplicate = {"queue": "unique", "name": "duplicate", "deduplication": {"id": "SIMPLE"}}
+        client.call("Job/AddJob", job=duplicate)
+        # The job named "kept" still waits for its active holder.
+        assert sorted(names("unique")) == ["debounced", "simple", "throttled"]
+
+        client.call("FlowTemplate/RunFlowTemplate", template="policy")
+        limits = {job["name"]: (job["max_attempts"], int(job["lease_ms"])) for job in drain(client, "policies")}
+        assert limits == dict.fromkeys(["scheduled", "templated"], (POLICY["max_attempts"], POLICY["lease_ms"]))
+
+
+@pytest.mark.parametrize("stored", STORES, indirect=True)
+def test_stored_events_lead_to_the_state_of_each_job(stored):
+    with stored.running(RECORDED_AT_MS) as client:
         latest = {event.job_id: (JobState.Name(event.state), event.flow_id) for event in client.events() if event.state}
         jobs = {job["job_id"]: (job["state"], job["flow_id"]) for job in client.jobs()}
     assert jobs

@@ -1,0 +1,41 @@
+"""Lists what the built Node.js client exports, one fact per line."""
+
+import json
+import re
+import tempfile
+from pathlib import Path
+
+from tests.e2e.node.commands import CLIENT, run
+
+# The compiler expands the result of `keys` in the declarations that it emits, including inherited members.
+_HEADER = "declare function keys<T>(): T extends object ? `${keyof T & string}` : T;\n"
+_ARGUMENTS = {"QueueEventMap": "<any>", "WorkerEvents": "<any, any, any>"}
+_FLAGS = ["--ignoreConfig", "--declaration", "--emitDeclarationOnly", "--module", "nodenext", "--types", "node"]
+
+
+def node():
+    for subpath, target in json.loads((CLIENT / "package.json").read_text())["exports"].items():
+        module = f"@anvilmq/client{subpath[1:]}"
+        script = f"console.log(Object.keys(require('{module}')).join(' '))"
+        yield from (f"{module} exports the value {name}" for name in run("node", "-e", script).split())
+        for name, members in _types(module, (CLIENT / target).with_suffix(".d.ts").read_text()):
+            yield f"{module} exports the type {name}"
+            yield from (f"{module} {name} has {member}" for member in members)
+
+
+def _types(module, declarations):
+    """Yield each exported type with its property names, or with its values if it is a union of strings."""
+    names = re.findall(r"export (?:declare )?(?:class|interface|type) (\w+)", declarations)
+    for group in re.findall(r"export (?:type )?\{([^}]*)\}", declarations):
+        names += re.findall(r"(\w+)\s*(?:,|$)", group)
+    (CLIENT / "build").mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=CLIENT / "build") as directory:
+        source = Path(directory, "keys.ts")
+        lines = [
+            f"export const {name} = keys<import('{module}').{name}{_ARGUMENTS.get(name, '')}>();" for name in names
+        ]
+        source.write_text(_HEADER + "\n".join(lines))
+        run(CLIENT / "node_modules/.bin/tsc", *_FLAGS, "--skipLibCheck", source)
+        emitted = source.with_suffix(".d.ts").read_text()
+    for name, union in re.findall(r"const (\w+): (.*);", emitted):
+        yield name, re.findall(r'"([^"]+)"', union)
