@@ -8,7 +8,8 @@ import time
 from contextlib import ExitStack
 from itertools import product
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import AddJobs, NewJob
+from anvilmq_broker.domain.messages.attempts import Settle, Settled
 from anvilmq_broker.store import protocol
 from bench import harness, report, steps, storage
 
@@ -66,11 +67,11 @@ class _Backlog:
 def _fill(store: protocol.Store, backlog: int, payload: bytes, groups: int) -> None:
     for first in range(0, backlog, 1_000):
         jobs = [
-            commands.NewJob(storage.QUEUE, "bench", payload, group_id=str(n % groups) if groups else "")
+            NewJob(storage.QUEUE, "bench", payload, group_id=str(n % groups) if groups else "")
             for n in range(first, min(first + 1_000, backlog))
         ]
         batch = store.begin(_now_ms())
-        batch.apply([commands.AddJobs(jobs)], protocol.no_slot)
+        batch.apply([AddJobs(jobs)], protocol.no_slot)
         batch.commit()
         store.maintain(idle=False)
 
@@ -110,8 +111,8 @@ def _claim(batch: protocol.Batch, options: argparse.Namespace) -> list[protocol.
 
 
 def _settle(batch: protocol.Batch, started: list[protocol.Started]) -> None:
-    [applied] = batch.apply([commands.Settle(storage.completions(started))], protocol.no_slot)
-    assert isinstance(applied.outcome, commands.Settled)
+    [applied] = batch.apply([Settle(storage.completions(started))], protocol.no_slot)
+    assert isinstance(applied.outcome, Settled)
     assert not applied.outcome.rejected
 
 

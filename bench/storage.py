@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.attempts import Settlement
 from anvilmq_broker.domain.state import SettleOutcome
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.db.libsql.database import FileDatabase
@@ -36,8 +36,8 @@ def fresh_store(directory: Path) -> Iterator[protocol.Store]:
         store.stop()
 
 
-def completions(started: Sequence[protocol.Started]) -> list[commands.Settlement]:
+def completions(started: Sequence[protocol.Started]) -> list[Settlement]:
     return [
-        commands.Settlement(one.delivery.number, one.delivery.created_ms, one.delivery.token, SettleOutcome.COMPLETE)
+        Settlement(one.delivery.number, one.delivery.created_ms, one.delivery.token, SettleOutcome.COMPLETE)
         for one in started
     ]

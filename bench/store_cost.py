@@ -10,7 +10,8 @@ import argparse
 import time
 from pathlib import Path
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import AddJobs, NewJob
+from anvilmq_broker.domain.messages.attempts import Settle, Settled, Settlement
 from anvilmq_broker.store import protocol
 from bench import harness, machine, raw_sql, report, storage
 
@@ -76,10 +77,10 @@ class _Steady:
 
     def __init__(self, store: protocol.Store, batch: int, payload: bytes, *, direct: bool) -> None:
         self._store = store
-        self._jobs = [commands.NewJob(queue=storage.QUEUE, name="bench", data=payload) for _ in range(batch)]
+        self._jobs = [NewJob(queue=storage.QUEUE, name="bench", data=payload) for _ in range(batch)]
         self._slots = [protocol.Slot("worker-1", handle=1)] * batch
         self._direct = direct
-        self._held: list[commands.Settlement] = []
+        self._held: list[Settlement] = []
         self._now_ms = time.time_ns() // 1_000_000
         self.reset()
 
@@ -93,17 +94,15 @@ class _Steady:
         at = clock()
         batch = self._store.begin(self._now_ms)
         if self._held:
-            [applied] = batch.apply([commands.Settle(self._held)], protocol.no_slot)
-            assert isinstance(applied.outcome, commands.Settled)
+            [applied] = batch.apply([Settle(self._held)], protocol.no_slot)
+            assert isinstance(applied.outcome, Settled)
             assert not applied.outcome.rejected
             self.settled += len(self._held)
             self._held = []
         at = self._spend("settle_us", at)
         started: list[protocol.Started] = []
         if add:
-            [applied] = batch.apply(
-                [commands.AddJobs(self._jobs)], self._take_slot if self._direct else protocol.no_slot
-            )
+            [applied] = batch.apply([AddJobs(self._jobs)], self._take_slot if self._direct else protocol.no_slot)
             started = [effect for effect in applied.effects if isinstance(effect, protocol.Started)]
         at = self._spend("add_us", at)
         if add and not self._direct:

@@ -2,8 +2,9 @@
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain.commands import BulkAction, BulkBatch, BulkResult, JobFilter
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, BulkResult
+from anvilmq_broker.domain.messages.jobs import JobFilter
 from tests.support.bundles import QUEUE
 
 

@@ -5,8 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.commands import Command, Query
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs, NewJob
+from anvilmq_broker.domain.messages.attempts import Delivery, Settle, Settled, Settlement
+from anvilmq_broker.domain.messages.common import Done, JobRef
+from anvilmq_broker.domain.messages.jobs import CancelJob, GetJob, JobFound, JobRecord
+from anvilmq_broker.domain.messages.maintenance import Prune, Pruned, Reap
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.db.libsql.database import FileDatabase
@@ -40,7 +45,7 @@ class StoreDriver:
         self.opening = self.store.start()
         return self.opening
 
-    def batch(self, *batch: commands.Command, idle: Sequence[Slot] = ()) -> list[Applied]:
+    def batch(self, *batch: Command, idle: Sequence[Slot] = ()) -> list[Applied]:
         """Run and commit the commands. New jobs may start immediately on the `idle` slots."""
         free = list(idle)
         opened = self.store.begin(self.now_ms)
@@ -49,23 +54,21 @@ class StoreDriver:
         self.effects = [effect for one in applied for effect in one.effects]
         return applied
 
-    def send(self, command: commands.Command, idle: Sequence[Slot] = ()) -> Any:
+    def send(self, command: Command, idle: Sequence[Slot] = ()) -> Any:
         """Run one command and return its outcome."""
         return self.batch(command, idle=idle)[0].outcome
 
-    def add(self, *jobs: commands.NewJob, idle: Sequence[Slot] = ()) -> list[commands.JobRef]:
+    def add(self, *jobs: NewJob, idle: Sequence[Slot] = ()) -> list[JobRef]:
         """Add jobs atomically and return their references. A duplicate refers to the existing job."""
-        added = self.send(commands.AddJobs(list(jobs)), idle)
-        assert isinstance(added, commands.AddedJobs), added
+        added = self.send(AddJobs(list(jobs)), idle)
+        assert isinstance(added, AddedJobs), added
         return refs(added, len(jobs))
 
-    def add_one(self, *, idle: Sequence[Slot] = (), **fields: Any) -> commands.JobRef:
+    def add_one(self, *, idle: Sequence[Slot] = (), **fields: Any) -> JobRef:
         """Add one job, passing `fields` to `bundles.new_job`."""
         return self.add(bundles.new_job(**fields), idle=idle)[0]
 
-    def claim(
-        self, jobs: int = 1, queue: str = bundles.QUEUE, worker_id: str = bundles.WORKER
-    ) -> list[commands.Delivery]:
+    def claim(self, jobs: int = 1, queue: str = bundles.QUEUE, worker_id: str = bundles.WORKER) -> list[Delivery]:
         """Start up to `jobs` jobs, as the dispatcher would."""
         opened = self.store.begin(self.now_ms)
         started = opened.claim(queue, bundles.slots(jobs, worker_id))
@@ -73,17 +76,17 @@ class StoreDriver:
         self.effects = list(started)
         return [one.delivery for one in started]
 
-    def start(self, queue: str = bundles.QUEUE, worker_id: str = bundles.WORKER) -> commands.Delivery:
+    def start(self, queue: str = bundles.QUEUE, worker_id: str = bundles.WORKER) -> Delivery:
         """Start the next job."""
         (delivery,) = self.claim(1, queue, worker_id)
         return delivery
 
-    def settle(self, *items: commands.Settlement) -> commands.Settled:
-        settled = self.send(commands.Settle(list(items)))
-        assert isinstance(settled, commands.Settled)
+    def settle(self, *items: Settlement) -> Settled:
+        settled = self.send(Settle(list(items)))
+        assert isinstance(settled, Settled)
         return settled
 
-    def settle_one(self, item: commands.Settlement) -> State:
+    def settle_one(self, item: Settlement) -> State:
         """Settle an attempt that has a valid lease, and return the job's new state."""
         settled = self.settle(item)
         assert not settled.rejected, settled.rejected
@@ -91,19 +94,19 @@ class StoreDriver:
 
     def reap(self, **lists: Any) -> None:
         """Fire timers. The keywords are stalled, timed_out, expired, parked and undelivered."""
-        assert self.send(commands.Reap(**lists)) == commands.Done()
+        assert self.send(Reap(**lists)) == Done()
 
-    def stall(self, delivery: commands.Delivery) -> None:
+    def stall(self, delivery: Delivery) -> None:
         """Expire the lease."""
         self.reap(stalled=[bundles.lease(delivery)])
 
-    def cancel(self, job: commands.JobRef, reason: str = "") -> Any:
-        return self.send(commands.CancelJob(job, reason))
+    def cancel(self, job: JobRef, reason: str = "") -> Any:
+        return self.send(CancelJob(job, reason))
 
-    def prune(self, limit: int = 500) -> commands.Pruned:
+    def prune(self, limit: int = 500) -> Pruned:
         """Run one pruning pass."""
-        pruned = self.send(commands.Prune(limit))
-        assert isinstance(pruned, commands.Pruned)
+        pruned = self.send(Prune(limit))
+        assert isinstance(pruned, Pruned)
         return pruned
 
     def prune_all(self) -> int:
@@ -114,20 +117,20 @@ class StoreDriver:
             jobs, more = jobs + pruned.jobs, pruned.more
         return jobs
 
-    def query(self, query: commands.Query) -> Any:
+    def query(self, query: Query) -> Any:
         return self.store.query(query, self.now_ms)
 
-    def job(self, job: commands.JobRef) -> commands.JobRecord:
+    def job(self, job: JobRef) -> JobRecord:
         """Return the job's full record."""
-        result = self.query(commands.GetJob(job, wait=True))
-        assert isinstance(result, commands.JobFound), result
+        result = self.query(GetJob(job, wait=True))
+        assert isinstance(result, JobFound), result
         return result.job
 
-    def state(self, job: commands.JobRef) -> State:
+    def state(self, job: JobRef) -> State:
         return State(self.job(job).state)
 
-    def exists(self, job: commands.JobRef) -> bool:
-        return not isinstance(self.query(commands.GetJob(job, full=False)), Rejection)
+    def exists(self, job: JobRef) -> bool:
+        return not isinstance(self.query(GetJob(job, full=False)), Rejection)
 
     def next_ready_at(self, queue: str = bundles.QUEUE) -> int | None:
         opened = self.store.begin(self.now_ms)
@@ -141,15 +144,12 @@ class StoreDriver:
         return {table: exported[table] for table in exported if table != "engine"}
 
 
-def refs(added: commands.AddedJobs, items: int) -> list[commands.JobRef]:
+def refs(added: AddedJobs, items: int) -> list[JobRef]:
     """Return the job reference for each of the `items` jobs that were sent."""
     assert not added.rejected, added.rejected
     existing = {earlier.index: earlier.ref for earlier in added.earlier}
     numbers = iter(range(added.first_number, added.first_number + items))
-    return [
-        existing[index] if index in existing else commands.JobRef(next(numbers), added.created_ms)
-        for index in range(items)
-    ]
+    return [existing[index] if index in existing else JobRef(next(numbers), added.created_ms) for index in range(items)]
 
 
 def file_store(data_dir, *, rng, limits=None, **options) -> SqlStore:

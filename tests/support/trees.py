@@ -6,7 +6,10 @@ from typing import Any
 
 import msgspec
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.common import JobRef, LeaseRef
+from anvilmq_broker.domain.messages.flows import AddedFlows, AddFlows, FlowKey, MergeFlow, NewNode
+from anvilmq_broker.domain.messages.jobs import JobRecord
 from anvilmq_broker.domain.state import ChildFailure
 from tests.support import bundles
 from tests.support.store_driver import StoreDriver
@@ -15,7 +18,7 @@ from tests.support.store_driver import StoreDriver
 class Tree(msgspec.Struct, frozen=True):
     """A flow node and its descendants."""
 
-    job: commands.NewJob
+    job: NewJob
     key: str
     children: tuple[Tree, ...] = ()
     on_failure: ChildFailure = ChildFailure.IGNORE
@@ -26,17 +29,17 @@ def node(name: str, /, *children: Tree, on_failure: ChildFailure = ChildFailure.
     return Tree(bundles.new_job(**{"name": name, **fields}), name, children, on_failure)
 
 
-def flat(*roots: Tree) -> list[commands.NewNode]:
+def flat(*roots: Tree) -> list[NewNode]:
     """Flatten trees into the depth-first list that commands expect."""
-    nodes: list[commands.NewNode] = []
+    nodes: list[NewNode] = []
     for root in roots:
         _append(root, -1, nodes)
     return nodes
 
 
-def _append(tree: Tree, parent: int, nodes: list[commands.NewNode]) -> None:
+def _append(tree: Tree, parent: int, nodes: list[NewNode]) -> None:
     index = len(nodes)
-    nodes.append(commands.NewNode(tree.job, parent, tree.key, tree.on_failure))
+    nodes.append(NewNode(tree.job, parent, tree.key, tree.on_failure))
     for child in tree.children:
         _append(child, index, nodes)
 
@@ -44,15 +47,15 @@ def _append(tree: Tree, parent: int, nodes: list[commands.NewNode]) -> None:
 class StoredFlow:
     """A stored flow whose jobs can be looked up by node key."""
 
-    def __init__(self, store: StoreDriver, nodes: list[commands.NewNode], refs: list[commands.JobRef]) -> None:
+    def __init__(self, store: StoreDriver, nodes: list[NewNode], refs: list[JobRef]) -> None:
         self.store = store
         self.ref = refs[0]
         self.by_key = {node.key: ref for node, ref in zip(nodes, refs, strict=True)}
 
-    def __getitem__(self, key: str) -> commands.JobRef:
+    def __getitem__(self, key: str) -> JobRef:
         return self.by_key[key]
 
-    def job(self, key: str) -> commands.JobRecord:
+    def job(self, key: str) -> JobRecord:
         """Fetch the current record of a node."""
         return self.store.job(self[key])
 
@@ -63,14 +66,12 @@ class StoredFlow:
 
 def add_flow(store: StoreDriver, tree: Tree) -> StoredFlow:
     nodes = flat(tree)
-    added = store.send(commands.AddFlows([nodes]))
-    assert isinstance(added, commands.AddedFlows), added
+    added = store.send(AddFlows([nodes]))
+    assert isinstance(added, AddedFlows), added
     (root,) = added.roots
-    return StoredFlow(store, nodes, [commands.JobRef(root.number + n, root.created_ms) for n in range(len(nodes))])
+    return StoredFlow(store, nodes, [JobRef(root.number + n, root.created_ms) for n in range(len(nodes))])
 
 
-def merge(
-    store: StoreDriver, *roots: Tree, key: commands.FlowKey | None = None, lease: commands.LeaseRef | None = None
-) -> Any:
+def merge(store: StoreDriver, *roots: Tree, key: FlowKey | None = None, lease: LeaseRef | None = None) -> Any:
     """Attach subtrees to an existing job and return the outcome."""
-    return store.send(commands.MergeFlow(flat(*roots), key, lease))
+    return store.send(MergeFlow(flat(*roots), key, lease))

@@ -13,7 +13,7 @@ from anvilmq_broker import metrics
 from anvilmq_broker.backup import history
 from anvilmq_broker.backup.task import Backup, Compaction, Result, Task
 from anvilmq_broker.clock import Clock
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.commands import QueryResult
 from anvilmq_broker.domain.errors import Busy, Rejection, StorageFull
 from anvilmq_broker.domain.messages import storage
 from anvilmq_broker.domain.schedules import schedule
@@ -28,7 +28,7 @@ MIN_RECLAIMABLE_BYTES: Final = 64 << 20
 MAX_WAL_BYTES: Final = 1 << 30
 """A backup is cancelled if the WAL grows beyond this size while the database is being copied."""
 
-Respond = Callable[[commands.QueryResult], None]
+Respond = Callable[[QueryResult], None]
 
 
 class Policy(msgspec.Struct, frozen=True):

@@ -13,11 +13,12 @@ from anvilmq_broker.backup.errors import DataExists, reporting
 from anvilmq_broker.backup.locations.urls import find_backup
 from anvilmq_broker.backup.progress import OnProgress, Progress, ignore
 from anvilmq_broker.backup.verify import Verified
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.common import LeaseRef
+from anvilmq_broker.domain.messages.maintenance import Reap
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.db.libsql import drivers, volume
 from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
-from anvilmq_broker.store.handlers import schedulers
+from anvilmq_broker.store.handlers.schedulers import definitions
 from anvilmq_broker.store.store import SqlStore
 
 
@@ -87,10 +88,10 @@ def _prepare(database: Path, now_ms: int, rng: protocol.RandomSource) -> None:
     try:
         # Each job moves to the front of its queue, so the oldest must be requeued last.
         leases = sorted(opening.leases, key=lambda lease: -lease.number)
-        active = [commands.LeaseRef(lease.number, lease.created_ms, lease.token) for lease in leases]
+        active = [LeaseRef(lease.number, lease.created_ms, lease.token) for lease in leases]
         batch = store.begin(max(now_ms, opening.now_ms))
-        batch.apply([commands.Reap(abandoned=active)], protocol.no_slot)
-        schedulers.skip_past_ticks(batch)
+        batch.apply([Reap(abandoned=active)], protocol.no_slot)
+        definitions.skip_past_ticks(batch)
         batch.commit()
     finally:
         store.stop()

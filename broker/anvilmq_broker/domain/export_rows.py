@@ -7,12 +7,13 @@ from operator import itemgetter
 
 import msgspec
 
-from anvilmq_broker.domain import commands, events
+from anvilmq_broker.domain import events
 from anvilmq_broker.domain.flows import flow, template
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.jobs.view import (
     Body,
 )
+from anvilmq_broker.domain.messages.attempts import LogLine
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 
 
@@ -20,7 +21,7 @@ def job_row(job: Job, body: Body) -> tuple[object, ...]:
     return (*msgspec.structs.astuple(job), *msgspec.structs.astuple(body))
 
 
-def log_row(number: int, line_number: int, line: commands.LogLine) -> tuple[object, ...]:
+def log_row(number: int, line_number: int, line: LogLine) -> tuple[object, ...]:
     return (number, line_number, *msgspec.structs.astuple(line))
 
 

@@ -5,12 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, Protocol
 
-from anvilmq_broker.domain import commands, ids
+from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.jobs.view import (
     Listed,
     effective_state,
     reported_state,
 )
+from anvilmq_broker.domain.messages.flows import ListFlows
+from anvilmq_broker.domain.messages.jobs import JobFilter
+from anvilmq_broker.domain.messages.owners import ListDefinitions, Owner
+from anvilmq_broker.domain.messages.receipts import ListReceipts
+from anvilmq_broker.domain.messages.schedulers import ListSchedulers
+from anvilmq_broker.domain.messages.templates import ListTemplates
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import State
 
@@ -29,7 +35,7 @@ class Root(Protocol):
     def run_at_ms(self) -> int: ...
 
 
-def flow_matches(query: commands.ListFlows, job: Root, template: str, now_ms: int) -> bool:
+def flow_matches(query: ListFlows, job: Root, template: str, now_ms: int) -> bool:
     """Return whether the flow with this root job matches the query."""
     return (
         query.queue in ("", job.queue)
@@ -39,7 +45,7 @@ def flow_matches(query: commands.ListFlows, job: Root, template: str, now_ms: in
     )
 
 
-def matches(query: commands.JobFilter, job: Listed, labels: dict[str, str] | None, now_ms: int) -> bool:
+def matches(query: JobFilter, job: Listed, labels: dict[str, str] | None, now_ms: int) -> bool:
     """Return whether a job meets every condition of the filter. Time bounds are exclusive."""
     return (
         query.queue in ("", job.queue)
@@ -56,11 +62,11 @@ def matches(query: commands.JobFilter, job: Listed, labels: dict[str, str] | Non
     )
 
 
-def receipt_matches(query: commands.ListReceipts, name: str, key: str) -> bool:
+def receipt_matches(query: ListReceipts, name: str, key: str) -> bool:
     return query.name in ("", name) and key.startswith(query.key_prefix)
 
 
-def definition_matches(query: commands.ListSchedulers, name: str, queue: str, template: str = "") -> bool:
+def definition_matches(query: ListSchedulers, name: str, queue: str, template: str = "") -> bool:
     """Return whether a scheduler matches the query.
 
     A scheduler that runs a template has no queue, so it is visible only to tokens that are authorized for all queues.
@@ -73,12 +79,12 @@ def definition_matches(query: commands.ListSchedulers, name: str, queue: str, te
     )
 
 
-def template_matches(query: commands.ListTemplates, queues: Iterable[str]) -> bool:
+def template_matches(query: ListTemplates, queues: Iterable[str]) -> bool:
     """Return whether the caller is authorized for every queue that a template uses."""
     return all(queue_scope.allowed(queue, query.allowed) for queue in queues)
 
 
-def owner_matches(query: commands.ListDefinitions, owner: commands.Owner) -> bool:
+def owner_matches(query: ListDefinitions, owner: Owner) -> bool:
     return (
         query.namespace in ("", owner.namespace)
         and query.kind in ("", owner.kind)
@@ -86,7 +92,7 @@ def owner_matches(query: commands.ListDefinitions, owner: commands.Owner) -> boo
     )
 
 
-def _in_time_range(query: commands.JobFilter, job: Listed) -> bool:
+def _in_time_range(query: JobFilter, job: Listed) -> bool:
     return (
         (not query.created_after_ms or job.created_ms > query.created_after_ms)
         and (not query.created_before_ms or job.created_ms < query.created_before_ms)

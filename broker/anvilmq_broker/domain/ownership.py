@@ -6,25 +6,22 @@ name takes over, even though its uid is new.
 
 from __future__ import annotations
 
-from anvilmq_broker.domain import commands, rejections
+from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.owners import Owner
 
 
-def check_delete(
-    kind: str, name: str, stored: commands.Owner | None, caller: commands.Owner | None
-) -> Rejection | None:
+def check_delete(kind: str, name: str, stored: Owner | None, caller: Owner | None) -> Rejection | None:
     """Reject the deletion of an owned definition by a caller that does not identify itself as an owner."""
     return rejections.owned_by_crd(name, stored, "delete", kind) if stored and caller is None else None
 
 
-def is_owner(stored: commands.Owner | None, owner: commands.Owner) -> bool:
+def is_owner(stored: Owner | None, owner: Owner) -> bool:
     """Return whether `owner` has the same uid as the stored owner."""
     return stored is not None and stored.uid == owner.uid
 
 
-def check_upsert(
-    kind: str, name: str, stored: commands.Owner | None, caller: commands.Owner | None, *, adopt: bool
-) -> Rejection | None:
+def check_upsert(kind: str, name: str, stored: Owner | None, caller: Owner | None, *, adopt: bool) -> Rejection | None:
     """Return a rejection if the caller is not allowed to change an existing definition.
 
     Args:
@@ -43,12 +40,12 @@ def check_upsert(
     return rejections.name_conflict(name, stored, f"{kind}.name", kind)
 
 
-def is_stale(stored: commands.Owner | None, caller: commands.Owner | None) -> bool:
+def is_stale(stored: Owner | None, caller: Owner | None) -> bool:
     """Return whether the request comes from an older generation of the owning resource."""
     return (
         stored is not None and caller is not None and stored.uid == caller.uid and caller.generation < stored.generation
     )
 
 
-def _resource(owner: commands.Owner) -> tuple[str, str, str]:
+def _resource(owner: Owner) -> tuple[str, str, str]:
     return owner.kind, owner.namespace, owner.name

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
-from anvilmq_broker.domain import commands, ids
+from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.attempts import Settlement
+from anvilmq_broker.domain.messages.common import JobRef, LeaseRef
+from anvilmq_broker.domain.messages.flows import FlowKey
+from anvilmq_broker.domain.messages.owners import Owner
 
 
-def job_not_found(ref: commands.JobRef) -> Rejection:
+def job_not_found(ref: JobRef) -> Rejection:
     job_id = ids.encode(ref.created_ms, ref.number)
     return Rejection(
         "JOB_NOT_FOUND", f"job {job_id} not found; it was removed or never existed", "job_id", {"job_id": job_id}
@@ -20,7 +25,7 @@ def group_not_found(queue: str, group_id: str) -> Rejection:
     return Rejection("GROUP_NOT_FOUND", message, "group_id", {"queue": queue, "group_id": group_id})
 
 
-def lease_lost(lease: commands.LeaseRef | commands.Settlement, holder: Job | None, index: int = 0) -> Rejection:
+def lease_lost(lease: LeaseRef | Settlement, holder: Job | None, index: int = 0) -> Rejection:
     """Reject a token that does not belong to a running attempt. `holder` is the job, or None if it was removed."""
     job_id = ids.encode(lease.created_ms, lease.number)
     return Rejection(
@@ -56,7 +61,7 @@ def job_active(job: Job) -> Rejection:
     return _wrong_state("JOB_ACTIVE", job, "is active; cancel it and wait for it to finish, or set force", "job_id")
 
 
-def key_held(job: Job, holder: commands.JobRef) -> Rejection:
+def key_held(job: Job, holder: JobRef) -> Rejection:
     """Reject a retry because another job now holds the singleton key."""
     job_id = ids.encode(holder.created_ms, holder.number)
     return Rejection(
@@ -67,7 +72,7 @@ def key_held(job: Job, holder: commands.JobRef) -> Rejection:
     )
 
 
-def flow_not_found(ref: commands.JobRef) -> Rejection:
+def flow_not_found(ref: JobRef) -> Rejection:
     job_id = ids.encode(ref.created_ms, ref.number)
     return Rejection("FLOW_NOT_FOUND", f"{job_id} is not a flow or a job in a flow", "flow_id", {"flow_id": job_id})
 
@@ -86,7 +91,7 @@ def author_not_authorized(scheduler: str, queue: str) -> Rejection:
     return Rejection("SCOPE_MISSING", message, metadata={"scope": "produce", "queue": queue})
 
 
-def flow_target_not_found(key: commands.FlowKey) -> Rejection:
+def flow_target_not_found(key: FlowKey) -> Rejection:
     return Rejection(
         "FLOW_TARGET_NOT_FOUND",
         f"no {key.name!r} job with key {key.key!r} exists in queue {key.queue!r}; add it first",
@@ -110,7 +115,7 @@ def _wrong_state(reason: str, job: Job, problem: str, field: str = "", index: in
     return Rejection(reason, f"job {job_id} {problem}", field, {"job_id": job_id, "state": job.state.name}, index)
 
 
-def flow_child_exists(target: Job, key: str, child: commands.JobRef, field: str) -> Rejection:
+def flow_child_exists(target: Job, key: str, child: JobRef, field: str) -> Rejection:
     """Reject a merge in which only some of the children already exist."""
     metadata = {
         "target_job_id": ids.encode(target.created_ms, target.number),
@@ -145,7 +150,7 @@ def sequence_stale(producer_id: str, seq: int, last: int) -> Rejection:
     )
 
 
-def duplicate_key(new: commands.NewJob) -> Rejection:
+def duplicate_key(new: NewJob) -> Rejection:
     """Reject a request in which two nodes have the same idempotency key."""
     message = f"two {new.name!r} nodes in queue {new.queue!r} have the idempotency key {new.key!r}; use unique keys"
     return key_reused(message, (new.queue, new.name, new.key))
@@ -212,7 +217,7 @@ def scheduler_not_found(name: str) -> Rejection:
     return Rejection("SCHEDULER_NOT_FOUND", f"scheduler {name!r} not found", "name", {"name": name})
 
 
-def owned_by_crd(name: str, owner: commands.Owner, verb: str, kind: str = "scheduler") -> Rejection:
+def owned_by_crd(name: str, owner: Owner, verb: str, kind: str = "scheduler") -> Rejection:
     """Reject a direct change to a definition that a custom resource manages.
 
     Args:
@@ -234,9 +239,7 @@ def owned_by_crd(name: str, owner: commands.Owner, verb: str, kind: str = "sched
     )
 
 
-def name_conflict(
-    name: str, holder: commands.Owner | None, field: str = "scheduler.name", kind: str = "scheduler"
-) -> Rejection:
+def name_conflict(name: str, holder: Owner | None, field: str = "scheduler.name", kind: str = "scheduler") -> Rejection:
     """Reject a resource's attempt to change a definition that it does not own. `holder` is the owner, if any."""
     if holder is None:
         return Rejection(

@@ -7,8 +7,15 @@ from typing import Final
 
 import msgspec
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.commands import Command
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.admin import UpdateJob
+from anvilmq_broker.domain.messages.attempts import Claim, Report, Settle
+from anvilmq_broker.domain.messages.flows import AddFlows, MergeFlow
+from anvilmq_broker.domain.messages.maintenance import FollowClock, Reap
+from anvilmq_broker.domain.messages.schedulers import FireDue, ReanchorSchedulers, TriggerScheduler, UpsertScheduler
+from anvilmq_broker.domain.messages.templates import RunTemplate, UpsertTemplate
 from anvilmq_broker.engine.iteration import Item, Iteration
 
 RETRY_WRITES_MS: Final = 1_000
@@ -23,19 +30,19 @@ _NO_SPACE: Final = msgspec.structs.replace(
     _LOW_SPACE, message="the broker's disk is full; free some space or expand the volume"
 )
 _CREATES_JOBS: Final = (
-    commands.AddJobs,
-    commands.AddFlows,
-    commands.MergeFlow,
-    commands.RunTemplate,
-    commands.TriggerScheduler,
+    AddJobs,
+    AddFlows,
+    MergeFlow,
+    RunTemplate,
+    TriggerScheduler,
 )
-_NEEDS_SPACE: Final = (*_CREATES_JOBS, commands.UpsertTemplate, commands.UpsertScheduler, commands.FireDue)
+_NEEDS_SPACE: Final = (*_CREATES_JOBS, UpsertTemplate, UpsertScheduler, FireDue)
 _MUST_NOT_BE_LOST: Final = (
-    commands.Settle,
-    commands.Report,
-    commands.Reap,
-    commands.FollowClock,
-    commands.ReanchorSchedulers,
+    Settle,
+    Report,
+    Reap,
+    FollowClock,
+    ReanchorSchedulers,
 )
 """Commands that must be postponed rather than rejected, because workers and timers do not send them again."""
 
@@ -45,8 +52,8 @@ def reject_adds(iteration: Iteration, items: list[Item]) -> list[Item]:
     return _reject(iteration, items, _needs_space, _LOW_SPACE)
 
 
-def _needs_space(command: commands.Command) -> bool:
-    return bool(command.data) if isinstance(command, commands.UpdateJob) else isinstance(command, _NEEDS_SPACE)
+def _needs_space(command: Command) -> bool:
+    return bool(command.data) if isinstance(command, UpdateJob) else isinstance(command, _NEEDS_SPACE)
 
 
 def reject_writes(iteration: Iteration, items: list[Item]) -> list[Item]:
@@ -59,12 +66,12 @@ def reject_for_maintenance(iteration: Iteration, items: list[Item], reason: str)
     detail = f" ({reason})" if reason else ""
     message = f"the broker is in maintenance mode{detail}; wait, or run `anvilmq admin maintenance off`"
     rejection = Rejection("MAINTENANCE", message, retry_after_ms=1_000)
-    rejected = (*_CREATES_JOBS, commands.Claim, commands.FireDue)
+    rejected = (*_CREATES_JOBS, Claim, FireDue)
     return _reject(iteration, items, lambda command: isinstance(command, rejected), rejection)
 
 
 def _reject(
-    iteration: Iteration, items: list[Item], matches: Callable[[commands.Command], bool], rejection: Rejection
+    iteration: Iteration, items: list[Item], matches: Callable[[Command], bool], rejection: Rejection
 ) -> list[Item]:
     kept = []
     for item in items:

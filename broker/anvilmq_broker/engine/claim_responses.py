@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 from anvilmq_broker.clock import Clock
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.attempts import Claim, Claimed, Delivery
+from anvilmq_broker.domain.messages.common import LeaseRef
+from anvilmq_broker.domain.messages.maintenance import Reap
 from anvilmq_broker.engine.iteration import Item, Iteration, split_deliveries
 from anvilmq_broker.engine.memory import Memory
 from anvilmq_broker.store import protocol
 
 
 def respond_or_wait(
-    memory: Memory, clock: Clock, batch: protocol.Batch, iteration: Iteration, item: Item, outcome: commands.Claimed
+    memory: Memory, clock: Clock, batch: protocol.Batch, iteration: Iteration, item: Item, outcome: Claimed
 ) -> None:
     """Respond with the claimed jobs, or keep the call open if there are none and the caller wants to wait."""
     claim, peer = item.command, item.peer
-    assert isinstance(claim, commands.Claim)
+    assert isinstance(claim, Claim)
     assert peer is not None
     if outcome.deliveries or not claim.wait_ms or peer.closed:
         kept = _truncate(memory, batch, iteration, outcome.deliveries)
@@ -22,7 +24,7 @@ def respond_or_wait(
         iteration.bytes += size
         iteration.claimed_bytes += size
         peer.record_claim(size)
-        iteration.responses.append((peer, item.call, commands.Claimed(kept)))
+        iteration.responses.append((peer, item.call, Claimed(kept)))
         return
     slot = memory.sessions.slot(claim.worker.worker_id, claim.claim_id)
     memory.claims.open(peer, item.call, claim, slot, clock.monotonic_ms())
@@ -39,14 +41,12 @@ def gather(memory: Memory, batch: protocol.Batch, iteration: Iteration) -> None:
         iteration.claims[waiting] = _truncate(memory, batch, iteration, started)
 
 
-def _truncate(
-    memory: Memory, batch: protocol.Batch, iteration: Iteration, started: list[commands.Delivery]
-) -> list[commands.Delivery]:
+def _truncate(memory: Memory, batch: protocol.Batch, iteration: Iteration, started: list[Delivery]) -> list[Delivery]:
     """Return the deliveries that fit in one response, and requeue the rest without counting an attempt."""
     kept = next(split_deliveries(started), [])
     if len(kept) < len(started):
-        left = [commands.LeaseRef(d.number, d.created_ms, d.token) for d in reversed(started[len(kept) :])]
-        ((_, effects),) = batch.apply([commands.Reap(undelivered=left)], memory.dispatcher.take_slot)
+        left = [LeaseRef(d.number, d.created_ms, d.token) for d in reversed(started[len(kept) :])]
+        ((_, effects),) = batch.apply([Reap(undelivered=left)], memory.dispatcher.take_slot)
         memory.hint(effects)
         iteration.effects += effects
     return kept

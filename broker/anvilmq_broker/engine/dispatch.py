@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.workers import HandlerLimits
 from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.ipc.server import Peer
 from anvilmq_broker.store import protocol
@@ -70,7 +70,7 @@ class Dispatcher:
         self._ready: dict[QueueState, None] = {}
         self._later: Timers[str] = Timers()
         self._by_handle: dict[int, Pool] = {}
-        self._handler_limits: dict[int, dict[tuple[str, str], commands.HandlerLimits]] = {}
+        self._handler_limits: dict[int, dict[tuple[str, str], HandlerLimits]] = {}
         self._congested: dict[Pool, None] = {}
         self._sequence = 0
         self._now_ms = 0
@@ -79,7 +79,7 @@ class Dispatcher:
         self.taken: dict[int, int] = {}
         """The number of slots reserved in this batch that have not started a job yet, by slot handle."""
 
-    def open(self, pool: Pool, handlers: Sequence[commands.HandlerLimits] = ()) -> None:
+    def open(self, pool: Pool, handlers: Sequence[HandlerLimits] = ()) -> None:
         """Register a pool. It starts with no credit."""
         self._by_handle[pool.slot.handle] = pool
         if handlers:

@@ -14,8 +14,24 @@ from typing import Any, Final, cast, get_args
 import msgspec
 
 from anvilmq_broker.clock import Clock
-from anvilmq_broker.domain import commands, costs, errors
+from anvilmq_broker.domain import costs, errors
 from anvilmq_broker.domain.client_ids import unscoped
+from anvilmq_broker.domain.commands import Command, Query
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.attempts import Claim, Renew, Renewed, Report, Settle
+from anvilmq_broker.domain.messages.common import Done
+from anvilmq_broker.domain.messages.flows import AddFlows, MergeFlow
+from anvilmq_broker.domain.messages.jobs import WaitJob
+from anvilmq_broker.domain.messages.maintenance import Reap
+from anvilmq_broker.domain.messages.workers import (
+    AddCredit,
+    CloseSession,
+    DrainSession,
+    DrainWorker,
+    OpenSession,
+    SessionSeen,
+    Undeliver,
+)
 from anvilmq_broker.domain.state import SettleOutcome
 from anvilmq_broker.engine import waits
 from anvilmq_broker.engine.claim_backlog import ClaimBacklog
@@ -33,7 +49,7 @@ LINGER_MS: Final = 5
 """How long a completion waits for another write while a client is waiting for a result or an event."""
 GATHER_MS: Final = 15
 """How long completions accumulate before they join a write. Workers batch further completions in the meantime."""
-_QUERIES: Final = get_args(commands.Query)
+_QUERIES: Final = get_args(Query)
 _COMPLETE: Final = int(SettleOutcome.COMPLETE)
 _is_singleton: Final = attrgetter("singleton")
 
@@ -66,15 +82,15 @@ class Inbox:
         self._linger_deadline_ms = 0.0
         self._gather_until_ms = 0.0
         self._handlers: dict[type, Callable[[Peer, int, Any, Iteration], Item | None]] = {
-            commands.Renew: self._renew,
-            commands.OpenSession: self._open_session,
-            commands.AddCredit: self._add_credit,
-            commands.DrainSession: self._drain_session,
-            commands.CloseSession: self._close_session,
-            commands.Undeliver: self._undeliver,
-            commands.SessionSeen: self._seen,
-            commands.DrainWorker: self._drain_worker,
-            commands.Claim: self._claim,
+            Renew: self._renew,
+            OpenSession: self._open_session,
+            AddCredit: self._add_credit,
+            DrainSession: self._drain_session,
+            CloseSession: self._close_session,
+            Undeliver: self._undeliver,
+            SessionSeen: self._seen,
+            DrainWorker: self._drain_worker,
+            Claim: self._claim,
             link.Forget: self._forget,
             link.Backlog: self._backlog,
             **dict.fromkeys(_QUERIES, self._query),
@@ -107,27 +123,27 @@ class Inbox:
                 self._telemetry.protocol_error(peer.id, error)
                 hub.drop(peer)
                 continue
-            if isinstance(message, commands.AddJobs):
+            if isinstance(message, AddJobs):
                 others.append(Item(peer, call, message))
                 size += len(message.jobs)
-            elif isinstance(message, commands.Settle):
+            elif isinstance(message, Settle):
                 settlements.append(Item(peer, call, message))
                 size += len(message.items)
-            elif isinstance(message, commands.AddFlows):
+            elif isinstance(message, AddFlows):
                 others.append(Item(peer, call, message))
                 # An expensive command is set aside, so it must not stop the frames behind it from being read.
                 size += 1 if costs.is_expensive(message) else costs.node_count(message)
-            elif isinstance(message, commands.Report):
+            elif isinstance(message, Report):
                 reports.append(Item(peer, call, message))
                 size += 1
             else:
                 size += 1
                 handler = handlers.get(type(message))
                 if handler is None:
-                    others.append(Item(peer, call, cast("commands.Command", message)))
+                    others.append(Item(peer, call, cast("Command", message)))
                 elif (item := handler(peer, call, message, iteration)) is not None:
                     others.append(item)
-                if isinstance(message, commands.Claim | commands.MergeFlow):
+                if isinstance(message, Claim | MergeFlow):
                     # These can load megabytes of payloads or a whole flow, so let the loop check its limits.
                     break
         iteration.size += size
@@ -172,11 +188,11 @@ class Inbox:
         if not self._linger_ms or len(self._deferred) + len(settlements) > CHUNK_ITEMS:
             return False
         # A WaitJob that has not run yet has no watch, but may be for a new or already deferred completion.
-        if any(type(query) is commands.WaitJob for _, _, query in self._memory.queries):
+        if any(type(query) is WaitJob for _, _, query in self._memory.queries):
             return False
-        return not any(self._is_awaited(cast("commands.Settle", item.command)) for item in settlements)
+        return not any(self._is_awaited(cast("Settle", item.command)) for item in settlements)
 
-    def _is_awaited(self, command: commands.Settle) -> bool:
+    def _is_awaited(self, command: Settle) -> bool:
         """Return whether a client or another job may be waiting for this settlement."""
         if not command.patient:
             return True
@@ -189,55 +205,53 @@ class Inbox:
                 return True
         return False
 
-    def _query(self, peer: Peer, call: int, message: commands.Query, iteration: Iteration) -> None:
+    def _query(self, peer: Peer, call: int, message: Query, iteration: Iteration) -> None:
         self._memory.queries.append((peer, call, message))
 
-    def _renew(self, peer: Peer, call: int, message: commands.Renew, iteration: Iteration) -> None:
+    def _renew(self, peer: Peer, call: int, message: Renew, iteration: Iteration) -> None:
         renew, worker_id = self._memory.sessions.renew, message.worker_id
         interrupts = [interrupt for ref in message.leases if (interrupt := renew(ref, worker_id)) is not None]
-        iteration.responses.append((peer, call, commands.Renewed(interrupts)))
+        iteration.responses.append((peer, call, Renewed(interrupts)))
 
-    def _open_session(self, peer: Peer, call: int, message: commands.OpenSession, iteration: Iteration) -> Item | None:
+    def _open_session(self, peer: Peer, call: int, message: OpenSession, iteration: Iteration) -> Item | None:
         if peer.closed:
             return None
         self._telemetry.worker_connected(message.worker)
         command = self._memory.sessions.open(peer, message, iteration.notices)
         return None if command is None else Item(None, 0, command)
 
-    def _add_credit(self, peer: Peer, call: int, message: commands.AddCredit, iteration: Iteration) -> None:
+    def _add_credit(self, peer: Peer, call: int, message: AddCredit, iteration: Iteration) -> None:
         self._memory.sessions.add_credit(peer, message)
 
-    def _drain_session(self, peer: Peer, call: int, message: commands.DrainSession, iteration: Iteration) -> None:
+    def _drain_session(self, peer: Peer, call: int, message: DrainSession, iteration: Iteration) -> None:
         self._memory.sessions.drain(peer, message, iteration.notices)
 
-    def _close_session(self, peer: Peer, call: int, message: commands.CloseSession, iteration: Iteration) -> None:
+    def _close_session(self, peer: Peer, call: int, message: CloseSession, iteration: Iteration) -> None:
         self._memory.sessions.close(peer, message.session)
 
-    def _undeliver(self, peer: Peer, call: int, message: commands.Undeliver, iteration: Iteration) -> Item | None:
+    def _undeliver(self, peer: Peer, call: int, message: Undeliver, iteration: Iteration) -> Item | None:
         held = [ref for ref in message.leases if self._memory.leases.find(ref.token) is not None]
-        return Item(None, 0, commands.Reap(undelivered=held)) if held else None
+        return Item(None, 0, Reap(undelivered=held)) if held else None
 
-    def _seen(self, peer: Peer, call: int, message: commands.SessionSeen, iteration: Iteration) -> None:
+    def _seen(self, peer: Peer, call: int, message: SessionSeen, iteration: Iteration) -> None:
         self._memory.sessions.seen(peer, message.session)
 
     def _backlog(self, peer: Peer, call: int, message: link.Backlog, iteration: Iteration) -> None:
         self._memory.sessions.backlog(peer, message.session, full=message.full)
 
-    def _drain_worker(self, peer: Peer, call: int, message: commands.DrainWorker, iteration: Iteration) -> None:
+    def _drain_worker(self, peer: Peer, call: int, message: DrainWorker, iteration: Iteration) -> None:
         connected = self._memory.sessions.request_drain(message, iteration.notices)
-        iteration.responses.append(
-            (peer, call, commands.Done() if connected else _no_worker(unscoped(message.worker_id)))
-        )
+        iteration.responses.append((peer, call, Done() if connected else _no_worker(unscoped(message.worker_id))))
 
     def _forget(self, peer: Peer, call: int, message: link.Forget, iteration: Iteration) -> None:
         key, claims, watches = (peer.id, message.call), self._memory.claims, self._memory.watches
         if self._claim_backlog.cancel(peer, message.call) or key in claims or key in watches:
             # The gateway counts a call as in flight until it receives a response.
-            iteration.responses.append((peer, message.call, commands.Done()))
+            iteration.responses.append((peer, message.call, Done()))
         claims.forget(key)
         watches.forget(key)
 
-    def _claim(self, peer: Peer, call: int, message: commands.Claim, iteration: Iteration) -> Item | None:
+    def _claim(self, peer: Peer, call: int, message: Claim, iteration: Iteration) -> Item | None:
         self._memory.sessions.claimed(message)
         if not message.claim_id:
             # Generate a claim ID, because an empty one marks a lease as belonging to a session (rule 9.11).
@@ -248,10 +262,10 @@ class Inbox:
         return None if self._claim_backlog.hold(peer, item, iteration) else item
 
 
-def _can_overtake_completions(command: commands.Command) -> bool:
+def _can_overtake_completions(command: Command) -> bool:
     # A completion releases its job's singleton key and deduplication ID. An add that overtook it would be discarded as
     # a duplicate of a job that has already run.
-    return type(command) is commands.AddJobs and not (command.deduplication or any(map(_is_singleton, command.jobs)))
+    return type(command) is AddJobs and not (command.deduplication or any(map(_is_singleton, command.jobs)))
 
 
 def _no_worker(worker_id: str) -> errors.Rejection:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.commands import Command, Notice
+from anvilmq_broker.domain.messages.attempts import Delivery
 from anvilmq_broker.engine.waits import WaitingClaim
 from anvilmq_broker.ipc import link
 from anvilmq_broker.ipc.server import Peer
@@ -20,7 +21,7 @@ class Item(NamedTuple):
 
     peer: Peer | None
     call: int
-    command: commands.Command
+    command: Command
 
 
 class PendingNotices:
@@ -29,8 +30,8 @@ class PendingNotices:
     __slots__ = ("after", "before")
 
     def __init__(self) -> None:
-        self.before: list[tuple[Peer, commands.Notice]] = []
-        self.after: list[tuple[Peer, commands.Notice]] = []
+        self.before: list[tuple[Peer, Notice]] = []
+        self.after: list[tuple[Peer, Notice]] = []
 
 
 class Iteration:
@@ -73,10 +74,10 @@ class Iteration:
         self.effects: list[protocol.Effect] = []
         self.reaped: list[str] = []
         self.notices = PendingNotices()
-        self.claims: dict[WaitingClaim, list[commands.Delivery]] = {}
+        self.claims: dict[WaitingClaim, list[Delivery]] = {}
 
 
-def split_deliveries(deliveries: list[commands.Delivery]) -> Iterator[list[commands.Delivery]]:
+def split_deliveries(deliveries: list[Delivery]) -> Iterator[list[Delivery]]:
     """Split deliveries into non-empty groups that each fit in one frame."""
     start = size = 0
     for index, delivery in enumerate(deliveries):

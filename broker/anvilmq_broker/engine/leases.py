@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from anvilmq_broker.clock import Clock
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.common import LeaseRef
 from anvilmq_broker.store import protocol
 
 BUCKET_MS: Final = 100
@@ -41,9 +41,9 @@ class Lease(msgspec.Struct, eq=False, gc=False):
     cancel: str | None = None
 
     @property
-    def ref(self) -> commands.LeaseRef:
+    def ref(self) -> LeaseRef:
         """The reference that identifies this lease in commands."""
-        return commands.LeaseRef(self.number, self.created_ms, self.token)
+        return LeaseRef(self.number, self.created_ms, self.token)
 
 
 class Leases:
@@ -116,7 +116,7 @@ class Leases:
             lease.cancel = ""
         self._add(lease, now_ms)
 
-    def renew(self, ref: commands.LeaseRef, worker_id: str, now_ms: float) -> Lease | None:
+    def renew(self, ref: LeaseRef, worker_id: str, now_ms: float) -> Lease | None:
         """Extend a lease to its full duration and return it, or return None if it has been lost.
 
         A valid token presented by a different worker transfers the lease to that worker.

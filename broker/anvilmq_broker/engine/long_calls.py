@@ -9,8 +9,10 @@ from typing import Final, get_args
 from msgspec.structs import replace
 
 from anvilmq_broker.clock import Clock
-from anvilmq_broker.domain import commands, costs
+from anvilmq_broker.domain import costs
+from anvilmq_broker.domain.commands import Outcome
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.long_calls import (
     AwaitingRender,
     BulkAccepted,
@@ -18,6 +20,7 @@ from anvilmq_broker.domain.messages.long_calls import (
     LongCallOutcome,
     RunStep,
 )
+from anvilmq_broker.domain.messages.schedulers import FireDue
 from anvilmq_broker.engine import admission
 from anvilmq_broker.engine.iteration import Item, Iteration
 from anvilmq_broker.engine.renderer import Renderer
@@ -47,7 +50,7 @@ class LongCalls:
         self._blocked: list[Item] = []
         self._blocked_sequences: set[tuple[str, ...]] = set()
         self._unblocked: deque[Item] = deque()
-        self._outcomes: list[tuple[Item, commands.Outcome]] = []
+        self._outcomes: list[tuple[Item, Outcome]] = []
         self._bulk_caller: tuple[Peer, int] | None = None
         self._starting_render: Item | None = None
         self._collecting_render = False
@@ -114,7 +117,7 @@ class LongCalls:
             queue.clear()
         return items
 
-    def record(self, item: Item, outcome: commands.Outcome) -> None:
+    def record(self, item: Item, outcome: Outcome) -> None:
         """Keep BLOCKED or one of OUTCOMES until the batch commits."""
         self._outcomes.append((item, outcome))
 
@@ -152,7 +155,7 @@ class LongCalls:
     def _await_render(self, item: Item, outcome: AwaitingRender) -> None:
         if item is self._starting_render:
             self._unrendered.appendleft(item)
-        elif isinstance(item.command, commands.FireDue):
+        elif isinstance(item.command, FireDue):
             ticks = [Item(None, 0, replace(item.command, uids=[uid])) for uid in outcome.uids]
             self._unrendered += [tick for tick in ticks if tick not in self._unrendered]
         else:
@@ -160,7 +163,7 @@ class LongCalls:
 
     def _block(self, item: Item) -> bool:
         command = item.command
-        sequences = _sequences(command) if isinstance(command, commands.AddJobs) else set()
+        sequences = _sequences(command) if isinstance(command, AddJobs) else set()
         if self._blocked_sequences.isdisjoint(sequences) and not self._store.must_wait(command):
             return False
         self._blocked.append(item)
@@ -172,7 +175,7 @@ class LongCalls:
         self._blocked, self._blocked_sequences = [], set()
 
 
-def _sequences(command: commands.AddJobs) -> set[tuple[str, ...]]:
+def _sequences(command: AddJobs) -> set[tuple[str, ...]]:
     """Return the sequences in which an add must keep its place, because a stream can pipeline its adds."""
     groups = {("group", job.queue, job.group_id) for job in command.jobs if job.group_id}
     if command.producer_id:

@@ -14,9 +14,16 @@ from msgspec.structs import replace
 
 from anvilmq_broker import heap
 from anvilmq_broker.clock import BrokerTime, Clock
-from anvilmq_broker.domain import commands, costs, errors
+from anvilmq_broker.domain import costs, errors
+from anvilmq_broker.domain.commands import Command
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.attempts import Claimed
 from anvilmq_broker.domain.messages.demand import Demand, GetDemand
 from anvilmq_broker.domain.messages.events import ReadEvents
+from anvilmq_broker.domain.messages.flows import AddFlows
+from anvilmq_broker.domain.messages.jobs import WaitJob
+from anvilmq_broker.domain.messages.maintenance import FollowClock, Info, Pruned
+from anvilmq_broker.domain.messages.schedulers import Reanchored
 from anvilmq_broker.domain.messages.storage import StorageQuery
 from anvilmq_broker.engine import admission, claim_responses, event_polls, long_calls, scheduler_metrics
 from anvilmq_broker.engine.inbox import MAX_BYTES, Inbox
@@ -230,7 +237,7 @@ class Engine:
     def _transact(self, iteration: Iteration, chunks: Iterable[list[Item]]) -> None:
         now_ms = iteration.now_ms = self._time.now_ms()
         if back_ms := self._time.stepped_back():
-            follow = [Item(None, 0, commands.FollowClock(back_ms))]
+            follow = [Item(None, 0, FollowClock(back_ms))]
             iteration.items, chunks = follow + iteration.items, chain([follow], chunks)
             self._telemetry.stepped_back()
             self.memory.dispatcher.invalidate_hints()
@@ -335,13 +342,13 @@ class Engine:
             if type(outcome) in long_calls.OUTCOMES or outcome is protocol.BLOCKED:
                 self._long_calls.record(item, outcome)
             elif item.peer is not None:
-                if isinstance(outcome, commands.Claimed):
+                if isinstance(outcome, Claimed):
                     claim_responses.respond_or_wait(memory, self._clock, batch, iteration, item, outcome)
                 else:
                     iteration.responses.append((item.peer, item.call, outcome))
-            elif isinstance(outcome, commands.Pruned):
+            elif isinstance(outcome, Pruned):
                 self._pruner.pruned(outcome)
-            elif isinstance(outcome, commands.Reanchored):
+            elif isinstance(outcome, Reanchored):
                 memory.scheduler.reanchored(outcome)
         memory.dispatcher.release_unused()
 
@@ -383,7 +390,7 @@ class Engine:
     def _send_responses(self, iteration: Iteration) -> None:
         """Send the iteration's responses and notices, using one write per gateway."""
         for peer, call in self.memory.claims.pop_overdue(self._clock.monotonic_ms()):
-            iteration.responses.append((peer, call, commands.Claimed([])))
+            iteration.responses.append((peer, call, Claimed([])))
         for peer, call, reply in iteration.responses:
             if call:
                 peer.send(link.encode_response(call, reply))
@@ -414,9 +421,9 @@ class Engine:
                 self._storage.execute(peer, call, query, now_ms)
                 continue
             response = self._reader.execute(query, now_ms)
-            if isinstance(response, commands.Info):
+            if isinstance(response, Info):
                 response = replace(response, maintenance_reason=self._storage.maintenance_reason)
-            if isinstance(query, commands.WaitJob) and self._reader.must_wait(query, response):
+            if isinstance(query, WaitJob) and self._reader.must_wait(query, response):
                 memory.watches.open(Watch(peer, call, query), began)
             elif isinstance(query, ReadEvents) and event_polls.must_wait(query, response):
                 memory.event_polls.open(peer, call, query, began)
@@ -443,7 +450,7 @@ def _split_at_dependent_adds(chunk: list[Item]) -> Iterator[tuple[list[Item], bo
             yield part, dispatch_first
 
 
-def _adds_dependent_jobs(command: commands.Command) -> bool:
-    if isinstance(command, commands.AddJobs):
+def _adds_dependent_jobs(command: Command) -> bool:
+    if isinstance(command, AddJobs):
         return bool(command.jobs and command.jobs[0].group_id)
-    return isinstance(command, commands.AddFlows)
+    return isinstance(command, AddFlows)

@@ -9,7 +9,12 @@ from typing import Final
 from msgspec.structs import force_setattr
 
 from anvilmq_broker.clock import Clock
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.commands import Notice, Query
+from anvilmq_broker.domain.messages.attempts import Claimed, Delivery, Interrupt
+from anvilmq_broker.domain.messages.common import JobRef, LeaseRef
+from anvilmq_broker.domain.messages.jobs import GetJob
+from anvilmq_broker.domain.messages.maintenance import Reap
+from anvilmq_broker.domain.messages.workers import Deliveries, Interrupts
 from anvilmq_broker.domain.state import AttemptOutcome, InterruptCause
 from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.engine.dispatch import Dispatcher
@@ -41,21 +46,21 @@ class _Outgoing:
     __slots__ = ("deliveries", "interrupts", "targets")
 
     def __init__(self) -> None:
-        self.deliveries: dict[Session, list[commands.Delivery]] = {}
-        self.targets: dict[int, tuple[int, list[commands.Delivery]] | None] = {}
+        self.deliveries: dict[Session, list[Delivery]] = {}
+        self.targets: dict[int, tuple[int, list[Delivery]] | None] = {}
         """Maps `Slot.handle` to the pool ID and the worker's delivery list, or to None if there is no session."""
-        self.interrupts: dict[str, tuple[Session, commands.Interrupt]] = {}
+        self.interrupts: dict[str, tuple[Session, Interrupt]] = {}
 
-    def notices(self) -> Iterator[tuple[Peer, commands.Notice]]:
+    def notices(self) -> Iterator[tuple[Peer, Notice]]:
         """Yield the notices to send. Interrupts go first, because they may free capacity for the deliveries."""
-        by_session: dict[Session, list[commands.Interrupt]] = {}
+        by_session: dict[Session, list[Interrupt]] = {}
         for session, interrupt in self.interrupts.values():
             by_session.setdefault(session, []).append(interrupt)
         for session, interrupts in by_session.items():
-            yield session.peer, commands.Interrupts(session.number, interrupts)
+            yield session.peer, Interrupts(session.number, interrupts)
         for session, started in self.deliveries.items():
             for piece in split_deliveries(started):
-                yield session.peer, commands.Deliveries(session.number, piece)
+                yield session.peer, Deliveries(session.number, piece)
 
 
 class Memory:
@@ -71,13 +76,13 @@ class Memory:
         self.watches = Watches()
         self.event_polls = EventPolls()
         self.scheduler = Scheduler(clock)
-        self.queries: deque[tuple[Peer, int, commands.Query]] = deque()
+        self.queries: deque[tuple[Peer, int, Query]] = deque()
         """Queries that have been received but not yet run."""
         self._timeouts: Timers[str] = Timers()
         """Attempt timeouts by lease token. They use the monotonic clock, so changing the date does not affect them."""
         self._expiries: Timers[JobKey] = Timers()
         self._parked: Timers[JobKey] = Timers()
-        self._undelivered: list[commands.LeaseRef] = []
+        self._undelivered: list[LeaseRef] = []
 
     def restore(self, opening: protocol.Opening, now_ms: int) -> None:
         """Load the state found in the store at startup. Every active job gets a full new lease (rule 1.5)."""
@@ -131,7 +136,7 @@ class Memory:
         )
         return min((moment for moment in moments if moment is not None), default=None)
 
-    def reap(self, iteration: Iteration) -> commands.Reap | None:
+    def reap(self, iteration: Iteration) -> Reap | None:
         """Return a command that handles expired leases, timeouts and undelivered jobs, if there are any."""
         undelivered, self._undelivered = self._undelivered, []
         # Each stalled job is requeued at the front of its priority class, so the oldest must be processed last.
@@ -145,11 +150,11 @@ class Memory:
         for lease in expired:
             self.sessions.mark_unresponsive(lease)
         overdue = [self.leases.find(token) for token in self._timeouts.pop_due(mono, MAX_REAPED)]
-        reap = commands.Reap(
+        reap = Reap(
             stalled=[lease.ref for lease in expired],
             timed_out=[lease.ref for lease in overdue if lease is not None],
-            expired=[commands.JobRef(*key) for key in self._expiries.pop_due(iteration.now_ms, MAX_REAPED)],
-            parked=[commands.JobRef(*key) for key in self._parked.pop_due(iteration.now_ms, MAX_REAPED)],
+            expired=[JobRef(*key) for key in self._expiries.pop_due(iteration.now_ms, MAX_REAPED)],
+            parked=[JobRef(*key) for key in self._parked.pop_due(iteration.now_ms, MAX_REAPED)],
             undelivered=undelivered,
         )
         if reap == _NOTHING:
@@ -213,7 +218,7 @@ class Memory:
         self.leases.end_all(iteration.reaped)
         iteration.notices.before += out.notices()
         for waiting, started in iteration.claims.items():
-            response = commands.Claimed(started)
+            response = Claimed(started)
             iteration.responses += [(peer, call, response) for (_, call), peer in waiting.callers.items()]
             self.claims.end(waiting)
 
@@ -240,10 +245,10 @@ class Memory:
             elif handle and self.claims.by_handle(handle) is None and not is_repeatable(slot.claim_id):
                 # The slot's owner disconnected during this iteration, so requeue the job without counting an attempt.
                 # Jobs claimed with a client's claim ID stay leased, because a retry may receive them.
-                self._undelivered.append(commands.LeaseRef(delivery.number, delivery.created_ms, delivery.token))
+                self._undelivered.append(LeaseRef(delivery.number, delivery.created_ms, delivery.token))
         self._telemetry.started(starts, now_ms)
 
-    def _target(self, handle: int, out: _Outgoing) -> tuple[int, list[commands.Delivery]] | None:
+    def _target(self, handle: int, out: _Outgoing) -> tuple[int, list[Delivery]] | None:
         """Return the pool ID and the worker's delivery list for a `Slot.handle`, or None if there is no session."""
         session, pool = self.sessions.by_handle(handle), self.dispatcher.find(handle)
         if session is None or pool is None:
@@ -314,13 +319,13 @@ class Memory:
     def _interrupt(self, lease: Lease, cause: InterruptCause, reason: str, out: _Outgoing) -> None:
         session = self.sessions.by_lease(lease)
         if session is not None:
-            interrupt = commands.Interrupt(lease.number, lease.created_ms, lease.token, cause, reason)
+            interrupt = Interrupt(lease.number, lease.created_ms, lease.token, cause, reason)
             out.interrupts.setdefault(lease.token, (session, interrupt))
 
     def _queue_lookups(self, watches: list[Watch]) -> None:
         # Run these ahead of other queries, because the next pruning pass may delete their jobs.
-        lookups = [(watch.peer, watch.call, commands.GetJob(watch.query.ref, watch.query.full)) for watch in watches]
+        lookups = [(watch.peer, watch.call, GetJob(watch.query.ref, watch.query.full)) for watch in watches]
         self.queries.extendleft(reversed(lookups))
 
 
-_NOTHING: Final = commands.Reap()
+_NOTHING: Final = Reap()

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from anvilmq_broker.clock import Clock
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.maintenance import Prune, Pruned
 
 FIRST_CHECK_MS: Final = 10_000
 """Delay between startup and the first check for expired rows."""
@@ -48,7 +48,7 @@ class Pruner:
         """The Unix time in milliseconds at which the next row expires, if known."""
         return self._next_expiry_ms
 
-    def due(self, now_ms: int, taken: int) -> commands.Prune | None:
+    def due(self, now_ms: int, taken: int) -> Prune | None:
         """Return a Prune command if a pass is due. Report its outcome with `pruned`.
 
         Args:
@@ -67,9 +67,9 @@ class Pruner:
                 return None
         self._more = False
         self._wait(EMPTY_PASS_DELAY_MS)
-        return commands.Prune(min(max(taken, MIN_ROWS), self._row_limit))
+        return Prune(min(max(taken, MIN_ROWS), self._row_limit))
 
-    def pruned(self, outcome: commands.Pruned) -> None:
+    def pruned(self, outcome: Pruned) -> None:
         """Record the outcome of a pass and schedule the next one."""
         self._more, self._removed = outcome.more, outcome.rows
         if outcome.rows or outcome.more:

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from anvilmq_broker import metrics
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.queues import GetQueueMetrics, QueueMetricPoint
 
 _MINUTE_MS: Final = 60_000
 _DEFAULT_RANGE_MS: Final = 60 * _MINUTE_MS
@@ -53,7 +53,7 @@ class QueueHistory:
         if self._first_minute_ms is None or minute_ms < self._first_minute_ms:
             self._first_minute_ms = minute_ms
 
-    def points(self, query: commands.GetQueueMetrics, now_ms: int) -> list[commands.QueueMetricPoint]:
+    def points(self, query: GetQueueMetrics, now_ms: int) -> list[QueueMetricPoint]:
         """Return a point for each step that overlaps both the requested range and the recorded period."""
         step_ms, end_ms = query.step_ms, min(query.end_at_ms or now_ms + 1, now_ms + 1)
         oldest_ms = max(self._first_minute_ms or 0, now_ms - _KEPT_MINUTES * _MINUTE_MS)
@@ -66,9 +66,7 @@ class QueueHistory:
             if (at_ms := minute_ms - minute_ms % step_ms) in steps:
                 steps[at_ms] = list(map(add, steps[at_ms], activity))
         return [
-            commands.QueueMetricPoint(
-                at_ms, added, completed, failed, _p95_ms(buckets[:_BUCKETS]), _p95_ms(buckets[_BUCKETS:])
-            )
+            QueueMetricPoint(at_ms, added, completed, failed, _p95_ms(buckets[:_BUCKETS]), _p95_ms(buckets[_BUCKETS:]))
             for at_ms, (added, completed, failed, *buckets) in steps.items()
         ]
 

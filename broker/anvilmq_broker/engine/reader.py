@@ -6,8 +6,20 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.commands import Query, QueryResult
 from anvilmq_broker.domain.jobs import view
+from anvilmq_broker.domain.messages.jobs import GetJob, JobFound, JobPage, JobRecord, ListJobs, WaitJob
+from anvilmq_broker.domain.messages.maintenance import GetInfo, Info
+from anvilmq_broker.domain.messages.owners import DefinitionPage, DefinitionRecord, ListDefinitions
+from anvilmq_broker.domain.messages.queues import GetQueue, GetQueueMetrics, ListQueues, QueueMetrics, QueuePage
+from anvilmq_broker.domain.messages.schedulers import (
+    GetScheduler,
+    ListSchedulers,
+    SchedulerFound,
+    SchedulerPage,
+    SchedulerRecord,
+)
+from anvilmq_broker.domain.messages.workers import ListWorkers
 from anvilmq_broker.domain.state import TERMINAL, State, WaitReason
 from anvilmq_broker.engine.leases import Leases
 from anvilmq_broker.engine.sessions import Sessions
@@ -15,7 +27,7 @@ from anvilmq_broker.engine.telemetry import Telemetry
 from anvilmq_broker.store import protocol
 
 MAX_PAGE_BYTES: Final = 4 << 20
-Record = TypeVar("Record", commands.SchedulerRecord, commands.DefinitionRecord)
+Record = TypeVar("Record", SchedulerRecord, DefinitionRecord)
 
 
 class Reader:
@@ -30,54 +42,54 @@ class Reader:
         self._telemetry = telemetry
         self._durability = durability
 
-    def execute(self, query: commands.Query, now_ms: int) -> commands.QueryResult:
+    def execute(self, query: Query, now_ms: int) -> QueryResult:
         """Return the result of a query without blocking. WaitJob is treated as GetJob."""
         match query:
-            case commands.ListWorkers():
+            case ListWorkers():
                 return self._sessions.list_workers(query)
-            case commands.GetInfo():
-                return commands.Info(now_ms, self._store.schema_version, self._durability)
-            case commands.GetQueue() | commands.ListQueues():
+            case GetInfo():
+                return Info(now_ms, self._store.schema_version, self._durability)
+            case GetQueue() | ListQueues():
                 return self._annotate_queues(self._store.query(query, now_ms))
-            case commands.GetQueueMetrics():
+            case GetQueueMetrics():
                 return self._queue_metrics(query, now_ms)
-            case commands.WaitJob():
-                return self._annotate_job(self._store.query(commands.GetJob(query.ref, query.full), now_ms))
-            case commands.GetJob():
+            case WaitJob():
+                return self._annotate_job(self._store.query(GetJob(query.ref, query.full), now_ms))
+            case GetJob():
                 return self._annotate_job(self._store.query(query, now_ms))
-            case commands.ListJobs():
+            case ListJobs():
                 return self._annotate_page(self._store.query(query, now_ms))
-            case commands.GetScheduler() | commands.ListSchedulers() | commands.ListDefinitions():
+            case GetScheduler() | ListSchedulers() | ListDefinitions():
                 return self._annotate_schedulers(self._store.query(query, now_ms))
             case _:
                 return self._store.query(query, now_ms)
 
-    def must_wait(self, query: commands.WaitJob, response: commands.QueryResult) -> bool:
+    def must_wait(self, query: WaitJob, response: QueryResult) -> bool:
         """Return whether the job is unfinished and the caller asked to wait for it."""
-        return isinstance(response, commands.JobFound) and response.job.state not in TERMINAL and query.wait_ms > 0
+        return isinstance(response, JobFound) and response.job.state not in TERMINAL and query.wait_ms > 0
 
-    def _annotate_job(self, response: commands.QueryResult) -> commands.QueryResult:
-        if not isinstance(response, commands.JobFound):
+    def _annotate_job(self, response: QueryResult) -> QueryResult:
+        if not isinstance(response, JobFound):
             return response
         job = response.job
         if job.state == State.ACTIVE:
-            return commands.JobFound(self._with_lease(job))
+            return JobFound(self._with_lease(job))
         wait = job.wait
         if wait is not None and wait.reason == WaitReason.NEXT and not self._sessions.is_served(job.queue):
             wait = msgspec.structs.replace(wait, reason=int(WaitReason.NO_WORKER))
-            return commands.JobFound(msgspec.structs.replace(job, wait=wait))
+            return JobFound(msgspec.structs.replace(job, wait=wait))
         return response
 
-    def _annotate_page(self, response: commands.QueryResult) -> commands.QueryResult:
-        if not isinstance(response, commands.JobPage):
+    def _annotate_page(self, response: QueryResult) -> QueryResult:
+        if not isinstance(response, JobPage):
             return response
         jobs, after = _truncate(response.jobs, response.next)
         if any(job.state == State.ACTIVE for job in jobs):
             jobs = [self._with_lease(job) if job.state == State.ACTIVE else job for job in jobs]
         return msgspec.structs.replace(response, jobs=jobs, next=after)
 
-    def _annotate_queues(self, response: commands.QueryResult) -> commands.QueryResult:
-        if not isinstance(response, commands.QueuePage):
+    def _annotate_queues(self, response: QueryResult) -> QueryResult:
+        if not isinstance(response, QueuePage):
             return response
         workers, activity = self._sessions.worker_counts(), self._telemetry.queue_totals()
         queues = []
@@ -85,34 +97,34 @@ class Reader:
             added, completed, failed, *_ = activity.get(queue.name, [0, 0, 0])
             totals = (added, completed, failed) if self._telemetry.tracks(queue.name) else None
             queues.append(msgspec.structs.replace(queue, workers=workers[queue.name], totals=totals))
-        return commands.QueuePage(queues, response.next)
+        return QueuePage(queues, response.next)
 
-    def _annotate_schedulers(self, response: commands.QueryResult) -> commands.QueryResult:
+    def _annotate_schedulers(self, response: QueryResult) -> QueryResult:
         match response:
-            case commands.SchedulerFound(scheduler):
-                return commands.SchedulerFound(self._with_unserved_queue(scheduler), response.recent_runs)
-            case commands.SchedulerPage(schedulers):
-                return commands.SchedulerPage([self._with_unserved_queue(item) for item in schedulers], response.next)
-            case commands.DefinitionPage(definitions):
-                return commands.DefinitionPage([self._with_unserved_queue(item) for item in definitions], response.next)
+            case SchedulerFound(scheduler):
+                return SchedulerFound(self._with_unserved_queue(scheduler), response.recent_runs)
+            case SchedulerPage(schedulers):
+                return SchedulerPage([self._with_unserved_queue(item) for item in schedulers], response.next)
+            case DefinitionPage(definitions):
+                return DefinitionPage([self._with_unserved_queue(item) for item in definitions], response.next)
         return response
 
     def _with_unserved_queue(self, record: Record) -> Record:
         queue = next((name for name in record.health.waiting_queues if not self._sessions.is_served(name)), "")
         return msgspec.structs.replace(record, health=msgspec.structs.replace(record.health, unserved_queue=queue))
 
-    def _queue_metrics(self, query: commands.GetQueueMetrics, now_ms: int) -> commands.QueryResult:
-        response = self._store.query(commands.GetQueue(query.queue), now_ms)
-        if not isinstance(response, commands.QueuePage):
+    def _queue_metrics(self, query: GetQueueMetrics, now_ms: int) -> QueryResult:
+        response = self._store.query(GetQueue(query.queue), now_ms)
+        if not isinstance(response, QueuePage):
             return response
         telemetry = self._telemetry
-        return commands.QueueMetrics(telemetry.history.points(query, now_ms) if telemetry.tracks(query.queue) else [])
+        return QueueMetrics(telemetry.history.points(query, now_ms) if telemetry.tracks(query.queue) else [])
 
-    def _with_lease(self, job: commands.JobRecord) -> commands.JobRecord:
+    def _with_lease(self, job: JobRecord) -> JobRecord:
         return msgspec.structs.replace(job, lease_expires_at_ms=self._leases.expires_at_ms(job.number))
 
 
-def _truncate(jobs: list[commands.JobRecord], next: int | None) -> tuple[list[commands.JobRecord], int | None]:
+def _truncate(jobs: list[JobRecord], next: int | None) -> tuple[list[JobRecord], int | None]:
     """Limit a page to MAX_PAGE_BYTES. Return the jobs that fit and the cursor for the next page."""
     size = 0
     for index, job in enumerate(jobs):

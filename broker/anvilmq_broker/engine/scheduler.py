@@ -9,7 +9,8 @@ from collections.abc import Callable
 from typing import Final
 
 from anvilmq_broker.clock import Clock
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.commands import Command
+from anvilmq_broker.domain.messages.schedulers import FireDue, Reanchored, ReanchorSchedulers
 from anvilmq_broker.domain.schedules import localtime
 from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.store import protocol
@@ -90,7 +91,7 @@ class Scheduler:
         self.serving_since_ms = self._last_ms = now_ms
         self._reanchor_after = ""
 
-    def due(self, now_ms: int, has_capacity: Callable[[], bool], busy: bool = False) -> list[commands.Command]:
+    def due(self, now_ms: int, has_capacity: Callable[[], bool], busy: bool = False) -> list[Command]:
         """Return the scheduler commands to execute in this batch.
 
         Args:
@@ -103,14 +104,14 @@ class Scheduler:
         self._last_ms = now_ms
         if self._full_until is not None:
             self._check_free_space(now_ms, has_capacity)
-        pending: list[commands.Command] = []
+        pending: list[Command] = []
         if self._reanchor_after is not None:
-            pending.append(commands.ReanchorSchedulers(self._reanchor_after))
+            pending.append(ReanchorSchedulers(self._reanchor_after))
         if retried := self._retry():
-            pending.append(commands.FireDue(retried, self.serving_since_ms))
+            pending.append(FireDue(retried, self.serving_since_ms))
         if self._may_fire(now_ms, has_capacity) and not self._should_yield(busy):
             self._firing = self._timers.pop_due(now_ms, self._batch_limit)
-            pending.append(commands.FireDue(self._firing, self.serving_since_ms))
+            pending.append(FireDue(self._firing, self.serving_since_ms))
         return pending
 
     def record_duration(self, ms: float) -> None:
@@ -120,7 +121,7 @@ class Scheduler:
             # Average with the previous limit, because a single measurement is noisy.
             self._batch_limit = min(MAX_FIRED, max(MIN_FIRED, (self._batch_limit + estimate) // 2))
 
-    def reanchored(self, outcome: commands.Reanchored) -> None:
+    def reanchored(self, outcome: Reanchored) -> None:
         """Record the cursor for the next group of schedulers to recompute."""
         self._reanchor_after = outcome.next or None
 

@@ -14,8 +14,24 @@ from typing import Final
 import msgspec
 
 from anvilmq_broker.clock import Clock
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.client_ids import unscoped
+from anvilmq_broker.domain.messages import workers as worker_messages
+from anvilmq_broker.domain.messages.attempts import Claim, Interrupt, WorkerIdentity
+from anvilmq_broker.domain.messages.common import LeaseRef
+from anvilmq_broker.domain.messages.maintenance import Reap
+from anvilmq_broker.domain.messages.workers import (
+    AddCredit,
+    Drained,
+    DrainSession,
+    DrainWorker,
+    GoAway,
+    ListWorkers,
+    Opened,
+    OpenSession,
+    SessionEnded,
+    WorkerPage,
+    WorkerRecord,
+)
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import InterruptCause
 from anvilmq_broker.engine.dispatch import Dispatcher, Pool
@@ -44,7 +60,7 @@ class Session:
         "worker",
     )
 
-    def __init__(self, peer: Peer, number: int, worker: commands.WorkerIdentity, now_ms: int) -> None:
+    def __init__(self, peer: Peer, number: int, worker: WorkerIdentity, now_ms: int) -> None:
         self.peer = peer
         self.number = number
         self.worker = worker
@@ -60,7 +76,7 @@ class Session:
 class _Caller(msgspec.Struct):
     """A worker that polls with ClaimJobs. `polled_ms` is on the monotonic clock."""
 
-    worker: commands.WorkerIdentity
+    worker: WorkerIdentity
     queues: list[str]
     first_at_ms: int
     last_at_ms: int
@@ -83,7 +99,7 @@ class Sessions:
     def __len__(self) -> int:
         return len(self._by_key)
 
-    def open(self, peer: Peer, message: commands.OpenSession, notices: PendingNotices) -> commands.Reap | None:
+    def open(self, peer: Peer, message: OpenSession, notices: PendingNotices) -> Reap | None:
         """Open a session, replacing any earlier session of the same worker.
 
         The worker lists the jobs that it is still running. This returns a command to release any other jobs that were
@@ -93,7 +109,7 @@ class Sessions:
         earlier = self._by_worker.get(worker_id)
         if earlier is not None:
             self._end(earlier)
-            notices.after.append((earlier.peer, commands.SessionEnded(earlier.number, "SESSION_REPLACED")))
+            notices.after.append((earlier.peer, SessionEnded(earlier.number, "SESSION_REPLACED")))
         self.close(peer, message.session)
         session = Session(peer, message.session, message.worker, self._clock.wall_ms())
         for pool in message.pools:
@@ -101,7 +117,7 @@ class Sessions:
         self._by_key[peer.id, message.session] = session
         self._by_worker[worker_id] = session
         interrupts = [interrupt for ref in message.resume if (interrupt := self.renew(ref, worker_id)) is not None]
-        notices.before.append((peer, commands.Opened(message.session, interrupts)))
+        notices.before.append((peer, Opened(message.session, interrupts)))
         listed = {ref.token for ref in message.resume}
         held = list(self._leases.held_by(worker_id))
         if unscoped(worker_id) != worker_id:
@@ -110,9 +126,9 @@ class Sessions:
             queues = {queue for pool in message.pools for queue in pool.queues}
             held += [lease for lease in self._leases.held_by(unscoped(worker_id)) if lease.queue in queues]
         missing = [lease.ref for lease in held if not lease.claim_id and lease.token not in listed]
-        return commands.Reap(abandoned=missing) if missing else None
+        return Reap(abandoned=missing) if missing else None
 
-    def add_credit(self, peer: Peer, message: commands.AddCredit) -> None:
+    def add_credit(self, peer: Peer, message: AddCredit) -> None:
         """Allow more jobs to be sent to a session's worker pools. Unknown pools are ignored."""
         session = self._by_key.get((peer.id, message.session))
         if session is not None:
@@ -121,7 +137,7 @@ class Sessions:
                 if (pool := session.pools.get(pool_id)) is not None:
                     self._dispatcher.add_credit(pool, jobs)
 
-    def drain(self, peer: Peer, message: commands.DrainSession, notices: PendingNotices) -> None:
+    def drain(self, peer: Peer, message: DrainSession, notices: PendingNotices) -> None:
         """Stop assigning jobs to the worker pools. The `Drained` notice is sent after any pending deliveries."""
         session = self._by_key.get((peer.id, message.session))
         if session is None:
@@ -132,7 +148,7 @@ class Sessions:
         for pool_id in ids:
             self._dispatcher.revoke_credit(session.pools[pool_id])
         session.draining = session.draining or not message.pools
-        notices.after.append((peer, commands.Drained(session.number, ids)))
+        notices.after.append((peer, Drained(session.number, ids)))
 
     def close(self, peer: Peer, number: int) -> None:
         """Close a session and discard its credit. Its leases remain so that the worker can resume them."""
@@ -170,26 +186,26 @@ class Sessions:
         for session in [session for session in self._by_key.values() if session.peer is peer]:
             self._end(session)
 
-    def request_drain(self, message: commands.DrainWorker, notices: PendingNotices) -> bool:
+    def request_drain(self, message: DrainWorker, notices: PendingNotices) -> bool:
         """Ask a worker to finish its jobs and disconnect. Return False if it has no session."""
         session = self._by_worker.get(message.worker_id)
         if session is None:
             return False
-        notices.after.append((session.peer, commands.GoAway(session.number, message.reason, True)))
+        notices.after.append((session.peer, GoAway(session.number, message.reason, True)))
         return True
 
-    def renew(self, ref: commands.LeaseRef, worker_id: str) -> commands.Interrupt | None:
+    def renew(self, ref: LeaseRef, worker_id: str) -> Interrupt | None:
         """Renew a lease. Return an interrupt if the lease has been lost or the job is being cancelled."""
         if (session := self._by_worker.get(worker_id)) is not None:
             self._mark_responsive(session)
         lease = self._leases.renew(ref, worker_id, self._clock.monotonic_ms())
         if lease is None:
-            return commands.Interrupt(ref.number, ref.created_ms, ref.token, InterruptCause.LEASE_LOST)
+            return Interrupt(ref.number, ref.created_ms, ref.token, InterruptCause.LEASE_LOST)
         if lease.cancel is None:
             return None
-        return commands.Interrupt(ref.number, ref.created_ms, ref.token, InterruptCause.CANCEL_REQUESTED, lease.cancel)
+        return Interrupt(ref.number, ref.created_ms, ref.token, InterruptCause.CANCEL_REQUESTED, lease.cancel)
 
-    def claimed(self, claim: commands.Claim) -> None:
+    def claimed(self, claim: Claim) -> None:
         """Record a ClaimJobs call so that its caller is listed as a worker."""
         now, polled_ms = self._clock.wall_ms(), self._clock.monotonic_ms()
         self._forget_callers()
@@ -234,15 +250,15 @@ class Sessions:
                 for queue in pool.queues:
                     yield queue, pool.credit
 
-    def list_workers(self, query: commands.ListWorkers) -> commands.WorkerPage:
+    def list_workers(self, query: ListWorkers) -> WorkerPage:
         """Return a page of sessions and recent ClaimJobs callers, ordered by worker ID."""
         records = {caller.worker.worker_id: self._record_of_caller(caller) for caller in self._recent_callers()}
         records |= {session.worker.worker_id: self._record(session) for session in self._by_key.values()}
         names = sorted(name for name, record in records.items() if name > query.after and _is_listed(record, query))
         page = names[: query.limit]
-        return commands.WorkerPage([records[name] for name in page], page[-1] if len(names) > len(page) else "")
+        return WorkerPage([records[name] for name in page], page[-1] if len(names) > len(page) else "")
 
-    def _open_pool(self, session: Session, pool: commands.Pool) -> None:
+    def _open_pool(self, session: Session, pool: worker_messages.Pool) -> None:
         opened = Pool(pool.id, session.peer, pool.queues, self.slot(session.worker.worker_id))
         opened.concurrency = pool.concurrency
         session.pools[pool.id] = opened
@@ -280,11 +296,11 @@ class Sessions:
                 return
             del self._callers[name]
 
-    def _record(self, session: Session) -> commands.WorkerRecord:
+    def _record(self, session: Session) -> WorkerRecord:
         pools = session.pools.values()
-        return commands.WorkerRecord(
+        return WorkerRecord(
             session.worker,
-            [commands.Pool(pool.id, pool.queues, pool.concurrency) for pool in pools],
+            [worker_messages.Pool(pool.id, pool.queues, pool.concurrency) for pool in pools],
             self._leases.count_held_by(session.worker.worker_id),
             sum(pool.credit for pool in pools),
             session.connected_at_ms,
@@ -293,15 +309,13 @@ class Sessions:
             True,
         )
 
-    def _record_of_caller(self, caller: _Caller) -> commands.WorkerRecord:
+    def _record_of_caller(self, caller: _Caller) -> WorkerRecord:
         running = self._leases.count_held_by(caller.worker.worker_id)
-        pools = [commands.Pool(1, caller.queues)]
-        return commands.WorkerRecord(
-            caller.worker, pools, running, 0, caller.first_at_ms, caller.last_at_ms, False, False
-        )
+        pools = [worker_messages.Pool(1, caller.queues)]
+        return WorkerRecord(caller.worker, pools, running, 0, caller.first_at_ms, caller.last_at_ms, False, False)
 
 
-def _is_listed(record: commands.WorkerRecord, query: commands.ListWorkers) -> bool:
+def _is_listed(record: WorkerRecord, query: ListWorkers) -> bool:
     queues = [queue for pool in record.pools for queue in pool.queues]
     return (not query.queue or query.queue in queues) and (
         query.allowed is None or any(queue_scope.allowed(queue, query.allowed) for queue in queues)

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.commands import QueryResult
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages import storage
+from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.engine.dispatch import Dispatcher
 from anvilmq_broker.engine.telemetry import Telemetry
 from anvilmq_broker.ipc import link
@@ -28,7 +29,7 @@ class FileTasks(Protocol):
         """Whether the engine must postpone all writes until the current task ends."""
 
     def request(
-        self, query: storage.CreateBackup | storage.CompactStorage, respond: Callable[[commands.QueryResult], None]
+        self, query: storage.CreateBackup | storage.CompactStorage, respond: Callable[[QueryResult], None]
     ) -> None:
         """Start a task, and call `respond` when it ends."""
 
@@ -57,7 +58,7 @@ class NoFileTasks:
         self._store = store
 
     def request(
-        self, query: storage.CreateBackup | storage.CompactStorage, respond: Callable[[commands.QueryResult], None]
+        self, query: storage.CreateBackup | storage.CompactStorage, respond: Callable[[QueryResult], None]
     ) -> None:
         if self._store != "postgres":
             message = "the memory store has no database file; start the broker with ANVILMQ_STORE=libsql"
@@ -103,7 +104,7 @@ class StorageService:
     def execute(self, peer: Peer, call: int, query: storage.StorageQuery, now_ms: int) -> None:
         """Execute a query. The response to a backup or compaction is sent when it ends."""
 
-        def respond(result: commands.QueryResult) -> None:
+        def respond(result: QueryResult) -> None:
             peer.send(link.encode_response(call, result))
             self._hub.flush()
 
@@ -116,7 +117,7 @@ class StorageService:
                 self.maintenance_reason = reason if enabled else None
                 self._dispatcher.suspended = enabled
                 self._telemetry.maintenance_changed(enabled, reason)
-                respond(commands.Done())
+                respond(Done())
             case storage.CompactStorage() if self.maintenance_reason is None and self._store.sizes() is not None:
                 respond(_MAINTENANCE_REQUIRED)
             case _:

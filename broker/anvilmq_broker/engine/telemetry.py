@@ -9,9 +9,9 @@ from typing import Final
 import structlog
 
 from anvilmq_broker import metrics
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.client_ids import unscoped
-from anvilmq_broker.domain.commands import QueueControls
+from anvilmq_broker.domain.messages.attempts import WorkerIdentity
+from anvilmq_broker.domain.messages.queues import QueueControls
 from anvilmq_broker.domain.queues import throttling
 from anvilmq_broker.domain.queues.groups import GroupState
 from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, State
@@ -191,7 +191,7 @@ class Telemetry:
         event = "attempt_timed_out" if outcome == AttemptOutcome.TIMED_OUT else "attempt_stalled"
         self._log.warning(event, queue=lease.queue, job_number=lease.number, worker_id=unscoped(lease.worker_id))
 
-    def worker_connected(self, worker: commands.WorkerIdentity) -> None:
+    def worker_connected(self, worker: WorkerIdentity) -> None:
         """Log a new worker session."""
         # An unconfigured logger would print to the standard output of a program that embeds the engine.
         if structlog.is_configured():

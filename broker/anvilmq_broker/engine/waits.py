@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.attempts import Claim
+from anvilmq_broker.domain.messages.jobs import WaitJob
 from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.engine.dispatch import Dispatcher, Pool
 from anvilmq_broker.ipc.server import Peer
@@ -33,7 +34,7 @@ class WaitingClaim:
 
     __slots__ = ("callers", "claim", "pool")
 
-    def __init__(self, claim: commands.Claim, pool: Pool) -> None:
+    def __init__(self, claim: Claim, pool: Pool) -> None:
         self.claim = claim
         self.pool = pool
         self.callers: dict[CallKey, Peer] = {}
@@ -56,7 +57,7 @@ class WaitingClaims:
     def __contains__(self, key: CallKey) -> bool:
         return key in self._by_call
 
-    def open(self, peer: Peer, call: int, claim: commands.Claim, slot: protocol.Slot, now_ms: float) -> None:
+    def open(self, peer: Peer, call: int, claim: Claim, slot: protocol.Slot, now_ms: float) -> None:
         """Start waiting for jobs. If a claim with the same ID is already waiting, the call joins that claim."""
         name, key = (claim.worker.worker_id, claim.claim_id), (peer.id, call)
         waiting = self._by_claim.get(name)
@@ -124,7 +125,7 @@ class Watch:
 
     __slots__ = ("call", "peer", "query")
 
-    def __init__(self, peer: Peer, call: int, query: commands.WaitJob) -> None:
+    def __init__(self, peer: Peer, call: int, query: WaitJob) -> None:
         self.peer = peer
         self.call = call
         self.query = query

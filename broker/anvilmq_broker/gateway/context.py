@@ -11,8 +11,11 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from anvilmq_broker.clock import Clock
-from anvilmq_broker.domain import commands, costs
+from anvilmq_broker.domain import costs
+from anvilmq_broker.domain.commands import Command, Query
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.workers import DrainWorker
 from anvilmq_broker.gateway.auth.tokens import Caller
 from anvilmq_broker.gateway.errors import Rejected, draining, not_ready
 from anvilmq_broker.gateway.limits import Limits
@@ -84,7 +87,7 @@ class Context:
         self.limits = limits
         self.ping_every_ms = ping_every_ms
         self.usage = usage or Usage()
-        self.shapes: dict[bytes, commands.NewJob] = {}
+        self.shapes: dict[bytes, NewJob] = {}
         """Cache of validated job specs, used by `parse_job_spec`."""
         self._broker: Broker | None = None
         self._pages: Pages | None = None
@@ -125,9 +128,7 @@ class Context:
         self._sessions += 1
         return self._sessions
 
-    async def submit(
-        self, command: commands.Command | commands.DrainWorker, result_type: type[T], source: str = ""
-    ) -> T:
+    async def submit(self, command: Command | DrainWorker, result_type: type[T], source: str = "") -> T:
         """Execute a command in the engine and return its result.
 
         Args:
@@ -168,7 +169,7 @@ class Context:
         for poll in polls:
             poll.cancel()
 
-    async def query(self, query: commands.Query, result_type: type[T]) -> T:
+    async def query(self, query: Query, result_type: type[T]) -> T:
         """Run a query in the engine and return its result. Raises Rejected in the same cases as `submit`."""
         try:
             result = await self.broker.query(query)

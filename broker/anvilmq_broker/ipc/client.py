@@ -11,16 +11,30 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final, cast
 
-from anvilmq_broker.domain import commands, errors
+from anvilmq_broker.domain import errors
+from anvilmq_broker.domain.commands import Command, Notice, Outcome, Query, QueryResult
 from anvilmq_broker.domain.leadership import Candidate
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.attempts import Claim, Claimed, Delivery, Renew, Report, Settle
+from anvilmq_broker.domain.messages.common import LeaseRef
+from anvilmq_broker.domain.messages.flows import AddFlows
+from anvilmq_broker.domain.messages.maintenance import Reap
+from anvilmq_broker.domain.messages.workers import (
+    CloseSession,
+    Deliveries,
+    DrainWorker,
+    OpenSession,
+    SessionEnded,
+    Undeliver,
+)
 from anvilmq_broker.ipc import link, remote
 from anvilmq_broker.ipc.fair_share import FairShare
 
 OVERLOADED_RETRY_AFTER_MS: Final = 200
 MAX_IN_FLIGHT_ADD_BYTES: Final = link.MAX_IN_FLIGHT_BYTES * 3 // 4
 """Requests that add jobs have a lower in-flight limit than others, so that running jobs can finish under overload."""
-_ADDING: Final = frozenset({commands.AddJobs, commands.AddFlows})
-_NEVER_REJECTED: Final = frozenset({commands.Settle, commands.Renew, commands.Report, commands.Reap})
+_ADDING: Final = frozenset({AddJobs, AddFlows})
+_NEVER_REJECTED: Final = frozenset({Settle, Renew, Report, Reap})
 OVERLOADED: Final = errors.Rejection(
     "OVERLOADED",
     "too many requests are in flight; retry after the suggested delay",
@@ -28,7 +42,7 @@ OVERLOADED: Final = errors.Rejection(
 )
 _HELLO_TIMEOUT_S: Final = 10.0
 
-OnNotice = Callable[[commands.Notice], None]
+OnNotice = Callable[[Notice], None]
 
 
 class _Call:
@@ -61,23 +75,23 @@ class FramedBroker:
         """Resolves when the connection is lost. The caller is responsible for reconnecting."""
         self._handshake: asyncio.Future[link.Hello] = loop.create_future()
 
-    async def submit(self, command: commands.Command | commands.DrainWorker, source: str = "") -> commands.Outcome:
-        return cast("commands.Outcome", await self._await_response(self._start_call(command, source)))
+    async def submit(self, command: Command | DrainWorker, source: str = "") -> Outcome:
+        return cast("Outcome", await self._await_response(self._start_call(command, source)))
 
-    def ask(self, command: commands.Command, source: str = "") -> asyncio.Future[commands.Outcome]:
-        return cast("asyncio.Future[commands.Outcome]", self._start_call(command, source).future)
+    def ask(self, command: Command, source: str = "") -> asyncio.Future[Outcome]:
+        return cast("asyncio.Future[Outcome]", self._start_call(command, source).future)
 
-    async def query(self, query: commands.Query) -> commands.QueryResult:
-        return cast("commands.QueryResult", await self._await_response(self._start_call(query)))
+    async def query(self, query: Query) -> QueryResult:
+        return cast("QueryResult", await self._await_response(self._start_call(query)))
 
     def attach(self, message: link.SessionMessage, on_notice: OnNotice | None = None) -> None:
         session = message.session
-        if isinstance(message, commands.OpenSession):
+        if isinstance(message, OpenSession):
             assert on_notice is not None, "OpenSession requires on_notice"
             self._receivers[session] = on_notice
             if self.lost.done():
                 self._loop.call_soon(self._end_sessions)
-        elif isinstance(message, commands.CloseSession):
+        elif isinstance(message, CloseSession):
             self._receivers.pop(session, None)
         self._write(link.encode(0, message))
 
@@ -97,7 +111,7 @@ class FramedBroker:
         """Send a message and return its call. If it cannot be sent, the call's future is already resolved."""
         number, self._next_call = self._next_call, self._next_call + 1
         future: asyncio.Future[link.Reply] = self._loop.create_future()
-        call = _Call(number, future, repeatable=isinstance(message, commands.Claim) and bool(message.claim_id))
+        call = _Call(number, future, repeatable=isinstance(message, Claim) and bool(message.claim_id))
         if self.lost.done():
             future.set_exception(link.EngineLost("lost the connection to the engine"))
             return call
@@ -176,14 +190,14 @@ class FramedBroker:
         elif isinstance(reply, link.Hello):
             self._on_hello(reply)
         else:
-            notice = cast("commands.Notice", reply)
+            notice = cast("Notice", reply)
             session = notice.session
             receiver = self._receivers.get(session)
-            if isinstance(notice, commands.SessionEnded):
+            if isinstance(notice, SessionEnded):
                 self._receivers.pop(session, None)
             if receiver is not None:
                 receiver(notice)
-            elif isinstance(notice, commands.Deliveries):
+            elif isinstance(notice, Deliveries):
                 # The session closed while these jobs were in flight.
                 self._requeue(session, notice.deliveries)
 
@@ -206,12 +220,12 @@ class FramedBroker:
         Claims with a client-supplied ID are left alone. A retry receives the same jobs, possibly through another
         gateway, and requeuing them would race with it.
         """
-        if isinstance(reply, commands.Claimed) and reply.deliveries and not call.repeatable:
+        if isinstance(reply, Claimed) and reply.deliveries and not call.repeatable:
             self._requeue(0, reply.deliveries)
 
-    def _requeue(self, session: int, deliveries: list[commands.Delivery]) -> None:
-        leases = [commands.LeaseRef(d.number, d.created_ms, d.token) for d in deliveries]
-        self._write(link.encode(0, commands.Undeliver(session, leases)))
+    def _requeue(self, session: int, deliveries: list[Delivery]) -> None:
+        leases = [LeaseRef(d.number, d.created_ms, d.token) for d in deliveries]
+        self._write(link.encode(0, Undeliver(session, leases)))
 
     def _on_hello(self, hello: link.Hello) -> None:
         if hello.schema_hash != link.schema_hash():
@@ -243,7 +257,7 @@ class FramedBroker:
     def _end_sessions(self) -> None:
         receivers, self._receivers = self._receivers, {}
         for session, receiver in receivers.items():
-            receiver(commands.SessionEnded(session, "NOT_READY"))
+            receiver(SessionEnded(session, "NOT_READY"))
 
 
 class SocketBroker(FramedBroker, asyncio.Protocol):

@@ -17,6 +17,8 @@ from typing import Final, Protocol, get_args, get_type_hints
 import msgspec
 
 from anvilmq_broker.domain import commands, errors
+from anvilmq_broker.domain.commands import Command, Notice, Outcome, Query, QueryResult
+from anvilmq_broker.domain.messages.workers import DrainWorker
 
 
 class EngineLost(Exception):
@@ -62,7 +64,7 @@ class Broker(Protocol):
 
     hello: Hello
 
-    async def submit(self, command: commands.Command | commands.DrainWorker, source: str = "") -> commands.Outcome:
+    async def submit(self, command: Command | DrainWorker, source: str = "") -> Outcome:
         """Execute a command and return its outcome after the commit.
 
         Rejections, including OVERLOADED, are returned rather than raised. Cancelling the call does not undo the
@@ -76,16 +78,16 @@ class Broker(Protocol):
             EngineLost: The connection was lost before the response arrived.
         """
 
-    def ask(self, command: commands.Command, source: str = "") -> asyncio.Future[commands.Outcome]:
+    def ask(self, command: Command, source: str = "") -> asyncio.Future[Outcome]:
         """Like `submit`, but send the command immediately and return a future.
 
         Messages sent with `ask` and `attach` reach the engine in the order of the calls.
         """
 
-    async def query(self, query: commands.Query) -> commands.QueryResult:
+    async def query(self, query: Query) -> QueryResult:
         """Run a query against committed state. Raises EngineLost if the connection is lost."""
 
-    def attach(self, message: SessionMessage, on_notice: Callable[[commands.Notice], None] | None = None) -> None:
+    def attach(self, message: SessionMessage, on_notice: Callable[[Notice], None] | None = None) -> None:
         """Send a one-way session message.
 
         OpenSession requires `on_notice`, which is called with each notice until the session ends. If the connection is
@@ -93,8 +95,8 @@ class Broker(Protocol):
         """
 
 
-Message = commands.Command | commands.Query | SessionMessage | commands.DrainWorker | Forget
-Reply = commands.Outcome | commands.QueryResult | commands.Notice | Hello
+Message = Command | Query | SessionMessage | DrainWorker | Forget
+Reply = Outcome | QueryResult | Notice | Hello
 
 MAX_FRAME_BYTES: Final = 20 * 1024 * 1024
 MAX_IN_FLIGHT_BYTES: Final = 8 * 1024 * 1024

@@ -10,44 +10,45 @@ from typing import Any
 
 import msgspec
 
-from anvilmq_broker.domain import commands, rejections
+from anvilmq_broker.domain import rejections
+from anvilmq_broker.domain.commands import Command
 from anvilmq_broker.domain.errors import Constraint
 from anvilmq_broker.domain.events import Run
 from anvilmq_broker.domain.messages import groups as group_messages
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.admin import BulkBatch, PromoteJob, UpdateJob
+from anvilmq_broker.domain.messages.attempts import Claim, Report, Settle
 from anvilmq_broker.domain.messages.deduplication import (
     ReleaseDeduplication,
 )
 from anvilmq_broker.domain.messages.events import Position
+from anvilmq_broker.domain.messages.flows import AddFlows, CancelFlow, MergeFlow, RetryFlow
+from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, RetryJob
 from anvilmq_broker.domain.messages.long_calls import RunStep
-from anvilmq_broker.store import protocol, retention_timers
-from anvilmq_broker.store.handlers import (
-    bulk_actions,
-    cancellations,
-    claims,
-    clock_steps,
-    deduplicated_adds,
-    edits,
-    flows,
-    group_gate,
-    groups,
-    handler_limits,
-    merges,
-    pruning,
-    queue_limits,
-    queues,
-    receipts,
-    removals,
-    reports,
-    reservations,
-    retries,
-    schedulers,
-    settlements,
-    steps,
-    suspects,
-    templates,
-    ticks,
-    timeouts,
+from anvilmq_broker.domain.messages.maintenance import FollowClock, Prune, Reap
+from anvilmq_broker.domain.messages.owners import ReleaseDefinition
+from anvilmq_broker.domain.messages.queues import ApplyQueue, LimitQueue, ResetQueue, UpdateQueue
+from anvilmq_broker.domain.messages.receipts import DeleteReceipt, ReleaseReceipt
+from anvilmq_broker.domain.messages.schedulers import (
+    DeleteScheduler,
+    FireDue,
+    ReanchorSchedulers,
+    SuspendScheduler,
+    TriggerScheduler,
+    UpsertScheduler,
 )
+from anvilmq_broker.domain.messages.templates import DeleteTemplate, RunTemplate, UpsertTemplate
+from anvilmq_broker.domain.messages.workers import HandlerLimits
+from anvilmq_broker.store import protocol, retention_timers
+from anvilmq_broker.store.handlers.adding import deduplicated_adds
+from anvilmq_broker.store.handlers.common import receipts, removals, reservations
+from anvilmq_broker.store.handlers.flows import flows, merges, steps, templates
+from anvilmq_broker.store.handlers.groups import controls, gate
+from anvilmq_broker.store.handlers.maintenance import clock_steps, pruning
+from anvilmq_broker.store.handlers.managing import bulk_actions, cancellations, edits, retries
+from anvilmq_broker.store.handlers.queues import limits, settings
+from anvilmq_broker.store.handlers.running import claims, handler_limits, reports, settlements, suspects, timeouts
+from anvilmq_broker.store.handlers.schedulers import definitions, ticks
 from anvilmq_broker.store.protocol import Applied, Slot, TakeSlot
 from anvilmq_broker.store.ready_queue import NEVER
 from anvilmq_broker.store.transaction import SlotPool, Transaction
@@ -62,66 +63,66 @@ def _each(handle: Callable[[Transaction, Any], Applied]) -> Handler:
 
 
 _HANDLERS: dict[type, Handler] = {
-    commands.AddJobs: deduplicated_adds.add_jobs,
+    AddJobs: deduplicated_adds.add_jobs,
     ReleaseDeduplication: _each(reservations.release),
-    commands.Claim: _each(claims.claim_for_caller),
-    commands.Settle: settlements.settle,
-    commands.Report: reports.report,
-    commands.Reap: timeouts.reap,
-    commands.FollowClock: clock_steps.follow,
-    commands.CancelJob: _each(cancellations.cancel_job),
-    commands.ReleaseReceipt: receipts.release_receipt,
-    commands.DeleteReceipt: receipts.delete_receipt,
+    Claim: _each(claims.claim_for_caller),
+    Settle: settlements.settle,
+    Report: reports.report,
+    Reap: timeouts.reap,
+    FollowClock: clock_steps.follow,
+    CancelJob: _each(cancellations.cancel_job),
+    ReleaseReceipt: receipts.release_receipt,
+    DeleteReceipt: receipts.delete_receipt,
     RunStep: _each(steps.run_next),
-    commands.Prune: pruning.prune,
-    commands.RetryJob: _each(retries.retry_job),
-    commands.DeleteJob: _each(removals.delete_job),
-    group_messages.PauseGroup: _each(groups.pause),
-    group_messages.ResumeGroup: _each(groups.resume),
-    group_messages.UpdateGroup: _each(groups.update),
-    group_messages.LimitGroup: _each(groups.limit_for),
-    commands.UpdateJob: _each(edits.update_job),
-    commands.PromoteJob: _each(edits.promote_job),
-    commands.BulkBatch: _each(bulk_actions.run_batch),
-    commands.AddFlows: flows.add,
-    commands.MergeFlow: _each(merges.merge),
-    commands.CancelFlow: _each(cancellations.cancel_flow),
-    commands.RetryFlow: _each(retries.retry_flow),
-    commands.UpdateQueue: _each(queues.update),
-    commands.ApplyQueue: _each(queues.apply),
-    commands.ResetQueue: _each(queues.reset),
-    commands.LimitQueue: _each(queues.limit),
-    commands.UpsertTemplate: templates.upsert,
-    commands.DeleteTemplate: templates.delete,
-    commands.RunTemplate: _each(templates.run),
-    commands.UpsertScheduler: _each(schedulers.upsert),
-    commands.DeleteScheduler: _each(schedulers.delete),
-    commands.SuspendScheduler: _each(schedulers.suspend),
-    commands.TriggerScheduler: _each(ticks.trigger),
-    commands.FireDue: ticks.fire_due,
-    commands.ReanchorSchedulers: _each(schedulers.reanchor),
-    commands.ReleaseDefinition: _each(schedulers.release),
+    Prune: pruning.prune,
+    RetryJob: _each(retries.retry_job),
+    DeleteJob: _each(removals.delete_job),
+    group_messages.PauseGroup: _each(controls.pause),
+    group_messages.ResumeGroup: _each(controls.resume),
+    group_messages.UpdateGroup: _each(controls.update),
+    group_messages.LimitGroup: _each(controls.limit_for),
+    UpdateJob: _each(edits.update_job),
+    PromoteJob: _each(edits.promote_job),
+    BulkBatch: _each(bulk_actions.run_batch),
+    AddFlows: flows.add,
+    MergeFlow: _each(merges.merge),
+    CancelFlow: _each(cancellations.cancel_flow),
+    RetryFlow: _each(retries.retry_flow),
+    UpdateQueue: _each(settings.update),
+    ApplyQueue: _each(settings.apply),
+    ResetQueue: _each(settings.reset),
+    LimitQueue: _each(settings.limit),
+    UpsertTemplate: templates.upsert,
+    DeleteTemplate: templates.delete,
+    RunTemplate: _each(templates.run),
+    UpsertScheduler: _each(definitions.upsert),
+    DeleteScheduler: _each(definitions.delete),
+    SuspendScheduler: _each(definitions.suspend),
+    TriggerScheduler: _each(ticks.trigger),
+    FireDue: ticks.fire_due,
+    ReanchorSchedulers: _each(definitions.reanchor),
+    ReleaseDefinition: _each(definitions.release),
 }
 
 
 class SqlBatch(Transaction):
     """Implements `protocol.Batch`."""
 
-    def apply(self, batch: Sequence[commands.Command], take_slot: TakeSlot) -> list[Applied]:
+    def apply(self, batch: Sequence[Command], take_slot: TakeSlot) -> list[Applied]:
         """Execute the commands in order. After a constraint violation, replay them to find the one at fault."""
         self._slots = SlotPool(take_slot)
         self.take_slot = self._slots.take
         results = self._execute(batch)
         if self.staged.touched_groups:
             self._pristine = False
-            group_gate.refresh(self)
+            gate.refresh(self)
         if self.staged.queued_heads and results:
-            results[-1].effects.extend(group_gate.take_effects(self))
+            results[-1].effects.extend(gate.take_effects(self))
         if results and (self.cache.concurrency_limited or self.staged.controls):
-            results[-1].effects.extend(queue_limits.wakeups(self))
+            results[-1].effects.extend(limits.wakeups(self))
         return results
 
-    def _execute(self, batch: Sequence[commands.Command]) -> list[Applied]:
+    def _execute(self, batch: Sequence[Command]) -> list[Applied]:
         runs = [(_HANDLERS[kind], list(group)) for kind, group in groupby(batch, type)]
         with suppress(Constraint):
             return self.attempt(lambda: [applied for handler, group in runs for applied in self._run(handler, group)])
@@ -132,9 +133,7 @@ class SqlBatch(Transaction):
         self._pristine = False
         return claims.claim(self, cached, slots) if cached else []
 
-    def apply_handler_limits(
-        self, starts: Sequence[tuple[protocol.Started, commands.HandlerLimits]]
-    ) -> list[protocol.Started]:
+    def apply_handler_limits(self, starts: Sequence[tuple[protocol.Started, HandlerLimits]]) -> list[protocol.Started]:
         self._pristine = False
         return handler_limits.apply(self, starts)
 
@@ -144,7 +143,7 @@ class SqlBatch(Transaction):
             return None
         ready_at = self._ready_at(cached)
         if self.is_throttled(cached):
-            ready_at = max(ready_at, queue_limits.next_start_at(self, cached))
+            ready_at = max(ready_at, limits.next_start_at(self, cached))
         if queue in self.only_suspects_ready:
             ready_at = max(ready_at, self.now_ms + suspects.RECHECK_MS)
         return None if ready_at == NEVER else 0 if ready_at <= self.now_ms else ready_at
@@ -179,13 +178,13 @@ class SqlBatch(Transaction):
     def rollback(self) -> None:
         self.db.rollback()
 
-    def _run(self, handler: Handler, group: list[commands.Command]) -> list[Applied]:
+    def _run(self, handler: Handler, group: list[Command]) -> list[Applied]:
         results = handler(self, group)
         if self.staged.ended_deduplicated:
             results[-1].effects.extend(reservations.release_ended(self))
         return results
 
-    def _replay(self, handler: Handler, group: list[commands.Command]) -> list[Applied]:
+    def _replay(self, handler: Handler, group: list[Command]) -> list[Applied]:
         try:
             return self.attempt(partial(self._run, handler, group))
         except Constraint as error:

@@ -6,8 +6,9 @@ from typing import Final
 
 import msgspec
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.messages.adding import AddedJobs, PolicyPatch
+from anvilmq_broker.domain.messages.queues import QueueControls
 from anvilmq_broker.domain.queues import controls as queue_controls
 from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.state import State
@@ -29,15 +30,15 @@ class Queue(msgspec.Struct):
     id: int
     name: str
     next_ready_at: int
-    controls: commands.QueueControls = queue_controls.DEFAULT
-    defaults: commands.PolicyPatch | None = None
+    controls: QueueControls = queue_controls.DEFAULT
+    defaults: PolicyPatch | None = None
     rules: retention.QueueRules = retention.DEFAULT
 
 
 Running = tuple[int, int, Queue, str, int, str, int, int, str, str]
 """An active attempt: job number, created_ms, queue, job name, attempt, worker ID, start time, flags, key and group."""
 
-LastResponse = tuple[int, commands.AddedJobs]
+LastResponse = tuple[int, AddedJobs]
 """The sequence number of a producer's latest request, and the response to it."""
 
 
@@ -70,7 +71,7 @@ class Staged(msgspec.Struct):
     suspects_from: dict[tuple[int, int], int]
     pinned: int = 0
     new: dict[str, Queue] = {}
-    controls: dict[int, commands.QueueControls] = {}
+    controls: dict[int, QueueControls] = {}
     next_ready_at: dict[int, int] = {}
     counts: dict[int, int] = {}
     touched_groups: dict[int, dict[str, int]] = {}
@@ -177,7 +178,7 @@ class Cache:
         self.queue_names[queue.id] = queue.name
         self.next_queue = max(self.next_queue, queue.id + 1)
 
-    def set_controls(self, queue: Queue, controls: commands.QueueControls) -> None:
+    def set_controls(self, queue: Queue, controls: QueueControls) -> None:
         """Replace a queue's settings, pauses and owner, and the values that are derived from them."""
         if (settings := controls.settings) != queue.controls.settings:
             queue.defaults = queue_controls.job_defaults(settings)

@@ -13,8 +13,9 @@ from typing import Final
 
 import msgspec
 
-from anvilmq_broker.domain.commands import JobRef, NewJob
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.store.db.protocol import Database
 
 

@@ -13,11 +13,14 @@ from typing import Final, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.commands import Command, Outcome, Query, QueryResult
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.events import Run
 from anvilmq_broker.domain.jobs.job import Change, Job
+from anvilmq_broker.domain.messages.attempts import Delivery
 from anvilmq_broker.domain.messages.events import Position
+from anvilmq_broker.domain.messages.queues import QueueControls
+from anvilmq_broker.domain.messages.workers import HandlerLimits
 from anvilmq_broker.domain.queues.groups import GroupState
 from anvilmq_broker.domain.schedules import scheduler
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
@@ -75,7 +78,7 @@ class Started(msgspec.Struct, frozen=True):
     """
 
     slot: Slot
-    delivery: commands.Delivery
+    delivery: Delivery
     timeout_at_ms: int = 0
     run_at_ms: int = 0
 
@@ -263,14 +266,14 @@ def effects_of(change: Change) -> list[Effect]:
 class Applied(NamedTuple):
     """The result of one command."""
 
-    outcome: commands.Outcome
+    outcome: Outcome
     effects: list[Effect]
 
 
 class Batch(Protocol):
     """An open transaction."""
 
-    def apply(self, batch: Sequence[commands.Command], take_slot: TakeSlot) -> list[Applied]:
+    def apply(self, batch: Sequence[Command], take_slot: TakeSlot) -> list[Applied]:
         """Execute the commands in order and return one result for each.
 
         A rejected command changes nothing and does not affect the others. A new job starts immediately if `take_slot`
@@ -288,7 +291,7 @@ class Batch(Protocol):
         Slots are used in order, except that a job that has stalled can take a later one (rule 1.14).
         """
 
-    def apply_handler_limits(self, starts: Sequence[tuple[Started, commands.HandlerLimits]]) -> list[Started]:
+    def apply_handler_limits(self, starts: Sequence[tuple[Started, HandlerLimits]]) -> list[Started]:
         """Apply handlers' limits to jobs that started in this batch, and return the updated effects (rule 1.15)."""
 
     def next_ready_at(self, queue: str) -> int | None:
@@ -362,7 +365,7 @@ class Store(Protocol):
     def begin(self, now_ms: int) -> Batch:
         """Begin a batch at the given time. Raise Fenced if another broker has taken over the database."""
 
-    def query(self, query: commands.Query, now_ms: int) -> commands.QueryResult:
+    def query(self, query: Query, now_ms: int) -> QueryResult:
         """Run a query against committed state.
 
         The engine handles WaitJob, ListWorkers and GetInfo itself. The store does not know about workers, so it reports
@@ -372,7 +375,7 @@ class Store(Protocol):
     def has_pending_steps(self) -> bool:
         """Return whether a committed command has left work for RunStep."""
 
-    def must_wait(self, command: commands.Command) -> bool:
+    def must_wait(self, command: Command) -> bool:
         """Return whether the command must not run until the current bulk add has finished. See also BLOCKED."""
 
     def counts(self) -> dict[tuple[str, int], int]:
@@ -384,7 +387,7 @@ class Store(Protocol):
     def scheduler_results(self, limit: int) -> list[tuple[str, int, int]]:
         """Return the name, last success time and consecutive failures of the oldest `limit` schedulers."""
 
-    def queue_controls(self) -> dict[str, commands.QueueControls]:
+    def queue_controls(self) -> dict[str, QueueControls]:
         """Return the committed settings, pauses and owner of every queue, without querying the database."""
 
     def limits_concurrency(self, queue: str) -> bool:

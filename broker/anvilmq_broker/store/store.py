@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.commands import Command, Query, QueryResult
 from anvilmq_broker.domain.errors import StoreError
+from anvilmq_broker.domain.messages.queues import QueueControls
 from anvilmq_broker.domain.queues.groups import GroupState
 from anvilmq_broker.domain.queues.limits import Limits
 from anvilmq_broker.metrics import Snapshot
@@ -66,7 +67,7 @@ class SqlStore:
             raise
         return batch
 
-    def query(self, query: commands.Query, now_ms: int) -> commands.QueryResult:
+    def query(self, query: Query, now_ms: int) -> QueryResult:
         db = self._require_open()
         if db.in_transaction:
             raise RuntimeError("cannot run a query while a batch is open")
@@ -75,7 +76,7 @@ class SqlStore:
     def has_pending_steps(self) -> bool:
         return bool(self.cache.steps.by_id)
 
-    def must_wait(self, command: commands.Command) -> bool:
+    def must_wait(self, command: Command) -> bool:
         return conflicts.must_wait(self.cache.steps, command)
 
     def counts(self) -> dict[tuple[str, int], int]:
@@ -87,7 +88,7 @@ class SqlStore:
     def scheduler_results(self, limit: int) -> list[tuple[str, int, int]]:
         return list(self._require_open().run("oldest_scheduler_results", limit))
 
-    def queue_controls(self) -> dict[str, commands.QueueControls]:
+    def queue_controls(self) -> dict[str, QueueControls]:
         return {name: queue.controls for name, queue in self.cache.queues.items()}
 
     def limits_concurrency(self, queue: str) -> bool:

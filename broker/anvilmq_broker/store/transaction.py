@@ -5,9 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, TypeVar
 
-from anvilmq_broker.domain import commands, events
+from anvilmq_broker.domain import events
 from anvilmq_broker.domain.errors import Constraint, Fenced, Rejection
 from anvilmq_broker.domain.jobs.job import Context, Job
+from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.attempts import Settlement
+from anvilmq_broker.domain.messages.common import JobRef, LeaseRef
+from anvilmq_broker.domain.messages.queues import QueueControls
 from anvilmq_broker.domain.queues import controls as queue_controls
 from anvilmq_broker.domain.queues import retention, throttling
 from anvilmq_broker.domain.queues.groups import GroupState
@@ -84,7 +88,7 @@ class Transaction:
         name = self.cache.queue_names.get(queue_id)
         return name if name is not None else next(q.name for q in self.staged.new.values() if q.id == queue_id)
 
-    def controls(self, queue: Queue) -> commands.QueueControls:
+    def controls(self, queue: Queue) -> QueueControls:
         """Return the queue's settings, pauses and owner, including this transaction's changes."""
         return self.staged.controls.get(queue.id, queue.controls)
 
@@ -99,7 +103,7 @@ class Transaction:
         own, shared = queue.controls.settings.max_jobs if queue else 0, self.limits.max_queue_jobs
         return min(own, shared) or own or shared
 
-    def has_size_limit(self, jobs: Iterable[commands.NewJob]) -> bool:
+    def has_size_limit(self, jobs: Iterable[NewJob]) -> bool:
         """Return whether any of the jobs is for a queue with a size limit."""
         limited = self.cache.size_limited
         return bool(self.limits.max_queue_jobs or (limited and any(job.queue in limited for job in jobs)))
@@ -187,7 +191,7 @@ class Transaction:
             self.cache.retained.set(key, 0)
         return keys
 
-    def load(self, ref: commands.JobRef | commands.LeaseRef | commands.Settlement) -> Job | None:
+    def load(self, ref: JobRef | LeaseRef | Settlement) -> Job | None:
         """Load a job, or return None if it does not exist."""
         rows = self.db.run("get_job", ref.number, ref.created_ms)
         return job_rows.to_job(rows[0], self.queue_name) if rows else None

@@ -6,8 +6,8 @@ from contextlib import closing
 import psycopg
 import pytest
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Constraint, Fenced, Rejection, StartupError, StoreError
+from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.db.postgres.database import PostgresDatabase
@@ -87,7 +87,7 @@ def test_newer_schema_is_rejected(store, url):
 def test_lost_connection_fails_the_commit(store):
     ((pid,),) = store.store.database.execute("SELECT pg_backend_pid()")
     batch = store.store.begin(store.now_ms)
-    batch.apply([commands.AddJobs([new_job()])], protocol.no_slot)
+    batch.apply([AddJobs([new_job()])], protocol.no_slot)
     postgres.server().execute(f"SELECT pg_terminate_backend({pid}, 30000)")
     with pytest.raises(StoreError):
         batch.commit()
@@ -96,7 +96,7 @@ def test_lost_connection_fails_the_commit(store):
 
 @pytest.mark.parametrize("fields", [{"name": "a\0b"}, {"name": "\ud800"}, {"priority": 1 << 30}])
 def test_unstorable_command_is_rejected_without_affecting_its_batch(store, fields):
-    batch = [commands.AddJobs([job]) for job in (new_job(), new_job(**fields), new_job())]
+    batch = [AddJobs([job]) for job in (new_job(), new_job(**fields), new_job())]
     assert [isinstance(applied.outcome, Rejection) for applied in store.batch(*batch)] == [False, True, False]
     assert store.store.counts() == {("mail", State.WAITING): 2}
 

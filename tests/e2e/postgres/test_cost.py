@@ -2,7 +2,8 @@
 
 import pytest
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.flows import AddFlows
+from anvilmq_broker.domain.messages.queues import ListQueues
 from tests.support.bundles import complete, new_job
 from tests.support.trees import flat, node
 from tests.unit.conformance.grouping import configure
@@ -17,7 +18,7 @@ def index_entries_read(store):
 
 def add_200_jobs(store, prefix):
     store.add(*(new_job(key=f"{prefix}-{n}" if n % 2 else "") for n in range(140)))
-    store.send(commands.AddFlows([flat(node("root", node("a"), node("b")))] * 20))
+    store.send(AddFlows([flat(node("root", node("a"), node("b")))] * 20))
     store.store.maintain(idle=False)
 
 
@@ -85,5 +86,5 @@ def test_counting_due_jobs_does_not_read_the_backlog(store, monkeypatch, analyze
         store.store.database.execute("VACUUM ANALYZE")
     store.add(new_job("other", delay_ms=10))
     before = index_entries_read(store)
-    store.query(commands.ListQueues(count_due_as_waiting=True))
+    store.query(ListQueues(count_due_as_waiting=True))
     assert 20 <= index_entries_read(store) - before < 100

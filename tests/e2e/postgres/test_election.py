@@ -7,9 +7,12 @@ import pytest
 from structlog.testing import capture_logs
 
 from anvilmq_broker.app.control import ControlChannel
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Fenced, StartupError, StoreError
 from anvilmq_broker.domain.leadership import Candidate
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.attempts import Claim, Renew, Settle
+from anvilmq_broker.domain.messages.jobs import GetJob
+from anvilmq_broker.domain.messages.queues import GetQueue
 from anvilmq_broker.engine.leadership import CONFIRM_INTERVAL_MS, Leadership
 from anvilmq_broker.engine.loop import Engine
 from anvilmq_broker.engine.telemetry import Telemetry
@@ -25,8 +28,8 @@ from tests.support.rng import SeededRandom
 
 TIMEOUT_MS = 3_000
 LEASE_MS = 10_000
-ADD = commands.AddJobs([bundles.new_job(policy=bundles.policy(lease_ms=LEASE_MS))])
-CLAIM = commands.Claim(bundles.identity(), [bundles.QUEUE], 1)
+ADD = AddJobs([bundles.new_job(policy=bundles.policy(lease_ms=LEASE_MS))])
+CLAIM = Claim(bundles.identity(), [bundles.QUEUE], 1)
 
 
 class Node:
@@ -106,7 +109,7 @@ def takeover(node):
 def test_deposed_leader_cannot_write(takeover):
     deposed, _, job = takeover
     with pytest.raises(Fenced):
-        deposed.call(commands.Settle([bundles.complete(job)]))
+        deposed.call(Settle([bundles.complete(job)]))
     assert deposed.frames == []
 
 
@@ -115,15 +118,15 @@ def test_deposed_leader_stops_answering_requests_that_write_nothing(takeover, cl
     deposed, _, job = takeover
     clock.advance(CONFIRM_INTERVAL_MS)
     with pytest.raises(Fenced):
-        deposed.call(commands.Renew([bundles.lease(job)]) if kind == "renewal" else commands.GetQueue(bundles.QUEUE))
+        deposed.call(Renew([bundles.lease(job)]) if kind == "renewal" else GetQueue(bundles.QUEUE))
     assert deposed.frames == []
 
 
 def test_successor_honours_the_last_renewal_of_the_deposed_leader(takeover, clock):
     deposed, successor, job = takeover
     clock.advance(CONFIRM_INTERVAL_MS - 1)
-    assert deposed.call(commands.Renew([bundles.lease(job)])).interrupts == []
-    assert successor.call(commands.GetJob(bundles.ref(job))).job.lease_expires_at_ms >= clock.wall_ms() + LEASE_MS
+    assert deposed.call(Renew([bundles.lease(job)])).interrupts == []
+    assert successor.call(GetJob(bundles.ref(job))).job.lease_expires_at_ms >= clock.wall_ms() + LEASE_MS
 
 
 @pytest.mark.parametrize("last_statement", ["SELECT 1", "BEGIN; LOCK TABLE engine, meta, anvilmq_schema"])

@@ -12,9 +12,12 @@ import psycopg
 import pytest
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection, StartupError
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.attempts import LogLine, Report
 from anvilmq_broker.domain.messages.deduplication import Deduplication
+from anvilmq_broker.domain.messages.schedulers import DeleteScheduler, FireDue, TriggerScheduler, UpsertScheduler
+from anvilmq_broker.domain.messages.templates import GetTemplate, RunTemplate, TemplateSpec, UpsertTemplate
 from anvilmq_broker.store.db import migrations
 from anvilmq_broker.store.db.libsql.database import FileDatabase
 from anvilmq_broker.store.db.postgres.database import PostgresDatabase
@@ -33,7 +36,7 @@ from tests.support.trees import flat, node
 from tests.unit.conformance.scheduling import spec
 
 OTHER = {"postgres": "libsql", "libsql": "postgres"}
-TEMPLATE = commands.TemplateSpec(flat(node("root", node("leaf"))))
+TEMPLATE = TemplateSpec(flat(node("root", node("leaf"))))
 KILL_IN_PHASE = """
 import os, sys
 from anvilmq_broker.transfer.migrate import Options, migrate
@@ -101,19 +104,19 @@ def stores(tmp_path, url):
 def use_every_feature(store, name):
     store.send(configure(name, group_concurrency=2))
     jobs = [new_job(name, "中\t\\N", key=f"k{n}", data=bytes(range(256)) * 1000 * n) for n in range(4)]
-    store.send(commands.AddJobs(jobs, producer_id=name, seq=1, deduplication={3: Deduplication("d")}))
+    store.send(AddJobs(jobs, producer_id=name, seq=1, deduplication={3: Deduplication("d")}))
     completed, failed, active = store.claim(3, name)
     store.settle(complete(completed, b"\0result"), fail(failed))
-    store.send(commands.Report(lease(active), "50", [commands.LogLine(1, "info", "halfway\n")]))
+    store.send(Report(lease(active), "50", [LogLine(1, "info", "halfway\n")]))
     store.add(new_job(name, group_id="g"), new_job(name, group_id="g"), new_job(name, lifo=True))
-    store.send(commands.UpsertTemplate(name, TEMPLATE))
-    store.send(commands.RunTemplate(name, run_key="run"))
-    assert not isinstance(store.query(commands.GetTemplate(name)), Rejection)
-    uids = [store.send(commands.UpsertScheduler(one, spec())).scheduler.uid for one in (name, "deleted")]
+    store.send(UpsertTemplate(name, TEMPLATE))
+    store.send(RunTemplate(name, run_key="run"))
+    assert not isinstance(store.query(GetTemplate(name)), Rejection)
+    uids = [store.send(UpsertScheduler(one, spec())).scheduler.uid for one in (name, "deleted")]
     store.clock.advance(1_000)
-    store.send(commands.FireDue(uids, 0))
-    store.send(commands.TriggerScheduler(name, "manual"))
-    store.send(commands.DeleteScheduler("deleted"))
+    store.send(FireDue(uids, 0))
+    store.send(TriggerScheduler(name, "manual"))
+    store.send(DeleteScheduler("deleted"))
     store.store.cache.steps.add(store.store.database, RecomputeGroups(name))
     return active
 

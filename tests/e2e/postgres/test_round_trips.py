@@ -2,9 +2,15 @@
 
 import pytest
 
-from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.commands import AddJobs, BulkAction, BulkBatch, JobFilter, Settle
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch
+from anvilmq_broker.domain.messages.attempts import Claim, LogLine, Report, Settle
 from anvilmq_broker.domain.messages.deduplication import Deduplication
+from anvilmq_broker.domain.messages.flows import AddFlows, CancelFlow, FlowKey, MergeFlow, RetryFlow
+from anvilmq_broker.domain.messages.jobs import DeleteJob, JobFilter
+from anvilmq_broker.domain.messages.maintenance import Reap
+from anvilmq_broker.domain.messages.schedulers import FireDue, FlowTarget, UpsertScheduler
+from anvilmq_broker.domain.messages.templates import TemplateSpec, UpsertTemplate
 from anvilmq_broker.domain.state import ChildFailure, Concurrency, State
 from tests.support.bundles import NO_BACKOFF, complete, fail, identity, lease, new_job, policy, release
 from tests.support.trees import add_flow, flat, node
@@ -29,13 +35,13 @@ def attempts(store, queue, size, kind):
     yield "fail separately", 6, [Settle([fail(one)]) for one in store.claim(size, queue)]
     yield "release", 7, [Settle([release(one) for one in store.claim(size, queue)])]
     stalled = store.claim(size, queue)
-    yield "stall", 7, [commands.Reap(stalled=[lease(one) for one in stalled])]
+    yield "stall", 7, [Reap(stalled=[lease(one) for one in stalled])]
     yield "settle too late", 8, [Settle([*map(complete, stalled), *map(release, store.claim(size, queue))])]
     running = store.claim(size, queue)
     yield (
         "report progress",
         5,
-        [commands.Report(lease(one), "1", [commands.LogLine(1, "info", "x")]) for one in running],
+        [Report(lease(one), "1", [LogLine(1, "info", "x")]) for one in running],
     )
     yield "complete separately", 5, [Settle([complete(one, b"result")]) for one in running]
 
@@ -57,7 +63,7 @@ def claims(store, queue, size, kind):
         kind
     ]
     store.add(*(new_job(queue, **options(n)) for n in range(size)))
-    yield "claim", 10 if kind == "prioritized" else 6, [commands.Claim(identity(), [queue], size)]
+    yield "claim", 10 if kind == "prioritized" else 6, [Claim(identity(), [queue], size)]
 
 
 def deduplication(store, queue, size, mode):
@@ -81,20 +87,20 @@ def flows(store, queue, size, kind):
         return node(f"leaf{n}", name="leaf", queue=queue, on_failure=ChildFailure.FAIL_PARENT, **JOB_OPTIONS[kind](n))
 
     trees = [flat(node("root", leaf(n), queue="parents")) for n in range(2 * size)]
-    yield "add flows", 4, [commands.AddFlows(trees[:size])]
-    yield "add flows separately", 4, [commands.AddFlows([tree]) for tree in trees[size:]]
+    yield "add flows", 4, [AddFlows(trees[:size])]
+    yield "add flows separately", 4, [AddFlows([tree]) for tree in trees[size:]]
     yield "complete children", 6, [Settle([complete(one)]) for one in store.claim(size, queue)]
     yield "fail children", 9, [Settle([fail(one, non_retryable=True)]) for one in store.claim(size, queue)]
     flow = add_flow(store, node("root", *map(leaf, range(-size, 0)), queue="parents")).ref
-    yield "cancel flow", 9, [commands.CancelFlow(flow)]
-    yield "retry flow", 10, [commands.RetryFlow(flow)]
-    yield "delete flow", 11, [commands.DeleteJob(flow)]
+    yield "cancel flow", 9, [CancelFlow(flow)]
+    yield "retry flow", 10, [RetryFlow(flow)]
+    yield "delete flow", 11, [DeleteJob(flow)]
 
 
 def merges(store, queue, size, kind):
     store.add(new_job(queue, name="parent", key="parent"))
     children = flat(*(node(f"leaf{n}", name="leaf", queue=queue, **JOB_OPTIONS[kind](n)) for n in range(size)))
-    yield "merge children", 10, [commands.MergeFlow(children, commands.FlowKey(queue, "parent", "parent"))]
+    yield "merge children", 10, [MergeFlow(children, FlowKey(queue, "parent", "parent"))]
 
 
 def ticks(store, queue, size, kind):
@@ -102,12 +108,12 @@ def ticks(store, queue, size, kind):
 
     def define(name):
         leaf = node("leaf", queue=queue, **({"key": name, "singleton": True} if target == "singleton" else {}))
-        store.send(commands.UpsertTemplate(name, commands.TemplateSpec(flat(node("root", leaf)))))
-        runs = {"job": new_job(name)} if target == "job" else {"job": None, "flow": commands.FlowTarget(name)}
-        return commands.UpsertScheduler(name, spec(concurrency_policy=Concurrency[concurrency.upper()], **runs))
+        store.send(UpsertTemplate(name, TemplateSpec(flat(node("root", leaf)))))
+        runs = {"job": new_job(name)} if target == "job" else {"job": None, "flow": FlowTarget(name)}
+        return UpsertScheduler(name, spec(concurrency_policy=Concurrency[concurrency.upper()], **runs))
 
     created = store.batch(*(define(f"{queue}-{n}") for n in range(size)))
-    fire = [commands.FireDue([applied.outcome.scheduler.uid for applied in created], 0)]
+    fire = [FireDue([applied.outcome.scheduler.uid for applied in created], 0)]
     store.clock.advance(1_000)
     yield "first tick", 8, fire
     store.clock.advance(1_000)

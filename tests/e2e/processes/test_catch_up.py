@@ -6,7 +6,8 @@ import time
 import pytest
 
 from anvilmq.cli.connections import Connection, open_admin
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.schedulers import FlowTarget, SchedulerSpec, UpsertScheduler
+from anvilmq_broker.domain.messages.templates import TemplateSpec, UpsertTemplate
 from anvilmq_broker.domain.state import CatchUp, Concurrency
 from anvilmq_proto.v1.job_service_pb2 import AddJobRequest
 from anvilmq_proto.v1.scheduler_service_pb2 import ListSchedulersRequest
@@ -28,15 +29,15 @@ def ready_broker(tmp_path):
     clock.set_wall(time.time_ns() // 1_000_000 - MISSED_RUNS * HOUR)
     store = StoreDriver(lambda: file_store(tmp_path / "data", rng=SeededRandom()), clock)
     tree = node("root", *(node(f"leaf-{n}", data=b'"$(run.id)"') for n in range(999)))
-    store.send(commands.UpsertTemplate("tree", commands.TemplateSpec(flat(tree))))
-    spec = commands.SchedulerSpec(
+    store.send(UpsertTemplate("tree", TemplateSpec(flat(tree))))
+    spec = SchedulerSpec(
         every_ms=HOUR,
-        flow=commands.FlowTarget("tree"),
+        flow=FlowTarget("tree"),
         concurrency_policy=Concurrency.ALLOW,
         catch_up=CatchUp.ALL,
         max_catch_up_runs=MISSED_RUNS,
     )
-    store.batch(*(commands.UpsertScheduler(f"s{n}", spec) for n in range(SCHEDULERS)))
+    store.batch(*(UpsertScheduler(f"s{n}", spec) for n in range(SCHEDULERS)))
     store.store.stop()
     with broker:
         yield broker

@@ -15,9 +15,13 @@ from time import monotonic
 
 import pytest
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.attempts import Claim, Settle
 from anvilmq_broker.domain.messages.groups import PauseGroup, ResumeGroup, UpdateGroup
+from anvilmq_broker.domain.messages.jobs import JobFilter, ListJobs
+from anvilmq_broker.domain.messages.maintenance import Reap
+from anvilmq_broker.domain.messages.queues import UpdateQueue
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.ipc.client import SocketBroker
 from anvilmq_broker.ipc.link import EngineLost
@@ -95,7 +99,7 @@ class GroupLoad:
                 bundles.new_job(name=f"{group} {position}", group_id=group, policy=POLICY, delay_ms=delay_ms)
                 for position, delay_ms in zip(batch, delays, strict=True)
             ]
-            added = await self._submit(commands.AddJobs(jobs, producer_id=group, seq=batch[-1]))
+            added = await self._submit(AddJobs(jobs, producer_id=group, seq=batch[-1]))
             for number, job in enumerate(jobs, added.first_number):
                 ends = "failed" if fails_permanently(job.name) else "completed"
                 self.history.adds.append(Add(job.name, AddOutcome.ACKNOWLEDGED, str(number), ends=ends))
@@ -104,7 +108,7 @@ class GroupLoad:
         claim_ids = map(str, itertools.count())
         while not self.stopping or self._unfinished.total():
             requested_s = monotonic()
-            claim = commands.Claim(bundles.identity(worker_id), [QUEUE], 4, wait_ms=20, claim_id=next(claim_ids))
+            claim = Claim(bundles.identity(worker_id), [QUEUE], 4, wait_ms=20, claim_id=next(claim_ids))
             claimed = await self._submit(claim)
             await asyncio.gather(*(self._run(job, requested_s) for job in claimed.deliveries))
 
@@ -117,7 +121,7 @@ class GroupLoad:
     async def _wait_for_commits(self, count):
         """Wait in step with the engine, so that it has the same chances to start a job on a slow machine."""
         for _ in range(count):
-            await self._submit(commands.Reap())
+            await self._submit(Reap())
 
     async def _resume_later(self, group, resume):
         from_s = monotonic()
@@ -135,7 +139,7 @@ class GroupLoad:
             await self._put_back(job)
             return
         settlement = bundles.fail(job, non_retryable=True) if halts else bundles.complete(job)
-        assert not (await self._submit(commands.Settle([settlement]))).rejected
+        assert not (await self._submit(Settle([settlement]))).rejected
         if halts:
             await self._resume_later(job.group_id, ResumeGroup(QUEUE, job.group_id))
         self._unfinished[job.group_id] -= 1
@@ -143,10 +147,10 @@ class GroupLoad:
     async def _put_back(self, job):
         settlement = self._rng.choice([bundles.fail(job, retry_after_ms=10), bundles.release(job, delay_ms=10), None])
         if settlement is not None:
-            await self._submit(commands.Settle([settlement]))
+            await self._submit(Settle([settlement]))
         else:
-            await self._submit(commands.Reap(stalled=[bundles.lease(job)]))
-            assert (await self._submit(commands.Settle([bundles.complete(job)]))).rejected
+            await self._submit(Reap(stalled=[bundles.lease(job)]))
+            assert (await self._submit(Settle([bundles.complete(job)]))).rejected
 
 
 def fails_permanently(name):
@@ -177,7 +181,7 @@ async def engine(pytestconfig):
 async def final_states(engine):
     after = 0
     while after is not None:
-        page = await engine.connection.query(commands.ListJobs(commands.JobFilter(), 500, after, oldest_first=True))
+        page = await engine.connection.query(ListJobs(JobFilter(), 500, after, oldest_first=True))
         for job in page.jobs:
             yield Final(job.name, str(job.number), job.state.name.lower(), job.attempt, POLICY.max_attempts)
         after = page.next
@@ -198,7 +202,7 @@ async def test_kills_preserve_group_order_exclusion_pauses_and_limits(engine):
             *map(load.produce, GROUPS),
             *map(load.work, "abcdefg"),
             load.toggle("paused", PauseGroup(QUEUE, "paused"), ResumeGroup(QUEUE, "paused"), 30),
-            load.toggle(WHOLE_QUEUE, *(commands.UpdateQueue(QUEUE, paused=paused) for paused in (True, False)), 80),
+            load.toggle(WHOLE_QUEUE, *(UpdateQueue(QUEUE, paused=paused) for paused in (True, False)), 80),
         ):
             tasks.create_task(client)
         for kill in range(1, KILLS + 1):

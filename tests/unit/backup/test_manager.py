@@ -9,8 +9,9 @@ import pytest
 
 from anvilmq_broker.backup import manager
 from anvilmq_broker.backup.manager import BackupManager, Policy
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.messages import storage
+from anvilmq_broker.domain.messages.attempts import Settle
+from anvilmq_broker.domain.messages.jobs import DeleteJob
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.engine.inproc import InprocEngine
 from anvilmq_broker.store.db.libsql import volume
@@ -53,7 +54,7 @@ class FileRig(Rig):
 
     async def waste_space(self):
         for job in await self.add(*[bundles.new_job("large", data=bytes(1 << 20))] * 3):
-            await self.broker.submit(commands.DeleteJob(job))
+            await self.broker.submit(DeleteJob(job))
 
 
 async def test_schedule_keeps_the_newest_backups_and_catches_up_after_downtime(tmp_path):
@@ -109,7 +110,7 @@ async def test_settlement_during_compaction_is_written_to_the_new_file(tmp_path)
         assert (await rig.broker.query(storage.CompactStorage())).reason == "MAINTENANCE_REQUIRED"
         await rig.broker.query(storage.SetMaintenance(enabled=True))
         compaction = await rig.begin(storage.CompactStorage())
-        settlement = rig.broker.ask(commands.Settle([bundles.complete(worker.deliveries[0])]))
+        settlement = rig.broker.ask(Settle([bundles.complete(worker.deliveries[0])]))
         assert await rig.renew(*worker.deliveries) == []
         assert await rig.state(job) is State.ACTIVE
         assert not settlement.done()

@@ -14,8 +14,9 @@ from anvilmq_broker.backup.errors import BackupError, DataExists, NoSpace
 from anvilmq_broker.backup.locations.directory import DirectoryLocation
 from anvilmq_broker.backup.restore import restore
 from anvilmq_broker.backup.verify import verify
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.flows import AddFlows, NewNode
 from anvilmq_broker.domain.messages.long_calls import RunStep
+from anvilmq_broker.domain.messages.schedulers import SchedulerSpec, UpsertScheduler
 from anvilmq_broker.store.db.libsql import drivers, volume
 from anvilmq_broker.store.db.sqlite.stdlib import StdlibConnection
 from tests.compatibility.broker import BASELINE
@@ -119,7 +120,7 @@ def test_restore_requeues_active_jobs_in_order_and_ends_their_leases(site):
 
 @rule("8.2")
 def test_restore_skips_ticks_since_the_backup(site):
-    site.live.send(commands.UpsertScheduler("often", commands.SchedulerSpec(every_ms=1_000, job=bundles.new_job())))
+    site.live.send(UpsertScheduler("often", SchedulerSpec(every_ms=1_000, job=bundles.new_job())))
     site.back_up()
     site.clock.advance(60_000)
     site.restore()
@@ -252,8 +253,8 @@ def test_next_backup_deletes_only_the_file_that_a_crash_orphaned(site, monkeypat
 
 def test_bulk_add_that_was_in_progress_finishes_after_a_restore(site, monkeypatch):
     monkeypatch.setattr("anvilmq_broker.domain.costs.MAX_NODES_PER_TRANSACTION", 1)
-    monkeypatch.setattr("anvilmq_broker.store.handlers.flows.NODES_PER_STEP", 1)
-    site.live.send(commands.AddFlows([[commands.NewNode(bundles.new_job(name=name))] for name in "ab"]))
+    monkeypatch.setattr("anvilmq_broker.store.handlers.flows.flows.NODES_PER_STEP", 1)
+    site.live.send(AddFlows([[NewNode(bundles.new_job(name=name))] for name in "ab"]))
     site.live.send(RunStep())
     site.back_up()
     site.restore()

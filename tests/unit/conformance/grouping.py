@@ -1,7 +1,7 @@
 """Helpers for the group tests."""
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.messages import groups
+from anvilmq_broker.domain.messages.queues import QueueChanged, QueueSettings, UpdateQueue
 from tests.support.bundles import QUEUE, complete, new_job
 
 HALT = 2
@@ -34,8 +34,8 @@ def group(store, group_id="a"):
 
 
 def update_queue(queue=QUEUE, **settings):
-    return commands.UpdateQueue(queue, commands.QueueSettings(**settings), list(settings))
+    return UpdateQueue(queue, QueueSettings(**settings), list(settings))
 
 
 def configure(store, **settings):
-    assert isinstance(store.send(update_queue(**settings)), commands.QueueChanged)
+    assert isinstance(store.send(update_queue(**settings)), QueueChanged)

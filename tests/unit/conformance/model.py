@@ -15,9 +15,16 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from anvilmq_broker.clock import BrokerTime
-from anvilmq_broker.domain import commands, state
+from anvilmq_broker.domain import state
 from anvilmq_broker.domain.backoff import Backoff, Kind
+from anvilmq_broker.domain.commands import Command, Query
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs, NewJob
+from anvilmq_broker.domain.messages.attempts import Claim, Delivery, ErrorInfo, LogLine, Report, Settle, Settlement
+from anvilmq_broker.domain.messages.common import JobRef, LeaseRef
+from anvilmq_broker.domain.messages.jobs import CancelJob, GetJob, JobFilter, JobPage, ListJobLogs, ListJobs
+from anvilmq_broker.domain.messages.maintenance import FollowClock, Prune, Pruned, Reap
+from anvilmq_broker.domain.messages.receipts import DeleteReceipt, GetReceipt, ListReceipts, ReleaseReceipt
 from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.store import SqlStore
@@ -50,7 +57,7 @@ STEPS_MS: Final = (0, 1, 1, 10, 100, 1_000, 5_000, 60_000, 3_600_000, 90_000_000
 STEPS_BACK_MS: Final = (1, 500, 59_000, 61_000, 7_200_000)
 
 
-def valid_job(*, lifo: bool, delay_ms: int, key: str, singleton: bool, **fields: Any) -> commands.NewJob:
+def valid_job(*, lifo: bool, delay_ms: int, key: str, singleton: bool, **fields: Any) -> NewJob:
     """Build a job that would pass gateway validation."""
     return bundles.new_job(
         lifo=lifo and not delay_ms, delay_ms=delay_ms, key=key, singleton=singleton and key != "", **fields
@@ -73,7 +80,7 @@ new_jobs = st.builds(
     policy=st.sampled_from(POLICIES),
 )
 filters = st.builds(
-    commands.JobFilter,
+    JobFilter,
     queue=st.sampled_from(["", *QUEUES]),
     states=st.lists(st.sampled_from([int(one) for one in state.State]), max_size=2),
     name=st.sampled_from(["", *NAMES]),
@@ -93,7 +100,7 @@ class Side:
         self.store = open_store(self._rng)
         self.store.start()
 
-    def play(self, batch: Sequence[commands.Command], idle: dict[str, int], now_ms: int, *, commit: bool) -> list[Any]:
+    def play(self, batch: Sequence[Command], idle: dict[str, int], now_ms: int, *, commit: bool) -> list[Any]:
         """Run one transaction as the engine would, and return everything it produced."""
         free = dict(idle)
 
@@ -120,9 +127,9 @@ class Side:
         jobs = rows = 0
         has_more = True
         while has_more:
-            (applied,) = (item for item in self.play([commands.Prune(limit)], dict.fromkeys(QUEUES, 0), now_ms, commit=True)
+            (applied,) = (item for item in self.play([Prune(limit)], dict.fromkeys(QUEUES, 0), now_ms, commit=True)
                           if isinstance(item, protocol.Applied))  # fmt: skip
-            assert isinstance(applied.outcome, commands.Pruned)
+            assert isinstance(applied.outcome, Pruned)
             assert applied.outcome.jobs <= 2 * limit
             jobs, rows, has_more = jobs + applied.outcome.jobs, rows + applied.outcome.rows, applied.outcome.more
         return jobs, rows
@@ -135,12 +142,12 @@ class Side:
         return self.store.start()
 
 
-def runs(batch: Sequence[commands.Command]) -> Iterable[list[commands.Command]]:
+def runs(batch: Sequence[Command]) -> Iterable[list[Command]]:
     """Split the batch after each claim."""
-    run: list[commands.Command] = []
+    run: list[Command] = []
     for command in batch:
         run.append(command)
-        if isinstance(command, commands.Claim):
+        if isinstance(command, Claim):
             yield run
             run = []
     yield run
@@ -196,71 +203,71 @@ class StoreMachine(RuleBasedStateMachine):
         self._snapshot = self._model.store.export()
         self._clock = FakeClock()
         self._time = BrokerTime(self._clock)
-        self._pending: list[commands.Command] = []
-        self._last: list[commands.Command] = []
+        self._pending: list[Command] = []
+        self._last: list[Command] = []
         self._seqs: dict[str, int] = {}
         self._changed = True
-        self._jobs: list[commands.JobRef] = []
-        self._deliveries: list[commands.Delivery] = []
+        self._jobs: list[JobRef] = []
+        self._deliveries: list[Delivery] = []
 
     def teardown(self) -> None:
         self._tested.store.stop()
         self._cleanup.close()
 
     @rule(jobs=batches_of_jobs, atomic=st.booleans(), more=more)
-    def add(self, jobs: list[commands.NewJob], atomic: bool, more: bool) -> None:
-        self._send(commands.AddJobs(jobs, atomic), more)
+    def add(self, jobs: list[NewJob], atomic: bool, more: bool) -> None:
+        self._send(AddJobs(jobs, atomic), more)
 
     @rule(
         jobs=batches_of_jobs, producer=st.sampled_from(["p1", "p2"]), step=st.sampled_from([1, 1, 1, 0, -1]), more=more
     )
-    def add_as_producer(self, jobs: list[commands.NewJob], producer: str, step: int, more: bool) -> None:
+    def add_as_producer(self, jobs: list[NewJob], producer: str, step: int, more: bool) -> None:
         """Add jobs with a new, repeated or stale sequence number."""
         seq = max(1, self._seqs.get(producer, 0) + step)
         self._seqs[producer] = max(seq, self._seqs.get(producer, 0))
-        self._send(commands.AddJobs(jobs, False, producer, seq), more)
+        self._send(AddJobs(jobs, False, producer, seq), more)
 
     @rule(queues=st.permutations(QUEUES), jobs=st.integers(1, 4), claim_id=st.sampled_from(["", "c1", "c2"]), more=more)
     def claim(self, queues: list[str], jobs: int, claim_id: str, more: bool) -> None:
-        self._send(commands.Claim(bundles.identity("caller"), list(queues), jobs, claim_id=claim_id), more)
+        self._send(Claim(bundles.identity("caller"), list(queues), jobs, claim_id=claim_id), more)
 
     @precondition(lambda self: self._deliveries)
     @rule(data=st.data(), count=st.integers(1, 4), more=more)
     def settle(self, data: st.DataObject, count: int, more: bool) -> None:
         """Settle attempts, including some whose lease has already ended."""
-        self._send(commands.Settle([self._settlement(data) for _ in range(count)]), more)
+        self._send(Settle([self._settlement(data) for _ in range(count)]), more)
 
     @precondition(lambda self: self._deliveries)
     @rule(data=st.data(), progress=st.sampled_from([None, "1", '{"a":2}']), lines=st.integers(0, 3), more=more)
     def report(self, data: st.DataObject, progress: str | None, lines: int, more: bool) -> None:
-        written = [commands.LogLine(self._clock.wall_ms(), "info", f"line {n}") for n in range(lines)]
-        self._send(commands.Report(self._lease(data), progress, written), more)
+        written = [LogLine(self._clock.wall_ms(), "info", f"line {n}") for n in range(lines)]
+        self._send(Report(self._lease(data), progress, written), more)
 
     @precondition(lambda self: self._deliveries)
     @rule(data=st.data(), kind=st.sampled_from(["stalled", "timed_out", "undelivered", "abandoned"]), more=more)
     def end_leases(self, data: st.DataObject, kind: str, more: bool) -> None:
         """Fire lease timers, which may be stale."""
         lists: dict[str, Any] = {kind: [self._lease(data) for _ in range(2)]}
-        self._send(commands.Reap(**lists), more)
+        self._send(Reap(**lists), more)
 
     @precondition(lambda self: self._jobs)
     @rule(data=st.data(), more=more)
     def fire_job_timers(self, data: st.DataObject, more: bool) -> None:
         """Fire the timers that expire or release jobs, even if they are not due yet."""
-        self._send(commands.Reap(expired=[self._job(data)], parked=[self._job(data), self._job(data)]), more)
+        self._send(Reap(expired=[self._job(data)], parked=[self._job(data), self._job(data)]), more)
 
     @precondition(lambda self: self._jobs)
     @rule(data=st.data(), reason=st.sampled_from(["", "why"]), more=more)
     def cancel(self, data: st.DataObject, reason: str, more: bool) -> None:
-        self._send(commands.CancelJob(self._job(data), reason), more)
+        self._send(CancelJob(self._job(data), reason), more)
 
     @precondition(lambda self: self._jobs)
     @rule(data=st.data(), place=st.fixed_dictionaries(SKEWED), any_holder=st.booleans(), more=more)
     def free_key(self, data: st.DataObject, place: dict[str, str], any_holder: bool, more: bool) -> None:
         if any_holder:
-            self._send(commands.DeleteReceipt(**place), more)
+            self._send(DeleteReceipt(**place), more)
         else:
-            self._send(commands.ReleaseReceipt(**place, expected=self._job(data)), more)
+            self._send(ReleaseReceipt(**place, expected=self._job(data)), more)
 
     @rule(by_ms=st.sampled_from([*STEPS_MS, *(-step for step in STEPS_BACK_MS)]))
     def move_clock(self, by_ms: int) -> None:
@@ -309,13 +316,13 @@ class StoreMachine(RuleBasedStateMachine):
 
     @precondition(lambda self: self._jobs)
     @rule(data=st.data(), wanted=filters, limit=st.integers(1, 5), flag=st.booleans())
-    def query_jobs(self, data: st.DataObject, wanted: commands.JobFilter, limit: int, flag: bool) -> None:
+    def query_jobs(self, data: st.DataObject, wanted: JobFilter, limit: int, flag: bool) -> None:
         job, name = self._job(data), data.draw(st.sampled_from(["", *NAMES]))
-        self._ask(commands.GetJob(job, flag, wait=True))
-        self._ask(commands.ListJobLogs(job, limit, after=limit - 1))
-        self._ask(commands.GetReceipt(QUEUES[0], NAMES[0], "k1"))
+        self._ask(GetJob(job, flag, wait=True))
+        self._ask(ListJobLogs(job, limit, after=limit - 1))
+        self._ask(GetReceipt(QUEUES[0], NAMES[0], "k1"))
         for prefix in ("", "k", "k2"):
-            self._ask(commands.ListReceipts(QUEUES[0], name, prefix))
+            self._ask(ListReceipts(QUEUES[0], name, prefix))
         pages = [self._pages(side, wanted, limit, oldest_first=flag) for side in (self._tested, self._model)]
         assert pages[0] == pages[1]
 
@@ -332,7 +339,7 @@ class StoreMachine(RuleBasedStateMachine):
         model_properties.check_state(model, counts)
         assert self._tested.store.violations() == []
 
-    def _send(self, command: commands.Command, more: bool) -> None:
+    def _send(self, command: Command, more: bool) -> None:
         self._pending.append(command)
         if not more or len(self._pending) == 5:
             self._flush({"a": 1})
@@ -344,7 +351,7 @@ class StoreMachine(RuleBasedStateMachine):
             return []
         slots, now = dict.fromkeys(QUEUES, 0) | (idle or {}), self._time.now_ms()
         if back_ms := self._time.stepped_back():
-            batch = [commands.FollowClock(back_ms), *batch]
+            batch = [FollowClock(back_ms), *batch]
         tested = self._tested.play(batch, slots, now, commit=commit)
         model = self._model.play(batch, slots, now, commit=commit)
         for left, right in zip(tested, model, strict=True):
@@ -372,23 +379,23 @@ class StoreMachine(RuleBasedStateMachine):
         for one in seen:
             effects = one.effects if isinstance(one, protocol.Applied) else [one]
             self._deliveries += [effect.delivery for effect in effects if isinstance(effect, protocol.Started)]
-            if isinstance(one, protocol.Applied) and isinstance(one.outcome, commands.AddedJobs):
+            if isinstance(one, protocol.Applied) and isinstance(one.outcome, AddedJobs):
                 first, created = one.outcome.first_number, len(one.outcome.states)
-                self._jobs += [commands.JobRef(first + n, one.outcome.created_ms) for n in range(created)]
+                self._jobs += [JobRef(first + n, one.outcome.created_ms) for n in range(created)]
         del self._deliveries[:-20]
         del self._jobs[:-30]
 
-    def _job(self, data: st.DataObject) -> commands.JobRef:
+    def _job(self, data: st.DataObject) -> JobRef:
         # List the newest first, because Hypothesis shrinks toward the first element.
-        return data.draw(st.sampled_from([*reversed(self._jobs), commands.JobRef(10_000, 1)]))
+        return data.draw(st.sampled_from([*reversed(self._jobs), JobRef(10_000, 1)]))
 
-    def _delivery(self, data: st.DataObject) -> commands.Delivery:
+    def _delivery(self, data: st.DataObject) -> Delivery:
         return data.draw(st.sampled_from(self._deliveries[::-1]))
 
-    def _lease(self, data: st.DataObject) -> commands.LeaseRef:
+    def _lease(self, data: st.DataObject) -> LeaseRef:
         return bundles.lease(self._delivery(data))
 
-    def _settlement(self, data: st.DataObject) -> commands.Settlement:
+    def _settlement(self, data: st.DataObject) -> Settlement:
         delivery = self._delivery(data)
         return data.draw(
             st.one_of(
@@ -398,7 +405,7 @@ class StoreMachine(RuleBasedStateMachine):
                 st.builds(
                     bundles.fail,
                     st.just(delivery),
-                    st.sampled_from([None, commands.ErrorInfo("E", "m", "s", "{}")]),
+                    st.sampled_from([None, ErrorInfo("E", "m", "s", "{}")]),
                     non_retryable=st.sampled_from([False, False, True]),
                     retry_after_ms=st.sampled_from([None, None, 0, 700]),
                 ),
@@ -411,18 +418,18 @@ class StoreMachine(RuleBasedStateMachine):
             )
         )
 
-    def _ask(self, query: commands.Query) -> None:
+    def _ask(self, query: Query) -> None:
         self._flush()
         now = self._time.now_ms()
         assert normalize(self._tested.store.query(query, now)) == normalize(self._model.store.query(query, now))
 
-    def _pages(self, side: Side, wanted: commands.JobFilter, limit: int, *, oldest_first: bool) -> list[Any]:
+    def _pages(self, side: Side, wanted: JobFilter, limit: int, *, oldest_first: bool) -> list[Any]:
         """Return the total and the jobs from all pages, ignoring page boundaries."""
         result: list[Any] = []
         after, totals = None, 0
         while True:
-            page = side.store.query(commands.ListJobs(wanted, limit, after, oldest_first), self._time.now_ms())
-            assert isinstance(page, commands.JobPage)
+            page = side.store.query(ListJobs(wanted, limit, after, oldest_first), self._time.now_ms())
+            assert isinstance(page, JobPage)
             assert len(page.jobs) <= limit
             result += page.jobs
             totals += page.total

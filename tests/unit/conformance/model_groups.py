@@ -9,8 +9,11 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.attempts import Claim
+from anvilmq_broker.domain.messages.flows import AddFlows, MergeFlow
 from anvilmq_broker.domain.messages.groups import ListGroups, PauseGroup, ResumeGroup, UpdateGroup
+from anvilmq_broker.domain.messages.queues import QueueSettings, UpdateQueue
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from tests.unit.conformance.grouping import HALT, update_queue
@@ -31,7 +34,7 @@ SETTINGS = st.fixed_dictionaries(
 class GroupMachine(FlowMachine):
     def __init__(self):
         super().__init__()
-        self._settings = defaultdict(commands.QueueSettings)
+        self._settings = defaultdict(QueueSettings)
         self._concurrency = {}
         self._stopped = set()
 
@@ -60,14 +63,14 @@ class GroupMachine(FlowMachine):
 
     def _send(self, command, more):
         match command:
-            case commands.AddJobs():
+            case AddJobs():
                 command = replace(command, jobs=[self._grouped(job) for job in command.jobs])
-            case commands.AddFlows():
+            case AddFlows():
                 command = replace(command, flows=[self._grouped_nodes(nodes) for nodes in command.flows])
-            case commands.MergeFlow():
+            case MergeFlow():
                 command = replace(command, nodes=self._grouped_nodes(command.nodes))
         # A claim ends its batch, so that the committed rows show the conditions under which its jobs started.
-        super()._send(command, more and not isinstance(command, commands.Claim))
+        super()._send(command, more and not isinstance(command, Claim))
 
     def _grouped_nodes(self, nodes):
         return [replace(node, job=self._grouped(node.job)) for node in nodes]
@@ -97,7 +100,7 @@ class GroupMachine(FlowMachine):
 
     def _track(self, command, effects, jobs):
         match command:
-            case commands.UpdateQueue(queue, settings):
+            case UpdateQueue(queue, settings):
                 self._settings[queue] = settings
             case UpdateGroup(queue, group, concurrency):
                 self._concurrency[queue, group] = concurrency

@@ -6,8 +6,11 @@ of the handlers' code.
 
 from collections import Counter
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch
+from anvilmq_broker.domain.messages.flows import RetryFlow
+from anvilmq_broker.domain.messages.jobs import DeleteJob, RetryJob
 from anvilmq_broker.domain.queues.receipt import Receipt
 from anvilmq_broker.domain.state import State
 
@@ -38,19 +41,19 @@ def check_state(export, counts):
 def check_commit(before, after, batch, results, max_queue_jobs):
     """Check one committed transaction. `results` begins with one Applied per command."""
     old, new = jobs_by_number(before), jobs_by_number(after)
-    kinds = {command.action if isinstance(command, commands.BulkBatch) else type(command) for command in batch}
-    if not kinds & {commands.DeleteJob, commands.BulkAction.DELETE}:
+    kinds = {command.action if isinstance(command, BulkBatch) else type(command) for command in batch}
+    if not kinds & {DeleteJob, BulkAction.DELETE}:
         assert old.keys() <= new.keys(), "a job was lost"
         for applied in results[: len(batch)]:
-            if isinstance(added := applied.outcome, commands.AddedJobs):
+            if isinstance(added := applied.outcome, AddedJobs):
                 assert all(added.first_number + n in new for n in range(len(added.states))), "an add was lost"
     ((_, next_number, _, _),) = before["engine"]
     assert all(number >= next_number for number in new.keys() - old.keys()), "a job number was reused"
-    if not kinds & {commands.RetryJob, commands.RetryFlow, commands.BulkAction.RETRY}:
+    if not kinds & {RetryJob, RetryFlow, BulkAction.RETRY}:
         assert all(new.get(job.number, job).state is job.state for job in old.values() if job.terminal)
         was_open, is_open = (Counter(job.queue for job in jobs.values() if not job.terminal) for jobs in (old, new))
         assert all(count <= max(max_queue_jobs, was_open[queue]) for queue, count in is_open.items())
-    if kinds == {commands.AddJobs}:
+    if kinds == {AddJobs}:
         _check_deduplication(before, after, [job for number, job in new.items() if number not in old])
 
 

@@ -7,8 +7,32 @@ from typing import Any, Final
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.flows.parameters import Parameter
+from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.flows import NewNode
+from anvilmq_broker.domain.messages.jobs import JobFilter
+from anvilmq_broker.domain.messages.owners import ListDefinitions, Owner, ReleaseDefinition
+from anvilmq_broker.domain.messages.schedulers import (
+    DeleteScheduler,
+    FireDue,
+    FlowTarget,
+    GetScheduler,
+    ListSchedulers,
+    Reanchored,
+    ReanchorSchedulers,
+    SchedulerSpec,
+    SuspendScheduler,
+    TriggerScheduler,
+    UpsertScheduler,
+)
+from anvilmq_broker.domain.messages.templates import (
+    DeleteTemplate,
+    GetTemplate,
+    ListTemplates,
+    RunTemplate,
+    TemplateSpec,
+    UpsertTemplate,
+)
 from anvilmq_broker.store import protocol
 from tests.support import bundles
 from tests.support.clock import START_MS
@@ -50,19 +74,19 @@ WHEN: Final = (
 """Pairs of timer lateness and broker uptime, in milliseconds."""
 
 
-def scheduler_spec(timing: dict[str, Any], bounds: dict[str, Any], **fields: Any) -> commands.SchedulerSpec:
+def scheduler_spec(timing: dict[str, Any], bounds: dict[str, Any], **fields: Any) -> SchedulerSpec:
     if fields.get("flow") is not None:
         fields["job"] = None
-    return commands.SchedulerSpec(**timing, **bounds, **fields)
+    return SchedulerSpec(**timing, **bounds, **fields)
 
 
-def template_spec(jobs: list[commands.NewJob], policies: list[int]) -> commands.TemplateSpec:
+def template_spec(jobs: list[NewJob], policies: list[int]) -> TemplateSpec:
     parents = [-1, 0, 0, 2][: len(jobs)]
     nodes = [
-        commands.NewNode(job, parent, f"c{place}", policy)
+        NewNode(job, parent, f"c{place}", policy)
         for place, (job, parent, policy) in enumerate(zip(jobs, parents, policies, strict=False))
     ]
-    return commands.TemplateSpec(nodes, [Parameter("n", 1, '"0"')])
+    return TemplateSpec(nodes, [Parameter("n", 1, '"0"')])
 
 
 template_jobs = st.builds(
@@ -80,8 +104,8 @@ TARGETS: Final = (
     None,
     None,
     None,
-    commands.FlowTarget("t1"),
-    commands.FlowTarget("t2", '{"n":"$(run.date)"}'),
+    FlowTarget("t1"),
+    FlowTarget("t2", '{"n":"$(run.date)"}'),
 )
 
 
@@ -110,7 +134,7 @@ owners = st.one_of(
     st.none(),
     st.none(),
     st.builds(
-        commands.Owner,
+        Owner,
         st.sampled_from(["JobScheduler", "Kind"]),
         st.just("team"),
         st.sampled_from(["r1", "r2"]),
@@ -128,46 +152,42 @@ class SchedulerMachine(StoreMachine):
     def __init__(self) -> None:
         super().__init__()
         self._due: dict[str, int | None] = {}
-        self._specs: list[commands.SchedulerSpec] = []
+        self._specs: list[SchedulerSpec] = []
 
     @initialize(first=specs, second=specs, policy=st.integers(1, 3))
-    def begin(self, first: commands.SchedulerSpec, second: commands.SchedulerSpec, policy: int) -> None:
+    def begin(self, first: SchedulerSpec, second: SchedulerSpec, policy: int) -> None:
         """Create one scheduler that is certain to fire, and one random scheduler."""
         sure = scheduler_spec(TIMINGS[0], {}, job=bundles.new_job(QUEUES[0]), concurrency_policy=policy)
         self._specs = [sure, second, first]
-        self._send(commands.UpsertScheduler("s1", sure), True)
-        self._send(commands.UpsertScheduler("s2", first), False)
+        self._send(UpsertScheduler("s1", sure), True)
+        self._send(UpsertScheduler("s2", first), False)
 
     @rule(name=names, spec=specs, owner=owners, adopt=st.booleans(), dry_run=st.sampled_from([False] * 4 + [True]))
-    def upsert(
-        self, name: str, spec: commands.SchedulerSpec, owner: commands.Owner | None, adopt: bool, dry_run: bool
-    ) -> None:
+    def upsert(self, name: str, spec: SchedulerSpec, owner: Owner | None, adopt: bool, dry_run: bool) -> None:
         self._specs = [spec, *self._specs[:2]]
-        self._send(commands.UpsertScheduler(name, spec, owner, dry_run, adopt), False)
+        self._send(UpsertScheduler(name, spec, owner, dry_run, adopt), False)
 
     @precondition(lambda self: self._specs)
     @rule(data=st.data(), name=names, owner=owners, more=more)
-    def upsert_again(self, data: st.DataObject, name: str, owner: commands.Owner | None, more: bool) -> None:
+    def upsert_again(self, data: st.DataObject, name: str, owner: Owner | None, more: bool) -> None:
         """Apply the same spec twice, possibly under a different owner."""
         spec = data.draw(st.sampled_from(self._specs))
-        self._send(commands.UpsertScheduler(name, spec, owner, adopt=True), True)
-        self._send(commands.UpsertScheduler(name, spec, owner, adopt=True), more)
+        self._send(UpsertScheduler(name, spec, owner, adopt=True), True)
+        self._send(UpsertScheduler(name, spec, owner, adopt=True), more)
 
     @rule(name=names, owner=owners, allow_missing=st.booleans(), suspended=st.booleans(), verb=st.integers(0, 5))
-    def edit(self, name: str, owner: commands.Owner | None, allow_missing: bool, suspended: bool, verb: int) -> None:
+    def edit(self, name: str, owner: Owner | None, allow_missing: bool, suspended: bool, verb: int) -> None:
         if verb == 0:
-            self._send(commands.DeleteScheduler(name, owner, allow_missing), False)
+            self._send(DeleteScheduler(name, owner, allow_missing), False)
         elif verb == 1 and owner is not None:
-            self._send(commands.ReleaseDefinition(name, owner), False)
+            self._send(ReleaseDefinition(name, owner), False)
         else:
-            self._send(commands.SuspendScheduler(name, suspended), False)
+            self._send(SuspendScheduler(name, suspended), False)
 
     @rule(name=template_names, content=flow_templates, owner=owners, dry_run=st.sampled_from([False] * 4 + [True]))
-    def put_template(
-        self, name: str, content: commands.TemplateSpec, owner: commands.Owner | None, dry_run: bool
-    ) -> None:
-        self._send(commands.UpsertTemplate(name, content, owner, dry_run, adopt=True), True)
-        self._send(commands.RunTemplate(name, run_key="k1"), False)
+    def put_template(self, name: str, content: TemplateSpec, owner: Owner | None, dry_run: bool) -> None:
+        self._send(UpsertTemplate(name, content, owner, dry_run, adopt=True), True)
+        self._send(RunTemplate(name, run_key="k1"), False)
 
     @rule(
         name=template_names,
@@ -176,19 +196,19 @@ class SchedulerMachine(StoreMachine):
         more=more,
     )
     def run_template(self, name: str, parameters_json: str, run_key: str, more: bool) -> None:
-        self._send(commands.RunTemplate(name, parameters_json, run_key, {"h": "1"}), more)
+        self._send(RunTemplate(name, parameters_json, run_key, {"h": "1"}), more)
 
     @rule(name=template_names, owner=owners, force=st.booleans())
-    def drop_template(self, name: str, owner: commands.Owner | None, force: bool) -> None:
+    def drop_template(self, name: str, owner: Owner | None, force: bool) -> None:
         if owner is not None:
-            self._send(commands.ReleaseDefinition(name, owner, 2), True)
-        self._send(commands.DeleteTemplate(name, owner, force=force), False)
-        self._ask(commands.ListTemplates(limit=1))
-        self._ask(commands.GetTemplate("t1"))
+            self._send(ReleaseDefinition(name, owner, 2), True)
+        self._send(DeleteTemplate(name, owner, force=force), False)
+        self._ask(ListTemplates(limit=1))
+        self._ask(GetTemplate("t1"))
 
     @rule(name=names, run_key=st.sampled_from(["", "k1", "k2"]), more=more)
     def trigger(self, name: str, run_key: str, more: bool) -> None:
-        self._send(commands.TriggerScheduler(name, run_key), more)
+        self._send(TriggerScheduler(name, run_key), more)
 
     @precondition(lambda self: any(self._due.values()))
     @rule(
@@ -205,7 +225,7 @@ class SchedulerMachine(StoreMachine):
         self._clock.advance(max(0, due_ms - self._clock.wall_ms()))
         now = self._time.now_ms()
         uids = [uid for uid, due in self._due.items() if others or (due and due <= now)]
-        self._send(commands.FireDue(uids, max(0, now - served_ms)), True)
+        self._send(FireDue(uids, max(0, now - served_ms)), True)
         if not more:
             self._flush(idle)
 
@@ -216,13 +236,13 @@ class SchedulerMachine(StoreMachine):
         after, now = "", self._time.now_ms()
         while True:
             seen = [
-                side.play([commands.ReanchorSchedulers(after, limit)], dict.fromkeys(QUEUES, 0), now, commit=True)
+                side.play([ReanchorSchedulers(after, limit)], dict.fromkeys(QUEUES, 0), now, commit=True)
                 for side in (self._tested, self._model)
             ]
             assert normalize(seen[0]) == normalize(seen[1])
             self._take_snapshot()
             outcome = next(one.outcome for one in seen[0] if isinstance(one, protocol.Applied))
-            assert isinstance(outcome, commands.Reanchored)
+            assert isinstance(outcome, Reanchored)
             after = outcome.next
             if not after:
                 return
@@ -230,14 +250,14 @@ class SchedulerMachine(StoreMachine):
     @rule(
         name=names,
         wanted=st.builds(
-            commands.ListSchedulers,
+            ListSchedulers,
             st.sampled_from(["", "s", "s1", "x"]),
             st.sampled_from(["", *QUEUES]),
             limit=st.integers(1, 3),
             allowed=st.sampled_from([None, ["a"], []]),
         ),
         owned=st.builds(
-            commands.ListDefinitions,
+            ListDefinitions,
             st.sampled_from(["", "team", "none"]),
             st.sampled_from(["", "JobScheduler"]),
             st.sampled_from(["", "m"]),
@@ -245,14 +265,12 @@ class SchedulerMachine(StoreMachine):
         ),
         scheduler=names,
     )
-    def query_schedulers(
-        self, name: str, wanted: commands.ListSchedulers, owned: commands.ListDefinitions, scheduler: str
-    ) -> None:
-        self._ask(commands.GetScheduler(name))
+    def query_schedulers(self, name: str, wanted: ListSchedulers, owned: ListDefinitions, scheduler: str) -> None:
+        self._ask(GetScheduler(name))
         self._ask(wanted)
         self._ask(owned)
         pages = [
-            self._pages(side, commands.JobFilter(scheduler=scheduler), 3, oldest_first=True)
+            self._pages(side, JobFilter(scheduler=scheduler), 3, oldest_first=True)
             for side in (self._tested, self._model)
         ]
         assert pages[0] == pages[1]

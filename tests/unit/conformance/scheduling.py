@@ -5,7 +5,21 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.commands import Command
+from anvilmq_broker.domain.messages.common import Done, JobRef
+from anvilmq_broker.domain.messages.jobs import JobFilter, JobPage, JobRecord, ListJobs
+from anvilmq_broker.domain.messages.owners import Owner
+from anvilmq_broker.domain.messages.schedulers import (
+    FireDue,
+    GetScheduler,
+    SchedulerFound,
+    SchedulerRecord,
+    SchedulerSpec,
+    TriggeredScheduler,
+    TriggerScheduler,
+    UpsertedScheduler,
+    UpsertScheduler,
+)
 from anvilmq_broker.store import protocol
 from tests.support import bundles
 from tests.support.store_driver import StoreDriver
@@ -16,14 +30,14 @@ HOUR = 60 * MINUTE
 DAY = 24 * HOUR
 
 
-def spec(**fields: Any) -> commands.SchedulerSpec:
+def spec(**fields: Any) -> SchedulerSpec:
     """Build a spec that ticks every second by default."""
     timing = {} if "cron" in fields else {"every_ms": SECOND}
-    return commands.SchedulerSpec(**{"job": bundles.new_job(), **timing, **fields})
+    return SchedulerSpec(**{"job": bundles.new_job(), **timing, **fields})
 
 
-def owner(uid: str = "u1", generation: int = 1, **fields: Any) -> commands.Owner:
-    return commands.Owner(
+def owner(uid: str = "u1", generation: int = 1, **fields: Any) -> Owner:
+    return Owner(
         **{
             "kind": "JobScheduler",
             "namespace": "team",
@@ -43,30 +57,30 @@ class Schedules:
         self.serving_since_ms = store.now_ms
         self.due: dict[str, int | None] = {}
 
-    def send(self, command: commands.Command, idle: Sequence[protocol.Slot] = ()) -> Any:
+    def send(self, command: Command, idle: Sequence[protocol.Slot] = ()) -> Any:
         """Execute a command, update the timers from its effects, and return its outcome."""
         outcome = self.store.send(command, idle)
         self.due |= {effect.uid: effect.due_ms for effect in self.store.effects if isinstance(effect, protocol.Ticks)}
         return outcome
 
-    def upsert(self, name: str = "s", of: commands.Owner | None = None, **fields: Any) -> commands.UpsertedScheduler:
+    def upsert(self, name: str = "s", of: Owner | None = None, **fields: Any) -> UpsertedScheduler:
         adopt, dry_run = fields.pop("adopt", False), fields.pop("dry_run", False)
-        outcome = self.send(commands.UpsertScheduler(name, spec(**fields), of, dry_run, adopt))
-        assert isinstance(outcome, commands.UpsertedScheduler), outcome
+        outcome = self.send(UpsertScheduler(name, spec(**fields), of, dry_run, adopt))
+        assert isinstance(outcome, UpsertedScheduler), outcome
         return outcome
 
-    def define(self, name: str = "s", **fields: Any) -> commands.SchedulerRecord:
+    def define(self, name: str = "s", **fields: Any) -> SchedulerRecord:
         """Create or update a scheduler and return its record."""
         return self.upsert(name, **fields).scheduler
 
-    def get(self, name: str = "s") -> commands.SchedulerRecord:
-        result = self.store.query(commands.GetScheduler(name))
-        assert isinstance(result, commands.SchedulerFound), result
+    def get(self, name: str = "s") -> SchedulerRecord:
+        result = self.store.query(GetScheduler(name))
+        assert isinstance(result, SchedulerFound), result
         return result.scheduler
 
-    def trigger(self, name: str = "s", run_key: str = "") -> commands.JobRef:
-        outcome = self.send(commands.TriggerScheduler(name, run_key))
-        assert isinstance(outcome, commands.TriggeredScheduler), outcome
+    def trigger(self, name: str = "s", run_key: str = "") -> JobRef:
+        outcome = self.send(TriggerScheduler(name, run_key))
+        assert isinstance(outcome, TriggeredScheduler), outcome
         return outcome.run
 
     def fire(self, *uids: str, idle: Sequence[protocol.Slot] = ()) -> list[protocol.Effect]:
@@ -74,7 +88,7 @@ class Schedules:
         effects: list[protocol.Effect] = []
         iterations = 0
         while due := list(uids) or [uid for uid, at in self.due.items() if at is not None and at <= self.store.now_ms]:
-            assert self.send(commands.FireDue(due, self.serving_since_ms), idle) == commands.Done()
+            assert self.send(FireDue(due, self.serving_since_ms), idle) == Done()
             effects += self.store.effects
             iterations += 1
             assert iterations < 100, "the schedulers are not advancing"
@@ -97,11 +111,11 @@ class Schedules:
         self.due = {effect.uid: effect.due_ms for effect in opening.ticks}
         self.fire()
 
-    def runs(self, name: str = "s") -> list[commands.JobRecord]:
+    def runs(self, name: str = "s") -> list[JobRecord]:
         """Return the jobs that a scheduler created, oldest first."""
-        criteria = commands.JobFilter(scheduler=name)
-        page = self.store.query(commands.ListJobs(criteria, limit=1_000, oldest_first=True))
-        assert isinstance(page, commands.JobPage)
+        criteria = JobFilter(scheduler=name)
+        page = self.store.query(ListJobs(criteria, limit=1_000, oldest_first=True))
+        assert isinstance(page, JobPage)
         assert page.next is None
         return page.jobs
 

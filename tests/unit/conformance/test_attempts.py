@@ -2,8 +2,11 @@
 
 import pytest
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.backoff import Backoff, Kind
+from anvilmq_broker.domain.messages.adding import PolicyPatch
+from anvilmq_broker.domain.messages.attempts import ErrorInfo, LogLine, Report
+from anvilmq_broker.domain.messages.common import Done, JobRef
+from anvilmq_broker.domain.messages.jobs import AttemptRecord, ListJobLogs, RetryJob
 from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, State
 from anvilmq_broker.store import protocol
 from tests.support.bundles import NO_BACKOFF, complete, fail, lease, new_job, policy, ref, release, reported_policy
@@ -12,12 +15,12 @@ from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
 
 
-def backoff(kind: Kind, delay_ms: int, max_delay_ms: int = 300_000, jitter_permille: int = 0) -> commands.PolicyPatch:
+def backoff(kind: Kind, delay_ms: int, max_delay_ms: int = 300_000, jitter_permille: int = 0) -> PolicyPatch:
     """Build a policy with this backoff and 50 attempts."""
     return policy(max_attempts=50, backoff=Backoff(kind, delay_ms, max_delay_ms, jitter_permille))
 
 
-def delays(store: StoreDriver, job: commands.JobRef, failures: int) -> list[int]:
+def delays(store: StoreDriver, job: JobRef, failures: int) -> list[int]:
     """Fail the job repeatedly and return the delay after each failure."""
     collected = []
     for _ in range(failures):
@@ -127,20 +130,20 @@ def test_non_retryable_failure_skips_remaining_attempts(store: StoreDriver) -> N
 @pytest.mark.parametrize(
     ("error", "message"),
     [
-        (commands.ErrorInfo("ValueError", "no such page", stack="long"), "ValueError: no such page"),
-        (commands.ErrorInfo(message="x" * 4_000), f"{'x' * 999}…"),
+        (ErrorInfo("ValueError", "no such page", stack="long"), "ValueError: no such page"),
+        (ErrorInfo(message="x" * 4_000), f"{'x' * 999}…"),
         (None, ""),
     ],
 )
 def test_final_failure_sets_a_truncated_message_until_retried(
-    store: StoreDriver, error: commands.ErrorInfo | None, message: str
+    store: StoreDriver, error: ErrorInfo | None, message: str
 ) -> None:
     added = store.add_one(policy=policy(max_attempts=2))
     store.settle_one(fail(store.start(), error=error, retry_after_ms=0))
     assert store.job(added).finish_message == ""
     store.settle_one(fail(store.start(), error=error))
     assert store.job(added).finish_message == message
-    store.send(commands.RetryJob(added))
+    store.send(RetryJob(added))
     assert store.job(added).finish_message == ""
 
 
@@ -196,7 +199,7 @@ def test_stale_release_timer_is_ignored(store: StoreDriver) -> None:
     waiting, delayed = store.add(new_job(), new_job(delay_ms=10))
     store.clock.advance(20)
     before = store.rows()
-    store.reap(parked=[waiting, delayed, commands.JobRef(99, 1)])
+    store.reap(parked=[waiting, delayed, JobRef(99, 1)])
     assert store.rows() == before
 
 
@@ -245,7 +248,7 @@ def test_release_reason_is_recorded(store: StoreDriver) -> None:
     store.settle_one(release(store.start(), reason="no room"))
     (attempt,) = store.job(added).attempts
     assert attempt.outcome == AttemptOutcome.RELEASED
-    assert attempt.error == commands.ErrorInfo("", "no room")
+    assert attempt.error == ErrorInfo("", "no room")
 
 
 @rule("1.8")
@@ -279,7 +282,7 @@ def test_batched_results_are_stored_with_the_right_jobs(store: StoreDriver) -> N
 @rule("1.8")
 def test_every_failed_attempt_keeps_its_error(store: StoreDriver) -> None:
     added = store.add_one(policy=backoff(Kind.FIXED, 10))
-    error = commands.ErrorInfo("ValueError", "it is\nbad", "File x, line 1", '{"code":7}')
+    error = ErrorInfo("ValueError", "it is\nbad", "File x, line 1", '{"code":7}')
     store.settle_one(fail(store.start(worker_id="w1"), error))
     began = store.now_ms
     store.clock.advance(10)
@@ -287,8 +290,8 @@ def test_every_failed_attempt_keeps_its_error(store: StoreDriver) -> None:
     store.clock.advance(5)
     store.settle_one(fail(running, non_retryable=True))
     assert store.job(added).attempts == [
-        commands.AttemptRecord(1, 1, "w1", began, began, AttemptOutcome.FAILED, error),
-        commands.AttemptRecord(2, 2, "w2", began + 10, began + 15, AttemptOutcome.FAILED, None),
+        AttemptRecord(1, 1, "w1", began, began, AttemptOutcome.FAILED, error),
+        AttemptRecord(2, 2, "w2", began + 10, began + 15, AttemptOutcome.FAILED, None),
     ]
 
 
@@ -296,7 +299,7 @@ def test_every_failed_attempt_keeps_its_error(store: StoreDriver) -> None:
 def test_last_ten_attempts_are_kept(store: StoreDriver) -> None:
     added = store.add_one(policy=backoff(Kind.FIXED, 0))
     for number in range(13):
-        store.settle_one(fail(store.start(), commands.ErrorInfo(message=f"try {number}")))
+        store.settle_one(fail(store.start(), ErrorInfo(message=f"try {number}")))
     kept = [attempt.error.message for attempt in store.job(added).attempts if attempt.error]
     assert kept == [f"try {number}" for number in range(3, 13)]
 
@@ -307,7 +310,7 @@ def test_progress_is_passed_to_the_next_attempt(store: StoreDriver) -> None:
     running = store.start()
     assert running.progress_json == ""
     for progress in ('{"page":1}', '{"page":2}'):
-        assert store.send(commands.Report(lease(running), progress)) == commands.Done()
+        assert store.send(Report(lease(running), progress)) == Done()
     assert store.job(added).progress_json == '{"page":2}'
     store.settle_one(fail(running))
     assert store.start().progress_json == '{"page":2}'
@@ -317,8 +320,8 @@ def test_progress_is_passed_to_the_next_attempt(store: StoreDriver) -> None:
 def test_logging_does_not_change_progress(store: StoreDriver) -> None:
     added = store.add_one()
     running = store.start()
-    store.send(commands.Report(lease(running), "1"))
-    store.send(commands.Report(lease(running), None, [commands.LogLine(5, "info", "hello")]))
+    store.send(Report(lease(running), "1"))
+    store.send(Report(lease(running), None, [LogLine(5, "info", "hello")]))
     assert store.job(added).progress_json == "1"
 
 
@@ -326,16 +329,14 @@ def test_logging_does_not_change_progress(store: StoreDriver) -> None:
 def test_log_lines_are_kept_in_order_with_the_attempt_that_wrote_them(store: StoreDriver) -> None:
     added = store.add_one(policy=policy(backoff=NO_BACKOFF))
     running = store.start()
-    store.send(
-        commands.Report(lease(running), None, [commands.LogLine(1, "info", "a"), commands.LogLine(2, "warning", "b")])
-    )
+    store.send(Report(lease(running), None, [LogLine(1, "info", "a"), LogLine(2, "warning", "b")]))
     store.settle_one(fail(running))
-    store.send(commands.Report(lease(store.start()), None, [commands.LogLine(3, "error", "c")]))
-    page = store.query(commands.ListJobLogs(added))
+    store.send(Report(lease(store.start()), None, [LogLine(3, "error", "c")]))
+    page = store.query(ListJobLogs(added))
     assert page.lines == [
-        commands.LogLine(1, "info", "a", 1),
-        commands.LogLine(2, "warning", "b", 1),
-        commands.LogLine(3, "error", "c", 2),
+        LogLine(1, "info", "a", 1),
+        LogLine(2, "warning", "b", 1),
+        LogLine(3, "error", "c", 2),
     ]
     assert page.next is None
 
@@ -345,11 +346,11 @@ def test_last_thousand_log_lines_are_kept_and_paginated(store: StoreDriver) -> N
     added = store.add_one()
     running = store.start()
     for start in range(0, 1_150, 50):
-        lines = [commands.LogLine(start + n, "info", f"line {start + n}") for n in range(50)]
-        store.send(commands.Report(lease(running), None, lines))
+        lines = [LogLine(start + n, "info", f"line {start + n}") for n in range(50)]
+        store.send(Report(lease(running), None, lines))
     found, after = [], 0
     while True:
-        page = store.query(commands.ListJobLogs(added, limit=300, after=after))
+        page = store.query(ListJobLogs(added, limit=300, after=after))
         assert len(page.lines) <= 300
         found += [line.line for line in page.lines]
         if page.next is None:

@@ -2,8 +2,28 @@
 
 import asyncio
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs
+from anvilmq_broker.domain.messages.attempts import LogLine, Report
+from anvilmq_broker.domain.messages.common import Done, JobRef, LeaseRef
+from anvilmq_broker.domain.messages.jobs import (
+    GetJob,
+    JobFilter,
+    JobFound,
+    JobPage,
+    ListJobLogs,
+    ListJobs,
+    LogPage,
+    WaitJob,
+)
+from anvilmq_broker.domain.messages.receipts import (
+    FreedReceipt,
+    GetReceipt,
+    ListReceipts,
+    ReceiptFound,
+    ReceiptPage,
+    ReleaseReceipt,
+)
 from anvilmq_broker.domain.state import State, WaitReason
 from tests.support.bundles import NAME, QUEUE, complete, new_job, policy
 from tests.support.rules import rule
@@ -15,8 +35,8 @@ DAY = 86_400_000
 
 async def count(rig: LabRig, **criteria: object) -> int:
     """Count the jobs that match a filter."""
-    page = await rig.broker.query(commands.ListJobs(commands.JobFilter(**criteria)))
-    assert isinstance(page, commands.JobPage)
+    page = await rig.broker.query(ListJobs(JobFilter(**criteria)))
+    assert isinstance(page, JobPage)
     return page.total
 
 
@@ -25,12 +45,12 @@ async def test_batch_is_atomic_unless_disabled(lab: Lab) -> None:
     async with lab.open() as rig:
         await rig.add_one(key="taken")
         bad = [new_job(), new_job(key="taken", data=b"other"), new_job()]
-        refused = await rig.broker.submit(commands.AddJobs(bad))
+        refused = await rig.broker.submit(AddJobs(bad))
         assert isinstance(refused, Rejection)
         assert (refused.reason, refused.index) == ("IDEMPOTENCY_KEY_REUSED", 1)
         assert await count(rig) == 1
-        result = await rig.broker.submit(commands.AddJobs(bad, atomic=False))
-        assert isinstance(result, commands.AddedJobs)
+        result = await rig.broker.submit(AddJobs(bad, atomic=False))
+        assert isinstance(result, AddedJobs)
         assert [rejection.index for rejection in result.rejected] == [1]
         assert await count(rig) == 3
 
@@ -40,35 +60,35 @@ async def test_rejected_call_does_not_affect_concurrent_calls(lab: Lab) -> None:
     async with lab.open() as rig:
         await rig.add_one(key="taken")
         calls = [new_job(name="a"), new_job(key="taken", data=b"other"), new_job(name="b")]
-        results = await asyncio.gather(*(rig.broker.submit(commands.AddJobs([job])) for job in calls))
+        results = await asyncio.gather(*(rig.broker.submit(AddJobs([job])) for job in calls))
         assert [isinstance(result, Rejection) for result in results] == [False, True, False]
         assert await count(rig) == 3
 
 
 @rule("1.10")
 async def test_batch_resent_after_a_restart_adds_nothing(lab: Lab) -> None:
-    frame = commands.AddJobs([new_job(), new_job()], True, "p1", 7)
+    frame = AddJobs([new_job(), new_job()], True, "p1", 7)
     async with lab.open() as rig:
         first = await rig.broker.submit(frame)
     async with lab.open() as rig:
         again = await rig.broker.submit(frame)
-        assert isinstance(first, commands.AddedJobs)
-        assert isinstance(again, commands.AddedJobs)
+        assert isinstance(first, AddedJobs)
+        assert isinstance(again, AddedJobs)
         assert (again.first_number, again.created_ms) == (first.first_number, first.created_ms)
         assert await count(rig) == 2
-        older = await rig.broker.submit(commands.AddJobs([new_job()], True, "p1", 6))
+        older = await rig.broker.submit(AddJobs([new_job()], True, "p1", 6))
         assert isinstance(older, Rejection)
         assert older.reason == "SEQUENCE_STALE"
 
 
 @rule("1.10")
 async def test_batch_resent_through_another_gateway_adds_nothing(lab: Lab) -> None:
-    frame = commands.AddJobs([new_job()], True, "p1", 1)
+    frame = AddJobs([new_job()], True, "p1", 1)
     async with lab.open() as rig:
         other = await rig.engine.connect()
         first, again = await rig.broker.submit(frame), await other.submit(frame)
-        assert isinstance(first, commands.AddedJobs)
-        assert isinstance(again, commands.AddedJobs)
+        assert isinstance(first, AddedJobs)
+        assert isinstance(again, AddedJobs)
         assert again.first_number == first.first_number
         assert await count(rig) == 1
         await other.close()
@@ -91,8 +111,8 @@ async def test_idempotency_key_survives_restart_and_completion(lab: Lab) -> None
 async def test_concurrent_adds_with_one_key_create_one_job(lab: Lab) -> None:
     async with lab.open() as rig:
         job = new_job(key="k", singleton=True)
-        results = await asyncio.gather(*(rig.broker.submit(commands.AddJobs([job])) for _ in range(10)))
-        created = [result for result in results if isinstance(result, commands.AddedJobs) and not result.earlier]
+        results = await asyncio.gather(*(rig.broker.submit(AddJobs([job])) for _ in range(10)))
+        created = [result for result in results if isinstance(result, AddedJobs) and not result.earlier]
         assert len(created) == 1
         assert await count(rig) == 1
 
@@ -101,14 +121,14 @@ async def test_concurrent_adds_with_one_key_create_one_job(lab: Lab) -> None:
 async def test_receipts_are_found_listed_and_freed(lab: Lab) -> None:
     async with lab.open() as rig:
         one, _ = await rig.add(new_job(key="a-1"), new_job(key="a-2"))
-        result = await rig.broker.query(commands.GetReceipt(QUEUE, NAME, "a-1"))
-        assert isinstance(result, commands.ReceiptFound)
+        result = await rig.broker.query(GetReceipt(QUEUE, NAME, "a-1"))
+        assert isinstance(result, ReceiptFound)
         assert result.receipt.ref == one
-        page = await rig.broker.query(commands.ListReceipts(QUEUE, key_prefix="a-"))
-        assert isinstance(page, commands.ReceiptPage)
+        page = await rig.broker.query(ListReceipts(QUEUE, key_prefix="a-"))
+        assert isinstance(page, ReceiptPage)
         assert [receipt.key for receipt in page.receipts] == ["a-1", "a-2"]
-        freed = await rig.broker.submit(commands.ReleaseReceipt(QUEUE, NAME, "a-1", one))
-        assert freed == commands.FreedReceipt(True, one)
+        freed = await rig.broker.submit(ReleaseReceipt(QUEUE, NAME, "a-1", one))
+        assert freed == FreedReceipt(True, one)
         assert await rig.add_one(key="a-1") != one
 
 
@@ -135,12 +155,12 @@ async def test_wait_job_returns_when_the_job_finishes(lab: Lab) -> None:
     async with lab.open() as rig:
         worker = await rig.working()
         ref = await rig.add_one()
-        waiting = asyncio.ensure_future(rig.broker.query(commands.WaitJob(ref, 60 * SECOND)))
+        waiting = asyncio.ensure_future(rig.broker.query(WaitJob(ref, 60 * SECOND)))
         await rig.engine.advance(5 * SECOND)
         assert not waiting.done()
         await rig.settle(complete(worker.deliveries[0], b"42"))
         result = await waiting
-        assert isinstance(result, commands.JobFound)
+        assert isinstance(result, JobFound)
         assert (result.job.state, result.job.result) == (State.COMPLETED, b"42")
 
 
@@ -150,12 +170,12 @@ async def test_progress_and_logs_of_a_running_attempt_are_kept(lab: Lab) -> None
         worker = await rig.working()
         ref = await rig.add_one()
         (running,) = worker.deliveries
-        lease = commands.LeaseRef(running.number, running.created_ms, running.token)
-        report = commands.Report(lease, '{"done":1}', [commands.LogLine(5, "info", "hello")])
-        assert await rig.broker.submit(report) == commands.Done()
+        lease = LeaseRef(running.number, running.created_ms, running.token)
+        report = Report(lease, '{"done":1}', [LogLine(5, "info", "hello")])
+        assert await rig.broker.submit(report) == Done()
         assert (await rig.job(ref)).progress_json == '{"done":1}'
-        page = await rig.broker.query(commands.ListJobLogs(ref))
-        assert page == commands.LogPage([commands.LogLine(5, "info", "hello", 1)], None)
+        page = await rig.broker.query(ListJobLogs(ref))
+        assert page == LogPage([LogLine(5, "info", "hello", 1)], None)
 
 
 @rule("1.12")
@@ -193,11 +213,11 @@ async def test_acknowledged_writes_survive_a_restart(lab: Lab) -> None:
         assert [delivery.name for delivery in again.deliveries] == ["n2", "n4", "n3"]
 
 
-async def _wait_reason(rig: LabRig, ref: commands.JobRef) -> WaitReason:
+async def _wait_reason(rig: LabRig, ref: JobRef) -> WaitReason:
     wait = (await rig.job(ref)).wait
     assert wait is not None
     return WaitReason(wait.reason)
 
 
-async def _exist(rig: LabRig, *refs: commands.JobRef) -> list[bool]:
-    return [isinstance(await rig.broker.query(commands.GetJob(ref)), commands.JobFound) for ref in refs]
+async def _exist(rig: LabRig, *refs: JobRef) -> list[bool]:
+    return [isinstance(await rig.broker.query(GetJob(ref)), JobFound) for ref in refs]

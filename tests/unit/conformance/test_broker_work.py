@@ -1,6 +1,9 @@
 """Worker sessions and leases, tested through the engine on each store and over IPC."""
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.attempts import Claim, Claimed, Interrupt, Settled
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.jobs import CancelJob, CancelledJob
+from anvilmq_broker.domain.messages.workers import Drained, Opened, Undeliver
 from anvilmq_broker.domain.state import FinishReason, InterruptCause, State
 from tests.support import bundles
 from tests.support.bundles import complete, fail, lease, new_job, policy, release
@@ -141,21 +144,21 @@ async def test_repeated_settlement_returns_the_original_result(lab: Lab) -> None
         worker = await rig.working()
         await rig.add_one()
         item = complete(worker.deliveries[0])
-        assert await rig.settle(item) == await rig.settle(item) == commands.Settled(bytes([State.COMPLETED]))
+        assert await rig.settle(item) == await rig.settle(item) == Settled(bytes([State.COMPLETED]))
 
 
 @rule("1.4")
 async def test_repeated_claim_returns_the_same_jobs(lab: Lab) -> None:
     async with lab.open() as rig:
         await rig.add(*(new_job() for _ in range(3)))
-        claim = commands.Claim(bundles.identity("caller"), ["mail"], 2, 0, "c1")
+        claim = Claim(bundles.identity("caller"), ["mail"], 2, 0, "c1")
         first = await rig.broker.submit(claim)
-        assert isinstance(first, commands.Claimed)
+        assert isinstance(first, Claimed)
         assert len(first.deliveries) == 2
         assert await rig.broker.submit(claim) == first
         await rig.settle(*(complete(delivery) for delivery in first.deliveries))
         last = await rig.broker.submit(claim)
-        assert isinstance(last, commands.Claimed)
+        assert isinstance(last, Claimed)
         assert len(last.deliveries) == 1
 
 
@@ -166,7 +169,7 @@ async def test_job_of_a_dead_worker_is_requeued_first_within_a_second_of_lease_e
         await rig.working(1, "killed")
         await rig.engine.advance(30 * SECOND - 1)
         other = await rig.working(0, "w2")
-        assert (await rig.job(commands.JobRef(1, lab.clock.wall_ms() - 30 * SECOND + 1))).state == State.ACTIVE
+        assert (await rig.job(JobRef(1, lab.clock.wall_ms() - 30 * SECOND + 1))).state == State.ACTIVE
         await rig.engine.advance(SECOND)
         other.credit(1)
         await rig.engine.settle()
@@ -214,7 +217,7 @@ async def test_undelivered_job_is_requeued_without_an_attempt_or_stall(lab: Lab)
     async with lab.open() as rig:
         worker = await rig.working(credit=1)
         ref = await rig.add_one()
-        rig.broker.attach(commands.Undeliver(worker.session, [lease(worker.deliveries[0])]))
+        rig.broker.attach(Undeliver(worker.session, [lease(worker.deliveries[0])]))
         await rig.engine.settle()
         job = await rig.job(ref)
         assert (job.state, job.attempt, job.starts, job.stalled) == (State.WAITING, 0, 0, 0)
@@ -228,7 +231,7 @@ async def test_reconnecting_worker_keeps_only_the_leases_it_resumes(lab: Lab) ->
         worker.close()
         again = rig.worker().open(lease(worker.deliveries[0]))
         await rig.engine.settle()
-        assert [notice.interrupts for notice in again.of(commands.Opened)] == [[]]
+        assert [notice.interrupts for notice in again.of(Opened)] == [[]]
         assert [await rig.state(ref) for ref in (kept, lost)] == [State.ACTIVE, State.WAITING]
         assert (await rig.settle(complete(worker.deliveries[0]))).rejected == []
 
@@ -242,7 +245,7 @@ async def test_resuming_a_lost_lease_returns_an_interrupt(lab: Lab) -> None:
         await rig.engine.advance(31 * SECOND)
         again = rig.worker().open(lease(worker.deliveries[0]))
         await rig.engine.settle()
-        (opened,) = again.of(commands.Opened)
+        (opened,) = again.of(Opened)
         assert [interrupt.cause for interrupt in opened.interrupts] == [InterruptCause.LEASE_LOST]
 
 
@@ -253,7 +256,7 @@ async def test_drained_worker_keeps_running_jobs_and_gets_no_new_ones(lab: Lab) 
         await rig.add_one()
         worker.drain()
         await rig.engine.settle()
-        assert [notice.pools for notice in worker.of(commands.Drained)] == [[1]]
+        assert [notice.pools for notice in worker.of(Drained)] == [[1]]
         await rig.add_one()
         await rig.engine.advance(20 * SECOND)
         assert await rig.renew(*worker.deliveries) == []
@@ -282,9 +285,9 @@ async def test_cancellation_interrupts_the_worker_and_keeps_the_lease_valid(lab:
         worker = await rig.working()
         ref = await rig.add_one()
         (running,) = worker.deliveries
-        assert await rig.broker.submit(commands.CancelJob(ref, "stop")) == commands.CancelledJob(State.ACTIVE, True)
+        assert await rig.broker.submit(CancelJob(ref, "stop")) == CancelledJob(State.ACTIVE, True)
         await rig.engine.settle()
-        interrupt = commands.Interrupt(*_fields(ref), running.token, InterruptCause.CANCEL_REQUESTED, "stop")
+        interrupt = Interrupt(*_fields(ref), running.token, InterruptCause.CANCEL_REQUESTED, "stop")
         assert worker.interrupts == [interrupt]
         await rig.engine.advance(20 * SECOND)
         # The renewal repeats the interrupt and still extends the lease.
@@ -298,7 +301,7 @@ async def test_unacknowledged_cancellation_completes_at_lease_expiry(lab: Lab) -
     async with lab.open() as rig:
         await rig.working()
         ref = await rig.add_one()
-        await rig.broker.submit(commands.CancelJob(ref))
+        await rig.broker.submit(CancelJob(ref))
         await rig.engine.advance(31 * SECOND)
         assert await rig.state(ref) is State.CANCELLED
 
@@ -317,5 +320,5 @@ async def test_unstarted_job_expires_on_time(lab: Lab) -> None:
         assert worker.deliveries == []
 
 
-def _fields(ref: commands.JobRef) -> tuple[int, int]:
+def _fields(ref: JobRef) -> tuple[int, int]:
     return ref.number, ref.created_ms

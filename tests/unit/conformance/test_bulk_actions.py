@@ -2,11 +2,19 @@
 
 import pytest
 
-from anvilmq_broker.domain import commands, events
-from anvilmq_broker.domain.commands import BulkAction, BulkResult
+from anvilmq_broker.domain import events
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, BulkResult
+from anvilmq_broker.domain.messages.flows import CancelFlow
+from anvilmq_broker.domain.messages.jobs import JobFilter
+from anvilmq_broker.domain.messages.owners import Owner
+from anvilmq_broker.domain.messages.queues import ApplyQueue, QueueSettings, UpdateQueue
+from anvilmq_broker.domain.messages.schedulers import FireDue, SchedulerSpec, UpsertScheduler
+from anvilmq_broker.domain.messages.templates import RunTemplate, TemplateSpec, UpsertTemplate
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
-from anvilmq_broker.store.handlers import bulk_selection, obliteration, subtrees
+from anvilmq_broker.store.handlers.common import subtrees
+from anvilmq_broker.store.handlers.managing import bulk_selection, obliteration
 from tests.support.bulk_actions import bulk_batches, run_bulk
 from tests.support.bundles import QUEUE, complete, configure, fail, new_job, ref
 from tests.support.rules import rule
@@ -101,7 +109,7 @@ def test_retried_children_run_once_and_before_their_parents(store, limit):
 
 def test_retry_leaves_descendants_that_do_not_match(store):
     flow = add_flow(store, node("root", node("inside"), node("outside", queue="other")))
-    store.send(commands.CancelFlow(flow.ref))
+    store.send(CancelFlow(flow.ref))
     run_bulk(store, "retry", "", states=[State.CANCELLED], allowed=[QUEUE])
     assert flow.states() == {"root": "waiting_children", "inside": "waiting", "outside": "cancelled"}
 
@@ -149,8 +157,8 @@ def test_descendants_limit_the_size_of_a_batch(store, monkeypatch):
 
 def test_action_ignores_a_queue_that_is_created_in_the_same_transaction(store):
     store.add_one()
-    cancel = commands.BulkBatch(BulkAction.CANCEL, commands.JobFilter(states=[State.WAITING]))
-    assert store.batch(commands.AddJobs([new_job("new")]), cancel)[1].outcome == BulkResult(1)
+    cancel = BulkBatch(BulkAction.CANCEL, JobFilter(states=[State.WAITING]))
+    assert store.batch(AddJobs([new_job("new")]), cancel)[1].outcome == BulkResult(1)
 
 
 def test_drain_removes_only_jobs_that_have_never_started(store):
@@ -177,13 +185,13 @@ def test_clean_respects_age_and_limit_and_reports_more(store):
 
 @pytest.mark.parametrize("action", ["drain", "clean", "obliterate"])
 def test_emptying_a_queue_keeps_its_schedulers_and_templates(store, action):
-    spec = commands.SchedulerSpec(every_ms=1_000, concurrency_policy=2, job=new_job())
-    uid = store.send(commands.UpsertScheduler("tick", spec)).scheduler.uid
-    store.send(commands.UpsertTemplate("report", commands.TemplateSpec(flat(node("root")))))
+    spec = SchedulerSpec(every_ms=1_000, concurrency_policy=2, job=new_job())
+    uid = store.send(UpsertScheduler("tick", spec)).scheduler.uid
+    store.send(UpsertTemplate("report", TemplateSpec(flat(node("root")))))
     for _ in range(2):
         store.clock.advance(1_000)
-        store.send(commands.FireDue([uid], store.now_ms))
-        store.send(commands.RunTemplate("report"))
+        store.send(FireDue([uid], store.now_ms))
+        store.send(RunTemplate("report"))
         assert run_bulk(store, action).changed == 2
     assert run_bulk(store, action, "unknown").reason == "QUEUE_NOT_FOUND"
 
@@ -216,7 +224,7 @@ def test_rejected_obliterate_changes_nothing(store):
     assert rejection(allowed=[QUEUE]) == "SCOPE_MISSING"
     store.start("other")
     assert rejection() == rejection("other") == "JOB_ACTIVE"
-    store.send(commands.ApplyQueue(QUEUE, commands.QueueSettings(), owner=commands.Owner("Queue", "team", "q", "u", 1)))
+    store.send(ApplyQueue(QUEUE, QueueSettings(), owner=Owner("Queue", "team", "q", "u", 1)))
     assert rejection(force=True) == "OWNED_BY_CRD"
 
 
@@ -225,7 +233,7 @@ def test_obliterate_that_is_rejected_partway_lifts_only_its_own_pause(store, was
     store.add(new_job(), new_job())
     add_flow(store, node("root", node("child", queue="other")))
     store.add_one()
-    store.send(commands.UpdateQueue(QUEUE, paused=was_paused))
+    store.send(UpdateQueue(QUEUE, paused=was_paused))
     batches = bulk_batches(store, "obliterate", limit=1)
     assert any(result.changed for result in batches)
     store.start("other")

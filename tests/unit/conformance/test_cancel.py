@@ -4,7 +4,9 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.attempts import Report
+from anvilmq_broker.domain.messages.common import Done, JobRef
+from anvilmq_broker.domain.messages.jobs import CancelledJob
 from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, InterruptCause, State
 from anvilmq_broker.store import protocol
 from tests.support.bundles import NO_BACKOFF, complete, fail, lease, new_job, policy, ref, release
@@ -15,7 +17,7 @@ from tests.support.store_driver import StoreDriver
 @rule("1.9")
 def test_waiting_job_is_cancelled_immediately(store: StoreDriver) -> None:
     added, _ = store.add(new_job(), new_job(name="stays"))
-    assert store.cancel(added, "not wanted") == commands.CancelledJob(State.CANCELLED, False)
+    assert store.cancel(added, "not wanted") == CancelledJob(State.CANCELLED, False)
     job = store.job(added)
     assert (job.state, job.finish_reason, job.finish_message) == (
         State.CANCELLED,
@@ -32,7 +34,7 @@ def test_delayed_retried_and_parked_jobs_are_cancelled_immediately(store: StoreD
     failing, releasing = store.claim(2)
     store.settle(fail(failing), release(releasing, delay_ms=10))
     for job in (delayed, retried, parked):
-        assert store.cancel(job) == commands.CancelledJob(State.CANCELLED, False)
+        assert store.cancel(job) == CancelledJob(State.CANCELLED, False)
     store.clock.advance(3_600_000)
     store.reap(parked=[parked])
     assert store.claim(9) == []
@@ -52,13 +54,13 @@ def test_cancellation_emits_an_ended_effect(store: StoreDriver) -> None:
 def test_cancelling_an_active_job_interrupts_it_and_keeps_the_lease(store: StoreDriver) -> None:
     added = store.add_one()
     running = store.start()
-    assert store.cancel(added, "stop") == commands.CancelledJob(State.ACTIVE, True)
+    assert store.cancel(added, "stop") == CancelledJob(State.ACTIVE, True)
     assert store.effects == [
         protocol.Interrupted(added.number, added.created_ms, running.token, InterruptCause.CANCEL_REQUESTED, "stop")
     ]
     job = store.job(added)
     assert (job.state, job.cancel_requested) == (State.ACTIVE, True)
-    assert store.send(commands.Report(lease(running), "1")) == commands.Done()
+    assert store.send(Report(lease(running), "1")) == Done()
 
 
 @rule("1.9")
@@ -107,7 +109,7 @@ def test_cancelling_a_finished_job_changes_nothing(store: StoreDriver, state: St
         store.settle_one(complete(running, b"42") if state is State.COMPLETED else fail(running, non_retryable=True))
     before = store.rows()
     store.clock.advance(5)
-    assert store.cancel(added, "second") == commands.CancelledJob(state, False, True)
+    assert store.cancel(added, "second") == CancelledJob(state, False, True)
     assert store.rows() == before
     assert store.effects == []
 
@@ -117,7 +119,7 @@ def test_cancelling_twice_keeps_the_first_reason(store: StoreDriver) -> None:
     added = store.add_one()
     running = store.start()
     store.cancel(added, "first")
-    assert store.cancel(added, "second") == commands.CancelledJob(State.ACTIVE, True)
+    assert store.cancel(added, "second") == CancelledJob(State.ACTIVE, True)
     store.settle_one(complete(running))
     assert store.job(added).finish_message == "first"
 
@@ -125,7 +127,7 @@ def test_cancelling_twice_keeps_the_first_reason(store: StoreDriver) -> None:
 @rule("1.9")
 def test_cancelling_a_missing_job_is_rejected(store: StoreDriver) -> None:
     added = store.add_one()
-    for absent in (commands.JobRef(99, added.created_ms), commands.JobRef(added.number, added.created_ms - 1)):
+    for absent in (JobRef(99, added.created_ms), JobRef(added.number, added.created_ms - 1)):
         assert store.cancel(absent).reason == "JOB_NOT_FOUND"
 
 

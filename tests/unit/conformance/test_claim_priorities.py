@@ -4,7 +4,8 @@ import random
 
 import pytest
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.maintenance import Reap
+from anvilmq_broker.domain.messages.queues import QueueSettings, UpdateQueue
 from tests.support.bundles import lease, new_job
 from tests.support.rules import rule
 
@@ -20,7 +21,7 @@ def test_large_claims_match_single_claims(store, seed):
         store.add(
             *(new_job(queue, data=b"%d" % n, priority=rng.randrange(30), **rng.choice(options)) for n in range(60))
         )
-        store.send(commands.Reap(stalled=stalled))
+        store.send(Reap(stalled=stalled))
         order = []
         for elapsed_ms in (0, 500):
             store.clock.advance(elapsed_ms)
@@ -37,5 +38,5 @@ def test_large_claims_match_single_claims(store, seed):
 def test_group_whose_concurrency_was_raised_is_not_overtaken(store):
     groups = [(0, ""), (1, ""), (2, "g"), (2, "g"), (3, "")]
     store.add(*(new_job("mail", priority=priority, group_id=group) for priority, group in groups))
-    store.send(commands.UpdateQueue("mail", commands.QueueSettings(group_concurrency=2), ["group_concurrency"]))
+    store.send(UpdateQueue("mail", QueueSettings(group_concurrency=2), ["group_concurrency"]))
     assert [job.priority for job in store.claim(4, "mail")] == [0, 1, 2, 2]

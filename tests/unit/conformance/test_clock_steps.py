@@ -1,6 +1,8 @@
 """Durations keep their intended length when a wall clock that ran ahead is set back."""
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.common import Done
+from anvilmq_broker.domain.messages.flows import CancelFlow, FlowKey, RetryFlow
+from anvilmq_broker.domain.messages.maintenance import FollowClock
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from tests.support.bundles import complete, fail, policy, release
@@ -14,7 +16,7 @@ DAY = 86_400_000
 def set_back(store: StoreDriver) -> None:
     """Set the wall clock back by one day and notify the store."""
     store.clock.set_wall(store.now_ms - DAY)
-    assert store.send(commands.FollowClock(DAY)) == commands.Done()
+    assert store.send(FollowClock(DAY)) == Done()
 
 
 @rule("1.3")
@@ -82,9 +84,9 @@ def test_parent_delay_is_measured_from_when_its_children_finished(
 @rule("5.7")
 def test_retried_parent_runs_after_its_children(store: StoreDriver) -> None:
     flow = add_flow(store, node("root", node("a")))
-    store.send(commands.CancelFlow(flow.ref, ""))
+    store.send(CancelFlow(flow.ref, ""))
     store.clock.advance(DAY)
-    store.send(commands.RetryFlow(flow.ref, reset_attempts=True))
+    store.send(RetryFlow(flow.ref, reset_attempts=True))
     set_back(store)
     store.settle(complete(store.start()))
     assert store.state(flow.ref) is State.WAITING
@@ -95,7 +97,7 @@ def test_waiting_job_is_not_dated_in_the_future(store: StoreDriver) -> None:
     target = store.add_one(key="k")
     set_back(store)
     assert store.store.waiting_since_ms(store.now_ms) == {"mail": store.now_ms}
-    merge(store, node("child"), key=commands.FlowKey("mail", "send", "k"))
+    merge(store, node("child"), key=FlowKey("mail", "send", "k"))
     store.settle(complete(store.start()))
     assert store.state(target) is State.WAITING
 

@@ -4,7 +4,9 @@ import random
 
 import pytest
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, BulkResult, PromoteJob, UpdateJob
+from anvilmq_broker.domain.messages.attempts import Settle
 from anvilmq_broker.domain.messages.deduplication import (
     Deduplication,
     GetDeduplication,
@@ -12,6 +14,9 @@ from anvilmq_broker.domain.messages.deduplication import (
     ReleasedDeduplication,
     ReleaseDeduplication,
 )
+from anvilmq_broker.domain.messages.flows import FlowKey
+from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, JobFilter, ListJobs, RetryJob
+from anvilmq_broker.domain.messages.maintenance import FollowClock, Reap
 from anvilmq_broker.domain.state import TERMINAL, State, WaitReason
 from anvilmq_broker.store.protocol import Queued
 from tests.support.bulk_actions import run_bulk
@@ -41,10 +46,10 @@ KEEP_LAST = Deduplication("d", Mode.KEEP_LAST_IF_ACTIVE)
 ALL_MODES = [SIMPLE, THROTTLE, DEBOUNCE, KEEP_LAST]
 
 ENDINGS = {
-    "complete": lambda job: [commands.Settle([complete(job)])],
-    "fail": lambda job: [commands.Settle([fail(job, non_retryable=True)])],
-    "cancel": lambda job: [commands.CancelJob(ref(job)), commands.Reap(stalled=[lease(job)])],
-    "delete": lambda job: [commands.DeleteJob(ref(job), force=True)],
+    "complete": lambda job: [Settle([complete(job)])],
+    "fail": lambda job: [Settle([fail(job, non_retryable=True)])],
+    "cancel": lambda job: [CancelJob(ref(job)), Reap(stalled=[lease(job)])],
+    "delete": lambda job: [DeleteJob(ref(job), force=True)],
     "release the ID": lambda job: [ReleaseDeduplication(QUEUE, "d", ref(job))],
 }
 
@@ -56,7 +61,7 @@ def check_invariants(store):
 
 
 def bulk(option, *jobs, **fields):
-    return commands.AddJobs(list(jobs), deduplication=dict.fromkeys(range(len(jobs)), option), **fields)
+    return AddJobs(list(jobs), deduplication=dict.fromkeys(range(len(jobs)), option), **fields)
 
 
 def add(store, option, **fields):
@@ -121,14 +126,14 @@ def test_debounce_window_extends_after_its_job_is_due_and_ends_if_it_is_cancelle
 
 @rule("2.3")
 @pytest.mark.parametrize("option", ALL_MODES, ids=lambda option: option.mode.name)
-@pytest.mark.parametrize("end", [commands.DeleteJob, commands.CancelJob])
+@pytest.mark.parametrize("end", [DeleteJob, CancelJob])
 def test_ending_a_former_holder_leaves_the_new_holder(store, option, end):
     former = add(store, option)
     store.send(ReleaseDeduplication(QUEUE, "d"))
     holder = add(store, option)
     store.send(end(former))
     assert store.send(ReleaseDeduplication(QUEUE, "d", former)) == ReleasedDeduplication(False, holder)
-    store.send(commands.DeleteJob(holder))
+    store.send(DeleteJob(holder))
     assert store.query(GetDeduplication(QUEUE, "d")).reason == "DEDUPLICATION_NOT_FOUND"
 
 
@@ -165,10 +170,10 @@ def test_timers_and_edits_do_not_start_a_pending_job(store):
     pending = add(store, KEEP_LAST, delay_ms=5, key="k")
     store.clock.advance(5)
     store.reap(parked=[pending])
-    store.batch(commands.UpdateJob(pending, delay_ms=9), commands.PromoteJob(pending))
-    assert merge(store, node("child"), key=commands.FlowKey(QUEUE, NAME, "k")).reason == "JOB_STATE"
+    store.batch(UpdateJob(pending, delay_ms=9), PromoteJob(pending))
+    assert merge(store, node("child"), key=FlowKey(QUEUE, NAME, "k")).reason == "JOB_STATE"
     assert claim_all(store) == []
-    store.send(commands.UpdateJob(pending, delay_ms=9))
+    store.send(UpdateJob(pending, delay_ms=9))
     store.settle(complete(running))
     assert store.next_ready_at() == store.now_ms + 9
 
@@ -224,7 +229,7 @@ def test_repeating_a_dropped_call_creates_no_job_after_the_id_is_released(store)
 def test_retry_takes_the_id_back_or_conflicts(store):
     store.cancel(first := add(store, SIMPLE))
     second = add(store, SIMPLE)
-    assert store.send(commands.RetryJob(first)).reason == "KEY_HELD"
+    assert store.send(RetryJob(first)).reason == "KEY_HELD"
     store.cancel(second)
     result = run_bulk(store, "retry", states=[State.CANCELLED])
     assert (result.changed, result.skipped, add(store, SIMPLE)) == (1, 1, first)
@@ -249,7 +254,7 @@ def test_obliterate_ends_the_window_of_a_finished_job(store):
 def test_window_follows_a_clock_step_and_is_then_pruned(store):
     add(store, THROTTLE)
     store.clock.set_wall(store.now_ms - 3_600_000)
-    store.send(commands.FollowClock(3_600_000))
+    store.send(FollowClock(3_600_000))
     assert store.store.prune_at_ms() == store.now_ms + TTL
     store.clock.advance(TTL)
     store.prune_all()
@@ -268,14 +273,14 @@ def random_command(rng, jobs, running):
         index: Deduplication(one.mode.name, one.mode, one.ttl_ms)
         for index, one in zip(rng.sample(range(3), 2), modes, strict=True)
     }
-    choices = [commands.AddJobs([job(), job(), job()], rng.random() < 0.5, deduplication=options)] * 3
+    choices = [AddJobs([job(), job(), job()], rng.random() < 0.5, deduplication=options)] * 3
     if jobs:
         target = ref(rng.choice(jobs))
-        choices += [kind(target) for kind in (commands.CancelJob, commands.RetryJob, commands.PromoteJob)]
-        choices += [commands.DeleteJob(target, force=True), commands.UpdateJob(target, delay_ms=rng.choice([0, 200]))]
+        choices += [kind(target) for kind in (CancelJob, RetryJob, PromoteJob)]
+        choices += [DeleteJob(target, force=True), UpdateJob(target, delay_ms=rng.choice([0, 200]))]
     if running:
-        choices += [commands.Settle([rng.choice([complete, complete, fail, release])(one) for one in running[-8:]])] * 2
-        choices += [commands.Reap(stalled=[lease(running[-1])]), commands.Reap(undelivered=[lease(running[-1])])]
+        choices += [Settle([rng.choice([complete, complete, fail, release])(one) for one in running[-8:]])] * 2
+        choices += [Reap(stalled=[lease(running[-1])]), Reap(undelivered=[lease(running[-1])])]
     return rng.choice(choices)
 
 
@@ -288,7 +293,7 @@ def test_random_histories_keep_ids_exclusive_and_leave_no_job_stuck(store, seed)
         store.batch(*(random_command(rng, jobs[:8], running) for _ in range(3)))
         running += store.claim(rng.randrange(8))
         store.clock.advance(rng.choice([0, 100, 600]))
-        jobs = [job for job in store.query(commands.ListJobs(commands.JobFilter(), 1_000)).jobs if job.deduplication_id]
+        jobs = [job for job in store.query(ListJobs(JobFilter(), 1_000)).jobs if job.deduplication_id]
         unfinished = [job for job in jobs if job.state not in TERMINAL]
         keep_last = [job for job in unfinished if job.deduplication_id == "KEEP_LAST_IF_ACTIVE"]
         assert sum(job.deduplication_id == "SIMPLE" for job in unfinished) <= 1
@@ -303,10 +308,10 @@ def test_random_histories_keep_ids_exclusive_and_leave_no_job_stuck(store, seed)
 
 
 def test_bulk_retry_can_take_an_id_that_a_bulk_cancel_freed_in_the_same_batch(store):
-    store.send(commands.AddJobs([new_job()], deduplication={0: SIMPLE}))
+    store.send(AddJobs([new_job()], deduplication={0: SIMPLE}))
     _, retried = store.batch(
-        commands.BulkBatch(commands.BulkAction.CANCEL, commands.JobFilter(QUEUE, [State.WAITING])),
-        commands.BulkBatch(commands.BulkAction.RETRY, commands.JobFilter(QUEUE, [State.CANCELLED])),
+        BulkBatch(BulkAction.CANCEL, JobFilter(QUEUE, [State.WAITING])),
+        BulkBatch(BulkAction.RETRY, JobFilter(QUEUE, [State.CANCELLED])),
     )
-    assert retried.outcome == commands.BulkResult(changed=1)
+    assert retried.outcome == BulkResult(changed=1)
     assert store.query(GetDeduplication(QUEUE, SIMPLE.id)).holder == ref(store.start())

@@ -4,9 +4,9 @@ import random
 
 import pytest
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.messages import groups
 from anvilmq_broker.domain.messages.demand import Demand, GetDemand
+from anvilmq_broker.domain.messages.queues import LimitQueue, UpdateQueue
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.store.queries import demand_queries
 from tests.support.bundles import QUEUE, complete, configure, new_job
@@ -38,7 +38,7 @@ async def test_runnable_is_what_a_new_worker_receives(open_store, seed):
         assert await demand(rig) == Demand(0, before.runnable + before.active)
 
 
-@pytest.mark.parametrize("pause", [commands.UpdateQueue(QUEUE, paused=True), commands.LimitQueue(QUEUE, 60_000)])
+@pytest.mark.parametrize("pause", [UpdateQueue(QUEUE, paused=True), LimitQueue(QUEUE, 60_000)])
 async def test_paused_queue_counts_only_its_active_jobs(open_store, pause):
     async with Rig(open_store()) as rig:
         await rig.add(*[new_job()] * 3)

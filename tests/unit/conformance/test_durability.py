@@ -4,7 +4,13 @@ from collections.abc import Callable
 
 import pytest
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.commands import Command
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.attempts import Claim, Delivery, LogLine, Report, Settle, Settlement
+from anvilmq_broker.domain.messages.common import JobRef, LeaseRef
+from anvilmq_broker.domain.messages.jobs import CancelJob, GetJob, ListJobLogs
+from anvilmq_broker.domain.messages.maintenance import Prune, Reap
+from anvilmq_broker.domain.messages.receipts import DeleteReceipt, ReleaseReceipt
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from tests.support.bundles import NAME, QUEUE, complete, fail, identity, lease, new_job, policy, release, slots
@@ -12,13 +18,13 @@ from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
 
 
-def populate(store: StoreDriver) -> commands.Delivery:
+def populate(store: StoreDriver) -> Delivery:
     """Fill the store with jobs in various states, and return the one running attempt."""
     store.add(new_job(key="k"), new_job(), new_job(), new_job(delay_ms=5_000, expires_after_ms=9_000))
     first, second, third = store.claim(3)
-    store.send(commands.Report(lease(first), "1", [commands.LogLine(1, "info", "line")]))
+    store.send(Report(lease(first), "1", [LogLine(1, "info", "line")]))
     store.settle(complete(first, b"1"), fail(second))
-    store.send(commands.AddJobs([new_job()], True, "p1", 1))
+    store.send(AddJobs([new_job()], True, "p1", 1))
     return third
 
 
@@ -55,10 +61,8 @@ def test_job_numbers_are_not_reused_after_a_restart(store: StoreDriver) -> None:
 
 @rule("8")
 def test_number_of_a_job_added_and_pruned_in_one_transaction_is_not_reused(store: StoreDriver) -> None:
-    gone = commands.JobRef(1, store.now_ms)
-    store.batch(
-        commands.AddJobs([new_job(policy=policy(retain_failed_ms=0))]), commands.CancelJob(gone), commands.Prune()
-    )
+    gone = JobRef(1, store.now_ms)
+    store.batch(AddJobs([new_job(policy=policy(retain_failed_ms=0))]), CancelJob(gone), Prune())
     assert store.store.counts() == {}
     store.reopen()
     assert store.add_one().number == 2
@@ -82,10 +86,10 @@ def test_batch_that_is_rolled_back_leaves_no_trace(store: StoreDriver) -> None:
     batch = store.store.begin(store.now_ms)
     batch.apply(
         [
-            commands.AddJobs([new_job(lifo=True, key="new"), new_job("new queue")], True, "p1", 2),
-            commands.Settle([release(running, delay_ms=5)]),
-            commands.DeleteReceipt(QUEUE, NAME, "k"),
-            commands.CancelJob(commands.JobRef(4, opened_now)),
+            AddJobs([new_job(lifo=True, key="new"), new_job("new queue")], True, "p1", 2),
+            Settle([release(running, delay_ms=5)]),
+            DeleteReceipt(QUEUE, NAME, "k"),
+            CancelJob(JobRef(4, opened_now)),
         ],
         lambda _: None,
     )
@@ -102,7 +106,7 @@ def test_batch_open_at_a_crash_leaves_no_trace(store: StoreDriver) -> None:
     running = populate(store)
     before = store.store.export()
     batch = store.store.begin(store.now_ms + 1)
-    batch.apply([commands.Settle([complete(running)]), commands.AddJobs([new_job()])], lambda _: None)
+    batch.apply([Settle([complete(running)]), AddJobs([new_job()])], lambda _: None)
     del batch
     store.reopen()
     assert store.store.export() == before
@@ -115,21 +119,19 @@ def test_store_can_be_stopped_twice(store: StoreDriver) -> None:
     store.store.stop()
 
 
-NO_OP_COMMANDS: list[Callable[[commands.Delivery], commands.Command]] = [
-    lambda _: commands.AddJobs([new_job("brand new"), new_job(key="k", data=b"other")]),
-    lambda _: commands.AddJobs([new_job("brand new")], True, "p1", 0),
-    lambda delivery: commands.Settle(
-        [complete(commands.Delivery(delivery.number, delivery.created_ms, "stolen", *[None] * 8))]
-    ),
-    lambda _: commands.Settle([commands.Settlement(99, 1, "t", 2)]),
-    lambda delivery: commands.Report(commands.LeaseRef(delivery.number, delivery.created_ms, "stolen"), "2"),
-    lambda _: commands.CancelJob(commands.JobRef(99, 1)),
-    lambda _: commands.ReleaseReceipt(QUEUE, NAME, "k", commands.JobRef(99, 1)),
-    lambda _: commands.DeleteReceipt(QUEUE, NAME, "unknown"),
-    lambda _: commands.Claim(identity(), ["unknown"], 5),
-    lambda delivery: commands.Reap([commands.LeaseRef(delivery.number, delivery.created_ms, "stolen")]),
-    lambda _: commands.Reap(expired=[commands.JobRef(4, 1)], parked=[commands.JobRef(4, 1)]),
-    lambda _: commands.Prune(500),
+NO_OP_COMMANDS: list[Callable[[Delivery], Command]] = [
+    lambda _: AddJobs([new_job("brand new"), new_job(key="k", data=b"other")]),
+    lambda _: AddJobs([new_job("brand new")], True, "p1", 0),
+    lambda delivery: Settle([complete(Delivery(delivery.number, delivery.created_ms, "stolen", *[None] * 8))]),
+    lambda _: Settle([Settlement(99, 1, "t", 2)]),
+    lambda delivery: Report(LeaseRef(delivery.number, delivery.created_ms, "stolen"), "2"),
+    lambda _: CancelJob(JobRef(99, 1)),
+    lambda _: ReleaseReceipt(QUEUE, NAME, "k", JobRef(99, 1)),
+    lambda _: DeleteReceipt(QUEUE, NAME, "unknown"),
+    lambda _: Claim(identity(), ["unknown"], 5),
+    lambda delivery: Reap([LeaseRef(delivery.number, delivery.created_ms, "stolen")]),
+    lambda _: Reap(expired=[JobRef(4, 1)], parked=[JobRef(4, 1)]),
+    lambda _: Prune(500),
 ]
 
 
@@ -146,8 +148,8 @@ def test_rejected_and_no_op_commands_write_nothing(store: StoreDriver, index: in
 
 @rule("7")
 def test_queries_for_a_missing_job_return_not_found(store: StoreDriver) -> None:
-    absent = commands.JobRef(1, store.now_ms)
-    for query in (commands.GetJob(absent), commands.GetJob(absent, full=False), commands.ListJobLogs(absent)):
+    absent = JobRef(1, store.now_ms)
+    for query in (GetJob(absent), GetJob(absent, full=False), ListJobLogs(absent)):
         assert store.query(query).reason == "JOB_NOT_FOUND"
 
 

@@ -2,9 +2,13 @@
 
 import pytest
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.events import Kind
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.admin import UpdateJob
+from anvilmq_broker.domain.messages.attempts import Report
 from anvilmq_broker.domain.messages.events import EventFilter, EventPage, Position, ReadEvents, SeekEvents
+from anvilmq_broker.domain.messages.jobs import DeleteJob, RetryJob
+from anvilmq_broker.domain.messages.schedulers import SchedulerSpec, TriggerScheduler, UpsertScheduler
 from anvilmq_broker.domain.queues.limits import Limits
 from anvilmq_broker.domain.state import State
 from tests.support.bulk_actions import run_bulk
@@ -36,9 +40,9 @@ def test_each_transition_continues_from_the_previous_state(store):
     store.stall(store.start())
     store.settle(fail(store.start()))
     store.settle(fail(store.start()))
-    store.send(commands.RetryJob(job))
+    store.send(RetryJob(job))
     store.settle(complete(store.start()))
-    store.send(commands.DeleteJob(job))
+    store.send(DeleteJob(job))
     assert (
         kinds(store, job=job)
         == "added started stalled started retrying started failed retried started completed removed"
@@ -62,14 +66,14 @@ def test_resuming_from_any_event_after_a_restart_neither_skips_nor_repeats(store
 
 def test_rolled_back_batch_logs_nothing(store):
     batch = store.store.begin(store.now_ms)
-    batch.apply([commands.AddJobs([new_job()])], lambda _: None)
+    batch.apply([AddJobs([new_job()])], lambda _: None)
     batch.rollback()
     job = store.add_one()
     assert [(event.position.number, event.job) for event in read(store)] == [(1, job)]
 
 
 def test_large_commit_is_split_into_pages(store):
-    store.batch(*[commands.AddJobs([new_job()] * 700)] * 3)
+    store.batch(*[AddJobs([new_job()] * 700)] * 3)
     assert [len(page.events) for page in pages(store)] == [1_000, 1_000, 100]
     assert [event.job.number for event in read(store)] == list(range(1, 2_101))
     assert [page.events for page in pages(store, queues={"other"})] == [[], [], []]
@@ -132,14 +136,14 @@ def test_flow_filter_matches_its_nodes_and_their_removal(store):
     store.settle(complete(store.start()))
     assert kinds(store, flow=flow.ref) == "added added started completed children_done"
     end = store.query(SeekEvents()).position
-    store.send(commands.DeleteJob(flow.ref))
+    store.send(DeleteJob(flow.ref))
     assert kinds(store, after=end, flow=flow.ref) == "removed removed"
 
 
 def test_scheduler_filter_matches_the_scheduler_and_its_jobs(store):
     for name in ("a", "b"):
-        store.send(commands.UpsertScheduler(name, commands.SchedulerSpec(every_ms=DAY, job=new_job("runs"))))
-        store.send(commands.TriggerScheduler(name, ""))
+        store.send(UpsertScheduler(name, SchedulerSpec(every_ms=DAY, job=new_job("runs"))))
+        store.send(TriggerScheduler(name, ""))
     store.claim(2, "runs")
     assert kinds(store, scheduler="a", allowed=["runs"]) == "scheduler_changed added started"
     assert kinds(store, allowed=["mail"]) == ""
@@ -154,11 +158,11 @@ def test_replay_has_each_progress_value_and_no_result_of_a_later_run(store):
     job = store.add_one()
     running, values = store.start(), ["1", "2", "3" * 2_000]
     for value in values:
-        store.send(commands.Report(lease(running), value, []))
+        store.send(Report(lease(running), value, []))
     assert [event.details.progress_json for event in read(store, payload=True, kinds={Kind.PROGRESS})] == values
     store.settle(complete(running, b"1"))
     store.clock.advance(1)
-    store.send(commands.RetryJob(job))
+    store.send(RetryJob(job))
     store.settle(complete(store.start(), b"2"))
     assert [event.result for event in read(store, payload=True, kinds={Kind.COMPLETED})] == [None, b"2"]
 
@@ -167,7 +171,7 @@ def test_replay_has_each_progress_value_and_no_result_of_a_later_run(store):
 @pytest.mark.parametrize("removal", ["delete", "drain", "clean", "obliterate"])
 def test_edits_and_bulk_actions_are_logged(store, removal):
     job = store.add_one(delay_ms=DAY)
-    store.send(commands.UpdateJob(job, priority=1))
+    store.send(UpdateJob(job, priority=1))
     for action, state in (("promote", "DELAYED"), ("cancel", "WAITING"), ("retry", "CANCELLED"), (removal, "WAITING")):
         store.clock.advance(1)
         run_bulk(store, action, states=[State[state]])

@@ -4,8 +4,11 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import commands, events
+from anvilmq_broker.domain import events
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.attempts import Delivery, ErrorInfo
+from anvilmq_broker.domain.messages.flows import CancelFlow, CancelledFlow, RetryFlow
+from anvilmq_broker.domain.messages.jobs import CancelJob, DeletedJobs, DeleteJob, RetryJob
 from anvilmq_broker.domain.state import AttemptOutcome, ChildFailure, FinishReason, InterruptCause, State
 from anvilmq_broker.store import protocol
 from tests.support.bundles import complete, fail, lease, policy, ref
@@ -19,7 +22,7 @@ BLOCK = ChildFailure.BLOCK_PARENT
 ONCE = policy(max_attempts=1)
 
 
-def start(store: StoreDriver) -> dict[str, commands.Delivery]:
+def start(store: StoreDriver) -> dict[str, Delivery]:
     """Claim every ready job and return the deliveries by name."""
     return {delivery.name: delivery for delivery in store.claim(99)}
 
@@ -74,7 +77,7 @@ def test_fail_parent_propagates_atomically_through_opted_in_ancestors(store: Sto
 
 def test_failed_parent_reports_the_child_error(store: StoreDriver) -> None:
     flow = add_flow(store, node("root", node("middle", node("leaf", on_failure=FAIL), on_failure=FAIL)))
-    store.settle(fail(store.start(), non_retryable=True, error=commands.ErrorInfo("Blot", "on page 3")))
+    store.settle(fail(store.start(), non_retryable=True, error=ErrorInfo("Blot", "on page 3")))
     assert flow.job("root").finish_message.startswith("child 'middle' (")
     assert flow.job("root").finish_message.endswith("failed: Blot: on page 3")
 
@@ -110,7 +113,7 @@ def test_block_parent_waits_until_the_child_is_retried_to_success(store: StoreDr
     for _ in range(2):
         store.settle(fail(start(store)["a"]))
         assert (flow.states()["root"], flow.job("root").pending_children) == ("waiting_children", 1)
-        store.send(commands.RetryJob(flow["a"]))
+        store.send(RetryJob(flow["a"]))
     store.settle(complete(start(store)["a"]))
     assert start(store).keys() == {"root"}
 
@@ -126,7 +129,7 @@ def test_wait_reason_prefers_the_blocking_child(store: StoreDriver) -> None:
     wait = flow.job("root").wait
     assert wait is not None
     assert (wait.holder, wait.holder_state, wait.pending_children) == (flow["b"], State.FAILED, 3)
-    store.send(commands.RetryJob(flow["b"]))
+    store.send(RetryJob(flow["b"]))
     wait = flow.job("root").wait
     assert wait is not None
     assert (wait.holder, wait.holder_state, wait.pending_children) == (flow["a"], 0, 3)
@@ -143,7 +146,7 @@ def test_wait_reason_prefers_the_blocking_child(store: StoreDriver) -> None:
 def test_block_parent_waits_until_the_child_is_removed(store: StoreDriver) -> None:
     flow = add_flow(store, node("root", node("a", on_failure=BLOCK, policy=ONCE)))
     store.settle(fail(start(store)["a"]))
-    assert store.send(commands.DeleteJob(flow["a"])) == commands.DeletedJobs(1)
+    assert store.send(DeleteJob(flow["a"])) == DeletedJobs(1)
     assert start(store).keys() == {"root"}
 
 
@@ -204,7 +207,7 @@ def test_cancelling_a_flow_bypasses_failure_policies(store: StoreDriver) -> None
     running = {delivery.name: delivery for delivery in store.claim(3)}
     store.settle(complete(running["done"]))
     store.reap(undelivered=[lease(running["deep"])])
-    assert store.send(commands.CancelFlow(flow.ref, "enough")) == commands.CancelledFlow(3, 1)
+    assert store.send(CancelFlow(flow.ref, "enough")) == CancelledFlow(3, 1)
     assert flow.states() == {
         "root": "cancelled",
         "a": "cancelled",
@@ -216,8 +219,8 @@ def test_cancelling_a_flow_bypasses_failure_policies(store: StoreDriver) -> None
     assert {flow.job(key).finish_message for key in ("root", "a", "deep")} == {"enough"}
     assert store.settle_one(complete(running["runs"])) is State.CANCELLED
     assert store.claim(9) == []
-    assert store.send(commands.CancelFlow(flow.ref)) == commands.CancelledFlow(0, 0)
-    missing = store.send(commands.CancelFlow(flow["a"]))
+    assert store.send(CancelFlow(flow.ref)) == CancelledFlow(0, 0)
+    missing = store.send(CancelFlow(flow["a"]))
     assert isinstance(missing, Rejection)
     assert missing.reason == "FLOW_NOT_FOUND"
 
@@ -228,7 +231,7 @@ def test_descendants_are_cancelled_only_with_cascade(store: StoreDriver) -> None
     other = add_flow(store, node("root", node("a", node("deep")), node("b")))
     store.cancel(flow["a"])
     assert flow.states() == {"root": "waiting_children", "a": "cancelled", "deep": "waiting", "b": "waiting"}
-    store.send(commands.CancelJob(other["a"], "", cascade=True))
+    store.send(CancelJob(other["a"], "", cascade=True))
     assert other.states() == {"root": "waiting_children", "a": "cancelled", "deep": "cancelled", "b": "waiting"}
 
 
@@ -236,9 +239,9 @@ def test_descendants_are_cancelled_only_with_cascade(store: StoreDriver) -> None
 def test_flow_transitions_are_logged(store: StoreDriver) -> None:
     flow = add_flow(store, node("root", node("a", on_failure=FAIL)))
     store.cancel(flow["a"])
-    store.send(commands.RetryFlow(flow.ref))
+    store.send(RetryFlow(flow.ref))
     store.settle(complete(start(store)["a"]))
-    store.send(commands.DeleteJob(flow.ref))
+    store.send(DeleteJob(flow.ref))
     kinds: dict[int, list[Any]] = {}
     for row in store.rows()["events"]:
         kinds.setdefault(int(str(row[2])), []).append(events.Kind(int(str(row[5]))).name)

@@ -4,8 +4,10 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.attempts import Report
+from anvilmq_broker.domain.messages.common import Done, LeaseRef, Node
+from anvilmq_broker.domain.messages.flows import FlowKey, GetFlow, MergedFlow
 from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.domain.state import AttemptOutcome, ChildFailure, FinishReason, State
 from anvilmq_broker.store import protocol
@@ -15,7 +17,7 @@ from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
 from tests.support.trees import add_flow, merge, node
 
-KEY = commands.FlowKey(bundles.QUEUE, "parent", "k")
+KEY = FlowKey(bundles.QUEUE, "parent", "k")
 
 
 def rejection_reason(outcome: Any) -> str:
@@ -29,11 +31,11 @@ def test_waiting_or_delayed_job_gets_children_and_waits_for_them(store: StoreDri
     parent = store.add_one(name="parent", key="k", delay_ms=delay_ms)
     due = store.now_ms + delay_ms
     merged = merge(store, node("a", node("deep")), node("b"), key=KEY)
-    assert isinstance(merged, commands.MergedFlow)
+    assert isinstance(merged, MergedFlow)
     assert (merged.flow, merged.target, merged.existing) == (parent, parent, False)
     assert merged.target_state == store.state(parent) == State.WAITING_CHILDREN
     job = store.job(parent)
-    assert (job.node, job.pending_children) == (commands.Node(parent, "", [], 0, 2, 0), 2)
+    assert (job.node, job.pending_children) == (Node(parent, "", [], 0, 2, 0), 2)
     running = {delivery.name: delivery for delivery in store.claim(9)}
     assert running.keys() == {"deep", "b"}
     store.settle(*map(complete, running.values()))
@@ -49,13 +51,13 @@ def test_merge_adds_to_existing_children(store: StoreDriver) -> None:
     flow = add_flow(store, node("root", node("parent", node("a"), key="k"), delay_ms=5))
     merged = merge(store, node("b"), key=KEY)
     assert (merged.flow, merged.target) == (flow.ref, flow["parent"])
-    assert store.job(merged.nodes[0]).node == commands.Node(flow.ref, "b", [flow["parent"]], ChildFailure.IGNORE)
+    assert store.job(merged.nodes[0]).node == Node(flow.ref, "b", [flow["parent"]], ChildFailure.IGNORE)
     running = store.claim(9)
     store.settle(complete(running[0]))
     assert flow.job("parent").pending_children == 1
     store.settle(complete(running[1]))
     assert store.start().name == "parent"
-    assert store.query(commands.GetFlow(flow.ref)).counts == {4: 1, 3: 1, 5: 2}
+    assert store.query(GetFlow(flow.ref)).counts == {4: 1, 3: 1, 5: 2}
 
 
 @rule("5.5")
@@ -84,9 +86,9 @@ def test_merge_into_an_invalid_target_is_rejected(store: StoreDriver) -> None:
     running = store.start()
     before = store.rows()
     assert rejection_reason(merge(store, node("a"), key=KEY)) == "FLOW_TARGET_ACTIVE"
-    wrong_lease = commands.LeaseRef(running.number, running.created_ms, "other")
+    wrong_lease = LeaseRef(running.number, running.created_ms, "other")
     assert rejection_reason(merge(store, node("a"), lease=wrong_lease)) == "LEASE_LOST"
-    assert rejection_reason(merge(store, node("a"), lease=commands.LeaseRef(99, 1, "t"))) == "LEASE_LOST"
+    assert rejection_reason(merge(store, node("a"), lease=LeaseRef(99, 1, "t"))) == "LEASE_LOST"
     assert store.rows() == before
     store.settle(complete(running))
     assert rejection_reason(merge(store, node("a"), key=KEY)) == "FLOW_TARGET_TERMINAL"
@@ -120,7 +122,7 @@ def test_attempt_adds_children_and_waits_for_them_without_consuming_an_attempt(s
     assert merged.target_state == State.ACTIVE
     early = store.settle(complete(running))
     assert [(item.reason, item.metadata["state"]) for item in early.rejected] == [("CHILDREN_PENDING", "ACTIVE")]
-    assert store.send(commands.Report(lease(running), "1")) == commands.Done()
+    assert store.send(Report(lease(running), "1")) == Done()
     assert store.settle_one(await_children(running)) is State.WAITING_CHILDREN
     assert store.settle_one(await_children(running)) is State.WAITING_CHILDREN
     job = store.job(parent)

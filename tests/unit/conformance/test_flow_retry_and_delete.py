@@ -4,8 +4,11 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.flows import CancelFlow, GetChildren, RetriedFlow, RetryFlow
+from anvilmq_broker.domain.messages.jobs import DeletedJobs, DeleteJob, RetriedJob, RetryJob
 from anvilmq_broker.domain.state import ChildFailure, FinishReason, InterruptCause, State
 from anvilmq_broker.store import protocol
 from tests.support.bundles import complete, fail, lease, policy, release
@@ -28,20 +31,20 @@ def test_retry_grants_an_attempt_and_clears_stalls_and_expiry(store: StoreDriver
     store.stall(first)
     store.settle(fail(store.start(), retry_after_ms=0))
     store.settle(fail(store.start()))
-    assert store.send(commands.RetryJob(added)) == commands.RetriedJob(State.WAITING)
+    assert store.send(RetryJob(added)) == RetriedJob(State.WAITING)
     job = store.job(added)
     assert (job.attempt, job.stalled, job.finish_reason, job.finished_at_ms) == (1, 0, 0, 0)
     assert job.expires_at_ms == 0
     assert store.start().attempt == 2
-    assert rejection_reason(store.send(commands.RetryJob(added))) == "JOB_STATE"
-    assert rejection_reason(store.send(commands.RetryJob(commands.JobRef(99, 1)))) == "JOB_NOT_FOUND"
+    assert rejection_reason(store.send(RetryJob(added))) == "JOB_STATE"
+    assert rejection_reason(store.send(RetryJob(JobRef(99, 1)))) == "JOB_NOT_FOUND"
 
 
 @rule("1.5")
 def test_retry_can_reset_attempts_and_clears_the_result(store: StoreDriver) -> None:
     added = store.add_one()
     store.settle(complete(store.start(), b"old"))
-    store.send(commands.RetryJob(added, reset_attempts=True))
+    store.send(RetryJob(added, reset_attempts=True))
     assert store.job(added).result == b""
     assert store.start().attempt == 1
 
@@ -51,7 +54,7 @@ def test_reset_attempts_restores_all_attempts(store: StoreDriver) -> None:
     added = store.add_one(policy=policy(max_attempts=2, max_starts=2))
     for _ in range(2):
         store.settle(fail(store.start(), retry_after_ms=0))
-    store.send(commands.RetryJob(added, reset_attempts=True))
+    store.send(RetryJob(added, reset_attempts=True))
     assert store.settle_one(fail(store.start(), retry_after_ms=0)) is State.WAITING
     assert store.settle_one(fail(store.start(), retry_after_ms=0)) is State.FAILED
     assert store.job(added).starts == 4
@@ -63,7 +66,7 @@ def test_retry_resets_the_start_limit(store: StoreDriver) -> None:
     for _ in range(3):
         store.settle(release(store.start()))
     assert store.job(added).finish_reason == FinishReason.MAX_STARTS
-    store.send(commands.RetryJob(added))
+    store.send(RetryJob(added))
     assert store.settle_one(release(store.start())) is State.WAITING
     store.stall(store.start())
     assert store.settle_one(complete(store.start())) is State.COMPLETED
@@ -74,10 +77,10 @@ def test_retry_reacquires_a_singleton_key_unless_it_is_held(store: StoreDriver) 
     first = store.add_one(key="k", singleton=True)
     store.cancel(first)
     second = store.add_one(key="k", singleton=True)
-    outcome = store.send(commands.RetryJob(first))
+    outcome = store.send(RetryJob(first))
     assert rejection_reason(outcome) == "KEY_HELD"
     store.cancel(second)
-    store.send(commands.RetryJob(first))
+    store.send(RetryJob(first))
     assert store.add_one(key="k", singleton=True) == first
     store.cancel(first)
     assert store.add_one(key="k", singleton=True) not in (first, second)
@@ -87,7 +90,7 @@ def test_retry_reacquires_a_singleton_key_unless_it_is_held(store: StoreDriver) 
 def test_retry_stops_the_receipt_from_expiring(store: StoreDriver) -> None:
     added = store.add_one(key="k", policy=policy(receipt_ttl_ms=5))
     store.cancel(added)
-    store.send(commands.RetryJob(added))
+    store.send(RetryJob(added))
     store.clock.advance(10)
     assert store.add_one(key="k", policy=policy(receipt_ttl_ms=5)) == added
 
@@ -97,14 +100,14 @@ def test_retried_child_blocks_only_a_parent_that_is_still_waiting(store: StoreDr
     flow = add_flow(store, node("root", node("a", policy=ONCE), node("b")))
     running = {delivery.name: delivery for delivery in store.claim(9)}
     store.settle(fail(running["a"]))
-    store.send(commands.RetryJob(flow["a"]))
+    store.send(RetryJob(flow["a"]))
     assert flow.job("root").pending_children == 2
     store.settle(complete(running["b"]))
     again = store.start()
     assert again.name == "a"
     store.settle(fail(again))
     assert store.start().name == "root"
-    store.send(commands.RetryJob(flow["a"]))
+    store.send(RetryJob(flow["a"]))
     assert flow.states() == {"root": "active", "a": "waiting", "b": "completed"}
     assert flow.job("root").pending_children == 0
 
@@ -116,7 +119,7 @@ def test_retried_parent_waits_for_unfinished_children(store: StoreDriver) -> Non
     flow = add_flow(store, node("root", failing, node("b"), node("c")))
     running = {delivery.name: delivery for delivery in store.claim(9)}
     store.settle(fail(running["a"]), complete(running["c"]))
-    assert store.send(commands.RetryJob(flow.ref)) == commands.RetriedJob(State.WAITING_CHILDREN)
+    assert store.send(RetryJob(flow.ref)) == RetriedJob(State.WAITING_CHILDREN)
     assert (flow.job("root").pending_children, flow.job("root").caused_by) == (1, None)
     store.settle(complete(running["b"]))
     assert store.start().name == "root"
@@ -129,15 +132,15 @@ def test_flow_retry_reruns_failed_jobs_children_first(store: StoreDriver) -> Non
     flow = add_flow(store, node("root", node("middle", leaf, on_failure=up), node("b")))
     running = {delivery.name: delivery for delivery in store.claim(9)}
     store.settle(fail(running["leaf"]), complete(running["b"]))
-    assert store.send(commands.RetryFlow(flow.ref)) == commands.RetriedFlow(3)
+    assert store.send(RetryFlow(flow.ref)) == RetriedFlow(3)
     waiting = {"root": "waiting_children", "middle": "waiting_children", "leaf": "waiting"}
     assert flow.states() == {**waiting, "b": "completed"}
     for name in ("leaf", "middle", "root"):
         running_now = store.start()
         assert running_now.name == name
         store.settle(complete(running_now))
-    assert store.send(commands.RetryFlow(flow.ref)) == commands.RetriedFlow(0)
-    assert rejection_reason(store.send(commands.RetryFlow(flow["leaf"]))) == "FLOW_NOT_FOUND"
+    assert store.send(RetryFlow(flow.ref)) == RetriedFlow(0)
+    assert rejection_reason(store.send(RetryFlow(flow["leaf"]))) == "FLOW_NOT_FOUND"
 
 
 @rule("1.12")
@@ -145,18 +148,18 @@ def test_children_of_a_retried_parent_are_not_pruned(store: StoreDriver) -> None
     flow = add_flow(store, node("root", node("a", policy=policy(retain_completed_ms=0))))
     store.settle(complete(store.start(), b"1"))
     store.settle(fail(store.start(), non_retryable=True))
-    store.send(commands.RetryJob(flow.ref))
+    store.send(RetryJob(flow.ref))
     assert store.prune_all() == 0
-    assert store.query(commands.GetChildren(flow.ref)).children[0].value == b"1"
+    assert store.query(GetChildren(flow.ref)).children[0].value == b"1"
 
 
 @rule("5.7")
 def test_held_key_rejects_the_whole_flow_retry(store: StoreDriver) -> None:
     flow = add_flow(store, node("root", node("a", key="k", singleton=True), node("b")))
-    store.send(commands.CancelFlow(flow.ref))
+    store.send(CancelFlow(flow.ref))
     store.add_one(name="a", key="k", singleton=True)
     before = store.rows()
-    assert rejection_reason(store.send(commands.RetryFlow(flow.ref))) == "KEY_HELD"
+    assert rejection_reason(store.send(RetryFlow(flow.ref))) == "KEY_HELD"
     assert store.rows() == before
 
 
@@ -164,18 +167,18 @@ def test_held_key_rejects_the_whole_flow_retry(store: StoreDriver) -> None:
 def test_deleting_an_active_job_requires_force(store: StoreDriver) -> None:
     running_ref, waiting = store.add(*(job_named(name) for name in ("runs", "waits")))
     running = store.start()
-    assert rejection_reason(store.send(commands.DeleteJob(running_ref))) == "JOB_ACTIVE"
-    assert store.send(commands.DeleteJob(waiting)) == commands.DeletedJobs(1)
+    assert rejection_reason(store.send(DeleteJob(running_ref))) == "JOB_ACTIVE"
+    assert store.send(DeleteJob(waiting)) == DeletedJobs(1)
     assert store.claim(9) == []
-    assert store.send(commands.DeleteJob(running_ref, force=True)) == commands.DeletedJobs(1)
+    assert store.send(DeleteJob(running_ref, force=True)) == DeletedJobs(1)
     assert [item.cause for item in store.effects if isinstance(item, protocol.Interrupted)] == [InterruptCause.REMOVED]
     assert [item.reason for item in store.settle(complete(running)).rejected] == ["LEASE_LOST"]
-    assert rejection_reason(store.send(commands.DeleteJob(waiting))) == "JOB_NOT_FOUND"
-    assert store.send(commands.DeleteJob(waiting, allow_missing=True)) == commands.DeletedJobs(0)
+    assert rejection_reason(store.send(DeleteJob(waiting))) == "JOB_NOT_FOUND"
+    assert store.send(DeleteJob(waiting, allow_missing=True)) == DeletedJobs(0)
     assert store.store.counts() == {}
 
 
-def job_named(name: str) -> commands.NewJob:
+def job_named(name: str) -> NewJob:
     return node(name).job
 
 
@@ -184,7 +187,7 @@ def test_deletion_frees_a_singleton_key_and_starts_the_receipt_ttl(store: StoreD
     single = store.add_one(key="s", singleton=True)
     retained = store.add_one(name="other", key="r")
     for job in (single, retained):
-        store.send(commands.DeleteJob(job))
+        store.send(DeleteJob(job))
     assert store.add_one(key="s", singleton=True) != single
     assert store.add_one(name="other", key="r") == retained
     store.clock.advance(90_000_000)
@@ -196,7 +199,7 @@ def test_deleting_the_last_pending_child_releases_the_parent(store: StoreDriver)
     flow = add_flow(store, node("root", node("a"), node("b", node("deep"))))
     store.settle(complete(store.start()))
     assert flow.job("root").pending_children == 1
-    assert store.send(commands.DeleteJob(flow["b"])) == commands.DeletedJobs(2)
+    assert store.send(DeleteJob(flow["b"])) == DeletedJobs(2)
     assert flow.states() == {"root": "waiting", "a": "completed"}
     assert store.start().name == "root"
 
@@ -207,10 +210,10 @@ def test_deleting_a_parent_deletes_its_descendants_atomically(store: StoreDriver
     running = {item.name: item for item in store.claim(9)}
     store.settle(complete(running["b"]))
     before = store.rows()
-    outcome = store.send(commands.DeleteJob(flow.ref))
+    outcome = store.send(DeleteJob(flow.ref))
     assert (rejection_reason(outcome), outcome.metadata["state"]) == ("JOB_ACTIVE", "ACTIVE")
     assert store.rows() == before
-    assert store.send(commands.DeleteJob(flow.ref, force=True)) == commands.DeletedJobs(4)
+    assert store.send(DeleteJob(flow.ref, force=True)) == DeletedJobs(4)
     assert flow.states() == {}
     assert store.rows()["edges"] == store.rows()["flows"] == []
     assert [item.reason for item in store.settle(complete(running["deep"])).rejected] == ["LEASE_LOST"]
@@ -219,7 +222,7 @@ def test_deleting_a_parent_deletes_its_descendants_atomically(store: StoreDriver
 @rule("5.7")
 def test_number_of_a_deleted_job_is_not_reused(store: StoreDriver) -> None:
     last = store.add_one()
-    store.send(commands.DeleteJob(last))
+    store.send(DeleteJob(last))
     store.reopen()
     assert store.add_one().number > last.number
 
@@ -228,7 +231,7 @@ def test_number_of_a_deleted_job_is_not_reused(store: StoreDriver) -> None:
 @pytest.mark.parametrize("on_failure", list(ChildFailure))
 def test_deletion_does_not_trigger_the_failure_policy(store: StoreDriver, on_failure: ChildFailure) -> None:
     flow = add_flow(store, node("root", node("a", on_failure=on_failure), node("b")))
-    store.send(commands.DeleteJob(flow["a"]))
+    store.send(DeleteJob(flow["a"]))
     assert flow.states() == {"root": "waiting_children", "b": "waiting"}
     assert flow.job("root").finish_reason != FinishReason.CHILD_FAILED
     assert lease(store.start()).number == flow["b"].number

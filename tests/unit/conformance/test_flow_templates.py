@@ -5,9 +5,35 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import commands, ids
+from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows.parameters import Parameter
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.flows import GetChildren, ListFlows
+from anvilmq_broker.domain.messages.jobs import JobRecord
+from anvilmq_broker.domain.messages.owners import ListDefinitions, Owner, ReleasedDefinition, ReleaseDefinition
+from anvilmq_broker.domain.messages.receipts import GetReceipt
+from anvilmq_broker.domain.messages.schedulers import (
+    DeleteScheduler,
+    FireDue,
+    FlowTarget,
+    GetScheduler,
+    ListSchedulers,
+    SchedulerRecord,
+    SchedulerSpec,
+    TriggerScheduler,
+    UpsertScheduler,
+)
+from anvilmq_broker.domain.messages.templates import (
+    DeletedTemplate,
+    DeleteTemplate,
+    GetTemplate,
+    ListTemplates,
+    RanTemplate,
+    RunTemplate,
+    TemplateSpec,
+    UpsertTemplate,
+)
 from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.domain.state import CatchUp, Concurrency, State, UpsertOutcome
 from anvilmq_broker.store import protocol
@@ -16,25 +42,25 @@ from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
 from tests.support.trees import flat, merge, node
 
-OWNER = commands.Owner("FlowTemplate", "team", "nightly", "u1", 3, "sha:1", "m")
+OWNER = Owner("FlowTemplate", "team", "nightly", "u1", 3, "sha:1", "m")
 DAY = Parameter("day")
 COUNT = Parameter("count", 2, "7")
 HOUR = 3_600_000
 
 
-def spec(*roots: Any, parameters: tuple[Parameter, ...] = (DAY, COUNT)) -> commands.TemplateSpec:
+def spec(*roots: Any, parameters: tuple[Parameter, ...] = (DAY, COUNT)) -> TemplateSpec:
     """Build a template. By default it has a root and one child that use the day and count parameters."""
     child = node("load", data=b'{"day":"$(params.day)","n":"$(params.count)","in":"$(run.id)"}')
     tree = roots[0] if roots else node("root", child, labels={"day": "$(params.day)"})
-    return commands.TemplateSpec(flat(tree), list(parameters))
+    return TemplateSpec(flat(tree), list(parameters))
 
 
-def upsert(store: StoreDriver, content: commands.TemplateSpec, **options: Any) -> Any:
-    return store.send(commands.UpsertTemplate("nightly", content, **options))
+def upsert(store: StoreDriver, content: TemplateSpec, **options: Any) -> Any:
+    return store.send(UpsertTemplate("nightly", content, **options))
 
 
 def run(store: StoreDriver, parameters_json: str = '{"day":"mon"}', **options: Any) -> Any:
-    return store.send(commands.RunTemplate("nightly", parameters_json, **options))
+    return store.send(RunTemplate("nightly", parameters_json, **options))
 
 
 def expect_rejection(outcome: Any) -> Rejection:
@@ -42,9 +68,9 @@ def expect_rejection(outcome: Any) -> Rejection:
     return outcome
 
 
-def children_of(store: StoreDriver, root: commands.JobRef) -> list[commands.JobRecord]:
+def children_of(store: StoreDriver, root: JobRef) -> list[JobRecord]:
     """Return the full records of a job's children."""
-    return [store.job(child.ref) for child in store.query(commands.GetChildren(root)).children]
+    return [store.job(child.ref) for child in store.query(GetChildren(root)).children]
 
 
 @rule("5.9")
@@ -62,8 +88,8 @@ def test_upsert_is_idempotent_by_content(store: StoreDriver) -> None:
     changed = upsert(store, spec(parameters=(DAY, COUNT, Parameter("more"))))
     assert (changed.outcome, changed.template.updated_at_ms) == (UpsertOutcome.UPDATED, store.now_ms)
     assert changed.template.content_hash != created.template.content_hash
-    assert store.query(commands.GetTemplate("nightly")).template == changed.template
-    assert expect_rejection(store.query(commands.GetTemplate("none"))).reason == "TEMPLATE_NOT_FOUND"
+    assert store.query(GetTemplate("nightly")).template == changed.template
+    assert expect_rejection(store.query(GetTemplate("none"))).reason == "TEMPLATE_NOT_FOUND"
 
 
 @rule("5.9")
@@ -74,23 +100,23 @@ def test_only_the_owner_can_change_an_owned_template(store: StoreDriver) -> None
     assert upsert(store, spec(), owner=OWNER, adopt=True).outcome == UpsertOutcome.UPDATED
     owned = expect_rejection(upsert(store, spec()))
     assert (owned.reason, "template 'nightly'" in owned.message) == ("OWNED_BY_CRD", True)
-    older = commands.Owner("FlowTemplate", "team", "nightly", "u1", 2)
+    older = Owner("FlowTemplate", "team", "nightly", "u1", 2)
     assert (
         upsert(store, spec(parameters=(DAY, COUNT, Parameter("z"))), owner=older).outcome
         == UpsertOutcome.STALE_GENERATION
     )
-    other = commands.Owner("FlowTemplate", "team", "other", "u2", 9)
+    other = Owner("FlowTemplate", "team", "other", "u2", 9)
     assert expect_rejection(upsert(store, spec(), owner=other)).reason == "NAME_CONFLICT"
-    assert expect_rejection(store.send(commands.DeleteTemplate("nightly"))).reason == "OWNED_BY_CRD"
-    assert store.send(commands.DeleteTemplate("nightly", other)) == commands.DeletedTemplate(False)
-    listed = store.query(commands.ListDefinitions()).definitions
+    assert expect_rejection(store.send(DeleteTemplate("nightly"))).reason == "OWNED_BY_CRD"
+    assert store.send(DeleteTemplate("nightly", other)) == DeletedTemplate(False)
+    listed = store.query(ListDefinitions()).definitions
     assert [(item.type, item.name, item.owner) for item in listed] == [(2, "nightly", OWNER)]
-    assert store.send(commands.ReleaseDefinition("nightly", other, 2)) == commands.ReleasedDefinition(False)
-    assert store.send(commands.ReleaseDefinition("nightly", OWNER, 2)) == commands.ReleasedDefinition(True)
-    assert store.query(commands.ListDefinitions()).definitions == []
-    assert store.send(commands.DeleteTemplate("nightly")) == commands.DeletedTemplate(True)
-    assert store.send(commands.DeleteTemplate("nightly", allow_missing=True)) == commands.DeletedTemplate(False)
-    assert expect_rejection(store.send(commands.DeleteTemplate("nightly"))).reason == "TEMPLATE_NOT_FOUND"
+    assert store.send(ReleaseDefinition("nightly", other, 2)) == ReleasedDefinition(False)
+    assert store.send(ReleaseDefinition("nightly", OWNER, 2)) == ReleasedDefinition(True)
+    assert store.query(ListDefinitions()).definitions == []
+    assert store.send(DeleteTemplate("nightly")) == DeletedTemplate(True)
+    assert store.send(DeleteTemplate("nightly", allow_missing=True)) == DeletedTemplate(False)
+    assert expect_rejection(store.send(DeleteTemplate("nightly"))).reason == "TEMPLATE_NOT_FOUND"
 
 
 @rule("5.9")
@@ -172,8 +198,8 @@ def test_run_renders_parameters_and_adds_the_flow(store: StoreDriver) -> None:
     flow_id = ids.encode(ran.flow.created_ms, ran.flow.number)
     assert child.data == b'{"day":"mon","n":7,"in":"%s"}' % flow_id.encode()
     assert (root.labels, root.headers, child.headers) == ({"day": "mon"}, {"h": "1"}, {"h": "1"})
-    assert [ref(job) for job in store.query(commands.ListFlows(template="nightly")).jobs] == [ran.flow]
-    assert store.query(commands.ListFlows(template="other")).jobs == []
+    assert [ref(job) for job in store.query(ListFlows(template="nightly")).jobs] == [ran.flow]
+    assert store.query(ListFlows(template="other")).jobs == []
     assert protocol.FlowsAdded(1, 2) in store.effects
     for parameters_json, named in (("{}", "day"), ('{"day":1}', "day"), ('{"day":"a","dya":1}', "dya"), ("[]", "")):
         outcome = expect_rejection(run(store, parameters_json))
@@ -200,7 +226,7 @@ def test_deeply_nested_parameters_never_raise(store: StoreDriver) -> None:
     for depth in [*range(1, 1_200, 100), *range(880, 1_000)]:
         nested = '{"a":' * depth + "1" + "}" * depth
         outcome = run(store, f'{{"o":{nested}}}', run_key=f"k{depth}")
-        assert isinstance(outcome, commands.RanTemplate) or outcome.reason == "PARAMETER_INVALID"
+        assert isinstance(outcome, RanTemplate) or outcome.reason == "PARAMETER_INVALID"
 
 
 @rule("5.9")
@@ -229,9 +255,9 @@ def test_repeated_run_key_returns_the_same_flow_after_template_edits(store: Stor
         "IDEMPOTENCY_KEY_REUSED",
         ids.encode(first.flow.created_ms, first.flow.number),
     )
-    receipt = store.query(commands.GetReceipt("mail", "root", "tpl:nightly:k")).receipt
+    receipt = store.query(GetReceipt("mail", "root", "tpl:nightly:k")).receipt
     assert (receipt.ref, receipt.flow) == (first.flow, first.flow)
-    store.send(commands.DeleteTemplate("nightly"))
+    store.send(DeleteTemplate("nightly"))
     assert run(store, run_key="k").flow == first.flow
     assert expect_rejection(run(store, run_key="other")).reason == "TEMPLATE_NOT_FOUND"
 
@@ -257,46 +283,46 @@ def test_run_checks_the_expected_spec_hash(store: StoreDriver) -> None:
 def test_template_list_is_sorted_and_omits_nodes_and_unauthorized_templates(store: StoreDriver) -> None:
     for name, queue in (("a1", "mail"), ("a2", "post"), ("b", "mail")):
         tree = node("root", queue=queue)
-        store.send(commands.UpsertTemplate(name, spec(tree, parameters=())))
-    page = store.query(commands.ListTemplates(limit=2))
+        store.send(UpsertTemplate(name, spec(tree, parameters=())))
+    page = store.query(ListTemplates(limit=2))
     assert ([template.name for template in page.templates], page.next) == (["a1", "a2"], "a2")
-    assert [template.name for template in store.query(commands.ListTemplates(after="a2")).templates] == ["b"]
+    assert [template.name for template in store.query(ListTemplates(after="a2")).templates] == ["b"]
     assert [
         (template.name, template.node_count, template.spec.nodes)
-        for template in store.query(commands.ListTemplates("a")).templates
+        for template in store.query(ListTemplates("a")).templates
     ] == [
         ("a1", 1, []),
         ("a2", 1, []),
     ]
-    assert [template.name for template in store.query(commands.ListTemplates(allowed=["p*"])).templates] == ["a2"]
+    assert [template.name for template in store.query(ListTemplates(allowed=["p*"])).templates] == ["a2"]
 
 
 @rule("5.9")
 def test_page_of_templates_ends_early_when_their_parameters_are_large(store: StoreDriver) -> None:
     large = tuple(Parameter(f"p{index}", default_json='"%s"' % ("x" * 250_000)) for index in range(12))
     for name in ("a", "b", "c"):
-        store.send(commands.UpsertTemplate(name, spec(node("root"), parameters=large)))
-    names, page = [], store.query(commands.ListTemplates())
+        store.send(UpsertTemplate(name, spec(node("root"), parameters=large)))
+    names, page = [], store.query(ListTemplates())
     while page.next:
         names.append([template.name for template in page.templates])
-        page = store.query(commands.ListTemplates(after=page.next))
+        page = store.query(ListTemplates(after=page.next))
     assert [*names, [template.name for template in page.templates]] == [["a"], ["b"], ["c"]]
 
 
 def define(store: StoreDriver, parameters_json: str = '{"day":"$(run.date)"}', **fields: Any) -> Any:
     """Create a scheduler that runs the template every hour."""
-    target = commands.FlowTarget("nightly", parameters_json)
-    content = commands.SchedulerSpec(every_ms=HOUR, flow=target, **fields)
-    return store.send(commands.UpsertScheduler("hourly", content))
+    target = FlowTarget("nightly", parameters_json)
+    content = SchedulerSpec(every_ms=HOUR, flow=target, **fields)
+    return store.send(UpsertScheduler("hourly", content))
 
 
-def tick(store: StoreDriver) -> commands.SchedulerRecord:
+def tick(store: StoreDriver) -> SchedulerRecord:
     """Fire the next tick and return the updated scheduler."""
-    record = store.query(commands.GetScheduler("hourly")).scheduler
+    record = store.query(GetScheduler("hourly")).scheduler
     store.clock.advance(record.next_tick_at_ms - store.now_ms)
-    store.send(commands.FireDue([record.uid], 0))
-    scheduler = store.query(commands.GetScheduler("hourly")).scheduler
-    assert isinstance(scheduler, commands.SchedulerRecord)
+    store.send(FireDue([record.uid], 0))
+    scheduler = store.query(GetScheduler("hourly")).scheduler
+    assert isinstance(scheduler, SchedulerRecord)
     return scheduler
 
 
@@ -313,8 +339,8 @@ def test_tick_creates_one_flow(store: StoreDriver) -> None:
     assert root.labels == {"day": "2027-01-15"}
     added = [item for item in store.effects if isinstance(item, protocol.Added)]
     assert added == [protocol.Added("mail", 2, source="scheduler")]
-    store.send(commands.FireDue([record.uid], 0))
-    assert store.query(commands.GetScheduler("hourly")).scheduler.run_count == 1
+    store.send(FireDue([record.uid], 0))
+    assert store.query(GetScheduler("hourly")).scheduler.run_count == 1
 
 
 @rule("6.6")
@@ -340,7 +366,7 @@ def test_merged_nodes_belong_to_the_scheduled_run(store: StoreDriver) -> None:
     for item in map(store.job, merged.nodes):
         assert (item.scheduler, item.tick_at_ms) == ("hourly", record.last_tick_at_ms)
     store.cancel(record.last_run)
-    store.cancel(commands.JobRef(running.number, running.created_ms))
+    store.cancel(JobRef(running.number, running.created_ms))
     assert store.settle_one(complete(running)) is State.CANCELLED
     assert tick(store).skipped_count == 1
     for name in ("later", "late"):
@@ -356,7 +382,7 @@ def test_merge_works_after_the_scheduler_is_deleted(store: StoreDriver) -> None:
     upsert(store, spec())
     define(store)
     tick(store)
-    store.send(commands.DeleteScheduler("hourly"))
+    store.send(DeleteScheduler("hourly"))
     merged = merge(store, node("late"), lease=lease(store.start()))
     assert store.job(merged.nodes[0]).scheduler == "hourly"
 
@@ -379,8 +405,8 @@ def test_replacement_flow_takes_over_singleton_keys(store: StoreDriver) -> None:
     define(store, "{}", concurrency_policy=Concurrency.REPLACE, catch_up=CatchUp.ALL)
     uid = tick(store).uid
     store.clock.advance(3 * HOUR)
-    store.send(commands.FireDue([uid], store.now_ms))
-    record = store.query(commands.GetScheduler("hourly")).scheduler
+    store.send(FireDue([uid], store.now_ms))
+    record = store.query(GetScheduler("hourly")).scheduler
     assert (record.run_count, record.skipped_count, record.problem_reason) == (4, 0, "")
     assert len(store.claim(9)) == 1
 
@@ -402,11 +428,11 @@ def test_flow_is_not_cancelled_if_its_replacement_is_rejected(store: StoreDriver
 def test_trigger_runs_the_template_and_is_idempotent_by_key(store: StoreDriver) -> None:
     upsert(store, spec())
     define(store)
-    first = store.send(commands.TriggerScheduler("hourly", "k"))
+    first = store.send(TriggerScheduler("hourly", "k"))
     assert (first.is_flow, first.existing) == (True, False)
-    again = store.send(commands.TriggerScheduler("hourly", "k"))
+    again = store.send(TriggerScheduler("hourly", "k"))
     assert (again.run, again.is_flow, again.existing) == (first.run, True, True)
-    assert store.query(commands.GetScheduler("hourly")).scheduler.last_is_flow
+    assert store.query(GetScheduler("hourly")).scheduler.last_is_flow
 
 
 @rule("5.9")
@@ -414,12 +440,12 @@ def test_trigger_runs_the_template_and_is_idempotent_by_key(store: StoreDriver) 
 def test_ticks_are_skipped_while_the_template_is_missing(store: StoreDriver) -> None:
     upsert(store, spec())
     define(store)
-    in_use = expect_rejection(store.send(commands.DeleteTemplate("nightly")))
+    in_use = expect_rejection(store.send(DeleteTemplate("nightly")))
     assert (in_use.reason, in_use.metadata) == ("TEMPLATE_IN_USE", {"scheduler": "hourly"})
-    assert store.send(commands.DeleteTemplate("nightly", force=True)) == commands.DeletedTemplate(True)
+    assert store.send(DeleteTemplate("nightly", force=True)) == DeletedTemplate(True)
     record = tick(store)
     assert (record.skipped_count, record.problem_reason) == (1, "TEMPLATE_NOT_FOUND")
-    assert expect_rejection(store.send(commands.TriggerScheduler("hourly"))).reason == "TEMPLATE_NOT_FOUND"
+    assert expect_rejection(store.send(TriggerScheduler("hourly"))).reason == "TEMPLATE_NOT_FOUND"
     upsert(store, spec())
     record = tick(store)
     assert (record.run_count, record.problem_reason) == (1, "")
@@ -434,10 +460,10 @@ def test_scheduler_requires_an_existing_template_and_valid_parameters(store: Sto
         outcome = expect_rejection(define(store, wrong))
         assert (outcome.reason, outcome.field) == ("PARAMETER_INVALID", "scheduler.spec.flow.parameters_json")
     assert not isinstance(define(store), Rejection)
-    criteria = commands.ListSchedulers(flow_template="nightly")
+    criteria = ListSchedulers(flow_template="nightly")
     assert [record.name for record in store.query(criteria).schedulers] == ["hourly"]
-    assert store.query(commands.ListSchedulers(flow_template="other")).schedulers == []
-    assert store.query(commands.ListSchedulers(allowed=["mail"])).schedulers == []
+    assert store.query(ListSchedulers(flow_template="other")).schedulers == []
+    assert store.query(ListSchedulers(allowed=["mail"])).schedulers == []
 
 
 @rule("5.9")
@@ -445,7 +471,7 @@ def test_scheduler_requires_an_existing_template_and_valid_parameters(store: Sto
 def test_unknown_time_zone_rejects_triggers_and_skips_ticks(store: StoreDriver) -> None:
     upsert(store, spec())
     define(store, time_zone="Atlantis/Gone")
-    outcome = expect_rejection(store.send(commands.TriggerScheduler("hourly", "")))
+    outcome = expect_rejection(store.send(TriggerScheduler("hourly", "")))
     assert (outcome.reason, outcome.metadata) == ("TIME_ZONE_UNKNOWN", {"time_zone": "Atlantis/Gone"})
     assert tick(store).skipped_count == 1
     assert store.store.counts() == {}

@@ -2,8 +2,9 @@
 
 import pytest
 
-from anvilmq_broker.domain import commands, events
+from anvilmq_broker.domain import events
 from anvilmq_broker.domain.messages.groups import GetGroup, LimitGroup, ListGroups, PauseGroup, ResumeGroup, UpdateGroup
+from anvilmq_broker.domain.messages.jobs import RetryJob
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.domain.state import WaitReason
 from tests.support.bundles import QUEUE, fail, new_job
@@ -33,7 +34,7 @@ def test_halted_group_runs_the_retried_job_first_once_resumed(store):
     store.settle(fail(store.start(), non_retryable=True))
     store.reopen()
     assert group(store).halted_by == store.job(held).wait.holder == failed
-    store.send(commands.RetryJob(failed))
+    store.send(RetryJob(failed))
     assert run_all(store) == "b1"
     store.batch(ResumeGroup(QUEUE, "a"), ResumeGroup(QUEUE, "a"))
     assert group(store).halted_by is None

@@ -4,10 +4,12 @@ import random
 
 import pytest
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.messages import groups
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch
+from anvilmq_broker.domain.messages.jobs import JobFilter
+from anvilmq_broker.domain.messages.queues import QueueSettings
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
-from anvilmq_broker.store.handlers import obliteration
+from anvilmq_broker.store.handlers.managing import obliteration
 from anvilmq_broker.store.rows import group_rows
 from tests.support.bundles import QUEUE, complete
 from tests.unit.conformance.grouping import configure, member
@@ -34,7 +36,7 @@ def test_changing_settings_matches_evaluating_each_group(store, seed):
         previous_delay = settings.get("ordering_delay_ms", 0)
         settings |= {name: rng.choice(CHOICES[name]) for name in rng.sample(list(CHOICES), rng.randint(1, 2))}
         configure(store, **settings)
-        for group in group_rows.load(store.store.database, 1, commands.QueueSettings(**settings), GROUP_IDS):
+        for group in group_rows.load(store.store.database, 1, QueueSettings(**settings), GROUP_IDS):
             state, position = group.evaluate(store.now_ms)
             assert (group.queued_at, group.queued_seq) == (position or (None, None))
             if group.settings.ordering_delay_ms != previous_delay:
@@ -47,7 +49,7 @@ def test_obliterate_deletes_groups_in_batches_across_restarts(store, monkeypatch
     cursor, remaining = None, []
     while cursor or not remaining:
         store.add(member("z"))
-        batch = commands.BulkBatch(commands.BulkAction.OBLITERATE, commands.JobFilter(QUEUE), 100, cursor=cursor)
+        batch = BulkBatch(BulkAction.OBLITERATE, JobFilter(QUEUE), 100, cursor=cursor)
         cursor = store.send(batch).next
         store.reopen()
         assert store.store.violations() == []

@@ -4,7 +4,10 @@ import random
 
 import pytest
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.attempts import Claim, Settle
+from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, JobFilter, ListJobs, Wait
+from anvilmq_broker.domain.messages.maintenance import FollowClock, Reap
 from anvilmq_broker.domain.state import State, WaitReason
 from anvilmq_broker.store.protocol import Started
 from tests.support import bundles
@@ -27,12 +30,12 @@ def test_batch_claim_starts_one_job_per_group(store):
     assert (names([first, second]), first.group_id, first.order_key) == ("a1 b1", "a", store.now_ms)
     store.reopen()
     assert store.claim(10) == []
-    _, claimed = store.batch(commands.Settle([complete(second)]), commands.Claim(bundles.identity(), [QUEUE], 10))
+    _, claimed = store.batch(Settle([complete(second)]), Claim(bundles.identity(), [QUEUE], 10))
     assert names(claimed.outcome.deliveries) == "b2"
 
 
 def add_with_idle_workers(store, jobs, slots):
-    (applied,) = store.batch(commands.AddJobs(list(jobs)), idle=bundles.slots(slots))
+    (applied,) = store.batch(AddJobs(list(jobs)), idle=bundles.slots(slots))
     return [effect.delivery for effect in applied.effects if isinstance(effect, Started)]
 
 
@@ -120,7 +123,7 @@ def test_order_holds_when_the_clock_is_set_back_twice(store):
     for name in ("a1", "a2", "a3"):
         store.add(member(name))
         store.clock.set_wall(store.now_ms - HOUR)
-        store.send(commands.FollowClock(HOUR))
+        store.send(FollowClock(HOUR))
     store.add(member("a4"))
     assert run_all(store) == "a1 a2 a3 a4"
 
@@ -208,7 +211,7 @@ FINISHES = {
     "too many stalls": lambda store, job: store.stall(job),
     "timeout": lambda store, job: store.reap(timed_out=[lease(job)]),
     "cancellation": lambda store, job: (store.cancel(ref(job)), store.settle(release(job))),
-    "removal": lambda store, job: store.send(commands.DeleteJob(ref(job), force=True)),
+    "removal": lambda store, job: store.send(DeleteJob(ref(job), force=True)),
 }
 
 
@@ -233,7 +236,7 @@ def test_halt_policy_applies_only_to_failures(store, cause):
 
 
 @rule("3.6")
-@pytest.mark.parametrize("remove", [commands.CancelJob, commands.DeleteJob, lambda job: commands.Reap(expired=[job])])
+@pytest.mark.parametrize("remove", [CancelJob, DeleteJob, lambda job: Reap(expired=[job])])
 def test_removing_a_delayed_head_frees_its_group(store, remove):
     head, _ = store.add(member("a1", delay_ms=HOUR, expires_after_ms=1), member("a2"))
     store.clock.advance(1)
@@ -260,7 +263,7 @@ def test_groups_and_ungrouped_jobs_take_turns(store):
 @rule("3.4")
 def test_new_job_does_not_overtake_a_head_that_was_freed_in_the_same_batch(store):
     store.add(*members("a1 a2"))
-    store.batch(commands.Settle([complete(store.start())]), commands.AddJobs([new_job()]), idle=bundles.slots(1))
+    store.batch(Settle([complete(store.start())]), AddJobs([new_job()]), idle=bundles.slots(1))
     assert run_all(store) == "a2 send"
 
 
@@ -301,14 +304,14 @@ def test_empty_group_leaves_no_row(store):
 
 
 def test_rejected_command_does_not_affect_the_group(store):
-    good, bad = commands.AddJobs([member("a1")]), commands.AddJobs([member("a2"), member("a3", priority=-1)])
+    good, bad = AddJobs([member("a1")]), AddJobs([member("a2"), member("a3", priority=-1)])
     store.batch(good, bad, good)
     assert group(store).pending == 2
 
 
 def test_jobs_can_be_listed_by_group(store):
     store.add(*members("a1 b1 a2"), new_job())
-    page = store.query(commands.ListJobs(commands.JobFilter(QUEUE, group_id="a")))
+    page = store.query(ListJobs(JobFilter(QUEUE, group_id="a")))
     assert (names(page.jobs), page.total) == ("a2 a1", 2)
 
 
@@ -318,4 +321,4 @@ def test_wait_reason_counts_the_jobs_ahead_and_names_the_active_one(store):
     wait = store.job(last).wait
     assert (wait.reason, wait.jobs_ahead) == (WaitReason.NEXT, 3)
     store.claim(2)
-    assert store.job(last).wait == commands.Wait(WaitReason.GROUP_BUSY, first, bundles.WORKER, store.now_ms)
+    assert store.job(last).wait == Wait(WaitReason.GROUP_BUSY, first, bundles.WORKER, store.now_ms)

@@ -3,8 +3,9 @@
 import random
 from unittest import mock
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.messages.groups import PauseGroup, ResumeGroup
+from anvilmq_broker.domain.messages.jobs import DeleteJob
+from anvilmq_broker.domain.messages.schedulers import SchedulerSpec, UpsertScheduler
 from tests.support.bundles import QUEUE, complete, policy, ref
 from tests.support.rules import rule
 from tests.unit.conformance.grouping import member, members, names
@@ -58,7 +59,7 @@ async def test_blocked_groups_run_no_statements_until_they_are_unblocked(lab):
         assert [rig.metric("anvilmq_groups", QUEUE, state) for state in ("busy", "paused", "delayed")] == [1, 1, 1]
         spy.assert_not_called()
         await rig.engine.advance(1_000)
-        for command in (ResumeGroup(QUEUE, "b"), commands.DeleteJob(active, force=True)):
+        for command in (ResumeGroup(QUEUE, "b"), DeleteJob(active, force=True)):
             await rig.broker.submit(command)
             await rig.engine.settle()
         assert names(worker.deliveries) == "a1 c1 b1 a2"
@@ -68,7 +69,7 @@ async def test_blocked_groups_run_no_statements_until_they_are_unblocked(lab):
 async def test_runs_of_a_100_ms_scheduler_wait_for_each_other(lab):
     async with lab.open() as rig:
         worker, start = await rig.working(20), rig.clock.wall_ms()
-        await rig.broker.submit(commands.UpsertScheduler("fast", commands.SchedulerSpec(every_ms=100, job=member("a"))))
+        await rig.broker.submit(UpsertScheduler("fast", SchedulerSpec(every_ms=100, job=member("a"))))
         await rig.engine.advance(1_000)
         for step in range(1, 11):
             assert len(worker.deliveries) == step

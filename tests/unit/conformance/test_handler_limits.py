@@ -2,7 +2,7 @@
 
 import pytest
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.workers import HandlerLimits
 from tests.support.bundles import QUEUE, policy, release, slots
 from tests.support.rules import rule
 
@@ -10,7 +10,7 @@ from tests.support.rules import rule
 def start_with_limits(store, max_attempts, timeout_ms):
     batch = store.store.begin(store.now_ms)
     (started,) = batch.claim(QUEUE, slots(1, "worker"))
-    limits = commands.HandlerLimits(QUEUE, started.delivery.name, max_attempts, timeout_ms)
+    limits = HandlerLimits(QUEUE, started.delivery.name, max_attempts, timeout_ms)
     (started,) = batch.apply_handler_limits([(started, limits)])
     batch.commit()
     return started.delivery

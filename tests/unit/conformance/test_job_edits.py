@@ -2,7 +2,8 @@
 
 import pytest
 
-from anvilmq_broker.domain.commands import Done, JobRef, PromoteJob, UpdateJob
+from anvilmq_broker.domain.messages.admin import PromoteJob, UpdateJob
+from anvilmq_broker.domain.messages.common import Done, JobRef
 from anvilmq_broker.domain.state import State
 from tests.support.bundles import complete, fail, ref, release
 from tests.support.rules import rule

@@ -3,7 +3,10 @@
 import msgspec
 import pytest
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.attempts import Claim, Claimed, Delivery, LogLine, Report, Settle, Settlement
+from anvilmq_broker.domain.messages.common import LeaseRef
+from anvilmq_broker.domain.messages.jobs import AttemptRecord
 from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, State
 from anvilmq_broker.store import protocol
 from tests.support.bundles import (
@@ -23,14 +26,14 @@ from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
 
 
-def claim(store: StoreDriver, claim_id: str, jobs: int = 9, worker_id: str = WORKER) -> list[commands.Delivery]:
+def claim(store: StoreDriver, claim_id: str, jobs: int = 9, worker_id: str = WORKER) -> list[Delivery]:
     """Claim jobs without a session."""
-    claimed = store.send(commands.Claim(identity(worker_id), ["mail"], jobs, claim_id=claim_id))
-    assert isinstance(claimed, commands.Claimed)
+    claimed = store.send(Claim(identity(worker_id), ["mail"], jobs, claim_id=claim_id))
+    assert isinstance(claimed, Claimed)
     return claimed.deliveries
 
 
-def assert_lease_lost(store: StoreDriver, item: commands.Settlement) -> None:
+def assert_lease_lost(store: StoreDriver, item: Settlement) -> None:
     """Assert that a settlement is rejected with LEASE_LOST and changes nothing."""
     before = store.rows()
     settled = store.settle(item)
@@ -48,7 +51,7 @@ def test_claim_makes_the_job_active_and_counts_the_attempt(store: StoreDriver) -
     assert (delivery.attempt, delivery.starts, delivery.lease_ms) == (1, 1, 30_000)
     assert (job.state, job.attempt, job.starts, job.worker_id) == (State.ACTIVE, 1, 1, "w7")
     assert job.started_at_ms == store.now_ms
-    assert job.attempts == [commands.AttemptRecord(1, 1, "w7", store.now_ms, 0, 0)]
+    assert job.attempts == [AttemptRecord(1, 1, "w7", store.now_ms, 0, 0)]
 
 
 @rule("1.4")
@@ -80,7 +83,7 @@ def test_claim_respects_max_jobs(store: StoreDriver) -> None:
 
 @rule("1.4")
 def test_batch_starts_one_job_per_idle_slot(store: StoreDriver) -> None:
-    result = store.send(commands.AddJobs([new_job() for _ in range(5)]), idle=slots(3))
+    result = store.send(AddJobs([new_job() for _ in range(5)]), idle=slots(3))
     assert list(result.states).count(State.ACTIVE) == 3
     started = [effect for effect in store.effects if isinstance(effect, protocol.Started)]
     assert [delivery.delivery.number for delivery in started] == [result.first_number + n for n in range(3)]
@@ -160,8 +163,8 @@ def test_progress_and_logs_require_a_valid_lease(store: StoreDriver) -> None:
     zombie = store.start()
     store.stall(zombie)
     before = store.rows()
-    lines = [commands.LogLine(store.now_ms, "info", "late")]
-    rejection = store.send(commands.Report(lease(zombie), '{"at":1}', lines))
+    lines = [LogLine(store.now_ms, "info", "late")]
+    rejection = store.send(Report(lease(zombie), '{"at":1}', lines))
     assert rejection.reason == "LEASE_LOST"
     assert store.rows() == before
 
@@ -217,7 +220,7 @@ def test_same_token_with_a_different_outcome_is_rejected(store: StoreDriver) -> 
 def test_complete_and_fail_race_with_one_token_and_one_wins(store: StoreDriver) -> None:
     added = store.add_one()
     running = store.start()
-    first, second = store.batch(commands.Settle([fail(running)]), commands.Settle([complete(running)]))
+    first, second = store.batch(Settle([fail(running)]), Settle([complete(running)]))
     rejection = [len(item.outcome.rejected) for item in (first, second)]
     assert sorted(rejection) == [0, 1]
     assert store.state(added) is (State.DELAYED if rejection == [0, 1] else State.COMPLETED)
@@ -338,7 +341,7 @@ def test_stalled_attempt_is_kept_in_the_history(store: StoreDriver) -> None:
     assert [attempt.outcome for attempt in running.attempts] == [0]
     store.reap(stalled=[_lease_of(store)])
     (attempt,) = store.job(added).attempts
-    assert attempt == commands.AttemptRecord(1, 1, "w1", began, store.now_ms, AttemptOutcome.STALLED)
+    assert attempt == AttemptRecord(1, 1, "w1", began, store.now_ms, AttemptOutcome.STALLED)
 
 
 @rule("1.5")
@@ -384,6 +387,6 @@ def test_reopened_store_reports_every_held_lease(store: StoreDriver) -> None:
     assert store.settle_one(complete(first)) is State.COMPLETED
 
 
-def _lease_of(store: StoreDriver) -> commands.LeaseRef:
+def _lease_of(store: StoreDriver) -> LeaseRef:
     (held,) = store.reopen().leases
-    return commands.LeaseRef(held.number, held.created_ms, held.token)
+    return LeaseRef(held.number, held.created_ms, held.token)

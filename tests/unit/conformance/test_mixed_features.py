@@ -5,14 +5,20 @@ import random
 
 import pytest
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.messages import groups
-from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, UpdateJob
+from anvilmq_broker.domain.messages.attempts import Claim, Settle
+from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.deduplication import Deduplication, Mode, ReleaseDeduplication
+from anvilmq_broker.domain.messages.flows import AddFlows, FlowKey, MergeFlow, NewNode
+from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, JobFilter, ListJobs, RetryJob
+from anvilmq_broker.domain.messages.maintenance import Prune, Reap
+from anvilmq_broker.domain.messages.queues import UpdateQueue
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.domain.state import TERMINAL, ChildFailure, State
 from anvilmq_broker.store import protocol
-from anvilmq_broker.store.handlers.suspects import RECHECK_MS
+from anvilmq_broker.store.handlers.running.suspects import RECHECK_MS
 from tests.support import bundles
 from tests.support.bulk_actions import bulk_batches
 
@@ -33,7 +39,7 @@ BULK_STATES = {
 }
 # A parent that is blocked by a failed child never finishes by itself.
 CHILD_POLICIES = [ChildFailure.IGNORE, ChildFailure.FAIL_PARENT, ChildFailure.CONTINUE_PARENT]
-INVALID = commands.AddJobs([bundles.new_job("a", priority=-1)])
+INVALID = AddJobs([bundles.new_job("a", priority=-1)])
 """Violates a constraint, so that the store rolls back its batch and replays the other commands."""
 
 
@@ -62,50 +68,50 @@ class History:
         )
 
     def node(self, parent):
-        return commands.NewNode(self.new_job(), parent, str(self.rng.random()), self.pick(*CHILD_POLICIES))
+        return NewNode(self.new_job(), parent, str(self.rng.random()), self.pick(*CHILD_POLICIES))
 
     def add(self):
         jobs = [self.new_job() for _ in range(3)]
         options = {index: self.pick(*OPTIONS) for index in range(self.rng.randrange(4))}
-        return commands.AddJobs(jobs, self.pick(True, False), deduplication=options)
+        return AddJobs(jobs, self.pick(True, False), deduplication=options)
 
     def flow(self):
         return self.pick(
-            commands.AddFlows([[self.node(-1), self.node(0), self.node(self.pick(0, 1))]]),
-            commands.MergeFlow([self.node(-1)], commands.FlowKey(self.pick(*QUEUES), bundles.NAME, self.pick(*"kl"))),
+            AddFlows([[self.node(-1), self.node(0), self.node(self.pick(0, 1))]]),
+            MergeFlow([self.node(-1)], FlowKey(self.pick(*QUEUES), bundles.NAME, self.pick(*"kl"))),
         )
 
     def work(self):
         if not self.active:
-            return commands.Claim(bundles.identity(), QUEUES, 3)
+            return Claim(bundles.identity(), QUEUES, 3)
         delivery = self.pick(*self.active.values())
         return self.pick(
-            commands.Settle([bundles.complete(one) for one in self.active.values()]),
-            commands.Settle([bundles.fail(delivery, non_retryable=self.pick(True, False))]),
-            commands.Settle([bundles.release(delivery, delay_ms=self.pick(0, 100))]),
-            commands.Reap(stalled=[bundles.lease(one) for one in self.active.values()]),
-            commands.Reap(undelivered=[bundles.lease(delivery)]),
-            commands.MergeFlow([self.node(-1)], lease=bundles.lease(delivery)),
+            Settle([bundles.complete(one) for one in self.active.values()]),
+            Settle([bundles.fail(delivery, non_retryable=self.pick(True, False))]),
+            Settle([bundles.release(delivery, delay_ms=self.pick(0, 100))]),
+            Reap(stalled=[bundles.lease(one) for one in self.active.values()]),
+            Reap(undelivered=[bundles.lease(delivery)]),
+            MergeFlow([self.node(-1)], lease=bundles.lease(delivery)),
         )
 
     def edit(self):
-        jobs = [bundles.ref(job) for job in self.store.query(commands.ListJobs(commands.JobFilter(), 12)).jobs]
+        jobs = [bundles.ref(job) for job in self.store.query(ListJobs(JobFilter(), 12)).jobs]
         if not jobs:
             return self.add()
         job = self.pick(*jobs)
         assert self.store.state(job) in {*TERMINAL, State.ACTIVE} or self.store.job(job).wait
         return self.pick(
-            commands.UpdateJob(job, priority=self.pick(None, 2), delay_ms=self.pick(None, 0, 100)),
-            commands.UpdateJob(job, lifo=True),
-            commands.CancelJob(job),
-            commands.RetryJob(job),
-            commands.DeleteJob(job, force=True),
-            commands.Reap(expired=jobs, parked=jobs),
+            UpdateJob(job, priority=self.pick(None, 2), delay_ms=self.pick(None, 0, 100)),
+            UpdateJob(job, lifo=True),
+            CancelJob(job),
+            RetryJob(job),
+            DeleteJob(job, force=True),
+            Reap(expired=jobs, parked=jobs),
         )
 
     def bulk(self):
         action = self.pick(*BULK_STATES)
-        job_filter = commands.JobFilter(self.pick("", *QUEUES), BULK_STATES[action])
+        job_filter = JobFilter(self.pick("", *QUEUES), BULK_STATES[action])
         return BulkBatch(action, job_filter, self.pick(1, 3, 20), force=self.pick(True, False))
 
     def control(self):
@@ -113,12 +119,12 @@ class History:
         return self.pick(
             bundles.configure(queue, max_active=self.pick(0, 2), rate_limit=rate, max_jobs=self.pick(0, 0, 8)),
             bundles.configure(queue, group_concurrency=self.pick(1, 3), on_group_failure=self.pick(1, 2)),
-            commands.UpdateQueue(queue, paused=self.pick(True, False, False)),
+            UpdateQueue(queue, paused=self.pick(True, False, False)),
             groups.UpdateGroup(queue, group, self.pick(0, 2), rate),
             groups.PauseGroup(queue, group),
             groups.ResumeGroup(queue, group),
             ReleaseDeduplication(queue, self.pick(*OPTIONS).id),
-            commands.Prune(100),
+            Prune(100),
         )
 
     def observe(self, effects):
@@ -135,7 +141,7 @@ class History:
                 case protocol.Queued():
                     self.wake_at[effect.queue] = min(self.wake_at[effect.queue], effect.ready_at_ms)
                 case protocol.Parked():
-                    self.parked.add(commands.JobRef(effect.number, effect.created_ms))
+                    self.parked.add(JobRef(effect.number, effect.created_ms))
 
     def transact(self, requests, queues):
         """Apply the requests, and then claim from the queues in the same transaction."""
@@ -170,13 +176,13 @@ class History:
 
     def finish_jobs(self):
         """Resume everything, and complete jobs until no more can start."""
-        resume = [commands.UpdateQueue(queue, paused=False) for queue in QUEUES]
+        resume = [UpdateQueue(queue, paused=False) for queue in QUEUES]
         resume += [groups.ResumeGroup(queue, group) for queue in QUEUES for group in GROUPS]
         for _ in range(200):
             self.store.clock.advance(3_600_000)
             # A job with unfinished children cannot complete, so its second settlement applies instead.
             items = [end(one) for one in self.active.values() for end in (bundles.complete, bundles.await_children)]
-            self.transact([commands.Settle(items), commands.Reap(parked=list(self.parked)), *resume], QUEUES)
+            self.transact([Settle(items), Reap(parked=list(self.parked)), *resume], QUEUES)
             if not items and not self.active:
                 return
 

@@ -5,7 +5,9 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import commands, ids
+from anvilmq_broker.domain import ids
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.state import State
 from tests.support.bundles import fail, new_job, policy, ref, release, reported_policy, slots
 from tests.support.rules import rule
@@ -32,7 +34,7 @@ def names(store: StoreDriver, jobs: int = 100, queue: str = "mail") -> list[str]
 @rule("1.3")
 @pytest.mark.parametrize("urgent", [{"priority": 1}, {"priority": 5, "lifo": True}])
 def test_most_urgent_job_in_a_batch_starts_first(store: StoreDriver, urgent: dict[str, Any]) -> None:
-    store.send(commands.AddJobs([new_job(priority=5), new_job(name="urgent", **urgent)]), idle=slots(1))
+    store.send(AddJobs([new_job(priority=5), new_job(name="urgent", **urgent)]), idle=slots(1))
     assert names(store, 2) == ["urgent", "send"]
 
 
@@ -92,8 +94,8 @@ def test_ids_sort_by_creation(store: StoreDriver) -> None:
 def test_lookup_requires_both_parts_of_the_id(store: StoreDriver) -> None:
     added = store.add_one()
     assert store.exists(added)
-    assert not store.exists(commands.JobRef(added.number, added.created_ms + 1))
-    assert not store.exists(commands.JobRef(added.number + 1, added.created_ms))
+    assert not store.exists(JobRef(added.number, added.created_ms + 1))
+    assert not store.exists(JobRef(added.number + 1, added.created_ms))
 
 
 @rule("1.3")
@@ -228,9 +230,9 @@ def test_release_preserves_the_order_of_other_jobs(store: StoreDriver) -> None:
 
 @rule("1.3")
 def test_added_job_starts_immediately_when_a_worker_is_idle(store: StoreDriver) -> None:
-    result = store.send(commands.AddJobs([new_job(name="a"), new_job(name="b")]), idle=slots(1))
+    result = store.send(AddJobs([new_job(name="a"), new_job(name="b")]), idle=slots(1))
     assert result.states == bytes([State.ACTIVE, State.WAITING])
-    assert store.state(commands.JobRef(result.first_number, result.created_ms)) is State.ACTIVE
+    assert store.state(JobRef(result.first_number, result.created_ms)) is State.ACTIVE
     assert names(store) == ["b"]
 
 
@@ -244,7 +246,7 @@ def test_new_job_does_not_overtake_a_waiting_job(store: StoreDriver) -> None:
 
 @rule("1.3")
 def test_idle_worker_does_not_start_a_delayed_job(store: StoreDriver) -> None:
-    result = store.send(commands.AddJobs([new_job(delay_ms=10)]), idle=slots(1))
+    result = store.send(AddJobs([new_job(delay_ms=10)]), idle=slots(1))
     assert result.states == bytes([State.DELAYED])
 
 

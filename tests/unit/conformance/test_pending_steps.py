@@ -2,11 +2,17 @@
 
 import pytest
 
-from anvilmq_broker.domain import commands, costs
+from anvilmq_broker.domain import costs
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.flows import AddFlows, NewNode
+from anvilmq_broker.domain.messages.jobs import JobFilter, RetryJob
 from anvilmq_broker.domain.messages.long_calls import BulkAccepted, RunStep
+from anvilmq_broker.domain.messages.maintenance import FollowClock
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store.handlers import flows, group_gate
+from anvilmq_broker.store.handlers.flows import flows
+from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.protocol import BLOCKED
 from tests.support.bundles import complete, new_job
 from tests.support.trees import add_flow, flat, node
@@ -15,16 +21,14 @@ from tests.unit.conformance.grouping import configure, member, members, names, r
 pytestmark = pytest.mark.usefixtures("consistent_store")
 
 HOUR = 3_600_000
-BULK = commands.AddFlows(
-    [flat(node("root", node("leaf", data=b"%d" % n, group_id=f"g{n}"), key=f"k{n}")) for n in range(5)]
-)
+BULK = AddFlows([flat(node("root", node("leaf", data=b"%d" % n, group_id=f"g{n}"), key=f"k{n}")) for n in range(5)])
 
 
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch):
     monkeypatch.setattr(costs, "MAX_NODES_PER_TRANSACTION", 4)
     monkeypatch.setattr(flows, "NODES_PER_STEP", 4)
-    monkeypatch.setattr(group_gate, "_PAGE_SIZE", 2)
+    monkeypatch.setattr(gate, "_PAGE_SIZE", 2)
 
 
 def claims_between_steps(store):
@@ -46,7 +50,7 @@ def test_accepted_bulk_add_creates_every_flow_once(store):
 
 def test_group_waits_for_a_later_step_with_a_lower_order_key(store):
     jobs = [member("a2", order_key=2), *members("b1 b2 b3"), member("a1", order_key=1), member("b4")]
-    store.send(commands.AddFlows([[commands.NewNode(job)] for job in jobs]))
+    store.send(AddFlows([[NewNode(job)] for job in jobs]))
     store.send(RunStep())
     store.reopen()
     assert store.store.violations() == []
@@ -59,7 +63,7 @@ def test_resend_after_a_restart_waits_and_is_recognized(store):
     store.send(BULK)
     store.reopen()
     assert store.store.must_wait(BULK)
-    assert store.send(commands.AddFlows(BULK.flows[-1:])) == BLOCKED
+    assert store.send(AddFlows(BULK.flows[-1:])) == BLOCKED
     claims_between_steps(store)
     assert store.send(BULK).metadata["same_request"] == "true"
 
@@ -69,9 +73,9 @@ def test_retry_cannot_take_a_reserved_key(store):
     (job,) = store.claim()
     store.settle(complete(job))
     store.send(BULK)
-    assert store.send(commands.RetryJob(commands.JobRef(job.number, job.created_ms))) == BLOCKED
-    completed = commands.JobFilter(job.queue, [State.COMPLETED])
-    assert store.send(commands.BulkBatch(commands.BulkAction.RETRY, completed)) == BLOCKED
+    assert store.send(RetryJob(JobRef(job.number, job.created_ms))) == BLOCKED
+    completed = JobFilter(job.queue, [State.COMPLETED])
+    assert store.send(BulkBatch(BulkAction.RETRY, completed)) == BLOCKED
 
 
 def test_due_jobs_start_while_a_longer_ordering_delay_is_applied(store):
@@ -111,7 +115,7 @@ def test_every_group_follows_a_clock_that_is_set_back(store):
     configure(store, ordering_delay_ms=500)
     store.add(*map(member, "abcde"))
     store.clock.set_wall(store.now_ms - HOUR)
-    store.send(commands.FollowClock(HOUR))
+    store.send(FollowClock(HOUR))
     assert claims_between_steps(store) == [0, 0]
     store.clock.advance(500)
     assert len(store.claim(9)) == 5

@@ -4,7 +4,12 @@ import random
 
 import pytest
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.attempts import Claim, Settle
+from anvilmq_broker.domain.messages.flows import AddFlows
+from anvilmq_broker.domain.messages.jobs import DeleteJob
+from anvilmq_broker.domain.messages.maintenance import FollowClock
+from anvilmq_broker.domain.messages.queues import LimitQueue, UpdateQueue
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.domain.state import WaitReason
 from tests.support.bundles import QUEUE, complete, configure, fail, identity, new_job, policy, ref, release, slots
@@ -13,8 +18,8 @@ from tests.support.trees import flat, node
 
 pytestmark = rule("4.1")
 
-PAUSE = commands.UpdateQueue(QUEUE, paused=True)
-RESUME = commands.UpdateQueue(QUEUE, paused=False)
+PAUSE = UpdateQueue(QUEUE, paused=True)
+RESUME = UpdateQueue(QUEUE, paused=False)
 HOUR = 3_600_000
 
 
@@ -32,12 +37,12 @@ async def test_max_active_applies_across_workers_and_can_be_changed(lab):
         workers = [await rig.working(worker_id=name, credit=10) for name in "ab"]
         await rig.add(*jobs(10))
         first, second, third = delivered(*workers)
-        assert (await rig.send(commands.Claim(identity("c"), [QUEUE], 5))).deliveries == []
+        assert (await rig.send(Claim(identity("c"), [QUEUE], 5))).deliveries == []
 
         await rig.send(configure(max_active=1))
-        await rig.send(commands.Settle([complete(first), complete(second)]))
+        await rig.send(Settle([complete(first), complete(second)]))
         assert len(delivered(*workers)) == 3
-        await rig.send(commands.Settle([complete(third)]))
+        await rig.send(Settle([complete(third)]))
         assert len(delivered(*workers)) == 4
         await rig.send(configure(max_active=0))
         assert len(delivered(*workers)) == 10
@@ -46,9 +51,9 @@ async def test_max_active_applies_across_workers_and_can_be_changed(lab):
 @pytest.mark.parametrize(
     "finish",
     [
-        lambda job: commands.Settle([fail(job)]),
-        lambda job: commands.Settle([release(job, delay_ms=HOUR)]),
-        lambda job: commands.DeleteJob(ref(job), force=True),
+        lambda job: Settle([fail(job)]),
+        lambda job: Settle([release(job, delay_ms=HOUR)]),
+        lambda job: DeleteJob(ref(job), force=True),
     ],
     ids=["failure", "release", "removal"],
 )
@@ -88,8 +93,8 @@ async def test_job_released_for_a_rate_limit_keeps_its_place_and_attempt(lab):
     async with lab.open() as rig:
         await rig.add(*jobs(4, priority=7))
         worker = await rig.working(credit=1)
-        await rig.send(commands.LimitQueue(QUEUE, 2_000))
-        await rig.send(commands.Settle([release(worker.deliveries[0])]))
+        await rig.send(LimitQueue(QUEUE, 2_000))
+        await rig.send(Settle([release(worker.deliveries[0])]))
         worker.credit(10)
         await rig.engine.advance(1_999)
         assert len(worker.deliveries) == 1
@@ -101,11 +106,11 @@ async def test_job_released_for_a_rate_limit_keeps_its_place_and_attempt(lab):
 async def test_pause_holds_new_due_and_parent_jobs_across_a_restart(lab):
     async with lab.open() as rig:
         worker = await rig.working(credit=10)
-        await rig.send(commands.AddFlows([flat(node("parent", node("child")))]))
+        await rig.send(AddFlows([flat(node("parent", node("child")))]))
         await rig.send(PAUSE)
-        await rig.send(commands.Settle([complete(worker.deliveries[0])]))
+        await rig.send(Settle([complete(worker.deliveries[0])]))
         await rig.add(new_job(name="new"), new_job(name="keyed", key="k"), new_job(name="due", delay_ms=10))
-        await rig.send(commands.AddFlows([flat(node("leaf"))]))
+        await rig.send(AddFlows([flat(node("leaf"))]))
         await rig.engine.advance(1_000)
         assert len(worker.deliveries) == 1
     async with lab.open() as rig:
@@ -142,7 +147,7 @@ RESTRICTIONS = pytest.mark.parametrize(
         (PAUSE, WaitReason.QUEUE_PAUSED),
         (configure(max_active=1), WaitReason.CONCURRENCY),
         (configure(rate_limit=RateLimit(1, HOUR)), WaitReason.RATE_LIMITED),
-        (commands.LimitQueue(QUEUE, HOUR), WaitReason.RATE_LIMITED),
+        (LimitQueue(QUEUE, HOUR), WaitReason.RATE_LIMITED),
     ],
 )
 
@@ -175,7 +180,7 @@ def test_restriction_survives_a_restart(store, restriction, reason):
 
 
 def test_pause_applies_to_later_commands_in_its_batch(store):
-    *_, claimed = store.batch(PAUSE, commands.AddJobs(jobs(2)), commands.Claim(identity(), [QUEUE], 2), idle=slots(2))
+    *_, claimed = store.batch(PAUSE, AddJobs(jobs(2)), Claim(identity(), [QUEUE], 2), idle=slots(2))
     assert claimed.outcome.deliveries == []
     assert store.store.counts() == {(QUEUE, 1): 2}
 
@@ -196,11 +201,11 @@ def test_rolled_back_claim_spends_no_tokens(store):
     assert len(store.claim(5)) == 2
 
 
-@pytest.mark.parametrize("limit", [configure(rate_limit=RateLimit(1, 5_000)), commands.LimitQueue(QUEUE, 5_000)])
+@pytest.mark.parametrize("limit", [configure(rate_limit=RateLimit(1, 5_000)), LimitQueue(QUEUE, 5_000)])
 def test_setting_the_clock_back_does_not_extend_a_rate_limit(store, limit):
     store.add(*jobs(2))
     store.send(limit)
     store.claim(2)
     store.clock.set_wall(store.now_ms - HOUR)
-    store.send(commands.FollowClock(HOUR))
+    store.send(FollowClock(HOUR))
     assert store.next_ready_at() == store.now_ms + 5_000

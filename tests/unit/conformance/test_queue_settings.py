@@ -3,7 +3,17 @@
 import pytest
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.flows import AddFlows
+from anvilmq_broker.domain.messages.owners import ListDefinitions, Owner
+from anvilmq_broker.domain.messages.queues import (
+    ApplyQueue,
+    GetQueue,
+    ListQueues,
+    QueueSettings,
+    ResetQueue,
+    UpdateQueue,
+)
 from anvilmq_broker.domain.queues.limits import Limits
 from anvilmq_broker.domain.queues.token_bucket import MAX_STARTS, MAX_WINDOW_MS, RateLimit
 from anvilmq_broker.domain.state import UpsertOutcome
@@ -12,19 +22,19 @@ from tests.support.rules import rule
 from tests.support.trees import add_flow, flat, node
 
 DAY = 86_400_000
-OWNER = commands.Owner("Queue", "shop", "mail", "uid-1", 2)
-SETTINGS = commands.QueueSettings(
+OWNER = Owner("Queue", "shop", "mail", "uid-1", 2)
+SETTINGS = QueueSettings(
     7, RateLimit(MAX_STARTS, MAX_WINDOW_MS), 3, RateLimit(4, 5), 2, 6, policy(backoff=NO_BACKOFF), 2**53 - 1, 8, 9
 )
 
 
 def controls(store):
-    return store.query(commands.GetQueue(QUEUE)).queues[0].controls
+    return store.query(GetQueue(QUEUE)).queues[0].controls
 
 
 def test_every_setting_survives_a_restart(store):
-    store.send(commands.ApplyQueue(QUEUE, SETTINGS, paused=True, owner=OWNER))
-    store.send(commands.UpdateQueue(QUEUE, paused=True, pause_reason="outage ☃"))
+    store.send(ApplyQueue(QUEUE, SETTINGS, paused=True, owner=OWNER))
+    store.send(UpdateQueue(QUEUE, paused=True, pause_reason="outage ☃"))
     before = controls(store)
     store.reopen()
     assert controls(store) == before
@@ -37,7 +47,7 @@ def test_defaults_apply_to_new_jobs_that_do_not_override_them(store):
     store.send(configure(defaults=policy(max_attempts=7)))
     added = store.add(new_job(), new_job(policy=policy(max_attempts=2)), new_job(group_id="g"), new_job("other"))
     child = add_flow(store, node("parent", node("child")))["child"]
-    store.send(commands.ResetQueue(QUEUE))
+    store.send(ResetQueue(QUEUE))
     assert [store.job(job).policy.max_attempts for job in (earlier, *added, child)] == [3, 7, 2, 7, 3, 7]
 
 
@@ -75,8 +85,8 @@ def test_lower_size_limit_rejects_jobs_and_flows(store, max_jobs):
     store.send(configure(max_jobs=max_jobs))
     store.add_one()
     before = store.rows()
-    assert store.send(commands.AddJobs([new_job()] * 2)).reason == "QUEUE_FULL"
-    assert store.send(commands.AddFlows([flat(node("parent", node("child")))])).reason == "QUEUE_FULL"
+    assert store.send(AddJobs([new_job()] * 2)).reason == "QUEUE_FULL"
+    assert store.send(AddFlows([flat(node("parent", node("child")))])).reason == "QUEUE_FULL"
     assert store.rows() == before
     assert store.exists(store.add_one())
 
@@ -91,24 +101,24 @@ def test_update_with_an_old_revision_is_rejected(store):
 @rule("6.7")
 def test_only_the_current_owner_changes_the_settings(store):
     store.add_one()
-    apply = commands.ApplyQueue(QUEUE, SETTINGS, owner=OWNER)
+    apply = ApplyQueue(QUEUE, SETTINGS, owner=OWNER)
     assert store.send(apply).outcome == UpsertOutcome.UPDATED
     before = store.rows()
     assert store.send(apply).outcome == UpsertOutcome.UNCHANGED
-    older = commands.ApplyQueue(QUEUE, commands.QueueSettings(), owner=replace(OWNER, generation=1))
+    older = ApplyQueue(QUEUE, QueueSettings(), owner=replace(OWNER, generation=1))
     assert store.send(older).outcome == UpsertOutcome.STALE_GENERATION
-    for command in (configure(max_active=1), replace(apply, owner=None), commands.ResetQueue(QUEUE)):
+    for command in (configure(max_active=1), replace(apply, owner=None), ResetQueue(QUEUE)):
         assert store.send(command).reason == "OWNED_BY_CRD"
     assert store.rows() == before
 
 
 def test_lists_are_paged_and_limited_to_authorized_queues(store):
     for name in ("b2", "a", "b3", "b1"):
-        store.send(commands.ApplyQueue(name, SETTINGS, owner=replace(OWNER, name=name)))
-    first = store.query(commands.ListQueues(limit=2, allowed=["b*"]))
-    last = store.query(commands.ListQueues(limit=2, allowed=["b*"], after=first.next))
+        store.send(ApplyQueue(name, SETTINGS, owner=replace(OWNER, name=name)))
+    first = store.query(ListQueues(limit=2, allowed=["b*"]))
+    last = store.query(ListQueues(limit=2, allowed=["b*"], after=first.next))
     assert ([queue.name for queue in first.queues + last.queues], last.next) == (["b1", "b2", "b3"], "")
 
-    first = store.query(commands.ListDefinitions(limit=3))
-    last = store.query(commands.ListDefinitions(limit=3, after=first.next))
+    first = store.query(ListDefinitions(limit=3))
+    last = store.query(ListDefinitions(limit=3, after=first.next))
     assert [definition.name for definition in first.definitions + last.definitions] == ["a", "b1", "b2", "b3"]

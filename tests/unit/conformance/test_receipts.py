@@ -4,8 +4,19 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs, Earlier
+from anvilmq_broker.domain.messages.attempts import Settle
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.receipts import (
+    DeleteReceipt,
+    FreedReceipt,
+    GetReceipt,
+    ListReceipts,
+    ReceiptFound,
+    ReceiptRecord,
+    ReleaseReceipt,
+)
 from anvilmq_broker.domain.state import State
 from tests.support.bundles import NAME, NO_BACKOFF, QUEUE, complete, fail, lease, new_job, policy, release
 from tests.support.rules import rule
@@ -14,28 +25,28 @@ from tests.support.store_driver import StoreDriver
 DAY = 86_400_000
 
 
-def add(store: StoreDriver, **fields: Any) -> commands.AddedJobs | Rejection:
+def add(store: StoreDriver, **fields: Any) -> AddedJobs | Rejection:
     """Add one job and return the outcome."""
-    result = store.send(commands.AddJobs([new_job(**fields)]))
-    assert isinstance(result, commands.AddedJobs | Rejection)
+    result = store.send(AddJobs([new_job(**fields)]))
+    assert isinstance(result, AddedJobs | Rejection)
     return result
 
 
-def add_duplicate(store: StoreDriver, **fields: Any) -> commands.Earlier:
+def add_duplicate(store: StoreDriver, **fields: Any) -> Earlier:
     """Add a duplicate job and return the existing job that it matched."""
     result = add(store, **fields)
-    assert isinstance(result, commands.AddedJobs)
+    assert isinstance(result, AddedJobs)
     assert result.states == b""
     return result.earlier[0]
 
 
 def receipt(store: StoreDriver, key: str = "k") -> Any:
     """Return the receipt for a key, or the rejection if there is none."""
-    result = store.query(commands.GetReceipt(QUEUE, NAME, key))
-    return result.receipt if isinstance(result, commands.ReceiptFound) else result
+    result = store.query(GetReceipt(QUEUE, NAME, key))
+    return result.receipt if isinstance(result, ReceiptFound) else result
 
 
-def finish(store: StoreDriver, job: commands.JobRef, state: State) -> None:
+def finish(store: StoreDriver, job: JobRef, state: State) -> None:
     """Move the only job in the queue to a terminal state."""
     match state:
         case State.COMPLETED:
@@ -54,7 +65,7 @@ TERMINAL_STATES = [State.COMPLETED, State.FAILED, State.CANCELLED]
 def test_repeated_request_returns_the_original_job(store: StoreDriver) -> None:
     first = store.add_one(key="k", data=b"1")
     store.clock.advance(5)
-    assert add_duplicate(store, key="k", data=b"1") == commands.Earlier(0, first, State.WAITING, 1)
+    assert add_duplicate(store, key="k", data=b"1") == Earlier(0, first, State.WAITING, 1)
     assert store.store.counts() == {(QUEUE, State.WAITING): 1}
 
 
@@ -63,7 +74,7 @@ def test_repeated_request_returns_the_original_job(store: StoreDriver) -> None:
 def test_repeated_request_returns_the_original_job_after_it_finishes(store: StoreDriver, state: State) -> None:
     first = store.add_one(key="k")
     finish(store, first, state)
-    assert add_duplicate(store, key="k") == commands.Earlier(0, first, state, 1)
+    assert add_duplicate(store, key="k") == Earlier(0, first, state, 1)
 
 
 @rule("2.1")
@@ -123,7 +134,7 @@ def test_receipt_outlives_its_job(store: StoreDriver) -> None:
     store.settle_one(complete(store.start()))
     store.prune_all()
     assert not store.exists(first)
-    assert add_duplicate(store, **options) == commands.Earlier(0, first, 0, 1)
+    assert add_duplicate(store, **options) == Earlier(0, first, 0, 1)
 
 
 @rule("2.1")
@@ -134,7 +145,7 @@ def test_previous_holder_does_not_release_a_reassigned_key(
 ) -> None:
     old = store.add_one(key="k", singleton=singleton)
     running = store.start()
-    store.send(commands.DeleteReceipt(QUEUE, NAME, "k"))
+    store.send(DeleteReceipt(QUEUE, NAME, "k"))
     newer = store.add_one(key="k", singleton=singleton)
     if state is State.CANCELLED:
         store.cancel(old)
@@ -148,7 +159,7 @@ def test_singleton_matches_any_request(store: StoreDriver) -> None:
     first = store.add_one(key="k", singleton=True, data=b"1")
     assert add_duplicate(store, key="k", singleton=True, data=b"2").ref == first
     running = store.start()
-    assert add_duplicate(store, key="k", singleton=True) == commands.Earlier(0, first, State.ACTIVE, 1)
+    assert add_duplicate(store, key="k", singleton=True) == Earlier(0, first, State.ACTIVE, 1)
     assert running.data == b"1"
 
 
@@ -200,8 +211,8 @@ def test_singleton_keeps_its_key_over_retry_stall_release_and_a_lost_delivery(st
 def test_singleton_key_can_be_reused_in_the_transaction_that_frees_it(store: StoreDriver) -> None:
     store.add_one(key="k", singleton=True)
     running = store.start()
-    _, added = store.batch(commands.Settle([complete(running)]), commands.AddJobs([new_job(key="k", singleton=True)]))
-    assert isinstance(added.outcome, commands.AddedJobs)
+    _, added = store.batch(Settle([complete(running)]), AddJobs([new_job(key="k", singleton=True)]))
+    assert isinstance(added.outcome, AddedJobs)
     assert added.outcome.earlier == []
 
 
@@ -212,11 +223,9 @@ def test_receipt_can_be_looked_up(store: StoreDriver) -> None:
     created_ms = store.now_ms
     store.clock.advance(9)
     store.start()
-    assert receipt(store) == commands.ReceiptRecord(
-        QUEUE, NAME, "k", False, first, State.ACTIVE, job.digest, created_ms, 0
-    )
+    assert receipt(store) == ReceiptRecord(QUEUE, NAME, "k", False, first, State.ACTIVE, job.digest, created_ms, 0)
     for queue, name, key in (("x", NAME, "k"), (QUEUE, "x", "k"), (QUEUE, NAME, "x")):
-        assert store.query(commands.GetReceipt(queue, name, key)).reason == "RECEIPT_NOT_FOUND"
+        assert store.query(GetReceipt(queue, name, key)).reason == "RECEIPT_NOT_FOUND"
 
 
 @rule("2.2")
@@ -257,7 +266,7 @@ def list_receipts(store: StoreDriver, queue: str = QUEUE, **fields: Any) -> list
     collected: list[tuple[str, str]] = []
     after = None
     while True:
-        page = store.query(commands.ListReceipts(queue, after=after, **fields))
+        page = store.query(ListReceipts(queue, after=after, **fields))
         collected += [(record.name, record.key) for record in page.receipts]
         if page.next is None:
             return collected
@@ -267,7 +276,7 @@ def list_receipts(store: StoreDriver, queue: str = QUEUE, **fields: Any) -> list
 @rule("2.2")
 def test_release_frees_a_key_held_by_the_expected_job(store: StoreDriver) -> None:
     first = store.add_one(key="k")
-    assert store.send(commands.ReleaseReceipt(QUEUE, NAME, "k", first)) == commands.FreedReceipt(True, first)
+    assert store.send(ReleaseReceipt(QUEUE, NAME, "k", first)) == FreedReceipt(True, first)
     assert receipt(store).reason == "RECEIPT_NOT_FOUND"
     assert store.add_one(key="k") != first
     assert store.state(first) is State.WAITING
@@ -277,9 +286,9 @@ def test_release_frees_a_key_held_by_the_expected_job(store: StoreDriver) -> Non
 def test_release_with_the_wrong_job_only_reports_the_holder(store: StoreDriver) -> None:
     holder, other = store.add(new_job(key="k"), new_job())
     before = store.rows()
-    assert store.send(commands.ReleaseReceipt(QUEUE, NAME, "k", other)) == commands.FreedReceipt(False, holder)
-    later = commands.JobRef(holder.number, holder.created_ms + 1)
-    assert store.send(commands.ReleaseReceipt(QUEUE, NAME, "k", later)) == commands.FreedReceipt(False, holder)
+    assert store.send(ReleaseReceipt(QUEUE, NAME, "k", other)) == FreedReceipt(False, holder)
+    later = JobRef(holder.number, holder.created_ms + 1)
+    assert store.send(ReleaseReceipt(QUEUE, NAME, "k", later)) == FreedReceipt(False, holder)
     assert store.rows() == before
 
 
@@ -287,8 +296,8 @@ def test_release_with_the_wrong_job_only_reports_the_holder(store: StoreDriver) 
 def test_releasing_or_deleting_a_missing_key_is_not_an_error(store: StoreDriver) -> None:
     job = store.add_one()
     for queue in (QUEUE, "unknown"):
-        assert store.send(commands.ReleaseReceipt(queue, NAME, "k", job)) == commands.FreedReceipt(False, None)
-        assert store.send(commands.DeleteReceipt(queue, NAME, "k")) == commands.FreedReceipt(False, None)
+        assert store.send(ReleaseReceipt(queue, NAME, "k", job)) == FreedReceipt(False, None)
+        assert store.send(DeleteReceipt(queue, NAME, "k")) == FreedReceipt(False, None)
 
 
 @rule("2.2")
@@ -296,15 +305,15 @@ def test_expired_key_has_no_holder(store: StoreDriver) -> None:
     job = store.add_one(key="k", policy=policy(receipt_ttl_ms=10))
     store.settle_one(complete(store.start()))
     store.clock.advance(10)
-    assert store.send(commands.ReleaseReceipt(QUEUE, NAME, "k", job)) == commands.FreedReceipt(False, None)
-    assert store.send(commands.DeleteReceipt(QUEUE, NAME, "k")) == commands.FreedReceipt(False, None)
+    assert store.send(ReleaseReceipt(QUEUE, NAME, "k", job)) == FreedReceipt(False, None)
+    assert store.send(DeleteReceipt(QUEUE, NAME, "k")) == FreedReceipt(False, None)
 
 
 @rule("2.2")
 def test_delete_frees_a_key_regardless_of_its_holder(store: StoreDriver) -> None:
     holder = store.add_one(key="k")
-    assert store.send(commands.DeleteReceipt(QUEUE, NAME, "k")) == commands.FreedReceipt(True, holder)
-    assert store.send(commands.DeleteReceipt(QUEUE, NAME, "k")) == commands.FreedReceipt(False, None)
+    assert store.send(DeleteReceipt(QUEUE, NAME, "k")) == FreedReceipt(True, holder)
+    assert store.send(DeleteReceipt(QUEUE, NAME, "k")) == FreedReceipt(False, None)
     assert store.exists(holder)
 
 
@@ -312,7 +321,7 @@ def test_delete_frees_a_key_regardless_of_its_holder(store: StoreDriver) -> None
 def test_freed_singleton_key_can_be_taken_while_its_job_runs(store: StoreDriver) -> None:
     first = store.add_one(key="k", singleton=True)
     running = store.start()
-    store.send(commands.ReleaseReceipt(QUEUE, NAME, "k", first))
+    store.send(ReleaseReceipt(QUEUE, NAME, "k", first))
     second = store.add_one(key="k", singleton=True)
     store.settle_one(complete(running))
     assert receipt(store).ref == second

@@ -4,7 +4,11 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.attempts import LogLine, Report, Settle
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.jobs import JobFilter, ListJobs
+from anvilmq_broker.domain.messages.maintenance import Pruned
 from anvilmq_broker.domain.state import State
 from tests.support.bundles import complete, fail, lease, new_job, policy, slots
 from tests.support.rules import rule
@@ -15,7 +19,7 @@ DAY = 24 * HOUR
 MAX_COMPLETED = 10_000
 
 
-def end(store: StoreDriver, state: State, **fields: Any) -> commands.JobRef:
+def end(store: StoreDriver, state: State, **fields: Any) -> JobRef:
     """Add a job and move it to a terminal state."""
     added = store.add_one(**fields)
     if state is State.CANCELLED:
@@ -70,13 +74,13 @@ def test_unfinished_jobs_are_never_pruned(store: StoreDriver) -> None:
 
 @rule("1.12")
 def test_queue_keeps_its_newest_ten_thousand_completed_jobs(store: StoreDriver) -> None:
-    store.send(commands.AddJobs([new_job("other")]))
+    store.send(AddJobs([new_job("other")]))
     store.settle_one(complete(store.start("other")))
     for _ in range(11):
         store.clock.advance(1)
-        store.send(commands.AddJobs([new_job() for _ in range(1_000)]), idle=slots(1_000))
+        store.send(AddJobs([new_job() for _ in range(1_000)]), idle=slots(1_000))
         active = [effect.delivery for effect in store.effects if hasattr(effect, "delivery")]
-        store.send(commands.Settle([complete(delivery) for delivery in active]))
+        store.send(Settle([complete(delivery) for delivery in active]))
     store.clock.advance(1)
     failed = end(store, State.FAILED)
     assert store.store.prune_at_ms() == 0
@@ -86,7 +90,7 @@ def test_queue_keeps_its_newest_ten_thousand_completed_jobs(store: StoreDriver) 
         ("mail", State.COMPLETED): MAX_COMPLETED,
         ("mail", State.FAILED): 1,
     }
-    oldest = store.query(commands.ListJobs(commands.JobFilter(queue="mail"), limit=1, oldest_first=True)).jobs[0]
+    oldest = store.query(ListJobs(JobFilter(queue="mail"), limit=1, oldest_first=True)).jobs[0]
     assert oldest.number == 1_002
     assert store.exists(failed)
 
@@ -122,7 +126,7 @@ def test_failure_retention_does_not_apply_to_completed_jobs(store: StoreDriver, 
 def test_zero_retention_removes_the_job_at_the_next_prune(store: StoreDriver) -> None:
     added = end(store, State.COMPLETED, policy=policy(retain_completed_ms=0))
     assert store.exists(added)
-    assert store.prune() == commands.Pruned(1, 1, False)
+    assert store.prune() == Pruned(1, 1, False)
     assert not store.exists(added)
 
 
@@ -152,7 +156,7 @@ def test_prune_limit_applies_to_each_kind_of_row(store: StoreDriver) -> None:
 def test_attempts_and_logs_are_pruned_with_their_job(store: StoreDriver) -> None:
     store.add_one(policy=policy(retain_completed_ms=0, backoff=None), labels={"a": "b"})
     running = store.start()
-    store.send(commands.Report(lease(running), "1", [commands.LogLine(1, "info", "line")]))
+    store.send(Report(lease(running), "1", [LogLine(1, "info", "line")]))
     store.stall(running)
     store.settle_one(complete(store.start(), b"result"))
     store.prune_all()

@@ -4,7 +4,8 @@ from collections.abc import Callable
 
 import pytest
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.maintenance import Pruned
 from anvilmq_broker.domain.state import State
 from tests.support.bundles import new_job, policy
 from tests.support.rules import rule
@@ -31,7 +32,7 @@ def _receipt(store: StoreDriver) -> None:
 
 
 def _producer(store: StoreDriver) -> None:
-    store.send(commands.AddJobs([new_job()], producer_id="p", seq=1))
+    store.send(AddJobs([new_job()], producer_id="p", seq=1))
 
 
 @rule("1.12")
@@ -46,7 +47,7 @@ def test_prune_finds_rows_exactly_at_the_predicted_time(
         if at is None:
             break
         store.clock.advance(at - 1 - store.now_ms)
-        assert store.prune() == commands.Pruned(0, 0, False)
+        assert store.prune() == Pruned(0, 0, False)
         store.clock.advance(1)
         assert store.prune().rows > 0
     assert store.store.prune_at_ms() is None

@@ -3,7 +3,16 @@
 import asyncio
 from typing import Any
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.jobs import JobFilter, JobPage, JobRecord, ListJobs
+from anvilmq_broker.domain.messages.schedulers import (
+    DeleteScheduler,
+    GetScheduler,
+    SchedulerFound,
+    SchedulerRecord,
+    UpsertedScheduler,
+    UpsertScheduler,
+)
 from anvilmq_broker.domain.state import CatchUp, Concurrency, FinishReason, InterruptCause, State
 from tests.support.bundles import complete, new_job
 from tests.support.clock import START_MS
@@ -12,25 +21,25 @@ from tests.unit.conformance.lab import Lab, LabRig
 from tests.unit.conformance.scheduling import DAY, HOUR, MINUTE, SECOND, spec
 
 
-async def define(rig: LabRig, name: str = "s", **fields: Any) -> commands.SchedulerRecord:
+async def define(rig: LabRig, name: str = "s", **fields: Any) -> SchedulerRecord:
     """Create or update a scheduler."""
-    outcome = await rig.broker.submit(commands.UpsertScheduler(name, spec(**fields)))
-    assert isinstance(outcome, commands.UpsertedScheduler), outcome
+    outcome = await rig.broker.submit(UpsertScheduler(name, spec(**fields)))
+    assert isinstance(outcome, UpsertedScheduler), outcome
     await rig.engine.settle()
     return outcome.scheduler
 
 
-async def get(rig: LabRig, name: str = "s") -> commands.SchedulerRecord:
-    result = await rig.broker.query(commands.GetScheduler(name))
-    assert isinstance(result, commands.SchedulerFound), result
+async def get(rig: LabRig, name: str = "s") -> SchedulerRecord:
+    result = await rig.broker.query(GetScheduler(name))
+    assert isinstance(result, SchedulerFound), result
     return result.scheduler
 
 
-async def runs(rig: LabRig, name: str = "s") -> list[commands.JobRecord]:
+async def runs(rig: LabRig, name: str = "s") -> list[JobRecord]:
     """Return the jobs that a scheduler created, oldest first."""
-    criteria = commands.JobFilter(scheduler=name)
-    page = await rig.broker.query(commands.ListJobs(criteria, limit=1_000, oldest_first=True))
-    assert isinstance(page, commands.JobPage), page
+    criteria = JobFilter(scheduler=name)
+    page = await rig.broker.query(ListJobs(criteria, limit=1_000, oldest_first=True))
+    assert isinstance(page, JobPage), page
     return page.jobs
 
 
@@ -67,7 +76,7 @@ async def test_edit_and_a_delete_move_the_timer(lab: Lab) -> None:
         await define(rig, every_ms=MINUTE)
         await define(rig, every_ms=HOUR)
         await define(rig, "gone")
-        await rig.broker.submit(commands.DeleteScheduler("gone"))
+        await rig.broker.submit(DeleteScheduler("gone"))
         await define(rig, "suspended", suspended=True)
         await rig.engine.advance(HOUR - 1)
         for name in ("s", "gone", "suspended"):
@@ -141,16 +150,16 @@ async def test_schedulers_keep_firing_after_a_large_backward_clock_step(lab: Lab
 async def test_thousand_simultaneous_schedulers_each_fire_once(lab: Lab) -> None:
     async with lab.open() as rig:
         specs = [spec(every_ms=MINUTE, job=new_job(f"q{n % 7}")) for n in range(1_000)]
-        upserts = (commands.UpsertScheduler(f"s{n}", item) for n, item in enumerate(specs))
+        upserts = (UpsertScheduler(f"s{n}", item) for n, item in enumerate(specs))
         await asyncio.gather(*(rig.broker.submit(upsert) for upsert in upserts))
         await rig.engine.settle()
         # Each loop iteration fires one batch and takes a millisecond on the fake clock.
         await rig.engine.advance(MINUTE + 20)
-        collected: list[commands.JobRecord] = []
+        collected: list[JobRecord] = []
         after: int | None = 0
         while after is not None:
-            page = await rig.broker.query(commands.ListJobs(commands.JobFilter(), 500, after, oldest_first=True))
-            assert isinstance(page, commands.JobPage)
+            page = await rig.broker.query(ListJobs(JobFilter(), 500, after, oldest_first=True))
+            assert isinstance(page, JobPage)
             collected, after = collected + page.jobs, page.next
         assert sorted(item.scheduler for item in collected) == sorted(f"s{n}" for n in range(1_000))
         assert {item.tick_at_ms for item in collected} == {START_MS + MINUTE}
@@ -184,6 +193,4 @@ async def test_catch_up_with_replace_leaves_the_latest_run_active(lab: Lab) -> N
         worker = await rig.working()
         await rig.engine.advance(1)
         assert [delivery.tick_at_ms - START_MS for delivery in worker.deliveries][-1] == 3 * MINUTE
-        assert (
-            await rig.state(commands.JobRef(worker.deliveries[-1].number, worker.deliveries[-1].created_ms))
-        ) is State.ACTIVE
+        assert (await rig.state(JobRef(worker.deliveries[-1].number, worker.deliveries[-1].created_ms))) is State.ACTIVE

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.schedulers import SuspendScheduler
 from anvilmq_broker.domain.state import CatchUp
 from anvilmq_broker.store import protocol
 from tests.support.clock import START_MS
@@ -80,10 +80,10 @@ def test_late_ticks_all_fire_if_the_broker_was_running(schedules: Schedules, sto
 def test_suspended_time_and_time_before_an_edit_are_never_caught_up(schedules: Schedules, store: StoreDriver) -> None:
     for name in ("suspended", "edited"):
         schedules.define(name, every_ms=MINUTE, catch_up=CatchUp.ALL)
-    schedules.send(commands.SuspendScheduler("suspended", True))
+    schedules.send(SuspendScheduler("suspended", True))
     store.clock.advance(10 * MINUTE)
     store.reopen()
-    schedules.send(commands.SuspendScheduler("suspended", False))
+    schedules.send(SuspendScheduler("suspended", False))
     schedules.define("edited", every_ms=2 * MINUTE, catch_up=CatchUp.ALL)
     schedules.down(4 * MINUTE)
     assert schedules.ticks("suspended") == [START_MS + n * MINUTE for n in (11, 12, 13, 14)]

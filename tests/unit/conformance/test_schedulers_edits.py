@@ -4,8 +4,17 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.owners import ReleasedDefinition, ReleaseDefinition
+from anvilmq_broker.domain.messages.schedulers import (
+    DeletedScheduler,
+    DeleteScheduler,
+    GetScheduler,
+    SuspendScheduler,
+    TriggerScheduler,
+    UpsertedScheduler,
+    UpsertScheduler,
+)
 from anvilmq_broker.domain.state import UpsertOutcome
 from anvilmq_broker.store import protocol
 from tests.support import bundles
@@ -34,7 +43,7 @@ def test_new_scheduler_is_stored_and_waits_for_its_first_tick(schedules: Schedul
         cron="0 3 * * *", time_zone="Europe/Berlin", job=job, start_at_ms=5, end_at_ms=1 << 52, limit=9, jitter_ms=HOUR,
         concurrency_policy=2, catch_up=3, max_catch_up_runs=7, starting_deadline_ms=3, suspended=False, description="täglich",
     )  # fmt: skip
-    created = schedules.send(commands.UpsertScheduler("n", requested))
+    created = schedules.send(UpsertScheduler("n", requested))
     assert created.outcome == UpsertOutcome.CREATED
     record = schedules.get("n")
     assert (record, record.spec, record.name, record.owner) == (created.scheduler, requested, "n", None)
@@ -60,9 +69,9 @@ def test_unchanged_upsert_writes_nothing(schedules: Schedules, store: StoreDrive
 
 @rule("6.7")
 def test_concurrent_upserts_create_one_scheduler(schedules: Schedules, store: StoreDriver) -> None:
-    command = commands.UpsertScheduler("s", spec())
+    command = UpsertScheduler("s", spec())
     outcomes = [item.outcome for item in store.batch(command, command, command)]
-    assert [item.outcome for item in outcomes if isinstance(item, commands.UpsertedScheduler)] == [1, 3, 3]
+    assert [item.outcome for item in outcomes if isinstance(item, UpsertedScheduler)] == [1, 3, 3]
     assert len(store.effects) == 1
     assert len(store.rows()["schedulers"]) == 1
     schedules.due = {schedules.get().uid: store.now_ms + SECOND}
@@ -122,12 +131,12 @@ def test_dry_run_returns_the_result_and_writes_nothing(schedules: Schedules, sto
 @rule("6.5")
 def test_suspension_stops_ticks_and_resuming_restarts_from_now(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define()
-    result = schedules.send(commands.SuspendScheduler("s", True))
+    result = schedules.send(SuspendScheduler("s", True))
     assert (result.scheduler.spec.suspended, result.scheduler.next_tick_at_ms) == (True, 0)
     assert store.effects == [protocol.Ticks(result.scheduler.uid, None, "suspended")]
     schedules.after(HOUR, MINUTE)
     schedules.down(HOUR)
-    result = schedules.send(commands.SuspendScheduler("s", False))
+    result = schedules.send(SuspendScheduler("s", False))
     assert result.scheduler.next_tick_at_ms == store.now_ms + SECOND
     schedules.after(SECOND)
     assert schedules.ticks() == [store.now_ms]
@@ -138,14 +147,14 @@ def test_suspension_stops_ticks_and_resuming_restarts_from_now(schedules: Schedu
 def test_suspending_twice_writes_nothing(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define(suspended=True)
     rows = store.rows()
-    assert schedules.send(commands.SuspendScheduler("s", True)).scheduler == schedules.get()
+    assert schedules.send(SuspendScheduler("s", True)).scheduler == schedules.get()
     assert store.rows() == rows
 
 
 @rule("6.7")
 def test_upsert_preserves_suspension_by_default(schedules: Schedules) -> None:
     schedules.define()
-    schedules.send(commands.SuspendScheduler("s", True))
+    schedules.send(SuspendScheduler("s", True))
     assert schedules.upsert().outcome == UpsertOutcome.UNCHANGED
     assert schedules.upsert(every_ms=MINUTE).scheduler.spec.suspended is True
     assert schedules.upsert(every_ms=MINUTE, suspended=False).scheduler.spec.suspended is False
@@ -156,11 +165,11 @@ def test_direct_edit_of_an_owned_scheduler_suggests_a_kubectl_command(schedules:
     schedules.upsert(of=owner())
     rows = store.rows()
     for command, remedy in (
-        (commands.UpsertScheduler("s", spec(every_ms=MINUTE)), "kubectl -n team edit jobscheduler nightly"),
-        (commands.UpsertScheduler("s", spec()), "kubectl -n team edit jobscheduler nightly"),
-        (commands.DeleteScheduler("s"), "kubectl -n team delete jobscheduler nightly"),
-        (commands.SuspendScheduler("s", True), "kubectl -n team patch jobscheduler nightly"),
-        (commands.SuspendScheduler("s", False), "kubectl -n team patch jobscheduler nightly"),
+        (UpsertScheduler("s", spec(every_ms=MINUTE)), "kubectl -n team edit jobscheduler nightly"),
+        (UpsertScheduler("s", spec()), "kubectl -n team edit jobscheduler nightly"),
+        (DeleteScheduler("s"), "kubectl -n team delete jobscheduler nightly"),
+        (SuspendScheduler("s", True), "kubectl -n team patch jobscheduler nightly"),
+        (SuspendScheduler("s", False), "kubectl -n team patch jobscheduler nightly"),
     ):
         reason, message = expect_rejection(schedules.send(command))
         assert reason == "OWNED_BY_CRD"
@@ -177,7 +186,7 @@ def test_resource_cannot_change_a_scheduler_it_does_not_own(schedules: Schedules
     rows = store.rows()
     other = owner("u2", name="other")
     for name, resource, adopt in (("free", owner(), False), ("owned", other, False), ("owned", other, True)):
-        reason, _ = expect_rejection(schedules.send(commands.UpsertScheduler(name, spec(), resource, adopt=adopt)))
+        reason, _ = expect_rejection(schedules.send(UpsertScheduler(name, spec(), resource, adopt=adopt)))
         assert reason == "NAME_CONFLICT"
     assert store.rows() == rows
 
@@ -218,9 +227,9 @@ def test_new_generation_with_the_same_content_updates_only_the_owner(schedules: 
 @rule("6.7")
 def test_only_the_owner_can_release_ownership(schedules: Schedules, store: StoreDriver) -> None:
     schedules.upsert(of=owner())
-    assert schedules.send(commands.ReleaseDefinition("s", owner("u2"))) == commands.ReleasedDefinition(False)
-    assert schedules.send(commands.ReleaseDefinition("none", owner())) == commands.ReleasedDefinition(False)
-    assert schedules.send(commands.ReleaseDefinition("s", owner())) == commands.ReleasedDefinition(True)
+    assert schedules.send(ReleaseDefinition("s", owner("u2"))) == ReleasedDefinition(False)
+    assert schedules.send(ReleaseDefinition("none", owner())) == ReleasedDefinition(False)
+    assert schedules.send(ReleaseDefinition("s", owner())) == ReleasedDefinition(True)
     assert schedules.get().owner is None
     schedules.after(SECOND)
     assert len(schedules.runs()) == 1
@@ -232,24 +241,24 @@ def test_deletion_stops_ticks_and_keeps_jobs(schedules: Schedules, store: StoreD
     created = schedules.define()
     schedules.after(2 * SECOND)
     running = store.start()
-    assert schedules.send(commands.DeleteScheduler("s")) == commands.DeletedScheduler(True)
+    assert schedules.send(DeleteScheduler("s")) == DeletedScheduler(True)
     assert store.effects == [protocol.Ticks(created.uid, None)]
     schedules.fire(created.uid)
     assert len(schedules.runs()) == 2
     assert store.settle_one(bundles.complete(running)).name == "COMPLETED"
     assert store.start().scheduler == "s"
-    assert expect_rejection(store.query(commands.GetScheduler("s")))[0] == "SCHEDULER_NOT_FOUND"
+    assert expect_rejection(store.query(GetScheduler("s")))[0] == "SCHEDULER_NOT_FOUND"
 
 
 @rule("6.7")
 def test_missing_scheduler_is_rejected_unless_allow_missing(schedules: Schedules) -> None:
     for command in (
-        commands.DeleteScheduler("s"),
-        commands.SuspendScheduler("s", True),
-        commands.TriggerScheduler("s"),
+        DeleteScheduler("s"),
+        SuspendScheduler("s", True),
+        TriggerScheduler("s"),
     ):
         assert expect_rejection(schedules.send(command))[0] == "SCHEDULER_NOT_FOUND"
-    assert schedules.send(commands.DeleteScheduler("s", allow_missing=True)) == commands.DeletedScheduler(False)
+    assert schedules.send(DeleteScheduler("s", allow_missing=True)) == DeletedScheduler(False)
 
 
 @rule("6.7")
@@ -257,8 +266,8 @@ def test_owner_deletes_only_its_own_scheduler(schedules: Schedules) -> None:
     schedules.upsert("free")
     schedules.upsert("owned", owner())
     for name, resource in (("free", owner()), ("owned", owner("u2"))):
-        assert schedules.send(commands.DeleteScheduler(name, resource)) == commands.DeletedScheduler(False)
-    assert schedules.send(commands.DeleteScheduler("owned", owner(generation=9))) == commands.DeletedScheduler(True)
+        assert schedules.send(DeleteScheduler(name, resource)) == DeletedScheduler(False)
+    assert schedules.send(DeleteScheduler("owned", owner(generation=9))) == DeletedScheduler(True)
     schedules.get("free")
 
 
@@ -267,7 +276,7 @@ def test_recreated_scheduler_has_no_history(schedules: Schedules, store: StoreDr
     first = schedules.define(concurrency_policy=2)
     schedules.after(3 * SECOND)
     assert (len(schedules.runs()), schedules.get().skipped_count) == (1, 2)
-    schedules.send(commands.DeleteScheduler("s"))
+    schedules.send(DeleteScheduler("s"))
     # Rewind to before the deleted scheduler's ticks. They must not count as fired for the new one.
     store.clock.set_wall(store.now_ms - 90 * SECOND)
     second = schedules.define(concurrency_policy=2)

@@ -4,8 +4,16 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.flows.parameters import Parameter
+from anvilmq_broker.domain.messages.owners import DefinitionPage, ListDefinitions
+from anvilmq_broker.domain.messages.schedulers import (
+    FlowTarget,
+    ListSchedulers,
+    SchedulerPage,
+    SchedulerSpec,
+    UpsertScheduler,
+)
+from anvilmq_broker.domain.messages.templates import TemplateSpec, UpsertTemplate
 from anvilmq_broker.store.queries import scheduler_queries
 from tests.support import bundles
 from tests.support.rules import rule
@@ -21,8 +29,8 @@ def names(store: StoreDriver, **fields: Any) -> list[str]:
     collected: list[str] = []
     after = ""
     while True:
-        page = store.query(commands.ListSchedulers(after=after, **fields))
-        assert isinstance(page, commands.SchedulerPage)
+        page = store.query(ListSchedulers(after=after, **fields))
+        assert isinstance(page, SchedulerPage)
         assert len(page.schedulers) <= fields.get("limit", 100)
         collected += [record.name for record in page.schedulers]
         if not page.next:
@@ -43,7 +51,7 @@ def named(schedules: Schedules) -> Schedules:
 @pytest.mark.parametrize("limit", [1, 3, 100])
 def test_schedulers_are_listed_once_in_name_order(named: Schedules, store: StoreDriver, limit: int) -> None:
     assert names(store, limit=limit) == NAMES
-    page = store.query(commands.ListSchedulers(limit=limit))
+    page = store.query(ListSchedulers(limit=limit))
     assert page.schedulers[0] == named.get("A")
 
 
@@ -77,7 +85,7 @@ def test_page_ends_before_its_data_grows_too_large(schedules: Schedules, store: 
     pages = []
     after = ""
     while True:
-        page = store.query(commands.ListSchedulers(after=after))
+        page = store.query(ListSchedulers(after=after))
         pages.append([record.name for record in page.schedulers])
         if not (after := page.next):
             break
@@ -86,15 +94,15 @@ def test_page_ends_before_its_data_grows_too_large(schedules: Schedules, store: 
 
 @rule("6.7")
 def test_page_size_includes_flow_parameters_and_headers(store: StoreDriver) -> None:
-    store.send(commands.UpsertTemplate("t", commands.TemplateSpec(flat(node("root")), [Parameter("x")])))
+    store.send(UpsertTemplate("t", TemplateSpec(flat(node("root")), [Parameter("x")])))
     half = "x" * (scheduler_queries.PAGE_BYTES // 2)
-    flow = commands.SchedulerSpec(every_ms=1_000, flow=commands.FlowTarget("t", f'{{"x":"{half}"}}'))
-    job = commands.SchedulerSpec(every_ms=1_000, job=bundles.new_job(headers={"h": half}))
+    flow = SchedulerSpec(every_ms=1_000, flow=FlowTarget("t", f'{{"x":"{half}"}}'))
+    job = SchedulerSpec(every_ms=1_000, job=bundles.new_job(headers={"h": half}))
     for name, content in (("a", flow), ("b", flow), ("c", job)):
-        store.send(commands.UpsertScheduler(name, content))
+        store.send(UpsertScheduler(name, content))
     pages = []
     after = ""
-    while (page := store.query(commands.ListSchedulers(after=after))).next:
+    while (page := store.query(ListSchedulers(after=after))).next:
         after = page.next
         pages.append([record.name for record in page.schedulers])
     assert [*pages, [record.name for record in page.schedulers]] == [["a"], ["b"], ["c"]]
@@ -126,7 +134,7 @@ def test_owned_definition_reports_its_status(schedules: Schedules, store: StoreD
     schedules.upsert(of=resource, job=None)
     schedules.upsert("runs", owner("u2", name="zz"))
     schedules.after(SECOND)
-    bad, good = store.query(commands.ListDefinitions()).definitions
+    bad, good = store.query(ListDefinitions()).definitions
     assert (bad.type, bad.name, bad.owner, bad.problem_reason) == (1, "s", resource, "TEMPLATE_NOT_FOUND")
     record = schedules.get("runs")
     assert (good.next_tick_at_ms, good.last_tick_at_ms) == (record.next_tick_at_ms, record.last_tick_at_ms)
@@ -138,8 +146,8 @@ def owned(store: StoreDriver, **fields: Any) -> list[str]:
     collected: list[str] = []
     after = fields.pop("after", None)
     while True:
-        page = store.query(commands.ListDefinitions(after=after, **fields))
-        assert isinstance(page, commands.DefinitionPage)
+        page = store.query(ListDefinitions(after=after, **fields))
+        assert isinstance(page, DefinitionPage)
         collected += [record.name for record in page.definitions]
         if page.next is None:
             return collected

@@ -2,8 +2,10 @@
 
 import pytest
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.attempts import Report
+from anvilmq_broker.domain.messages.common import Done
+from anvilmq_broker.domain.messages.schedulers import TriggeredScheduler, TriggerScheduler
 from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.domain.state import Concurrency, FinishReason, InterruptCause, State
 from anvilmq_broker.store import protocol
@@ -67,7 +69,7 @@ def test_replace_interrupts_an_active_run_without_waiting(schedules: Schedules, 
     assert interrupt in effects
     assert states(schedules) == [State.ACTIVE, State.WAITING]
     assert store.job(ref(running)).cancel_requested
-    assert store.send(commands.Report(lease(running), "1")) == commands.Done()
+    assert store.send(Report(lease(running), "1")) == Done()
     # The next tick does not repeat the interrupt.
     store.clock.advance(SECOND)
     assert interrupt not in schedules.fire()
@@ -203,13 +205,13 @@ def test_same_run_key_gets_the_same_run_for_a_day(schedules: Schedules, store: S
     schedules.define("other", every_ms=HOUR)
     run = schedules.trigger(run_key="k")
     schedules.define(every_ms=2 * HOUR)
-    assert schedules.send(commands.TriggerScheduler("s", "k")) == commands.TriggeredScheduler(run, existing=True)
+    assert schedules.send(TriggerScheduler("s", "k")) == TriggeredScheduler(run, existing=True)
     assert schedules.trigger(run_key="l") != run
     assert schedules.trigger("other", "k") != run
     store.cancel(run)
     store.clock.advance(24 * HOUR - 1)
     store.prune_all()
-    assert schedules.send(commands.TriggerScheduler("s", "k")) == commands.TriggeredScheduler(run, existing=True)
+    assert schedules.send(TriggerScheduler("s", "k")) == TriggeredScheduler(run, existing=True)
     store.clock.advance(1)
     later = schedules.trigger(run_key="k")
     assert later != run
@@ -225,7 +227,7 @@ def test_trigger_into_a_full_queue_is_rejected_and_writes_nothing(schedules: Sch
     schedules.define()
     store.add_one()
     rows = store.rows()
-    rejection = schedules.send(commands.TriggerScheduler("s", "k"))
+    rejection = schedules.send(TriggerScheduler("s", "k"))
     assert isinstance(rejection, Rejection)
     assert rejection.reason == "QUEUE_FULL"
     assert store.rows() == rows

@@ -2,7 +2,7 @@
 
 import pytest
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.schedulers import TriggerScheduler
 from anvilmq_broker.domain.state import Concurrency, State
 from anvilmq_broker.engine import scheduler_metrics
 from anvilmq_broker.store.protocol import Started
@@ -89,7 +89,7 @@ def test_correcting_a_queue_in_the_template_unblocks_a_forbidden_flow(store):
 @pytest.mark.parametrize("restart", [False, True])
 def test_success_is_recorded_for_a_run_that_started_on_an_idle_worker(schedules, store, restart):
     schedules.define()
-    schedules.send(commands.TriggerScheduler("s"), idle=slots(1))
+    schedules.send(TriggerScheduler("s"), idle=slots(1))
     (delivery,) = [effect.delivery for effect in store.effects if isinstance(effect, Started)]
     if restart:
         store.reopen()

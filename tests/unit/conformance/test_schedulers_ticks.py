@@ -2,7 +2,8 @@
 
 import pytest
 
-from anvilmq_broker.domain import commands, events
+from anvilmq_broker.domain import events
+from anvilmq_broker.domain.messages.schedulers import DeleteScheduler, FireDue, Reanchored, ReanchorSchedulers
 from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.domain.schedules import localtime, scheduler
 from anvilmq_broker.domain.state import State
@@ -111,7 +112,7 @@ def test_start_end_and_limit_are_respected(schedules: Schedules, store: StoreDri
 def test_repeated_tick_creates_no_second_job(schedules: Schedules, store: StoreDriver) -> None:
     uid = schedules.define().uid
     store.clock.advance(SECOND)
-    command = commands.FireDue([uid, uid], schedules.serving_since_ms)
+    command = FireDue([uid, uid], schedules.serving_since_ms)
     store.batch(command, command)
     store.reopen()
     schedules.fire(uid)
@@ -124,7 +125,7 @@ def test_rolled_back_tick_leaves_nothing_and_fires_again(schedules: Schedules, s
     store.clock.advance(SECOND)
     rows = store.rows()
     opened = store.store.begin(store.now_ms)
-    opened.apply([commands.FireDue([uid], START_MS)], lambda _: None)
+    opened.apply([FireDue([uid], START_MS)], lambda _: None)
     opened.rollback()
     assert store.rows() == rows
     schedules.fire()
@@ -138,7 +139,7 @@ def test_clock_set_back_and_forth_fires_no_tick_twice(schedules: Schedules, stor
     schedules.after(4 * HOUR, 30 * SECOND)
     fired = schedules.ticks()
     store.clock.set_wall(store.now_ms - back_ms)
-    assert schedules.send(commands.ReanchorSchedulers()) == commands.Reanchored()
+    assert schedules.send(ReanchorSchedulers()) == Reanchored()
     schedules.after(back_ms + MINUTE, 30 * SECOND)
     assert schedules.ticks() == [*fired, fired[-1] + 30 * SECOND, fired[-1] + 60 * SECOND]
 
@@ -151,7 +152,7 @@ def test_schedulers_keep_firing_after_a_backward_clock_step(schedules: Schedules
     store.clock.set_wall(START_MS)
     after, effects = "", []
     while True:
-        outcome = schedules.send(commands.ReanchorSchedulers(after, 1))
+        outcome = schedules.send(ReanchorSchedulers(after, 1))
         effects += store.effects
         after = outcome.next
         if not after:
@@ -169,7 +170,7 @@ def test_reanchoring_keeps_a_correct_next_tick(schedules: Schedules, store: Stor
     schedules.define(every_ms=HOUR)
     store.clock.advance(10 * MINUTE)
     rows = store.rows()
-    assert schedules.send(commands.ReanchorSchedulers()) == commands.Reanchored()
+    assert schedules.send(ReanchorSchedulers()) == Reanchored()
     assert store.effects == []
     assert store.rows() == rows
 
@@ -294,7 +295,7 @@ def test_ticks_are_kept_for_eight_days_after_their_firing(schedules: Schedules, 
 def test_scheduler_events_are_logged(schedules: Schedules, store: StoreDriver) -> None:
     schedules.define(concurrency_policy=2)
     schedules.after(2 * SECOND)
-    schedules.send(commands.DeleteScheduler("s"))
+    schedules.send(DeleteScheduler("s"))
     kinds = [row[5] for row in store.rows()["events"]]
     assert kinds == [
         events.Kind.SCHEDULER_CHANGED,

@@ -2,8 +2,19 @@
 
 import pytest
 
-from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.commands import BulkAction, BulkBatch, JobFilter
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch
+from anvilmq_broker.domain.messages.attempts import Settle
+from anvilmq_broker.domain.messages.flows import (
+    AddFlows,
+    CancelFlow,
+    GetChildren,
+    GetFlow,
+    GetFlows,
+    ListFlows,
+    RetryFlow,
+)
+from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, GetJob, JobFilter, ListJobs
+from anvilmq_broker.domain.messages.maintenance import Reap
 from anvilmq_broker.domain.state import ChildFailure, State
 from tests.support.bundles import QUEUE, fail, lease, policy, ref
 from tests.support.trees import add_flow, flat, node
@@ -38,18 +49,18 @@ def workload(store, width, on_failure, grouped):
         return node(f"branch-{n}", leaf, queue="parents", **options)
 
     flow = add_flow(store, node("root", *map(branch, range(width)), queue="parents")).ref
-    yield "fail", commands.Settle([fail(one, non_retryable=True) for one in store.claim(width)])
-    yield "retry flow", commands.RetryFlow(flow)
-    yield "cancel flow", commands.CancelFlow(flow)
+    yield "fail", Settle([fail(one, non_retryable=True) for one in store.claim(width)])
+    yield "retry flow", RetryFlow(flow)
+    yield "cancel flow", CancelFlow(flow)
     yield "retry by filter", BulkBatch(BulkAction.RETRY, JobFilter(states=[State.CANCELLED]))
-    yield "stall", commands.Reap(stalled=[lease(one) for one in store.claim(width)])
-    store.send(commands.RetryFlow(flow))
-    yield "cancel with descendants", commands.CancelJob(flow, cascade=True)
-    store.send(commands.RetryFlow(flow))
+    yield "stall", Reap(stalled=[lease(one) for one in store.claim(width)])
+    store.send(RetryFlow(flow))
+    yield "cancel with descendants", CancelJob(flow, cascade=True)
+    store.send(RetryFlow(flow))
     yield "cancel by filter", BulkBatch(BulkAction.CANCEL, JobFilter(QUEUE, [State.WAITING]))
-    store.send(commands.RetryFlow(flow))
+    store.send(RetryFlow(flow))
     yield "delete by filter", BulkBatch(BulkAction.DELETE, JobFilter(QUEUE, [State.WAITING]))
-    yield "delete", commands.DeleteJob(flow)
+    yield "delete", DeleteJob(flow)
 
 
 @pytest.mark.parametrize("grouped", [False, True])
@@ -76,10 +87,10 @@ def test_flow_queries_run_the_same_statements_for_any_number_of_results(store, s
         tree = node("root", *(node(f"leaf-{n}") for n in range(width)))
         flows = [add_flow(store, tree).ref for _ in range(width)]
         statements.clear()
-        assert len(store.query(commands.GetFlow(flows[0])).root.children) == width
-        assert len(store.query(commands.GetChildren(flows[0])).children) == width
-        assert len(store.query(commands.GetFlows(flows)).flows) == width
-        assert len(store.query(commands.ListFlows(limit=width)).jobs) == width
+        assert len(store.query(GetFlow(flows[0])).root.children) == width
+        assert len(store.query(GetChildren(flows[0])).children) == width
+        assert len(store.query(GetFlows(flows)).flows) == width
+        assert len(store.query(ListFlows(limit=width)).jobs) == width
         return list(statements)
 
     assert measure(2) == measure(20)
@@ -90,16 +101,16 @@ def test_adding_flows_behind_a_backlog_checks_the_ready_queue_once(store, statem
     add_flow(store, tree)
     store.start()
     statements.clear()
-    store.batch(*[commands.AddFlows([flat(tree)])] * 5)
+    store.batch(*[AddFlows([flat(tree)])] * 5)
     assert statements.count("next_due_priority") == 1
 
 
 @pytest.mark.parametrize("full", [False, True])
 def test_page_of_jobs_is_loaded_with_a_few_statements(store, statements, full):
     add_flow(store, node("root", *(node(f"leaf-{n}", data=b"%d" % n) for n in range(99))))
-    store.send(commands.Settle([fail(one) for one in store.claim(50)]))
+    store.send(Settle([fail(one) for one in store.claim(50)]))
     statements.clear()
-    page = store.query(commands.ListJobs(JobFilter(), 100, full=full))
+    page = store.query(ListJobs(JobFilter(), 100, full=full))
     assert len(statements) <= MAX_STATEMENTS
     assert len(page.jobs) == 100
-    assert page.jobs == [store.query(commands.GetJob(ref(job), full=full)).job for job in page.jobs]
+    assert page.jobs == [store.query(GetJob(ref(job), full=full)).job for job in page.jobs]

@@ -4,7 +4,12 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import commands, ids
+from anvilmq_broker.domain import ids
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.jobs import GetJob, JobFilter, ListJobs, Wait, WaitJob
+from anvilmq_broker.domain.messages.maintenance import GetInfo
+from anvilmq_broker.domain.messages.queues import ListQueues
+from anvilmq_broker.domain.messages.workers import ListWorkers
 from anvilmq_broker.domain.state import FinishReason, State, WaitReason
 from anvilmq_broker.store import protocol
 from tests.support.bundles import complete, fail, new_job, policy, ref, release, reported_policy
@@ -14,13 +19,13 @@ from tests.support.store_driver import StoreDriver
 
 def find(store: StoreDriver, **criteria: Any) -> list[str]:
     """Return the names of the jobs that match a filter, newest first."""
-    page = store.query(commands.ListJobs(commands.JobFilter(**criteria)))
+    page = store.query(ListJobs(JobFilter(**criteria)))
     assert page.next is None
     assert page.total == len(page.jobs)
     return [job.name for job in page.jobs]
 
 
-def add_job_per_state(store: StoreDriver) -> dict[str, commands.JobRef]:
+def add_job_per_state(store: StoreDriver) -> dict[str, JobRef]:
     """Add one job in each state, named after that state."""
     names = ["completed", "failed", "cancelled", "active", "waiting", "delayed"]
     added = store.add(*(new_job(name=name, delay_ms=60_000 if name == "delayed" else 0) for name in names))
@@ -79,9 +84,7 @@ def test_due_job_is_stored_as_delayed_until_it_is_claimed(store: StoreDriver) ->
 @rule("1.1")
 def test_delayed_job_reports_its_due_time(store: StoreDriver) -> None:
     added = store.add_one(delay_ms=5_000)
-    assert store.job(added).wait == commands.Wait(
-        WaitReason.DELAY, since_at_ms=store.now_ms, until_at_ms=store.now_ms + 5_000
-    )
+    assert store.job(added).wait == Wait(WaitReason.DELAY, since_at_ms=store.now_ms, until_at_ms=store.now_ms + 5_000)
 
 
 @rule("1.1")
@@ -93,7 +96,7 @@ def test_retrying_job_reports_when_its_last_attempt_ended(store: StoreDriver) ->
     store.settle_one(fail(running, retry_after_ms=700))
     since = store.now_ms
     store.clock.advance(100)
-    assert store.job(added).wait == commands.Wait(WaitReason.DELAY, since_at_ms=since, until_at_ms=since + 700)
+    assert store.job(added).wait == Wait(WaitReason.DELAY, since_at_ms=since, until_at_ms=since + 700)
 
 
 @rule("1.1")
@@ -110,12 +113,12 @@ def test_ready_job_reports_the_number_of_jobs_ahead(store: StoreDriver) -> None:
     jobs = store.add(new_job(priority=1), new_job(), new_job(lifo=True), new_job(delay_ms=10), new_job("other"))
     since = store.now_ms
     store.clock.advance(5)
-    assert store.job(jobs[0]).wait == commands.Wait(WaitReason.NEXT, since_at_ms=since, jobs_ahead=2)
+    assert store.job(jobs[0]).wait == Wait(WaitReason.NEXT, since_at_ms=since, jobs_ahead=2)
     assert [job.wait.jobs_ahead for job in map(store.job, jobs[1:3]) if job.wait] == [1, 0]
     store.clock.advance(5)
     # The delayed job is now due, so it is counted and has been waiting since its due time.
-    assert store.job(jobs[0]).wait == commands.Wait(WaitReason.NEXT, since_at_ms=since, jobs_ahead=3)
-    assert store.job(jobs[3]).wait == commands.Wait(WaitReason.NEXT, since_at_ms=since + 10, jobs_ahead=2)
+    assert store.job(jobs[0]).wait == Wait(WaitReason.NEXT, since_at_ms=since, jobs_ahead=3)
+    assert store.job(jobs[3]).wait == Wait(WaitReason.NEXT, since_at_ms=since + 10, jobs_ahead=2)
 
 
 @rule("1.1")
@@ -137,8 +140,8 @@ def test_active_and_finished_jobs_have_no_wait_reason(store: StoreDriver) -> Non
 @rule("1.1")
 def test_wait_reason_is_included_only_on_request(store: StoreDriver) -> None:
     added = store.add_one()
-    assert store.query(commands.GetJob(added)).job.wait is None
-    assert store.query(commands.GetJob(added, full=False, wait=True)).job.wait.reason == WaitReason.NEXT
+    assert store.query(GetJob(added)).job.wait is None
+    assert store.query(GetJob(added, full=False, wait=True)).job.wait.reason == WaitReason.NEXT
 
 
 @rule("1.1")
@@ -197,11 +200,11 @@ def test_pagination_has_no_gaps_or_duplicates(store: StoreDriver, queue: str, *,
     added = store.add(*(new_job(name="odd" if n % 2 else "even") for n in range(25)))
     for delivery in store.claim(9):
         store.settle_one(complete(delivery))
-    criteria = commands.JobFilter(queue=queue, name="odd")
+    criteria = JobFilter(queue=queue, name="odd")
     collected: list[int] = []
     after = None
     while True:
-        page = store.query(commands.ListJobs(criteria, 4, after, oldest_first))
+        page = store.query(ListJobs(criteria, 4, after, oldest_first))
         assert len(page.jobs) <= 4
         assert page.total == (12 if after is None else 0)
         collected += [job.number for job in page.jobs]
@@ -215,7 +218,7 @@ def test_pagination_has_no_gaps_or_duplicates(store: StoreDriver, queue: str, *,
 @rule("1.1")
 def test_only_the_full_view_includes_payloads(store: StoreDriver) -> None:
     store.add_one(data=b"1", labels={"a": "b"}, headers={"h": "v"})
-    basic, full = (store.query(commands.ListJobs(commands.JobFilter(), full=full)).jobs[0] for full in (False, True))
+    basic, full = (store.query(ListJobs(JobFilter(), full=full)).jobs[0] for full in (False, True))
     assert (basic.data, basic.headers, basic.policy, basic.labels) == (b"", None, None, {"a": "b"})
     assert (full.data, full.headers, full.policy, full.labels) == (b"1", {"h": "v"}, reported_policy(), {"a": "b"})
 
@@ -223,7 +226,7 @@ def test_only_the_full_view_includes_payloads(store: StoreDriver) -> None:
 @rule("1.1")
 def test_store_does_not_handle_engine_queries(store: StoreDriver) -> None:
     added = store.add_one()
-    for query in (commands.WaitJob(added, 0), commands.ListWorkers(), commands.GetInfo()):
+    for query in (WaitJob(added, 0), ListWorkers(), GetInfo()):
         with pytest.raises(TypeError):
             store.store.query(query, store.now_ms)
 
@@ -245,7 +248,7 @@ def test_add_emits_added_and_queued_effects(store: StoreDriver) -> None:
 def test_basic_and_full_views_share_core_fields(store: StoreDriver) -> None:
     added = store.add_one(key="k", singleton=True, priority=4, policy=policy(max_attempts=2), expires_after_ms=9_000)
     for full in (False, True):
-        job = store.query(commands.GetJob(added, full=full)).job
+        job = store.query(GetJob(added, full=full)).job
         assert ref(job) == added
         assert (job.key, job.singleton, job.priority, job.revision) == ("k", True, 4, 0)
         assert job.expires_at_ms == store.now_ms + 9_000
@@ -253,7 +256,7 @@ def test_basic_and_full_views_share_core_fields(store: StoreDriver) -> None:
 
 def test_due_jobs_can_be_counted_as_waiting_up_to_a_limit(store: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
     def counts() -> list[tuple[int, int]]:
-        queues = store.query(commands.ListQueues(count_due_as_waiting=True)).queues
+        queues = store.query(ListQueues(count_due_as_waiting=True)).queues
         return [(queue.counts[State.WAITING], queue.counts[State.DELAYED]) for queue in queues]
 
     store.add(*[new_job("large", delay_ms=10)] * 8, *(new_job("small", delay_ms=delay) for delay in (0, 11, 10)))

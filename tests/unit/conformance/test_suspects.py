@@ -2,9 +2,9 @@
 
 import pytest
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.admin import UpdateJob
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store.handlers.suspects import RECHECK_MS
+from anvilmq_broker.store.handlers.running.suspects import RECHECK_MS
 from tests.support.bundles import QUEUE, complete, new_job, policy, ref, slots
 from tests.support.rules import rule
 
@@ -66,5 +66,5 @@ def test_jobs_that_reach_the_front_after_suspects_were_skipped_still_start(store
     assert ref(store.start()) == fresh
     urgent = store.add_one(lifo=True)
     assert ref(store.start()) == urgent
-    store.send(commands.UpdateJob(moved, priority=0))
+    store.send(UpdateJob(moved, priority=0))
     assert list(map(ref, store.claim(8))) == [moved]

@@ -7,11 +7,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
 from anvilmq_broker.domain.schedules import scheduler
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 
-RUN = commands.JobRef(7, 1_000)
+RUN = JobRef(7, 1_000)
 
 
 def at(text: str) -> int:
@@ -24,11 +25,11 @@ def at(text: str) -> int:
 NOON = at("01T12:00")
 
 
-def spec(cron: str = "", **fields: Any) -> commands.SchedulerSpec:
+def spec(cron: str = "", **fields: Any) -> SchedulerSpec:
     """Build a spec that runs daily at 02:00 by default."""
     if "every_ms" not in fields:
         fields["cron"] = cron or "0 2 * * *"
-    return commands.SchedulerSpec(**fields)
+    return SchedulerSpec(**fields)
 
 
 def new_scheduler(cron: str = "", now_ms: int = NOON, suspended: bool = False, **fields: Any) -> Scheduler:

@@ -5,25 +5,27 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.owners import Owner
+from anvilmq_broker.domain.messages.schedulers import SchedulerSpec, UpsertScheduler
 from anvilmq_broker.domain.schedules import definitions, scheduler
 from anvilmq_broker.domain.schedules.definitions import Upserted
 from anvilmq_broker.domain.state import UpsertOutcome
 from tests.support.clock import START_MS
 from tests.support.rules import rule
 
-OWNER = commands.Owner("JobScheduler", "shop", "nightly", "u-1", generation=5)
-SPEC = commands.SchedulerSpec(every_ms=60_000, job=commands.NewJob("q", "n"))
+OWNER = Owner("JobScheduler", "shop", "nightly", "u-1", generation=5)
+SPEC = SchedulerSpec(every_ms=60_000, job=NewJob("q", "n"))
 
 
-def upsert(stored: scheduler.Scheduler | None, owner: commands.Owner | None, **fields: object) -> Upserted | Rejection:
+def upsert(stored: scheduler.Scheduler | None, owner: Owner | None, **fields: object) -> Upserted | Rejection:
     """Upsert the same spec on behalf of `owner`."""
-    command = commands.UpsertScheduler("nightly", SPEC, owner, **fields)
+    command = UpsertScheduler("nightly", SPEC, owner, **fields)
     return definitions.upsert(stored, command, lambda: "uid", START_MS)
 
 
-def stored(owner: commands.Owner | None) -> scheduler.Scheduler:
+def stored(owner: Owner | None) -> scheduler.Scheduler:
     result = upsert(None, owner)
     assert isinstance(result, Upserted)
     return result.after

@@ -2,7 +2,7 @@
 
 import pytest
 
-from anvilmq_broker.domain.commands import SchedulerSpec
+from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
 from anvilmq_broker.domain.schedules import describe, schedule
 from tests.support.rules import rule
 from tests.unit.domain.scheduler_builders import NOON, fire, new_scheduler

@@ -8,8 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.commands import SchedulerSpec
+from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
 from anvilmq_broker.domain.schedules import describe, schedule
 from tests.support.rules import rule
 from tests.unit.domain import schedule_strategies
@@ -22,7 +21,7 @@ def at(text: str) -> int:
     return int(datetime.fromisoformat(text).timestamp() * 1000)
 
 
-def local_times(spec: commands.SchedulerSpec, after: str, count: int = 5) -> list[str]:
+def local_times(spec: SchedulerSpec, after: str, count: int = 5) -> list[str]:
     return [tick.local for tick in describe.preview(spec, at(after), count).ticks]
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.schedules import schedule, scheduler
 from tests.support.rules import rule
 from tests.unit.domain.scheduler_builders import NOON, RUN, at, fire, new_scheduler, spec, with_run_count
@@ -113,7 +113,7 @@ def test_editing_the_offset_restarts_from_now() -> None:
         {"limit": 9},
         {"end_at_ms": at("30T00:00")},
         {"start_at_ms": at("01T00:00")},
-        {"job": commands.NewJob("mail", "send")},
+        {"job": NewJob("mail", "send")},
     ],
     ids=str,
 )
@@ -156,8 +156,8 @@ def test_edit_keeps_the_counters_and_last_run() -> None:
 
 @rule("6.7")
 def test_hash_depends_only_on_content() -> None:
-    content = spec(job=commands.NewJob("mail", "send", b"{}", headers={"a": "1", "b": "2"}))
-    same = spec(job=commands.NewJob("mail", "send", b"{}", headers={"b": "2", "a": "1"}), suspended=True)
+    content = spec(job=NewJob("mail", "send", b"{}", headers={"a": "1", "b": "2"}))
+    same = spec(job=NewJob("mail", "send", b"{}", headers={"b": "2", "a": "1"}), suspended=True)
     assert scheduler.content_hash(content, False) == scheduler.content_hash(same, False)
     others = [
         scheduler.content_hash(content, True),

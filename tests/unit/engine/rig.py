@@ -6,7 +6,33 @@ from types import TracebackType
 from typing import Any, Self
 
 from anvilmq_broker import metrics
-from anvilmq_broker.domain import commands, errors
+from anvilmq_broker.domain import errors
+from anvilmq_broker.domain.commands import Command, Notice
+from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs, NewJob
+from anvilmq_broker.domain.messages.attempts import (
+    Delivery,
+    Interrupt,
+    Renew,
+    Renewed,
+    Settle,
+    Settled,
+    Settlement,
+    WorkerIdentity,
+)
+from anvilmq_broker.domain.messages.common import JobRef, LeaseRef
+from anvilmq_broker.domain.messages.jobs import GetJob, JobFound, JobRecord
+from anvilmq_broker.domain.messages.workers import (
+    AddCredit,
+    CloseSession,
+    Deliveries,
+    DrainSession,
+    Interrupts,
+    ListWorkers,
+    OpenSession,
+    Pool,
+    WorkerPage,
+    WorkerRecord,
+)
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.engine.inproc import InprocBroker, InprocEngine
 from anvilmq_broker.store import protocol
@@ -20,37 +46,37 @@ from tests.support.store_driver import refs
 class Worker:
     """A simulated worker session. Messages from the engine are collected in `notices`."""
 
-    def __init__(self, broker: InprocBroker, session: int, worker_id: str, pools: list[commands.Pool]) -> None:
+    def __init__(self, broker: InprocBroker, session: int, worker_id: str, pools: list[Pool]) -> None:
         self.broker = broker
         self.session = session
-        self.identity = commands.WorkerIdentity(worker_id)
+        self.identity = WorkerIdentity(worker_id)
         self.pools = pools
-        self.notices: list[commands.Notice] = []
+        self.notices: list[Notice] = []
 
-    def open(self, *resume: commands.LeaseRef) -> Self:
-        message = commands.OpenSession(self.session, self.identity, self.pools, list(resume))
+    def open(self, *resume: LeaseRef) -> Self:
+        message = OpenSession(self.session, self.identity, self.pools, list(resume))
         self.broker.attach(message, self.notices.append)
         return self
 
     def credit(self, jobs: int, pool: int = 1) -> Self:
-        self.broker.attach(commands.AddCredit(self.session, [(pool, jobs)]))
+        self.broker.attach(AddCredit(self.session, [(pool, jobs)]))
         return self
 
     def drain(self, *pools: int) -> None:
-        self.broker.attach(commands.DrainSession(self.session, list(pools)))
+        self.broker.attach(DrainSession(self.session, list(pools)))
 
     def close(self) -> None:
-        self.broker.attach(commands.CloseSession(self.session))
+        self.broker.attach(CloseSession(self.session))
 
     @property
-    def deliveries(self) -> list[commands.Delivery]:
+    def deliveries(self) -> list[Delivery]:
         """All jobs delivered to this worker so far."""
-        return [item for notice in self.of(commands.Deliveries) for item in notice.deliveries]
+        return [item for notice in self.of(Deliveries) for item in notice.deliveries]
 
     @property
-    def interrupts(self) -> list[commands.Interrupt]:
+    def interrupts(self) -> list[Interrupt]:
         """All interrupts received since the session opened."""
-        return [item for notice in self.of(commands.Interrupts) for item in notice.interrupts]
+        return [item for notice in self.of(Interrupts) for item in notice.interrupts]
 
     def of(self, kind: type[Any]) -> list[Any]:
         """Return the notices of the given type."""
@@ -80,7 +106,7 @@ class Rig:
     def worker(self, worker_id: str = bundles.WORKER, *queues: str, broker: InprocBroker | None = None) -> Worker:
         """Create an unconnected worker with one pool. Pass `broker` to use a different gateway connection."""
         self._sessions += 1
-        pools = [commands.Pool(1, list(queues or (bundles.QUEUE,)), 10)]
+        pools = [Pool(1, list(queues or (bundles.QUEUE,)), 10)]
         return Worker(broker or self.broker, self._sessions, worker_id, pools)
 
     async def working(self, credit: int = 10, worker_id: str = bundles.WORKER, *queues: str) -> Worker:
@@ -91,49 +117,49 @@ class Rig:
         await self.engine.settle()
         return worker
 
-    async def send(self, command: commands.Command) -> Any:
+    async def send(self, command: Command) -> Any:
         """Run a command that must succeed, and return its result."""
         outcome = await self.broker.submit(command)
         assert not isinstance(outcome, errors.Rejection), outcome
         await self.engine.settle()
         return outcome
 
-    async def add(self, *jobs: commands.NewJob) -> list[commands.JobRef]:
+    async def add(self, *jobs: NewJob) -> list[JobRef]:
         """Add the jobs atomically."""
-        added = await self.broker.submit(commands.AddJobs(list(jobs)))
-        assert isinstance(added, commands.AddedJobs), added
+        added = await self.broker.submit(AddJobs(list(jobs)))
+        assert isinstance(added, AddedJobs), added
         await self.engine.settle()
         return refs(added, len(jobs))
 
-    async def add_one(self, **fields: Any) -> commands.JobRef:
+    async def add_one(self, **fields: Any) -> JobRef:
         """Add one job with the given fields."""
         return (await self.add(bundles.new_job(**fields)))[0]
 
-    async def settle(self, *items: commands.Settlement) -> commands.Settled:
-        settled = await self.broker.submit(commands.Settle(list(items)))
-        assert isinstance(settled, commands.Settled), settled
+    async def settle(self, *items: Settlement) -> Settled:
+        settled = await self.broker.submit(Settle(list(items)))
+        assert isinstance(settled, Settled), settled
         await self.engine.settle()
         return settled
 
-    async def renew(self, *deliveries: commands.Delivery, worker_id: str = "") -> list[commands.Interrupt]:
+    async def renew(self, *deliveries: Delivery, worker_id: str = "") -> list[Interrupt]:
         """Renew the leases and return any interrupts."""
-        renewed = await self.broker.submit(commands.Renew([bundles.lease(item) for item in deliveries], worker_id))
-        assert isinstance(renewed, commands.Renewed), renewed
+        renewed = await self.broker.submit(Renew([bundles.lease(item) for item in deliveries], worker_id))
+        assert isinstance(renewed, Renewed), renewed
         return renewed.interrupts
 
-    async def job(self, ref: commands.JobRef) -> commands.JobRecord:
+    async def job(self, ref: JobRef) -> JobRecord:
         """Return the job, including the reason why it is waiting."""
-        response = await self.broker.query(commands.GetJob(ref, wait=True))
-        assert isinstance(response, commands.JobFound), response
+        response = await self.broker.query(GetJob(ref, wait=True))
+        assert isinstance(response, JobFound), response
         return response.job
 
-    async def state(self, ref: commands.JobRef) -> State:
+    async def state(self, ref: JobRef) -> State:
         """Return the job's stored state."""
         return State((await self.job(ref)).state)
 
-    async def workers(self, **fields: Any) -> list[commands.WorkerRecord]:
-        page = await self.broker.query(commands.ListWorkers(**fields))
-        assert isinstance(page, commands.WorkerPage), page
+    async def workers(self, **fields: Any) -> list[WorkerRecord]:
+        page = await self.broker.query(ListWorkers(**fields))
+        assert isinstance(page, WorkerPage), page
         return page.workers
 
     def metric(self, name: str, *labels: str) -> float:

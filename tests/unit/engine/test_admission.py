@@ -2,7 +2,11 @@
 
 import pytest
 
-from anvilmq_broker.domain import commands, errors
+from anvilmq_broker.domain import errors
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.attempts import Claim, Settle
+from anvilmq_broker.domain.messages.jobs import DeleteJob
+from anvilmq_broker.domain.messages.schedulers import SchedulerSpec, UpsertScheduler
 from anvilmq_broker.domain.messages.storage import SetMaintenance
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.engine.admission import RETRY_WRITES_MS
@@ -18,11 +22,9 @@ async def test_maintenance_stops_new_work_but_lets_running_jobs_finish():
         worker = await rig.working(credit=1)
         running, waiting = await rig.add_one(), await rig.add_one()
         await rig.broker.query(SetMaintenance(enabled=True, reason="new disk"))
-        await rig.broker.submit(
-            commands.UpsertScheduler("s", commands.SchedulerSpec(every_ms=5_000, job=bundles.new_job()))
-        )
+        await rig.broker.submit(UpsertScheduler("s", SchedulerSpec(every_ms=5_000, job=bundles.new_job())))
         worker.credit(10)
-        for command in (commands.AddJobs([bundles.new_job()]), commands.Claim(bundles.identity(), [bundles.QUEUE], 1)):
+        for command in (AddJobs([bundles.new_job()]), Claim(bundles.identity(), [bundles.QUEUE], 1)):
             error = await rig.broker.submit(command)
             assert error.reason == "MAINTENANCE"
             assert "new disk" in error.message
@@ -51,10 +53,10 @@ async def test_engine_reports_a_full_disk_and_resumes_without_losing_a_settlemen
         worker = await rig.working(credit=1)
         running, waiting = await rig.add_one(), await rig.add_one()
         fill(store, where)
-        settlement = rig.broker.ask(commands.Settle([bundles.complete(worker.deliveries[0])]))
+        settlement = rig.broker.ask(Settle([bundles.complete(worker.deliveries[0])]))
         await rig.engine.settle()
         worker.credit(1)
-        writes = [rig.broker.ask(commands.DeleteJob(waiting)), rig.broker.ask(commands.AddJobs([bundles.new_job()]))]
+        writes = [rig.broker.ask(DeleteJob(waiting)), rig.broker.ask(AddJobs([bundles.new_job()]))]
         await rig.engine.advance(45_000)
         assert [write.result().reason for write in writes] == ["STORAGE_FULL"] * 2
         assert await rig.state(running) is State.ACTIVE

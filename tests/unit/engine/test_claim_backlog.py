@@ -2,7 +2,8 @@
 
 import asyncio
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.attempts import Claim
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.engine.claim_backlog import MAX_CLAIMED_BYTES, ClaimBacklog
 from anvilmq_broker.engine.iteration import Item, Iteration
@@ -10,8 +11,8 @@ from anvilmq_broker.ipc.server import CONGESTED_BYTES, SATURATED_BYTES, Peer
 from tests.support import bundles
 from tests.unit.engine.rig import Rig
 
-LARGE_CLAIM = commands.Claim(bundles.identity("flood"), ["large"], 3, 0, "repeated")
-LONG_POLL = commands.Claim(bundles.identity("poller"), [bundles.QUEUE], 1, 10_000, "poll")
+LARGE_CLAIM = Claim(bundles.identity("flood"), ["large"], 3, 0, "repeated")
+LONG_POLL = Claim(bundles.identity("poller"), [bundles.QUEUE], 1, 10_000, "poll")
 
 
 async def start_flood(rig):
@@ -22,7 +23,7 @@ async def start_flood(rig):
 async def test_add_overtakes_large_claims_which_all_return_the_same_jobs():
     async with Rig() as rig:
         flood = await start_flood(rig)
-        await rig.broker.submit(commands.AddJobs([bundles.new_job()]))
+        await rig.broker.submit(AddJobs([bundles.new_job()]))
         assert sum(claim.done() for claim in flood) <= 3
         (tokens,) = {tuple(job.token for job in claimed.deliveries) for claimed in await asyncio.gather(*flood)}
         assert len(tokens) == 3

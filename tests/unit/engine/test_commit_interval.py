@@ -1,6 +1,6 @@
 """The commit interval, which lets requests share commits at the cost of latency."""
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.engine.loop import MAX_ITEMS
 from tests.support import bundles
@@ -14,7 +14,7 @@ class IntervalHarness(Harness):
 
     def add(self, call, job=None):
         """Send one job and run the engine loop once."""
-        self.send(commands.AddJobs([job or bundles.new_job()]), call)
+        self.send(AddJobs([job or bundles.new_job()]), call)
         self.engine.step()
 
     def run_for(self, duration_ms):
@@ -25,7 +25,7 @@ class IntervalHarness(Harness):
     @property
     def added(self):
         """The commit time of each acknowledged add, by call."""
-        return {call: reply.created_ms for call, reply in self.resume if isinstance(reply, commands.AddedJobs)}
+        return {call: reply.created_ms for call, reply in self.resume if isinstance(reply, AddedJobs)}
 
 
 def test_requests_within_an_interval_share_the_next_commit():
@@ -53,7 +53,7 @@ def test_idle_engine_responds_immediately():
 def test_work_that_does_not_fit_in_one_batch_continues_without_a_pause():
     harness = IntervalHarness()
     for call in (1, 2, 3):
-        harness.send(commands.AddJobs([bundles.new_job()] * MAX_ITEMS), call)
+        harness.send(AddJobs([bundles.new_job()] * MAX_ITEMS), call)
     for _ in range(3):
         assert harness.engine.wait_ms() == 0
         harness.engine.step()

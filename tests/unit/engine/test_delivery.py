@@ -6,7 +6,10 @@ from collections.abc import Sequence
 
 import pytest
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs
+from anvilmq_broker.domain.messages.attempts import Report
+from anvilmq_broker.domain.messages.common import Done, LeaseRef
+from anvilmq_broker.domain.messages.workers import Deliveries
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.batch import SqlBatch
@@ -19,8 +22,8 @@ from tests.unit.engine.rig import Rig
 async def test_job_added_for_an_idle_worker_is_already_active_in_the_response() -> None:
     async with Rig() as rig:
         worker = await rig.working()
-        added = await rig.broker.submit(commands.AddJobs([bundles.new_job(data=b"x")]))
-        assert isinstance(added, commands.AddedJobs)
+        added = await rig.broker.submit(AddJobs([bundles.new_job(data=b"x")]))
+        assert isinstance(added, AddedJobs)
         assert added.states == bytes([State.ACTIVE])
         await rig.engine.settle()
         (delivery,) = worker.deliveries
@@ -54,7 +57,7 @@ async def test_rejected_add_releases_its_reserved_credit() -> None:
         worker.credit(1)
         # The first job is valid and may reserve the slot. The second causes the whole request to be rejected.
         bad = [bundles.new_job(), bundles.new_job(data=b"other", **key)]
-        rejection = await rig.broker.submit(commands.AddJobs(bad))
+        rejection = await rig.broker.submit(AddJobs(bad))
         assert getattr(rejection, "reason", "") == "IDEMPOTENCY_KEY_REUSED"
         await rig.add_one()
         assert len(worker.deliveries) == 2
@@ -163,7 +166,7 @@ async def test_large_deliveries_are_split_across_frames() -> None:
         for _ in range(12):
             await rig.add(bundles.new_job(data=bytes(1_500_000)))
         worker = await rig.working(credit=20)
-        frames = [len(notice.deliveries) for notice in worker.of(commands.Deliveries)]
+        frames = [len(notice.deliveries) for notice in worker.of(Deliveries)]
         assert sum(frames) == 12
         assert max(frames) == 2
 
@@ -182,9 +185,9 @@ async def test_progress_report_is_kept_when_the_settlement_arrives_in_the_same_b
         worker = await rig.working()
         ref = await rig.add_one()
         (delivery,) = worker.deliveries
-        lease = commands.LeaseRef(delivery.number, delivery.created_ms, delivery.token)
-        report = asyncio.create_task(rig.broker.submit(commands.Report(lease, "99")))
+        lease = LeaseRef(delivery.number, delivery.created_ms, delivery.token)
+        report = asyncio.create_task(rig.broker.submit(Report(lease, "99")))
         settled = asyncio.create_task(rig.settle(bundles.complete(delivery)))
         await settled
-        assert await report == commands.Done()
+        assert await report == Done()
         assert (await rig.job(ref)).progress_json == "99"

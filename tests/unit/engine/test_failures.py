@@ -6,7 +6,15 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import commands, errors
+from anvilmq_broker.domain import errors
+from anvilmq_broker.domain.commands import Command, Query, QueryResult
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, UpdateJob
+from anvilmq_broker.domain.messages.attempts import Claim, Claimed, Settle, Settled
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.jobs import CancelJob, GetJob, JobFilter
+from anvilmq_broker.domain.messages.templates import ListTemplates, TemplatePage
+from anvilmq_broker.domain.messages.workers import SessionEnded, SessionSeen
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.ipc.link import MAX_FRAME_BYTES, EngineLost
 from anvilmq_broker.store import protocol
@@ -53,7 +61,7 @@ class FailingBatch:
         self._store = store
         self._batch = batch
 
-    def apply(self, batch: Sequence[commands.Command], take_slot: protocol.TakeSlot) -> list[protocol.Applied]:
+    def apply(self, batch: Sequence[Command], take_slot: protocol.TakeSlot) -> list[protocol.Applied]:
         """Apply the commands before failing, so that there is something to roll back."""
         if self._store.greedy:
             assert take_slot(bundles.QUEUE) is not None
@@ -89,7 +97,7 @@ def _once(where: str, error: errors.StoreError, when: Callable[[Any], bool] = la
 
 
 def _has_adds(batch: Any) -> bool:
-    return any(isinstance(command, commands.AddJobs) for command in batch)
+    return any(isinstance(command, AddJobs) for command in batch)
 
 
 @rule("8")
@@ -99,11 +107,11 @@ async def test_store_error_stops_the_engine_without_a_response(where: str) -> No
     async with Rig(store) as rig:
         store.fail = _once(where, errors.StorageIO("I/O error"))
         with pytest.raises(EngineLost):
-            await rig.broker.submit(commands.AddJobs([bundles.new_job()]))
+            await rig.broker.submit(AddJobs([bundles.new_job()]))
         assert isinstance(rig.engine.failure, errors.StorageIO)
         assert store.abandoned
         with pytest.raises(EngineLost):
-            await rig.broker.submit(commands.AddJobs([bundles.new_job()]))
+            await rig.broker.submit(AddJobs([bundles.new_job()]))
 
 
 @rule("8")
@@ -113,9 +121,9 @@ async def test_a_failed_commit_delivers_nothing() -> None:
         worker = await rig.working()
         store.fail = _once("commit", errors.StorageIO("I/O error"))
         with pytest.raises(EngineLost):
-            await rig.broker.submit(commands.AddJobs([bundles.new_job()]))
+            await rig.broker.submit(AddJobs([bundles.new_job()]))
         assert worker.deliveries == []
-        assert worker.notices[-1] == commands.SessionEnded(worker.session, "NOT_READY")
+        assert worker.notices[-1] == SessionEnded(worker.session, "NOT_READY")
 
 
 @pytest.mark.parametrize("where", ["apply", "commit"])
@@ -126,12 +134,12 @@ async def test_full_disk_rejects_adds_but_commits_settlements(where: str) -> Non
         ref = await rig.add_one()
         when = _has_adds if where == "apply" else lambda detail: True
         store.fail = _once(where, errors.StorageFull("disk full"), when)
-        settling = asyncio.ensure_future(rig.broker.submit(commands.Settle([bundles.complete(worker.deliveries[0])])))
-        adding = asyncio.ensure_future(rig.broker.submit(commands.AddJobs([bundles.new_job()])))
+        settling = asyncio.ensure_future(rig.broker.submit(Settle([bundles.complete(worker.deliveries[0])])))
+        adding = asyncio.ensure_future(rig.broker.submit(AddJobs([bundles.new_job()])))
         outcome = rejection(await adding)
         assert outcome.reason == "STORAGE_FULL"
         assert outcome.retry_after_ms > 0
-        assert await settling == commands.Settled(bytes([State.COMPLETED]))
+        assert await settling == Settled(bytes([State.COMPLETED]))
         assert await rig.state(ref) is State.COMPLETED
         assert store.counts().get((bundles.QUEUE, State.WAITING), 0) == 0
 
@@ -141,7 +149,7 @@ async def test_slot_of_a_rejected_add_is_reused() -> None:
     async with Rig(store) as rig:
         worker = await rig.working(credit=1)
         store.fail = _once("apply", errors.StorageFull("disk full"))
-        rejection(await rig.broker.submit(commands.AddJobs([bundles.new_job()])))
+        rejection(await rig.broker.submit(AddJobs([bundles.new_job()])))
         assert worker.deliveries == []
         await rig.add_one()
         assert len(worker.deliveries) == 1
@@ -163,7 +171,7 @@ async def test_unused_reserved_slot_is_released() -> None:
     async with Rig(store) as rig:
         worker = await rig.working(credit=1)
         store.greedy = True
-        await rig.broker.submit(commands.CancelJob(commands.JobRef(1, 1)))
+        await rig.broker.submit(CancelJob(JobRef(1, 1)))
         store.greedy = False
         await rig.add_one()
         assert len(worker.deliveries) == 1
@@ -173,11 +181,11 @@ async def test_waiting_claim_survives_a_rollback() -> None:
     store = FailingStore()
     async with Rig(store) as rig:
         store.fail = _once("commit", errors.StorageFull("disk full"))
-        claim = asyncio.ensure_future(rig.broker.submit(commands.Claim(bundles.identity(), [bundles.QUEUE], 1, 10_000)))
+        claim = asyncio.ensure_future(rig.broker.submit(Claim(bundles.identity(), [bundles.QUEUE], 1, 10_000)))
         await rig.engine.settle()
         await rig.add_one()
         claimed = await claim
-        assert isinstance(claimed, commands.Claimed)
+        assert isinstance(claimed, Claimed)
         assert len(claimed.deliveries) == 1
 
 
@@ -186,9 +194,9 @@ async def test_low_disk_space_rejects_new_payloads_but_allows_other_edits_and_dr
     async with Rig(store) as rig:
         job = await rig.add_one()
         store.accepting = False
-        assert rejection(await rig.broker.submit(commands.UpdateJob(job, b"1"))).reason == "STORAGE_FULL"
-        assert (await rig.broker.submit(commands.UpdateJob(job, priority=1))).job.priority == 1
-        drain = commands.BulkBatch(commands.BulkAction.DRAIN, commands.JobFilter(bundles.QUEUE))
+        assert rejection(await rig.broker.submit(UpdateJob(job, b"1"))).reason == "STORAGE_FULL"
+        assert (await rig.broker.submit(UpdateJob(job, priority=1))).job.priority == 1
+        drain = BulkBatch(BulkAction.DRAIN, JobFilter(bundles.QUEUE))
         assert (await rig.broker.submit(drain)).changed == 1
 
 
@@ -196,10 +204,10 @@ async def test_low_disk_space_rejects_adds_without_a_query() -> None:
     store = FailingStore()
     async with Rig(store) as rig:
         store.accepting = False
-        outcome = rejection(await rig.broker.submit(commands.AddJobs([bundles.new_job()])))
+        outcome = rejection(await rig.broker.submit(AddJobs([bundles.new_job()])))
         assert outcome.reason == "STORAGE_FULL"
         assert store.began == 0
-        response = await rig.broker.submit(commands.CancelJob(commands.JobRef(1, 1)))
+        response = await rig.broker.submit(CancelJob(JobRef(1, 1)))
         assert rejection(response).reason == "JOB_NOT_FOUND"
 
 
@@ -212,7 +220,7 @@ async def test_an_idle_engine_executes_no_statement() -> None:
         began = store.began
         await rig.engine.advance(9_000)
         for number in range(5):
-            rig.broker.attach(commands.SessionSeen(number + 1))
+            rig.broker.attach(SessionSeen(number + 1))
         await rig.engine.settle()
         assert store.began == began
 
@@ -233,21 +241,21 @@ async def test_idle_queue_is_pruned() -> None:
         ref = await rig.add_one()
         await rig.settle(bundles.complete(worker.deliveries[0]))
         await rig.engine.advance(24 * 3_600_000 + 60_000)
-        response = await rig.broker.query(commands.GetJob(ref))
+        response = await rig.broker.query(GetJob(ref))
         assert rejection(response).reason == "JOB_NOT_FOUND"
 
 
 class OversizedResponseStore(MemoryStore):
     """An in-memory store that returns a template list too large for one frame."""
 
-    def query(self, query: commands.Query, now_ms: int) -> commands.QueryResult:
-        if isinstance(query, commands.ListTemplates):
-            return commands.TemplatePage([], "x" * (MAX_FRAME_BYTES + 1))
+    def query(self, query: Query, now_ms: int) -> QueryResult:
+        if isinstance(query, ListTemplates):
+            return TemplatePage([], "x" * (MAX_FRAME_BYTES + 1))
         return super().query(query, now_ms)
 
 
 @rule("7")
 async def test_oversized_response_is_rejected_without_stopping_the_engine() -> None:
     async with Rig(OversizedResponseStore(rng=SeededRandom())) as rig:
-        assert rejection(await rig.broker.query(commands.ListTemplates())).reason == "BATCH_TOO_LARGE"
+        assert rejection(await rig.broker.query(ListTemplates())).reason == "BATCH_TOO_LARGE"
         await rig.add(bundles.new_job())

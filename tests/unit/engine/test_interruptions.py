@@ -1,6 +1,6 @@
 """Leases while gateways are down, and workers that crash repeatedly."""
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import PolicyPatch
 from anvilmq_broker.domain.state import FinishReason, State
 from anvilmq_broker.engine.inproc import InprocEngine
 from tests.support import bundles
@@ -9,7 +9,7 @@ from tests.support.rules import rule
 from tests.support.store_driver import file_store
 from tests.unit.engine.rig import Rig
 
-SHORT_LEASE = commands.PolicyPatch(lease_ms=1_000)
+SHORT_LEASE = PolicyPatch(lease_ms=1_000)
 
 
 async def assert_lease_starts_when_a_gateway_connects(rig, ref):
@@ -45,7 +45,7 @@ async def test_lease_outlasts_a_restart_of_the_only_gateway():
 @rule("1.7")
 async def test_max_starts_limits_deliveries_to_a_worker_that_keeps_its_id_across_crashes():
     async with Rig() as rig:
-        ref = await rig.add_one(policy=commands.PolicyPatch(max_starts=3))
+        ref = await rig.add_one(policy=PolicyPatch(max_starts=3))
         sessions = [await rig.working(worker_id=bundles.WORKER) for _ in range(6)]
         assert [len(session.deliveries) for session in sessions] == [1, 1, 1, 0, 0, 0]
         job = await rig.job(ref)

@@ -14,7 +14,14 @@ from pathlib import Path
 
 import pytest
 
-from anvilmq_broker.domain import commands, errors
+from anvilmq_broker.domain import errors
+from anvilmq_broker.domain.commands import Notice
+from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs
+from anvilmq_broker.domain.messages.attempts import Settle, Settled, Settlement
+from anvilmq_broker.domain.messages.common import Done, JobRef
+from anvilmq_broker.domain.messages.jobs import CancelJob
+from anvilmq_broker.domain.messages.maintenance import GetInfo
+from anvilmq_broker.domain.messages.workers import AddCredit, DrainWorker, GoAway, OpenSession, SessionEnded
 from anvilmq_broker.ipc import client, link, server
 from anvilmq_broker.ipc.client import SocketBroker
 from anvilmq_broker.ipc.link import BuildMismatch, EngineLost
@@ -51,10 +58,10 @@ class Echo:
                 peer, payload = taken
                 call, message = link.decode_message(payload)
                 self.received.append(message)
-                if isinstance(message, commands.AddJobs):
-                    peer.send(link.encode(call, commands.AddedJobs(len(message.jobs), 0)))
+                if isinstance(message, AddJobs):
+                    peer.send(link.encode(call, AddedJobs(len(message.jobs), 0)))
                 elif call:
-                    peer.send(link.encode(call, commands.Done()))
+                    peer.send(link.encode(call, Done()))
             self.hub.flush()
 
 
@@ -72,8 +79,8 @@ def engine(path: Path) -> Iterator[Echo]:
     echo.close()
 
 
-def _add(*data: bytes) -> commands.AddJobs:
-    return commands.AddJobs([bundles.new_job(data=each) for each in data])
+def _add(*data: bytes) -> AddJobs:
+    return AddJobs([bundles.new_job(data=each) for each in data])
 
 
 async def test_engine_sends_hello_on_connect(engine: Echo, path: Path) -> None:
@@ -116,19 +123,17 @@ async def test_connect_fails_when_nothing_is_listening(path: Path) -> None:
 async def test_concurrent_calls_each_receive_their_own_response(engine: Echo, path: Path) -> None:
     broker = await SocketBroker.connect(path)
     responses = await asyncio.gather(*(broker.submit(_add(*[b""] * n)) for n in range(1, 50)))
-    assert [response.first_number for response in responses if isinstance(response, commands.AddedJobs)] == list(
-        range(1, 50)
-    )
+    assert [response.first_number for response in responses if isinstance(response, AddedJobs)] == list(range(1, 50))
     await broker.close()
 
 
 async def test_messages_of_one_connection_keep_their_order(engine: Echo, path: Path) -> None:
     broker = await SocketBroker.connect(path)
-    broker.attach(commands.OpenSession(1, bundles.identity(), []), lambda notice: None)
+    broker.attach(OpenSession(1, bundles.identity(), []), lambda notice: None)
     for number in range(100):
-        broker.attach(commands.AddCredit(1, [(1, number)]))
+        broker.attach(AddCredit(1, [(1, number)]))
     await broker.submit(_add(b""))
-    received = [message.credits[0][1] for message in engine.received if isinstance(message, commands.AddCredit)]
+    received = [message.credits[0][1] for message in engine.received if isinstance(message, AddCredit)]
     assert received == list(range(100))
     await broker.close()
 
@@ -136,7 +141,7 @@ async def test_messages_of_one_connection_keep_their_order(engine: Echo, path: P
 async def test_sixteen_mebibyte_frame_is_accepted(engine: Echo, path: Path) -> None:
     broker = await SocketBroker.connect(path)
     response = await broker.submit(_add(*[bytes(1 << 20)] * 16))
-    assert response == commands.AddedJobs(16, 0)
+    assert response == AddedJobs(16, 0)
     await broker.close()
 
 
@@ -145,7 +150,7 @@ async def test_oversized_request_is_rejected_without_being_sent(engine: Echo, pa
     response = await broker.submit(_add(*[bytes(1 << 20)] * 21))
     assert isinstance(response, errors.Rejection)
     assert response.reason == "BATCH_TOO_LARGE"
-    assert await broker.submit(_add(b"")) == commands.AddedJobs(1, 0)
+    assert await broker.submit(_add(b"")) == AddedJobs(1, 0)
     await broker.close()
 
 
@@ -158,17 +163,17 @@ async def test_overload_rejects_adds_before_other_calls_and_never_rejects_settle
     rejection = await broker.submit(_add(bytes(1 << 20)))
     assert isinstance(rejection, errors.Rejection)
     assert (rejection.reason, rejection.retry_after_ms) == ("OVERLOADED", client.OVERLOADED_RETRY_AFTER_MS)
-    one_mebibyte = commands.CancelJob(commands.JobRef(1, 1), "x" * (1 << 20))
+    one_mebibyte = CancelJob(JobRef(1, 1), "x" * (1 << 20))
     open_calls += [asyncio.ensure_future(broker.submit(one_mebibyte)) for _ in range(2)]
     await asyncio.sleep(0)
     rejection = await broker.submit(one_mebibyte)
     assert isinstance(rejection, errors.Rejection)
-    settlement = commands.Settlement(1, 1, "t", 1, bytes(1 << 20))
-    open_calls += [asyncio.ensure_future(broker.submit(commands.Settle([settlement]))) for _ in range(4)]
+    settlement = Settlement(1, 1, "t", 1, bytes(1 << 20))
+    open_calls += [asyncio.ensure_future(broker.submit(Settle([settlement]))) for _ in range(4)]
     await asyncio.sleep(0)
     engine.silent.clear()
     assert not any(isinstance(response, errors.Rejection) for response in await asyncio.gather(*open_calls))
-    assert isinstance(await broker.submit(_add(b"")), commands.AddedJobs)
+    assert isinstance(await broker.submit(_add(b"")), AddedJobs)
     await broker.close()
 
 
@@ -180,7 +185,7 @@ async def test_only_the_flooding_producer_is_overloaded(engine: Echo, path: Path
     others = [asyncio.ensure_future(broker.submit(_add(bytes(1 << 20)), f"other-{n}")) for n in range(5)]
     await asyncio.sleep(0)
     engine.silent.clear()
-    assert [type(each) for each in await asyncio.gather(*others)] == [commands.AddedJobs] * 5
+    assert [type(each) for each in await asyncio.gather(*others)] == [AddedJobs] * 5
     rejection = [each for each in await asyncio.gather(*flood) if isinstance(each, errors.Rejection)]
     assert {each.reason for each in rejection} == {"OVERLOADED"}
     await broker.close()
@@ -193,27 +198,27 @@ async def test_request_over_the_limit_is_sent_when_none_of_its_kind_is_in_flight
     await asyncio.sleep(0)
     assert isinstance(await broker.submit(_add(b"")), errors.Rejection)
     engine.silent.clear()
-    assert await large == commands.AddedJobs(10, 0)
+    assert await large == AddedJobs(10, 0)
     await broker.close()
 
 
 async def test_losing_the_engine_fails_open_calls_and_ends_sessions(engine: Echo, path: Path) -> None:
     engine.silent.set()
     broker = await SocketBroker.connect(path)
-    notices: list[commands.Notice] = []
-    broker.attach(commands.OpenSession(7, bundles.identity(), []), notices.append)
+    notices: list[Notice] = []
+    broker.attach(OpenSession(7, bundles.identity(), []), notices.append)
     call = asyncio.ensure_future(broker.submit(_add(b"")))
     await asyncio.sleep(0)
     engine.close()
     with pytest.raises(EngineLost):
         await call
-    assert notices == [commands.SessionEnded(7, "NOT_READY")]
+    assert notices == [SessionEnded(7, "NOT_READY")]
     assert broker.lost.done()
     with pytest.raises(EngineLost):
-        await broker.query(commands.GetInfo())
-    broker.attach(commands.OpenSession(8, bundles.identity(), []), notices.append)
+        await broker.query(GetInfo())
+    broker.attach(OpenSession(8, bundles.identity(), []), notices.append)
     await asyncio.sleep(0)
-    assert notices[-1] == commands.SessionEnded(8, "NOT_READY")
+    assert notices[-1] == SessionEnded(8, "NOT_READY")
 
 
 async def test_engine_detects_a_gateway_disconnect(engine: Echo, path: Path) -> None:
@@ -293,28 +298,28 @@ def test_invalid_message_raises_protocol_error(payload: bytes) -> None:
 
 
 def test_messages_and_replies_round_trip() -> None:
-    add = commands.AddJobs([bundles.new_job(key="k", headers={"a": "b"}, policy=bundles.policy(max_attempts=5))])
+    add = AddJobs([bundles.new_job(key="k", headers={"a": "b"}, policy=bundles.policy(max_attempts=5))])
     for message in (
         add,
-        commands.GetInfo(),
-        commands.AddCredit(1, [(1, 2)]),
+        GetInfo(),
+        AddCredit(1, [(1, 2)]),
         link.Forget(5),
-        commands.DrainWorker("w"),
+        DrainWorker("w"),
     ):
         assert link.decode_message(link.encode(3, message)[4:]) == (3, message)
     rejection = errors.Rejection("OVERLOADED", "later", retry_after_ms=5)
     for reply in (
         rejection,
-        commands.Done(),
-        commands.Settled(b"\x05", [rejection]),
-        commands.GoAway(1, "x", True),
+        Done(),
+        Settled(b"\x05", [rejection]),
+        GoAway(1, "x", True),
         _HELLO,
     ):
         assert link.decode_reply(link.encode(0, reply)[4:]) == (0, reply)
 
 
 def test_oversized_response_is_replaced_by_a_rejection() -> None:
-    huge = commands.AddedJobs(1, 2, states=b"x" * (link.MAX_FRAME_BYTES + 1))
+    huge = AddedJobs(1, 2, states=b"x" * (link.MAX_FRAME_BYTES + 1))
     call, response = link.decode_reply(link.encode_response(7, huge)[4:])
     assert isinstance(response, errors.Rejection)
     assert (call, response.reason) == (7, "BATCH_TOO_LARGE")

@@ -1,6 +1,6 @@
 """Lease expiry, attempt timeouts and cancellation of running jobs."""
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.jobs import CancelJob, CancelledJob
 from anvilmq_broker.domain.state import FinishReason, InterruptCause, State
 from tests.support import bundles
 from tests.support.rules import rule
@@ -134,8 +134,8 @@ async def test_cancellation_interrupts_the_worker_immediately_and_on_every_renew
     async with Rig() as rig:
         worker = await rig.working(credit=1)
         ref = await rig.add_one()
-        response = await rig.broker.submit(commands.CancelJob(ref, "wrong tenant"))
-        assert response == commands.CancelledJob(State.ACTIVE, True)
+        response = await rig.broker.submit(CancelJob(ref, "wrong tenant"))
+        assert response == CancelledJob(State.ACTIVE, True)
         await rig.engine.settle()
         expected = (InterruptCause.CANCEL_REQUESTED, "wrong tenant")
         assert [(item.cause, item.reason) for item in worker.interrupts] == [expected]
@@ -150,7 +150,7 @@ async def test_cancelled_job_of_a_lost_worker_finishes_when_its_lease_expires() 
         worker = await rig.working(credit=1)
         ref = await rig.add_one()
         worker.close()
-        await rig.broker.submit(commands.CancelJob(ref))
+        await rig.broker.submit(CancelJob(ref))
         await rig.engine.advance(31_000)
         assert await rig.state(ref) is State.CANCELLED
 
@@ -194,7 +194,7 @@ async def test_cancelled_parked_job_is_not_requeued() -> None:
         worker = await rig.working(credit=2)
         ref = await rig.add_one()
         await rig.settle(bundles.release(worker.deliveries[0], delay_ms=5_000))
-        await rig.broker.submit(commands.CancelJob(ref))
+        await rig.broker.submit(CancelJob(ref))
         await rig.engine.advance(10_000)
         assert await rig.state(ref) is State.CANCELLED
         assert len(worker.deliveries) == 1

@@ -2,19 +2,20 @@
 
 from collections.abc import Iterator
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.attempts import Delivery
+from anvilmq_broker.domain.messages.common import LeaseRef
 from anvilmq_broker.engine.leases import BUCKET_MS, Lease, Leases
 from anvilmq_broker.store.protocol import HeldLease, Slot, Started
 from tests.support.clock import START_MS, FakeClock
 from tests.support.rules import rule
 
 
-def _delivery(number: int, lease_ms: int = 30_000) -> commands.Delivery:
-    return commands.Delivery(number, START_MS, f"token-{number}", "mail", "send", b"", "", 1, 3, lease_ms, 0)
+def _delivery(number: int, lease_ms: int = 30_000) -> Delivery:
+    return Delivery(number, START_MS, f"token-{number}", "mail", "send", b"", "", 1, 3, lease_ms, 0)
 
 
-def _ref(number: int, token: str = "") -> commands.LeaseRef:
-    return commands.LeaseRef(number, START_MS, token or f"token-{number}")
+def _ref(number: int, token: str = "") -> LeaseRef:
+    return LeaseRef(number, START_MS, token or f"token-{number}")
 
 
 def _held(leases: Leases, number: int, now_ms: float = 0, lease_ms: int = 30_000, worker_id: str = "w") -> Lease:
@@ -127,7 +128,7 @@ def test_expiry_lookup_does_not_scan_other_leases() -> None:
 def test_ending_an_earlier_attempt_keeps_the_current_lease() -> None:
     leases = Leases(FakeClock())
     _held(leases, 1)
-    second = commands.Delivery(1, START_MS, "token-b", "mail", "send", b"", "", 2, 3, 50_000, 0)
+    second = Delivery(1, START_MS, "token-b", "mail", "send", b"", "", 2, 3, 50_000, 0)
     leases.start([Started(Slot("w"), second)], 0)
     leases.end("token-1")
     assert leases.expires_at_ms(1) == START_MS + 50_000

@@ -6,10 +6,15 @@ from unittest.mock import Mock
 
 import pytest
 
-from anvilmq_broker.domain import commands, errors
+from anvilmq_broker.domain import errors
 from anvilmq_broker.domain.jobs import policies
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.attempts import Delivery, Settle, Settlement
 from anvilmq_broker.domain.messages.deduplication import Deduplication
 from anvilmq_broker.domain.messages.events import ReadEvents, SeekEvents
+from anvilmq_broker.domain.messages.flows import AddFlows, NewNode
+from anvilmq_broker.domain.messages.jobs import CancelJob, JobFound, WaitJob
+from anvilmq_broker.domain.messages.workers import AddCredit, Deliveries
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.engine.inbox import GATHER_MS
 from anvilmq_broker.engine.pruner import FIRST_CHECK_MS
@@ -27,21 +32,21 @@ class LingerHarness(Harness):
 
     linger_ms = LINGER_MS
 
-    def __init__(self, add: commands.AddJobs | None = None) -> None:
+    def __init__(self, add: AddJobs | None = None) -> None:
         super().__init__()
         self.worker(2)
-        self.send(add or commands.AddJobs([bundles.new_job()]), 1)
+        self.send(add or AddJobs([bundles.new_job()]), 1)
         self.engine.step()
 
-    def settle(self, *items: commands.Settlement, patient: bool = True) -> None:
+    def settle(self, *items: Settlement, patient: bool = True) -> None:
         """Report the job's outcome with request ID 2, and run the engine loop once."""
-        self.send(commands.Settle(list(items), patient), 2)
+        self.send(Settle(list(items), patient), 2)
         self.engine.step()
 
     @property
-    def running(self) -> commands.Delivery:
+    def running(self) -> Delivery:
         """The first delivered job."""
-        (started, *_) = [reply for _, reply in self.resume if isinstance(reply, commands.Deliveries)]
+        (started, *_) = [reply for _, reply in self.resume if isinstance(reply, Deliveries)]
         return started.deliveries[0]
 
     @property
@@ -58,7 +63,7 @@ def test_completions_are_gathered_while_jobs_keep_being_added() -> None:
     for call in range(3, 3 + GATHER_MS):
         assert not harness.is_acknowledged
         harness.clock.advance(1)
-        harness.send(commands.AddJobs([bundles.new_job(queue="other")]), call)
+        harness.send(AddJobs([bundles.new_job(queue="other")]), call)
         harness.engine.step()
         assert call in dict(harness.resume)
     assert harness.is_acknowledged
@@ -68,8 +73,8 @@ def test_completions_are_gathered_while_jobs_keep_being_added() -> None:
 @pytest.mark.parametrize(
     "add",
     [
-        commands.AddJobs([bundles.new_job(key="k", singleton=True)]),
-        commands.AddJobs([bundles.new_job()], deduplication={0: Deduplication("k")}),
+        AddJobs([bundles.new_job(key="k", singleton=True)]),
+        AddJobs([bundles.new_job()], deduplication={0: Deduplication("k")}),
     ],
     ids=["singleton", "deduplication"],
 )
@@ -84,7 +89,7 @@ def test_add_is_not_a_duplicate_of_a_job_whose_completion_is_deferred(add) -> No
 def test_deferred_completion_is_written_before_any_command_but_an_add() -> None:
     harness = LingerHarness()
     harness.settle(bundles.complete(harness.running))
-    harness.send(commands.CancelJob(bundles.ref(harness.running)), 3)
+    harness.send(CancelJob(bundles.ref(harness.running)), 3)
     harness.engine.step()
     assert harness.is_acknowledged
     assert harness.store.counts() == {(bundles.QUEUE, State.COMPLETED): 1}
@@ -93,24 +98,24 @@ def test_deferred_completion_is_written_before_any_command_but_an_add() -> None:
 def test_waiting_for_a_result_writes_its_deferred_completion() -> None:
     harness = LingerHarness()
     harness.settle(bundles.complete(harness.running))
-    harness.send(commands.WaitJob(bundles.ref(harness.running), wait_ms=60_000), 3)
+    harness.send(WaitJob(bundles.ref(harness.running), wait_ms=60_000), 3)
     harness.engine.step()
     assert harness.is_acknowledged
-    assert isinstance(dict(harness.resume)[3], commands.JobFound)
+    assert isinstance(dict(harness.resume)[3], JobFound)
 
 
 def test_completion_that_arrives_with_the_wait_for_its_result_is_written_immediately() -> None:
     harness = LingerHarness()
-    harness.send(commands.WaitJob(bundles.ref(harness.running), wait_ms=60_000), 3)
+    harness.send(WaitJob(bundles.ref(harness.running), wait_ms=60_000), 3)
     harness.settle(bundles.complete(harness.running))
     assert harness.is_acknowledged
-    assert isinstance(dict(harness.resume)[3], commands.JobFound)
+    assert isinstance(dict(harness.resume)[3], JobFound)
 
 
 def wait_for_another_job(harness):
-    harness.send(commands.AddJobs([bundles.new_job()]), 3)
+    harness.send(AddJobs([bundles.new_job()]), 3)
     harness.engine.step()
-    harness.send(commands.WaitJob(bundles.ref(harness.delivered()[1]), wait_ms=60_000), 4)
+    harness.send(WaitJob(bundles.ref(harness.delivered()[1]), wait_ms=60_000), 4)
 
 
 def wait_for_events(harness):
@@ -141,12 +146,12 @@ def test_hundred_jobs_per_second_need_one_commit_each(monkeypatch) -> None:
     harness, jobs = LingerHarness(), 20
     monkeypatch.setattr(harness.store, "begin", begin := Mock(wraps=harness.store.begin))
     for _ in range(jobs):
-        harness.send(commands.AddCredit(1, [(1, 1)]))
+        harness.send(AddCredit(1, [(1, 1)]))
         harness.settle(bundles.complete(harness.delivered()[-1]))
         for _ in range(10):
             harness.clock.advance(1)
             harness.engine.step()
-        harness.send(commands.AddJobs([bundles.new_job()]), 3)
+        harness.send(AddJobs([bundles.new_job()]), 3)
         harness.engine.step()
     assert harness.store.counts()[bundles.QUEUE, State.COMPLETED] == jobs
     assert begin.call_count == jobs
@@ -154,11 +159,11 @@ def test_hundred_jobs_per_second_need_one_commit_each(monkeypatch) -> None:
 
 def test_deferred_completion_does_not_delay_the_next_delivery() -> None:
     harness = LingerHarness()
-    harness.send(commands.AddJobs([bundles.new_job(), bundles.new_job()]), 3)
+    harness.send(AddJobs([bundles.new_job(), bundles.new_job()]), 3)
     harness.engine.step()
     assert len(harness.delivered()) == 2
-    harness.send(commands.Settle([bundles.complete(harness.running)], patient=True), 2)
-    harness.send(commands.AddCredit(1, [(1, 1)]))
+    harness.send(Settle([bundles.complete(harness.running)], patient=True), 2)
+    harness.send(AddCredit(1, [(1, 1)]))
     harness.engine.step()
     assert harness.is_acknowledged
     assert len(harness.delivered()) == 3
@@ -178,41 +183,41 @@ def test_failure_is_written_immediately() -> None:
 
 def test_completion_of_a_watched_job_is_written_immediately() -> None:
     harness = LingerHarness()
-    harness.send(commands.WaitJob(bundles.ref(harness.running), wait_ms=60_000), 3)
+    harness.send(WaitJob(bundles.ref(harness.running), wait_ms=60_000), 3)
     harness.engine.step()
     harness.settle(bundles.complete(harness.running))
     assert harness.is_acknowledged
     harness.engine.step()
-    assert isinstance(dict(harness.resume)[3], commands.JobFound)
+    assert isinstance(dict(harness.resume)[3], JobFound)
 
 
 @pytest.mark.parametrize("child", [True, False])
 def test_completion_of_a_flow_job_is_written_immediately(child: bool) -> None:
     harness = LingerHarness()
-    nodes = [commands.NewNode(bundles.new_job(queue="parents" if child else bundles.QUEUE))]
+    nodes = [NewNode(bundles.new_job(queue="parents" if child else bundles.QUEUE))]
     if child:
-        nodes.append(commands.NewNode(bundles.new_job(), parent=0, key="a"))
-    harness.send(commands.AddFlows([nodes]), 3)
+        nodes.append(NewNode(bundles.new_job(), parent=0, key="a"))
+    harness.send(AddFlows([nodes]), 3)
     harness.engine.step()
     assert len(harness.delivered()) == 2
-    (_, in_flow) = [reply for _, reply in harness.resume if isinstance(reply, commands.Deliveries)]
+    (_, in_flow) = [reply for _, reply in harness.resume if isinstance(reply, Deliveries)]
     harness.settle(bundles.complete(in_flow.deliveries[0]))
     assert harness.is_acknowledged
 
 
 def test_completion_of_a_grouped_job_is_written_immediately() -> None:
     harness = LingerHarness()
-    harness.send(commands.AddJobs([bundles.new_job(group_id="g")]), 3)
+    harness.send(AddJobs([bundles.new_job(group_id="g")]), 3)
     harness.engine.step()
     assert len(harness.delivered()) == 2
-    (_, grouped) = [reply for _, reply in harness.resume if isinstance(reply, commands.Deliveries)]
+    (_, grouped) = [reply for _, reply in harness.resume if isinstance(reply, Deliveries)]
     harness.settle(bundles.complete(grouped.deliveries[0]))
     assert harness.is_acknowledged
 
 
 def test_lost_lease_is_reported_immediately() -> None:
     harness = LingerHarness()
-    stale = commands.Settlement(harness.running.number, harness.running.created_ms, "no-such-token", 1)
+    stale = Settlement(harness.running.number, harness.running.created_ms, "no-such-token", 1)
     harness.settle(stale)
     assert harness.is_acknowledged
 
@@ -228,10 +233,10 @@ def test_completion_is_not_deferred_when_it_frees_a_concurrency_slot() -> None:
 @rule("1.12")
 def test_deferred_completion_is_written_with_a_pruning_pass() -> None:
     harness = LingerHarness()
-    harness.send(commands.AddJobs([bundles.new_job(policy=bundles.policy(retain_completed_ms=0))]), 3)
+    harness.send(AddJobs([bundles.new_job(policy=bundles.policy(retain_completed_ms=0))]), 3)
     harness.engine.step()
     *_, short = harness.delivered()
-    harness.send(commands.Settle([bundles.complete(short)]), 4)
+    harness.send(Settle([bundles.complete(short)]), 4)
     harness.engine.step()
     harness.clock.advance(FIRST_CHECK_MS - 1)
     harness.settle(bundles.complete(harness.running))
@@ -245,7 +250,7 @@ def test_deferred_completion_is_written_with_a_pruning_pass() -> None:
 @rule("1.5")
 def test_expired_lease_is_still_recovered_after_a_full_disk_rollback(monkeypatch: pytest.MonkeyPatch) -> None:
     harness = LingerHarness()
-    harness.send(commands.AddJobs([bundles.new_job()]), 3)
+    harness.send(AddJobs([bundles.new_job()]), 3)
     harness.engine.step()
     harness.clock.advance(LEASE_MS - 1)
     harness.settle(bundles.complete(harness.running))

@@ -6,16 +6,25 @@ from functools import partial
 
 import pytest
 
-from anvilmq_broker.domain import commands, costs, errors
+from anvilmq_broker.domain import costs, errors
+from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch
+from anvilmq_broker.domain.messages.attempts import Claim, Settle
+from anvilmq_broker.domain.messages.flows import AddFlows
+from anvilmq_broker.domain.messages.jobs import JobFilter, ListJobs
 from anvilmq_broker.domain.messages.long_calls import BulkFinished, RunStep
+from anvilmq_broker.domain.messages.maintenance import GetInfo
+from anvilmq_broker.domain.messages.queues import ListQueues, QueuePage, UpdateQueue
+from anvilmq_broker.domain.messages.schedulers import FlowTarget, SchedulerSpec, TriggerScheduler, UpsertScheduler
 from anvilmq_broker.domain.messages.storage import SetMaintenance
+from anvilmq_broker.domain.messages.templates import DeleteTemplate, RunTemplate, TemplateSpec, UpsertTemplate
 from anvilmq_broker.domain.queues.limits import Limits
 from anvilmq_broker.domain.state import Concurrency
 from anvilmq_broker.engine import loop
 from anvilmq_broker.engine.long_calls import LongCalls
 from anvilmq_broker.engine.renderer import Renderer
 from anvilmq_broker.engine.storage import NoFileTasks
-from anvilmq_broker.store.handlers import flows, rendering
+from anvilmq_broker.store.handlers.flows import flows, rendering
 from anvilmq_broker.store.memory import MemoryStore
 from tests.support.bundles import QUEUE, complete, identity, new_job
 from tests.support.rng import SeededRandom
@@ -24,7 +33,7 @@ from tests.unit.engine.rig import Rig
 from tests.unit.engine.test_failures import FailingStore
 
 FLOWS = 60
-OTHER_ADD = commands.AddJobs([new_job("other")])
+OTHER_ADD = AddJobs([new_job("other")])
 
 
 @pytest.fixture(autouse=True)
@@ -37,7 +46,7 @@ def small_limits(monkeypatch):
 
 def bulk(prefix="k"):
     """Build a bulk add whose last flow has the key "k1" and a leaf in the group "g1"."""
-    return commands.AddFlows(
+    return AddFlows(
         [flat(node("root", node("leaf", group_id=f"g{n}"), key=f"{prefix}{n}")) for n in range(FLOWS, 0, -1)]
     )
 
@@ -56,11 +65,11 @@ async def start_bulk(rig):
 async def test_unrelated_requests_are_served_during_a_bulk_add():
     async with Rig() as rig:
         call = await start_bulk(rig)
-        (running,) = (await rig.broker.submit(commands.Claim(identity(), ["other"], 1))).deliveries
-        assert not (await rig.broker.submit(commands.Settle([complete(running)]))).rejected
-        assert (await rig.broker.query(commands.ListJobs(commands.JobFilter("other")))).total == 1
+        (running,) = (await rig.broker.submit(Claim(identity(), ["other"], 1))).deliveries
+        assert not (await rig.broker.submit(Settle([complete(running)]))).rejected
+        assert (await rig.broker.query(ListJobs(JobFilter("other")))).total == 1
         rig.clock.advance(5)
-        assert isinstance(await rig.broker.submit(commands.AddJobs([new_job()])), commands.AddedJobs)
+        assert isinstance(await rig.broker.submit(AddJobs([new_job()])), AddedJobs)
         assert not call.done()
         assert [(await rig.job(root)).name for root in (await call).roots] == ["root"] * FLOWS
         assert rig.store.violations() == []
@@ -70,9 +79,7 @@ async def test_schedulers_of_other_queues_fire_during_a_bulk_add():
     async with Rig() as rig:
         worker = await rig.working(1, "w", "cron")
         call = await start_bulk(rig)
-        await rig.broker.submit(
-            commands.UpsertScheduler("s", commands.SchedulerSpec(every_ms=1_000, job=new_job("cron")))
-        )
+        await rig.broker.submit(UpsertScheduler("s", SchedulerSpec(every_ms=1_000, job=new_job("cron"))))
         rig.clock.advance(1_000)
         for _ in range(2):
             await rig.broker.submit(OTHER_ADD)
@@ -83,24 +90,24 @@ async def test_requests_to_the_same_queue_are_served_unless_they_conflict():
     async with Rig() as rig:
         worker = await rig.working(credit=1)
         call = await start_bulk(rig)
-        waiting = rig.broker.ask(commands.AddJobs([new_job(group_id="g1")], producer_id="a", seq=1))
+        waiting = rig.broker.ask(AddJobs([new_job(group_id="g1")], producer_id="a", seq=1))
         for command in (
-            commands.AddJobs([new_job(key="free", group_id="free")], producer_id="b", seq=1),
+            AddJobs([new_job(key="free", group_id="free")], producer_id="b", seq=1),
             upsert(),
-            commands.RunTemplate("t"),
-            commands.UpdateQueue(QUEUE, paused=False),
-            commands.BulkBatch(commands.BulkAction.OBLITERATE, commands.JobFilter("other")),
+            RunTemplate("t"),
+            UpdateQueue(QUEUE, paused=False),
+            BulkBatch(BulkAction.OBLITERATE, JobFilter("other")),
         ):
             assert not isinstance(await rig.broker.submit(command), errors.Rejection)
-        assert (await rig.broker.submit(commands.Claim(identity(), [QUEUE], 1))).deliveries
-        assert (await rig.broker.query(commands.ListJobs(commands.JobFilter(QUEUE)))).total
+        assert (await rig.broker.submit(Claim(identity(), [QUEUE], 1))).deliveries
+        assert (await rig.broker.query(ListJobs(JobFilter(QUEUE)))).total
         assert (len(worker.deliveries), call.done(), waiting.done()) == (1, False, False)
 
 
 async def test_obliterate_deletes_all_of_a_bulk_add():
     async with Rig() as rig:
         call, cursor = await start_bulk(rig), None
-        obliterate = partial(commands.BulkBatch, commands.BulkAction.OBLITERATE, commands.JobFilter(QUEUE))
+        obliterate = partial(BulkBatch, BulkAction.OBLITERATE, JobFilter(QUEUE))
         while cursor := (await rig.broker.submit(obliterate(cursor=cursor))).next:
             pass
         await call
@@ -122,8 +129,8 @@ async def test_scheduled_run_in_a_reserved_group_fires_after_the_bulk_add():
 async def test_bulk_add_keeps_its_keys_and_waiting_adds_keep_their_order():
     async with Rig() as rig:
         await start_bulk(rig)
-        adds = [commands.AddJobs([job]) for job in (new_job(group_id="g1"), new_job())]
-        rival = commands.AddFlows([flat(node("root", key="k1"))])
+        adds = [AddJobs([job]) for job in (new_job(group_id="g1"), new_job())]
+        rival = AddFlows([flat(node("root", key="k1"))])
         first, second, rejected = await asyncio.gather(*map(rig.broker.ask, [*adds, rival]))
         assert rejected.reason == "IDEMPOTENCY_KEY_REUSED"
         assert first.first_number < second.first_number
@@ -131,10 +138,10 @@ async def test_bulk_add_keeps_its_keys_and_waiting_adds_keep_their_order():
 
 async def test_bulk_add_keeps_its_queue_capacity():
     async with Rig(MemoryStore(rng=SeededRandom(), limits=Limits(max_queue_jobs=2 * FLOWS))) as rig:
-        await rig.send(commands.UpsertScheduler("s", commands.SchedulerSpec(every_ms=1_000, job=new_job())))
+        await rig.send(UpsertScheduler("s", SchedulerSpec(every_ms=1_000, job=new_job())))
         await start_bulk(rig)
         rig.clock.advance(1_000)
-        assert (await rig.broker.submit(commands.AddJobs([new_job()]))).reason == "QUEUE_FULL"
+        assert (await rig.broker.submit(AddJobs([new_job()]))).reason == "QUEUE_FULL"
         await rig.engine.settle()
         assert job_count(rig) == 2 * FLOWS
 
@@ -154,10 +161,10 @@ async def test_bulk_add_finishes_when_a_full_disk_has_space_again():
     async with Rig(FailingStore()) as rig:
         call = await start_bulk(rig)
         succeed, rig.store.fail = rig.store.fail, fail
-        waiting = rig.broker.ask(commands.AddJobs([new_job(group_id="g1")]))
+        waiting = rig.broker.ask(AddJobs([new_job(group_id="g1")]))
         await rig.engine.advance(3_000)
         assert waiting.result().reason == "STORAGE_FULL"
-        assert isinstance(await rig.broker.query(commands.ListQueues()), commands.QueuePage)
+        assert isinstance(await rig.broker.query(ListQueues()), QueuePage)
         rig.store.fail = succeed
         await rig.engine.advance(2_000)
         assert (len(call.result().roots), job_count(rig)) == (FLOWS, 2 * FLOWS)
@@ -170,9 +177,9 @@ async def test_jobs_can_finish_while_a_step_does_not_fit_on_the_disk():
 
     async with Rig(FailingStore()) as rig:
         await start_bulk(rig)
-        (running,) = (await rig.broker.submit(commands.Claim(identity(), ["other"], 1))).deliveries
+        (running,) = (await rig.broker.submit(Claim(identity(), ["other"], 1))).deliveries
         rig.store.fail = fail
-        settled = rig.broker.ask(commands.Settle([complete(running)]))
+        settled = rig.broker.ask(Settle([complete(running)]))
         await rig.engine.advance(3_000)
         assert not settled.result().rejected
 
@@ -181,7 +188,7 @@ async def test_waiting_add_is_not_overtaken_by_its_producers_next_sequence_numbe
     async with Rig() as rig:
         await start_bulk(rig)
         jobs = [new_job(group_id="g1"), new_job("other")]
-        adds = [commands.AddJobs([job], producer_id="p", seq=seq) for seq, job in enumerate(jobs, 1)]
+        adds = [AddJobs([job], producer_id="p", seq=seq) for seq, job in enumerate(jobs, 1)]
         first, second = await asyncio.gather(*map(rig.broker.ask, adds))
         assert first.first_number < second.first_number
 
@@ -195,21 +202,21 @@ async def test_waiting_add_is_not_overtaken_after_a_compaction(monkeypatch):
             monkeypatch.setattr(NoFileTasks, "blocks_writes", True)
 
     monkeypatch.setattr(LongCalls, "record", compact_after_bulk)
-    add = commands.AddJobs([new_job(group_id="g1")])
+    add = AddJobs([new_job(group_id="g1")])
     async with Rig() as rig:
         call = await start_bulk(rig)
         first = rig.broker.ask(add)
         await call
         second = rig.broker.ask(add)
-        await rig.broker.query(commands.GetInfo())
+        await rig.broker.query(GetInfo())
         monkeypatch.setattr(NoFileTasks, "blocks_writes", False)
-        await rig.broker.query(commands.GetInfo())
+        await rig.broker.query(GetInfo())
         assert (await first).first_number < (await second).first_number
 
 
 async def test_constraint_violation_affects_only_its_own_flow_and_is_reported(monkeypatch):
     monkeypatch.setattr(flows, "NODES_PER_STEP", 3)
-    command = commands.AddFlows([flat(node("root", priority=-1 if n == 4 else 0)) for n in range(9)])
+    command = AddFlows([flat(node("root", priority=-1 if n == 4 else 0)) for n in range(9)])
     async with Rig() as rig:
         rejection = await rig.broker.submit(command)
         assert (job_count(rig), rejection.index) == (8, 4)
@@ -217,7 +224,7 @@ async def test_constraint_violation_affects_only_its_own_flow_and_is_reported(mo
 
 
 async def test_cheap_command_overtakes_expensive_ones():
-    expensive = commands.AddFlows([flat(node("root", node("a"), node("b")))])
+    expensive = AddFlows([flat(node("root", node("a"), node("b")))])
     async with Rig(FailingStore()) as rig:
         rig.store.fail = lambda _step, detail: rig.clock.advance(loop.MAX_APPLY_MS if detail == [expensive] else 0)
         calls = [rig.broker.ask(expensive) for _ in range(30)]
@@ -241,7 +248,7 @@ class ManualExecutor(Executor):
         while self.tasks:
             future, function = self.tasks.pop()
             future.set_result(function())
-            await rig.broker.query(commands.GetInfo())
+            await rig.broker.query(GetInfo())
             await rig.engine.settle()
 
     async def send(self, rig, command):
@@ -252,12 +259,12 @@ class ManualExecutor(Executor):
 
 def upsert(text="$(run.id) $(run.time) $(run.date)"):
     leaf = node("leaf", data=f'"{text}"'.encode(), key=text, group_id=text, labels={"l": text}, headers={"h": text})
-    return commands.UpsertTemplate("t", commands.TemplateSpec(flat(node("root", leaf))))
+    return UpsertTemplate("t", TemplateSpec(flat(node("root", leaf))))
 
 
 def schedule(name, policy=Concurrency.ALLOW):
-    spec = commands.SchedulerSpec(every_ms=1_000, concurrency_policy=policy, flow=commands.FlowTarget("t"))
-    return commands.UpsertScheduler(name, spec)
+    spec = SchedulerSpec(every_ms=1_000, concurrency_policy=policy, flow=FlowTarget("t"))
+    return UpsertScheduler(name, spec)
 
 
 @pytest.mark.parametrize("policy", Concurrency)
@@ -266,18 +273,18 @@ async def test_background_rendering_gives_the_same_results_as_inline_rendering(p
     history = [
         upsert("$(params.unknown)"),
         upsert(),
-        commands.RunTemplate("t", run_key="k", headers={"a": "b"}),
-        commands.RunTemplate("t", dry_run=True),
-        commands.RunTemplate("t", '{"unknown": 1}'),
+        RunTemplate("t", run_key="k", headers={"a": "b"}),
+        RunTemplate("t", dry_run=True),
+        RunTemplate("t", '{"unknown": 1}'),
         schedule("s", policy),
-        commands.TriggerScheduler("s"),
+        TriggerScheduler("s"),
     ]
 
     async def run(renderer):
         async with Rig(renderer=renderer) as rig:
             outcomes = [await executor.send(rig, command) for command in history]
             rig.clock.advance(2_000)
-            await rig.broker.query(commands.GetInfo())
+            await rig.broker.query(GetInfo())
             await executor.finish(rig)
             return outcomes, rig.store.export()
 
@@ -289,7 +296,7 @@ async def test_other_commands_run_while_templates_wait_for_the_renderer():
     async with Rig(renderer=Renderer(executor)) as rig:
         for command in (upsert(), schedule("a"), schedule("b")):
             await executor.send(rig, command)
-        calls = [rig.broker.ask(commands.RunTemplate("t", headers={"n": n})) for n in "12"]
+        calls = [rig.broker.ask(RunTemplate("t", headers={"n": n})) for n in "12"]
         rig.clock.advance(1_000)
         await rig.send(OTHER_ADD)
         assert (job_count(rig), len(executor.tasks)) == (0, 1)
@@ -302,9 +309,9 @@ async def test_run_is_checked_again_after_rendering():
     executor = ManualExecutor()
     async with Rig(renderer=Renderer(executor)) as rig:
         await executor.send(rig, upsert())
-        call = rig.broker.ask(commands.RunTemplate("t"))
+        call = rig.broker.ask(RunTemplate("t"))
         await rig.engine.settle()
-        await rig.send(commands.DeleteTemplate("t"))
+        await rig.send(DeleteTemplate("t"))
         await executor.finish(rig)
         assert call.result().reason == "TEMPLATE_NOT_FOUND"
 
@@ -328,8 +335,8 @@ async def test_scheduler_resumes_after_maintenance_interrupts_its_rendering():
 @pytest.mark.parametrize("template_first", [True, False])
 async def test_large_template_and_claim_do_not_reject_each_other(monkeypatch, template_first):
     monkeypatch.setattr("anvilmq_broker.ipc.link.MAX_IN_FLIGHT_BYTES", 1_000)
-    template = commands.UpsertTemplate("t", commands.TemplateSpec(flat(node("root", data=b'"%s"' % (b"x" * 2_000)))))
-    claim = commands.Claim(identity(), [QUEUE], 1)
+    template = UpsertTemplate("t", TemplateSpec(flat(node("root", data=b'"%s"' % (b"x" * 2_000)))))
+    claim = Claim(identity(), [QUEUE], 1)
     requests = [template, claim] if template_first else [claim, template]
     async with Rig() as rig:
         for _ in range(2):

@@ -4,7 +4,11 @@ import asyncio
 
 import pytest
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.commands import Command, Outcome
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.attempts import Claim, Claimed, Delivery
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.jobs import CancelJob, JobFound, WaitJob
 from anvilmq_broker.domain.state import State, WaitReason
 from anvilmq_broker.engine.inbox import CHUNK_ITEMS
 from tests.support import bundles
@@ -12,16 +16,16 @@ from tests.support.rules import rule
 from tests.unit.engine.rig import Rig, rejection
 
 
-def _claim(jobs: int = 1, wait_ms: int = 10_000, claim_id: str = "", worker_id: str = "caller") -> commands.Claim:
-    return commands.Claim(bundles.identity(worker_id), [bundles.QUEUE], jobs, wait_ms, claim_id)
+def _claim(jobs: int = 1, wait_ms: int = 10_000, claim_id: str = "", worker_id: str = "caller") -> Claim:
+    return Claim(bundles.identity(worker_id), [bundles.QUEUE], jobs, wait_ms, claim_id)
 
 
-def _ask(rig: Rig, command: commands.Command) -> asyncio.Future[commands.Outcome]:
+def _ask(rig: Rig, command: Command) -> asyncio.Future[Outcome]:
     return asyncio.ensure_future(rig.broker.submit(command))
 
 
-def _deliveries(outcome: object) -> list[commands.Delivery]:
-    assert isinstance(outcome, commands.Claimed), outcome
+def _deliveries(outcome: object) -> list[Delivery]:
+    assert isinstance(outcome, Claimed), outcome
     return outcome.deliveries
 
 
@@ -167,7 +171,7 @@ async def test_claim_cancelled_and_retried_in_one_batch_keeps_its_jobs() -> None
         first = _ask(rig, _claim(claim_id="c1"))
         await rig.engine.settle()
         # Add enough jobs to push the next messages into a second chunk of the batch, after a job has started.
-        adding = _ask(rig, commands.AddJobs([bundles.new_job() for _ in range(CHUNK_ITEMS)]))
+        adding = _ask(rig, AddJobs([bundles.new_job() for _ in range(CHUNK_ITEMS)]))
         await asyncio.sleep(0)
         first.cancel()
         await asyncio.sleep(0)
@@ -233,7 +237,7 @@ async def test_job_in_an_unserved_queue_reports_that_it_has_no_worker() -> None:
             return wait.reason
 
         assert await reason() == WaitReason.NO_WORKER
-        other = commands.Claim(bundles.identity("x"), ["other"], 1)
+        other = Claim(bundles.identity("x"), ["other"], 1)
         await rig.broker.submit(other)
         assert await reason() == WaitReason.NO_WORKER
         worker = await rig.working(credit=0)
@@ -262,51 +266,51 @@ async def test_wait_job_returns_when_the_job_finishes() -> None:
     async with Rig() as rig:
         worker = await rig.working()
         ref = await rig.add_one()
-        watch = asyncio.ensure_future(rig.broker.query(commands.WaitJob(ref, 60_000)))
+        watch = asyncio.ensure_future(rig.broker.query(WaitJob(ref, 60_000)))
         await rig.engine.settle()
         assert not watch.done()
         await rig.settle(bundles.complete(worker.deliveries[0], b"42"))
         result = await watch
-        assert isinstance(result, commands.JobFound)
+        assert isinstance(result, JobFound)
         assert (result.job.state, result.job.result) == (State.COMPLETED, b"42")
 
 
 async def test_wait_job_returns_the_current_state_on_timeout() -> None:
     async with Rig() as rig:
         ref = await rig.add_one()
-        watch = asyncio.ensure_future(rig.broker.query(commands.WaitJob(ref, 5_000)))
+        watch = asyncio.ensure_future(rig.broker.query(WaitJob(ref, 5_000)))
         await rig.engine.advance(5_000)
         result = await watch
-        assert isinstance(result, commands.JobFound)
+        assert isinstance(result, JobFound)
         assert result.job.state == State.WAITING
 
 
 async def test_wait_job_returns_immediately_for_a_finished_or_missing_job() -> None:
     async with Rig() as rig:
         ref = await rig.add_one()
-        await rig.broker.submit(commands.CancelJob(ref))
-        result = await rig.broker.query(commands.WaitJob(ref, 60_000))
-        assert isinstance(result, commands.JobFound)
-        missing = await rig.broker.query(commands.WaitJob(commands.JobRef(99, 1), 60_000))
+        await rig.broker.submit(CancelJob(ref))
+        result = await rig.broker.query(WaitJob(ref, 60_000))
+        assert isinstance(result, JobFound)
+        missing = await rig.broker.query(WaitJob(JobRef(99, 1), 60_000))
         assert rejection(missing).reason == "JOB_NOT_FOUND"
 
 
 async def test_all_waiters_except_cancelled_ones_receive_the_result() -> None:
     async with Rig() as rig:
         ref = await rig.add_one()
-        watches = [asyncio.ensure_future(rig.broker.query(commands.WaitJob(ref, 60_000))) for _ in range(3)]
+        watches = [asyncio.ensure_future(rig.broker.query(WaitJob(ref, 60_000))) for _ in range(3)]
         await rig.engine.settle()
         watches[0].cancel()
         await rig.engine.settle()
         assert len(rig.engine._engine.memory.watches) == 2
-        await rig.broker.submit(commands.CancelJob(ref))
+        await rig.broker.submit(CancelJob(ref))
         await asyncio.gather(*watches[1:])
         assert len(rig.engine._engine.memory.watches) == 0
 
 
 async def test_cancelled_long_polls_release_their_in_flight_capacity() -> None:
     async with Rig() as rig:
-        wait = commands.WaitJob(await rig.add_one(queue="other"), wait_ms=10_000)
+        wait = WaitJob(await rig.add_one(queue="other"), wait_ms=10_000)
         polls = [_ask(rig, _claim()), asyncio.ensure_future(rig.broker.query(wait))]
         await rig.engine.settle()
         assert all(poll.cancel() for poll in polls)

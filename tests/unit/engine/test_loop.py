@@ -6,7 +6,11 @@ from collections.abc import Sequence
 
 import pytest
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs
+from anvilmq_broker.domain.messages.attempts import Claim, Delivery, ErrorInfo, Settle
+from anvilmq_broker.domain.messages.flows import AddFlows
+from anvilmq_broker.domain.messages.jobs import JobFilter, JobPage, ListJobs
+from anvilmq_broker.domain.messages.workers import AddCredit, Deliveries, OpenSession, Pool
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.engine.loop import MAX_APPLY_MS, Engine
 from anvilmq_broker.engine.pruner import RECHECK_MS
@@ -75,12 +79,12 @@ class Harness:
 
     def worker(self, credit: int, *queues: str) -> None:
         """Connect a worker and grant credit."""
-        self.send(commands.OpenSession(1, bundles.identity(), [commands.Pool(1, list(queues or (bundles.QUEUE,)))]))
-        self.send(commands.AddCredit(1, [(1, credit)]))
+        self.send(OpenSession(1, bundles.identity(), [Pool(1, list(queues or (bundles.QUEUE,)))]))
+        self.send(AddCredit(1, [(1, credit)]))
 
-    def delivered(self) -> list[commands.Delivery]:
+    def delivered(self) -> list[Delivery]:
         """The jobs delivered so far."""
-        return [item for _, reply in self.resume if isinstance(reply, commands.Deliveries) for item in reply.deliveries]
+        return [item for _, reply in self.resume if isinstance(reply, Deliveries) for item in reply.deliveries]
 
     def _receive(self, data: bytes) -> None:
         self.resume += [link.decode_reply(payload) for payload in self._splitter.feed(data)]
@@ -89,9 +93,9 @@ class Harness:
 def test_pending_commands_share_one_batch() -> None:
     harness = Harness()
     for call in range(1, 6):
-        harness.send(commands.AddJobs([bundles.new_job() for _ in range(10)]), call)
+        harness.send(AddJobs([bundles.new_job() for _ in range(10)]), call)
     harness.engine.step()
-    created = {reply.created_ms for _, reply in harness.resume if isinstance(reply, commands.AddedJobs)}
+    created = {reply.created_ms for _, reply in harness.resume if isinstance(reply, AddedJobs)}
     assert len(harness.resume) == 5
     assert len(created) == 1
     assert len(harness.store.export()["events"]) >= 50
@@ -100,7 +104,7 @@ def test_pending_commands_share_one_batch() -> None:
 def test_batch_is_limited_to_a_thousand_jobs() -> None:
     harness = Harness()
     for call in range(1, 8):
-        harness.send(commands.AddJobs([bundles.new_job() for _ in range(300)]), call)
+        harness.send(AddJobs([bundles.new_job() for _ in range(300)]), call)
     harness.engine.step()
     assert len(harness.resume) == 4
     assert harness.engine.wait_ms() == 0
@@ -112,7 +116,7 @@ def test_batch_ends_when_its_time_budget_is_used_up() -> None:
     clock = AdvancingClock()
     harness = Harness(clock)
     for call in range(1, 4):
-        harness.send(commands.AddJobs([bundles.new_job() for _ in range(256)]), call)
+        harness.send(AddJobs([bundles.new_job() for _ in range(256)]), call)
     clock.rush_ms = MAX_APPLY_MS
     harness.engine.step()
     assert len(harness.resume) == 0
@@ -124,11 +128,11 @@ def test_batch_ends_when_its_time_budget_is_used_up() -> None:
 def test_continuous_adds_do_not_starve_dispatch() -> None:
     clock = AdvancingClock()
     harness = Harness(clock)
-    harness.send(commands.AddJobs([bundles.new_job() for _ in range(256)]), 1)
+    harness.send(AddJobs([bundles.new_job() for _ in range(256)]), 1)
     harness.engine.step()
     harness.worker(100)
     for call in range(2, 10):
-        harness.send(commands.AddJobs([bundles.new_job() for _ in range(256)]), call)
+        harness.send(AddJobs([bundles.new_job() for _ in range(256)]), call)
     clock.rush_ms = MAX_APPLY_MS - 1
     harness.engine.step()
     assert harness.delivered()
@@ -136,14 +140,14 @@ def test_continuous_adds_do_not_starve_dispatch() -> None:
 
 def test_continuous_adds_to_one_queue_do_not_starve_another() -> None:
     harness = Harness()
-    harness.send(commands.AddJobs([bundles.new_job("waits") for _ in range(20)]), 1)
+    harness.send(AddJobs([bundles.new_job("waits") for _ in range(20)]), 1)
     harness.engine.step()
     harness.worker(1, "arrives", "waits")
     for call in range(2, 22):
-        harness.send(commands.AddJobs([bundles.new_job("arrives")]), call)
+        harness.send(AddJobs([bundles.new_job("arrives")]), call)
         harness.engine.step()
-        harness.send(commands.Settle([bundles.complete(harness.delivered()[-1])]), 100 + call)
-        harness.send(commands.AddCredit(1, [(1, 1)]))
+        harness.send(Settle([bundles.complete(harness.delivered()[-1])]), 100 + call)
+        harness.send(AddCredit(1, [(1, 1)]))
     assert [item.queue for item in harness.delivered()].count("waits") >= 9
 
 
@@ -151,7 +155,7 @@ def test_continuous_adds_to_one_queue_do_not_starve_another() -> None:
 def test_leases_are_extended_after_an_engine_pause() -> None:
     harness = Harness()
     harness.worker(1)
-    harness.send(commands.AddJobs([bundles.new_job()]), 1)
+    harness.send(AddJobs([bundles.new_job()]), 1)
     harness.engine.step()
     # Simulate a one-minute pause of the process, during which the worker cannot renew.
     harness.hub.overslept_ms = 60_000
@@ -167,7 +171,7 @@ def test_invalid_message_disconnects_only_its_sender() -> None:
     harness = Harness()
     bad = harness.hub.connect(lambda data: None)
     harness.hub.feed(bad, link.LENGTH.pack(1) + b"\xc1")
-    harness.send(commands.AddJobs([bundles.new_job()]), 1)
+    harness.send(AddJobs([bundles.new_job()]), 1)
     harness.engine.step()
     assert bad.closed
     assert [call for call, _ in harness.resume] == [1]
@@ -176,14 +180,14 @@ def test_invalid_message_disconnects_only_its_sender() -> None:
 def test_settlements_free_slots_for_adds_in_the_same_batch() -> None:
     harness = Harness()
     harness.worker(1)
-    harness.send(commands.AddJobs([bundles.new_job(key="k", singleton=True)]), 1)
+    harness.send(AddJobs([bundles.new_job(key="k", singleton=True)]), 1)
     harness.engine.step()
-    (started,) = [reply for _, reply in harness.resume if isinstance(reply, commands.Deliveries)]
-    harness.send(commands.AddJobs([bundles.new_job(key="k", singleton=True)]), 2)
-    harness.send(commands.Settle([bundles.complete(started.deliveries[0])]), 3)
+    (started,) = [reply for _, reply in harness.resume if isinstance(reply, Deliveries)]
+    harness.send(AddJobs([bundles.new_job(key="k", singleton=True)]), 2)
+    harness.send(Settle([bundles.complete(started.deliveries[0])]), 3)
     harness.engine.step()
     response = dict(harness.resume)[2]
-    assert isinstance(response, commands.AddedJobs)
+    assert isinstance(response, AddedJobs)
     assert response.earlier == []
 
 
@@ -192,7 +196,7 @@ def test_new_leaves_start_directly_when_a_parent_becomes_ready_in_the_same_batch
 ) -> None:
     harness = Harness()
     harness.worker(10)
-    harness.send(commands.AddFlows([flat(node("first", node("child")))]), 1)
+    harness.send(AddFlows([flat(node("first", node("child")))]), 1)
     harness.engine.step()
     (child,) = harness.delivered()
     claimed: list[str] = []
@@ -204,8 +208,8 @@ def test_new_leaves_start_directly_when_a_parent_becomes_ready_in_the_same_batch
         return started
 
     monkeypatch.setattr(SqlBatch, "claim", recording)
-    harness.send(commands.Settle([bundles.complete(child)]), 2)
-    harness.send(commands.AddFlows([flat(node("second", node("a"), node("b")))]), 3)
+    harness.send(Settle([bundles.complete(child)]), 2)
+    harness.send(AddFlows([flat(node("second", node("a"), node("b")))]), 3)
     harness.engine.step()
     assert [item.name for item in harness.delivered()] == ["child", "first", "a", "b"]
     assert claimed == ["first"]
@@ -220,10 +224,10 @@ def test_pruning_keeps_up_under_full_load() -> None:
     peak = 0
     for call in range(1, 60):
         harness.resume.clear()
-        harness.send(commands.AddCredit(1, [(1, 100)]))
-        harness.send(commands.AddJobs([bundles.new_job(policy=own) for _ in range(100)]), call)
+        harness.send(AddCredit(1, [(1, 100)]))
+        harness.send(AddJobs([bundles.new_job(policy=own) for _ in range(100)]), call)
         harness.engine.step()
-        harness.send(commands.Settle([bundles.complete(item) for item in harness.delivered()]), call)
+        harness.send(Settle([bundles.complete(item) for item in harness.delivered()]), call)
         harness.clock.advance(20)
         peak = max(peak, harness.store.counts().get(("mail", State.COMPLETED), 0))
     # Allow for the jobs that finish between two checks and while those are being pruned.
@@ -235,13 +239,13 @@ async def test_attempt_errors_count_towards_the_page_size_limit() -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=100)
         await rig.add(*(bundles.new_job() for _ in range(100)))
-        error = commands.ErrorInfo("E", "m" * 4_096, "s" * 32_768, "d" * 16_384)
+        error = ErrorInfo("E", "m" * 4_096, "s" * 32_768, "d" * 16_384)
         await rig.settle(*(bundles.fail(delivery, error, non_retryable=True) for delivery in worker.deliveries))
         pages: list[int] = []
         after: int | None = None
         while not pages or after is not None:
-            page = await rig.broker.query(commands.ListJobs(commands.JobFilter(), after=after, full=True))
-            assert isinstance(page, commands.JobPage)
+            page = await rig.broker.query(ListJobs(JobFilter(), after=after, full=True))
+            assert isinstance(page, JobPage)
             pages.append(len(page.jobs))
             after = page.next
         assert len(pages) == 2
@@ -251,12 +255,12 @@ async def test_attempt_errors_count_towards_the_page_size_limit() -> None:
 @pytest.mark.parametrize("kind", ["query", "claim"])
 def test_large_responses_wait_until_the_gateway_reads_earlier_ones(kind, monkeypatch) -> None:
     harness = Harness()
-    harness.send(commands.AddJobs([bundles.new_job(data=bytes(1 << 20))]))
+    harness.send(AddJobs([bundles.new_job(data=bytes(1 << 20))]))
     harness.engine.step()
     harness.resume.clear()
     request = {
-        "query": commands.ListJobs(commands.JobFilter(), full=True),
-        "claim": commands.Claim(bundles.identity(), [bundles.QUEUE], 1, claim_id="repeated"),
+        "query": ListJobs(JobFilter(), full=True),
+        "claim": Claim(bundles.identity(), [bundles.QUEUE], 1, claim_id="repeated"),
     }[kind]
     for call in range(1, 41):
         harness.send(request, call)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.jobs import JobFound, WaitJob
+from anvilmq_broker.domain.messages.maintenance import Pruned
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.engine.pruner import (
     EMPTY_PASS_DELAY_MS,
@@ -46,7 +47,7 @@ class Harness:
             if (prune := self.pruner.due(self.clock.wall_ms(), taken)) is not None:
                 self.limits.append(prune.limit)
                 removed = prune.limit if rows is None else rows
-                self.pruner.pruned(commands.Pruned(removed, removed, more))
+                self.pruner.pruned(Pruned(removed, removed, more))
                 self.pruner.record_duration(self.row_ms * removed)
         return len(self.limits)
 
@@ -146,13 +147,13 @@ async def test_waiter_receives_the_result_of_a_job_with_zero_retention() -> None
         worker = await rig.working(2)
         await rig.add_one(policy=own)
         job = await rig.add_one(policy=own)
-        waiting = asyncio.ensure_future(rig.broker.query(commands.WaitJob(job, HOUR, full=True)))
+        waiting = asyncio.ensure_future(rig.broker.query(WaitJob(job, HOUR, full=True)))
         await rig.settle(bundles.complete(worker.deliveries[0]))
         await rig.engine.advance(FIRST_CHECK_MS - 1)
         rig.clock.advance(1)
         await rig.settle(bundles.complete(worker.deliveries[1], b"the result"))
         result = await waiting
-        assert isinstance(result, commands.JobFound)
+        assert isinstance(result, JobFound)
         assert result.job.result == b"the result"
         await rig.engine.advance(RECHECK_MS)
         assert rig.store.counts() == {}

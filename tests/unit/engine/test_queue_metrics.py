@@ -1,7 +1,7 @@
 """Queue gauges and the per-minute history."""
 
 from anvilmq_broker import metrics
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.queues import GetQueueMetrics, LimitQueue, ListQueues, UpdateQueue
 from tests.support.bundles import QUEUE, complete, configure, fail, new_job, policy
 from tests.unit.engine.rig import Rig
 
@@ -9,7 +9,7 @@ MINUTE = 60_000
 
 
 async def history(rig, queue=QUEUE, **fields):
-    return (await rig.broker.query(commands.GetQueueMetrics(queue, **fields))).points
+    return (await rig.broker.query(GetQueueMetrics(queue, **fields))).points
 
 
 async def test_activity_is_reported_in_the_minute_when_it_happened():
@@ -39,7 +39,7 @@ async def test_queue_beyond_the_label_limit_has_no_points_rather_than_zeros(monk
     async with Rig() as rig:
         await rig.add(new_job(), new_job("other"))
         assert await history(rig, "other") == []
-        assert [queue.totals for queue in (await rig.broker.query(commands.ListQueues())).queues] == [(1, 0, 0), None]
+        assert [queue.totals for queue in (await rig.broker.query(ListQueues())).queues] == [(1, 0, 0), None]
 
 
 async def test_gauges_show_pauses_and_limits():
@@ -47,8 +47,8 @@ async def test_gauges_show_pauses_and_limits():
     async with Rig() as rig:
         await rig.send(configure(max_active=4))
         assert [rig.metric(name, QUEUE) for name in names] == [0, 0, 4]
-        await rig.send(commands.UpdateQueue(QUEUE, paused=True))
-        await rig.send(commands.LimitQueue(QUEUE, MINUTE))
+        await rig.send(UpdateQueue(QUEUE, paused=True))
+        await rig.send(LimitQueue(QUEUE, MINUTE))
         assert [rig.metric(name, QUEUE) for name in names] == [1, 1, 4]
 
 

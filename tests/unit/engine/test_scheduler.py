@@ -3,7 +3,18 @@
 from collections.abc import Sequence
 from typing import Any
 
-from anvilmq_broker.domain import commands, errors
+from anvilmq_broker.domain import errors
+from anvilmq_broker.domain.commands import Command
+from anvilmq_broker.domain.messages.jobs import JobFilter, JobPage, ListJobs
+from anvilmq_broker.domain.messages.schedulers import (
+    FireDue,
+    Reanchored,
+    ReanchorSchedulers,
+    SchedulerSpec,
+    SuspendScheduler,
+    TriggerScheduler,
+    UpsertScheduler,
+)
 from anvilmq_broker.engine.scheduler import (
     INITIAL_FIRED,
     MAX_FIRED,
@@ -21,7 +32,7 @@ from tests.unit.engine.rig import Rig, rejection
 from tests.unit.engine.test_failures import FailingStore
 
 MINUTE = 60_000
-SPEC = commands.SchedulerSpec(every_ms=MINUTE, catch_up=2, job=bundles.new_job())
+SPEC = SchedulerSpec(every_ms=MINUTE, catch_up=2, job=bundles.new_job())
 
 
 def scheduler(*due: int | None) -> tuple[Scheduler, FakeClock]:
@@ -34,9 +45,9 @@ def scheduler(*due: int | None) -> tuple[Scheduler, FakeClock]:
     return timers, clock
 
 
-def fired(result: Sequence[commands.Command]) -> list[str]:
+def fired(result: Sequence[Command]) -> list[str]:
     """Return the scheduler IDs in the only FireDue command."""
-    return [uid for one in result if isinstance(one, commands.FireDue) for uid in one.uids]
+    return [uid for one in result if isinstance(one, FireDue) for uid in one.uids]
 
 
 @rule("6.3")
@@ -44,7 +55,7 @@ def test_scheduler_fires_only_when_due_and_reports_its_next_deadline() -> None:
     timers, _ = scheduler(50, None, 20)
     assert timers.next_wall_ms() == START_MS + 20
     assert timers.due(START_MS + 19, lambda: True) == []
-    assert timers.due(START_MS + 30, lambda: True) == [commands.FireDue(["u2"], START_MS)]
+    assert timers.due(START_MS + 30, lambda: True) == [FireDue(["u2"], START_MS)]
     timers.committed()
     assert timers.next_wall_ms() == START_MS + 50
 
@@ -122,7 +133,7 @@ def test_runs_wait_while_the_volume_is_full_and_catch_up_afterwards() -> None:
     clock.advance(RECHECK_MS)
     assert timers.due(START_MS + 1_005, lambda: has_capacity(False)) == []
     clock.advance(RECHECK_MS)
-    assert timers.due(START_MS + 2_005, lambda: has_capacity(True)) == [commands.FireDue(["u0"], START_MS + 2_005)]
+    assert timers.due(START_MS + 2_005, lambda: has_capacity(True)) == [FireDue(["u0"], START_MS + 2_005)]
     assert timers.next_monotonic_ms() is None
 
 
@@ -141,10 +152,10 @@ def test_large_backward_clock_step_recomputes_all_schedulers_in_batches() -> Non
     timers, _ = scheduler(5)
     timers.stepped_back(START_MS - 90_000)
     assert (timers.next_wall_ms(), timers.serving_since_ms) == (0, START_MS - 90_000)
-    assert timers.due(START_MS - 90_000, lambda: True) == [commands.ReanchorSchedulers("")]
-    timers.reanchored(commands.Reanchored("u7"))
-    assert timers.due(START_MS - 90_000, lambda: True) == [commands.ReanchorSchedulers("u7")]
-    timers.reanchored(commands.Reanchored())
+    assert timers.due(START_MS - 90_000, lambda: True) == [ReanchorSchedulers("")]
+    timers.reanchored(Reanchored("u7"))
+    assert timers.due(START_MS - 90_000, lambda: True) == [ReanchorSchedulers("u7")]
+    timers.reanchored(Reanchored())
     assert timers.due(START_MS - 90_000, lambda: True) == []
     assert timers.next_wall_ms() == START_MS + 5
 
@@ -182,7 +193,7 @@ def test_schedulers_are_counted_by_state() -> None:
 
 def fail_when_it_adds(what: str, detail: Any) -> None:
     """Simulate a volume that is too full for a scheduled run."""
-    if what == "apply" and any(isinstance(one, commands.FireDue) for one in detail):
+    if what == "apply" and any(isinstance(one, FireDue) for one in detail):
         raise errors.StorageFull("no room")
 
 
@@ -190,18 +201,16 @@ def fail_when_it_adds(what: str, detail: Any) -> None:
 async def test_full_volume_delays_only_scheduled_runs() -> None:
     store = FailingStore()
     async with Rig(store) as rig:
-        await rig.broker.submit(commands.UpsertScheduler("s", SPEC))
-        await rig.broker.submit(
-            commands.UpsertScheduler("all", commands.SchedulerSpec(every_ms=MINUTE, catch_up=3, job=SPEC.job))
-        )
+        await rig.broker.submit(UpsertScheduler("s", SPEC))
+        await rig.broker.submit(UpsertScheduler("all", SchedulerSpec(every_ms=MINUTE, catch_up=3, job=SPEC.job)))
         store.accepting = False
         began = store.began
         await rig.engine.advance(3 * MINUTE)
         assert store.began - began <= 3, "only pruning may open a transaction"
         assert store.counts() == {}
-        for command in (commands.UpsertScheduler("t", SPEC), commands.TriggerScheduler("s")):
+        for command in (UpsertScheduler("t", SPEC), TriggerScheduler("s")):
             assert rejection(await rig.broker.submit(command)).reason == "STORAGE_FULL"
-        assert isinstance(await rig.broker.submit(commands.SuspendScheduler("none", True)), errors.Rejection)
+        assert isinstance(await rig.broker.submit(SuspendScheduler("none", True)), errors.Rejection)
         store.accepting = True
         await rig.engine.advance(2 * RECHECK_MS)
         assert rig.metric("anvilmq_scheduler_ticks_total", "fired") == 3
@@ -214,15 +223,15 @@ async def test_full_volume_delays_only_scheduled_runs() -> None:
 async def test_run_fires_once_the_volume_has_free_space_again() -> None:
     store = FailingStore()
     async with Rig(store) as rig:
-        await rig.broker.submit(commands.UpsertScheduler("s", commands.SchedulerSpec(every_ms=MINUTE, job=SPEC.job)))
+        await rig.broker.submit(UpsertScheduler("s", SchedulerSpec(every_ms=MINUTE, job=SPEC.job)))
         store.fail = fail_when_it_adds
         await rig.engine.advance(MINUTE + 500)
         assert store.counts() == {}
         store.fail = lambda what, detail: None
         await rig.engine.advance(2 * RECHECK_MS)
         assert sum(store.counts().values()) == 1
-        page = await rig.broker.query(commands.ListJobs(commands.JobFilter()))
-        assert isinstance(page, commands.JobPage)
+        page = await rig.broker.query(ListJobs(JobFilter()))
+        assert isinstance(page, JobPage)
         assert [one.tick_at_ms for one in page.jobs] == [START_MS + MINUTE]
 
 
@@ -230,8 +239,8 @@ async def test_ten_thousand_idle_schedulers_cause_no_transactions() -> None:
     store = FailingStore()
     async with Rig(store) as rig:
         batch = store.begin(START_MS)
-        hourly = commands.SchedulerSpec(every_ms=60 * MINUTE, job=SPEC.job)
-        batch.apply([commands.UpsertScheduler(f"s{n}", hourly) for n in range(10_000)], lambda _: None)
+        hourly = SchedulerSpec(every_ms=60 * MINUTE, job=SPEC.job)
+        batch.apply([UpsertScheduler(f"s{n}", hourly) for n in range(10_000)], lambda _: None)
         batch.commit()
     async with Rig(store) as rig:
         began = store.began

@@ -4,7 +4,22 @@ import asyncio
 
 from structlog.testing import capture_logs
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs
+from anvilmq_broker.domain.messages.attempts import Claim, Claimed, WorkerIdentity
+from anvilmq_broker.domain.messages.common import Done, JobRef
+from anvilmq_broker.domain.messages.jobs import CancelJob
+from anvilmq_broker.domain.messages.workers import (
+    Deliveries,
+    Drained,
+    DrainWorker,
+    GoAway,
+    ListWorkers,
+    Opened,
+    SessionEnded,
+    SessionSeen,
+    Undeliver,
+    WorkerPage,
+)
 from anvilmq_broker.domain.state import InterruptCause, State
 from anvilmq_broker.engine.waits import MAX_CALLERS
 from anvilmq_broker.ipc import link
@@ -17,7 +32,7 @@ async def test_opened_is_the_first_notice() -> None:
     async with Rig() as rig:
         await rig.add_one()
         worker = await rig.working()
-        assert [type(notice) for notice in worker.notices] == [commands.Opened, commands.Deliveries]
+        assert [type(notice) for notice in worker.notices] == [Opened, Deliveries]
 
 
 async def test_closing_a_session_discards_credit_and_keeps_leases() -> None:
@@ -40,7 +55,7 @@ async def test_resume_keeps_listed_leases_and_requeues_the_others() -> None:
         again = rig.worker()
         again.open(bundles.lease(worker.deliveries[0]))
         await rig.engine.settle()
-        assert again.of(commands.Opened)[0].interrupts == []
+        assert again.of(Opened)[0].interrupts == []
         assert (await rig.job(kept)).state == State.ACTIVE
         back = await rig.job(lost)
         assert (back.state, back.attempt, back.starts) == (State.WAITING, 0, 1)
@@ -56,7 +71,7 @@ async def test_resuming_a_lost_lease_returns_an_interrupt() -> None:
         again = rig.worker()
         again.open(bundles.lease(delivery))
         await rig.engine.settle()
-        (interrupt,) = again.of(commands.Opened)[0].interrupts
+        (interrupt,) = again.of(Opened)[0].interrupts
         assert (interrupt.token, interrupt.cause) == (delivery.token, InterruptCause.LEASE_LOST)
 
 
@@ -66,11 +81,11 @@ async def test_resuming_a_cancelled_job_reports_the_cancellation() -> None:
         worker = await rig.working()
         ref = await rig.add_one()
         worker.close()
-        await rig.broker.submit(commands.CancelJob(ref, "enough"))
+        await rig.broker.submit(CancelJob(ref, "enough"))
         again = rig.worker()
         again.open(bundles.lease(worker.deliveries[0]))
         await rig.engine.settle()
-        (interrupt,) = again.of(commands.Opened)[0].interrupts
+        (interrupt,) = again.of(Opened)[0].interrupts
         assert (interrupt.cause, interrupt.reason) == (InterruptCause.CANCEL_REQUESTED, "enough")
 
 
@@ -88,8 +103,8 @@ async def test_resuming_a_lease_renews_it() -> None:
 async def test_opening_a_session_does_not_requeue_jobs_from_claim_calls() -> None:
     async with Rig() as rig:
         ref = await rig.add_one()
-        claimed = await rig.broker.submit(commands.Claim(bundles.identity(), [bundles.QUEUE], 1))
-        assert isinstance(claimed, commands.Claimed)
+        claimed = await rig.broker.submit(Claim(bundles.identity(), [bundles.QUEUE], 1))
+        assert isinstance(claimed, Claimed)
         rig.worker().open()
         await rig.engine.settle()
         assert await rig.state(ref) is State.ACTIVE
@@ -99,7 +114,7 @@ async def test_a_second_session_of_a_worker_replaces_the_first() -> None:
     async with Rig() as rig:
         first = await rig.working()
         second = await rig.working()
-        assert first.of(commands.SessionEnded) == [commands.SessionEnded(first.session, "SESSION_REPLACED")]
+        assert first.of(SessionEnded) == [SessionEnded(first.session, "SESSION_REPLACED")]
         await rig.add_one()
         assert first.deliveries == []
         assert len(second.deliveries) == 1
@@ -120,7 +135,7 @@ async def test_drained_session_receives_no_jobs() -> None:
         worker = await rig.working()
         worker.drain()
         await rig.add_one()
-        assert worker.of(commands.Drained) == [commands.Drained(worker.session, [1])]
+        assert worker.of(Drained) == [Drained(worker.session, [1])]
         assert worker.deliveries == []
         assert [record.draining for record in await rig.workers()] == [True]
 
@@ -144,14 +159,14 @@ async def test_deliveries_from_the_same_batch_precede_the_drained_notice() -> No
         worker.credit(1)
         worker.drain()
         await rig.engine.settle()
-        assert isinstance(worker.notices[-1], commands.Drained)
+        assert isinstance(worker.notices[-1], Drained)
 
 
 async def test_undelivered_job_returns_to_the_front_without_counting_an_attempt() -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=1)
         first, second = await rig.add(bundles.new_job(), bundles.new_job())
-        rig.broker.attach(commands.Undeliver(worker.session, [bundles.lease(worker.deliveries[0])]))
+        rig.broker.attach(Undeliver(worker.session, [bundles.lease(worker.deliveries[0])]))
         worker.close()
         await rig.engine.settle()
         job = await rig.job(first)
@@ -164,16 +179,16 @@ async def test_job_is_requeued_if_its_session_closes_in_the_same_batch() -> None
     async with Rig() as rig:
         worker = await rig.working(credit=1)
         # The batch has two chunks. The first reserves the slot, and the second closes the session.
-        adds = commands.AddJobs([bundles.new_job() for _ in range(300)])
+        adds = AddJobs([bundles.new_job() for _ in range(300)])
         adding = asyncio.ensure_future(rig.broker.submit(adds))
         await asyncio.sleep(0)
         worker.close()
         added = await adding
         await rig.engine.settle()
-        assert isinstance(added, commands.AddedJobs)
+        assert isinstance(added, AddedJobs)
         assert added.states[0] == State.ACTIVE
         assert worker.deliveries == []
-        job = await rig.job(commands.JobRef(added.first_number, added.created_ms))
+        job = await rig.job(JobRef(added.first_number, added.created_ms))
         assert (job.state, job.starts) == (State.WAITING, 0)
 
 
@@ -185,7 +200,7 @@ async def test_gateway_disconnect_closes_sessions_and_keeps_leases() -> None:
         ref = await rig.add_one()
         await gateway.close()
         await rig.engine.settle()
-        assert worker.of(commands.SessionEnded)[-1].reason == "NOT_READY"
+        assert worker.of(SessionEnded)[-1].reason == "NOT_READY"
         assert await rig.workers() == []
         assert await rig.state(ref) is State.ACTIVE
         second = await rig.add_one()
@@ -196,15 +211,15 @@ async def test_worker_can_be_drained_through_any_gateway() -> None:
     async with Rig() as rig:
         worker = await rig.working()
         gateway = await rig.engine.connect()
-        assert await gateway.submit(commands.DrainWorker(bundles.WORKER, "rollout")) == commands.Done()
+        assert await gateway.submit(DrainWorker(bundles.WORKER, "rollout")) == Done()
         await rig.engine.settle()
-        assert worker.of(commands.GoAway) == [commands.GoAway(worker.session, "rollout", True)]
+        assert worker.of(GoAway) == [GoAway(worker.session, "rollout", True)]
         await gateway.close()
 
 
 async def test_draining_an_unknown_worker_is_rejected() -> None:
     async with Rig() as rig:
-        outcome = rejection(await rig.broker.submit(commands.DrainWorker("unknown")))
+        outcome = rejection(await rig.broker.submit(DrainWorker("unknown")))
         assert outcome.reason == "WORKER_NOT_FOUND"
         assert outcome.metadata == {"worker_id": "unknown"}
 
@@ -220,8 +235,8 @@ async def test_worker_list_is_paginated_and_includes_running_jobs() -> None:
             ("b", 1, 3),
             ("c", 0, 4),
         ]
-        page = await rig.broker.query(commands.ListWorkers(limit=2))
-        assert isinstance(page, commands.WorkerPage)
+        page = await rig.broker.query(ListWorkers(limit=2))
+        assert isinstance(page, WorkerPage)
         assert page.next == "b"
         assert [item.identity.worker_id for item in await rig.workers(after="b")] == ["c"]
         assert await rig.workers(queue="other") == []
@@ -232,7 +247,7 @@ async def test_worker_list_reports_the_last_seen_time() -> None:
     async with Rig() as rig:
         worker = await rig.working()
         await rig.engine.advance(5_000)
-        rig.broker.attach(commands.SessionSeen(worker.session))
+        rig.broker.attach(SessionSeen(worker.session))
         await rig.engine.settle()
         (record,) = await rig.workers()
         assert record.last_seen_at_ms - record.connected_at_ms == 5_000
@@ -244,7 +259,7 @@ async def test_backlogged_worker_receives_no_jobs_until_it_catches_up() -> None:
         rig.broker.attach(link.Backlog(worker.session, True))
         ref = await rig.add_one()
         worker.credit(1)
-        rig.broker.attach(commands.SessionSeen(worker.session))
+        rig.broker.attach(SessionSeen(worker.session))
         await rig.engine.settle()
         assert await rig.state(ref) is State.WAITING
         other = await rig.add_one(queue="other")
@@ -259,9 +274,9 @@ async def test_claim_callers_expire_after_a_minute() -> None:
     async with Rig() as rig:
         for name in ("a", "b", "a"):
             await rig.engine.advance(25_000)
-            await rig.broker.submit(commands.Claim(bundles.identity(name), [bundles.QUEUE], 1, 0, ""))
+            await rig.broker.submit(Claim(bundles.identity(name), [bundles.QUEUE], 1, 0, ""))
         await rig.engine.advance(40_000)
-        await rig.broker.submit(commands.Claim(bundles.identity("c"), [bundles.QUEUE], 1, 0, ""))
+        await rig.broker.submit(Claim(bundles.identity("c"), [bundles.QUEUE], 1, 0, ""))
         assert list(rig.engine._engine.memory.sessions._callers) == ["a", "c"]
 
 
@@ -274,7 +289,7 @@ async def test_new_session_is_logged() -> None:
 
 async def test_only_the_newest_calls_with_one_claim_id_receive_its_jobs() -> None:
     async with Rig() as rig:
-        claim = commands.Claim(commands.WorkerIdentity("w"), ["q"], 1, 60_000, "repeated")
+        claim = Claim(WorkerIdentity("w"), ["q"], 1, 60_000, "repeated")
         calls = [rig.broker.ask(claim) for _ in range(MAX_CALLERS + 2)]
         await rig.engine.settle()
         await rig.add(bundles.new_job("q"))

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from anvilmq_broker.clock import BrokerTime
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.attempts import Delivery, Settlement
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.memory import MemoryStore
@@ -76,7 +76,7 @@ async def test_leases_ignore_wall_clock_changes() -> None:
     ids=["failed", "handed back"],
 )
 async def test_job_delay_survives_a_backward_clock_step(
-    settle: Callable[[commands.Delivery], commands.Settlement],
+    settle: Callable[[Delivery], Settlement],
 ) -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=2)

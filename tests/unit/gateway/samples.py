@@ -4,7 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from anvilmq_broker.domain import commands, ids
+from anvilmq_broker.domain import ids
+from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.attempts import Delivery
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.jobs import JobRecord
+from anvilmq_broker.domain.messages.owners import Owner
+from anvilmq_broker.domain.messages.receipts import ReceiptRecord
+from anvilmq_broker.domain.messages.schedulers import SchedulerRecord, SchedulerSpec
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 from tests.support.clock import START_MS
@@ -12,9 +19,9 @@ from tests.support.rng import SeededRandom
 
 # The first job that is added to a new engine gets this ID, and the first lease gets this token.
 JOB_ID = ids.encode(START_MS, 1)
-JOB_REF = commands.JobRef(1, START_MS)
+JOB_REF = JobRef(1, START_MS)
 TOKEN = SeededRandom().token()
-OWNER = commands.Owner("JobScheduler", "shop", "nightly", "u-1", 3, "sha256:9", "anvilmq/anvilmq", True)
+OWNER = Owner("JobScheduler", "shop", "nightly", "u-1", 3, "sha256:9", "anvilmq/anvilmq", True)
 OWNER_MESSAGE = types_pb2.Owner(
     kind="JobScheduler",
     namespace="shop",
@@ -39,7 +46,7 @@ def spec(**fields: Any) -> types_pb2.JobSpec:
     return types_pb2.JobSpec(**{"queue": "q", "name": "n", **fields})
 
 
-def record(**fields: Any) -> commands.JobRecord:
+def record(**fields: Any) -> JobRecord:
     values: dict[str, Any] = {
         "number": 1,
         "created_ms": START_MS,
@@ -60,10 +67,10 @@ def record(**fields: Any) -> commands.JobRecord:
         "cancel_requested": False,
         "revision": 0,
     }
-    return commands.JobRecord(**{**values, **fields})
+    return JobRecord(**{**values, **fields})
 
 
-def delivery(number: int = 1, **fields: Any) -> commands.Delivery:
+def delivery(number: int = 1, **fields: Any) -> Delivery:
     values: dict[str, Any] = {
         "number": number,
         "created_ms": START_MS,
@@ -78,30 +85,28 @@ def delivery(number: int = 1, **fields: Any) -> commands.Delivery:
         "attempt_timeout_ms": 0,
         "pool": 1,
     }
-    return commands.Delivery(**{**values, **fields})
+    return Delivery(**{**values, **fields})
 
 
-def receipt(**fields: Any) -> commands.ReceiptRecord:
+def receipt(**fields: Any) -> ReceiptRecord:
     values: dict[str, Any] = {
         "queue": "q",
         "name": "n",
         "key": "k",
         "singleton": False,
-        "ref": commands.JobRef(1, START_MS),
+        "ref": JobRef(1, START_MS),
         "job_state": 1,
         "digest": b"\x01\x02",
         "created_at_ms": START_MS,
         "expires_at_ms": 0,
     }
-    return commands.ReceiptRecord(**{**values, **fields})
+    return ReceiptRecord(**{**values, **fields})
 
 
-def scheduler(**fields: Any) -> commands.SchedulerRecord:
+def scheduler(**fields: Any) -> SchedulerRecord:
     values: dict[str, Any] = {
         "name": "nightly",
-        "spec": commands.SchedulerSpec(
-            cron="@daily", time_zone="Etc/UTC", job=commands.NewJob("q", "n"), suspended=False
-        ),
+        "spec": SchedulerSpec(cron="@daily", time_zone="Etc/UTC", job=NewJob("q", "n"), suspended=False),
         "owner": None,
         "uid": "uid-1",
         "content_hash": "hash",
@@ -117,7 +122,7 @@ def scheduler(**fields: Any) -> commands.SchedulerRecord:
         "created_at_ms": START_MS,
         "updated_at_ms": START_MS + 1,
     }
-    return commands.SchedulerRecord(**{**values, **fields})
+    return SchedulerRecord(**{**values, **fields})
 
 
 def node(*children, **fields):

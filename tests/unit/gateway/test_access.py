@@ -10,7 +10,10 @@ from typing import Any
 import pytest
 from google.protobuf.message import Message
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.flows import ListFlows
+from anvilmq_broker.domain.messages.jobs import CancelJob, ListJobs
+from anvilmq_broker.domain.messages.schedulers import ListSchedulers
+from anvilmq_broker.domain.messages.workers import ListWorkers
 from anvilmq_broker.gateway.auth import access
 from anvilmq_broker.gateway.auth.access import RULES, QueueCheck, Rule
 from anvilmq_broker.gateway.auth.tokens import SCOPES, Caller, Tokens
@@ -415,22 +418,22 @@ async def test_get_flow_omits_unauthorized_nodes(with_scopes) -> None:
 async def test_unfiltered_listing_is_limited_to_authorized_queues(with_scopes) -> None:
     harness = await with_scopes(read=["a*", "b"], work=["c"])
     await harness.call("JobService/ListJobs", job_service_pb2.ListJobsRequest(), metadata=BEARER)
-    assert harness.link.one(commands.ListJobs).filter.allowed == ["a*", "b"]
+    assert harness.link.one(ListJobs).filter.allowed == ["a*", "b"]
     await harness.call("WorkerService/ListWorkers", worker_service_pb2.ListWorkersRequest(), metadata=BEARER)
-    assert harness.link.one(commands.ListWorkers).allowed == ["a*", "b", "c"]
+    assert harness.link.one(ListWorkers).allowed == ["a*", "b", "c"]
     await harness.call(
         "SchedulerService/ListSchedulers", scheduler_service_pb2.ListSchedulersRequest(), metadata=BEARER
     )
-    assert harness.link.one(commands.ListSchedulers).allowed == ["a*", "b"]
+    assert harness.link.one(ListSchedulers).allowed == ["a*", "b"]
     await harness.call("FlowService/ListFlows", flow_service_pb2.ListFlowsRequest(), metadata=BEARER)
-    assert harness.link.one(commands.ListFlows).allowed == ["a*", "b"]
+    assert harness.link.one(ListFlows).allowed == ["a*", "b"]
 
 
 async def test_unrestricted_caller_skips_authorization_lookup(with_scopes) -> None:
     harness = await with_scopes(produce=["*"])
     await harness.add()
     await harness.call("CancelJob", job_id=JOB_ID, metadata=BEARER)
-    assert [type(message) for message in harness.link.sent] == [commands.CancelJob]
+    assert [type(message) for message in harness.link.sent] == [CancelJob]
 
 
 async def test_job_in_unauthorized_queue_cannot_be_read(with_scopes) -> None:
@@ -509,4 +512,4 @@ async def test_call_cancelled_during_authorization_sends_no_command(with_scopes)
     call.cancel()
     with pytest.raises(asyncio.CancelledError):
         await call
-    assert not harness.link.of(commands.CancelJob)
+    assert not harness.link.of(CancelJob)

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from anvilmq_broker.domain import commands, ids
+from anvilmq_broker.domain import ids
+from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.gateway.streams.adds import MAX_IN_FLIGHT
 from anvilmq_proto.v1 import job_service_pb2
 from tests.support.clock import START_MS
@@ -27,7 +28,7 @@ async def test_responses_follow_request_order(harness) -> None:
         stream.wire.send(batch(2, producer_id="p", seq=1))
         stream.wire.send(batch(1, producer_id="p", seq=2))
         await run_loop()
-        assert [command.seq for command in harness.link.of(commands.AddJobs)] == [1, 2]
+        assert [command.seq for command in harness.link.of(AddJobs)] == [1, 2]
         gates[1].set()
         await run_loop()
         assert stream.wire.unread == 0

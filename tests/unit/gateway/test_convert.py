@@ -6,8 +6,12 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import backoff, commands, ids
+from anvilmq_broker.domain import backoff, ids
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.adding import NewJob, PolicyPatch
+from anvilmq_broker.domain.messages.attempts import ErrorInfo, Settlement
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.jobs import AttemptRecord, Policy, Wait
 from anvilmq_broker.gateway import status
 from anvilmq_broker.gateway.convert.deliveries import append_deliveries
 from anvilmq_broker.gateway.convert.digests import request_digest
@@ -23,7 +27,7 @@ from tests.support.rules import rule
 from tests.unit.gateway.samples import JOB_ID, TOKEN, delivery, receipt, record, spec
 
 
-def new_job(**fields: Any) -> commands.NewJob:
+def new_job(**fields: Any) -> NewJob:
     """Parse a job, and assert that the shape cache does not change the result."""
     shapes: ShapeCache = {}
     result = parse_job_spec(spec(**fields), Limits())
@@ -45,7 +49,7 @@ def test_job_spec_fields_are_preserved() -> None:
         idempotency_key="k" * 255,
         expires_after_ms=7,
     )
-    assert job == commands.NewJob(
+    assert job == NewJob(
         queue="images",
         name="größe/ändern 🎉",
         data=b"\x00\xff",
@@ -64,14 +68,14 @@ def test_job_spec_fields_are_preserved() -> None:
 
 
 def test_job_without_options_uses_defaults() -> None:
-    assert new_job() == commands.NewJob("q", "n")
+    assert new_job() == NewJob("q", "n")
 
 
 def test_cached_shape_keeps_payload_and_size_check_per_job() -> None:
     shapes: ShapeCache = {}
     sent = [spec(data=b"%d" % number, priority=number // 2) for number in range(4)]
     result = [parse_job_spec(item, Limits(), shapes) for item in sent]
-    assert result == [commands.NewJob("q", "n", b"%d" % number, priority=number // 2) for number in range(4)]
+    assert result == [NewJob("q", "n", b"%d" % number, priority=number // 2) for number in range(4)]
     assert len(shapes) == 2
     with pytest.raises(Rejected, match="bytes"):
         parse_job_spec(spec(data=b"12345"), Limits(max_payload_bytes=4), shapes)
@@ -89,14 +93,14 @@ def test_invalid_jobs_and_jobs_with_key_or_headers_are_not_cached() -> None:
 
 @rule("1.6")
 def test_policy_distinguishes_unset_from_zero() -> None:
-    assert new_job(policy=types_pb2.JobPolicy()).policy == commands.PolicyPatch()
+    assert new_job(policy=types_pb2.JobPolicy()).policy == PolicyPatch()
     sent = types_pb2.JobPolicy(
         max_attempts=5,
         attempt_timeout_ms=0,
         max_starts=7,
         backoff=types_pb2.Backoff(kind="BACKOFF_KIND_FIXED", delay_ms=0, jitter=0.5),
     )
-    assert new_job(policy=sent).policy == commands.PolicyPatch(
+    assert new_job(policy=sent).policy == PolicyPatch(
         max_attempts=5,
         attempt_timeout_ms=0,
         max_starts=7,
@@ -184,7 +188,7 @@ def test_digest_is_stable_across_releases() -> None:
                 "retry_after_ms": 0,
                 "error": types_pb2.JobError(type="E", stack="s"),
             },
-            {"outcome": 2, "non_retryable": True, "retry_after_ms": 0, "error": commands.ErrorInfo("E", "", "s")},
+            {"outcome": 2, "non_retryable": True, "retry_after_ms": 0, "error": ErrorInfo("E", "", "s")},
         ),
         ({"outcome": 2, "result": b"left aside"}, {"outcome": 2}),
         ({"outcome": 3, "delay_ms": 5, "reason": "shutdown"}, {"outcome": 3, "delay_ms": 5, "reason": "shutdown"}),
@@ -192,9 +196,7 @@ def test_digest_is_stable_across_releases() -> None:
 )
 def test_settlement_keeps_only_fields_of_its_outcome(sent: dict[str, Any], mapped: dict[str, Any]) -> None:
     message = worker_service_pb2.Settlement(job_id=JOB_ID, lease_token=TOKEN, **sent)
-    assert SettlementParser().parse(message) == commands.Settlement(
-        number=1, created_ms=START_MS, token=TOKEN, **mapped
-    )
+    assert SettlementParser().parse(message) == Settlement(number=1, created_ms=START_MS, token=TOKEN, **mapped)
 
 
 @rule("1.4")
@@ -265,10 +267,10 @@ def test_only_full_view_includes_payload_policy_and_attempts() -> None:
         data=b"d",
         headers={"h": "1"},
         labels={"l": "2"},
-        policy=commands.Policy(retain_failed_ms=0),
+        policy=Policy(retain_failed_ms=0),
         result=b"r",
         progress_json="1",
-        attempts=[commands.AttemptRecord(1, 1, "w", 5, 6, 2, commands.ErrorInfo("T", "m", "s", "{}"))],
+        attempts=[AttemptRecord(1, 1, "w", 5, 6, 2, ErrorInfo("T", "m", "s", "{}"))],
         key="k",
         singleton=True,
     )
@@ -291,7 +293,7 @@ def test_only_full_view_includes_payload_policy_and_attempts() -> None:
 
 @rule("1.1")
 def test_wait_info_fields_are_preserved() -> None:
-    wait = commands.Wait(9, commands.JobRef(8, START_MS), "w", 1, 2, 3, 4, True, 6)
+    wait = Wait(9, JobRef(8, START_MS), "w", 1, 2, 3, 4, True, 6)
     assert job_message(record(wait=wait), START_MS, full=False).wait == types_pb2.WaitInfo(
         reason=types_pb2.WAIT_REASON_NO_WORKER,
         holder_job_id=ids.encode(START_MS, 8),

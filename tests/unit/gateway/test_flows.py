@@ -4,7 +4,9 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import commands, ids
+from anvilmq_broker.domain import ids
+from anvilmq_broker.domain.messages.flows import AddFlows, GetFlow, ListFlows, RetryFlow
+from anvilmq_broker.domain.messages.jobs import DeleteJob, ListJobs, RetryJob
 from anvilmq_broker.domain.state import ChildFailure, FinishReason, State
 from anvilmq_broker.gateway.convert.digests import request_digest
 from anvilmq_broker.gateway.limits import Limits
@@ -25,7 +27,7 @@ def job_id(number: int) -> str:
 async def test_tree_is_flattened_in_preorder_and_response_mirrors_it(harness) -> None:
     tree = node(node(node(), key="left", on_failure="CHILD_FAILURE_POLICY_FAIL_PARENT"), node(job=spec(queue="r")))
     response = await harness.call("FlowService/AddFlow", pb.AddFlowRequest(root=tree))
-    (nodes,) = harness.link.one(commands.AddFlows).flows
+    (nodes,) = harness.link.one(AddFlows).flows
     assert [(item.parent, item.key, item.on_failure, item.job.queue) for item in nodes] == [
         (-1, "", ChildFailure.IGNORE, "q"),
         (0, "left", ChildFailure.FAIL_PARENT, "q"),
@@ -45,7 +47,7 @@ async def test_keyed_nodes_get_digest_of_whole_request(start) -> None:
         keyed = spec(idempotency_key="k", idempotency_mode="IDEMPOTENCY_MODE_RELEASE_ON_FINISH")
         tree = node(node(job=keyed), node(job=spec(name=other)))
         await harness.call("FlowService/AddFlow", pb.AddFlowRequest(root=tree))
-        digests.append([item.job.digest for item in harness.link.one(commands.AddFlows).flows[0]])
+        digests.append([item.job.digest for item in harness.link.one(AddFlows).flows[0]])
     assert [[bool(digest) for digest in tree] for tree in digests] == [[False, True, False]] * 2
     assert digests[0] != digests[1]
 
@@ -188,7 +190,7 @@ async def test_get_flow_returns_tree_and_counts(harness) -> None:
     await harness.settle(*await harness.claim())
 
     await harness.call("GetFlow", job_id=JOB_ID)
-    assert harness.link.one(commands.GetFlow) == commands.GetFlow(JOB_REF, False, 10, 100)
+    assert harness.link.one(GetFlow) == GetFlow(JOB_REF, False, 10, 100)
     response = await harness.call("GetFlow", job_id=job_id(4), from_root=True, max_children=1)
 
     (child,) = response.root.children
@@ -212,7 +214,7 @@ async def test_batch_get_omits_malformed_ids_and_list_forwards_filters(harness) 
 
     states = [State.COMPLETED, State.FAILED]
     await harness.call("ListFlows", queue="q", template="t", root_states=states, page_size=3)
-    assert harness.link.one(commands.ListFlows) == commands.ListFlows("q", "t", states, 3)
+    assert harness.link.one(ListFlows) == ListFlows("q", "t", states, 3)
 
 
 async def test_cancel_and_retry_flow(harness) -> None:
@@ -223,7 +225,7 @@ async def test_cancel_and_retry_flow(harness) -> None:
     assert (await harness.job(JOB_ID)).finish_message == "why"
 
     assert (await harness.call("RetryFlow", flow_id=JOB_ID, reset_attempts=True)).retried_count == 2
-    assert harness.link.one(commands.RetryFlow) == commands.RetryFlow(JOB_REF, True)
+    assert harness.link.one(RetryFlow) == RetryFlow(JOB_REF, True)
     for unknown in ("no id", job_id(99)):
         assert (await harness.rejection("CancelFlow", flow_id=unknown)).reason == "FLOW_NOT_FOUND"
 
@@ -234,10 +236,10 @@ async def test_retry_and_delete_job(harness) -> None:
     await harness.settle(*await harness.start_jobs())
     request = job_service_pb2.RetryJobRequest(job_id=JOB_ID, reset_attempts=True)
     assert (await harness.call("JobService/RetryJob", request)).state == State.WAITING
-    assert harness.link.one(commands.RetryJob) == commands.RetryJob(JOB_REF, True)
+    assert harness.link.one(RetryJob) == RetryJob(JOB_REF, True)
     delete = job_service_pb2.DeleteJobRequest(job_id=JOB_ID, force=True, allow_missing=True)
     assert (await harness.call("JobService/DeleteJob", delete)).deleted_count == 1
-    assert harness.link.one(commands.DeleteJob) == commands.DeleteJob(JOB_REF, True, True)
+    assert harness.link.one(DeleteJob) == DeleteJob(JOB_REF, True, True)
     delete.job_id = "no id"
     assert (await harness.call("JobService/DeleteJob", delete)).deleted_count == 0
 
@@ -266,6 +268,6 @@ async def test_delivery_includes_flow_fields(harness) -> None:
 async def test_list_jobs_forwards_and_validates_flow_id(harness) -> None:
     request = job_service_pb2.ListJobsRequest(filter=job_service_pb2.JobFilter(flow_id=JOB_ID))
     await harness.call("JobService/ListJobs", request)
-    assert harness.link.one(commands.ListJobs).filter.flow == JOB_REF
+    assert harness.link.one(ListJobs).filter.flow == JOB_REF
     request.filter.flow_id = "no id"
     assert (await harness.rejection("JobService/ListJobs", request)).field == "filter.flow_id"

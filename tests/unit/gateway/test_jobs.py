@@ -6,8 +6,10 @@ import asyncio
 
 import pytest
 
-from anvilmq_broker.domain import commands, ids
+from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.jobs import CancelJob, JobFilter, ListJobs, WaitJob
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.gateway.convert.digests import request_digest
 from anvilmq_proto.v1 import job_service_pb2, receipt_service_pb2, types_pb2
@@ -109,7 +111,7 @@ async def test_producer_id_and_seq_are_forwarded(harness) -> None:
     request = bulk(spec())
     request.producer_id, request.seq = "p", 9
     await harness.call("JobService/AddJobBulk", request)
-    command = harness.link.one(commands.AddJobs)
+    command = harness.link.one(AddJobs)
     assert (command.producer_id, command.seq, command.atomic) == ("p", 9, True)
 
 
@@ -136,7 +138,7 @@ async def test_wait_returns_immediately_for_finished_job(harness) -> None:
     await harness.settle(*await harness.start_jobs(), "FAIL", non_retryable=True)
     response = await harness.call("JobService/WaitJob", job_service_pb2.WaitJobRequest(job_id=JOB_ID, wait_ms=9))
     assert (response.finished, response.job.state) == (True, types_pb2.JOB_STATE_FAILED)
-    assert not harness.link.of(commands.WaitJob)
+    assert not harness.link.of(WaitJob)
 
 
 async def test_wait_reports_whether_job_finished_in_time(harness) -> None:
@@ -169,8 +171,8 @@ async def test_list_filter_is_forwarded(harness) -> None:
             view=types_pb2.JOB_VIEW_FULL,
         ),
     )
-    assert harness.link.one(commands.ListJobs) == commands.ListJobs(
-        commands.JobFilter("q", [1, 6], "n", {"a": "b"}, 1, 2, 3, 4, "x"), 100, None, True, True
+    assert harness.link.one(ListJobs) == ListJobs(
+        JobFilter("q", [1, 6], "n", {"a": "b"}, 1, 2, 3, 4, "x"), 100, None, True, True
     )
 
 
@@ -194,7 +196,7 @@ async def test_invalid_filter_error_names_field(harness, fields: dict[str, objec
 async def test_unknown_finish_reason_matches_all_jobs(harness) -> None:
     request = job_service_pb2.ListJobsRequest(filter=job_service_pb2.JobFilter(finish_reason=99))
     await harness.call("JobService/ListJobs", request)
-    assert harness.link.one(commands.ListJobs).filter.finish_reason == 0
+    assert harness.link.one(ListJobs).filter.finish_reason == 0
 
 
 @rule("1.9")
@@ -202,7 +204,7 @@ async def test_cancel_reports_signalled_and_already_finished_jobs(harness) -> No
     (running,) = await harness.start_jobs()
     response = await harness.call("CancelJob", job_id=JOB_ID, reason="no longer wanted", cascade=True)
     assert response == job_service_pb2.CancelJobResponse(state=State.ACTIVE, signalled=True)
-    assert harness.link.sent == [commands.CancelJob(JOB_REF, "no longer wanted", True)]
+    assert harness.link.sent == [CancelJob(JOB_REF, "no longer wanted", True)]
     await harness.settle(running)
     assert (await harness.call("CancelJob", job_id=JOB_ID)).ended_before
 

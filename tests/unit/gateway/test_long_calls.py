@@ -2,7 +2,8 @@
 
 import asyncio
 
-from anvilmq_broker.domain import commands, costs
+from anvilmq_broker.domain import costs
+from anvilmq_broker.domain.messages.flows import AddedFlows, AddFlows, NewNode
 from anvilmq_broker.gateway.context import MAX_EXPENSIVE_CALLS, Context, Identity, LoopTimers
 from anvilmq_broker.gateway.limits import Limits
 from anvilmq_broker.gateway.services import flows
@@ -20,9 +21,9 @@ async def test_one_connection_cannot_fill_the_queue_of_expensive_commands(monkey
     async with Rig() as rig:
         context = Context(clock=rig.clock, timers=LoopTimers(), identity=Identity("0"), limits=Limits())
         context.connected(rig.broker)
-        command = commands.AddFlows([[commands.NewNode(new_job())]])
+        command = AddFlows([[NewNode(new_job())]])
         sources = ["busy"] * 20 + ["other"]
-        *_, other = await asyncio.gather(*(context.submit(command, commands.AddedFlows, source) for source in sources))
+        *_, other = await asyncio.gather(*(context.submit(command, AddedFlows, source) for source in sources))
         assert other.roots[0].number == MAX_EXPENSIVE_CALLS + 1
 
 

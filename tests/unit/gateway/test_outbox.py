@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.attempts import Interrupt
+from anvilmq_broker.domain.messages.common import JobRef, Node
 from anvilmq_broker.gateway.convert.deliveries import append_deliveries, count_fitting, max_encoded_size
 from anvilmq_broker.gateway.limits import KIB, MIB
 from anvilmq_broker.gateway.streams.outbox import Outbox
@@ -45,7 +46,7 @@ def test_pending_messages_share_one_frame() -> None:
     box.settled(pb.SettleJobsResponse(seq=2))
     box.deliveries([delivery(1), delivery(2)])
     box.renewed(pb.RenewLeasesResponse(seq=3))
-    box.interrupts([commands.Interrupt(1, START_MS, "t", 1)])
+    box.interrupts([Interrupt(1, START_MS, "t", 1)])
     box.drained([2, 1])
     box.go_away(pb.WorkResponse.GoAway(reason="r"))
     box.pong(9)
@@ -97,7 +98,7 @@ def test_size_estimate_is_an_upper_bound() -> None:
         headers={f"h{i}": "ü" * 120 for i in range(32)},
         labels={f"{'k' * 61}{i:02}": "€" * 42 for i in range(32)},
         progress_json='"' + "€" * 20_000 + '"',
-        node=commands.Node(commands.JobRef(1, START_MS), "€" * 42, [], 2, 1_000, 1_000),
+        node=Node(JobRef(1, START_MS), "€" * 42, [], 2, 1_000, 1_000),
     )
     for one in (heavy, delivery(), delivery(queue="q" * 128, name="n" * 128, content_type="t" * 128, key="k" * 255)):
         box = outbox()
@@ -114,7 +115,7 @@ def test_oversized_delivery_gets_its_own_frame() -> None:
 def test_interrupts_and_drained_do_not_overtake_deliveries() -> None:
     box = outbox()
     box.deliveries([delivery(number) for number in range(300)])
-    box.interrupts([commands.Interrupt(299, START_MS, "token-299", 1)])
+    box.interrupts([Interrupt(299, START_MS, "token-299", 1)])
     box.drained([1])
     first, second = all_frames(box)
     assert (len(first.interrupts), first.HasField("drained")) == (0, False)
@@ -164,10 +165,10 @@ def test_frame_preserves_all_delivery_fields() -> None:
             {"name": "ä", "lease_ms": 1, "max_attempts": 1_000, "pool": (1 << 32) - 1, "token": "t" * 64},
             {"headers": {"h": "ü"}, "labels": {"l": ""}, "key": "k", "stalled": 2, "progress_json": "1"},
             {"scheduler": "nightly", "tick_at_ms": START_MS},
-            {"node": commands.Node(commands.JobRef(4, START_MS), "ä", [commands.JobRef(5, START_MS)], 2, 3, 1)},
-            {"node": commands.Node(commands.JobRef(4, START_MS), "k" * 128, child_count=1_000, failed_children=200)},
-            {"node": commands.Node(commands.JobRef(6, START_MS)), "priority": 9},
-            {"node": commands.Node(commands.JobRef(6, START_MS)), "key": "k"},
+            {"node": Node(JobRef(4, START_MS), "ä", [JobRef(5, START_MS)], 2, 3, 1)},
+            {"node": Node(JobRef(4, START_MS), "k" * 128, child_count=1_000, failed_children=200)},
+            {"node": Node(JobRef(6, START_MS)), "priority": 9},
+            {"node": Node(JobRef(6, START_MS)), "key": "k"},
         )
     ]
     plain = pb.WorkResponse()

@@ -4,17 +4,18 @@ from __future__ import annotations
 
 from typing import Any
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.attempts import Interrupt, LogLine, Report, Settlement
+from anvilmq_broker.domain.messages.common import LeaseRef
 from anvilmq_broker.gateway.streams.reports import Reports
 from tests.support.clock import START_MS
 from tests.support.rules import rule
 from tests.unit.gateway.harness import Harness, run_loop
 
 
-def report(text: str | None = None, *, token: str = "t", lines: list[str] | None = None) -> commands.Report:
-    created = [commands.LogLine(1, "info", line) for line in lines or []]
-    return commands.Report(commands.LeaseRef(1, START_MS, token), text, created)
+def report(text: str | None = None, *, token: str = "t", lines: list[str] | None = None) -> Report:
+    created = [LogLine(1, "info", line) for line in lines or []]
+    return Report(LeaseRef(1, START_MS, token), text, created)
 
 
 def reports(harness: Harness, lost: list[Any]) -> Reports:
@@ -65,7 +66,7 @@ async def test_buffered_report_is_flushed_before_settlement(harness) -> None:
     for number in range(12):
         sender.put(report(str(number)))
         sender.put(report(str(number), token="u"))
-    sender.settling([commands.Settlement(1, START_MS, "t", 1)])
+    sender.settling([Settlement(1, START_MS, "t", 1)])
     await run_loop()
     assert [item.progress_json for item in harness.link.sent if item.lease.token == "t"][-1] == "11"
     assert [item.progress_json for item in harness.link.sent if item.lease.token == "u"][-1] == "9"
@@ -77,7 +78,7 @@ async def test_only_lost_lease_causes_interrupt(harness) -> None:
     sender = reports(harness, lost)
     sender.put(report("1"))
     await run_loop()
-    assert lost == [commands.Interrupt(1, START_MS, "t", 2)]
+    assert lost == [Interrupt(1, START_MS, "t", 2)]
     harness.link.fault = Rejection("STORAGE_FULL", "full")
     sender.put(report("1"))
     await sender.close()

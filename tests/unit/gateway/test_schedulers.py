@@ -6,7 +6,10 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import backoff, commands, ids
+from anvilmq_broker.domain import backoff, ids
+from anvilmq_broker.domain.messages.adding import NewJob, PolicyPatch
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.schedulers import SchedulerSpec, UpsertScheduler
 from anvilmq_broker.gateway.convert.deliveries import append_deliveries
 from anvilmq_broker.gateway.convert.jobs import job_message
 from anvilmq_broker.gateway.convert.owners import parse_owner
@@ -24,9 +27,9 @@ YEARS_100 = 100 * 365 * 86_400_000
 LAST_INSTANT = 253_402_300_799_999
 
 
-async def sent_command(harness, request: pb.UpsertSchedulerRequest) -> commands.UpsertScheduler:
+async def sent_command(harness, request: pb.UpsertSchedulerRequest) -> UpsertScheduler:
     await harness.call(UPSERT, request)
-    return harness.link.of(commands.UpsertScheduler)[-1]
+    return harness.link.of(UpsertScheduler)[-1]
 
 
 @rule("6.1")
@@ -57,16 +60,16 @@ async def test_scheduler_fields_are_preserved(harness) -> None:
         dry_run=True,
         adopt=True,
     )
-    assert await sent_command(harness, request) == commands.UpsertScheduler(
+    assert await sent_command(harness, request) == UpsertScheduler(
         name="nightly",
-        spec=commands.SchedulerSpec(
+        spec=SchedulerSpec(
             cron="0 2 * * MON",
             time_zone="Europe/Berlin",
             start_at_ms=1,
             end_at_ms=2,
             limit=3,
             jitter_ms=4,
-            job=commands.NewJob(
+            job=NewJob(
                 "q",
                 "n",
                 b"1",
@@ -74,7 +77,7 @@ async def test_scheduler_fields_are_preserved(harness) -> None:
                 delay_ms=5,
                 expires_after_ms=6,
                 labels={"a": "b"},
-                policy=commands.PolicyPatch(
+                policy=PolicyPatch(
                     max_attempts=5, backoff=backoff.Backoff(backoff.Kind.EXPONENTIAL, 10_000, 300_000, 500)
                 ),
             ),
@@ -278,18 +281,16 @@ async def test_invalid_owner_field_is_rejected(harness, field: str, wrong: Any) 
 
 def test_scheduler_message_includes_all_stored_fields() -> None:
     stored = scheduler(
-        spec=commands.SchedulerSpec(
+        spec=SchedulerSpec(
             cron="@daily",
             time_zone="Europe/Berlin",
             limit=9,
-            job=commands.NewJob(
-                "q", "n", b"{}", labels={"a": "b"}, policy=commands.PolicyPatch(max_attempts=1, backoff=backoff.DEFAULT)
-            ),
+            job=NewJob("q", "n", b"{}", labels={"a": "b"}, policy=PolicyPatch(max_attempts=1, backoff=backoff.DEFAULT)),
             concurrency_policy=3,
             suspended=True,
         ),
         owner=OWNER,
-        last_run=commands.JobRef(1, START_MS),
+        last_run=JobRef(1, START_MS),
         last_state=5,
         next_tick_at_ms=11,
         last_tick_at_ms=10,
@@ -496,7 +497,7 @@ async def test_trigger_is_idempotent_by_run_key(harness) -> None:
 def test_job_and_delivery_include_scheduler_and_tick() -> None:
     created = job_message(record(scheduler="nightly", tick_at_ms=5), START_MS, full=False)
     assert (created.scheduler, created.tick_at_ms) == ("nightly", 5)
-    replaced = job_message(record(caused_by=commands.JobRef(1, START_MS)), START_MS, full=False)
+    replaced = job_message(record(caused_by=JobRef(1, START_MS)), START_MS, full=False)
     assert replaced.caused_by_job_id == JOB_ID
     sent = worker_service_pb2.ClaimJobsResponse()
     append_deliveries(sent.deliveries, [delivery(scheduler="nightly", tick_at_ms=5), delivery()])

@@ -7,7 +7,17 @@ from typing import Any, Self
 
 import pytest
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.attempts import Renew, Report, Settle, WorkerIdentity
+from anvilmq_broker.domain.messages.common import LeaseRef
+from anvilmq_broker.domain.messages.workers import (
+    AddCredit,
+    CloseSession,
+    DrainSession,
+    OpenSession,
+    Pool,
+    SessionSeen,
+    Undeliver,
+)
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.gateway.limits import MIB, Limits
 from anvilmq_broker.gateway.streams.session import MAX_BACKLOG_BYTES, MAX_IN_FLIGHT
@@ -20,7 +30,7 @@ from tests.unit.gateway.harness import Harness, Streaming, run_loop
 from tests.unit.gateway.samples import JOB_ID, TOKEN
 
 Frame = pb.WorkRequest
-LEASE = commands.LeaseRef(1, START_MS, TOKEN)
+LEASE = LeaseRef(1, START_MS, TOKEN)
 
 
 def opening(**fields: Any) -> pb.WorkRequest:
@@ -49,7 +59,7 @@ class Work(Streaming):
     @property
     def number(self) -> int:
         """The number that identifies this session to the engine."""
-        return self._harness.link.of(commands.OpenSession)[-1].session
+        return self._harness.link.of(OpenSession)[-1].session
 
     async def dispatch(self, count=1, **fields):
         """Grant credit for `count` jobs, add the jobs, and return their IDs."""
@@ -60,7 +70,7 @@ class Work(Streaming):
 
 
 async def assert_requeued_and_closed(harness, job_ids):
-    assert len(harness.link.one(commands.Undeliver).leases) == len(job_ids)
+    assert len(harness.link.one(Undeliver).leases) == len(job_ids)
     assert await harness.states(job_ids) == [State.WAITING] * len(job_ids)
     assert not (await harness.admin.call("ListWorkers")).workers
 
@@ -78,10 +88,10 @@ async def test_open_forwards_worker_pools_and_resumed_leases(harness) -> None:
     await harness.start_jobs()
     resume = [types_pb2.Lease(job_id=JOB_ID, lease_token=TOKEN), types_pb2.Lease(job_id="x", lease_token="y")]
     async with Work(harness, opening(resume=resume)) as work:
-        assert harness.link.one(commands.OpenSession) == commands.OpenSession(
+        assert harness.link.one(OpenSession) == OpenSession(
             work.number,
-            commands.WorkerIdentity("w"),
-            [commands.Pool(1, ["a", "b"], 4), commands.Pool(2, ["c"])],
+            WorkerIdentity("w"),
+            [Pool(1, ["a", "b"], 4), Pool(2, ["c"])],
             [LEASE],
         )
         assert (work.opened.ping_every_ms, work.opened.broker_version) == (10_000, "1.2.3")
@@ -167,7 +177,7 @@ async def test_settle_response_has_seq_and_per_item_results(harness) -> None:
         work.wire.send(settle(6, 0))
         (response,) = (await work.wire.receive()).settled
         assert (response.seq, list(response.states)) == (6, [0])
-        assert len(harness.link.of(commands.Settle)) == 1
+        assert len(harness.link.of(Settle)) == 1
 
 
 @pytest.mark.parametrize(
@@ -203,13 +213,13 @@ async def test_frame_parts_reach_engine_in_the_documented_order(harness) -> None
         work.wire.send(frame)
         await run_loop()
         assert [type(message) for message in harness.link.sent] == [
-            commands.OpenSession,
-            commands.Renew,
-            commands.Report,
-            commands.Report,
-            commands.Settle,
-            commands.AddCredit,
-            commands.DrainSession,
+            OpenSession,
+            Renew,
+            Report,
+            Report,
+            Settle,
+            AddCredit,
+            DrainSession,
         ]
 
 
@@ -220,9 +230,9 @@ async def test_credit_and_drain_are_forwarded_in_order(harness) -> None:
         work.wire.send(Frame(drain=Frame.Drain()))
         await run_loop()
         assert harness.link.sent[1:] == [
-            commands.AddCredit(work.number, [(1, 1_000), (2, 0)]),
-            commands.DrainSession(work.number, [2]),
-            commands.DrainSession(work.number, []),
+            AddCredit(work.number, [(1, 1_000), (2, 0)]),
+            DrainSession(work.number, [2]),
+            DrainSession(work.number, []),
         ]
         assert list((await work.wire.receive()).drained.pools) == [1, 2]
 
@@ -232,7 +242,7 @@ async def test_renew_response_has_seq_and_lost_leases(harness) -> None:
         work.wire.send(Frame(renew=renew(seq=8)))
         renewed = (await work.wire.receive()).renewed
         assert (renewed.seq, renewed.interrupts[0].job_id, renewed.interrupts[0].cause) == (8, JOB_ID, 2)
-        assert harness.link.one(commands.Renew) == commands.Renew([LEASE], "w")
+        assert harness.link.one(Renew) == Renew([LEASE], "w")
 
 
 async def test_pong_echoes_ping_timestamp(harness) -> None:
@@ -251,7 +261,7 @@ async def test_invalid_reports_are_dropped_and_counted(harness) -> None:
         frame.logs.add(job_id=JOB_ID, lease_token=TOKEN)
         work.wire.send(frame)
         await run_loop()
-        assert [item.progress_json for item in harness.link.of(commands.Report)] == ["2"]
+        assert [item.progress_json for item in harness.link.of(Report)] == ["2"]
     (family,) = [item for item in harness.telemetry.snapshot() if item.name == "anvilmq_reports_dropped_total"]
     assert family.samples[0].value == 3
 
@@ -339,7 +349,7 @@ async def test_replaced_session_is_aborted_without_close_message(harness) -> Non
         error = await work.rejection()
         assert (error.code, error.reason, error.metadata) == (10, "SESSION_REPLACED", {"worker_id": "w"})
         await run_loop()
-        assert not harness.link.of(commands.CloseSession)
+        assert not harness.link.of(CloseSession)
 
 
 async def test_lost_engine_ends_session_with_unavailable(start) -> None:
@@ -370,7 +380,7 @@ async def test_session_times_out_after_three_idle_intervals(harness) -> None:
         assert (error.code, error.reason, error.metadata) == (14, "SESSION_TIMEOUT", {"worker_id": "w"})
         assert error.retry_ms > 0
         await run_loop()
-        assert harness.link.one(commands.CloseSession).session == work.number
+        assert harness.link.one(CloseSession).session == work.number
 
 
 async def test_unopened_stream_times_out(harness) -> None:
@@ -388,7 +398,7 @@ async def test_cancellation_during_cleanup_still_closes_engine_session(harness, 
         await run_loop(later)
         work.task.cancel()
         await asyncio.gather(work.task, return_exceptions=True)
-        assert harness.link.one(commands.CloseSession) == commands.CloseSession(work.number)
+        assert harness.link.one(CloseSession) == CloseSession(work.number)
 
 
 async def test_frames_reset_idle_timeout_and_notify_engine_once_per_interval(harness) -> None:
@@ -398,7 +408,7 @@ async def test_frames_reset_idle_timeout_and_notify_engine_once_per_interval(har
             work.wire.send(Frame(ping=Frame.Ping(at_ms=1)))
             await run_loop()
         assert not work.task.done()
-        assert len(harness.link.of(commands.SessionSeen)) == 6
+        assert len(harness.link.of(SessionSeen)) == 6
 
 
 async def test_drain_worker_sends_go_away(harness) -> None:
@@ -438,7 +448,7 @@ async def test_throttled_progress_is_flushed_when_stream_ends(harness) -> None:
         work.wire.send(frame)
         work.wire.close()
         await work.finished()
-    assert [item.progress_json for item in harness.link.of(commands.Report)][-1] == "11"
+    assert [item.progress_json for item in harness.link.of(Report)][-1] == "11"
 
 
 async def test_dispatch_pauses_while_worker_is_not_reading(harness) -> None:

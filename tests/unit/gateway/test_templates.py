@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.flows.parameters import Parameter
+from anvilmq_broker.domain.messages.templates import DeleteTemplate, UpsertTemplate
 from anvilmq_proto.v1 import flow_template_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 from tests.support.rules import rule
@@ -32,7 +32,7 @@ async def test_upsert_forwards_nodes_parameters_and_owner(harness) -> None:
     request = upsert(parameters=[declared], description="d", owner=OWNER_MESSAGE)
     request.dry_run = request.adopt = True
     response = await harness.call(UPSERT, request)
-    sent = harness.link.one(commands.UpsertTemplate)
+    sent = harness.link.one(UpsertTemplate)
     assert (sent.name, sent.owner, sent.dry_run, sent.adopt) == ("report", OWNER, True, True)
     assert sent.spec.parameters == [Parameter("day", 1, '"mon"', "", ('"mon"',))]
     assert [(item.parent, item.key, item.on_failure) for item in sent.spec.nodes] == [(-1, "", 1), (0, "a", 2)]
@@ -114,7 +114,7 @@ async def test_get_list_and_delete_templates(harness) -> None:
         "DeleteFlowTemplate", name="report", owner=OWNER_MESSAGE, allow_missing=True, force=True
     )
     assert response.deleted
-    assert harness.link.one(commands.DeleteTemplate) == commands.DeleteTemplate("report", OWNER, True, True)
+    assert harness.link.one(DeleteTemplate) == DeleteTemplate("report", OWNER, True, True)
 
 
 async def test_release_removes_template_owner(harness) -> None:

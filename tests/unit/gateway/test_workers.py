@@ -7,7 +7,9 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.attempts import Claim, Renew, WorkerIdentity
+from anvilmq_broker.domain.messages.common import LeaseRef
+from anvilmq_broker.domain.messages.workers import Undeliver
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.gateway.limits import MIB
 from anvilmq_proto.v1 import types_pb2, worker_service_pb2
@@ -20,7 +22,7 @@ WORKER = worker_service_pb2.WorkerIdentity(worker_id="w", name="img", pod="p", n
 OPENING = worker_service_pb2.WorkRequest(
     open={"worker": WORKER, "pools": [{"id": 1, "queues": ["a"], "concurrency": 4}]}
 )
-IDENTITY = commands.WorkerIdentity("w", "img", "p", "n", "python", "1")
+IDENTITY = WorkerIdentity("w", "img", "p", "n", "python", "1")
 
 
 def claim(**fields: Any) -> worker_service_pb2.ClaimJobsRequest:
@@ -32,13 +34,13 @@ async def test_claim_returns_jobs_and_shortens_wait_to_deadline(harness) -> None
     response = await harness.call("ClaimJobs", claim(wait_ms=5_000), timeout_s=3)
     assert [job.job_id for job in response.deliveries] == job_ids
     # The wait must end before the deadline, or the client would not receive the jobs that were leased to it.
-    assert harness.link.one(commands.Claim) == commands.Claim(IDENTITY, ["a", "b"], 10, 2_750)
+    assert harness.link.one(Claim) == Claim(IDENTITY, ["a", "b"], 10, 2_750)
 
 
 async def test_claim_response_is_limited_to_4_mib_and_excess_jobs_are_requeued(harness) -> None:
     job_ids = await harness.add(5, queue="a", data=b"x" * MIB)
     assert len((await harness.call("ClaimJobs", claim())).deliveries) == 3
-    assert harness.link.one(commands.Undeliver).leases
+    assert harness.link.one(Undeliver).leases
     assert await harness.states(job_ids) == [State.ACTIVE] * 3 + [State.WAITING] * 2
 
 
@@ -96,7 +98,7 @@ async def test_renew_reports_cancelled_and_malformed_leases(harness) -> None:
             worker_service_pb2.Interrupt(job_id="x", lease_token="y", cause="INTERRUPT_CAUSE_LEASE_LOST"),
         ],
     )
-    assert harness.link.one(commands.Renew).leases == [commands.LeaseRef(1, START_MS, TOKEN)]
+    assert harness.link.one(Renew).leases == [LeaseRef(1, START_MS, TOKEN)]
 
 
 @rule("1.8")

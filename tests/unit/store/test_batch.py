@@ -8,8 +8,14 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import commands, errors
+from anvilmq_broker.domain import errors
+from anvilmq_broker.domain.commands import Command
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs
+from anvilmq_broker.domain.messages.attempts import Claim, ErrorInfo, LogLine, Report, Settle, Settled
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.jobs import CancelJob, JobFilter, ListJobLogs, ListJobs
+from anvilmq_broker.domain.messages.receipts import GetReceipt
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.batch import SqlBatch
@@ -22,17 +28,17 @@ from tests.support.store_driver import StoreDriver
 INVALID_PRIORITY = 2_097_152
 
 
-def bad(queue: str = "mail", **fields: Any) -> commands.AddJobs:
+def bad(queue: str = "mail", **fields: Any) -> AddJobs:
     """Return a command whose second job violates a constraint."""
-    return commands.AddJobs([new_job(queue), new_job(queue, priority=INVALID_PRIORITY, **fields)])
+    return AddJobs([new_job(queue), new_job(queue, priority=INVALID_PRIORITY, **fields)])
 
 
-def outcomes(store: StoreDriver, *batch: commands.Command) -> list[Any]:
+def outcomes(store: StoreDriver, *batch: Command) -> list[Any]:
     return [one.outcome for one in store.batch(*batch)]
 
 
-def good(queue: str = "mail") -> commands.AddJobs:
-    return commands.AddJobs([new_job(queue)])
+def good(queue: str = "mail") -> AddJobs:
+    return AddJobs([new_job(queue)])
 
 
 @rule("1.10")
@@ -78,7 +84,7 @@ def test_replayed_commands_reuse_their_worker_slots(store: StoreDriver) -> None:
 
 @rule("2.1")
 def test_rejected_command_does_not_hold_its_key(store: StoreDriver) -> None:
-    key = commands.AddJobs([new_job(key="k")])
+    key = AddJobs([new_job(key="k")])
     rejection, added = outcomes(store, bad(key="k"), key)
     assert isinstance(rejection, Rejection)
     assert (added.first_number, added.earlier) == (1, [])
@@ -86,29 +92,27 @@ def test_rejected_command_does_not_hold_its_key(store: StoreDriver) -> None:
 
 @pytest.mark.parametrize("text", ["a\0b", "a\ud800"])
 def test_unstorable_string_rejects_only_that_command(store: StoreDriver, text: str) -> None:
-    named = commands.AddJobs([new_job(name=text)])
+    named = AddJobs([new_job(name=text)])
     result = outcomes(store, good(), named, good())
     assert [isinstance(outcome, Rejection) for outcome in result] == [False, True, False]
-    rejection, done = (
-        one.outcome for one in store.batch(commands.CancelJob(commands.JobRef(1, store.now_ms), text), good())
-    )
+    rejection, done = (one.outcome for one in store.batch(CancelJob(JobRef(1, store.now_ms), text), good()))
     assert isinstance(rejection, Rejection)
-    assert isinstance(done, commands.AddedJobs)
-    assert store.state(commands.JobRef(1, store.now_ms)) is State.WAITING
+    assert isinstance(done, AddedJobs)
+    assert store.state(JobRef(1, store.now_ms)) is State.WAITING
 
 
 def test_invalid_settlement_does_not_affect_the_rest_of_the_batch(store: StoreDriver) -> None:
     store.add(*(new_job() for _ in range(3)))
     running = store.claim(3)
-    error = commands.ErrorInfo("E", "a\0b")
+    error = ErrorInfo("E", "a\0b")
     first, second, third = outcomes(
         store,
-        commands.Settle([complete(running[0])]),
-        commands.Settle([bundles.fail(running[1], error)]),
-        commands.Settle([complete(running[2])]),
+        Settle([complete(running[0])]),
+        Settle([bundles.fail(running[1], error)]),
+        Settle([complete(running[2])]),
     )
     assert isinstance(second, Rejection)
-    assert first == third == commands.Settled(bytes([State.COMPLETED]))
+    assert first == third == Settled(bytes([State.COMPLETED]))
     assert store.state(bundles.ref(running[1])) is State.ACTIVE
 
 
@@ -152,8 +156,8 @@ def test_open_batch_excludes_other_batches_and_queries(store: StoreDriver) -> No
     with pytest.raises(RuntimeError, match="one batch at a time"):
         store.store.begin(store.now_ms)
     with pytest.raises(RuntimeError, match="while a batch is open"):
-        store.query(commands.ListJobs(commands.JobFilter()))
-    assert isinstance(batch.apply([good()], lambda _: None)[0].outcome, commands.AddedJobs)
+        store.query(ListJobs(JobFilter()))
+    assert isinstance(batch.apply([good()], lambda _: None)[0].outcome, AddedJobs)
     batch.commit()
 
 
@@ -218,15 +222,15 @@ UNUSUAL_STRINGS = [
 def test_strings_round_trip(store: StoreDriver, text: str) -> None:
     job = store.add_one(name=text, key=text, headers={"h": text}, labels={"l": text}, content_type=text)
     running = store.start(worker_id=text)
-    store.send(commands.Report(bundles.lease(running), f'"{text}"', [commands.LogLine(1, text, text)]))
-    store.settle(bundles.fail(running, commands.ErrorInfo(text, text, text, text), non_retryable=True))
+    store.send(Report(bundles.lease(running), f'"{text}"', [LogLine(1, text, text)]))
+    store.settle(bundles.fail(running, ErrorInfo(text, text, text, text), non_retryable=True))
     store.reopen()
     result = store.job(job)
     assert (result.name, result.key, result.content_type, result.worker_id) == (text, text, text, text)
     assert (result.headers, result.labels, result.progress_json) == ({"h": text}, {"l": text}, f'"{text}"')
-    assert result.attempts[0].error == commands.ErrorInfo(text, text, text, text)
-    assert store.query(commands.ListJobLogs(job)).lines == [commands.LogLine(1, text, text, 1)]
-    assert store.query(commands.GetReceipt("mail", text, text)).receipt.ref == job
+    assert result.attempts[0].error == ErrorInfo(text, text, text, text)
+    assert store.query(ListJobLogs(job)).lines == [LogLine(1, text, text, 1)]
+    assert store.query(GetReceipt("mail", text, text)).receipt.ref == job
 
 
 @rule("1.2")
@@ -270,7 +274,7 @@ def test_claim_is_limited_by_total_payload_size(store: StoreDriver) -> None:
     first = store.claim(40)
     assert len(first) == 32
     assert store.next_ready_at() == 0
-    claimed = store.send(commands.Claim(bundles.identity(), ["mail", "post"], 80))
+    claimed = store.send(Claim(bundles.identity(), ["mail", "post"], 80))
     assert [one.number for one in claimed.deliveries] == [*range(33, 41), *range(41, 65)]
     assert store.store.violations() == []
 
@@ -291,7 +295,7 @@ def test_progress_does_not_write_the_payload_again(store: StoreDriver, data_dir:
     store.clock.advance(1_000)
     store.store.maintain(idle=True)
     for n in range(10):
-        store.send(commands.Report(lease, str(n)))
+        store.send(Report(lease, str(n)))
     assert (data_dir / "db" / "anvilmq.db-wal").stat().st_size < 1 << 20
 
 

@@ -5,8 +5,8 @@ from typing import Final
 
 import pytest
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Constraint, StartupError
+from anvilmq_broker.domain.messages.schedulers import FireDue, SchedulerSpec, TriggerScheduler, UpsertScheduler
 from anvilmq_broker.store import invariants
 from anvilmq_broker.store.db import statements
 from anvilmq_broker.store.db.sqlite.connection import Connection
@@ -106,10 +106,10 @@ def populate(store: StoreDriver) -> SqlStore:
     store.settle(complete(fourth))
     store.add(new_job(delay_ms=5), new_job(priority=3))
     store.start()
-    defined = store.send(commands.UpsertScheduler("hourly", commands.SchedulerSpec(every_ms=3_600_000, job=new_job())))
-    store.send(commands.TriggerScheduler("hourly", "key"))
+    defined = store.send(UpsertScheduler("hourly", SchedulerSpec(every_ms=3_600_000, job=new_job())))
+    store.send(TriggerScheduler("hourly", "key"))
     store.clock.advance(3_600_000)
-    store.send(commands.FireDue([defined.scheduler.uid], store.now_ms))
+    store.send(FireDue([defined.scheduler.uid], store.now_ms))
     assert store.store.violations() == []
     return store.store
 

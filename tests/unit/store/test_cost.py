@@ -11,13 +11,53 @@ from typing import Any, Final
 
 import pytest
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.commands import Query
 from anvilmq_broker.domain.messages import groups
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, PromoteJob, UpdateJob
+from anvilmq_broker.domain.messages.attempts import Claim, LogLine, Report
+from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.deduplication import Deduplication
 from anvilmq_broker.domain.messages.demand import GetDemand
 from anvilmq_broker.domain.messages.events import Position, ReadEvents, SeekEvents
+from anvilmq_broker.domain.messages.flows import (
+    AddFlows,
+    CancelFlow,
+    FlowKey,
+    GetChildren,
+    GetFlow,
+    GetFlows,
+    ListFlows,
+    RetryFlow,
+)
+from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, GetJob, JobFilter, ListJobLogs, ListJobs, RetryJob
 from anvilmq_broker.domain.messages.long_calls import RunStep
+from anvilmq_broker.domain.messages.maintenance import FollowClock
+from anvilmq_broker.domain.messages.owners import ListDefinitions, Owner, ReleaseDefinition
+from anvilmq_broker.domain.messages.queues import ListQueues, QueueSettings, UpdateQueue
+from anvilmq_broker.domain.messages.receipts import DeleteReceipt, GetReceipt, ListReceipts
+from anvilmq_broker.domain.messages.schedulers import (
+    DeleteScheduler,
+    FireDue,
+    FlowTarget,
+    GetScheduler,
+    ListSchedulers,
+    ReanchorSchedulers,
+    SchedulerSpec,
+    SuspendScheduler,
+    TriggerScheduler,
+    UpsertScheduler,
+)
 from anvilmq_broker.domain.messages.storage import GetStorageInfo
+from anvilmq_broker.domain.messages.templates import (
+    DeleteTemplate,
+    GetTemplate,
+    ListTemplates,
+    RunTemplate,
+    TemplateSpec,
+    UpsertTemplate,
+)
+from anvilmq_broker.domain.messages.workers import HandlerLimits
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.store import recovery
 from anvilmq_broker.store.db import migrations, statements
@@ -25,7 +65,8 @@ from anvilmq_broker.store.db.libsql.driver import LibsqlConnection
 from anvilmq_broker.store.db.sqlite import dialect
 from anvilmq_broker.store.db.sqlite.connection import Connection
 from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
-from anvilmq_broker.store.handlers import group_gate, handler_limits
+from anvilmq_broker.store.handlers.groups import gate
+from anvilmq_broker.store.handlers.running import handler_limits
 from anvilmq_broker.store.rows import transfer_marker
 from tests.support import bundles
 from tests.support.bulk_actions import run_bulk
@@ -124,17 +165,17 @@ def workload(store: StoreDriver) -> Iterator[str]:
     store.add(*(new_job() for _ in range(10)), post, new_job(delay_ms=50), new_job(lifo=True), new_job(priority=5))
     yield "add plain jobs"
     store.add(*(new_job("post", key=f"new{n}", policy=policy(max_attempts=5)) for n in range(5)))
-    store.send(commands.AddJobs([new_job("post", key="s", singleton=True, headers={"h": "v"}, labels={"l": "v"})]))
+    store.send(AddJobs([new_job("post", key="s", singleton=True, headers={"h": "v"}, labels={"l": "v"})]))
     yield "add jobs with keys and options"
-    store.send(commands.AddJobs([post], producer_id="me", seq=1))
-    store.send(commands.AddJobs([post], producer_id="me", seq=1))
+    store.send(AddJobs([post], producer_id="me", seq=1))
+    store.send(AddJobs([post], producer_id="me", seq=1))
     yield "add as a producer, twice"
     store.add(new_job("fresh"), idle=bundles.slots(1))
     store.add(new_job("fresher"), new_job("freshest"), idle=bundles.slots(2))
     yield "start directly"
     running = store.claim(20)
-    claimed = store.send(commands.Claim(bundles.identity(), ["post"], 9, claim_id="c"))
-    assert store.send(commands.Claim(bundles.identity(), ["post"], 9, claim_id="c")) == claimed
+    claimed = store.send(Claim(bundles.identity(), ["post"], 9, claim_id="c"))
+    assert store.send(Claim(bundles.identity(), ["post"], 9, claim_id="c")) == claimed
     yield "claim"
     store.settle(*(complete(one, b"r") for one in running[:8]), *map(complete, claimed.deliveries))
     yield "complete"
@@ -145,9 +186,9 @@ def workload(store: StoreDriver) -> Iterator[str]:
     for _ in range(11):
         store.settle(release(store.start("often")))
     yield "end more attempts than are kept"
-    lines = [commands.LogLine(1, "info", "x")] * 100
+    lines = [LogLine(1, "info", "x")] * 100
     for _ in range(11):
-        store.send(commands.Report(bundles.lease(running[12]), "1", lines))
+        store.send(Report(bundles.lease(running[12]), "1", lines))
     yield "report"
     store.add(*[new_job("crashing", policy=policy(max_stalled=1))] * 2)
     store.reap(stalled=list(map(bundles.lease, store.claim(2, "crashing"))))
@@ -161,7 +202,7 @@ def workload(store: StoreDriver) -> Iterator[str]:
     store.cancel(bundles.ref(running[15]))
     store.cancel(parked)
     yield "cancel"
-    store.send(commands.DeleteReceipt("mail", "send", "k80"))
+    store.send(DeleteReceipt("mail", "send", "k80"))
     yield "free a receipt"
     transfer_marker.save(store.store.database, transfer_marker.Marker())
     yield "record a migration"
@@ -172,7 +213,7 @@ def workload(store: StoreDriver) -> Iterator[str]:
     yield "look for the next due time"
     for query in queries(parked):
         store.query(query)
-    store.query(commands.GetJob(store.add(*(new_job("few", priority=n % 2) for n in range(9)))[7], wait=True))
+    store.query(GetJob(store.add(*(new_job("few", priority=n % 2) for n in range(9)))[7], wait=True))
     yield "query"
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("anvilmq_broker.store.queries.storage_queries.RECEIPTS_PER_QUERY", 20)
@@ -181,10 +222,10 @@ def workload(store: StoreDriver) -> Iterator[str]:
     yield "count receipts"
     store.store.waiting_since_ms(store.now_ms)
     yield "get the longest wait"
-    store.send(commands.UpdateQueue("mail", commands.QueueSettings(rate_limit=RateLimit(2, HOUR)), ["rate_limit"]))
+    store.send(UpdateQueue("mail", QueueSettings(rate_limit=RateLimit(2, HOUR)), ["rate_limit"]))
     assert len(store.claim(5)) == 2
-    store.query(commands.ListQueues())
-    store.send(commands.UpdateQueue("mail", fields=["rate_limit"]))
+    store.query(ListQueues())
+    store.send(UpdateQueue("mail", fields=["rate_limit"]))
     yield "claim under a rate limit"
     assert store.prune().jobs == 0
     store.store.prune_at_ms()
@@ -206,14 +247,14 @@ def workload(store: StoreDriver) -> Iterator[str]:
     yield "prune part of a large backlog"
     store.clock.set_wall(store.now_ms - HOUR)
     store.next_ready_at()
-    store.send(commands.FollowClock(HOUR))
+    store.send(FollowClock(HOUR))
     yield "set the clock back"
     store.add(new_job("soon"), new_job("soon", delay_ms=HOUR))
     assert len(store.claim(5, "soon")) == 1
     yield "claim more than is due"
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("anvilmq_broker.store.queries.queue_queries.MAX_CHECKED_DELAYS", 20)
-        store.query(commands.ListQueues(count_due_as_waiting=True))
+        store.query(ListQueues(count_due_as_waiting=True))
     yield "count the delayed jobs that are due"
     yield from event_workload(store)
     yield from deduplication_workload(store)
@@ -224,16 +265,16 @@ def workload(store: StoreDriver) -> Iterator[str]:
 
 def admin_workload(store: StoreDriver) -> Iterator[str]:
     job = store.add_one(queue="admin", key="k")
-    store.send(commands.UpdateJob(job, b"x", "text/plain", priority=3, delay_ms=HOUR))
-    store.send(commands.PromoteJob(job))
+    store.send(UpdateJob(job, b"x", "text/plain", priority=3, delay_ms=HOUR))
+    store.send(PromoteJob(job))
     yield "update, promote"
     store.add(*(new_job("priorities", priority=n) for n in range(6)))
     store.settle(*map(complete, store.claim(5, "priorities")))
     yield "claim across priorities"
-    assert store.send(commands.BulkBatch(commands.BulkAction.CANCEL, commands.JobFilter("mail", [1]), 5)).changed == 5
+    assert store.send(BulkBatch(BulkAction.CANCEL, JobFilter("mail", [1]), 5)).changed == 5
     yield "cancel part of a large backlog"
     flow = add_flow(store, node("root", node("child", queue="other"), queue="admin"))
-    store.send(commands.CancelFlow(flow.ref))
+    store.send(CancelFlow(flow.ref))
     assert run_bulk(store, "retry", "admin", states=[7]).changed == 1
     assert run_bulk(store, "obliterate", "admin").changed == 3
     yield "retry by filter, obliterate"
@@ -253,9 +294,9 @@ def group_workload(store: StoreDriver) -> Iterator[str]:
     store.batch(groups.ResumeGroup("grouped", "a"), groups.ResumeGroup("grouped", "b"))
     batch = store.store.begin(store.now_ms)
     queue = batch.find_queue("grouped")
-    group_gate.follow_clock(batch, queue, HOUR)
-    previous = commands.QueueSettings(group_concurrency=2, group_rate_limit=RateLimit(1, HOUR))
-    group_gate.apply_settings(batch, queue, previous, queue.controls.settings)
+    gate.follow_clock(batch, queue, HOUR)
+    previous = QueueSettings(group_concurrency=2, group_rate_limit=RateLimit(1, HOUR))
+    gate.apply_settings(batch, queue, previous, queue.controls.settings)
     batch.rollback()
     store.settle(*map(complete, store.claim(2, "grouped")))
     yield "recompute and empty groups"
@@ -265,7 +306,7 @@ def group_workload(store: StoreDriver) -> Iterator[str]:
     store.settle(*map(complete, store.claim(4, "grouped")))
     yield "start several jobs of one group"
     store.add(*[new_job("grouped", group_id="c", labels={"a": "b"})] * 2)
-    store.batch(*(commands.CancelJob(job) for job in store.add(*[new_job("grouped", group_id="d")] * 2)))
+    store.batch(*(CancelJob(job) for job in store.add(*[new_job("grouped", group_id="d")] * 2)))
     for _ in range(2):
         store.settle(*map(complete, store.claim(1, "grouped")))
     yield "add grouped jobs with options, and empty a group at once"
@@ -277,15 +318,15 @@ def flow_workload(store: StoreDriver) -> Iterator[str]:
     at: dict[str, Any] = {"queue": "flows"}
     keyed = node("parent", node("a", key="fa", **at), node("b", lifo=True, headers={"h": "v"}, **at), key="fp", **at)
     flow = add_flow(store, node("root", keyed, node("c", on_failure=3, **at), lifo=True, **at))
-    store.send(commands.AddFlows([flat(keyed)]))
+    store.send(AddFlows([flat(keyed)]))
     yield "add flows"
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("anvilmq_broker.domain.costs.MAX_NODES_PER_TRANSACTION", 1)
-        store.send(commands.AddFlows([flat(node("root", queue="bulk"))] * 2))
+        store.send(AddFlows([flat(node("root", queue="bulk"))] * 2))
     store.send(RunStep())
     yield "add flows in steps"
-    merge(store, node("d", node("e", **at), on_failure=4, **at), key=commands.FlowKey("flows", "parent", "fp"))
-    merge(store, node("d", **at), key=commands.FlowKey("flows", "parent", "fp"))
+    merge(store, node("d", node("e", **at), on_failure=4, **at), key=FlowKey("flows", "parent", "fp"))
+    merge(store, node("d", **at), key=FlowKey("flows", "parent", "fp"))
     yield "merge, repeat"
     running = {item.name: item for item in store.claim(9, "flows")}
     store.settle(complete(running["b"]), fail(running["a"], non_retryable=True), complete(running["e"]))
@@ -297,7 +338,7 @@ def flow_workload(store: StoreDriver) -> Iterator[str]:
     add_flow(store, node("wide", *(node(f"leaf-{n}", name="leaf", queue="wide") for n in range(14)), queue="wide"))
     store.settle(*map(complete, store.claim(14, "wide")))
     store.settle(*map(complete, store.claim(1, "wide")))
-    store.send(commands.AddFlows([flat(node("idle", node("leaf", queue="idle"), queue="idle"))]), bundles.slots(1))
+    store.send(AddFlows([flat(node("idle", node("leaf", queue="idle"), queue="idle"))]), bundles.slots(1))
     yield "run a wide flow and start a leaf immediately"
     store.add_one(queue="large", data=bytes(64 << 10))
     store.settle(complete(store.start("large")))
@@ -312,17 +353,17 @@ def flow_workload(store: StoreDriver) -> Iterator[str]:
     for query in flow_queries(flow.ref):
         store.query(query)
     yield "query flows"
-    store.send(commands.CancelFlow(flow.ref))
-    store.send(commands.RetryFlow(flow.ref))
+    store.send(CancelFlow(flow.ref))
+    store.send(RetryFlow(flow.ref))
     for retained in (store.add_one(queue="flows", key="s", singleton=True), flow["a"]):
         store.cancel(retained)
-        store.send(commands.RetryJob(retained))
+        store.send(RetryJob(retained))
     store.cancel(flow.ref)
-    store.send(commands.CancelJob(flow.ref, "", cascade=True))
-    store.send(commands.RetryJob(flow.ref))
+    store.send(CancelJob(flow.ref, "", cascade=True))
+    store.send(RetryJob(flow.ref))
     yield "cancel, retry flows"
-    store.send(commands.DeleteJob(flow["parent"], force=True))
-    store.send(commands.DeleteJob(flow.ref, force=True))
+    store.send(DeleteJob(flow["parent"], force=True))
+    store.send(DeleteJob(flow.ref, force=True))
     yield "delete flows"
     yield from template_workload(store)
 
@@ -331,7 +372,7 @@ def event_workload(store: StoreDriver) -> Iterator[str]:
     start = store.query(SeekEvents()).position
     store.add_one(queue="watched")
     running = store.start("watched")
-    store.send(commands.Report(bundles.lease(running), "1" * 2_000, []))
+    store.send(Report(bundles.lease(running), "1" * 2_000, []))
     store.settle(complete(running))
     assert len(store.query(ReadEvents(start, include_payload=True)).events) == 4
     assert store.query(SeekEvents(Position(1 << 40, store.now_ms))).gap
@@ -340,96 +381,96 @@ def event_workload(store: StoreDriver) -> Iterator[str]:
 
 def deduplication_workload(store: StoreDriver) -> Iterator[str]:
     for key in "ab":
-        store.send(commands.AddJobs([new_job("unique", key=key)], deduplication={0: Deduplication("d")}))
+        store.send(AddJobs([new_job("unique", key=key)], deduplication={0: Deduplication("d")}))
     store.settle(complete(store.start("unique")))
     yield "deduplicate"
     store.add_one(queue="limited")
     batch = store.store.begin(store.now_ms)
     (started,) = batch.claim("limited", bundles.slots(1))
-    handler_limits.apply(batch, [(started, commands.HandlerLimits("limited", bundles.NAME, max_attempts=1))])
+    handler_limits.apply(batch, [(started, HandlerLimits("limited", bundles.NAME, max_attempts=1))])
     batch.commit()
     store.settle(complete(started.delivery))
     yield "apply handler limits"
 
 
 def template_workload(store: StoreDriver) -> Iterator[str]:
-    owner = commands.Owner("FlowTemplate", "team", "r", "u1", 1)
-    content = commands.TemplateSpec(flat(node("root", node("a"), queue="runs")))
-    store.send(commands.UpsertTemplate("report", content, owner))
+    owner = Owner("FlowTemplate", "team", "r", "u1", 1)
+    content = TemplateSpec(flat(node("root", node("a"), queue="runs")))
+    store.send(UpsertTemplate("report", content, owner))
     for _ in range(2):
-        store.send(commands.RunTemplate("report", run_key="k"))
+        store.send(RunTemplate("report", run_key="k"))
     yield "make and run a template, repeat"
-    target = commands.FlowTarget("report")
-    defined = commands.SchedulerSpec(every_ms=HOUR, concurrency_policy=3, flow=target)
-    uid = store.send(commands.UpsertScheduler("flows", defined)).scheduler.uid
+    target = FlowTarget("report")
+    defined = SchedulerSpec(every_ms=HOUR, concurrency_policy=3, flow=target)
+    uid = store.send(UpsertScheduler("flows", defined)).scheduler.uid
     for _ in range(2):
         store.clock.advance(HOUR)
-        store.send(commands.FireDue([uid], store.now_ms))
-    store.send(commands.DeleteTemplate("report", owner))
+        store.send(FireDue([uid], store.now_ms))
+    store.send(DeleteTemplate("report", owner))
     yield "fire flows"
-    store.send(commands.UpsertTemplate("report", commands.TemplateSpec(flat(node("root", queue="moved"))), owner))
+    store.send(UpsertTemplate("report", TemplateSpec(flat(node("root", queue="moved"))), owner))
     yield "move a scheduled template to another queue"
-    store.query(commands.GetTemplate("report"))
-    store.query(commands.ListTemplates("r"))
-    store.query(commands.ListDefinitions())
-    store.send(commands.ReleaseDefinition("report", owner, 2))
-    store.send(commands.DeleteTemplate("report", force=True))
+    store.query(GetTemplate("report"))
+    store.query(ListTemplates("r"))
+    store.query(ListDefinitions())
+    store.send(ReleaseDefinition("report", owner, 2))
+    store.send(DeleteTemplate("report", force=True))
     yield "query templates, release, delete"
 
 
-def flow_queries(flow: commands.JobRef) -> Iterator[commands.Query]:
-    yield commands.GetFlow(flow)
-    yield commands.GetFlows([flow])
-    yield commands.GetChildren(flow)
-    yield commands.ListFlows("flows")
-    yield commands.GetJob(flow, wait=True)
-    yield commands.ListJobs(commands.JobFilter(flow=flow), 5, 0, oldest_first=True)
-    yield commands.ListJobs(commands.JobFilter(flow=flow), 5, 1 << 50)
+def flow_queries(flow: JobRef) -> Iterator[Query]:
+    yield GetFlow(flow)
+    yield GetFlows([flow])
+    yield GetChildren(flow)
+    yield ListFlows("flows")
+    yield GetJob(flow, wait=True)
+    yield ListJobs(JobFilter(flow=flow), 5, 0, oldest_first=True)
+    yield ListJobs(JobFilter(flow=flow), 5, 1 << 50)
 
 
 def scheduler_workload(store: StoreDriver) -> Iterator[str]:
-    owner = commands.Owner("JobScheduler", "team", "r", "u1", 1)
+    owner = Owner("JobScheduler", "team", "r", "u1", 1)
     names = {"allow": 1, "forbid": 2, "replace": 3}
     uids = []
     for name, policy_of in names.items():
-        spec = commands.SchedulerSpec(every_ms=HOUR, concurrency_policy=policy_of, job=new_job("runs"))
-        uids.append(store.send(commands.UpsertScheduler(name, spec)).scheduler.uid)
-        store.send(commands.UpsertScheduler(name, spec, owner, adopt=True))
+        spec = SchedulerSpec(every_ms=HOUR, concurrency_policy=policy_of, job=new_job("runs"))
+        uids.append(store.send(UpsertScheduler(name, spec)).scheduler.uid)
+        store.send(UpsertScheduler(name, spec, owner, adopt=True))
     yield "define, adopt"
     for _ in range(2):
-        store.send(commands.TriggerScheduler("allow", "new"))
+        store.send(TriggerScheduler("allow", "new"))
     yield "trigger, repeat"
     for _ in range(2):
         store.clock.advance(HOUR)
-        store.send(commands.FireDue(uids, store.now_ms))
-        store.send(commands.FireDue(uids, store.now_ms))
+        store.send(FireDue(uids, store.now_ms))
+        store.send(FireDue(uids, store.now_ms))
     yield "fire, repeat"
-    store.query(commands.GetScheduler("allow", ["runs"], include_recent_runs=True))
+    store.query(GetScheduler("allow", ["runs"], include_recent_runs=True))
     store.store.scheduler_results(2)
-    store.query(commands.ListSchedulers("a"))
-    store.query(commands.ListSchedulers(after="b"))
-    store.query(commands.ListDefinitions("team", "JobScheduler"))
+    store.query(ListSchedulers("a"))
+    store.query(ListSchedulers(after="b"))
+    store.query(ListDefinitions("team", "JobScheduler"))
     yield "query definitions"
-    store.send(commands.ReleaseDefinition("allow", owner))
-    store.send(commands.SuspendScheduler("allow", True))
-    store.send(commands.SuspendScheduler("allow", False))
-    store.send(commands.ReanchorSchedulers())
-    store.send(commands.DeleteScheduler("allow"))
+    store.send(ReleaseDefinition("allow", owner))
+    store.send(SuspendScheduler("allow", True))
+    store.send(SuspendScheduler("allow", False))
+    store.send(ReanchorSchedulers())
+    store.send(DeleteScheduler("allow"))
     yield "release, suspend, reanchor, delete"
 
 
-def queries(job: commands.JobRef) -> Iterator[commands.Query]:
+def queries(job: JobRef) -> Iterator[Query]:
     """Yield each kind of query. Lists start from a cursor, because the first page also counts its matches."""
-    yield commands.GetJob(job, full=True, wait=True)
-    yield commands.GetJob(job, full=False)
-    yield commands.ListJobLogs(job)
-    yield commands.ListJobs(commands.JobFilter(), 5, 1 << 50, full=True)
-    yield commands.GetReceipt("mail", "send", "k100")
-    yield commands.ListReceipts("mail", limit=5)
-    yield commands.ListReceipts("mail", "send", "k1", limit=5)
+    yield GetJob(job, full=True, wait=True)
+    yield GetJob(job, full=False)
+    yield ListJobLogs(job)
+    yield ListJobs(JobFilter(), 5, 1 << 50, full=True)
+    yield GetReceipt("mail", "send", "k100")
+    yield ListReceipts("mail", limit=5)
+    yield ListReceipts("mail", "send", "k1", limit=5)
     for oldest_first, after in ((True, 0), (False, 1 << 50)):
-        for wanted in (commands.JobFilter(), commands.JobFilter(queue="mail", states=[5])):
-            yield commands.ListJobs(wanted, 5, after, oldest_first)
+        for wanted in (JobFilter(), JobFilter(queue="mail", states=[5])):
+            yield ListJobs(wanted, 5, after, oldest_first)
 
 
 @pytest.fixture(scope="module")

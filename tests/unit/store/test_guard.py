@@ -13,7 +13,7 @@ ROOT: Final = Path(__file__).resolve().parents[3]
 PROGRAM: Final = """
 import json, os, shutil, sqlite3, sys
 from pathlib import Path
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import AddJobs, NewJob
 from anvilmq_broker.store.db.libsql import guard
 from tests.support.store_driver import file_store
 from tests.support.rng import SeededRandom
@@ -24,7 +24,7 @@ guard.install(data_dir)
 store.start()
 for now in range(3):
     batch = store.begin(now)
-    batch.apply([commands.AddJobs([commands.NewJob("mail", "send", b"x" * (2 << 20))])], lambda _: None)
+    batch.apply([AddJobs([NewJob("mail", "send", b"x" * (2 << 20))])], lambda _: None)
     batch.commit()
     store.maintain(idle=False)
     store.accepts_adds()

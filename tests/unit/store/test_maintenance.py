@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import commands, errors
+from anvilmq_broker.domain import errors
+from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.db.libsql import maintenance, volume
 from anvilmq_broker.store.db.sqlite.connection import Connection
@@ -156,7 +157,7 @@ def fill_up(store: SqlStore) -> Connection:
 def add(store: StoreDriver, size: int) -> Any:
     """Begin a batch, and return it with a function that adds a job of the given size."""
     batch = store.store.begin(store.now_ms)
-    return batch, lambda: batch.apply([commands.AddJobs([new_job(data=b"x" * size)])], lambda _: None)
+    return batch, lambda: batch.apply([AddJobs([new_job(data=b"x" * size)])], lambda _: None)
 
 
 @rule("8")

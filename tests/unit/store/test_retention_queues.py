@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.maintenance import Prune, Pruned
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store.handlers.pruning import MAX_KEYS_PER_PASS
+from anvilmq_broker.store.handlers.maintenance.pruning import MAX_KEYS_PER_PASS
 from tests.support.bundles import complete, new_job, policy, slots
 from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
@@ -23,7 +24,7 @@ def opened(data_dir: Path) -> StoreDriver:
     return StoreDriver(lambda: file_store(data_dir, rng=SeededRandom()), FakeClock())
 
 
-def add_and_complete(store: StoreDriver, *jobs: commands.NewJob) -> None:
+def add_and_complete(store: StoreDriver, *jobs: NewJob) -> None:
     store.add(*jobs, idle=slots(len(jobs)))
     store.settle(*(complete(one.delivery) for one in store.effects if hasattr(one, "delivery")))
 
@@ -106,8 +107,8 @@ def test_pruning_is_due_again_after_a_rollback(tmp_path: Path) -> None:
     add_and_complete(store, new_job())
     store.clock.advance(DAY + 1)
     batch = store.store.begin(store.now_ms)
-    (applied,) = batch.apply([commands.Prune()], lambda _: None)
-    assert isinstance(applied.outcome, commands.Pruned)
+    (applied,) = batch.apply([Prune()], lambda _: None)
+    assert isinstance(applied.outcome, Pruned)
     assert applied.outcome.jobs == 1
     batch.rollback()
     assert store.store.prune_at_ms() == 0

@@ -4,11 +4,21 @@ from typing import Any
 
 import pytest
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.schedulers import (
+    DeleteScheduler,
+    FireDue,
+    GetScheduler,
+    ListSchedulers,
+    SchedulerFound,
+    SchedulerRecord,
+    SchedulerSpec,
+    TriggerScheduler,
+    UpsertScheduler,
+)
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.db.sqlite.connection import Connection
 from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
-from anvilmq_broker.store.handlers.scheduled_runs import MAX_PASSES
+from anvilmq_broker.store.handlers.schedulers.runs import MAX_PASSES
 from tests.support import bundles
 from tests.support.bundles import new_job
 from tests.support.clock import START_MS
@@ -21,13 +31,13 @@ INVALID_PRIORITY = 2_097_152
 
 def define(store: StoreDriver, name: str, **fields: Any) -> str:
     """Create a scheduler that fires every second, and return its UID."""
-    spec = commands.SchedulerSpec(**{"every_ms": SECOND, "job": new_job(), **fields})
-    return str(store.send(commands.UpsertScheduler(name, spec)).scheduler.uid)
+    spec = SchedulerSpec(**{"every_ms": SECOND, "job": new_job(), **fields})
+    return str(store.send(UpsertScheduler(name, spec)).scheduler.uid)
 
 
-def get(store: StoreDriver, name: str) -> commands.SchedulerRecord:
-    result = store.query(commands.GetScheduler(name))
-    assert isinstance(result, commands.SchedulerFound), result
+def get(store: StoreDriver, name: str) -> SchedulerRecord:
+    result = store.query(GetScheduler(name))
+    assert isinstance(result, SchedulerFound), result
     return result.scheduler
 
 
@@ -43,14 +53,14 @@ def test_undecodable_spec_stops_only_its_scheduler(store: StoreDriver, blob: str
     opening = store.reopen()
     assert [item.due_ms for item in opening.ticks] == [START_MS + SECOND] * 2
     store.clock.advance(SECOND)
-    store.send(commands.FireDue([bad, good], START_MS))
+    store.send(FireDue([bad, good], START_MS))
     effects_seen = {item.uid: item for item in store.effects if isinstance(item, protocol.Ticks)}
     assert effects_seen[bad].due_ms is None
     assert effects_seen[good].due_ms == START_MS + 2 * SECOND
     assert (get(store, "good").run_count, get(store, "bad").run_count) == (1, 0)
     assert get(store, "bad").problem_reason == "SCHEDULE_INVALID"
-    assert len(store.query(commands.ListSchedulers()).schedulers) == 2
-    assert isinstance(store.send(commands.TriggerScheduler("bad")).reason, str)
+    assert len(store.query(ListSchedulers()).schedulers) == 2
+    assert isinstance(store.send(TriggerScheduler("bad")).reason, str)
     define(store, "bad")
     assert (get(store, "bad").problem_reason, get(store, "bad").next_tick_at_ms) == ("", START_MS + 2 * SECOND)
 
@@ -59,7 +69,7 @@ def test_undecodable_spec_stops_only_its_scheduler(store: StoreDriver, blob: str
 def test_constraint_violation_skips_only_that_scheduler(store: StoreDriver) -> None:
     uids = [define(store, "a"), define(store, "bad", job=new_job(priority=INVALID_PRIORITY)), define(store, "b")]
     store.clock.advance(2 * SECOND)
-    store.batch(commands.FireDue(uids, START_MS), idle=bundles.slots(3))
+    store.batch(FireDue(uids, START_MS), idle=bundles.slots(3))
     assert [get(store, name).run_count for name in ("a", "bad", "b")] == [2, 0, 2]
     bad = get(store, "bad")
     assert (bad.skipped_count, bad.problem_reason, bad.next_tick_at_ms) == (2, "INVALID_FIELD", START_MS + 3 * SECOND)
@@ -68,7 +78,7 @@ def test_constraint_violation_skips_only_that_scheduler(store: StoreDriver) -> N
     assert effects_seen == dict.fromkeys(uids, START_MS + 3 * SECOND)
     assert len([item for item in store.effects if isinstance(item, protocol.Started)]) == 3
     assert store.store.violations() == []
-    assert store.send(commands.TriggerScheduler("bad")).reason == "INVALID_FIELD"
+    assert store.send(TriggerScheduler("bad")).reason == "INVALID_FIELD"
 
 
 @rule("6.2")
@@ -84,9 +94,9 @@ def test_two_hundred_ticks_cost_as_many_statements_as_two(store: StoreDriver, mo
 
         monkeypatch.setattr(SqliteDatabase, method, recorder)
     store.clock.advance(SECOND)
-    store.send(commands.FireDue(uids[:2], START_MS))
+    store.send(FireDue(uids[:2], START_MS))
     few, names[:] = list(names), []
-    store.send(commands.FireDue(uids[2:], START_MS))
+    store.send(FireDue(uids[2:], START_MS))
     assert [name for name in names if name != "insert_queue"] == [name for name in few if name != "insert_queue"]
 
 
@@ -105,7 +115,7 @@ def test_replacing_runs_takes_linear_work(store: StoreDriver, monkeypatch: pytes
         store.clock.advance(ticks * SECOND)
         counted.clear()
         for _ in range(0, ticks, MAX_PASSES):
-            store.send(commands.FireDue([uid], store.clock.wall_ms()))
+            store.send(FireDue([uid], store.clock.wall_ms()))
         cost[ticks] = sum(counted)
     assert get(store, "often").run_count == 220
     assert 0 < cost[200] <= 11 * cost[20]
@@ -115,8 +125,8 @@ def test_replacing_runs_takes_linear_work(store: StoreDriver, monkeypatch: pytes
 def test_scheduler_ids_are_not_reused(store: StoreDriver) -> None:
     first = define(store, "s")
     store.clock.advance(SECOND)
-    store.send(commands.FireDue([first], START_MS))
-    store.send(commands.DeleteScheduler("s"))
+    store.send(FireDue([first], START_MS))
+    store.send(DeleteScheduler("s"))
     store.reopen()
     define(store, "s")
     numbers = [row[0] for row in store.rows()["schedulers"]]

@@ -5,7 +5,8 @@ from itertools import zip_longest
 import msgspec
 import pytest
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.attempts import Settle, Settled
+from anvilmq_broker.domain.messages.receipts import DeleteReceipt
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.memory import MemoryStore
@@ -36,7 +37,7 @@ def test_duplicate_settlement_ends_the_attempt_once(store: StoreDriver) -> None:
     store.add_one()
     done = complete(store.start())
     settled = store.settle(done, done)
-    assert settled == commands.Settled(bytes([State.COMPLETED, State.COMPLETED]))
+    assert settled == Settled(bytes([State.COMPLETED, State.COMPLETED]))
     assert freed(store) == [1]
 
 
@@ -44,8 +45,8 @@ def test_duplicate_settlement_ends_the_attempt_once(store: StoreDriver) -> None:
 def test_first_completion_determines_the_result(store: StoreDriver) -> None:
     job = store.add_one()
     running = store.start()
-    first = commands.Settle([complete(running, b"first"), complete(running, b"second")])
-    store.batch(first, commands.Settle([complete(running, b"third")]))
+    first = Settle([complete(running, b"first"), complete(running, b"second")])
+    store.batch(first, Settle([complete(running, b"third")]))
     assert store.job(job).result == b"first"
 
 
@@ -55,7 +56,7 @@ def test_failure_wins_over_a_later_completion(store: StoreDriver, split: bool) -
     store.add_one()
     running = store.start()
     items = [fail(running), complete(running)]
-    batch = [commands.Settle([item]) for item in items] if split else [commands.Settle(items)]
+    batch = [Settle([item]) for item in items] if split else [Settle(items)]
     store.batch(*batch)
     assert store.state(bundles.ref(running)) is State.DELAYED
 
@@ -82,7 +83,7 @@ def test_thousands_of_jobs_complete_in_one_command(store: StoreDriver) -> None:
         store.add(*(new_job() for _ in range(1_000)))
     running = store.claim(3_000)
     settled = store.settle(*(complete(one, b"r") for one in running))
-    assert settled == commands.Settled(bytes([State.COMPLETED]) * 3_000)
+    assert settled == Settled(bytes([State.COMPLETED]) * 3_000)
     assert store.store.counts() == {("mail", State.COMPLETED): 3_000}
 
 
@@ -121,7 +122,7 @@ def test_bulk_completion_releases_singleton_keys(store: StoreDriver) -> None:
 def test_bulk_completion_does_not_affect_a_reassigned_key(store: StoreDriver, singleton: bool) -> None:
     store.add_one(key="k", singleton=singleton)
     running = store.start()
-    store.send(commands.DeleteReceipt("mail", "send", "k"))
+    store.send(DeleteReceipt("mail", "send", "k"))
     newer = store.add_one(key="k", singleton=singleton)
     store.settle(complete(running))
     assert [(row[4], row[8]) for row in receipts(store)] == [(newer.number, 0)]

@@ -8,8 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from anvilmq_broker.domain import commands, errors
+from anvilmq_broker.domain import errors
 from anvilmq_broker.domain.errors import StartupError
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.jobs import CancelJob
+from anvilmq_broker.domain.messages.maintenance import Prune, Pruned
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.db.libsql import database as file_database
 from anvilmq_broker.store.db.libsql import driver, volume
@@ -114,10 +118,10 @@ def test_numbers_from_the_last_batch_are_not_reused(store: StoreDriver, crash: b
 @rule("1.2")
 def test_number_of_a_job_created_and_deleted_in_one_batch_is_not_reused(store: StoreDriver) -> None:
     job = store.add_one()
-    guessed = commands.JobRef(job.number + 1, store.now_ms)
-    gone = commands.AddJobs([new_job(policy=policy(retain_failed_ms=0))])
-    outcomes = [one.outcome for one in store.batch(gone, commands.CancelJob(guessed), commands.Prune())]
-    assert outcomes[2] == commands.Pruned(1, 1, False)
+    guessed = JobRef(job.number + 1, store.now_ms)
+    gone = AddJobs([new_job(policy=policy(retain_failed_ms=0))])
+    outcomes = [one.outcome for one in store.batch(gone, CancelJob(guessed), Prune())]
+    assert outcomes[2] == Pruned(1, 1, False)
     store.reopen()
     assert store.add_one().number == guessed.number + 1
 
@@ -264,7 +268,7 @@ def test_stop_checkpoints_and_removes_the_wal(store: StoreDriver, data_dir: Path
 @rule("8")
 def test_stop_discards_an_open_batch(store: StoreDriver) -> None:
     batch = store.store.begin(store.now_ms)
-    batch.apply([commands.AddJobs([new_job()])], lambda _: None)
+    batch.apply([AddJobs([new_job()])], lambda _: None)
     store.reopen()
     assert store.rows()["jobs"] == []
 

@@ -12,9 +12,12 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands, ids, rejections
+from anvilmq_broker.domain import ids, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs import job, lifecycle
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.flows import Child, ChildPage, FlowTree, GetFlow, MergeFlow, NewNode
+from anvilmq_broker.domain.messages.jobs import JobRecord
 from anvilmq_broker.domain.queues import limits, queue_scope
 from anvilmq_broker.domain.state import TERMINAL, ChildFailure, State
 
@@ -58,7 +61,7 @@ THIS: Final = Clears(this=True)
 ALL: Final = Clears(this=True, all=True)
 
 
-def levels(nodes: Sequence[commands.NewNode], above: int = 0) -> list[int]:
+def levels(nodes: Sequence[NewNode], above: int = 0) -> list[int]:
     """Return each node's depth in the flow. `above` is the depth of the job that they are attached to."""
     depths: list[int] = []
     for node in nodes:
@@ -66,7 +69,7 @@ def levels(nodes: Sequence[commands.NewNode], above: int = 0) -> list[int]:
     return depths
 
 
-def positions(nodes: Sequence[commands.NewNode], flow: commands.JobRef, above: int = 0) -> list[job.FlowPosition]:
+def positions(nodes: Sequence[NewNode], flow: JobRef, above: int = 0) -> list[job.FlowPosition]:
     """Return the position of each node. `above` is the level of the job that they are attached to."""
     children = [0] * len(nodes)
     for node in nodes:
@@ -76,7 +79,7 @@ def positions(nodes: Sequence[commands.NewNode], flow: commands.JobRef, above: i
 
 
 def check_size(
-    nodes: Sequence[commands.NewNode], bounds: limits.Limits, above: int = 0, existing: int = 0, deepest: int = 0
+    nodes: Sequence[NewNode], bounds: limits.Limits, above: int = 0, existing: int = 0, deepest: int = 0
 ) -> Rejection | None:
     """Return a rejection if adding the nodes would make the flow too large or too deep (rule 5.6).
 
@@ -92,7 +95,7 @@ def check_size(
     return None
 
 
-def path(nodes: Sequence[commands.NewNode], index: int, prefix: str = "root") -> str:
+def path(nodes: Sequence[NewNode], index: int, prefix: str = "root") -> str:
     """Return a node's field path, such as "root.children[2]". For a merge, pass "children" as the prefix."""
     steps: list[str] = []
     while (parent := nodes[index].parent) >= 0:
@@ -102,23 +105,21 @@ def path(nodes: Sequence[commands.NewNode], index: int, prefix: str = "root") ->
     return top + "".join(reversed(steps))
 
 
-def with_node_path(
-    rejection: Rejection, nodes: Sequence[commands.NewNode], index: int, prefix: str = "root"
-) -> Rejection:
+def with_node_path(rejection: Rejection, nodes: Sequence[NewNode], index: int, prefix: str = "root") -> Rejection:
     """Prefix a rejection's field with the path of the node that caused it."""
     if not rejection.field:
         return rejection
     return replace(rejection, field=f"{path(nodes, index, prefix)}.job.{rejection.field}")
 
 
-def _sibling_index(nodes: Sequence[commands.NewNode], index: int) -> int:
+def _sibling_index(nodes: Sequence[NewNode], index: int) -> int:
     parent = nodes[index].parent
     return sum(node.parent == parent for node in nodes[:index])
 
 
 def replay(
-    target: job.Job, nodes: Sequence[commands.NewNode], existing: Sequence[commands.JobRef | None]
-) -> list[commands.JobRef | None] | Rejection | None:
+    target: job.Job, nodes: Sequence[NewNode], existing: Sequence[JobRef | None]
+) -> list[JobRef | None] | Rejection | None:
     """Detect a repeated request to add children to a job (rule 5.5).
 
     Args:
@@ -140,7 +141,7 @@ def replay(
     )
 
 
-def check_target(target: job.Job, command: commands.MergeFlow) -> Rejection | None:
+def check_target(target: job.Job, command: MergeFlow) -> Rejection | None:
     """Return a rejection if this command cannot add children to the target job."""
     if command.lease is not None:
         return None if target.token == command.lease.token else rejections.lease_lost(command.lease, target)
@@ -189,11 +190,11 @@ def waits_for(state: State, policy: int) -> bool:
 
 
 def build_tree(
-    query: commands.GetFlow,
+    query: GetFlow,
     top: int,
     children: Mapping[int, Sequence[tuple[int, str]]],
-    load: Callable[[list[int]], list[commands.JobRecord]],
-) -> commands.FlowTree:
+    load: Callable[[list[int]], list[JobRecord]],
+) -> FlowTree:
     """Return the subtree under job number `top`, selecting at most MAX_TREE_NODES nodes depth first.
 
     Args:
@@ -209,24 +210,24 @@ def build_tree(
                 select(child, depth - 1)
 
     select(top, query.depth)
-    trees: dict[int, commands.FlowTree] = {}
+    trees: dict[int, FlowTree] = {}
     for record in reversed(load(selected)):
         below = children.get(record.number, ())
         subtrees = [trees[child] for child, _ in below if child in trees]
-        trees[record.number] = commands.FlowTree(record, subtrees, len(subtrees) < len(below))
+        trees[record.number] = FlowTree(record, subtrees, len(subtrees) < len(below))
     return trees[top]
 
 
-def fill_page(children: Iterable[commands.Child], limit: int) -> commands.ChildPage:
+def fill_page(children: Iterable[Child], limit: int) -> ChildPage:
     """Collect children until the page reaches `limit` or PAGE_BYTES."""
-    page: list[commands.Child] = []
+    page: list[Child] = []
     size = 0
     for child in children:
         size += len(child.value)
         if page and (len(page) == limit or size > PAGE_BYTES):
-            return commands.ChildPage(page, page[-1].ref.number)
+            return ChildPage(page, page[-1].ref.number)
         page.append(child)
-    return commands.ChildPage(page)
+    return ChildPage(page)
 
 
 def _failure_message(child: job.Job, key: str) -> str:

@@ -11,8 +11,9 @@ import hashlib
 import msgspec
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.flows.template import DRY_RUN, Run, with_digest
+from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.flows import NewNode
 
 
 def mark(run: Run, *inputs: object) -> Run:
@@ -24,7 +25,7 @@ def mark(run: Run, *inputs: object) -> Run:
     return replace(run, id=run_id, time=f"T{digest}"[: len(values["run.time"])])
 
 
-def fill(nodes: list[commands.NewNode], marked: Run, run: Run) -> list[commands.NewNode]:
+def fill(nodes: list[NewNode], marked: Run, run: Run) -> list[NewNode]:
     """Replace the markers in nodes that were rendered for `marked` with the values of `run`."""
     time = run.values()["run.time"]
 
@@ -34,7 +35,7 @@ def fill(nodes: list[commands.NewNode], marked: Run, run: Run) -> list[commands.
     def fill_values(texts: dict[str, str] | None) -> dict[str, str] | None:
         return texts and {key: fill_text(text) for key, text in texts.items()}
 
-    def fill_job(job: commands.NewJob) -> commands.NewJob:
+    def fill_job(job: NewJob) -> NewJob:
         return replace(
             job,
             data=job.data.replace(marked.id.encode(), run.id.encode()).replace(marked.time.encode(), time.encode()),

@@ -11,9 +11,15 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands, ids, ownership, rejections
+from anvilmq_broker.domain import ids, ownership, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import flow, parameters, substitution
+from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.flows import NewNode
+from anvilmq_broker.domain.messages.owners import DefinitionRecord, Owner
+from anvilmq_broker.domain.messages.schedulers import FlowTarget
+from anvilmq_broker.domain.messages.templates import RunTemplate, TemplateRecord, TemplateSpec, UpsertTemplate
 from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.domain.schedules import localtime
 from anvilmq_broker.domain.state import DefinitionType, UpsertOutcome
@@ -37,11 +43,11 @@ class Template(msgspec.Struct, frozen=True):
     """A stored template. `owner` is the custom resource that manages it, if any."""
 
     name: str
-    spec: commands.TemplateSpec
+    spec: TemplateSpec
     content_hash: str
     created_ms: int
     updated_ms: int
-    owner: commands.Owner | None = None
+    owner: Owner | None = None
 
 
 class Upserted(msgspec.Struct, frozen=True):
@@ -68,12 +74,12 @@ class Run(msgspec.Struct, frozen=True):
         return {"run.id": self.id, "run.time": self.time or text, "run.date": local.date().isoformat()}
 
 
-def content_hash(spec: commands.TemplateSpec) -> str:
+def content_hash(spec: TemplateSpec) -> str:
     """Hash a spec, so that an upsert with identical content can be skipped."""
     return hashlib.sha256(_canonical(spec)).hexdigest()[:32]
 
 
-def check(spec: commands.TemplateSpec, bounds: limits.Limits) -> Rejection | None:
+def check(spec: TemplateSpec, bounds: limits.Limits) -> Rejection | None:
     """Return a rejection if the template is invalid or too large."""
     if (rejection := parameters.check(spec.parameters) or flow.check_size(spec.nodes, bounds)) is not None:
         return rejection
@@ -88,7 +94,7 @@ def check(spec: commands.TemplateSpec, bounds: limits.Limits) -> Rejection | Non
     return None
 
 
-def _problems(job: commands.NewJob, known: list[str]) -> Iterator[tuple[str, str]]:
+def _problems(job: NewJob, known: list[str]) -> Iterator[tuple[str, str]]:
     """Yield (field, message) for each field that has an invalid placeholder."""
     for field, text in _string_fields(job):
         try:
@@ -106,7 +112,7 @@ def invalid(field: str, message: str) -> Rejection:
     return Rejection("TEMPLATE_INVALID", f"{field}: {message}", field)
 
 
-def path_by_key(nodes: Sequence[commands.NewNode], index: int) -> str:
+def path_by_key(nodes: Sequence[NewNode], index: int) -> str:
     """Return a node's path for error messages, such as "root" or "nodes.a.b"."""
     keys: list[str] = []
     while nodes[index].parent >= 0:
@@ -115,7 +121,7 @@ def path_by_key(nodes: Sequence[commands.NewNode], index: int) -> str:
     return ".".join(["nodes", *reversed(keys)]) if keys else "root"
 
 
-def upsert(stored: Template | None, command: commands.UpsertTemplate, now_ms: int) -> Upserted | Rejection:
+def upsert(stored: Template | None, command: UpsertTemplate, now_ms: int) -> Upserted | Rejection:
     """Create or update a template, with the same ownership and idempotency rules as a scheduler (rule 6.7)."""
     hashed = content_hash(command.spec)
     if stored is None:
@@ -134,10 +140,10 @@ def upsert(stored: Template | None, command: commands.UpsertTemplate, now_ms: in
     return Upserted(UpsertOutcome.UPDATED if adopted else UpsertOutcome.UNCHANGED, after)
 
 
-def record(template: Template, *, nodes: bool = True) -> commands.TemplateRecord:
+def record(template: Template, *, nodes: bool = True) -> TemplateRecord:
     """Convert a template to its query result."""
     spec = template.spec if nodes else replace(template.spec, nodes=[])
-    return commands.TemplateRecord(
+    return TemplateRecord(
         template.name,
         spec,
         template.owner,
@@ -148,12 +154,12 @@ def record(template: Template, *, nodes: bool = True) -> commands.TemplateRecord
     )
 
 
-def owned_record(template: Template, owner: commands.Owner) -> commands.DefinitionRecord:
+def owned_record(template: Template, owner: Owner) -> DefinitionRecord:
     """Return the summary that the operator compares with the owning resource."""
-    return commands.DefinitionRecord(DefinitionType.TEMPLATE, template.name, owner)
+    return DefinitionRecord(DefinitionType.TEMPLATE, template.name, owner)
 
 
-def listed_size(record: commands.TemplateRecord) -> int:
+def listed_size(record: TemplateRecord) -> int:
     """Estimate the size of a template in a list response, in bytes."""
     return sum(
         len(parameter.default_json or "") + len(parameter.description) + sum(map(len, parameter.enum_json))
@@ -171,7 +177,7 @@ def run_key(name: str, key: str) -> str:
     return f"tpl:{name}:{key}"
 
 
-def digest(command: commands.RunTemplate, template: Template | None) -> bytes:
+def digest(command: RunTemplate, template: Template | None) -> bytes:
     """Return two concatenated hashes: one of the supplied parameters, and one with defaults applied.
 
     A match on either hash identifies a repeated request, even if the template's defaults have changed since.
@@ -191,7 +197,7 @@ def is_same(stored: bytes, requested: bytes) -> bool:
     return any(half == stored[start : start + 32] for start, half in zip((0, 32), halves, strict=False))
 
 
-def reused(command: commands.RunTemplate, root: commands.NewJob, holder: commands.JobRef) -> Rejection:
+def reused(command: RunTemplate, root: NewJob, holder: JobRef) -> Rejection:
     """Reject a run key that was already used with different parameters."""
     job_id = ids.encode(holder.created_ms, holder.number)
     message = (
@@ -202,7 +208,7 @@ def reused(command: commands.RunTemplate, root: commands.NewJob, holder: command
     return rejections.key_reused(message, receipt_key, job_id, job_id, field="run_key")
 
 
-def check_run(template: Template | None, command: commands.RunTemplate) -> Rejection | None:
+def check_run(template: Template | None, command: RunTemplate) -> Rejection | None:
     """Return a rejection if the template is missing or does not have the expected spec hash."""
     if template is None:
         return rejections.template_not_found(command.name, "template")
@@ -212,7 +218,7 @@ def check_run(template: Template | None, command: commands.RunTemplate) -> Rejec
     return None
 
 
-def target_parameters(target: commands.FlowTarget, run: Run) -> str | Rejection:
+def target_parameters(target: FlowTarget, run: Run) -> str | Rejection:
     """Return a scheduler's flow parameters with the `$(run.*)` placeholders substituted."""
     try:
         return substitution.render_json((target.parameters_json or "{}").encode(), run.values()).decode()
@@ -224,7 +230,7 @@ def target_parameters(target: commands.FlowTarget, run: Run) -> str | Rejection:
         return Rejection("TIME_ZONE_UNKNOWN", message, "", {"time_zone": run.zone})
 
 
-def check_target(target: commands.FlowTarget, find: Callable[[str], Template | None]) -> Rejection | None:
+def check_target(target: FlowTarget, find: Callable[[str], Template | None]) -> Rejection | None:
     """Return a rejection if a scheduler refers to a missing template or passes invalid parameters."""
     template = find(target.template)
     if template is None:
@@ -242,7 +248,7 @@ def render(
     run: Run,
     bounds: limits.Limits,
     headers: Mapping[str, str] | None = None,
-) -> list[commands.NewNode] | Rejection:
+) -> list[NewNode] | Rejection:
     """Render the nodes for a run, or return a rejection if the parameters or the resulting jobs are invalid.
 
     Rendering stops as soon as the output exceeds MAX_BYTES.
@@ -251,7 +257,7 @@ def render(
     if isinstance(bound, Rejection):
         return bound
     values = {**{f"params.{name}": value for name, value in bound.items()}, **run.values()}
-    nodes: list[commands.NewNode] = []
+    nodes: list[NewNode] = []
     remaining = MAX_BYTES
     for index, node in enumerate(template.spec.nodes):
         try:
@@ -274,8 +280,8 @@ def render(
 
 
 def _render_job(
-    job: commands.NewJob, values: substitution.Values, headers: Mapping[str, str] | None, budget: substitution.Budget
-) -> commands.NewJob:
+    job: NewJob, values: substitution.Values, headers: Mapping[str, str] | None, budget: substitution.Budget
+) -> NewJob:
     def render_values(texts: Mapping[str, str] | None) -> dict[str, str] | None:
         return {key: substitution.render(text, values, budget) for key, text in texts.items()} if texts else None
 
@@ -295,12 +301,12 @@ def _render_job(
     return with_digest(rendered)
 
 
-def with_digest(job: commands.NewJob) -> commands.NewJob:
+def with_digest(job: NewJob) -> NewJob:
     """Set the digest of a rendered job, if it has an idempotency key."""
     return replace(job, digest=_sha(msgspec.structs.astuple(replace(job, digest=b"")))) if job.key else job
 
 
-def _check_rendered_job(job: commands.NewJob, bounds: limits.Limits) -> Rejection | None:
+def _check_rendered_job(job: NewJob, bounds: limits.Limits) -> Rejection | None:
     """Check the limits that substitution can cause a job to exceed."""
     if len(job.data) > bounds.max_payload_bytes:
         sizes = {"size": str(len(job.data)), "limit": str(bounds.max_payload_bytes)}
@@ -328,7 +334,7 @@ def _invalid_field(field: str, message: str) -> Rejection:
     return Rejection("INVALID_FIELD", f"{field}: {message}", field)
 
 
-def _string_fields(job: commands.NewJob) -> list[tuple[str, str]]:
+def _string_fields(job: NewJob) -> list[tuple[str, str]]:
     """Return (field, value) for each string field that supports placeholders."""
     return [
         ("idempotency_key", job.key),

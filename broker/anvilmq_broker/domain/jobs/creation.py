@@ -7,7 +7,6 @@ from itertools import pairwise
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.jobs.job import (
     FRONT_READY_AT,
     Context,
@@ -16,10 +15,12 @@ from anvilmq_broker.domain.jobs.job import (
     Job,
     Origin,
 )
+from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.jobs import Policy
 from anvilmq_broker.domain.state import State
 
 
-def start_in_order(jobs: Sequence[commands.NewJob]) -> bool:
+def start_in_order(jobs: Sequence[NewJob]) -> bool:
     """Return whether a batch is already in priority order, so that its jobs can go straight to idle workers.
 
     Otherwise the whole batch must be queued first, so that the most urgent job starts first (rule 1.3).
@@ -27,9 +28,7 @@ def start_in_order(jobs: Sequence[commands.NewJob]) -> bool:
     return all(later.priority >= earlier.priority and not later.lifo for earlier, later in pairwise(jobs))
 
 
-def create(
-    new: commands.NewJob, number: int, policy: commands.Policy, context: Context, origin: Origin | None = None
-) -> Job:
+def create(new: NewJob, number: int, policy: Policy, context: Context, origin: Origin | None = None) -> Job:
     """Create a waiting job, or a delayed job if it is due in the future (rule 1.3)."""
     now = context.now_ms
     run_at = max(new.run_at_ms, now + new.delay_ms)
@@ -56,9 +55,9 @@ def create(
 
 
 def create_node(
-    new: commands.NewJob,
+    new: NewJob,
     number: int,
-    policy: commands.Policy,
+    policy: Policy,
     context: Context,
     position: FlowPosition,
     origin: Origin | None = None,
@@ -94,5 +93,5 @@ def create_node(
     )
 
 
-def order_key(new: commands.NewJob, now_ms: int) -> int:
+def order_key(new: NewJob, now_ms: int) -> int:
     return now_ms if new.order_key is None else new.order_key

@@ -6,21 +6,23 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands, events, rejections
+from anvilmq_broker.domain import events, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs.job import FRONT_READY_AT, Change, Context, Gate, Job
 from anvilmq_broker.domain.jobs.transitions import transition
+from anvilmq_broker.domain.messages.admin import UpdateJob
+from anvilmq_broker.domain.messages.common import LeaseRef
 from anvilmq_broker.domain.state import State
 
 NextPosition = Callable[[], int]
 """Returns a sequence number (`ready_seq`) that sorts after that of every existing job in the ready queue."""
 
 
-def check(job: Job, command: commands.UpdateJob, now_ms: int) -> Rejection | None:
+def check(job: Job, command: UpdateJob, now_ms: int) -> Rejection | None:
     """Return a rejection if the update cannot be applied to the job."""
     if command.token:
         if command.token != job.token:
-            return rejections.lease_lost(commands.LeaseRef(job.number, job.created_ms, command.token), job)
+            return rejections.lease_lost(LeaseRef(job.number, job.created_ms, command.token), job)
     elif job.terminal or job.state is State.ACTIVE:
         return rejections.job_state(job, "jobs that are waiting to run")
     if command.if_revision not in (0, job.revision):
@@ -35,7 +37,7 @@ def check(job: Job, command: commands.UpdateJob, now_ms: int) -> Rejection | Non
     return None
 
 
-def update(job: Job, command: commands.UpdateJob, context: Context, next_position: NextPosition) -> Change:
+def update(job: Job, command: UpdateJob, context: Context, next_position: NextPosition) -> Change:
     """Apply an update that has passed `check`. A new priority or due time moves the job in the ready queue."""
     now, due_ms = context.now_ms, _new_due_time(command, context.now_ms)
     priority = job.priority if command.priority is None else command.priority
@@ -63,13 +65,13 @@ def promote(job: Job, now_ms: int, next_position: NextPosition) -> Change:
     return Change(job, after, events.Kind.PROMOTED)
 
 
-def _new_due_time(command: commands.UpdateJob, now_ms: int) -> int | None:
+def _new_due_time(command: UpdateJob, now_ms: int) -> int | None:
     if command.delay_ms is not None:
         return now_ms + command.delay_ms
     return None if command.run_at_ms is None else max(command.run_at_ms, now_ms)
 
 
-def _is_delayed(job: Job, command: commands.UpdateJob, now_ms: int) -> bool:
+def _is_delayed(job: Job, command: UpdateJob, now_ms: int) -> bool:
     """Return whether the job has a delay to wait for after the update."""
     if (due_ms := _new_due_time(command, now_ms)) is not None:
         return due_ms > now_ms

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import backoff, commands, events
+from anvilmq_broker.domain import backoff, events
 from anvilmq_broker.domain.jobs.job import (
     Change,
     Context,
@@ -20,6 +20,7 @@ from anvilmq_broker.domain.jobs.transitions import (
     requeue_at_front,
     transition,
 )
+from anvilmq_broker.domain.messages.attempts import ErrorInfo, Settlement
 from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, SettleOutcome, State
 
 
@@ -41,7 +42,7 @@ def start(job: Job, token: str, worker_id: str, claim_id: str, now_ms: int) -> J
     )
 
 
-def settle(job: Job, item: commands.Settlement, context: Context) -> Change:
+def settle(job: Job, item: Settlement, context: Context) -> Change:
     """End an attempt with the outcome that its worker reported (rules 1.6, 1.7 and 1.9).
 
     The caller must check the lease token first. If cancellation was requested, the job is cancelled regardless of the
@@ -60,12 +61,12 @@ def settle(job: Job, item: commands.Settlement, context: Context) -> Change:
             return _release(job, item, context)
 
 
-def must_await(job: Job, item: commands.Settlement) -> bool:
+def must_await(job: Job, item: Settlement) -> bool:
     """Return whether a completion must be rejected because the job has unfinished children (rule 5.5)."""
     return job.pending > 0 and item.outcome == SettleOutcome.COMPLETE and not job.cancel_requested
 
 
-def replayed_state(job: Job, item: commands.Settlement) -> int | None:
+def replayed_state(job: Job, item: Settlement) -> int | None:
     """If a worker repeats the last outcome that it reported, return the same job state as before (rules 1.4, 9.3)."""
     if job.last_token == item.token and job.last_outcome == item.outcome:
         return job.last_state
@@ -128,7 +129,7 @@ def _take_back(job: Job, refunded: Job, context: Context) -> Change:
     return Change(job, requeue_at_front(refunded, context), events.Kind.RELEASED)
 
 
-def _complete(job: Job, item: commands.Settlement, context: Context) -> Change:
+def _complete(job: Job, item: Settlement, context: Context) -> Change:
     after = finish(_record_settlement(job, item), State.COMPLETED, FinishReason.COMPLETED, context.now_ms)
     return Change(
         job,
@@ -140,7 +141,7 @@ def _complete(job: Job, item: commands.Settlement, context: Context) -> Change:
     )
 
 
-def _fail(job: Job, item: commands.Settlement, context: Context) -> Change:
+def _fail(job: Job, item: Settlement, context: Context) -> Change:
     settled = _record_settlement(job, item)
     if item.non_retryable:
         after = finish(settled, State.FAILED, FinishReason.NON_RETRYABLE, context.now_ms)
@@ -157,7 +158,7 @@ def _fail(job: Job, item: commands.Settlement, context: Context) -> Change:
     return end_attempt(job, failed, events.Kind.FAILED, AttemptOutcome.FAILED, context, item)
 
 
-def _release(job: Job, item: commands.Settlement, context: Context) -> Change:
+def _release(job: Job, item: Settlement, context: Context) -> Change:
     refunded = replace(_record_settlement(job, item), attempt=job.attempt - 1)
     if job.starts_exhausted:
         reason = _error_text(item)
@@ -170,7 +171,7 @@ def _release(job: Job, item: commands.Settlement, context: Context) -> Change:
     return end_attempt(job, after, event, AttemptOutcome.RELEASED, context, item)
 
 
-def _await_children(job: Job, item: commands.Settlement, context: Context) -> Change:
+def _await_children(job: Job, item: Settlement, context: Context) -> Change:
     refunded = replace(_record_settlement(job, item), attempt=job.attempt - 1)
     if job.starts_exhausted:
         after = _fail_max_starts(refunded, "raised AwaitChildren instead of returning", context)
@@ -180,12 +181,12 @@ def _await_children(job: Job, item: commands.Settlement, context: Context) -> Ch
     return end_attempt(job, after, event, AttemptOutcome.AWAITS_CHILDREN, context, item)
 
 
-def _settled_as_cancelled(job: Job, item: commands.Settlement, context: Context) -> Change:
+def _settled_as_cancelled(job: Job, item: Settlement, context: Context) -> Change:
     after = finish(_record_settlement(job, item), State.CANCELLED, cancel_reason(job), context.now_ms)
     return end_attempt(job, after, events.Kind.CANCELLED, AttemptOutcome.CANCELLED, context, item)
 
 
-def _record_settlement(job: Job, item: commands.Settlement) -> Job:
+def _record_settlement(job: Job, item: Settlement) -> Job:
     return replace(job, last_token=item.token, last_outcome=item.outcome)
 
 
@@ -204,6 +205,6 @@ def _fail_max_starts(job: Job, last: str, context: Context) -> Job:
     return replace(after, finish_message=truncate_message(message))
 
 
-def _error_text(item: commands.Settlement) -> str:
-    error = item.error or commands.ErrorInfo()
+def _error_text(item: Settlement) -> str:
+    error = item.error or ErrorInfo()
     return ": ".join(part for part in (error.type, error.message) if part)

@@ -7,10 +7,12 @@ from typing import Final
 
 import msgspec
 
-from anvilmq_broker.domain import commands, events
+from anvilmq_broker.domain import events
+from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.deduplication import (
     Deduplication,
 )
+from anvilmq_broker.domain.messages.jobs import AttemptRecord, Policy
 from anvilmq_broker.domain.state import (
     AttemptOutcomeOrZero,
     FinishReasonOrZero,
@@ -51,7 +53,7 @@ class Origin(msgspec.Struct, frozen=True):
 class FlowPosition(msgspec.Struct, frozen=True, gc=False):
     """The position of a new job in its flow. The root is at level 1, and `children` counts direct children."""
 
-    flow: commands.JobRef
+    flow: JobRef
     level: int
     children: int
 
@@ -93,7 +95,7 @@ class Job(msgspec.Struct, frozen=True):
     run_at_ms: int
     ready_at_ms: int | None
     ready_seq: int | None
-    policy: commands.Policy
+    policy: Policy
     expires_at_ms: int = 0
     attempt: int = 0
     starts: int = 0
@@ -114,8 +116,8 @@ class Job(msgspec.Struct, frozen=True):
     singleton: bool = False
     revision: int = 0
     origin: Origin | None = None
-    caused_by: commands.JobRef | None = None
-    flow: commands.JobRef | None = None
+    caused_by: JobRef | None = None
+    flow: JobRef | None = None
     level: int = 0
     pending: int = 0
     gate: Gate | None = None
@@ -154,8 +156,8 @@ class Job(msgspec.Struct, frozen=True):
         return self.run_at_ms if self.state is State.DELAYED or self.run_at_ms > self.created_ms else 0
 
     @property
-    def ref(self) -> commands.JobRef:
-        return commands.JobRef(self.number, self.created_ms)
+    def ref(self) -> JobRef:
+        return JobRef(self.number, self.created_ms)
 
 
 class AttemptEnd(msgspec.Struct, frozen=True):
@@ -165,7 +167,7 @@ class AttemptEnd(msgspec.Struct, frozen=True):
     the worker did not settle the attempt.
     """
 
-    record: commands.AttemptRecord
+    record: AttemptRecord
     token: str
     settle_outcome: SettleOutcomeOrZero = 0
     settled_state: StateOrZero = 0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands, events
+from anvilmq_broker.domain import events
 from anvilmq_broker.domain.jobs.job import (
     FRONT_READY_AT,
     Change,
@@ -19,6 +19,7 @@ from anvilmq_broker.domain.jobs.transitions import (
     requeue_at_front,
     transition,
 )
+from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, State
 
 
@@ -36,7 +37,7 @@ def expire(job: Job, now_ms: int) -> Change | None:
     return Change(job, finish(job, State.CANCELLED, FinishReason.EXPIRED, now_ms), events.Kind.CANCELLED)
 
 
-def cancel(job: Job, reason: str, now_ms: int, caused_by: commands.JobRef | None = None) -> Change | None:
+def cancel(job: Job, reason: str, now_ms: int, caused_by: JobRef | None = None) -> Change | None:
     """Cancel a job, or request cancellation if it is active (rule 1.9). Return None if nothing changes.
 
     Args:
@@ -68,7 +69,7 @@ def open_gate(job: Job, context: Context) -> Change:
     return Change(job, after, events.Kind.CHILDREN_DONE)
 
 
-def close_gate(job: Job, flow: commands.JobRef, level: int, children: int) -> Job:
+def close_gate(job: Job, flow: JobRef, level: int, children: int) -> Job:
     """Make an unfinished job wait for additional children. An active job keeps running (rule 5.5)."""
     joined = replace(job, flow=flow, level=level, pending=job.pending + children)
     if job.state is State.ACTIVE:
@@ -76,7 +77,7 @@ def close_gate(job: Job, flow: commands.JobRef, level: int, children: int) -> Jo
     return transition(joined, State.WAITING_CHILDREN, ready_at_ms=None, ready_seq=None)
 
 
-def fail_by_child(job: Job, child: commands.JobRef, message: str, context: Context) -> Change:
+def fail_by_child(job: Job, child: JobRef, message: str, context: Context) -> Change:
     """Fail a parent because of its child, revoking the parent's lease if it is active (rule 5.3)."""
     with_cause = replace(job, caused_by=child, finish_message=message)
     after = finish(with_cause, State.FAILED, FinishReason.CHILD_FAILED, context.now_ms)

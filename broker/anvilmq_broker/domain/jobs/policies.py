@@ -7,16 +7,18 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import PolicyPatch
+from anvilmq_broker.domain.messages.jobs import Policy
+from anvilmq_broker.domain.messages.workers import HandlerLimits
 from anvilmq_broker.domain.queues.retention import QueueRules
 
-DEFAULT: Final = commands.Policy()
+DEFAULT: Final = Policy()
 QUEUE_DEFAULT: Final = -1
 """Use this as the attempt limit or timeout in a PolicyPatch to prefer the queue's default to the job handler's."""
 
 
 @lru_cache(maxsize=256)
-def merge(patch: commands.PolicyPatch | None, queue: commands.PolicyPatch | None) -> commands.Policy:
+def merge(patch: PolicyPatch | None, queue: PolicyPatch | None) -> Policy:
     """Apply the job's options over the queue's options and the broker's defaults (rules 1.6 and 9.23).
 
     `max_starts` is raised to `max_attempts` if necessary. The gateway rejects an explicit value that is too low.
@@ -27,17 +29,17 @@ def merge(patch: commands.PolicyPatch | None, queue: commands.PolicyPatch | None
         name: value
         for source in (queue, patch)
         if source is not None
-        for name in commands.PolicyPatch.__struct_fields__
+        for name in PolicyPatch.__struct_fields__
         if (value := getattr(source, name)) is not None and value != QUEUE_DEFAULT
     }
     return _finalize(
-        commands.Policy(**values),
+        Policy(**values),
         own_attempts=patch is not None and patch.max_attempts is not None,
         own_timeout=patch is not None and patch.attempt_timeout_ms is not None,
     )
 
 
-def with_handler_limits(policy: commands.Policy, limits: commands.HandlerLimits, attempt: int) -> commands.Policy:
+def with_handler_limits(policy: Policy, limits: HandlerLimits, attempt: int) -> Policy:
     """Apply the limits declared by the worker's job handler wherever the job set none (rule 1.15).
 
     The current attempt is always allowed.
@@ -54,7 +56,7 @@ def with_handler_limits(policy: commands.Policy, limits: commands.HandlerLimits,
     return _finalize(policy, own_attempts=own_attempts, own_timeout=own_timeout)
 
 
-def _finalize(policy: commands.Policy, *, own_attempts: bool, own_timeout: bool) -> commands.Policy:
+def _finalize(policy: Policy, *, own_attempts: bool, own_timeout: bool) -> Policy:
     """Raise `max_starts` to at least `max_attempts`, and record which limits the job set itself.
 
     An `own_*` field is None in the usual cases: the job set a non-default value, or it inherited the default.
@@ -69,7 +71,7 @@ def _finalize(policy: commands.Policy, *, own_attempts: bool, own_timeout: bool)
     )
 
 
-def with_retention(policy: commands.Policy, rules: QueueRules) -> commands.Policy:
+def with_retention(policy: Policy, rules: QueueRules) -> Policy:
     """Fill in the queue's current retention wherever the job does not set its own."""
     return replace(
         policy,

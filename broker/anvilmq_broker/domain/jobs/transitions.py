@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands, events
+from anvilmq_broker.domain import events
 from anvilmq_broker.domain.jobs.job import (
     FRONT_READY_AT,
     AttemptEnd,
@@ -12,6 +12,8 @@ from anvilmq_broker.domain.jobs.job import (
     Context,
     Job,
 )
+from anvilmq_broker.domain.messages.attempts import ErrorInfo, Settlement
+from anvilmq_broker.domain.messages.jobs import AttemptRecord
 from anvilmq_broker.domain.state import TRANSITIONS, AttemptOutcome, FinishReason, SettleOutcome, State
 
 
@@ -21,9 +23,9 @@ def end_attempt(
     event: events.Kind,
     outcome: AttemptOutcome,
     context: Context,
-    item: commands.Settlement | None = None,
+    item: Settlement | None = None,
 ) -> Change:
-    record = commands.AttemptRecord(
+    record = AttemptRecord(
         before.attempt,
         before.starts,
         before.worker_id,
@@ -38,11 +40,11 @@ def end_attempt(
     return Change(before, after, event, attempt_end=end, attempt_outcome=outcome)
 
 
-def _error_of(item: commands.Settlement | None) -> commands.ErrorInfo | None:
+def _error_of(item: Settlement | None) -> ErrorInfo | None:
     if item is None:
         return None
     if item.outcome == SettleOutcome.RELEASE and item.reason:
-        return commands.ErrorInfo("", item.reason)
+        return ErrorInfo("", item.reason)
     return item.error
 
 

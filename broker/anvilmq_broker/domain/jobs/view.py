@@ -7,9 +7,11 @@ from typing import Final, Protocol
 
 import msgspec
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.jobs import policies
 from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.messages.attempts import Delivery
+from anvilmq_broker.domain.messages.common import JobRef, Node
+from anvilmq_broker.domain.messages.jobs import AttemptRecord, JobRecord, Wait
 from anvilmq_broker.domain.queues.retention import QueueRules
 from anvilmq_broker.domain.state import State, WaitReason
 
@@ -44,7 +46,7 @@ class Listed(Protocol):
     @property
     def scheduler(self) -> str: ...
     @property
-    def flow(self) -> commands.JobRef | None: ...
+    def flow(self) -> JobRef | None: ...
     @property
     def terminal(self) -> bool: ...
 
@@ -71,9 +73,9 @@ def effective_state(state: State, run_at_ms: int, now_ms: int) -> State:
     return State.WAITING if state is State.DELAYED and run_at_ms <= now_ms else state
 
 
-def record(job: Job, body: Body, node: commands.Node | None = None) -> commands.JobRecord:
+def record(job: Job, body: Body, node: Node | None = None) -> JobRecord:
     """Build the basic view of a job, as used in lists."""
-    return commands.JobRecord(
+    return JobRecord(
         number=job.number,
         created_ms=job.created_ms,
         queue=job.queue,
@@ -106,7 +108,7 @@ def record(job: Job, body: Body, node: commands.Node | None = None) -> commands.
     )
 
 
-def size(record: commands.JobRecord) -> int:
+def size(record: JobRecord) -> int:
     """Estimate the size of a record in bytes, for limiting the size of a page."""
     errors = [attempt.error for attempt in record.attempts if attempt.error is not None]
     return (
@@ -122,11 +124,11 @@ def size(record: commands.JobRecord) -> int:
 def full_record(
     job: Job,
     body: Body,
-    past_attempts: Sequence[commands.AttemptRecord],
+    past_attempts: Sequence[AttemptRecord],
     rules: QueueRules,
-    wait: commands.Wait | None = None,
-    node: commands.Node | None = None,
-) -> commands.JobRecord:
+    wait: Wait | None = None,
+    node: Node | None = None,
+) -> JobRecord:
     """Build the full view of a job. `past_attempts` must be ordered oldest first."""
     return msgspec.structs.replace(
         record(job, body, node),
@@ -142,16 +144,16 @@ def full_record(
     )
 
 
-def running(job: Job) -> list[commands.AttemptRecord]:
+def running(job: Job) -> list[AttemptRecord]:
     """Return a list containing the running attempt, or an empty list."""
     if job.token is None:
         return []
-    return [commands.AttemptRecord(job.attempt, job.starts, job.worker_id, job.started_at_ms, 0, 0)]
+    return [AttemptRecord(job.attempt, job.starts, job.worker_id, job.started_at_ms, 0, 0)]
 
 
 def wait(
-    job: Job, past_attempts: Sequence[commands.AttemptRecord], ahead: int, now_ms: int, child: Job | None = None
-) -> commands.Wait | None:
+    job: Job, past_attempts: Sequence[AttemptRecord], ahead: int, now_ms: int, child: Job | None = None
+) -> Wait | None:
     """Explain why a job is not running, or return None if it is active or finished (rule 1.1).
 
     Only the engine knows about workers, so it changes NEXT to NO_WORKER where that applies.
@@ -164,7 +166,7 @@ def wait(
         return None
     since = past_attempts[-1].ended_at_ms if past_attempts else job.created_ms
     if job.state is State.WAITING_CHILDREN:
-        return commands.Wait(
+        return Wait(
             WaitReason.CHILDREN,
             child.ref if child else None,
             since_at_ms=since,
@@ -172,13 +174,13 @@ def wait(
             holder_state=child.state if child and child.terminal else 0,
         )
     if job.run_at_ms > now_ms:
-        return commands.Wait(WaitReason.DELAY, since_at_ms=since, until_at_ms=job.run_at_ms)
-    return commands.Wait(WaitReason.NEXT, since_at_ms=job.run_at_ms, jobs_ahead=min(ahead, MAX_JOBS_AHEAD))
+        return Wait(WaitReason.DELAY, since_at_ms=since, until_at_ms=job.run_at_ms)
+    return Wait(WaitReason.NEXT, since_at_ms=job.run_at_ms, jobs_ahead=min(ahead, MAX_JOBS_AHEAD))
 
 
-def delivery(job: Job, body: Body, node: commands.Node | None = None) -> commands.Delivery:
+def delivery(job: Job, body: Body, node: Node | None = None) -> Delivery:
     """Build the message that sends a started job to its worker."""
-    return commands.Delivery(
+    return Delivery(
         number=job.number,
         created_ms=job.created_ms,
         token=job.token or "",

@@ -6,15 +6,16 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands, ownership, rejections
-from anvilmq_broker.domain.commands import QueueControls, QueueSettings
+from anvilmq_broker.domain import ownership, rejections
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.adding import PolicyPatch
+from anvilmq_broker.domain.messages.queues import ApplyQueue, QueueControls, QueueSettings, ResetQueue, UpdateQueue
 from anvilmq_broker.domain.queues import retention
 
 DEFAULT: Final = QueueControls()
 
 
-def update(current: QueueControls, command: commands.UpdateQueue, now_ms: int) -> QueueControls | Rejection:
+def update(current: QueueControls, command: UpdateQueue, now_ms: int) -> QueueControls | Rejection:
     """Change individual settings. A queue that has an owner can only be paused and resumed."""
     if command.if_revision and command.if_revision != current.revision:
         return rejections.queue_revision_mismatch(command.queue, current.revision)
@@ -35,7 +36,7 @@ def pause(current: QueueControls, reason: str, now_ms: int) -> QueueControls:
     return replace(current, paused_at_ms=current.paused_at_ms or now_ms, pause_reason=reason or current.pause_reason)
 
 
-def apply(current: QueueControls, command: commands.ApplyQueue, now_ms: int) -> QueueControls | Rejection:
+def apply(current: QueueControls, command: ApplyQueue, now_ms: int) -> QueueControls | Rejection:
     """Replace everything that a manifest declares. Manual pauses and temporary limits stay in effect."""
     # Adding a job creates its queue, so an existing queue needs `adopt` only if its settings would be lost.
     adopt = command.adopt or current.settings in (DEFAULT.settings, command.settings)
@@ -47,7 +48,7 @@ def apply(current: QueueControls, command: commands.ApplyQueue, now_ms: int) -> 
     return replace(_with_settings(current, command.settings), owner=command.owner, declared_pause_at_ms=paused_at_ms)
 
 
-def reset(current: QueueControls, command: commands.ResetQueue) -> QueueControls | Rejection:
+def reset(current: QueueControls, command: ResetQueue) -> QueueControls | Rejection:
     """Remove everything that a manifest can declare. A request from a former owner changes nothing."""
     if rejection := ownership.check_delete("queue", command.queue, current.owner, command.owner):
         return rejection
@@ -56,7 +57,7 @@ def reset(current: QueueControls, command: commands.ResetQueue) -> QueueControls
     return replace(_with_settings(current, DEFAULT.settings), owner=None, declared_pause_at_ms=None)
 
 
-def job_defaults(settings: QueueSettings) -> commands.PolicyPatch | None:
+def job_defaults(settings: QueueSettings) -> PolicyPatch | None:
     """Return the options to copy to new jobs. Retention is left out, so that changing it affects existing jobs."""
     defaults = replace(settings.defaults, retain_completed_ms=None, retain_failed_ms=None)
     return None if defaults == DEFAULT.settings.defaults else defaults

@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from anvilmq_broker.domain.commands import QueueSettings
+from anvilmq_broker.domain.messages.queues import QueueSettings
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 
 MAX_CONCURRENCY: Final = 10_000

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import msgspec
 
-from anvilmq_broker.domain import commands, ids, rejections
+from anvilmq_broker.domain import ids, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs import job
+from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.common import JobRef
 
 
 class Receipt(msgspec.Struct, frozen=True):
@@ -36,17 +38,17 @@ class Receipt(msgspec.Struct, frozen=True):
         return self.expires_at_ms == 0 or self.expires_at_ms > now_ms
 
 
-def deduplicate(receipt: Receipt, new: commands.NewJob) -> commands.JobRef | Rejection:
+def deduplicate(receipt: Receipt, new: NewJob) -> JobRef | Rejection:
     """Return the job that holds the key, or a rejection if the new request differs from the original.
 
     A singleton receipt matches any request (rules 2.1 and 9.6).
     """
     if receipt.singleton or receipt.digest == new.digest:
-        return commands.JobRef(receipt.number, receipt.job_created_ms)
+        return JobRef(receipt.number, receipt.job_created_ms)
     return reused(receipt, new)
 
 
-def reused(receipt: Receipt, new: commands.NewJob, flow: commands.JobRef | None = None) -> Rejection:
+def reused(receipt: Receipt, new: NewJob, flow: JobRef | None = None) -> Rejection:
     """Reject a key that another job holds. `flow` is the flow that contains that job, if any.
 
     Flows are never deduplicated (rule 5.5). The rejection reports whether the request was identical, so that a client

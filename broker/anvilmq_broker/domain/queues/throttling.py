@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain.commands import QueueControls, Wait
+from anvilmq_broker.domain.messages.jobs import Wait
+from anvilmq_broker.domain.messages.queues import QueueControls
 from anvilmq_broker.domain.state import WaitReason
 
 

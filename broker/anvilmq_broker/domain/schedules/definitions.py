@@ -8,8 +8,10 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands, rejections
+from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.owners import DefinitionRecord, Owner
+from anvilmq_broker.domain.messages.schedulers import SchedulerRecord, SchedulerSpec, UpsertScheduler
 from anvilmq_broker.domain.ownership import check_upsert, is_stale
 from anvilmq_broker.domain.schedules import scheduler
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
@@ -26,7 +28,7 @@ class Upserted(msgspec.Struct, frozen=True):
 
 
 def upsert(
-    stored: Scheduler | None, command: commands.UpsertScheduler, new_uid: Callable[[], str], now_ms: int
+    stored: Scheduler | None, command: UpsertScheduler, new_uid: Callable[[], str], now_ms: int
 ) -> Upserted | Rejection:
     """Create or update a scheduler idempotently (rule 6.7). `new_uid` is called only if one is actually created."""
     if stored is None:
@@ -68,7 +70,7 @@ def reanchored(stored: Scheduler, now_ms: int) -> Scheduler:
     return after
 
 
-def listed_size(spec: commands.SchedulerSpec) -> int:
+def listed_size(spec: SchedulerSpec) -> int:
     """Estimate the size of a scheduler in a list response, in bytes."""
     if spec.job is None:
         return len(spec.flow.parameters_json) if spec.flow is not None else 0
@@ -76,9 +78,9 @@ def listed_size(spec: commands.SchedulerSpec) -> int:
     return len(spec.job.data) + sum(len(key) + len(text) for mapping in mappings for key, text in mapping.items())
 
 
-def record(stored: Scheduler, last_state: int) -> commands.SchedulerRecord:
+def record(stored: Scheduler, last_state: int) -> SchedulerRecord:
     """Convert a scheduler to its query result. `last_state` is the last run's state, or 0 if it was removed."""
-    return commands.SchedulerRecord(
+    return SchedulerRecord(
         name=stored.name,
         spec=replace(stored.spec, suspended=stored.suspended),
         owner=stored.owner,
@@ -99,9 +101,9 @@ def record(stored: Scheduler, last_state: int) -> commands.SchedulerRecord:
     )
 
 
-def owned_record(stored: Scheduler, owner: commands.Owner) -> commands.DefinitionRecord:
+def owned_record(stored: Scheduler, owner: Owner) -> DefinitionRecord:
     """Return the summary that the operator compares with the owning resource."""
-    return commands.DefinitionRecord(
+    return DefinitionRecord(
         DefinitionType.SCHEDULER,
         stored.name,
         owner,
@@ -114,7 +116,7 @@ def owned_record(stored: Scheduler, owner: commands.Owner) -> commands.Definitio
     )
 
 
-def _create(command: commands.UpsertScheduler, uid: str, now_ms: int) -> Scheduler:
+def _create(command: UpsertScheduler, uid: str, now_ms: int) -> Scheduler:
     suspended = bool(command.spec.suspended)
     created = Scheduler(
         uid=uid,
@@ -130,6 +132,6 @@ def _create(command: commands.UpsertScheduler, uid: str, now_ms: int) -> Schedul
     return scheduler.anchored(created, now_ms)
 
 
-def _without_suspension(spec: commands.SchedulerSpec) -> commands.SchedulerSpec:
+def _without_suspension(spec: SchedulerSpec) -> SchedulerSpec:
     """Clear the suspended flag. It is stored outside the spec so that edits preserve it."""
     return replace(spec, suspended=None)

@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
 from anvilmq_broker.domain.schedules import cron, localtime, schedule, scheduler
 
 _MONTHS: Final = "January February March April May June July August September October November December".split()
@@ -36,7 +36,7 @@ class Preview(msgspec.Struct, frozen=True):
     warnings: list[str]
 
 
-def preview(spec: commands.SchedulerSpec, after_ms: int, count: int) -> Preview:
+def preview(spec: SchedulerSpec, after_ms: int, count: int) -> Preview:
     """Preview up to `count` ticks after `after_ms`.
 
     The start time, end time and run limit apply. The job, policies and suspension are ignored.

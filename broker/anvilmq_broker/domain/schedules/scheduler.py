@@ -14,7 +14,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.owners import Owner
+from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
 from anvilmq_broker.domain.schedules import schedule
 from anvilmq_broker.domain.state import CatchUp
 
@@ -38,16 +40,16 @@ class Scheduler(msgspec.Struct, frozen=True):
 
     uid: str
     name: str
-    spec: commands.SchedulerSpec
+    spec: SchedulerSpec
     content_hash: str
     created_ms: int
     updated_ms: int
     anchor_ms: int
-    owner: commands.Owner | None = None
+    owner: Owner | None = None
     suspended: bool = False
     next_tick_ms: int | None = None
     last_tick_ms: int | None = None
-    last_run: commands.JobRef | None = None
+    last_run: JobRef | None = None
     run_count: int = 0
     skipped_count: int = 0
     missed_count: int = 0
@@ -66,19 +68,19 @@ class Plan(msgspec.Struct, frozen=True):
     after: Scheduler
 
 
-def timing(spec: commands.SchedulerSpec) -> schedule.Schedule:
+def timing(spec: SchedulerSpec) -> schedule.Schedule:
     """Return the parsed schedule of a spec from the cache. Raise schedule.Invalid if it cannot be parsed."""
     cached = _cached_timing(spec)
     return cached.timing if isinstance(cached, _CachedTiming) else cached
 
 
-def content_hash(spec: commands.SchedulerSpec, suspended: bool) -> str:
+def content_hash(spec: SchedulerSpec, suspended: bool) -> str:
     """Hash a spec, so that an upsert with identical content can be skipped (rule 6.7)."""
     canonical = msgspec.msgpack.Encoder(order="deterministic").encode(replace(spec, suspended=suspended))
     return hashlib.sha256(canonical).hexdigest()[:32]
 
 
-def edited(scheduler: Scheduler, spec: commands.SchedulerSpec, suspended: bool, now_ms: int) -> Scheduler:
+def edited(scheduler: Scheduler, spec: SchedulerSpec, suspended: bool, now_ms: int) -> Scheduler:
     """Apply a new spec. If the timing changed or the scheduler was resumed, restart it from now (rule 6.5)."""
     after = replace(
         scheduler,
@@ -95,7 +97,7 @@ def edited(scheduler: Scheduler, spec: commands.SchedulerSpec, suspended: bool, 
     return _with_next_tick(after, now_ms if scheduler.next_tick_ms is None else min(scheduler.next_tick_ms - 1, now_ms))
 
 
-def _same_timing(one: commands.SchedulerSpec, other: commands.SchedulerSpec) -> bool:
+def _same_timing(one: SchedulerSpec, other: SchedulerSpec) -> bool:
     names = ("cron", "time_zone", "every_ms", "offset_ms")
     return all(getattr(one, name) == getattr(other, name) for name in names)
 
@@ -163,7 +165,7 @@ def plan(scheduler: Scheduler, now_ms: int, serving_since_ms: int) -> Plan:
         return Plan([], _stopped(scheduler, error))
 
 
-def fired(scheduler: Scheduler, tick_ms: int, run: commands.JobRef) -> Scheduler:
+def fired(scheduler: Scheduler, tick_ms: int, run: JobRef) -> Scheduler:
     """Record that a tick created a run, and stop scheduling if the run limit is reached."""
     after = replace(
         scheduler,
@@ -242,7 +244,7 @@ def _ticks_between(timing: schedule.Timing, after_ms: int, until_ms: int, limit:
     return ticks
 
 
-def _cached_timing(spec: commands.SchedulerSpec) -> _CachedTiming | schedule.Every:
+def _cached_timing(spec: SchedulerSpec) -> _CachedTiming | schedule.Every:
     return _parse_timing(spec.cron, spec.time_zone, spec.every_ms, spec.offset_ms)
 
 

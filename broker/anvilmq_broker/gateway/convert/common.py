@@ -5,7 +5,8 @@ from __future__ import annotations
 from functools import cache
 from typing import Any, Final
 
-from anvilmq_broker.domain import commands, ids
+from anvilmq_broker.domain import ids
+from anvilmq_broker.domain.messages.common import JobRef
 
 JSON: Final = "application/json"
 
@@ -25,6 +26,6 @@ def proto_enum(number: Any) -> Any:
     return number
 
 
-def format_job_id(ref: commands.JobRef | None) -> str:
+def format_job_id(ref: JobRef | None) -> str:
     """Return the public ID of a job, or an empty string for None."""
     return "" if ref is None else ids.encode(ref.created_ms, ref.number)

@@ -7,7 +7,9 @@ from functools import lru_cache
 from operator import attrgetter
 from typing import Any, Final
 
-from anvilmq_broker.domain import commands, ids
+from anvilmq_broker.domain import ids
+from anvilmq_broker.domain.messages.attempts import Delivery, Interrupt
+from anvilmq_broker.domain.messages.common import LeaseRef
 from anvilmq_broker.gateway import limits
 from anvilmq_broker.gateway.convert.common import JSON, format_job_id
 from anvilmq_proto.v1 import worker_service_pb2
@@ -27,7 +29,7 @@ def _encode_shared(values: tuple[Any, ...]) -> bytes:
     return message.SerializeToString()
 
 
-def append_deliveries(target: Any, deliveries: Sequence[commands.Delivery]) -> None:
+def append_deliveries(target: Any, deliveries: Sequence[Delivery]) -> None:
     """Append the deliveries to a repeated Delivery field."""
     add, encode = target.add, ids.encode
     for delivery in deliveries:
@@ -62,7 +64,7 @@ def append_deliveries(target: Any, deliveries: Sequence[commands.Delivery]) -> N
             message.tick_at_ms = delivery.tick_at_ms
 
 
-def append_interrupts(target: Any, interrupts: Iterable[commands.Interrupt]) -> None:
+def append_interrupts(target: Any, interrupts: Iterable[Interrupt]) -> None:
     """Append the interrupts to a repeated Interrupt field."""
     for interrupt in interrupts:
         target.add(
@@ -73,7 +75,7 @@ def append_interrupts(target: Any, interrupts: Iterable[commands.Interrupt]) -> 
         )
 
 
-def max_encoded_size(delivery: commands.Delivery) -> int:
+def max_encoded_size(delivery: Delivery) -> int:
     """Return an upper bound on the encoded size of a delivery, in bytes."""
     size = len(delivery.data) + DELIVERY_OVERHEAD_BYTES
     if delivery.progress_json:
@@ -85,7 +87,7 @@ def max_encoded_size(delivery: commands.Delivery) -> int:
     return size
 
 
-def count_fitting(deliveries: Sequence[commands.Delivery], max_bytes: int, max_count: int) -> int:
+def count_fitting(deliveries: Sequence[Delivery], max_bytes: int, max_count: int) -> int:
     """Return how many leading deliveries fit in one response. The first one always counts, whatever its size."""
     remaining = max_bytes
     for index, delivery in enumerate(deliveries):
@@ -95,6 +97,6 @@ def count_fitting(deliveries: Sequence[commands.Delivery], max_bytes: int, max_c
     return len(deliveries)
 
 
-def lease_of(delivery: commands.Delivery) -> commands.LeaseRef:
+def lease_of(delivery: Delivery) -> LeaseRef:
     """Return the lease that a delivery grants."""
-    return commands.LeaseRef(delivery.number, delivery.created_ms, delivery.token)
+    return LeaseRef(delivery.number, delivery.created_ms, delivery.token)

@@ -8,7 +8,8 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.flows import FlowTree, NewNode
 from anvilmq_broker.domain.state import ChildFailure, State
 from anvilmq_broker.gateway import validate
 from anvilmq_broker.gateway.context import Call, Context
@@ -38,19 +39,19 @@ class FlowParser:
     def __init__(self, context: Context, call: Call) -> None:
         self._context = context
         self._call = call
-        self._shapes: dict[bytes, tuple[commands.NewJob, Content]] = {}
-        self._nodes: list[commands.NewNode] = []
+        self._shapes: dict[bytes, tuple[NewJob, Content]] = {}
+        self._nodes: list[NewNode] = []
 
-    def read_root(self, root: types_pb2.FlowNode, path: str) -> list[commands.NewNode]:
+    def read_root(self, root: types_pb2.FlowNode, path: str) -> list[NewNode]:
         """Parse a flow that is being added."""
         return self._with_digest(self._read_root(root, path))
 
-    def read_template(self, root: types_pb2.FlowNode, path: str) -> list[commands.NewNode]:
+    def read_template(self, root: types_pb2.FlowNode, path: str) -> list[NewNode]:
         """Parse the tree of a template. Its nodes get no digest, because each run computes its own."""
         self._read_root(root, path)
         return self._nodes
 
-    def read_merge(self, request: pb.AddFlowMergeRequest) -> list[commands.NewNode]:
+    def read_merge(self, request: pb.AddFlowMergeRequest) -> list[NewNode]:
         """Parse the subtrees to attach to an existing job. Each needs a key so that a retry can be recognized."""
         for index, child in enumerate(request.children):
             if not child.key:
@@ -59,7 +60,7 @@ class FlowParser:
         request.ClearField("children")
         return self._with_digest([*canonical_content(request), _MERGED, children])
 
-    def _with_digest(self, request: Content) -> list[commands.NewNode]:
+    def _with_digest(self, request: Content) -> list[NewNode]:
         """Return the nodes, with the request digest set on each one that has an idempotency key."""
         if keyed := [index for index, node in enumerate(self._nodes) if node.job.key]:
             digest = content_digest(request)
@@ -82,7 +83,7 @@ class FlowParser:
             raise Rejected(with_prefix(error.rejection, f"{_format_path(path)}.job.")) from None
         policy = node.on_failure
         on_failure = policy and enum_or_default(types_pb2.ChildFailurePolicy, policy)
-        self._nodes.append(commands.NewNode(job, parent, key, ChildFailure(on_failure) if on_failure else _IGNORE))
+        self._nodes.append(NewNode(job, parent, key, ChildFailure(on_failure) if on_failure else _IGNORE))
         # This must equal canonical_content(node), which cannot be used because the payload has been cleared.
         content: Content = [_JOB, (job_content,)]
         if children := node.children:
@@ -93,7 +94,7 @@ class FlowParser:
             content += (_ON_FAILURE, policy)
         return content
 
-    def _read_job(self, spec: types_pb2.JobSpec) -> tuple[commands.NewJob, Content]:
+    def _read_job(self, spec: types_pb2.JobSpec) -> tuple[NewJob, Content]:
         """Return a job and its canonical content. Jobs that differ only in their payload are validated once."""
         data, bounds = spec.data, self._context.limits
         if len(data) > bounds.max_payload_bytes:
@@ -133,7 +134,7 @@ def _format_path(path: Path | str) -> str:
     return f"{_format_path(parent)}.children[{index}]".removeprefix(".")
 
 
-def added_nodes(nodes: Sequence[commands.NewNode], job_ids: Sequence[str]) -> list[dict[str, Any]]:
+def added_nodes(nodes: Sequence[NewNode], job_ids: Sequence[str]) -> list[dict[str, Any]]:
     """Rebuild the trees as dictionaries of AddedNode fields, with the new job IDs."""
     # Constructing the response from dictionaries in one call is twice as fast as adding each message.
     entries: list[dict[str, Any]] = []
@@ -146,7 +147,7 @@ def added_nodes(nodes: Sequence[commands.NewNode], job_ids: Sequence[str]) -> li
     return roots
 
 
-def flow_tree_message(tree: commands.FlowTree, now_ms: int) -> pb.FlowTree:
+def flow_tree_message(tree: FlowTree, now_ms: int) -> pb.FlowTree:
     """Convert a stored flow and its descendants."""
     return pb.FlowTree(
         job=job_message(tree.job, now_ms, full=False),

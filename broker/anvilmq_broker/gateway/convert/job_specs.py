@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import force_setattr
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import JSON
 from anvilmq_broker.gateway.convert.digests import request_digest
@@ -22,13 +22,13 @@ _RETAIN: Final = types_pb2.IDEMPOTENCY_MODE_RETAIN
 _RAISE_PAYLOAD_LIMIT: Final = "store it elsewhere and send a reference, or raise ANVILMQ_MAX_PAYLOAD_BYTES"
 
 
-ShapeCache = dict[bytes, commands.NewJob]
+ShapeCache = dict[bytes, NewJob]
 """Validated jobs by shape. A shape is an encoded JobSpec without its payload."""
 
 
 def parse_job_spec(
     spec: types_pb2.JobSpec, bounds: limits.Limits, shapes: ShapeCache | None = None, *, in_flow: bool = False
-) -> commands.NewJob:
+) -> NewJob:
     """Validate a JobSpec and convert it to a NewJob.
 
     Args:
@@ -50,7 +50,7 @@ def parse_job_spec(
     shape = spec.SerializeToString()
     if (cached := shapes.get(shape)) is not None:
         # Calling __copy__ directly is twice as fast as copy.copy.
-        new: commands.NewJob = cached.__copy__()  # type: ignore[attr-defined]
+        new: NewJob = cached.__copy__()  # type: ignore[attr-defined]
         force_setattr(new, "data", data)
         return new
     spec.data = data
@@ -73,7 +73,7 @@ def data_too_large(data: bytes, bounds: limits.Limits) -> Rejected:
     return payload_too_large("data", len(data), bounds.max_payload_bytes, _RAISE_PAYLOAD_LIMIT)
 
 
-def _parse_fields(spec: types_pb2.JobSpec, data: bytes, in_flow: bool) -> commands.NewJob:
+def _parse_fields(spec: types_pb2.JobSpec, data: bytes, in_flow: bool) -> NewJob:
     group_id, order_key = spec.group_id, spec.order_key if spec.HasField("order_key") else None
     if group_id or order_key is not None:
         _validate_group(spec)
@@ -94,7 +94,7 @@ def _parse_fields(spec: types_pb2.JobSpec, data: bytes, in_flow: bool) -> comman
         singleton = spec.idempotency_mode == _SINGLETON
         if not singleton and not in_flow:
             digest = request_digest(spec)
-    return commands.NewJob(
+    return NewJob(
         validate.queue(spec.queue),
         validate.name(spec.name),
         data,
@@ -138,7 +138,7 @@ def _validate_times(spec: types_pb2.JobSpec) -> None:
         raise invalid("lifo", "cannot be combined with delay_ms or run_at_ms")
 
 
-def job_spec_message(new: commands.NewJob) -> types_pb2.JobSpec:
+def job_spec_message(new: NewJob) -> types_pb2.JobSpec:
     """Convert the job of a stored scheduler or template node."""
     message = types_pb2.JobSpec(
         queue=new.queue,

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from anvilmq_broker.domain import commands, ids
+from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.client_ids import unscoped
+from anvilmq_broker.domain.messages.attempts import ErrorInfo
+from anvilmq_broker.domain.messages.common import JobRef, Node
+from anvilmq_broker.domain.messages.flows import Child
+from anvilmq_broker.domain.messages.jobs import AttemptRecord, JobFilter, JobRecord, Wait
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import JSON, enum_or_default, format_job_id, proto_enum
@@ -17,7 +21,7 @@ from anvilmq_proto.v1 import job_service_pb2, types_pb2
 _STATES: Final = frozenset(State)
 
 
-def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | None) -> commands.JobFilter:
+def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | None) -> JobFilter:
     """Parse a ListJobs filter. `allowed` holds the caller's queue patterns, or None for all queues."""
     if message.queue:
         validate.queue(message.queue, "filter.queue")
@@ -28,7 +32,7 @@ def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | No
             raise invalid(f"filter.states[{index}]", "must be a valid job state")
     for field in ("created_after_at_ms", "created_before_at_ms", "finished_before_at_ms"):
         validate.instant(getattr(message, field), f"filter.{field}")
-    return commands.JobFilter(
+    return JobFilter(
         queue=message.queue,
         states=[State(state) for state in message.states],
         name=message.name,
@@ -45,14 +49,14 @@ def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | No
     )
 
 
-def _parse_flow_id(text: str, field: str) -> commands.JobRef:
+def _parse_flow_id(text: str, field: str) -> JobRef:
     decoded = ids.decode(text)
     if decoded is None:
         raise invalid(field, "is not a valid flow ID")
-    return commands.JobRef(decoded[1], decoded[0])
+    return JobRef(decoded[1], decoded[0])
 
 
-def job_message(record: commands.JobRecord, now_ms: int, *, full: bool) -> types_pb2.Job:
+def job_message(record: JobRecord, now_ms: int, *, full: bool) -> types_pb2.Job:
     """Convert a stored job. A delayed job that is due is reported as waiting.
 
     With `full`, the message includes the payload, result, policy and attempts.
@@ -98,7 +102,7 @@ def job_message(record: commands.JobRecord, now_ms: int, *, full: bool) -> types
     return message
 
 
-def _set_flow_fields(message: types_pb2.Job, node: commands.Node) -> None:
+def _set_flow_fields(message: types_pb2.Job, node: Node) -> None:
     message.flow_id = format_job_id(node.flow)
     message.node_key = node.key
     message.parent_ids.extend(format_job_id(parent) for parent in node.parents)
@@ -106,18 +110,18 @@ def _set_flow_fields(message: types_pb2.Job, node: commands.Node) -> None:
     message.on_failure = proto_enum(node.on_failure)
 
 
-def child_error_message(child: commands.Child) -> types_pb2.JobError:
+def child_error_message(child: Child) -> types_pb2.JobError:
     """Return the error of a child's last attempt, or its finish message if it has no error."""
-    return _error_message(child.error or commands.ErrorInfo(message=child.finish_message))
+    return _error_message(child.error or ErrorInfo(message=child.finish_message))
 
 
-def _error_message(error: commands.ErrorInfo) -> types_pb2.JobError:
+def _error_message(error: ErrorInfo) -> types_pb2.JobError:
     return types_pb2.JobError(
         type=error.type, message=error.message, stack=error.stack, details_json=error.details_json
     )
 
 
-def _set_full_view_fields(message: types_pb2.Job, record: commands.JobRecord) -> None:
+def _set_full_view_fields(message: types_pb2.Job, record: JobRecord) -> None:
     message.data = record.data
     message.content_type = record.content_type or JSON
     message.headers.update(record.headers or {})
@@ -130,7 +134,7 @@ def _set_full_view_fields(message: types_pb2.Job, record: commands.JobRecord) ->
     message.attempts.extend(_attempt_message(attempt) for attempt in record.attempts)
 
 
-def _attempt_message(record: commands.AttemptRecord) -> types_pb2.Attempt:
+def _attempt_message(record: AttemptRecord) -> types_pb2.Attempt:
     message = types_pb2.Attempt(
         number=record.number,
         worker_id=unscoped(record.worker_id),
@@ -143,7 +147,7 @@ def _attempt_message(record: commands.AttemptRecord) -> types_pb2.Attempt:
     return message
 
 
-def wait_message(record: commands.Wait) -> types_pb2.WaitInfo:
+def wait_message(record: Wait) -> types_pb2.WaitInfo:
     return types_pb2.WaitInfo(
         reason=proto_enum(record.reason),
         holder_job_id=format_job_id(record.holder),

@@ -5,8 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from anvilmq_broker.domain import commands
-from anvilmq_broker.domain.messages.owners import RunHealth
+from anvilmq_broker.domain.messages.owners import DefinitionRecord, Owner, RunHealth
 from anvilmq_broker.domain.state import DefinitionType
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum
@@ -20,7 +19,7 @@ _RESOURCE_NAME: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9]
 _MAX_OWNER_TEXT: Final = 253
 
 
-def parse_owner(message: types_pb2.Owner, field: str) -> commands.Owner:
+def parse_owner(message: types_pb2.Owner, field: str) -> Owner:
     """Parse a reference to the custom resource that owns a definition."""
     for part in ("kind", "namespace", "name", "uid"):
         if not getattr(message, part):
@@ -30,7 +29,7 @@ def parse_owner(message: types_pb2.Owner, field: str) -> commands.Owner:
         if _RESOURCE_NAME.fullmatch(getattr(message, part)) is None:
             raise invalid(f"{field}.{part}", "must be a Kubernetes name of 1 to 253 letters, digits, dots or hyphens")
     validate.number(message.generation, f"{field}.generation", 0, limits.MAX_INTEGER)
-    return commands.Owner(
+    return Owner(
         kind=message.kind,
         namespace=message.namespace,
         name=message.name,
@@ -47,7 +46,7 @@ def parse_owner_filter(text: str, field: str) -> str:
     return validate.plain_text(text, field, _MAX_OWNER_TEXT)
 
 
-def definition_message(record: commands.DefinitionRecord) -> system_service_pb2.Definition:
+def definition_message(record: DefinitionRecord) -> system_service_pb2.Definition:
     """Convert the summary that the operator compares with the owning resource."""
     return system_service_pb2.Definition(
         type=proto_enum(record.type),
@@ -74,7 +73,7 @@ def health_message(health: RunHealth) -> types_pb2.RunHealth:
     )
 
 
-def owner_message(owner: commands.Owner) -> types_pb2.Owner:
+def owner_message(owner: Owner) -> types_pb2.Owner:
     """Convert the owner of a definition."""
     return types_pb2.Owner(
         kind=owner.kind,

@@ -8,25 +8,27 @@ from typing import Final
 
 from google.protobuf.message import Message
 
-from anvilmq_broker.domain import backoff, commands
+from anvilmq_broker.domain import backoff
 from anvilmq_broker.domain.jobs.policies import QUEUE_DEFAULT
+from anvilmq_broker.domain.messages.adding import PolicyPatch
+from anvilmq_broker.domain.messages.jobs import Policy
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import proto_enum
 from anvilmq_broker.gateway.errors import invalid
 from anvilmq_proto.v1 import types_pb2
 
 _FIXED: Final = types_pb2.BACKOFF_KIND_FIXED
-_DEFAULT_MAX_ATTEMPTS: Final = commands.Policy().max_attempts
+_DEFAULT_MAX_ATTEMPTS: Final = Policy().max_attempts
 
 
-def parse_policy(policy: types_pb2.JobPolicy) -> commands.PolicyPatch:
+def parse_policy(policy: types_pb2.JobPolicy) -> PolicyPatch:
     # Unknown fields can have any size, and the cache would keep them as part of its key.
     policy.DiscardUnknownFields()
     return _parse_encoded(policy.SerializeToString(deterministic=True))
 
 
 @lru_cache(maxsize=1_024)
-def _parse_encoded(encoded: bytes) -> commands.PolicyPatch:
+def _parse_encoded(encoded: bytes) -> PolicyPatch:
     # Many jobs share a policy, so each distinct policy is validated only once.
     policy = types_pb2.JobPolicy.FromString(encoded)
     options = parse_numbers(policy, _POLICY_RANGES, "policy")
@@ -35,9 +37,7 @@ def _parse_encoded(encoded: bytes) -> commands.PolicyPatch:
         raise invalid("policy.max_starts", f"must be at least max_attempts ({max_attempts})")
     if policy.ignore_handler_limits:
         options = dict.fromkeys(HANDLER_LIMITS, QUEUE_DEFAULT) | options
-    return commands.PolicyPatch(
-        backoff=_parse_backoff(policy.backoff) if policy.HasField("backoff") else None, **options
-    )
+    return PolicyPatch(backoff=_parse_backoff(policy.backoff) if policy.HasField("backoff") else None, **options)
 
 
 def parse_numbers(message: Message, names: Iterable[str], path: str) -> dict[str, int]:
@@ -77,7 +77,7 @@ def _parse_backoff(message: types_pb2.Backoff) -> backoff.Backoff:
     return backoff.Backoff(kind, delay, max_delay, jitter)
 
 
-def policy_message(policy: commands.Policy | commands.PolicyPatch) -> types_pb2.JobPolicy:
+def policy_message(policy: Policy | PolicyPatch) -> types_pb2.JobPolicy:
     # A field that is None stays unset.
     return types_pb2.JobPolicy(
         max_attempts=None if policy.max_attempts == QUEUE_DEFAULT else policy.max_attempts,

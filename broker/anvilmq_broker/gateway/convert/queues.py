@@ -6,7 +6,8 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.adding import PolicyPatch
+from anvilmq_broker.domain.messages.queues import QueueRecord, QueueSettings
 from anvilmq_broker.domain.queues import groups
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import enum_or_default, proto_enum
@@ -28,7 +29,7 @@ _RANGES: Final = {
 }
 
 
-def parse_settings(config: pb.QueueConfig) -> tuple[commands.QueueSettings, list[str]]:
+def parse_settings(config: pb.QueueConfig) -> tuple[QueueSettings, list[str]]:
     """Return the settings, with defaults for unset fields, and the names of the fields that were set."""
     values: dict[str, Any] = {
         name: validate.number(getattr(config, name), f"config.{name}", low, high)
@@ -42,10 +43,10 @@ def parse_settings(config: pb.QueueConfig) -> tuple[commands.QueueSettings, list
         values["on_group_failure"] = policy
     if config.HasField("defaults"):
         values["defaults"] = _parse_defaults(config.defaults)
-    return commands.QueueSettings(**values), list(values)
+    return QueueSettings(**values), list(values)
 
 
-def _parse_defaults(defaults: types_pb2.JobPolicy) -> commands.PolicyPatch:
+def _parse_defaults(defaults: types_pb2.JobPolicy) -> PolicyPatch:
     try:
         return parse_policy(defaults)
     except Rejected as error:
@@ -55,7 +56,7 @@ def _parse_defaults(defaults: types_pb2.JobPolicy) -> commands.PolicyPatch:
         raise Rejected(replace(rejection, field=field, message=message)) from None
 
 
-def queue_message(record: commands.QueueRecord) -> pb.Queue:
+def queue_message(record: QueueRecord) -> pb.Queue:
     controls, settings = record.controls, record.controls.settings
     message = pb.Queue(
         queue=record.name,

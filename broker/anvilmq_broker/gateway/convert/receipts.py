@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.receipts import ReceiptRecord
 from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum
 from anvilmq_broker.gateway.convert.job_specs import idempotency_mode_of
 from anvilmq_proto.v1 import receipt_service_pb2
 
 
-def receipt_message(record: commands.ReceiptRecord) -> receipt_service_pb2.Receipt:
+def receipt_message(record: ReceiptRecord) -> receipt_service_pb2.Receipt:
     """Convert a stored receipt."""
     return receipt_service_pb2.Receipt(
         queue=record.queue,

@@ -2,35 +2,33 @@
 
 from __future__ import annotations
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.attempts import LogLine, Report
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.settlements import parse_lease
 from anvilmq_proto.v1 import types_pb2, worker_service_pb2
 
 
-def parse_progress(message: worker_service_pb2.ReportProgressRequest) -> commands.Report:
+def parse_progress(message: worker_service_pb2.ReportProgressRequest) -> Report:
     """Parse a progress update for a running attempt."""
     text = validate.json_text(message.progress_json, "progress_json", limits.MAX_PROGRESS_BYTES)
-    return commands.Report(parse_lease(message), text)
+    return Report(parse_lease(message), text)
 
 
-def parse_log_lines(message: worker_service_pb2.AppendJobLogsRequest) -> commands.Report:
+def parse_log_lines(message: worker_service_pb2.AppendJobLogsRequest) -> Report:
     """Parse log lines for a running attempt. Long lines are truncated."""
     validate.batch(len(message.lines), "lines", limits.MAX_LOG_LINES)
-    return commands.Report(
-        parse_lease(message), None, [_parse_log_line(line, i) for i, line in enumerate(message.lines)]
-    )
+    return Report(parse_lease(message), None, [_parse_log_line(line, i) for i, line in enumerate(message.lines)])
 
 
-def _parse_log_line(message: types_pb2.JobLogLine, index: int) -> commands.LogLine:
+def _parse_log_line(message: types_pb2.JobLogLine, index: int) -> LogLine:
     line = validate.without_nul(message.line, f"lines[{index}].line")
-    return commands.LogLine(
+    return LogLine(
         validate.instant(message.at_ms, f"lines[{index}].at_ms"),
         validate.plain_text(message.level, f"lines[{index}].level", limits.MAX_LOG_LEVEL_BYTES),
         validate.truncate(line, limits.MAX_LOG_LINE_BYTES),
     )
 
 
-def log_line_message(line: commands.LogLine) -> types_pb2.JobLogLine:
+def log_line_message(line: LogLine) -> types_pb2.JobLogLine:
     """Convert a stored log line."""
     return types_pb2.JobLogLine(at_ms=line.at_ms, level=line.level, line=line.line, attempt=line.attempt)

@@ -6,8 +6,9 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.schedulers import FlowTarget, SchedulerRecord, SchedulerSpec
 from anvilmq_broker.domain.schedules import schedule
 from anvilmq_broker.domain.state import CatchUp, Concurrency
 from anvilmq_broker.gateway import limits, validate
@@ -32,7 +33,7 @@ def parse_scheduler_name(text: str, field: str = "name") -> str:
     return validate.queue(text, field)
 
 
-def parse_scheduler_spec(message: pb.SchedulerSpec, field: str, bounds: limits.Limits) -> commands.SchedulerSpec:
+def parse_scheduler_spec(message: pb.SchedulerSpec, field: str, bounds: limits.Limits) -> SchedulerSpec:
     """Parse a scheduler spec and fill in its defaults. `field` is the path of the spec in the request."""
     timing = parse_schedule(message, f"{field}.schedule")
     runs = message.max_catch_up_runs if message.HasField("max_catch_up_runs") else DEFAULT_CATCH_UP_RUNS
@@ -51,7 +52,7 @@ def parse_scheduler_spec(message: pb.SchedulerSpec, field: str, bounds: limits.L
     )
 
 
-def parse_schedule(message: pb.SchedulerSpec | pb.PreviewScheduleRequest, field: str) -> commands.SchedulerSpec:
+def parse_schedule(message: pb.SchedulerSpec | pb.PreviewScheduleRequest, field: str) -> SchedulerSpec:
     """Parse the `schedule` field of a message into a spec that has no job or flow.
 
     Raises:
@@ -74,23 +75,23 @@ def parse_schedule(message: pb.SchedulerSpec | pb.PreviewScheduleRequest, field:
     return _with_bounds(spec, requested, field)
 
 
-def _parse_cron(requested: pb.Schedule, field: str) -> commands.SchedulerSpec:
+def _parse_cron(requested: pb.Schedule, field: str) -> SchedulerSpec:
     if requested.offset_ms:
         raise schedule_invalid(f"{field}.offset_ms", "applies only to every_ms; omit it when using cron")
     parsed = schedule.parse_cron(requested.cron, requested.time_zone)
-    return commands.SchedulerSpec(cron=requested.cron.strip(), time_zone=parsed.zone_name)
+    return SchedulerSpec(cron=requested.cron.strip(), time_zone=parsed.zone_name)
 
 
-def _parse_interval(requested: pb.Schedule, field: str) -> commands.SchedulerSpec:
+def _parse_interval(requested: pb.Schedule, field: str) -> SchedulerSpec:
     if requested.time_zone:
         raise schedule_invalid(f"{field}.time_zone", "applies only to cron, because intervals use UTC; omit time_zone")
     if requested.every_ms > limits.MAX_DURATION_MS:
         raise schedule_invalid(f"{field}.every_ms", f"must be at most 100 years, got {requested.every_ms} ms")
     parsed = schedule.parse_every(requested.every_ms, requested.offset_ms)
-    return commands.SchedulerSpec(every_ms=parsed.every_ms, offset_ms=parsed.offset_ms)
+    return SchedulerSpec(every_ms=parsed.every_ms, offset_ms=parsed.offset_ms)
 
 
-def _with_bounds(spec: commands.SchedulerSpec, requested: pb.Schedule, field: str) -> commands.SchedulerSpec:
+def _with_bounds(spec: SchedulerSpec, requested: pb.Schedule, field: str) -> SchedulerSpec:
     for name, maximum in _SCHEDULE_RANGES.items():
         value = getattr(requested, name)
         if not 0 <= value <= maximum:
@@ -123,7 +124,7 @@ _NOT_IN_TEMPLATES: Final = {
 }
 
 
-def _parse_job_target(message: pb.SchedulerSpec, field: str, bounds: limits.Limits) -> commands.NewJob:
+def _parse_job_target(message: pb.SchedulerSpec, field: str, bounds: limits.Limits) -> NewJob:
     if message.WhichOneof("target") != "job":
         raise invalid(f"{field}.job", "is required unless flow is set")
     for name, _ in message.job.ListFields():
@@ -135,7 +136,7 @@ def _parse_job_target(message: pb.SchedulerSpec, field: str, bounds: limits.Limi
         raise Rejected(with_prefix(error.rejection, f"{field}.job.")) from None
 
 
-def _parse_flow_target(target: pb.FlowTarget, field: str) -> commands.FlowTarget:
+def _parse_flow_target(target: pb.FlowTarget, field: str) -> FlowTarget:
     name = validate.queue(target.template, f"{field}.template")
     text = target.parameters_json
     if text:
@@ -144,10 +145,10 @@ def _parse_flow_target(target: pb.FlowTarget, field: str) -> commands.FlowTarget
             msgspec.json.decode(text, type=dict[str, Any])
         except (msgspec.DecodeError, RecursionError):
             raise parameter_invalid(f"{field}.parameters_json", "must be a JSON object, such as {}") from None
-    return commands.FlowTarget(name, text)
+    return FlowTarget(name, text)
 
 
-def scheduler_message(record: commands.SchedulerRecord) -> pb.Scheduler:
+def scheduler_message(record: SchedulerRecord) -> pb.Scheduler:
     """Convert a stored scheduler."""
     message = pb.Scheduler(
         name=record.name,
@@ -173,7 +174,7 @@ def scheduler_message(record: commands.SchedulerRecord) -> pb.Scheduler:
     return message
 
 
-def _spec_message(spec: commands.SchedulerSpec) -> pb.SchedulerSpec:
+def _spec_message(spec: SchedulerSpec) -> pb.SchedulerSpec:
     target = spec.flow
     return pb.SchedulerSpec(
         schedule=_schedule_message(spec),
@@ -190,7 +191,7 @@ def _spec_message(spec: commands.SchedulerSpec) -> pb.SchedulerSpec:
     )
 
 
-def _schedule_message(spec: commands.SchedulerSpec) -> pb.Schedule:
+def _schedule_message(spec: SchedulerSpec) -> pb.Schedule:
     message = pb.Schedule(
         offset_ms=spec.offset_ms,
         time_zone=spec.time_zone,

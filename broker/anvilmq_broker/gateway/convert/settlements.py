@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from anvilmq_broker.domain import commands, ids
+from anvilmq_broker.domain import ids
+from anvilmq_broker.domain.messages.attempts import ErrorInfo, Settlement
+from anvilmq_broker.domain.messages.common import LeaseRef
 from anvilmq_broker.domain.state import SettleOutcome
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import JSON
@@ -14,7 +16,7 @@ from anvilmq_proto.v1 import types_pb2, worker_service_pb2
 _COMPLETE: Final = SettleOutcome.COMPLETE
 
 
-def parse_lease(item: Any) -> commands.LeaseRef:
+def parse_lease(item: Any) -> LeaseRef:
     """Parse the `job_id` and `lease_token` fields of a message. A malformed lease is rejected as LEASE_LOST."""
     job_id, token = item.job_id, item.lease_token
     if not job_id:
@@ -24,7 +26,7 @@ def parse_lease(item: Any) -> commands.LeaseRef:
     decoded = ids.decode(job_id)
     if decoded is None or len(token) > limits.MAX_LEASE_TOKEN_BYTES or not token.isascii():
         raise lease_lost(job_id[: ids.LENGTH])
-    return commands.LeaseRef(decoded[1], decoded[0], token)
+    return LeaseRef(decoded[1], decoded[0], token)
 
 
 class SettlementParser:
@@ -37,7 +39,7 @@ class SettlementParser:
         self._stem = ""
         self._created_ms = self._first = 0
 
-    def parse(self, item: worker_service_pb2.Settlement) -> commands.Settlement:
+    def parse(self, item: worker_service_pb2.Settlement) -> Settlement:
         """Parse one settlement. Fields that do not apply to its outcome are ignored."""
         job_id, token = item.job_id, item.lease_token
         outcome: int = item.outcome
@@ -53,32 +55,28 @@ class SettlementParser:
             raise AssertionError("parse_lease accepted an invalid lease")
         number = self._first | offset
         if outcome != _COMPLETE:
-            return _parse_other_outcome(item, outcome, commands.LeaseRef(number, self._created_ms, token))
+            return _parse_other_outcome(item, outcome, LeaseRef(number, self._created_ms, token))
         result, content_type = item.result, item.result_content_type
         if content_type or len(result) > limits.MAX_RESULT_BYTES:
             content_type = _check_result(result, content_type)
-        return commands.Settlement(number, self._created_ms, token, _COMPLETE, result, content_type)
+        return Settlement(number, self._created_ms, token, _COMPLETE, result, content_type)
 
 
-def _parse_other_outcome(
-    item: worker_service_pb2.Settlement, outcome: int, ref: commands.LeaseRef
-) -> commands.Settlement:
+def _parse_other_outcome(item: worker_service_pb2.Settlement, outcome: int, ref: LeaseRef) -> Settlement:
     if outcome == worker_service_pb2.SETTLE_OUTCOME_FAIL:
         retry_after = None
         if item.HasField("retry_after_ms"):
             retry_after = validate.duration(item.retry_after_ms, "retry_after_ms", limits.MAX_BACKOFF_MS)
         error = _parse_error(item.error) if item.HasField("error") else None
-        return commands.Settlement(
+        return Settlement(
             ref.number, ref.created_ms, ref.token, SettleOutcome.FAIL, b"", "", error, item.non_retryable, retry_after
         )
     if outcome == worker_service_pb2.SETTLE_OUTCOME_RELEASE:
         delay = validate.duration(item.delay_ms, "delay_ms")
         reason = validate.text(item.reason, "reason", limits.MAX_REASON_BYTES)
-        return commands.Settlement(
-            ref.number, ref.created_ms, ref.token, SettleOutcome.RELEASE, delay_ms=delay, reason=reason
-        )
+        return Settlement(ref.number, ref.created_ms, ref.token, SettleOutcome.RELEASE, delay_ms=delay, reason=reason)
     if outcome == worker_service_pb2.SETTLE_OUTCOME_AWAIT_CHILDREN:
-        return commands.Settlement(ref.number, ref.created_ms, ref.token, SettleOutcome.AWAIT_CHILDREN)
+        return Settlement(ref.number, ref.created_ms, ref.token, SettleOutcome.AWAIT_CHILDREN)
     raise invalid("outcome", "must be COMPLETE, FAIL, RELEASE or AWAIT_CHILDREN")
 
 
@@ -96,10 +94,10 @@ def _check_result(result: bytes, content_type: str) -> str:
     return "" if content_type == JSON else content_type
 
 
-def _parse_error(message: types_pb2.JobError) -> commands.ErrorInfo:
+def _parse_error(message: types_pb2.JobError) -> ErrorInfo:
     if message.details_json:
         validate.json_text(message.details_json, "error.details_json", limits.MAX_ERROR_DETAILS_BYTES)
-    return commands.ErrorInfo(
+    return ErrorInfo(
         validate.truncate(validate.without_nul(message.type, "error.type"), limits.MAX_ERROR_TYPE_BYTES),
         validate.truncate(validate.without_nul(message.message, "error.message"), limits.MAX_ERROR_MESSAGE_BYTES),
         validate.truncate_start(validate.without_nul(message.stack, "error.stack"), limits.MAX_ERROR_STACK_BYTES),

@@ -8,8 +8,9 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.flows import parameters
+from anvilmq_broker.domain.messages.flows import NewNode
+from anvilmq_broker.domain.messages.templates import TemplateRecord, TemplateSpec
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import proto_enum
@@ -35,7 +36,7 @@ _ABSOLUTE: Final = {
 }
 
 
-def parse_template(context: Context, call: Call, template: pb.FlowTemplate) -> commands.TemplateSpec:
+def parse_template(context: Context, call: Call, template: pb.FlowTemplate) -> TemplateSpec:
     """Parse a template and authorize the queue of each node. An invalid node is reported as TEMPLATE_INVALID."""
     if not template.HasField("root"):
         raise required("template.root")
@@ -55,7 +56,7 @@ def parse_template(context: Context, call: Call, template: pb.FlowTemplate) -> c
         if error.rejection.reason != "INVALID_FIELD":
             raise
         raise Rejected(replace(error.rejection, reason="TEMPLATE_INVALID")) from None
-    return commands.TemplateSpec(nodes, declared, description)
+    return TemplateSpec(nodes, declared, description)
 
 
 def _parse_parameter(parameter: pb.FlowParameter, field: str) -> parameters.Parameter:
@@ -92,7 +93,7 @@ def parse_parameters(text: str, field: str) -> str:
     return text
 
 
-def template_message(record: commands.TemplateRecord) -> pb.FlowTemplate:
+def template_message(record: TemplateRecord) -> pb.FlowTemplate:
     """Convert a stored template. Records from a listing have no nodes, so their root is left unset."""
     message = pb.FlowTemplate(
         name=record.name,
@@ -110,7 +111,7 @@ def template_message(record: commands.TemplateRecord) -> pb.FlowTemplate:
     return message
 
 
-def template_tree_message(nodes: Sequence[commands.NewNode]) -> types_pb2.FlowNode:
+def template_tree_message(nodes: Sequence[NewNode]) -> types_pb2.FlowNode:
     """Rebuild a tree from a pre-order list of nodes."""
     messages: list[types_pb2.FlowNode] = []
     root = types_pb2.FlowNode()

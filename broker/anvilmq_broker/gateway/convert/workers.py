@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.client_ids import unscoped
+from anvilmq_broker.domain.messages.attempts import WorkerIdentity
+from anvilmq_broker.domain.messages.workers import HandlerLimits, Pool, WorkerRecord
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.auth.tokens import Caller
 from anvilmq_broker.gateway.convert.policies import HANDLER_LIMITS, parse_numbers
@@ -11,18 +12,16 @@ from anvilmq_broker.gateway.errors import too_many_entries
 from anvilmq_proto.v1 import worker_service_pb2
 
 
-def parse_worker(
-    worker: worker_service_pb2.WorkerIdentity, caller: Caller, field: str = "worker"
-) -> commands.WorkerIdentity:
+def parse_worker(worker: worker_service_pb2.WorkerIdentity, caller: Caller, field: str = "worker") -> WorkerIdentity:
     """Parse a worker's description of itself, and scope its ID to the caller."""
     worker_id = validate.name(worker.worker_id, f"{field}.worker_id")
     details = (worker.name, worker.pod, worker.node, worker.sdk, worker.sdk_version)
     for name, value in zip(("name", "pod", "node", "sdk", "sdk_version"), details, strict=True):
         validate.text(value, f"{field}.{name}", limits.MAX_KEY_BYTES)
-    return commands.WorkerIdentity(caller.scoped(worker_id), *details)
+    return WorkerIdentity(caller.scoped(worker_id), *details)
 
 
-def parse_pool(message: worker_service_pb2.Pool, field: str) -> commands.Pool:
+def parse_pool(message: worker_service_pb2.Pool, field: str) -> Pool:
     """Parse a pool, which is a group of worker slots that serve the same queues."""
     validate.number(message.id, f"{field}.id", 1, 0xFFFF_FFFF)
     validate.batch(len(message.queues), f"{field}.queues", limits.MAX_POOL_QUEUES, too_many_entries)
@@ -31,18 +30,18 @@ def parse_pool(message: worker_service_pb2.Pool, field: str) -> commands.Pool:
     if message.handlers:
         validate.batch(len(message.handlers), f"{field}.handlers", limits.MAX_POOL_HANDLERS, too_many_entries)
     handlers = [_parse_handler(handler, f"{field}.handlers[{index}]") for index, handler in enumerate(message.handlers)]
-    return commands.Pool(message.id, queues, message.concurrency, handlers)
+    return Pool(message.id, queues, message.concurrency, handlers)
 
 
-def _parse_handler(message: worker_service_pb2.HandlerLimits, field: str) -> commands.HandlerLimits:
-    return commands.HandlerLimits(
+def _parse_handler(message: worker_service_pb2.HandlerLimits, field: str) -> HandlerLimits:
+    return HandlerLimits(
         validate.queue(message.queue, f"{field}.queue"),
         validate.name(message.name, f"{field}.name"),
         **parse_numbers(message, HANDLER_LIMITS, field),
     )
 
 
-def worker_message(record: commands.WorkerRecord) -> worker_service_pb2.Worker:
+def worker_message(record: WorkerRecord) -> worker_service_pb2.Worker:
     """Convert a worker for ListWorkers."""
     identity = record.identity
     return worker_service_pb2.Worker(

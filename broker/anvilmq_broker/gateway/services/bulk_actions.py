@@ -10,8 +10,9 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain.commands import BulkAction, BulkBatch, BulkCursor, BulkResult, JobFilter
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, BulkCursor, BulkResult
+from anvilmq_broker.domain.messages.jobs import JobFilter
 from anvilmq_broker.domain.state import TERMINAL, State
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.context import Call, Context

@@ -12,8 +12,31 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands, ids
+from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.flows import (
+    AddedFlows,
+    AddFlows,
+    CancelFlow,
+    CancelledFlow,
+    Child,
+    ChildPage,
+    FlowFound,
+    FlowKey,
+    FlowsFound,
+    FlowSummary,
+    GetChildren,
+    GetFlow,
+    GetFlows,
+    ListFlows,
+    MergedFlow,
+    MergeFlow,
+    NewNode,
+    RetriedFlow,
+    RetryFlow,
+)
+from anvilmq_broker.domain.messages.jobs import JobPage
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.gateway import limits, status, validate
 from anvilmq_broker.gateway.context import Call, Context
@@ -42,7 +65,7 @@ async def add_flow(context: Context, call: Call, request: pb.AddFlowRequest) -> 
     if not request.HasField("root"):
         raise required("root")
     nodes = FlowParser(context, call).read_root(request.root, "root")
-    result = await context.submit(commands.AddFlows([nodes]), commands.AddedFlows, call.source)
+    result = await context.submit(AddFlows([nodes]), AddedFlows, call.source)
     return pb.AddFlowResponse(**_added(request.root, nodes, result.roots[0]))
 
 
@@ -51,7 +74,7 @@ async def add_flow_bulk(context: Context, call: Call, request: pb.AddFlowBulkReq
     validate.batch(len(request.roots), "roots", context.limits.max_flow_bulk)
     if (size := request.ByteSize()) > limits.MAX_BULK_BYTES:
         raise batch_too_large("roots", size, limits.MAX_BULK_BYTES, "bytes")
-    flows: list[list[commands.NewNode]] = []
+    flows: list[list[NewNode]] = []
     for index, root in enumerate(request.roots):
         try:
             flows.append(FlowParser(context, call).read_root(root, f"roots[{index}]"))
@@ -59,7 +82,7 @@ async def add_flow_bulk(context: Context, call: Call, request: pb.AddFlowBulkReq
             raise status.failure(error.rejection, index=index) from None
         await _yield_after(flows[-1])
     try:
-        result = await context.submit(commands.AddFlows(flows), commands.AddedFlows, call.source)
+        result = await context.submit(AddFlows(flows), AddedFlows, call.source)
     except Rejected as error:
         raise _bulk_error(error.rejection) from None
     response = pb.AddFlowBulkResponse()
@@ -69,13 +92,13 @@ async def add_flow_bulk(context: Context, call: Call, request: pb.AddFlowBulkReq
     return response
 
 
-async def _yield_after(nodes: list[commands.NewNode]) -> None:
+async def _yield_after(nodes: list[NewNode]) -> None:
     if len(nodes) >= _YIELD_NODES:
         # Other RPCs need many event loop iterations to finish, and sleep(0) would give them only one.
         await asyncio.sleep(0.001)
 
 
-def _added(root: types_pb2.FlowNode, nodes: list[commands.NewNode], first: commands.JobRef) -> dict[str, Any]:
+def _added(root: types_pb2.FlowNode, nodes: list[NewNode], first: JobRef) -> dict[str, Any]:
     """Return the response fields for a flow whose nodes are numbered consecutively from `first`."""
     job_ids = ids.encode_run(first.created_ms, first.number, len(nodes))
     (top,) = added_nodes(nodes, job_ids)
@@ -95,7 +118,7 @@ async def add_flow_merge(context: Context, call: Call, request: pb.AddFlowMergeR
     key = lease = None
     match request.WhichOneof("target"):
         case "key":
-            key = commands.FlowKey(
+            key = FlowKey(
                 validate.queue(request.key.queue, "key.queue"),
                 validate.name(request.key.name, "key.name"),
                 validate.key(request.key.idempotency_key, "key.idempotency_key"),
@@ -107,7 +130,7 @@ async def add_flow_merge(context: Context, call: Call, request: pb.AddFlowMergeR
             raise invalid("key", "is required unless lease is set; one of them must identify the parent job")
     validate.batch(len(request.children), "children", context.limits.max_flow_nodes)
     nodes = FlowParser(context, call).read_merge(request)
-    result = await context.submit(commands.MergeFlow(nodes, key, lease, call.allowed), commands.MergedFlow, call.source)
+    result = await context.submit(MergeFlow(nodes, key, lease, call.allowed), MergedFlow, call.source)
     return pb.AddFlowMergeResponse(
         flow_id=format_job_id(result.flow),
         target_job_id=format_job_id(result.target),
@@ -122,8 +145,8 @@ async def get_flow(context: Context, call: Call, request: pb.GetFlowRequest) -> 
     depth = validate.number(request.depth, "depth", 0, MAX_DEPTH) or DEFAULT_DEPTH
     children = validate.number(request.max_children, "max_children", 0, MAX_CHILDREN) or DEFAULT_CHILDREN
     ref = await jobs.find_ref(context, call, request.job_id)
-    query = commands.GetFlow(ref, request.from_root, depth, children, call.allowed)
-    result = await context.query(query, commands.FlowFound)
+    query = GetFlow(ref, request.from_root, depth, children, call.allowed)
+    result = await context.query(query, FlowFound)
     call.caller.require(call.scopes, result.root.job.queue)
     return pb.GetFlowResponse(
         root=flow_tree_message(result.root, context.clock.wall_ms()), counts=counts_message(result.counts)
@@ -134,18 +157,18 @@ async def batch_get_flows(context: Context, call: Call, request: pb.BatchGetFlow
     """Return the state and node counts of several flows. Unknown IDs are omitted."""
     validate.batch(len(request.flow_ids), "flow_ids", MAX_BATCH_GET_FLOWS)
     decoded_ids = [decoded for flow_id in request.flow_ids if (decoded := ids.decode(flow_id)) is not None]
-    refs = [commands.JobRef(number, created_ms) for created_ms, number in decoded_ids]
-    summaries: list[commands.FlowSummary] = []
+    refs = [JobRef(number, created_ms) for created_ms, number in decoded_ids]
+    summaries: list[FlowSummary] = []
     for start in range(0, len(refs), _FLOWS_PER_QUERY):
-        query = commands.GetFlows(refs[start : start + _FLOWS_PER_QUERY])
-        summaries += (await context.query(query, commands.FlowsFound)).flows
+        query = GetFlows(refs[start : start + _FLOWS_PER_QUERY])
+        summaries += (await context.query(query, FlowsFound)).flows
     for summary in summaries:
         call.caller.require(call.scopes, summary.root.queue)
     now_ms = context.clock.wall_ms()
     return pb.BatchGetFlowsResponse(flows=[_summary(summary, now_ms) for summary in summaries])
 
 
-def _summary(summary: commands.FlowSummary, now_ms: int) -> pb.FlowSummary:
+def _summary(summary: FlowSummary, now_ms: int) -> pb.FlowSummary:
     root = job_message(summary.root, now_ms, full=False)
     return pb.FlowSummary(
         flow_id=root.job_id,
@@ -166,13 +189,13 @@ async def get_children_values(
     size = validate.page_size(request.page_size)
     after = context.pages.position(request, int) or 0
     ref = await jobs.find_ref(context, call, request.job_id)
-    page = await context.query(commands.GetChildren(ref, size, after), commands.ChildPage)
+    page = await context.query(GetChildren(ref, size, after), ChildPage)
     return pb.GetChildrenValuesResponse(
         children=[_child(child) for child in page.children], next_page_token=context.pages.token(request, page.next)
     )
 
 
-def _child(child: commands.Child) -> pb.ChildValue:
+def _child(child: Child) -> pb.ChildValue:
     message = pb.ChildValue(
         key=child.key,
         job_id=format_job_id(child.ref),
@@ -194,7 +217,7 @@ async def list_flows(context: Context, call: Call, request: pb.ListFlowsRequest)
     for index, state in enumerate(request.root_states):
         if int(state) not in set(State):
             raise invalid(f"root_states[{index}]", "must be a valid job state")
-    query = commands.ListFlows(
+    query = ListFlows(
         validate.queue(request.queue) if request.queue else "",
         validate.queue(request.template, "template") if request.template else "",
         [State(state) for state in request.root_states],
@@ -202,7 +225,7 @@ async def list_flows(context: Context, call: Call, request: pb.ListFlowsRequest)
         context.pages.position(request, int),
         None if request.queue else call.allowed,
     )
-    page = await context.query(query, commands.JobPage)
+    page = await context.query(query, JobPage)
     now_ms = context.clock.wall_ms()
     return pb.ListFlowsResponse(
         roots=[job_message(record, now_ms, full=False) for record in page.jobs],
@@ -213,8 +236,8 @@ async def list_flows(context: Context, call: Call, request: pb.ListFlowsRequest)
 async def retry_flow(context: Context, call: Call, request: pb.RetryFlowRequest) -> pb.RetryFlowResponse:
     """Retry the failed and cancelled nodes of a flow."""
     flow = await _find_flow(context, call, request.flow_id)
-    command = commands.RetryFlow(flow, request.reset_attempts, call.allowed)
-    result = await context.submit(command, commands.RetriedFlow, call.source)
+    command = RetryFlow(flow, request.reset_attempts, call.allowed)
+    result = await context.submit(command, RetriedFlow, call.source)
     return pb.RetryFlowResponse(retried_count=result.count)
 
 
@@ -222,12 +245,12 @@ async def cancel_flow(context: Context, call: Call, request: pb.CancelFlowReques
     """Cancel the unfinished nodes of a flow."""
     reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
     flow = await _find_flow(context, call, request.flow_id)
-    command = commands.CancelFlow(flow, reason, call.allowed)
-    result = await context.submit(command, commands.CancelledFlow, call.source)
+    command = CancelFlow(flow, reason, call.allowed)
+    result = await context.submit(command, CancelledFlow, call.source)
     return pb.CancelFlowResponse(cancelled_count=result.cancelled, signalled_count=result.signalled)
 
 
-async def _find_flow(context: Context, call: Call, flow_id: str) -> commands.JobRef:
+async def _find_flow(context: Context, call: Call, flow_id: str) -> JobRef:
     """Resolve a flow ID and authorize the queue of its root."""
     if not flow_id:
         raise required("flow_id")

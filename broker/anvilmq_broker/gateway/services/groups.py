@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.messages import groups as messages
+from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.domain.queues import groups, token_bucket
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.context import Call, Context
@@ -50,13 +50,13 @@ async def update_group(context: Context, _call: Call, request: pb.UpdateGroupReq
 
 async def pause_group(context: Context, _call: Call, request: pb.PauseGroupRequest) -> pb.PauseGroupResponse:
     """Stop starting a group's jobs."""
-    await context.submit(messages.PauseGroup(*_key(request)), commands.Done)
+    await context.submit(messages.PauseGroup(*_key(request)), Done)
     return pb.PauseGroupResponse()
 
 
 async def resume_group(context: Context, _call: Call, request: pb.ResumeGroupRequest) -> pb.ResumeGroupResponse:
     """Resume a paused or halted group."""
-    await context.submit(messages.ResumeGroup(*_key(request)), commands.Done)
+    await context.submit(messages.ResumeGroup(*_key(request)), Done)
     return pb.ResumeGroupResponse()
 
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.admin import EditedJob, PromoteJob, UpdateJob
+from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import JSON
@@ -26,16 +27,14 @@ async def update_job(context: Context, call: Call, request: pb.UpdateJobRequest)
     if request.content_type == JSON:
         fields["content_type"] = ""
     ref = await find_ref(context, call, request.job_id)
-    command = commands.UpdateJob(
-        ref, lifo=request.lifo, if_revision=request.if_revision, token=request.lease_token, **fields
-    )
-    result = await context.submit(command, commands.EditedJob, call.source)
+    command = UpdateJob(ref, lifo=request.lifo, if_revision=request.if_revision, token=request.lease_token, **fields)
+    result = await context.submit(command, EditedJob, call.source)
     return pb.UpdateJobResponse(job=job_message(result.job, context.clock.wall_ms(), full=True))
 
 
 async def promote_job(context: Context, call: Call, request: pb.PromoteJobRequest) -> pb.PromoteJobResponse:
     """Make a delayed job due now."""
-    await context.submit(commands.PromoteJob(await find_ref(context, call, request.job_id)), commands.Done)
+    await context.submit(PromoteJob(await find_ref(context, call, request.job_id)), Done)
     return pb.PromoteJobResponse(state=types_pb2.JOB_STATE_WAITING)
 
 

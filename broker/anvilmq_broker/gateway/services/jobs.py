@@ -7,11 +7,29 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq_broker.domain import commands, ids
+from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.filters import MAX_SCANNED_ROWS
+from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs, Earlier, NewJob
+from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.deduplication import (
     Deduplication,
+)
+from anvilmq_broker.domain.messages.jobs import (
+    CancelJob,
+    CancelledJob,
+    DeletedJobs,
+    DeleteJob,
+    GetJob,
+    JobFound,
+    JobPage,
+    JobRecord,
+    ListJobLogs,
+    ListJobs,
+    LogPage,
+    RetriedJob,
+    RetryJob,
+    WaitJob,
 )
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.gateway import limits, status, validate
@@ -52,7 +70,7 @@ class Batch(msgspec.Struct):
         rejections: Errors for the invalid jobs.
     """
 
-    command: commands.AddJobs | None
+    command: AddJobs | None
     count: int
     request_indexes: list[int] | None
     rejections: list[Rejection]
@@ -66,7 +84,7 @@ async def add_job(context: Context, call: Call, request: pb.AddJobRequest) -> pb
         new = parse_job_spec(request.job, context.limits, context.shapes)
         call.caller.require(call.scopes, new.queue)
         options = {0: parse_deduplication(request.job)} if request.job.HasField("deduplication") else None
-        added = await context.submit(commands.AddJobs([new], deduplication=options), commands.AddedJobs, call.source)
+        added = await context.submit(AddJobs([new], deduplication=options), AddedJobs, call.source)
     except Rejected as error:
         raise Rejected(with_prefix(error.rejection, "job.")) from None
     if added.earlier:
@@ -111,7 +129,7 @@ def prepare(context: Context, call: Call, request: Any, size: int) -> Batch:
             _check_producer(producer_id, seq)
     except Rejected as error:
         raise BatchRejected(error.rejection, None) from None
-    jobs: list[commands.NewJob] = []
+    jobs: list[NewJob] = []
     options: dict[int, Deduplication] = {}
     request_indexes: list[int] | None = None
     rejections: list[Rejection] = []
@@ -134,7 +152,7 @@ def prepare(context: Context, call: Call, request: Any, size: int) -> Batch:
         else:
             if request_indexes is not None:
                 request_indexes.append(index)
-    command = commands.AddJobs(jobs, atomic, call.caller.scoped(producer_id), seq, options or None) if jobs else None
+    command = AddJobs(jobs, atomic, call.caller.scoped(producer_id), seq, options or None) if jobs else None
     return Batch(command, len(specs), request_indexes, rejections)
 
 
@@ -148,7 +166,7 @@ def batch_rejection(batch: Batch, rejection: Rejection) -> BatchRejected:
     return BatchRejected(with_index(rejection, index), index)
 
 
-def fill(response: Any, batch: Batch, added: commands.AddedJobs) -> None:
+def fill(response: Any, batch: Batch, added: AddedJobs) -> None:
     """Write job IDs, duplicates and item errors to an AddJobBulkResponse or AddJobStreamResponse."""
     if not (added.earlier or added.rejected or added.replaced or batch.rejections):
         response.job_ids.extend(ids.encode_run(added.created_ms, added.first_number, batch.count))
@@ -184,9 +202,9 @@ async def wait_job(context: Context, call: Call, request: pb.WaitJobRequest) -> 
     record = await _find(context, call, request.job_id, full=full)
     if record.state < State.COMPLETED and requested_ms:
         wait_ms = call.wait_ms(requested_ms, context.clock.monotonic_ms())
-        ref = commands.JobRef(record.number, record.created_ms)
-        wait = commands.WaitJob(ref, wait_ms, full)
-        record = (await context.long_poll(context.query(wait, commands.JobFound))).job
+        ref = JobRef(record.number, record.created_ms)
+        wait = WaitJob(ref, wait_ms, full)
+        record = (await context.long_poll(context.query(wait, JobFound))).job
     finished = record.state >= State.COMPLETED
     return pb.WaitJobResponse(job=job_message(record, context.clock.wall_ms(), full=full), finished=finished)
 
@@ -195,7 +213,7 @@ async def list_jobs(context: Context, call: Call, request: pb.ListJobsRequest) -
     """Return a page of the jobs that match a filter."""
     allowed = None if request.filter.queue else call.allowed
     full = request.view == types_pb2.JOB_VIEW_FULL
-    query = commands.ListJobs(
+    query = ListJobs(
         parse_job_filter(request.filter, allowed),
         validate.page_size(request.page_size),
         context.pages.position(request, int),
@@ -204,7 +222,7 @@ async def list_jobs(context: Context, call: Call, request: pb.ListJobsRequest) -
         request.skip_total,
         validate.number(request.scan_limit, "scan_limit", 0, MAX_SCANNED_ROWS),
     )
-    page = await context.query(query, commands.JobPage)
+    page = await context.query(query, JobPage)
     now_ms = context.clock.wall_ms()
     return pb.ListJobsResponse(
         jobs=[job_message(record, now_ms, full=full) for record in page.jobs],
@@ -219,7 +237,7 @@ async def list_job_logs(context: Context, call: Call, request: pb.ListJobLogsReq
     size = validate.page_size(request.page_size)
     after = context.pages.position(request, int) or 0
     ref = await find_ref(context, call, request.job_id)
-    page = await context.query(commands.ListJobLogs(ref, size, after), commands.LogPage)
+    page = await context.query(ListJobLogs(ref, size, after), LogPage)
     return pb.ListJobLogsResponse(
         lines=[log_line_message(line) for line in page.lines], next_page_token=context.pages.token(request, page.next)
     )
@@ -229,8 +247,8 @@ async def cancel_job(context: Context, call: Call, request: pb.CancelJobRequest)
     """Cancel a job. A finished job is left unchanged."""
     reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
     ref = await find_ref(context, call, request.job_id)
-    command = commands.CancelJob(ref, reason, request.cascade, call.allowed)
-    result = await context.submit(command, commands.CancelledJob, call.source)
+    command = CancelJob(ref, reason, request.cascade, call.allowed)
+    result = await context.submit(command, CancelledJob, call.source)
     return pb.CancelJobResponse(
         state=proto_enum(result.state), signalled=result.signalled, ended_before=result.ended_before
     )
@@ -239,7 +257,7 @@ async def cancel_job(context: Context, call: Call, request: pb.CancelJobRequest)
 async def retry_job(context: Context, call: Call, request: pb.RetryJobRequest) -> pb.RetryJobResponse:
     """Run a finished job again."""
     ref = await find_ref(context, call, request.job_id)
-    result = await context.submit(commands.RetryJob(ref, request.reset_attempts), commands.RetriedJob)
+    result = await context.submit(RetryJob(ref, request.reset_attempts), RetriedJob)
     return pb.RetryJobResponse(state=proto_enum(result.state))
 
 
@@ -251,32 +269,32 @@ async def delete_job(context: Context, call: Call, request: pb.DeleteJobRequest)
         if request.allow_missing and error.rejection.reason == "JOB_NOT_FOUND":
             return pb.DeleteJobResponse()
         raise
-    command = commands.DeleteJob(ref, request.force, request.allow_missing, call.allowed)
-    result = await context.submit(command, commands.DeletedJobs, call.source)
+    command = DeleteJob(ref, request.force, request.allow_missing, call.allowed)
+    result = await context.submit(command, DeletedJobs, call.source)
     return pb.DeleteJobResponse(deleted_count=result.count)
 
 
-async def find_ref(context: Context, call: Call, job_id: str) -> commands.JobRef:
+async def find_ref(context: Context, call: Call, job_id: str) -> JobRef:
     """Resolve a job ID and authorize its queue. The lookup is skipped if the caller is authorized for all queues."""
     created_ms, number = validate.job_id(job_id)
     if call.allowed is not None:
         await _find(context, call, job_id, full=False)
-    return commands.JobRef(number, created_ms)
+    return JobRef(number, created_ms)
 
 
-async def _find(context: Context, call: Call, job_id: str, *, full: bool, wait: bool = False) -> commands.JobRecord:
+async def _find(context: Context, call: Call, job_id: str, *, full: bool, wait: bool = False) -> JobRecord:
     created_ms, number = validate.job_id(job_id)
-    query = commands.GetJob(commands.JobRef(number, created_ms), full, wait)
-    record = (await context.query(query, commands.JobFound)).job
+    query = GetJob(JobRef(number, created_ms), full, wait)
+    record = (await context.query(query, JobFound)).job
     call.caller.require(call.scopes, record.queue)
     return record
 
 
-async def _send(context: Context, call: Call, batch: Batch) -> commands.AddedJobs:
+async def _send(context: Context, call: Call, batch: Batch) -> AddedJobs:
     if batch.command is None:
-        return commands.AddedJobs(0, 0)
+        return AddedJobs(0, 0)
     try:
-        return await context.submit(batch.command, commands.AddedJobs, call.source)
+        return await context.submit(batch.command, AddedJobs, call.source)
     except Rejected as error:
         raise batch_rejection(batch, error.rejection) from None
 
@@ -294,9 +312,7 @@ def _request_index(batch: Batch, index: int) -> int:
     return index if batch.request_indexes is None else batch.request_indexes[index]
 
 
-def _ids(
-    count: int, added: commands.AddedJobs, earlier: dict[int, commands.Earlier], rejected: set[int]
-) -> Sequence[str]:
+def _ids(count: int, added: AddedJobs, earlier: dict[int, Earlier], rejected: set[int]) -> Sequence[str]:
     fresh = count - len(earlier) - len(rejected)
     new = iter(ids.encode_run(added.created_ms, added.first_number, fresh))
     return [

@@ -7,7 +7,19 @@ from typing import Final
 
 from msgspec.structs import asdict, replace
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.queues import (
+    ApplyQueue,
+    GetQueue,
+    GetQueueMetrics,
+    LimitQueue,
+    ListQueues,
+    QueueChanged,
+    QueueMetrics,
+    QueuePage,
+    QueueRecord,
+    ResetQueue,
+    UpdateQueue,
+)
 from anvilmq_broker.domain.queues.token_bucket import MAX_WINDOW_MS
 from anvilmq_broker.domain.state import UpsertOutcome
 from anvilmq_broker.gateway import limits, validate
@@ -24,14 +36,14 @@ _MINUTE_MS: Final = 60_000
 
 async def list_queues(context: Context, call: Call, request: pb.ListQueuesRequest) -> pb.ListQueuesResponse:
     """Return a page of the queues that the caller is authorized for."""
-    query = commands.ListQueues(
+    query = ListQueues(
         validate.plain_text(request.name_prefix, "name_prefix", limits.MAX_NAME_BYTES),
         validate.page_size(request.page_size),
         context.pages.position(request, str) or "",
         call.allowed,
         request.count_due_as_waiting,
     )
-    page = await context.query(query, commands.QueuePage)
+    page = await context.query(query, QueuePage)
     return pb.ListQueuesResponse(
         queues=map(queue_message, page.queues), next_page_token=context.pages.token(request, page.next or None)
     )
@@ -45,13 +57,13 @@ async def get_queue(context: Context, _call: Call, request: pb.GetQueueRequest) 
 
 async def update_queue(context: Context, _call: Call, request: pb.UpdateQueueRequest) -> pb.UpdateQueueResponse:
     """Change the settings that the request sets."""
-    command = commands.UpdateQueue(
+    command = UpdateQueue(
         validate.queue(request.queue),
         *parse_settings(request.config),
         paused=request.config.paused if request.config.HasField("paused") else None,
         if_revision=validate.number(request.if_revision, "if_revision", 0, limits.MAX_INTEGER),
     )
-    result = await context.submit(command, commands.QueueChanged)
+    result = await context.submit(command, QueueChanged)
     return pb.UpdateQueueResponse(queue=await _changed_queue(context, command.queue, result))
 
 
@@ -60,30 +72,30 @@ async def apply_queue(context: Context, _call: Call, request: pb.ApplyQueueReque
     name = validate.queue(request.queue)
     settings, _ = parse_settings(request.config)
     owner = parse_owner(request.owner, "owner") if request.HasField("owner") else None
-    command = commands.ApplyQueue(name, settings, request.config.paused, owner, request.adopt, request.dry_run)
-    result = await context.submit(command, commands.QueueChanged)
+    command = ApplyQueue(name, settings, request.config.paused, owner, request.adopt, request.dry_run)
+    result = await context.submit(command, QueueChanged)
     return pb.ApplyQueueResponse(queue=await _changed_queue(context, name, result), outcome=proto_enum(result.outcome))
 
 
 async def reset_queue(context: Context, _call: Call, request: pb.ResetQueueRequest) -> pb.ResetQueueResponse:
     """Restore a queue's default settings."""
     owner = parse_owner(request.owner, "owner") if request.HasField("owner") else None
-    result = await context.submit(commands.ResetQueue(validate.queue(request.queue), owner), commands.QueueChanged)
+    result = await context.submit(ResetQueue(validate.queue(request.queue), owner), QueueChanged)
     return pb.ResetQueueResponse(changed=result.outcome == UpsertOutcome.UPDATED)
 
 
 async def pause_queue(context: Context, _call: Call, request: pb.PauseQueueRequest) -> pb.PauseQueueResponse:
     """Stop delivering a queue's jobs."""
     reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
-    command = commands.UpdateQueue(validate.queue(request.queue), paused=True, pause_reason=reason)
-    await context.submit(command, commands.QueueChanged)
+    command = UpdateQueue(validate.queue(request.queue), paused=True, pause_reason=reason)
+    await context.submit(command, QueueChanged)
     return pb.PauseQueueResponse()
 
 
 async def resume_queue(context: Context, _call: Call, request: pb.ResumeQueueRequest) -> pb.ResumeQueueResponse:
     """End a pause."""
-    command = commands.UpdateQueue(validate.queue(request.queue), paused=False, must_exist=True)
-    await context.submit(command, commands.QueueChanged)
+    command = UpdateQueue(validate.queue(request.queue), paused=False, must_exist=True)
+    await context.submit(command, QueueChanged)
     return pb.ResumeQueueResponse()
 
 
@@ -91,10 +103,10 @@ async def rate_limit_for(context: Context, call: Call, request: pb.RateLimitForR
     """Stop the jobs of a queue or group from starting for a while."""
     if request.group_id:
         return await groups.rate_limit_for(context, call, request)
-    command = commands.LimitQueue(
+    command = LimitQueue(
         validate.queue(request.queue), validate.duration(request.duration_ms, "duration_ms", MAX_WINDOW_MS)
     )
-    result = await context.submit(command, commands.QueueChanged)
+    result = await context.submit(command, QueueChanged)
     return pb.RateLimitForResponse(until_at_ms=result.controls.limited_until_ms)
 
 
@@ -102,7 +114,7 @@ async def get_queue_metrics(
     context: Context, _call: Call, request: pb.GetQueueMetricsRequest
 ) -> pb.GetQueueMetricsResponse:
     """Return a queue's throughput and latency over time."""
-    query = commands.GetQueueMetrics(
+    query = GetQueueMetrics(
         validate.queue(request.queue),
         validate.instant(request.start_at_ms, "start_at_ms"),
         validate.instant(request.end_at_ms, "end_at_ms"),
@@ -112,17 +124,17 @@ async def get_queue_metrics(
         raise invalid("step_ms", f"must be a whole number of minutes, got {query.step_ms} ms")
     if 0 < query.end_at_ms < query.start_at_ms:
         raise invalid("end_at_ms", "must not be earlier than start_at_ms")
-    result = await context.query(query, commands.QueueMetrics)
+    result = await context.query(query, QueueMetrics)
     return pb.GetQueueMetricsResponse(points=[pb.QueueMetricPoint(**asdict(point)) for point in result.points])
 
 
-async def _find(context: Context, name: str, *, count_due_as_waiting: bool = False) -> commands.QueueRecord:
-    return (await context.query(commands.GetQueue(name, count_due_as_waiting), commands.QueuePage)).queues[0]
+async def _find(context: Context, name: str, *, count_due_as_waiting: bool = False) -> QueueRecord:
+    return (await context.query(GetQueue(name, count_due_as_waiting), QueuePage)).queues[0]
 
 
-async def _changed_queue(context: Context, name: str, result: commands.QueueChanged) -> pb.Queue:
+async def _changed_queue(context: Context, name: str, result: QueueChanged) -> pb.Queue:
     """Combine a command's result with the queue's activity. After a dry run, the queue may not exist."""
-    record = commands.QueueRecord(name, result.controls)
+    record = QueueRecord(name, result.controls)
     with suppress(Rejected):
         record = replace(await _find(context, name), controls=result.controls)
     return queue_message(record)

@@ -5,7 +5,19 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.schedulers import (
+    DeletedScheduler,
+    DeleteScheduler,
+    GetScheduler,
+    ListSchedulers,
+    SchedulerFound,
+    SchedulerPage,
+    SuspendScheduler,
+    TriggeredScheduler,
+    TriggerScheduler,
+    UpsertedScheduler,
+    UpsertScheduler,
+)
 from anvilmq_broker.domain.schedules import describe
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.context import Call, Context
@@ -39,22 +51,22 @@ async def upsert_scheduler(
     owner = parse_owner(scheduler.owner, "scheduler.owner") if scheduler.HasField("owner") else None
     if spec.job is not None:
         call.caller.require(call.scopes, spec.job.queue)
-    command = commands.UpsertScheduler(name, spec, owner, request.dry_run, request.adopt, call.allowed)
-    result = await context.submit(command, commands.UpsertedScheduler)
+    command = UpsertScheduler(name, spec, owner, request.dry_run, request.adopt, call.allowed)
+    result = await context.submit(command, UpsertedScheduler)
     return pb.UpsertSchedulerResponse(scheduler=scheduler_message(result.scheduler), outcome=proto_enum(result.outcome))
 
 
 async def get_scheduler(context: Context, call: Call, request: pb.GetSchedulerRequest) -> pb.GetSchedulerResponse:
     """Return a scheduler by name."""
-    query = commands.GetScheduler(parse_scheduler_name(request.name), call.allowed, request.include_recent_runs)
-    result = await context.query(query, commands.SchedulerFound)
+    query = GetScheduler(parse_scheduler_name(request.name), call.allowed, request.include_recent_runs)
+    result = await context.query(query, SchedulerFound)
     runs = [job_message(run, context.clock.wall_ms(), full=False) for run in result.recent_runs]
     return pb.GetSchedulerResponse(scheduler=scheduler_message(result.scheduler), recent_runs=runs)
 
 
 async def list_schedulers(context: Context, call: Call, request: pb.ListSchedulersRequest) -> pb.ListSchedulersResponse:
     """Return a page of schedulers, ordered by name."""
-    query = commands.ListSchedulers(
+    query = ListSchedulers(
         validate.plain_text(request.name_prefix, "name_prefix", limits.MAX_NAME_BYTES),
         validate.queue(request.queue) if request.queue else "",
         validate.queue(request.flow_template, "flow_template") if request.flow_template else "",
@@ -62,7 +74,7 @@ async def list_schedulers(context: Context, call: Call, request: pb.ListSchedule
         context.pages.position(request, str) or "",
         None if request.queue else call.allowed,
     )
-    page = await context.query(query, commands.SchedulerPage)
+    page = await context.query(query, SchedulerPage)
     return pb.ListSchedulersResponse(
         schedulers=[scheduler_message(record) for record in page.schedulers],
         next_page_token=context.pages.token(request, page.next or None),
@@ -75,8 +87,8 @@ async def delete_scheduler(
     """Delete a scheduler. Jobs that it has already created are not affected."""
     name = parse_scheduler_name(request.name)
     owner = parse_owner(request.owner, "owner") if request.HasField("owner") else None
-    command = commands.DeleteScheduler(name, owner, request.allow_missing, call.allowed)
-    result = await context.submit(command, commands.DeletedScheduler)
+    command = DeleteScheduler(name, owner, request.allow_missing, call.allowed)
+    result = await context.submit(command, DeletedScheduler)
     return pb.DeleteSchedulerResponse(deleted=result.deleted)
 
 
@@ -85,9 +97,7 @@ async def set_scheduler_suspended(
 ) -> pb.SetSchedulerSuspendedResponse:
     """Suspend or resume a scheduler. Runs that fall due while it is suspended are skipped."""
     name = parse_scheduler_name(request.name)
-    result = await context.submit(
-        commands.SuspendScheduler(name, request.suspended, call.allowed), commands.SchedulerFound
-    )
+    result = await context.submit(SuspendScheduler(name, request.suspended, call.allowed), SchedulerFound)
     return pb.SetSchedulerSuspendedResponse(scheduler=scheduler_message(result.scheduler))
 
 
@@ -97,9 +107,7 @@ async def trigger_scheduler(
     """Start one run immediately."""
     name = parse_scheduler_name(request.name)
     run_key = validate.plain_text(request.run_key, "run_key", limits.MAX_RUN_KEY_BYTES)
-    result = await context.submit(
-        commands.TriggerScheduler(name, run_key, call.allowed), commands.TriggeredScheduler, call.source
-    )
+    result = await context.submit(TriggerScheduler(name, run_key, call.allowed), TriggeredScheduler, call.source)
     run = format_job_id(result.run)
     if result.is_flow:
         return pb.TriggerSchedulerResponse(flow_id=run, existing=result.existing)

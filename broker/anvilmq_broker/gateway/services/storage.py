@@ -7,8 +7,8 @@ from typing import Final
 
 from msgspec.structs import asdict
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.messages import storage
+from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.gateway import validate
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.errors import invalid
@@ -51,5 +51,5 @@ async def set_maintenance(
 ) -> pb.SetMaintenanceResponse:
     """Turn maintenance mode on or off."""
     reason = validate.text(request.reason, "reason", _MAX_REASON_BYTES)
-    await context.query(storage.SetMaintenance(request.enabled, reason), commands.Done)
+    await context.query(storage.SetMaintenance(request.enabled, reason), Done)
     return pb.SetMaintenanceResponse()

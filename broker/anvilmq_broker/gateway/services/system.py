@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.maintenance import GetInfo, Info
+from anvilmq_broker.domain.messages.owners import DefinitionPage, ListDefinitions, ReleasedDefinition, ReleaseDefinition
 from anvilmq_broker.domain.state import DefinitionType
 from anvilmq_broker.gateway import features, limits, validate
 from anvilmq_broker.gateway.context import Call, Context
@@ -15,7 +16,7 @@ from anvilmq_proto.v1 import system_service_pb2 as pb
 
 async def get_server_info(context: Context, call: Call, request: pb.GetServerInfoRequest) -> pb.GetServerInfoResponse:
     """Return the broker's version, features, limits and storage settings."""
-    info = await context.query(commands.GetInfo(), commands.Info)
+    info = await context.query(GetInfo(), Info)
     hello = context.broker.hello
     return pb.GetServerInfoResponse(
         version=context.identity.version,
@@ -41,7 +42,7 @@ async def list_definitions(
     context: Context, call: Call, request: pb.ListDefinitionsRequest
 ) -> pb.ListDefinitionsResponse:
     """Return a page of the schedulers, templates and queues that are owned by Kubernetes resources."""
-    query = commands.ListDefinitions(
+    query = ListDefinitions(
         parse_owner_filter(request.owner_namespace, "owner_namespace"),
         parse_owner_filter(request.owner_kind, "owner_kind"),
         parse_owner_filter(request.owner_manager, "owner_manager"),
@@ -49,7 +50,7 @@ async def list_definitions(
         context.pages.position(request, tuple[str, str, str, int, str]),
         call.allowed,
     )
-    page = await context.query(query, commands.DefinitionPage)
+    page = await context.query(query, DefinitionPage)
     return pb.ListDefinitionsResponse(
         definitions=[definition_message(record) for record in page.definitions],
         next_page_token=context.pages.token(request, page.next),
@@ -65,10 +66,8 @@ async def release_definition(
     name = parse_scheduler_name(request.name)
     if not request.HasField("owner"):
         raise required("owner")
-    command = commands.ReleaseDefinition(
-        name, parse_owner(request.owner, "owner"), DefinitionType(request.type), call.allowed
-    )
-    result = await context.submit(command, commands.ReleasedDefinition)
+    command = ReleaseDefinition(name, parse_owner(request.owner, "owner"), DefinitionType(request.type), call.allowed)
+    result = await context.submit(command, ReleasedDefinition)
     return pb.ReleaseDefinitionResponse(released=result.released)
 
 

@@ -2,7 +2,18 @@
 
 from __future__ import annotations
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.templates import (
+    DeletedTemplate,
+    DeleteTemplate,
+    GetTemplate,
+    ListTemplates,
+    RanTemplate,
+    RunTemplate,
+    TemplateFound,
+    TemplatePage,
+    UpsertedTemplate,
+    UpsertTemplate,
+)
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum
@@ -27,8 +38,8 @@ async def upsert_flow_template(
     name = validate.queue(template.name, "template.name")
     spec = parse_template(context, call, template)
     owner = parse_owner(template.owner, "template.owner") if template.HasField("owner") else None
-    command = commands.UpsertTemplate(name, spec, owner, request.dry_run, request.adopt, call.allowed)
-    result = await context.submit(command, commands.UpsertedTemplate, call.source)
+    command = UpsertTemplate(name, spec, owner, request.dry_run, request.adopt, call.allowed)
+    result = await context.submit(command, UpsertedTemplate, call.source)
     return pb.UpsertFlowTemplateResponse(template=template_message(result.template), outcome=proto_enum(result.outcome))
 
 
@@ -36,8 +47,8 @@ async def get_flow_template(
     context: Context, call: Call, request: pb.GetFlowTemplateRequest
 ) -> pb.GetFlowTemplateResponse:
     """Return a template by name."""
-    query = commands.GetTemplate(validate.queue(request.name, "name"), call.allowed)
-    record = (await context.query(query, commands.TemplateFound)).template
+    query = GetTemplate(validate.queue(request.name, "name"), call.allowed)
+    record = (await context.query(query, TemplateFound)).template
     return pb.GetFlowTemplateResponse(template=template_message(record))
 
 
@@ -45,13 +56,13 @@ async def list_flow_templates(
     context: Context, call: Call, request: pb.ListFlowTemplatesRequest
 ) -> pb.ListFlowTemplatesResponse:
     """Return a page of templates, ordered by name and without their nodes."""
-    query = commands.ListTemplates(
+    query = ListTemplates(
         validate.plain_text(request.name_prefix, "name_prefix", limits.MAX_NAME_BYTES),
         validate.page_size(request.page_size),
         context.pages.position(request, str) or "",
         call.allowed,
     )
-    page = await context.query(query, commands.TemplatePage)
+    page = await context.query(query, TemplatePage)
     return pb.ListFlowTemplatesResponse(
         templates=[template_message(record) for record in page.templates],
         next_page_token=context.pages.token(request, page.next or None),
@@ -64,8 +75,8 @@ async def delete_flow_template(
     """Delete a template. Flows that were created from it are not affected."""
     name = validate.queue(request.name, "name")
     owner = parse_owner(request.owner, "owner") if request.HasField("owner") else None
-    command = commands.DeleteTemplate(name, owner, request.allow_missing, request.force, call.allowed)
-    result = await context.submit(command, commands.DeletedTemplate)
+    command = DeleteTemplate(name, owner, request.allow_missing, request.force, call.allowed)
+    result = await context.submit(command, DeletedTemplate)
     return pb.DeleteFlowTemplateResponse(deleted=result.deleted)
 
 
@@ -74,7 +85,7 @@ async def run_flow_template(
 ) -> pb.RunFlowTemplateResponse:
     """Render a template and add its flow."""
     name = validate.queue(request.template, "template")
-    command = commands.RunTemplate(
+    command = RunTemplate(
         name,
         parse_parameters(request.parameters_json, "parameters_json"),
         validate.plain_text(request.run_key, "run_key", limits.MAX_RUN_KEY_BYTES),
@@ -83,7 +94,7 @@ async def run_flow_template(
         validate.plain_text(request.expected_spec_hash, "expected_spec_hash", limits.MAX_NAME_BYTES),
         call.allowed,
     )
-    result = await context.submit(command, commands.RanTemplate, call.source)
+    result = await context.submit(command, RanTemplate, call.source)
     response = pb.RunFlowTemplateResponse(
         flow_id=format_job_id(result.flow), existing=result.existing, content_hash=result.content_hash
     )

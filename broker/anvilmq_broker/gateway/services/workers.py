@@ -6,9 +6,20 @@ from collections.abc import AsyncIterator, Iterable
 
 import msgspec
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.attempts import (
+    Claim,
+    Claimed,
+    Delivery,
+    Renew,
+    Renewed,
+    Settle,
+    Settled,
+    Settlement,
+)
+from anvilmq_broker.domain.messages.common import Done, LeaseRef
+from anvilmq_broker.domain.messages.workers import DrainWorker, ListWorkers, Undeliver, WorkerPage, WorkerRecord
 from anvilmq_broker.domain.state import InterruptCause
 from anvilmq_broker.gateway import limits, status, validate
 from anvilmq_broker.gateway.auth import disclosure
@@ -36,11 +47,11 @@ class SettleBatch(msgspec.Struct):
 
     seq: int
     count: int
-    command: commands.Settle | None
+    command: Settle | None
     request_indexes: list[int] | None
     rejections: list[Rejection]
 
-    def response(self, outcome: commands.Settled, call: Call) -> pb.SettleJobsResponse:
+    def response(self, outcome: Settled, call: Call) -> pb.SettleJobsResponse:
         """Merge the engine's result with the validation errors, in request order."""
         rejected = [disclosure.for_caller(rejection, call.caller, call.scopes) for rejection in outcome.rejected]
         if self.request_indexes is None:
@@ -64,10 +75,10 @@ class RenewBatch(msgspec.Struct):
     """A validated batch of lease renewals. Malformed leases are not sent to the engine."""
 
     seq: int
-    command: commands.Renew
+    command: Renew
     malformed: list[types_pb2.Lease]
 
-    def response(self, outcome: commands.Renewed) -> pb.RenewLeasesResponse:
+    def response(self, outcome: Renewed) -> pb.RenewLeasesResponse:
         """Build the response, which reports malformed leases as lost."""
         response = pb.RenewLeasesResponse(seq=self.seq)
         append_interrupts(response.interrupts, outcome.interrupts)
@@ -86,9 +97,9 @@ async def claim_jobs(context: Context, call: Call, request: pb.ClaimJobsRequest)
     requested_ms = validate.number(request.wait_ms, "wait_ms", 0, limits.MAX_WAIT_MS)
     claim_id = validate.plain_text(request.claim_id, "claim_id", limits.MAX_PRODUCER_ID_BYTES)
     wait_ms = call.wait_ms(requested_ms, context.clock.monotonic_ms())
-    claim = commands.Claim(worker, queues, max_jobs, wait_ms, claim_id)
+    claim = Claim(worker, queues, max_jobs, wait_ms, claim_id)
     # If a claim without an ID is cancelled, the IPC client returns its jobs without using up an attempt.
-    claimed = await context.long_poll(context.submit(claim, commands.Claimed))
+    claimed = await context.long_poll(context.submit(claim, Claimed))
     # Authorize the queues again. A repeated claim ID returns the original jobs, which may have been claimed with
     # another token of the same name, or before this token lost access to a queue.
     for queue in {delivery.queue for delivery in claimed.deliveries}:
@@ -109,27 +120,27 @@ async def settle_jobs(context: Context, call: Call, request: pb.SettleJobsReques
     """Record the outcomes of up to 1,000 attempts. Each settlement succeeds or fails independently."""
     batch = settle_batch(request)
     if batch.command is None:
-        return batch.response(commands.Settled(b""), call)
-    return batch.response(await context.submit(batch.command, commands.Settled), call)
+        return batch.response(Settled(b""), call)
+    return batch.response(await context.submit(batch.command, Settled), call)
 
 
 async def renew_leases(context: Context, _call: Call, request: pb.RenewLeasesRequest) -> pb.RenewLeasesResponse:
     """Extend up to 1,000 leases."""
     batch = renew_batch(request)
-    return batch.response(await context.submit(batch.command, commands.Renewed))
+    return batch.response(await context.submit(batch.command, Renewed))
 
 
 async def report_progress(
     context: Context, _call: Call, request: pb.ReportProgressRequest
 ) -> pb.ReportProgressResponse:
     """Store the progress of a running attempt."""
-    await context.submit(parse_progress(request), commands.Done)
+    await context.submit(parse_progress(request), Done)
     return pb.ReportProgressResponse()
 
 
 async def append_job_logs(context: Context, _call: Call, request: pb.AppendJobLogsRequest) -> pb.AppendJobLogsResponse:
     """Store log lines for a running attempt."""
-    await context.submit(parse_log_lines(request), commands.Done)
+    await context.submit(parse_log_lines(request), Done)
     return pb.AppendJobLogsResponse()
 
 
@@ -139,8 +150,8 @@ async def list_workers(context: Context, call: Call, request: pb.ListWorkersRequ
         validate.queue(request.queue)
     allowed = None if request.queue else call.allowed
     after = context.pages.position(request, str) or ""
-    query = commands.ListWorkers(request.queue, validate.page_size(request.page_size), after, allowed)
-    page = await context.query(query, commands.WorkerPage)
+    query = ListWorkers(request.queue, validate.page_size(request.page_size), after, allowed)
+    page = await context.query(query, WorkerPage)
     return pb.ListWorkersResponse(
         workers=[worker_message(record) for record in page.workers],
         next_page_token=context.pages.token(request, page.next or None),
@@ -153,7 +164,7 @@ async def drain_worker(context: Context, call: Call, request: pb.DrainWorkerRequ
     reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
     # The engine reports WORKER_NOT_FOUND if there is no such session.
     for scoped_id in await _sessions_to_drain(context, call, worker_id) or [worker_id]:
-        await context.submit(commands.DrainWorker(scoped_id, reason), commands.Done)
+        await context.submit(DrainWorker(scoped_id, reason), Done)
     return pb.DrainWorkerResponse()
 
 
@@ -164,7 +175,7 @@ def settle_batch(request: pb.SettleJobsRequest, path: str = "", *, may_linger: b
     """
     validate.batch(len(request.settlements), f"{path}settlements", limits.MAX_SETTLE_BATCH)
     seq = validate.number(request.seq, f"{path}seq", 0, limits.MAX_INTEGER)
-    valid: list[commands.Settlement] = []
+    valid: list[Settlement] = []
     request_indexes: list[int] | None = None
     rejections: list[Rejection] = []
     parse = SettlementParser().parse
@@ -178,7 +189,7 @@ def settle_batch(request: pb.SettleJobsRequest, path: str = "", *, may_linger: b
         else:
             if request_indexes is not None:
                 request_indexes.append(index)
-    command = commands.Settle(valid, may_linger) if valid else None
+    command = Settle(valid, may_linger) if valid else None
     return SettleBatch(seq, len(request.settlements), command, request_indexes, rejections)
 
 
@@ -187,12 +198,12 @@ def renew_batch(request: pb.RenewLeasesRequest, worker_id: str = "", path: str =
     validate.batch(len(request.leases), f"{path}leases", limits.MAX_SETTLE_BATCH)
     seq = validate.number(request.seq, f"{path}seq", 0, limits.MAX_INTEGER)
     valid, malformed = parse_leases(request.leases, f"{path}leases")
-    return RenewBatch(seq, commands.Renew(valid, worker_id), malformed)
+    return RenewBatch(seq, Renew(valid, worker_id), malformed)
 
 
-def parse_leases(items: Iterable[types_pb2.Lease], path: str) -> tuple[list[commands.LeaseRef], list[types_pb2.Lease]]:
+def parse_leases(items: Iterable[types_pb2.Lease], path: str) -> tuple[list[LeaseRef], list[types_pb2.Lease]]:
     """Split leases into well-formed and malformed ones. Raises Rejected for an empty job ID or token."""
-    valid: list[commands.LeaseRef] = []
+    valid: list[LeaseRef] = []
     malformed: list[types_pb2.Lease] = []
     for index, item in enumerate(items):
         try:
@@ -212,9 +223,9 @@ def append_lost_interrupts(target: Iterable[pb.Interrupt], malformed: Iterable[t
         )
 
 
-def _undeliver(context: Context, deliveries: list[commands.Delivery]) -> None:
+def _undeliver(context: Context, deliveries: list[Delivery]) -> None:
     if deliveries and context.ready:
-        context.broker.attach(commands.Undeliver(0, [lease_of(delivery) for delivery in deliveries]))
+        context.broker.attach(Undeliver(0, [lease_of(delivery) for delivery in deliveries]))
 
 
 async def _sessions_to_drain(context: Context, call: Call, worker_id: str) -> list[str]:
@@ -234,10 +245,10 @@ async def _sessions_to_drain(context: Context, call: Call, worker_id: str) -> li
     return sessions
 
 
-async def _all_workers(context: Context) -> AsyncIterator[commands.WorkerRecord]:
+async def _all_workers(context: Context) -> AsyncIterator[WorkerRecord]:
     after = ""
     while True:
-        page = await context.query(commands.ListWorkers(limit=limits.MAX_PAGE_SIZE, after=after), commands.WorkerPage)
+        page = await context.query(ListWorkers(limit=limits.MAX_PAGE_SIZE, after=after), WorkerPage)
         for worker in page.workers:
             yield worker
         if not (after := page.next):

@@ -9,8 +9,9 @@ from typing import Final
 import msgspec
 from google.protobuf.message import DecodeError
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.commands import Outcome
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.adding import AddedJobs
 from anvilmq_broker.gateway import status
 from anvilmq_broker.gateway.context import Call, Context, unwrap
 from anvilmq_broker.gateway.errors import Rejected, draining, drop_tracebacks, malformed, not_ready
@@ -28,7 +29,7 @@ class _Pending(msgspec.Struct):
     """A request that is awaiting its response. `rejected` fails only this batch, whereas `error` ends the stream."""
 
     batch: jobs.Batch | None = None
-    outcome: asyncio.Future[commands.Outcome] | None = None
+    outcome: asyncio.Future[Outcome] | None = None
     rejected: jobs.BatchRejected | None = None
     error: Rejected | None = None
 
@@ -111,13 +112,13 @@ class AddStream:
             raise pending.error
         if batch is not None:
             try:
-                outcome = commands.AddedJobs(0, 0) if pending.outcome is None else await pending.outcome
+                outcome = AddedJobs(0, 0) if pending.outcome is None else await pending.outcome
             except EngineLost:
                 raise not_ready() from None
             if isinstance(outcome, Rejection):
                 rejected = jobs.batch_rejection(batch, outcome)
             else:
-                jobs.fill(response, batch, unwrap(outcome, commands.AddedJobs))
+                jobs.fill(response, batch, unwrap(outcome, AddedJobs))
         if rejected is not None:
             response.refused.CopyFrom(status.item_error(rejected.rejection, rejected.index or 0))
         return response

@@ -6,7 +6,8 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.attempts import Delivery, Interrupt
+from anvilmq_broker.domain.messages.common import LeaseRef
 from anvilmq_broker.gateway import limits
 from anvilmq_broker.gateway.convert.deliveries import (
     DELIVERY_OVERHEAD_BYTES,
@@ -29,11 +30,11 @@ class Outbox:
         self._is_open = False
         self._opened: pb.WorkResponse.Opened | None = None
         self._settled: deque[pb.SettleJobsResponse] = deque()
-        self._deliveries: deque[commands.Delivery] = deque()
+        self._deliveries: deque[Delivery] = deque()
         self.backlog_bytes = 0
         """Approximate size of the buffered deliveries."""
         self._renewed: deque[pb.RenewLeasesResponse] = deque()
-        self._interrupts: deque[commands.Interrupt] = deque()
+        self._interrupts: deque[Interrupt] = deque()
         self._drained: list[int] | None = None
         self._go_away: pb.WorkResponse.GoAway | None = None
         self._pong: int | None = None
@@ -60,7 +61,7 @@ class Outbox:
         """Queue the response to a settle request."""
         self._settled.append(message)
 
-    def deliveries(self, deliveries: Sequence[commands.Delivery]) -> None:
+    def deliveries(self, deliveries: Sequence[Delivery]) -> None:
         """Queue jobs for the worker."""
         self._deliveries += deliveries
         self.backlog_bytes += _backlog_size(deliveries)
@@ -69,7 +70,7 @@ class Outbox:
         """Queue the response to a renew request."""
         self._renewed.append(message)
 
-    def interrupts(self, interrupts: Iterable[commands.Interrupt]) -> None:
+    def interrupts(self, interrupts: Iterable[Interrupt]) -> None:
         """Queue requests to stop running attempts."""
         self._interrupts.extend(interrupts)
 
@@ -86,14 +87,14 @@ class Outbox:
         """Queue the response to a ping, replacing any unsent one."""
         self._pong = at_ms
 
-    def undelivered(self) -> list[commands.LeaseRef]:
+    def undelivered(self) -> list[LeaseRef]:
         """Remove the buffered deliveries and return their leases."""
         leases = [lease_of(delivery) for delivery in self._deliveries]
         self._deliveries.clear()
         self.backlog_bytes = 0
         return leases
 
-    def next_frame(self) -> tuple[bytes, list[commands.Delivery]]:
+    def next_frame(self) -> tuple[bytes, list[Delivery]]:
         """Return the next encoded frame and the deliveries in it. The outbox must not be empty."""
         frame = pb.WorkResponse()
         if self._opened is not None:
@@ -119,9 +120,9 @@ class Outbox:
             frame.settled.append(response)
         return remaining
 
-    def _take_deliveries(self, remaining: int, frame: pb.WorkResponse) -> list[commands.Delivery]:
+    def _take_deliveries(self, remaining: int, frame: pb.WorkResponse) -> list[Delivery]:
         waiting = self._deliveries
-        sent: list[commands.Delivery] = []
+        sent: list[Delivery] = []
         while waiting and len(sent) < limits.MAX_FRAME_DELIVERIES:
             remaining -= max_encoded_size(waiting[0])
             # A delivery that does not fit waits for the next frame, unless this frame is still empty.
@@ -146,5 +147,5 @@ class Outbox:
             self._pong = None
 
 
-def _backlog_size(deliveries: Sequence[commands.Delivery]) -> int:
+def _backlog_size(deliveries: Sequence[Delivery]) -> int:
     return sum([len(delivery.data) for delivery in deliveries]) + DELIVERY_OVERHEAD_BYTES * len(deliveries)

@@ -11,8 +11,10 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.commands import Outcome
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.attempts import Interrupt, Report, Settlement
+from anvilmq_broker.domain.messages.common import LeaseRef
 from anvilmq_broker.domain.queues.retention import LOG_LINES_KEPT
 from anvilmq_broker.domain.state import InterruptCause
 from anvilmq_broker.gateway.context import Context, Handle
@@ -28,20 +30,20 @@ class _Attempt:
 
     def __init__(self) -> None:
         self.count = 0
-        self.buffered: commands.Report | None = None
+        self.buffered: Report | None = None
 
 
 class Reports:
     """Forwards the reports of one session, and calls `on_lease_lost` when a report's lease is no longer valid."""
 
-    def __init__(self, context: Context, on_lease_lost: Callable[[commands.Interrupt], None]) -> None:
+    def __init__(self, context: Context, on_lease_lost: Callable[[Interrupt], None]) -> None:
         self._context = context
         self._on_lease_lost = on_lease_lost
         self._attempts: dict[str, _Attempt] = {}
         self._timer: Handle | None = None
-        self._sending: set[asyncio.Future[commands.Outcome]] = set()
+        self._sending: set[asyncio.Future[Outcome]] = set()
 
-    def put(self, report: commands.Report) -> None:
+    def put(self, report: Report) -> None:
         """Forward a report, or buffer it until the next window if the attempt is over its limit."""
         attempt = self._attempts.setdefault(report.lease.token, _Attempt())
         attempt.count += 1
@@ -52,7 +54,7 @@ class Reports:
         if self._timer is None:
             self._timer = self._context.timers.call_later(_WINDOW_S, self._next_window)
 
-    def settling(self, items: Iterable[commands.Settlement]) -> None:
+    def settling(self, items: Iterable[Settlement]) -> None:
         """Flush the buffered reports of these attempts. The engine would reject them after the settlement."""
         if self._attempts:
             for item in items:
@@ -82,7 +84,7 @@ class Reports:
         for report in waiting:
             self.put(report)
 
-    def _send(self, report: commands.Report) -> None:
+    def _send(self, report: Report) -> None:
         if not self._context.ready:
             # The session is about to end with NOT_READY.
             return
@@ -90,19 +92,17 @@ class Reports:
         self._sending.add(sent)
         sent.add_done_callback(partial(self._sent, report.lease))
 
-    def _sent(self, lease: commands.LeaseRef, sent: asyncio.Future[commands.Outcome]) -> None:
+    def _sent(self, lease: LeaseRef, sent: asyncio.Future[Outcome]) -> None:
         self._sending.discard(sent)
         if sent.cancelled() or sent.exception() is not None:
             return
         outcome = sent.result()
         if isinstance(outcome, Rejection) and outcome.reason == "LEASE_LOST":
-            self._on_lease_lost(
-                commands.Interrupt(lease.number, lease.created_ms, lease.token, InterruptCause.LEASE_LOST)
-            )
+            self._on_lease_lost(Interrupt(lease.number, lease.created_ms, lease.token, InterruptCause.LEASE_LOST))
 
 
-def _merge(buffered: commands.Report | None, report: commands.Report) -> commands.Report:
+def _merge(buffered: Report | None, report: Report) -> Report:
     if buffered is None:
         return report
     progress = report.progress_json if report.progress_json is not None else buffered.progress_json
-    return commands.Report(report.lease, progress, [*buffered.lines, *report.lines][-LOG_LINES_KEPT:])
+    return Report(report.lease, progress, [*buffered.lines, *report.lines][-LOG_LINES_KEPT:])

@@ -15,9 +15,25 @@ from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.client_ids import unscoped
+from anvilmq_broker.domain.commands import Command, Notice, Outcome
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.attempts import Delivery, Interrupt, Renewed, Report, Settled, WorkerIdentity
+from anvilmq_broker.domain.messages.workers import (
+    AddCredit,
+    CloseSession,
+    Deliveries,
+    Drained,
+    DrainSession,
+    GoAway,
+    Interrupts,
+    Opened,
+    OpenSession,
+    Pool,
+    SessionEnded,
+    SessionSeen,
+    Undeliver,
+)
 from anvilmq_broker.gateway import features, limits, validate
 from anvilmq_broker.gateway.context import Call, Context, Handle, unwrap
 from anvilmq_broker.gateway.convert.deliveries import append_interrupts, lease_of
@@ -62,11 +78,11 @@ class Session:
         self._wire = wire
         self._telemetry = telemetry
         self._number = context.next_session()
-        self._worker = commands.WorkerIdentity("")
-        self._pools: dict[int, commands.Pool] = {}
+        self._worker = WorkerIdentity("")
+        self._pools: dict[int, Pool] = {}
         self._outbox = Outbox(limits.MAX_FRAME_BYTES)
         self._wake_writer = asyncio.Event()
-        self._in_flight: set[asyncio.Future[commands.Outcome]] = set()
+        self._in_flight: set[asyncio.Future[Outcome]] = set()
         self._ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._reports = Reports(context, self._on_lease_lost)
         self._broker: Broker | None = None
@@ -146,7 +162,7 @@ class Session:
         await asyncio.gather(*in_flight, return_exceptions=True)
         self._requeue_unsent()
         if self._broker is not None:
-            self._attach(commands.CloseSession(self._number))
+            self._attach(CloseSession(self._number))
         if self._ended.done():
             # Retrieve the exception so that asyncio does not log it as unhandled.
             self._ended.exception()
@@ -186,7 +202,7 @@ class Session:
         leases, self._malformed_leases = workers.parse_leases(opening.resume, "open.resume")
         self._broker = self._context.broker
         self._broker.attach(
-            commands.OpenSession(self._number, self._worker, list(self._pools.values()), leases), self._on_notice
+            OpenSession(self._number, self._worker, list(self._pools.values()), leases), self._on_notice
         )
 
     async def _handle_frame(self, frame: pb.WorkRequest) -> None:
@@ -210,7 +226,7 @@ class Session:
     async def _settle(self, request: pb.SettleJobsRequest) -> None:
         batch = workers.settle_batch(request, "settle.", may_linger=True)
         if batch.command is None:
-            self._outbox.settled(batch.response(commands.Settled(b""), self._call))
+            self._outbox.settled(batch.response(Settled(b""), self._call))
             self._wake_writer.set()
             return
         self._reports.settling(batch.command.items)
@@ -218,17 +234,17 @@ class Session:
         # The response does not need the results, which can be large.
         batch.command = None
 
-    def _settled(self, batch: workers.SettleBatch, outcome: commands.Outcome) -> None:
-        self._outbox.settled(batch.response(unwrap(outcome, commands.Settled), self._call))
+    def _settled(self, batch: workers.SettleBatch, outcome: Outcome) -> None:
+        self._outbox.settled(batch.response(unwrap(outcome, Settled), self._call))
 
     async def _renew(self, request: pb.RenewLeasesRequest) -> None:
         batch = workers.renew_batch(request, self._worker.worker_id, "renew.")
         await self._submit(batch.command, partial(self._renewed, batch))
 
-    def _renewed(self, batch: workers.RenewBatch, outcome: commands.Outcome) -> None:
-        self._outbox.renewed(batch.response(unwrap(outcome, commands.Renewed)))
+    def _renewed(self, batch: workers.RenewBatch, outcome: Outcome) -> None:
+        self._outbox.renewed(batch.response(unwrap(outcome, Renewed)))
 
-    async def _submit(self, command: commands.Command, on_result: Callable[[commands.Outcome], None]) -> None:
+    async def _submit(self, command: Command, on_result: Callable[[Outcome], None]) -> None:
         """Send a command without waiting for its result. Blocks only while too many commands are in flight."""
         if len(self._in_flight) >= MAX_IN_FLIGHT:
             await self._wait_for_capacity(MAX_IN_FLIGHT)
@@ -242,9 +258,7 @@ class Session:
             # Yield so that the done callback can remove the finished command.
             await asyncio.sleep(0)
 
-    def _on_result(
-        self, on_result: Callable[[commands.Outcome], None], future: asyncio.Future[commands.Outcome]
-    ) -> None:
+    def _on_result(self, on_result: Callable[[Outcome], None], future: asyncio.Future[Outcome]) -> None:
         self._in_flight.discard(future)
         self._wake_writer.set()
         if future.cancelled():
@@ -262,7 +276,7 @@ class Session:
             if credit.pool not in self._pools:
                 raise invalid(f"credits[{index}].pool", f"the session has no pool {credit.pool}")
             grants.append((credit.pool, validate.number(credit.jobs, f"credits[{index}].jobs", 0, limits.MAX_CREDIT)))
-        self._attach(commands.AddCredit(self._number, grants))
+        self._attach(AddCredit(self._number, grants))
 
     def _report(self, frame: pb.WorkRequest) -> None:
         for message in frame.progress:
@@ -270,7 +284,7 @@ class Session:
         for lines in frame.logs:
             self._put_report(parse_log_lines, lines)
 
-    def _put_report(self, parse: Callable[[Any], commands.Report], message: Any) -> None:
+    def _put_report(self, parse: Callable[[Any], Report], message: Any) -> None:
         try:
             self._reports.put(parse(message))
         except Rejected:
@@ -280,7 +294,7 @@ class Session:
         for index, pool in enumerate(request.pools):
             if pool not in self._pools:
                 raise invalid(f"drain.pools[{index}]", f"the session has no pool {pool}")
-        self._attach(commands.DrainSession(self._number, list(request.pools)))
+        self._attach(DrainSession(self._number, list(request.pools)))
 
     def _check_queues(self) -> None:
         for pool in self._pools.values():
@@ -310,29 +324,29 @@ class Session:
             if self._closing and not self._in_flight:
                 return
 
-    def _on_notice(self, notice: commands.Notice) -> None:
+    def _on_notice(self, notice: Notice) -> None:
         outbox = self._outbox
         match notice:
-            case commands.Deliveries():
+            case Deliveries():
                 outbox.deliveries(notice.deliveries)
                 if outbox.backlog_bytes > self._max_backlog_bytes:
                     self._watch_backlog(self._max_backlog_bytes)
                 if self._closing:
                     self._requeue_unsent()
-            case commands.Interrupts():
+            case Interrupts():
                 outbox.interrupts(notice.interrupts)
-            case commands.Drained():
+            case Drained():
                 outbox.drained(notice.pools or self._pools)
-            case commands.Opened():
+            case Opened():
                 outbox.opened(self._opened(notice))
-            case commands.GoAway():
+            case GoAway():
                 outbox.go_away(pb.WorkResponse.GoAway(reason=notice.reason, drain=notice.drain))
-            case commands.SessionEnded():
+            case SessionEnded():
                 self._broker = None
                 self.end(_ended_by_engine(notice.reason, self.worker_id))
         self._wake_writer.set()
 
-    def _opened(self, notice: commands.Opened) -> pb.WorkResponse.Opened:
+    def _opened(self, notice: Opened) -> pb.WorkResponse.Opened:
         message = pb.WorkResponse.Opened(
             ping_every_ms=self._context.ping_every_ms,
             max_frame_bytes=max(limits.MAX_FRAME_BYTES, self._context.limits.min_frame_bytes),
@@ -343,15 +357,15 @@ class Session:
         workers.append_lost_interrupts(message.interrupts, self._malformed_leases)
         return message
 
-    def _on_lease_lost(self, interrupt: commands.Interrupt) -> None:
+    def _on_lease_lost(self, interrupt: Interrupt) -> None:
         self._outbox.interrupts([interrupt])
         self._wake_writer.set()
 
-    def _requeue_unsent(self, sent: Iterable[commands.Delivery] = ()) -> None:
+    def _requeue_unsent(self, sent: Iterable[Delivery] = ()) -> None:
         """Return unsent jobs to their queues without using up an attempt."""
         leases = [*map(lease_of, sent), *self._outbox.undelivered()]
         if leases and self._broker is not None:
-            self._attach(commands.Undeliver(self._number, leases))
+            self._attach(Undeliver(self._number, leases))
 
     @property
     def _max_backlog_bytes(self) -> int:
@@ -374,7 +388,7 @@ class Session:
         now = self._last_frame_ms = self._context.clock.monotonic_ms()
         if now - self._last_reported_ms >= self._context.ping_every_ms and self._broker is not None:
             self._last_reported_ms = now
-            self._attach(commands.SessionSeen(self._number))
+            self._attach(SessionSeen(self._number))
 
     def _check_idle(self) -> None:
         timeout_ms = self._context.ping_every_ms * MAX_IDLE_INTERVALS
@@ -393,9 +407,9 @@ def _parse(message: bytes) -> pb.WorkRequest:
         raise malformed(METHOD) from None
 
 
-def _pools(opening: pb.WorkRequest.Open) -> dict[int, commands.Pool]:
+def _pools(opening: pb.WorkRequest.Open) -> dict[int, Pool]:
     validate.batch(len(opening.pools), "open.pools", limits.MAX_POOLS, too_many_entries)
-    pools: dict[int, commands.Pool] = {}
+    pools: dict[int, Pool] = {}
     served: set[str] = set()
     for index, message in enumerate(opening.pools):
         path = f"open.pools[{index}]"

@@ -5,28 +5,33 @@ Conflicts that depend on stored data are detected by the handlers, which return 
 
 from __future__ import annotations
 
-from anvilmq_broker.domain import commands, costs
+from anvilmq_broker.domain import costs
+from anvilmq_broker.domain.commands import Command
+from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch
+from anvilmq_broker.domain.messages.flows import AddFlows, FlowKey, MergeFlow
+from anvilmq_broker.domain.messages.receipts import DeleteReceipt, ReleaseReceipt
 from anvilmq_broker.domain.state import TERMINAL
 from anvilmq_broker.store.pending_steps import PendingSteps
 
-_KeyReference = commands.FlowKey | commands.ReleaseReceipt | commands.DeleteReceipt
+_KeyReference = FlowKey | ReleaseReceipt | DeleteReceipt
 
 
-def must_wait(steps: PendingSteps, command: commands.Command) -> bool:
+def must_wait(steps: PendingSteps, command: Command) -> bool:
     """Return whether the command must run after the bulk add has finished."""
     if not steps.inserts:
         return False
-    if isinstance(command, commands.AddJobs):
+    if isinstance(command, AddJobs):
         return steps.conflicts_with(command.jobs)
-    if isinstance(command, commands.AddFlows):
+    if isinstance(command, AddFlows):
         return costs.needs_steps(command)
-    if isinstance(command, commands.BulkBatch):
+    if isinstance(command, BulkBatch):
         return _can_match_pending_jobs(steps, command)
-    target = command.key if isinstance(command, commands.MergeFlow) else command
+    target = command.key if isinstance(command, MergeFlow) else command
     return isinstance(target, _KeyReference) and steps.reserves_key(target.queue, target.name, target.key)
 
 
-def _can_match_pending_jobs(steps: PendingSteps, command: commands.BulkBatch) -> bool:
+def _can_match_pending_jobs(steps: PendingSteps, command: BulkBatch) -> bool:
     queue, states = command.filter.queue, command.filter.states
-    only_finished = command.action is commands.BulkAction.RETRY or (states and TERMINAL.issuperset(states))
+    only_finished = command.action is BulkAction.RETRY or (states and TERMINAL.issuperset(states))
     return not (command.dry_run or only_finished) and (not queue or queue in steps.jobs)

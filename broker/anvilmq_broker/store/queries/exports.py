@@ -6,15 +6,19 @@ from typing import Any
 
 import msgspec
 
-from anvilmq_broker.domain import commands, export_rows
+from anvilmq_broker.domain import export_rows
 from anvilmq_broker.domain.flows import flow
+from anvilmq_broker.domain.messages.adding import AddedJobs
+from anvilmq_broker.domain.messages.attempts import LogLine
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.queues import QueueControls
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries import event_queries, records
 from anvilmq_broker.store.rows import job_rows, queue_rows, scheduler_rows, template_rows
 
 _ALL_LINES = 1_000_000
-_unpack_response = msgspec.msgpack.Decoder(commands.AddedJobs).decode
+_unpack_response = msgspec.msgpack.Decoder(AddedJobs).decode
 Rows = list[tuple[object, ...]]
 
 
@@ -24,7 +28,7 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
     attempts: Rows = []
     logs: Rows = []
     for number, created in db.run("export_jobs"):
-        job = records.find_job(cache, db, commands.JobRef(number, created))
+        job = records.find_job(cache, db, JobRef(number, created))
         assert job is not None
         jobs.append(export_rows.job_row(job, records.body_of(db, job)))
         for *row, token, settle_outcome, settled_state in db.run("export_attempts", number):
@@ -32,7 +36,7 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
                 (number, *msgspec.structs.astuple(job_rows.to_attempt(row)), token, settle_outcome, settled_state)
             )
         for line, at_ms, level, attempt, text in db.run("list_log_lines", number, 0, _ALL_LINES):
-            logs.append(export_rows.log_row(number, line, commands.LogLine(at_ms, level, text, attempt)))
+            logs.append(export_rows.log_row(number, line, LogLine(at_ms, level, text, attempt)))
     return {
         "jobs": jobs,
         "attempts": attempts,
@@ -53,9 +57,7 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
             for parent, child, key, policy, held in db.run("export_edges")
         ],
         "groups": db.run("export_groups"),
-        "queues": [
-            (name, controls) for _, name, controls in queue_rows.load_all(db) if controls != commands.QueueControls()
-        ],
+        "queues": [(name, controls) for _, name, controls in queue_rows.load_all(db) if controls != QueueControls()],
         "flows": db.run("export_flows"),
         "templates": [export_rows.template_row(template_rows.to_template(row)) for row in db.run("export_templates")],
         "engine": [(cache.now_ms, cache.next_number, cache.next_front, cache.next_event)],

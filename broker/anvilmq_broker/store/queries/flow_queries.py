@@ -9,11 +9,25 @@ from typing import Final
 
 import msgspec
 
-from anvilmq_broker.domain import commands, filters, rejections
+from anvilmq_broker.domain import filters, rejections
+from anvilmq_broker.domain.commands import FlowQuery, QueryResult
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import flow
 from anvilmq_broker.domain.jobs import view
 from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.flows import (
+    Child,
+    ChildPage,
+    FlowFound,
+    FlowsFound,
+    FlowSummary,
+    GetChildren,
+    GetFlow,
+    GetFlows,
+    ListFlows,
+)
+from anvilmq_broker.domain.messages.jobs import JobPage
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import schema
 from anvilmq_broker.store.cache import Cache
@@ -25,25 +39,25 @@ _PAGE: Final = 50
 _ROWS: Final = 500
 
 
-def execute(cache: Cache, db: Database, query: commands.FlowQuery, now_ms: int) -> commands.QueryResult:
+def execute(cache: Cache, db: Database, query: FlowQuery, now_ms: int) -> QueryResult:
     match query:
-        case commands.GetFlow():
+        case GetFlow():
             return _get(cache, db, query, now_ms)
-        case commands.GetFlows():
+        case GetFlows():
             return _summaries(cache, db, query.flows, now_ms)
-        case commands.GetChildren():
+        case GetChildren():
             return _children(cache, db, query)
-        case commands.ListFlows():
+        case ListFlows():
             return _list(cache, db, query, now_ms)
 
 
 def held_child(cache: Cache, db: Database, job: Job) -> Job | None:
     """Return the first child that the job is waiting for, preferring a failed child that blocks it."""
     rows = db.run("blocking_child", job.number) or db.run("held_child", job.number)
-    return records.find_job(cache, db, commands.JobRef(*rows[0])) if rows else None
+    return records.find_job(cache, db, JobRef(*rows[0])) if rows else None
 
 
-def _get(cache: Cache, db: Database, query: commands.GetFlow, now_ms: int) -> commands.FlowFound | Rejection:
+def _get(cache: Cache, db: Database, query: GetFlow, now_ms: int) -> FlowFound | Rejection:
     job = records.find_job(cache, db, query.ref)
     if job is None:
         return rejections.job_not_found(query.ref)
@@ -54,7 +68,7 @@ def _get(cache: Cache, db: Database, query: commands.GetFlow, now_ms: int) -> co
     for child, parent, queue_id in sorted(db.run("flow_edges", job.flow.number)):
         children.setdefault(parent, []).append((child, cache.queue_names[queue_id]))
     tree = flow.build_tree(query, (root or job).number, children, partial(records.summaries, cache, db))
-    return commands.FlowFound(tree, _progress(db, [job.flow], now_ms)[job.flow].counts)
+    return FlowFound(tree, _progress(db, [job.flow], now_ms)[job.flow].counts)
 
 
 class _Progress(msgspec.Struct):
@@ -64,11 +78,11 @@ class _Progress(msgspec.Struct):
     started_at_ms: int = 0
 
 
-def _progress(db: Database, refs: list[commands.JobRef], now_ms: int) -> dict[commands.JobRef, _Progress]:
-    by_flow: dict[commands.JobRef, _Progress] = defaultdict(_Progress)
+def _progress(db: Database, refs: list[JobRef], now_ms: int) -> dict[JobRef, _Progress]:
+    by_flow: dict[JobRef, _Progress] = defaultdict(_Progress)
     rows = db.run_each("flow_states", sorted({ref.number for ref in refs})) if refs else []
     for (number, created_ms, stored_state, run_at, started_at), nodes in Counter(rows).items():
-        progress = by_flow[commands.JobRef(number, created_ms)]
+        progress = by_flow[JobRef(number, created_ms)]
         state = int(view.effective_state(State(stored_state), run_at, now_ms))
         progress.counts[state] = progress.counts.get(state, 0) + nodes
         if started_at:
@@ -76,32 +90,32 @@ def _progress(db: Database, refs: list[commands.JobRef], now_ms: int) -> dict[co
     return by_flow
 
 
-def _summaries(cache: Cache, db: Database, refs: list[commands.JobRef], now_ms: int) -> commands.FlowsFound:
+def _summaries(cache: Cache, db: Database, refs: list[JobRef], now_ms: int) -> FlowsFound:
     progress = _progress(db, refs, now_ms)
     roots = {root.number: root for root in records.summaries(cache, db, [ref.number for ref in progress])}
-    return commands.FlowsFound(
+    return FlowsFound(
         [
-            commands.FlowSummary(roots[ref.number], progress[ref].started_at_ms, progress[ref].counts)
+            FlowSummary(roots[ref.number], progress[ref].started_at_ms, progress[ref].counts)
             for ref in refs
             if ref in progress and ref.number in roots
         ]
     )
 
 
-def _children(cache: Cache, db: Database, query: commands.GetChildren) -> commands.ChildPage | Rejection:
+def _children(cache: Cache, db: Database, query: GetChildren) -> ChildPage | Rejection:
     parent = records.find_job(cache, db, query.ref)
     if parent is None:
         return rejections.job_not_found(query.ref)
     return flow.fill_page(_each_child(cache, db, query), query.limit)
 
 
-def _each_child(cache: Cache, db: Database, query: commands.GetChildren) -> Iterator[commands.Child]:
+def _each_child(cache: Cache, db: Database, query: GetChildren) -> Iterator[Child]:
     after = query.after
     while rows := db.run("children_page", query.ref.number, after, _PAGE):
         for key, number, created_ms, queue_id, name, state, reason, message, value, content_type, *error in rows:
-            yield commands.Child(
+            yield Child(
                 key=key,
-                ref=commands.JobRef(number, created_ms),
+                ref=JobRef(number, created_ms),
                 queue=cache.queue_names[queue_id],
                 name=name,
                 state=State(state),
@@ -124,12 +138,12 @@ class _Root(msgspec.Struct):
     run_at_ms: int
 
 
-def _list(cache: Cache, db: Database, query: commands.ListFlows, now_ms: int) -> commands.JobPage:
+def _list(cache: Cache, db: Database, query: ListFlows, now_ms: int) -> JobPage:
     numbers, cursor = _select_roots(cache, db, query, now_ms)
-    return commands.JobPage(records.summaries(cache, db, numbers), cursor)
+    return JobPage(records.summaries(cache, db, numbers), cursor)
 
 
-def _select_roots(cache: Cache, db: Database, query: commands.ListFlows, now_ms: int) -> tuple[list[int], int | None]:
+def _select_roots(cache: Cache, db: Database, query: ListFlows, now_ms: int) -> tuple[list[int], int | None]:
     page: list[int] = []
     last = query.after
     for scanned, (number, queue_id, state, run_at, template) in enumerate(_roots(db, query)):
@@ -144,7 +158,7 @@ def _select_roots(cache: Cache, db: Database, query: commands.ListFlows, now_ms:
     return page, None
 
 
-def _roots(db: Database, query: commands.ListFlows) -> Iterator[Row]:
+def _roots(db: Database, query: ListFlows) -> Iterator[Row]:
     before = schema.MAX_JOB_NUMBER if query.after is None else query.after
     while rows := db.run("newest_flows", before, _ROWS):
         yield from rows

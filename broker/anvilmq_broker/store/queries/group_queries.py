@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from itertools import takewhile
 
-from anvilmq_broker.domain import commands, filters, rejections
+from anvilmq_broker.domain import filters, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages import groups as messages
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.jobs import Wait
 from anvilmq_broker.domain.queues.groups import BLOCKED, Group, GroupState
 from anvilmq_broker.domain.state import WaitReason
 from anvilmq_broker.store.cache import Cache
@@ -69,7 +71,7 @@ def to_record(db: Database, queue_id: int, group: Group, now_ms: int) -> message
     head, wait, age_ms = head_of(db, group), None, 0
     if head is not None:
         due_at = group.due_at(group.head_run_at, group.head_order_key)
-        wait = explain(db, queue_id, group, head, due_at, now_ms) or commands.Wait(WaitReason.NEXT, since_at_ms=due_at)
+        wait = explain(db, queue_id, group, head, due_at, now_ms) or Wait(WaitReason.NEXT, since_at_ms=due_at)
         age_ms = max(0, now_ms - due_at)
     return messages.GroupRecord(
         group_id=group.group_id,
@@ -85,31 +87,29 @@ def to_record(db: Database, queue_id: int, group: Group, now_ms: int) -> message
     )
 
 
-def explain(
-    db: Database, queue_id: int, group: Group, member: commands.JobRef, due_at: int, now_ms: int
-) -> commands.Wait | None:
+def explain(db: Database, queue_id: int, group: Group, member: JobRef, due_at: int, now_ms: int) -> Wait | None:
     """Return why a job that is due at `due_at` is blocked by its group, or None if it is not blocked."""
     if due_at > now_ms:
-        return commands.Wait(WaitReason.DELAY, since_at_ms=member.created_ms, until_at_ms=due_at)
+        return Wait(WaitReason.DELAY, since_at_ms=member.created_ms, until_at_ms=due_at)
     state, _ = group.evaluate(now_ms)
     if state in (GroupState.PAUSED, GroupState.HALTED):
         since = group.halted_at or group.paused_at or 0
-        return commands.Wait(WaitReason.GROUP_PAUSED, _halted_by(db, queue_id, group), since_at_ms=since)
+        return Wait(WaitReason.GROUP_PAUSED, _halted_by(db, queue_id, group), since_at_ms=since)
     if state is GroupState.BUSY:
         ((number, created_ms, worker_id, started_at),) = db.run("group_active_job", queue_id, group.group_id)
-        return commands.Wait(WaitReason.GROUP_BUSY, commands.JobRef(number, created_ms), worker_id, started_at)
+        return Wait(WaitReason.GROUP_BUSY, JobRef(number, created_ms), worker_id, started_at)
     if (head_due_at := group.due_at(group.head_run_at, group.head_order_key)) > now_ms:
-        return commands.Wait(WaitReason.GROUP_BACKOFF, head_of(db, group), since_at_ms=due_at, until_at_ms=head_due_at)
+        return Wait(WaitReason.GROUP_BACKOFF, head_of(db, group), since_at_ms=due_at, until_at_ms=head_due_at)
     if (until := group.rate_limited_until()) > now_ms:
-        return commands.Wait(WaitReason.RATE_LIMITED, since_at_ms=due_at, until_at_ms=until, by_group=True)
+        return Wait(WaitReason.RATE_LIMITED, since_at_ms=due_at, until_at_ms=until, by_group=True)
     return None
 
 
-def head_of(db: Database, group: Group) -> commands.JobRef | None:
-    return None if group.head is None else commands.JobRef(group.head, db.scalar("group_head_created", group.head))
+def head_of(db: Database, group: Group) -> JobRef | None:
+    return None if group.head is None else JobRef(group.head, db.scalar("group_head_created", group.head))
 
 
-def _halted_by(db: Database, queue_id: int, group: Group) -> commands.JobRef | None:
+def _halted_by(db: Database, queue_id: int, group: Group) -> JobRef | None:
     if group.halted_at is None:
         return None
-    return commands.JobRef(*db.run("group_halted_by", queue_id, group.group_id)[0])
+    return JobRef(*db.run("group_halted_by", queue_id, group.group_id)[0])

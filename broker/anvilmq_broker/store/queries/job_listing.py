@@ -8,8 +8,10 @@ from typing import Final
 
 import msgspec
 
-from anvilmq_broker.domain import commands, filters
+from anvilmq_broker.domain import filters
 from anvilmq_broker.domain.jobs import view
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.jobs import JobFilter, JobPage, JobRecord, ListJobs
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import schema
@@ -39,7 +41,7 @@ class Candidate(msgspec.Struct, gc=False):
     key: str
     labels: dict[str, str] | None
     scheduler: str = ""
-    flow: commands.JobRef | None = None
+    flow: JobRef | None = None
     group_id: str = ""
     starts: int = 0
 
@@ -48,7 +50,7 @@ class Candidate(msgspec.Struct, gc=False):
         return self.state >= State.COMPLETED
 
 
-def list_jobs(cache: Cache, db: Database, query: commands.ListJobs, now_ms: int) -> commands.JobPage:
+def list_jobs(cache: Cache, db: Database, query: ListJobs, now_ms: int) -> JobPage:
     """Return one page. The first page includes a total, so it scans further unless the cached counts provide one."""
     counting = query.after is None and not query.skip_total
     known = _known_total(cache, query.filter) if counting else 0
@@ -77,12 +79,12 @@ def list_jobs(cache: Cache, db: Database, query: commands.ListJobs, now_ms: int)
         total, capped = 0, False
     elif known is not None:
         total, capped = min(known, filters.MAX_SCANNED_ROWS), known > filters.MAX_SCANNED_ROWS
-    return commands.JobPage(page, last if more else None, total, capped)
+    return JobPage(page, last if more else None, total, capped)
 
 
-def _load_page(cache: Cache, db: Database, numbers: list[int], *, full: bool) -> list[commands.JobRecord]:
+def _load_page(cache: Cache, db: Database, numbers: list[int], *, full: bool) -> list[JobRecord]:
     """Load the jobs in order until the page reaches PAGE_BYTES."""
-    page: list[commands.JobRecord] = []
+    page: list[JobRecord] = []
     free_bytes = PAGE_BYTES
     while chunk := numbers[len(page) : len(page) + _RECORDS_PER_LOAD]:
         loaded = records.full_records(cache, db, chunk, free_bytes) if full else records.summaries(cache, db, chunk)
@@ -95,9 +97,9 @@ def _load_page(cache: Cache, db: Database, numbers: list[int], *, full: bool) ->
     return page
 
 
-def _known_total(cache: Cache, job_filter: commands.JobFilter) -> int | None:
+def _known_total(cache: Cache, job_filter: JobFilter) -> int | None:
     """Return the total from the cached counts, or None if they do not cover this filter."""
-    by_state = commands.JobFilter(queue=job_filter.queue, states=job_filter.states)
+    by_state = JobFilter(queue=job_filter.queue, states=job_filter.states)
     # A delayed job that is due is reported as waiting, so the counts are only exact for both states together.
     if job_filter != by_state or (State.WAITING in job_filter.states) != (State.DELAYED in job_filter.states):
         return None
@@ -108,7 +110,7 @@ def _known_total(cache: Cache, job_filter: commands.JobFilter) -> int | None:
     )
 
 
-def scan(cache: Cache, db: Database, query: commands.ListJobs, *, skip_empty: bool = False) -> Iterator[Candidate]:
+def scan(cache: Cache, db: Database, query: ListJobs, *, skip_empty: bool = False) -> Iterator[Candidate]:
     """Yield candidates in page order, using the narrowest index that the filter allows.
 
     `skip_empty` relies on the committed job counts, so it must not be set inside a transaction.
@@ -141,7 +143,7 @@ def scan(cache: Cache, db: Database, query: commands.ListJobs, *, skip_empty: bo
 
 
 def _merge_states(
-    cache: Cache, db: Database, scopes: list[tuple[int, int]], query: commands.ListJobs, growth: int = _ROWS
+    cache: Cache, db: Database, scopes: list[tuple[int, int]], query: ListJobs, growth: int = _ROWS
 ) -> Iterator[Candidate]:
     name = "oldest_jobs_in_state" if query.oldest_first else "newest_jobs_in_state"
     scans = [_pages(cache, db, name, scope, query, growth) for scope in scopes]
@@ -160,7 +162,7 @@ def _stored_states(reported: list[State]) -> list[int]:
 
 
 def _pages(
-    cache: Cache, db: Database, name: str, scope: tuple[int, ...], query: commands.ListJobs, growth: int = _ROWS
+    cache: Cache, db: Database, name: str, scope: tuple[int, ...], query: ListJobs, growth: int = _ROWS
 ) -> Iterator[Candidate]:
     after = query.after if query.after is not None else 0 if query.oldest_first else schema.MAX_JOB_NUMBER
     # Start with just enough rows for an unfiltered page.
@@ -186,7 +188,7 @@ def _to_candidate(cache: Cache, row: Row) -> Candidate:
     ) = row  # fmt: skip
     # A bulk action can see, but never selects, a job whose queue was created by the open transaction.
     queue = cache.queue_names.get(queue_id, "")
-    flow = None if flow_id is None else commands.JobRef(flow_id, flow_created_ms)
+    flow = None if flow_id is None else JobRef(flow_id, flow_created_ms)
     return Candidate(
         number, created, queue, name, _STATES[state], run_at, finished or 0, reason or 0, key or "",
         job_rows.unpack_strings(labels), scheduler or "", flow, group_id or "", starts,

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import msgspec
 
-from anvilmq_broker.domain import commands, rejections
+from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs import view
 from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.messages.attempts import LogLine
+from anvilmq_broker.domain.messages.jobs import AttemptRecord, GetJob, JobFound, ListJobLogs, LogPage, Wait
 from anvilmq_broker.domain.state import WaitReason
 from anvilmq_broker.store import ready_queue
 from anvilmq_broker.store.cache import Cache
@@ -16,7 +18,7 @@ from anvilmq_broker.store.queries import deduplication_queries, flow_queries, gr
 from anvilmq_broker.store.rows import group_rows
 
 
-def get_job(cache: Cache, db: Database, query: commands.GetJob, now_ms: int) -> commands.JobFound | Rejection:
+def get_job(cache: Cache, db: Database, query: GetJob, now_ms: int) -> JobFound | Rejection:
     job = records.find_job(cache, db, query.ref)
     if job is None:
         return rejections.job_not_found(query.ref)
@@ -27,14 +29,12 @@ def get_job(cache: Cache, db: Database, query: commands.GetJob, now_ms: int) -> 
     node = records.node_of(db, job)
     if query.full:
         rules = cache.queues[job.queue].rules
-        return commands.JobFound(view.full_record(job, records.body_of(db, job), attempts, rules, wait, node))
+        return JobFound(view.full_record(job, records.body_of(db, job), attempts, rules, wait, node))
     record = view.record(job, view.Body(labels=records.labels_of(db, job)), node)
-    return commands.JobFound(msgspec.structs.replace(record, wait=wait) if wait else record)
+    return JobFound(msgspec.structs.replace(record, wait=wait) if wait else record)
 
 
-def _wait(
-    cache: Cache, db: Database, job: Job, attempts: list[commands.AttemptRecord], now_ms: int
-) -> commands.Wait | None:
+def _wait(cache: Cache, db: Database, job: Job, attempts: list[AttemptRecord], now_ms: int) -> Wait | None:
     held = flow_queries.held_child(cache, db, job) if job.pending else None
     wait = view.wait(job, attempts, _ahead(cache, db, job, now_ms), now_ms, held)
     if job.standby and wait is not None and wait.reason is WaitReason.NEXT:
@@ -44,7 +44,7 @@ def _wait(
     return wait
 
 
-def _wait_in_group(cache: Cache, db: Database, job: Job, now_ms: int) -> commands.Wait:
+def _wait_in_group(cache: Cache, db: Database, job: Job, now_ms: int) -> Wait:
     queue_id = cache.queues[job.queue].id
     (group,) = group_rows.load(db, queue_id, cache.queues[job.queue].controls.settings, [job.group_id])
     due_at = group.due_at(job.run_at_ms, job.order_key)
@@ -54,7 +54,7 @@ def _wait_in_group(cache: Cache, db: Database, job: Job, now_ms: int) -> command
     ahead = _ahead(cache, db, head or job, now_ms)
     position = (job.group_id, job.order_key, job.number)
     ahead += db.scalar("group_members_before", queue_id, *position, view.MAX_JOBS_AHEAD - ahead)
-    return commands.Wait(WaitReason.NEXT, since_at_ms=due_at, jobs_ahead=ahead)
+    return Wait(WaitReason.NEXT, since_at_ms=due_at, jobs_ahead=ahead)
 
 
 def _ahead(cache: Cache, db: Database, job: Job, now_ms: int) -> int:
@@ -71,14 +71,14 @@ def _ahead(cache: Cache, db: Database, job: Job, now_ms: int) -> int:
     return ahead + int(db.scalar("due_before", queue, *position, now_ms, view.MAX_JOBS_AHEAD - ahead))
 
 
-def list_logs(cache: Cache, db: Database, query: commands.ListJobLogs) -> commands.LogPage | Rejection:
+def list_logs(cache: Cache, db: Database, query: ListJobLogs) -> LogPage | Rejection:
     job = records.find_job(cache, db, query.ref)
     if job is None:
         return rejections.job_not_found(query.ref)
     lines = db.run("list_log_lines", job.number, query.after, query.limit + 1)
     page = lines[: query.limit]
     last_line = max((line for line, *_ in page), default=None)
-    return commands.LogPage(
-        [commands.LogLine(at_ms, level, text, attempt) for _, at_ms, level, attempt, text in page],
+    return LogPage(
+        [LogLine(at_ms, level, text, attempt) for _, at_ms, level, attempt, text in page],
         last_line if len(lines) > query.limit else None,
     )

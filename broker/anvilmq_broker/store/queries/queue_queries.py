@@ -6,8 +6,10 @@ import heapq
 from collections.abc import Callable
 from typing import Final
 
-from anvilmq_broker.domain import commands, rejections
+from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.jobs import Wait
+from anvilmq_broker.domain.messages.queues import GetQueue, ListQueues, QueueControls, QueuePage, QueueRecord
 from anvilmq_broker.domain.queues import queue_scope, throttling
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import ready_queue
@@ -20,22 +22,22 @@ MAX_CHECKED_DELAYS: Final = 5_000
 """Maximum number of delayed jobs that one query reads, so that its cost does not grow with the backlog."""
 
 
-def is_visible(queue_id: int, controls: commands.QueueControls, jobs_in: Callable[[int], int]) -> bool:
+def is_visible(queue_id: int, controls: QueueControls, jobs_in: Callable[[int], int]) -> bool:
     """Return False for a queue that was deleted with ObliterateQueue and has no new jobs."""
     return not controls.obliterated or any(jobs_in(count_key(queue_id, state)) for state in State)
 
 
-def get_queue(cache: Cache, db: Database, query: commands.GetQueue, now_ms: int) -> commands.QueuePage | Rejection:
+def get_queue(cache: Cache, db: Database, query: GetQueue, now_ms: int) -> QueuePage | Rejection:
     queue = cache.queues.get(query.queue)
     if queue is None or not is_visible(queue.id, queue.controls, cache.jobs_in):
         return rejections.queue_not_found(query.queue)
     records = _records(cache, db, [query.queue], now_ms)
     if query.count_due_as_waiting:
         _count_due_as_waiting(cache, db, records, now_ms)
-    return commands.QueuePage(records)
+    return QueuePage(records)
 
 
-def list_queues(cache: Cache, db: Database, query: commands.ListQueues, now_ms: int) -> commands.QueuePage:
+def list_queues(cache: Cache, db: Database, query: ListQueues, now_ms: int) -> QueuePage:
     matching = (
         name
         for name, queue in cache.queues.items()
@@ -49,20 +51,20 @@ def list_queues(cache: Cache, db: Database, query: commands.ListQueues, now_ms: 
     records = _records(cache, db, page, now_ms)
     if query.count_due_as_waiting:
         _count_due_as_waiting(cache, db, records, now_ms)
-    return commands.QueuePage(records, page[-1] if len(names) > len(page) else "")
+    return QueuePage(records, page[-1] if len(names) > len(page) else "")
 
 
-def explain_wait(cache: Cache, name: str, wait: commands.Wait, now_ms: int) -> commands.Wait:
+def explain_wait(cache: Cache, name: str, wait: Wait, now_ms: int) -> Wait:
     """Take the queue's pause and limits into account in a job's wait reason."""
     queue = cache.queues[name]
     return throttling.explain(wait, queue.controls, cache.jobs_in(count_key(queue.id, State.ACTIVE)), now_ms)
 
 
-def _records(cache: Cache, db: Database, names: list[str], now_ms: int) -> list[commands.QueueRecord]:
+def _records(cache: Cache, db: Database, names: list[str], now_ms: int) -> list[QueueRecord]:
     queues = {name: cache.queues[name] for name in names}
     waiting_since = ready_queue.waiting_since_ms(db, queues, now_ms)
     return [
-        commands.QueueRecord(
+        QueueRecord(
             name,
             queue.controls,
             {int(state): cache.jobs_in(count_key(queue.id, state)) for state in State},
@@ -74,7 +76,7 @@ def _records(cache: Cache, db: Database, names: list[str], now_ms: int) -> list[
     ]
 
 
-def _count_due_as_waiting(cache: Cache, db: Database, records: list[commands.QueueRecord], now_ms: int) -> None:
+def _count_due_as_waiting(cache: Cache, db: Database, records: list[QueueRecord], now_ms: int) -> None:
     """Adjust the records' counts in place."""
     counts = {cache.queues[record.name].id: record.counts for record in records if record.counts[State.DELAYED]}
     if not counts:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from anvilmq_broker.domain import commands, filters, rejections
+from anvilmq_broker.domain import filters, rejections
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.receipts import GetReceipt, ListReceipts, ReceiptFound, ReceiptPage, ReceiptRecord
 from anvilmq_broker.store import schema
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database, Row
@@ -13,21 +15,19 @@ from anvilmq_broker.store.rows import job_rows
 _PAGE = 200
 
 
-def get_receipt(
-    cache: Cache, db: Database, query: commands.GetReceipt, now_ms: int
-) -> commands.ReceiptFound | Rejection:
+def get_receipt(cache: Cache, db: Database, query: GetReceipt, now_ms: int) -> ReceiptFound | Rejection:
     queue = cache.queues.get(query.queue)
     rows = db.run("get_receipt", queue.id, query.name, query.key) if queue else []
     if not rows or not job_rows.to_receipt(rows[0], query.queue, query.name, query.key).live(now_ms):
         return rejections.receipt_not_found(query.queue, query.name, query.key)
-    return commands.ReceiptFound(_receipt(cache, db, query.queue, (query.name, query.key, *rows[0])))
+    return ReceiptFound(_receipt(cache, db, query.queue, (query.name, query.key, *rows[0])))
 
 
-def list_receipts(cache: Cache, db: Database, query: commands.ListReceipts, now_ms: int) -> commands.ReceiptPage:
+def list_receipts(cache: Cache, db: Database, query: ListReceipts, now_ms: int) -> ReceiptPage:
     queue = cache.queues.get(query.queue)
     if queue is None:
-        return commands.ReceiptPage([], None)
-    page: list[commands.ReceiptRecord] = []
+        return ReceiptPage([], None)
+    page: list[ReceiptRecord] = []
     after = query.after or (query.name, "")
     scanned = 0
     # Without a job name, the index cannot filter by key prefix, so some fetched rows will be skipped.
@@ -40,14 +40,14 @@ def list_receipts(cache: Cache, db: Database, query: commands.ListReceipts, now_
             if key.startswith(query.key_prefix):
                 page.append(_receipt(cache, db, query.queue, row))
                 if len(page) == query.limit:
-                    return commands.ReceiptPage(page, after)
+                    return ReceiptPage(page, after)
         if len(rows) < fetch_size:
-            return commands.ReceiptPage(page, None)
-    return commands.ReceiptPage(page, after)
+            return ReceiptPage(page, None)
+    return ReceiptPage(page, after)
 
 
 def _receipt_rows(
-    db: Database, queue_id: int, query: commands.ListReceipts, after: tuple[str, str], now_ms: int, fetch_size: int
+    db: Database, queue_id: int, query: ListReceipts, after: tuple[str, str], now_ms: int, fetch_size: int
 ) -> list[Row]:
     if not query.name:
         return db.run("list_receipts", queue_id, *after, now_ms, fetch_size)
@@ -56,11 +56,11 @@ def _receipt_rows(
     return db.run("list_receipts_of_name", queue_id, query.name, after_key, query.key_prefix, below, now_ms, fetch_size)
 
 
-def _receipt(cache: Cache, db: Database, queue: str, row: Row) -> commands.ReceiptRecord:
+def _receipt(cache: Cache, db: Database, queue: str, row: Row) -> ReceiptRecord:
     name, key, singleton, number, created, digest, receipt_created_ms, expires = row
-    ref = commands.JobRef(number, created)
+    ref = JobRef(number, created)
     holder = records.find_job(cache, db, ref)
-    return commands.ReceiptRecord(
+    return ReceiptRecord(
         queue,
         name,
         key,

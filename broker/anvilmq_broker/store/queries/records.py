@@ -6,15 +6,16 @@ from bisect import bisect_left, insort
 from itertools import accumulate
 from typing import Any
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.jobs import view
 from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.messages.common import JobRef, Node
+from anvilmq_broker.domain.messages.jobs import AttemptRecord, JobRecord
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.rows import job_rows
 
 
-def find_job(cache: Cache, db: Database, ref: commands.JobRef) -> Job | None:
+def find_job(cache: Cache, db: Database, ref: JobRef) -> Job | None:
     """Return the job, or None if it does not exist."""
     rows = db.run("get_job", ref.number, ref.created_ms)
     return job_rows.to_job(rows[0], cache.queue_names.__getitem__) if rows else None
@@ -37,24 +38,24 @@ def labels_of(db: Database, job: Job) -> dict[str, str] | None:
     return job_rows.unpack_strings(db.scalar("get_labels", job.number))
 
 
-def attempts_of(db: Database, job: Job) -> list[commands.AttemptRecord]:
+def attempts_of(db: Database, job: Job) -> list[AttemptRecord]:
     """Return the job's stored attempts, oldest first."""
     return _load_attempts(db, [job.number])[job.number]
 
 
-def _load_attempts(db: Database, numbers: list[int]) -> dict[int, list[commands.AttemptRecord]]:
-    attempts: dict[int, list[commands.AttemptRecord]] = {number: [] for number in numbers}
+def _load_attempts(db: Database, numbers: list[int]) -> dict[int, list[AttemptRecord]]:
+    attempts: dict[int, list[AttemptRecord]] = {number: [] for number in numbers}
     for number, *row in db.run_each("list_attempts", numbers):
         insort(attempts[number], job_rows.to_attempt(row), key=lambda attempt: attempt.start)
     return attempts
 
 
-def node_of(db: Database, job: Job) -> commands.Node | None:
+def node_of(db: Database, job: Job) -> Node | None:
     """Return the job's position in its flow, if it has one."""
     return job_rows.to_nodes(db.run_each("nodes_of", [job.number]))[job.number] if job.flow else None
 
 
-def summaries(cache: Cache, db: Database, numbers: list[int]) -> list[commands.JobRecord]:
+def summaries(cache: Cache, db: Database, numbers: list[int]) -> list[JobRecord]:
     """Load the records of the jobs that exist, in the given order and without payloads, using two statements."""
     by_number = {
         job.number: view.record(job, view.Body(labels=job_rows.unpack_strings(labels)), node)
@@ -63,7 +64,7 @@ def summaries(cache: Cache, db: Database, numbers: list[int]) -> list[commands.J
     return [by_number[number] for number in numbers if number in by_number]
 
 
-def full_records(cache: Cache, db: Database, numbers: list[int], max_bytes: int) -> list[commands.JobRecord]:
+def full_records(cache: Cache, db: Database, numbers: list[int], max_bytes: int) -> list[JobRecord]:
     """Load existing jobs with their payloads and attempts, in order, until their size reaches `max_bytes`."""
     sizes: dict[int, int] = dict(db.run_each("get_body_sizes", numbers))
     totals = list(accumulate(sizes[number] for number in numbers))
@@ -79,7 +80,7 @@ def full_records(cache: Cache, db: Database, numbers: list[int], max_bytes: int)
     return [by_number[number] for number in numbers]
 
 
-def _load_jobs(cache: Cache, db: Database, numbers: list[int]) -> list[tuple[Job, Any, commands.Node | None]]:
+def _load_jobs(cache: Cache, db: Database, numbers: list[int]) -> list[tuple[Job, Any, Node | None]]:
     """Return each job with its packed labels and its position in a flow."""
     rows = db.run_each("get_labelled_jobs", numbers) if numbers else []
     jobs = [(job_rows.to_job(row[:-1], cache.queue_names.__getitem__), row[-1]) for row in rows]

@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.commands import Query, QueryResult
 from anvilmq_broker.domain.messages import groups as group_messages
 from anvilmq_broker.domain.messages.deduplication import (
     GetDeduplication,
 )
 from anvilmq_broker.domain.messages.demand import GetDemand
 from anvilmq_broker.domain.messages.events import ReadEvents, SeekEvents
+from anvilmq_broker.domain.messages.flows import GetChildren, GetFlow, GetFlows, ListFlows
+from anvilmq_broker.domain.messages.jobs import GetJob, ListJobLogs, ListJobs
+from anvilmq_broker.domain.messages.owners import ListDefinitions
+from anvilmq_broker.domain.messages.queues import GetQueue, ListQueues
+from anvilmq_broker.domain.messages.receipts import GetReceipt, ListReceipts
+from anvilmq_broker.domain.messages.schedulers import GetScheduler, ListSchedulers
 from anvilmq_broker.domain.messages.storage import GetStorageInfo
+from anvilmq_broker.domain.messages.templates import GetTemplate, ListTemplates
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries import (
@@ -28,14 +35,14 @@ from anvilmq_broker.store.queries import (
 )
 
 
-def execute(cache: Cache, db: Database, query: commands.Query, now_ms: int) -> commands.QueryResult:
+def execute(cache: Cache, db: Database, query: Query, now_ms: int) -> QueryResult:
     """Execute a query. Raise TypeError for queries that the engine must handle itself."""
     match query:
-        case commands.GetJob():
+        case GetJob():
             return job_queries.get_job(cache, db, query, now_ms)
-        case commands.ListJobs():
+        case ListJobs():
             return job_listing.list_jobs(cache, db, query, now_ms)
-        case commands.ListJobLogs():
+        case ListJobLogs():
             return job_queries.list_logs(cache, db, query)
         case group_messages.GetGroup():
             return group_queries.get_group(cache, db, query, now_ms)
@@ -47,29 +54,29 @@ def execute(cache: Cache, db: Database, query: commands.Query, now_ms: int) -> c
             return event_queries.seek(cache, db, query)
         case ReadEvents():
             return event_queries.read(cache, db, query)
-        case commands.GetReceipt():
+        case GetReceipt():
             return receipt_queries.get_receipt(cache, db, query, now_ms)
-        case commands.ListReceipts():
+        case ListReceipts():
             return receipt_queries.list_receipts(cache, db, query, now_ms)
-        case commands.GetScheduler():
+        case GetScheduler():
             return scheduler_queries.get_scheduler(cache, db, query, now_ms)
-        case commands.ListSchedulers():
+        case ListSchedulers():
             return scheduler_queries.list_schedulers(db, query, now_ms)
-        case commands.ListDefinitions():
+        case ListDefinitions():
             return scheduler_queries.list_definitions(cache, db, query, now_ms)
         case GetDemand():
             return demand_queries.get_demand(cache, db, query, now_ms)
-        case commands.GetQueue():
+        case GetQueue():
             return queue_queries.get_queue(cache, db, query, now_ms)
-        case commands.ListQueues():
+        case ListQueues():
             return queue_queries.list_queues(cache, db, query, now_ms)
         case GetStorageInfo():
             return storage_queries.count_rows(cache, db, query)
-        case commands.GetTemplate():
+        case GetTemplate():
             return template_queries.get_template(db, query)
-        case commands.ListTemplates():
+        case ListTemplates():
             return template_queries.list_templates(db, query)
-        case commands.GetFlow() | commands.GetFlows() | commands.GetChildren() | commands.ListFlows():
+        case GetFlow() | GetFlows() | GetChildren() | ListFlows():
             return flow_queries.execute(cache, db, query, now_ms)
         case _:
             raise TypeError(f"{type(query).__name__} must be handled by the engine")

@@ -9,9 +9,19 @@ from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain import commands, filters, rejections
+from anvilmq_broker.domain import filters, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs import view
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.jobs import JobRecord
+from anvilmq_broker.domain.messages.owners import DefinitionPage, DefinitionRecord, ListDefinitions, Owner
+from anvilmq_broker.domain.messages.schedulers import (
+    GetScheduler,
+    ListSchedulers,
+    SchedulerFound,
+    SchedulerPage,
+    SchedulerRecord,
+)
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.schedules import definitions
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
@@ -27,14 +37,12 @@ PAGE_BYTES: Final = 3 << 20
 _ROWS: Final = 500
 _RECENT_RUNS: Final = 20
 
-Record = TypeVar("Record", commands.SchedulerRecord, commands.DefinitionRecord)
+Record = TypeVar("Record", SchedulerRecord, DefinitionRecord)
 Cursor = tuple[str, str, str, int, str]
 """The owner's kind, namespace and name, followed by the definition's type and name."""
 
 
-def get_scheduler(
-    cache: Cache, db: Database, query: commands.GetScheduler, now_ms: int
-) -> commands.SchedulerFound | Rejection:
+def get_scheduler(cache: Cache, db: Database, query: GetScheduler, now_ms: int) -> SchedulerFound | Rejection:
     if (rejection := definition_scopes.check_scheduler(db, query.name, query.allowed)) is not None:
         return rejection
     stored = scheduler_rows.find(db, query.name)
@@ -42,12 +50,10 @@ def get_scheduler(
         return rejections.scheduler_not_found(query.name)
     runs = _recent_runs(cache, db, stored.number, stored.definition.last_run) if query.include_recent_runs else []
     visible = [run for run in runs if queue_scope.allowed(run.queue, query.allowed)]
-    return commands.SchedulerFound(record(db, stored.definition, now_ms), visible)
+    return SchedulerFound(record(db, stored.definition, now_ms), visible)
 
 
-def _recent_runs(
-    cache: Cache, db: Database, scheduler_id: int, last_run: commands.JobRef | None
-) -> list[commands.JobRecord]:
+def _recent_runs(cache: Cache, db: Database, scheduler_id: int, last_run: JobRef | None) -> list[JobRecord]:
     numbers = {last_run.number} if last_run else set()
     for statement in ("recent_ticks", "recent_triggers"):
         numbers.update(number for (number,) in db.run(statement, scheduler_id, _RECENT_RUNS) if number)
@@ -56,14 +62,14 @@ def _recent_runs(
     return [view.record(job, view.Body(labels=labels_of(db, job)), node_of(db, job)) for job in jobs]
 
 
-def record(db: Database, definition: Scheduler, now_ms: int) -> commands.SchedulerRecord:
+def record(db: Database, definition: Scheduler, now_ms: int) -> SchedulerRecord:
     """Return a scheduler together with the state and results of its runs."""
     return _with_health(db, [definitions.record(definition, last_state(db, definition, now_ms))], now_ms)[0]
 
 
 def _with_health(db: Database, records: list[Record], now_ms: int) -> list[Record]:
     names = [
-        item.name if isinstance(item, commands.SchedulerRecord) or item.type == DefinitionType.SCHEDULER else ""
+        item.name if isinstance(item, SchedulerRecord) or item.type == DefinitionType.SCHEDULER else ""
         for item in records
     ]
     health = scheduler_results.load(db, names, now_ms)
@@ -81,24 +87,24 @@ def last_state(db: Database, definition: Scheduler, now_ms: int) -> int:
     return int(view.effective_state(State(state), run_at, now_ms))
 
 
-def list_schedulers(db: Database, query: commands.ListSchedulers, now_ms: int) -> commands.SchedulerPage:
-    page: list[commands.SchedulerRecord] = []
+def list_schedulers(db: Database, query: ListSchedulers, now_ms: int) -> SchedulerPage:
+    page: list[SchedulerRecord] = []
     last, size = query.after, 0
     for scanned, (name, queue, template_name) in enumerate(_names(db, query)):
         if scanned == filters.MAX_SCANNED_ROWS:
-            return commands.SchedulerPage(_with_health(db, page, now_ms), last)
+            return SchedulerPage(_with_health(db, page, now_ms), last)
         if filters.definition_matches(query, name, queue or "", template_name or ""):
             stored = scheduler_rows.find(db, name)
             assert stored is not None
             size += definitions.listed_size(stored.definition.spec)
             if page and (len(page) == query.limit or size > PAGE_BYTES):
-                return commands.SchedulerPage(_with_health(db, page, now_ms), last)
+                return SchedulerPage(_with_health(db, page, now_ms), last)
             page.append(definitions.record(stored.definition, last_state(db, stored.definition, now_ms)))
         last = name
-    return commands.SchedulerPage(_with_health(db, page, now_ms))
+    return SchedulerPage(_with_health(db, page, now_ms))
 
 
-def _names(db: Database, query: commands.ListSchedulers) -> Iterator[Row]:
+def _names(db: Database, query: ListSchedulers) -> Iterator[Row]:
     after, below = query.after, query.name_prefix + schema.MAX_TEXT
     while rows := db.run("list_scheduler_names", after, query.name_prefix, below, _ROWS):
         yield from rows
@@ -107,11 +113,9 @@ def _names(db: Database, query: commands.ListSchedulers) -> Iterator[Row]:
         after, *_ = rows[-1]
 
 
-def list_definitions(
-    cache: Cache, db: Database, query: commands.ListDefinitions, now_ms: int
-) -> commands.DefinitionPage:
+def list_definitions(cache: Cache, db: Database, query: ListDefinitions, now_ms: int) -> DefinitionPage:
     """Return a page of the schedulers, templates and queues that have an owner, ordered by owner."""
-    page: list[commands.DefinitionRecord] = []
+    page: list[DefinitionRecord] = []
     last: Cursor = ("", "", "", 0, "")
     rows = heapq.merge(
         _owned(db, query, "list_owned", DefinitionType.SCHEDULER),
@@ -121,17 +125,17 @@ def list_definitions(
     )
     for scanned, (cursor, (owner, *row)) in enumerate(rows):
         if len(page) == query.limit or scanned == filters.MAX_SCANNED_ROWS:
-            return commands.DefinitionPage(_with_health(db, page, now_ms), last)
+            return DefinitionPage(_with_health(db, page, now_ms), last)
         *_, kind, name = cursor
         if filters.owner_matches(query, owner) and not definition_scopes.check_definition(
             db, kind, name, query.allowed
         ):
             page.append(_owned_record(cursor, row, owner))
         last = cursor
-    return commands.DefinitionPage(_with_health(db, page, now_ms))
+    return DefinitionPage(_with_health(db, page, now_ms))
 
 
-def _owned(db: Database, query: commands.ListDefinitions, name: str, type_: int) -> Iterator[tuple[Cursor, Row]]:
+def _owned(db: Database, query: ListDefinitions, name: str, type_: int) -> Iterator[tuple[Cursor, Row]]:
     """Yield the owned definitions of one type, from the cursor to the end of the requested kind and namespace."""
     cursor = _start_cursor(query, type_)
     while rows := db.run(name, *cursor, _ROWS):
@@ -144,7 +148,7 @@ def _owned(db: Database, query: commands.ListDefinitions, name: str, type_: int)
         cursor = (kind, namespace, owner_name, definition)
 
 
-def _owned_queues(cache: Cache, query: commands.ListDefinitions) -> list[tuple[Cursor, Row]]:
+def _owned_queues(cache: Cache, query: ListDefinitions) -> list[tuple[Cursor, Row]]:
     owners = {
         (owner.kind, owner.namespace, owner.name, int(DefinitionType.QUEUE), name): owner
         for name, queue in cache.queues.items()
@@ -153,7 +157,7 @@ def _owned_queues(cache: Cache, query: commands.ListDefinitions) -> list[tuple[C
     return [(cursor, (owners[cursor],)) for cursor in sorted(owners) if query.after is None or cursor > query.after]
 
 
-def _start_cursor(query: commands.ListDefinitions, type_: int) -> tuple[str, str, str, str]:
+def _start_cursor(query: ListDefinitions, type_: int) -> tuple[str, str, str, str]:
     first = (query.kind, query.namespace if query.kind else "", "", "")
     if query.after is None:
         return first
@@ -164,18 +168,18 @@ def _start_cursor(query: commands.ListDefinitions, type_: int) -> tuple[str, str
     return max(first, (kind, namespace, owner, name))
 
 
-def _owned_record(cursor: Cursor, row: Sequence[Any], owner: commands.Owner) -> commands.DefinitionRecord:
+def _owned_record(cursor: Cursor, row: Sequence[Any], owner: Owner) -> DefinitionRecord:
     *_, type_, name = cursor
     if type_ != DefinitionType.SCHEDULER:
-        return commands.DefinitionRecord(DefinitionType(type_), name, owner)
+        return DefinitionRecord(DefinitionType(type_), name, owner)
     next_tick, last_tick, run, run_created_ms, reason, message, is_flow = row
-    return commands.DefinitionRecord(
+    return DefinitionRecord(
         DefinitionType.SCHEDULER,
         name,
         owner,
         next_tick or 0,
         last_tick or 0,
-        None if run is None else commands.JobRef(run, run_created_ms),
+        None if run is None else JobRef(run, run_created_ms),
         reason or "",
         message or "",
         bool(is_flow),

@@ -5,9 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from anvilmq_broker.domain import commands, filters, rejections
+from anvilmq_broker.domain import filters, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import template
+from anvilmq_broker.domain.messages.templates import (
+    GetTemplate,
+    ListTemplates,
+    TemplateFound,
+    TemplatePage,
+    TemplateRecord,
+)
 from anvilmq_broker.store import schema
 from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.rows import definition_scopes, template_rows
@@ -17,19 +24,19 @@ MAX_SCANNED_BYTES: Final = 32 << 20
 """A page ends once the templates that were loaded for it reach this size."""
 
 
-def get_template(db: Database, query: commands.GetTemplate) -> commands.TemplateFound | Rejection:
+def get_template(db: Database, query: GetTemplate) -> TemplateFound | Rejection:
     if (rejection := definition_scopes.check_template(db, query.name, query.allowed)) is not None:
         return rejection
     stored = template_rows.find(db, query.name)
-    return commands.TemplateFound(template.record(stored)) if stored else rejections.template_not_found(query.name)
+    return TemplateFound(template.record(stored)) if stored else rejections.template_not_found(query.name)
 
 
-def list_templates(db: Database, query: commands.ListTemplates) -> commands.TemplatePage:
-    page: list[commands.TemplateRecord] = []
+def list_templates(db: Database, query: ListTemplates) -> TemplatePage:
+    page: list[TemplateRecord] = []
     size, scanned_bytes, last = 0, 0, query.after
     for scanned, (name, spec_bytes) in enumerate(_templates(db, query)):
         if scanned == filters.MAX_SCANNED_ROWS or scanned_bytes >= MAX_SCANNED_BYTES:
-            return commands.TemplatePage(page, last)
+            return TemplatePage(page, last)
         scanned_bytes += spec_bytes
         stored = template_rows.find(db, name)
         assert stored is not None
@@ -38,14 +45,14 @@ def list_templates(db: Database, query: commands.ListTemplates) -> commands.Temp
         size += template.listed_size(record) if matched else 0
         full = matched and bool(page) and (len(page) == query.limit or size > template.PAGE_BYTES)
         if full:
-            return commands.TemplatePage(page, last)
+            return TemplatePage(page, last)
         last = stored.name
         if matched:
             page.append(record)
-    return commands.TemplatePage(page)
+    return TemplatePage(page)
 
 
-def _templates(db: Database, query: commands.ListTemplates) -> Iterator[Row]:
+def _templates(db: Database, query: ListTemplates) -> Iterator[Row]:
     after, below = query.after, query.name_prefix + schema.MAX_TEXT
     while rows := db.run("list_templates", after, query.name_prefix, below, _ROWS):
         yield from rows

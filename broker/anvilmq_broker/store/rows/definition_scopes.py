@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows.template import Template
+from anvilmq_broker.domain.messages.schedulers import UpsertScheduler
+from anvilmq_broker.domain.messages.templates import TemplateSpec
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.state import DefinitionType
@@ -76,14 +77,14 @@ class RunInputs:
         return self._scopes[scheduler].split()
 
 
-def record_author(db: Database, command: commands.UpsertScheduler) -> None:
+def record_author(db: Database, command: UpsertScheduler) -> None:
     """Record the caller's authorized queue patterns on a scheduler that it has just stored."""
     queues = _template_queues(db, command.spec.flow.template) if command.spec.flow else []
     patterns = _EVERY_QUEUE if command.allowed is None else " ".join(command.allowed)
     db.run("set_scheduler_scope", command.name, patterns, " ".join(queues))
 
 
-def record_template(db: Database, name: str, spec: commands.TemplateSpec) -> None:
+def record_template(db: Database, name: str, spec: TemplateSpec) -> None:
     """Copy a template's queue names to its schedulers, so that access can be checked after the template is deleted."""
     queues = spec.queues
     text = " ".join(queues)

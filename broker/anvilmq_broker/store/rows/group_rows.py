@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from anvilmq_broker.domain.commands import QueueSettings
+from anvilmq_broker.domain.messages.queues import QueueSettings
 from anvilmq_broker.domain.queues.groups import Group
 from anvilmq_broker.store.db.protocol import Database
 

@@ -7,12 +7,16 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq_broker.domain import backoff, commands
+from anvilmq_broker.domain import backoff
 from anvilmq_broker.domain.jobs import lifecycle, policies
 from anvilmq_broker.domain.jobs.job import AttemptEnd, Gate, Job, Origin
+from anvilmq_broker.domain.messages.adding import NewJob, PolicyPatch
+from anvilmq_broker.domain.messages.attempts import Delivery, ErrorInfo
+from anvilmq_broker.domain.messages.common import JobRef, Node
 from anvilmq_broker.domain.messages.deduplication import (
     Deduplication,
 )
+from anvilmq_broker.domain.messages.jobs import AttemptRecord, Policy
 from anvilmq_broker.domain.queues import receipt
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import schema
@@ -23,7 +27,7 @@ _unpack_texts = msgspec.msgpack.Decoder(dict[str, str]).decode
 _unpack_backoff = msgspec.msgpack.Decoder(backoff.Backoff).decode
 _unpack_deduplication = msgspec.json.Decoder(Deduplication).decode
 _unpack_gate = msgspec.json.Decoder(Gate).decode
-unpack_policy_patch = msgspec.msgpack.Decoder(commands.PolicyPatch).decode
+unpack_policy_patch = msgspec.msgpack.Decoder(PolicyPatch).decode
 
 
 def pack_strings(texts: dict[str, str] | None) -> bytes | None:
@@ -85,7 +89,7 @@ def to_job(row: Row, queue_name: Callable[[int], str]) -> Job:
         flow_created_ms, level, pending, gate, past_starts, group_id, order_key, deduplication,
     ) = row  # fmt: skip
     own_backoff = _unpack_backoff(packed_backoff) if packed_backoff else backoff.DEFAULT
-    policy = commands.Policy(
+    policy = Policy(
         max_attempts,
         own_backoff,
         lease_ms,
@@ -129,8 +133,8 @@ def to_job(row: Row, queue_name: Callable[[int], str]) -> Job:
         singleton=bool(flags & schema.SINGLETON),
         revision=revision,
         origin=None if scheduler_id is None else Origin(scheduler_id, scheduler, tick_ms),
-        caused_by=None if caused_by is None else commands.JobRef(caused_by, caused_by_created_ms),
-        flow=None if flow_id is None else commands.JobRef(flow_id, flow_created_ms),
+        caused_by=None if caused_by is None else JobRef(caused_by, caused_by_created_ms),
+        flow=None if flow_id is None else JobRef(flow_id, flow_created_ms),
         level=level,
         pending=pending,
         gate=None if gate is None else _unpack_gate(gate),
@@ -182,14 +186,14 @@ def _gate(job: Job) -> str | None:
 _COUNT: Final = (1 << 32) - 1
 
 
-def to_nodes(rows: list[Row]) -> dict[int, commands.Node]:
+def to_nodes(rows: list[Row]) -> dict[int, Node]:
     """Build flow nodes, keyed by job number, from the `nodes_of` query. A node has one row for each of its parents."""
-    nodes: dict[int, commands.Node] = {}
+    nodes: dict[int, Node] = {}
     for number, flow, flow_created, key, policy, parent, parent_created, children in rows:
         earlier = nodes[number].parents if number in nodes else []
-        parents = earlier if parent is None else [*earlier, commands.JobRef(parent, parent_created)]
-        nodes[number] = commands.Node(
-            commands.JobRef(flow, flow_created), key or "", parents, policy or 0, children & _COUNT, children >> 32
+        parents = earlier if parent is None else [*earlier, JobRef(parent, parent_created)]
+        nodes[number] = Node(
+            JobRef(flow, flow_created), key or "", parents, policy or 0, children & _COUNT, children >> 32
         )
     return nodes
 
@@ -230,7 +234,7 @@ def full_row(job: Job, queue_id: int) -> tuple[Scalar, ...]:
     )
 
 
-def full_body(job: Job, new: commands.NewJob) -> tuple[Scalar, ...]:
+def full_body(job: Job, new: NewJob) -> tuple[Scalar, ...]:
     """Build a row for `insert_full_bodies`."""
     own = job.policy.backoff
     return (
@@ -283,7 +287,7 @@ def changed_row(before: Job, after: Job) -> tuple[Scalar, ...]:
 
 def attempt_row(number: int, end: AttemptEnd) -> tuple[Scalar, ...]:
     """Build a row for `insert_attempts`."""
-    record, error = end.record, end.record.error or commands.ErrorInfo()
+    record, error = end.record, end.record.error or ErrorInfo()
     return (
         number,
         record.start,
@@ -302,15 +306,15 @@ def attempt_row(number: int, end: AttemptEnd) -> tuple[Scalar, ...]:
     )
 
 
-def to_attempt(row: Sequence[Any]) -> commands.AttemptRecord:
+def to_attempt(row: Sequence[Any]) -> AttemptRecord:
     """Build an AttemptRecord from a row of the `list_attempts` query, without its job ID."""
     number, start, worker_id, started_at, ended_at, outcome, *error_fields = row
-    return commands.AttemptRecord(number, start, worker_id, started_at, ended_at, outcome, to_error(error_fields))
+    return AttemptRecord(number, start, worker_id, started_at, ended_at, outcome, to_error(error_fields))
 
 
-def to_error(columns: Sequence[str | None]) -> commands.ErrorInfo | None:
+def to_error(columns: Sequence[str | None]) -> ErrorInfo | None:
     """Build an attempt's error from its type, message, stack and details columns."""
-    return commands.ErrorInfo(*(text or "" for text in columns)) if any(columns) else None
+    return ErrorInfo(*(text or "" for text in columns)) if any(columns) else None
 
 
 def to_receipt(row: Sequence[Any], queue: str, name: str, key: str, content_hash: str = "") -> receipt.Receipt:
@@ -349,9 +353,9 @@ class DeliveryRow(msgspec.Struct, gc=False):
     size: int
     data: bytes | None
 
-    def to_delivery(self, token: str, queue: str, node: commands.Node | None) -> commands.Delivery:
+    def to_delivery(self, token: str, queue: str, node: Node | None) -> Delivery:
         assert self.data is not None
-        return commands.Delivery(
+        return Delivery(
             self.number, self.created_ms, token, queue, self.name, self.data, self.content_type or "", self.attempt,
             self.max_attempts, self.lease_ms, self.attempt_timeout_ms, unpack_strings(self.headers), unpack_strings(self.labels),
             self.priority, self.key or "", self.starts, self.stalled, self.progress or "",

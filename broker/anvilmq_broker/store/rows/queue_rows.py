@@ -6,7 +6,8 @@ from collections.abc import Iterator
 
 import msgspec
 
-from anvilmq_broker.domain.commands import PolicyPatch, QueueControls, QueueSettings
+from anvilmq_broker.domain.messages.adding import PolicyPatch
+from anvilmq_broker.domain.messages.queues import QueueControls, QueueSettings
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows.job_rows import unpack_policy_patch

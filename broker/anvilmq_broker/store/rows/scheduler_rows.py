@@ -7,15 +7,17 @@ from typing import Final
 
 import msgspec
 
-from anvilmq_broker.domain import commands
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.owners import Owner
+from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
 from anvilmq_broker.domain.schedules import scheduler
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.store.db.protocol import Database, Row, Scalar
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_spec = msgspec.msgpack.Decoder(commands.SchedulerSpec).decode
-decode_owner = msgspec.msgpack.Decoder(commands.Owner).decode
-_UNREADABLE: Final = commands.SchedulerSpec()
+_decode_spec = msgspec.msgpack.Decoder(SchedulerSpec).decode
+decode_owner = msgspec.msgpack.Decoder(Owner).decode
+_UNREADABLE: Final = SchedulerSpec()
 
 
 class Stored(msgspec.Struct, frozen=True):
@@ -55,7 +57,7 @@ def to_stored(row: Row) -> Stored:
         suspended=bool(suspended),
         next_tick_ms=next_tick,
         last_tick_ms=last_tick,
-        last_run=None if last_job_id is None else commands.JobRef(last_job_id, last_job_created_ms),
+        last_run=None if last_job_id is None else JobRef(last_job_id, last_job_created_ms),
         run_count=run_count,
         skipped_count=skipped_count,
         missed_count=missed_count,

@@ -6,13 +6,13 @@ from typing import Final
 
 import msgspec
 
-from anvilmq_broker.domain import commands
 from anvilmq_broker.domain.flows.template import Template
+from anvilmq_broker.domain.messages.templates import TemplateSpec
 from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.rows.scheduler_rows import decode_owner
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode_spec: Final = msgspec.msgpack.Decoder(commands.TemplateSpec).decode
+_decode_spec: Final = msgspec.msgpack.Decoder(TemplateSpec).decode
 
 
 def find(db: Database, name: str) -> Template | None:

@@ -1,0 +1,1 @@
+"""Creates jobs. Flows and scheduled runs use the same writer as plain adds."""

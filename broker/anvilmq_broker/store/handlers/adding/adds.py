@@ -1,0 +1,291 @@
+"""Adds jobs. All commands are validated first, and their rows are then written with a few bulk statements.
+
+A "plain" job has default options and no key. Most jobs are plain, so they have a fast path.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from typing import Final
+
+import msgspec
+
+from anvilmq_broker.domain import events, rejections
+from anvilmq_broker.domain.client_ids import unscoped
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.jobs import creation
+from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs, Earlier, NewJob
+from anvilmq_broker.domain.messages.attempts import Delivery
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.queues import limits, receipt
+from anvilmq_broker.domain.state import State
+from anvilmq_broker.store import protocol
+from anvilmq_broker.store.cache import LastResponse
+from anvilmq_broker.store.handlers.adding.inserts import Kind
+from anvilmq_broker.store.handlers.adding.job_writer import (
+    LEASE_MS,
+    MAX_ATTEMPTS,
+    JobWriter,
+    ReceiptKey,
+    has_options_besides_group,
+    new_receipt,
+    receipt_key,
+)
+from anvilmq_broker.store.handlers.adding.new_groups import NewGroups
+from anvilmq_broker.store.protocol import Applied, Effect
+from anvilmq_broker.store.transaction import Transaction
+
+_pack_response = msgspec.msgpack.Encoder().encode
+_unpack_response = msgspec.msgpack.Decoder(AddedJobs).decode
+_WAITING: Final = int(State.WAITING)
+_ACTIVE: Final = int(State.ACTIVE)
+
+
+def add_jobs(tx: Transaction, group: list[AddJobs]) -> list[Applied]:
+    """Execute consecutive AddJobs commands. A rejected command writes nothing and uses no job numbers."""
+    writer = AddJobsWriter(tx, _find_new_groups(tx, group))
+    writer.prefetch(group)
+    applied = [writer.add(command) for command in group]
+    writer.flush()
+    return applied
+
+
+def _find_new_groups(tx: Transaction, batches: list[AddJobs]) -> dict[str, NewGroups]:
+    """Find the new groups in each queue that receives only jobs whose sole option is their group."""
+    if not any(batch.jobs and batch.jobs[0].group_id for batch in batches):
+        return {}
+    by_queue: defaultdict[str, set[str]] = defaultdict(set)
+    excluded: set[str] = set()
+    for batch in batches:
+        for new in batch.jobs:
+            if new.group_id and new.order_key is None and not has_options_besides_group(new):
+                by_queue[new.queue].add(new.group_id)
+            else:
+                excluded.add(new.queue)
+    return {
+        queue: groups
+        for queue, group_ids in by_queue.items()
+        if queue not in excluded and (groups := NewGroups.find(tx, queue, group_ids))
+    }
+
+
+class AddJobsWriter(JobWriter):
+    """Executes AddJobs commands, and stores each producer's last response so that a retry adds nothing."""
+
+    def __init__(self, tx: Transaction, new_groups: dict[str, NewGroups] | None = None) -> None:
+        super().__init__(tx)
+        self._new_groups = new_groups or {}
+        self._responses: dict[str, LastResponse] = {}
+        self._new_responses: dict[str, LastResponse] = {}
+        self._keyed = False
+
+    def prefetch(self, group: list[AddJobs]) -> None:
+        """Load the producer responses and idempotency records that the commands need, with one statement each."""
+        db = self._tx.db
+        producer_ids = {command.producer_id for command in group if command.producer_id}
+        if unknown := [name for name in producer_ids if self._tx.cached_response(name) is None]:
+            for producer, seq, response in db.run_each("get_producers", sorted({*unknown, *map(unscoped, unknown)})):
+                self._responses[producer] = (seq, _unpack_response(response))
+        keyed = [new for command in group for new in command.jobs if new.key]
+        self._keyed = bool(keyed)
+        if keyed:
+            self.prefetch_receipts(keyed)
+
+    def add(self, command: AddJobs) -> Applied:
+        """Validate one command and buffer its jobs."""
+        if command.producer_id and (stored := self._replayed_response(command)) is not None:
+            return Applied(stored, [])
+        decided = self._classify(command)
+        if isinstance(decided, Rejection):
+            return Applied(decided, [])
+        new_jobs, earlier, rejected = decided
+        first = self._tx.staged.next_number
+        effects: list[Effect] = []
+        self._take_slot = self._tx.take_slot if creation.start_in_order(new_jobs) else protocol.no_slot
+        states = self._create_all(new_jobs, first, effects)
+        self._tx.staged.next_number += len(new_jobs)
+        if earlier:
+            earlier = [_with_state(entry, first, states) for entry in earlier]
+        response = AddedJobs(first, self._tx.now_ms, earlier, rejected)
+        if command.producer_id:
+            self._responses[command.producer_id] = self._new_responses[command.producer_id] = (command.seq, response)
+        self._record_added(new_jobs, earlier, command, effects)
+        return Applied(msgspec.structs.replace(response, states=states), effects)
+
+    def flush(self) -> None:
+        """Write all buffered rows."""
+        for groups in self._new_groups.values():
+            groups.flush()
+        super().flush()
+        if self._new_responses:
+            stored = [(name, seq, _pack_response(response)) for name, (seq, response) in self._new_responses.items()]
+            self._tx.db.run_rows("put_producers", stored, self._tx.now_ms)
+            self._tx.staged.producers |= {
+                # Responses that list duplicates or rejections can be large, so they are not cached.
+                name: None if response.earlier or response.rejected or response.replaced else (seq, response)
+                for name, (seq, response) in self._new_responses.items()
+            }
+        self._new_responses.clear()
+
+    def _replayed_response(self, command: AddJobs) -> AddedJobs | Rejection | None:
+        producer = command.producer_id
+        known = self._responses.get(producer) or self._tx.cached_response(producer)
+        # Fall back to a response that was stored under the producer ID without its identity tag (see `client_ids`).
+        known = known or self._responses.get(unscoped(producer))
+        if known is None:
+            return None
+        seq, response = known
+        if command.seq > seq:
+            return None
+        if command.seq == seq:
+            return response
+        return rejections.sequence_stale(command.producer_id, command.seq, seq)
+
+    def _classify(self, command: AddJobs) -> tuple[list[NewJob], list[Earlier], list[Rejection]] | Rejection:
+        if not self._keyed and not self._tx.has_size_limit(command.jobs):
+            return command.jobs, [], []
+        new_jobs: list[NewJob] = []
+        earlier: list[Earlier] = []
+        rejected: list[Rejection] = []
+        siblings: dict[ReceiptKey, receipt.Receipt] = {}
+        capacity: dict[str, int] = {}
+        for index, new in enumerate(command.jobs):
+            decision = self._match_key(new, siblings) if new.key else None
+            if decision is None:
+                decision = self._reserve_capacity(new.queue, capacity)
+            if decision is None:
+                if new.key:
+                    number = self._tx.staged.next_number + len(new_jobs)
+                    siblings[receipt_key(new)] = new_receipt(new, number, self._tx.now_ms)
+                new_jobs.append(new)
+            elif isinstance(decision, Rejection):
+                decision = msgspec.structs.replace(decision, index=index)
+                if command.atomic:
+                    return decision
+                rejected.append(decision)
+            else:
+                earlier.append(Earlier(index, decision, self._state_of(decision)))
+        return new_jobs, earlier, rejected
+
+    def _reserve_capacity(self, queue: str, capacity: dict[str, int]) -> Rejection | None:
+        limit = self._tx.size_limit(queue)
+        if not limit:
+            return None
+        if queue not in capacity:
+            capacity[queue] = limit - self._unfinished(queue)
+        capacity[queue] -= 1
+        return limits.queue_full(queue, limit) if capacity[queue] < 0 else None
+
+    def _match_key(self, new: NewJob, siblings: dict[ReceiptKey, receipt.Receipt]) -> JobRef | Rejection | None:
+        """Return the existing job with this key, a rejection, or None if the key is unused."""
+        held = siblings.get(receipt_key(new)) or self._receipts.get(receipt_key(new))
+        return receipt.deduplicate(held, new) if held is not None else None
+
+    def _state_of(self, ref: JobRef) -> int:
+        holder = self._holders.get(ref.number)
+        return int(holder.state) if holder is not None else 0
+
+    def _create_all(self, new_jobs: list[NewJob], first: int, effects: list[Effect]) -> bytes:
+        """Buffer the jobs, numbered from `first`, and return their states.
+
+        For plain jobs, this inlines `creation.create` and `execution.start` with the default policy.
+        """
+        tx, inserts = self._tx, self._inserts
+        now, take, new_token, running = tx.now_ms, self._take_slot, tx.rng.token, tx.staged.started
+        states = bytearray()
+        kind: Kind | None = None
+        content_type, put_body = "", inserts.bodies("").put
+        may_start = notified = False
+        for number, new in enumerate(new_jobs, first):
+            queue, name, priority = new.queue, new.name, new.priority
+            if has_options_besides_group(new):
+                states.append(self._create(new, number, effects))
+                kind = None
+                continue
+            if kind is None or queue != kind.queue.name or name != kind.name or priority != kind.priority:
+                target_queue = tx.get_or_create_queue(queue)
+                if target_queue.defaults is not None:
+                    states.append(self._create(new, number, effects))
+                    kind = None
+                    continue
+                kind = inserts.kind(target_queue, name, priority)
+                may_start, notified = tx.can_start_directly(target_queue), False
+            if new.group_id:
+                # Later jobs must not overtake this one, which enters the ready queue when its group is recomputed.
+                may_start = False
+                states.append(self._add_member(kind, number, new, effects))
+            elif (slot := take(queue) if may_start else None) is None:
+                may_start = False
+                if not notified:
+                    notified = True
+                    tx.mark_queued(kind.queue, now)
+                    effects.append(protocol.Queued(queue, now))
+                kind.waiting.append(number)
+                states.append(_WAITING)
+            elif slot.claim_id:
+                states.append(self._create(new, number, effects, slot=slot))
+                continue
+            else:
+                token, worker_id = new_token(), slot.worker_id
+                kind.started[token] = f"{number} {worker_id}"
+                worker_events = kind.started_events.get(worker_id)
+                if worker_events is None:
+                    worker_events = kind.started_events[worker_id] = []
+                worker_events += (number, now, 1)
+                running[token] = (number, now, kind.queue, name, 1, worker_id, now, 0, "", "")
+                delivery = Delivery(
+                    number, now, token, queue, name, new.data, new.content_type, 1, MAX_ATTEMPTS, LEASE_MS, 0, None, None,
+                    priority,
+                )  # fmt: skip
+                effects.append(protocol.Started(slot, delivery, 0, now))
+                states.append(_ACTIVE)
+            kind.added_events += (number, now, 0)
+            if new.content_type != content_type:
+                content_type = new.content_type
+                put_body = inserts.bodies(content_type).put
+            put_body(number, new.data)
+        return bytes(states)
+
+    def _add_member(self, kind: Kind, number: int, new: NewJob, effects: list[Effect]) -> int:
+        """Buffer a grouped job that has no other options, and return its state."""
+        groups = self._new_groups.get(new.queue)
+        if groups is not None and (started := groups.start(kind, number, new, self._take_slot)) is not None:
+            effects.append(started)
+            return _ACTIVE
+        self._tx.touch_group(kind.queue.id, new.group_id, 1)
+        kind.grouped[number] = f"{creation.order_key(new, self._tx.now_ms)} {new.group_id}"
+        return _WAITING
+
+    def _log_duplicate(self, new: NewJob, entry: Earlier) -> None:
+        self._tx.log.add(
+            events.Kind.DUPLICATE, new.queue, new.name, entry.state, 0, entry.ref.number, entry.ref.created_ms, 0,
+            matched_by=entry.matched_by,
+        )  # fmt: skip
+
+    def _record_added(
+        self,
+        new_jobs: list[NewJob],
+        earlier: list[Earlier],
+        command: AddJobs,
+        effects: list[Effect],
+    ) -> None:
+        queues = [new.queue for new in new_jobs]
+        if not earlier and len(set(queues)) == 1:
+            effects.append(protocol.Added(queues[0], len(queues), 0))
+            return
+        created = Counter(queues)
+        duplicates: dict[str, int] = {}
+        for entry in earlier:
+            new = command.jobs[entry.index]
+            duplicates[new.queue] = duplicates.get(new.queue, 0) + 1
+            self._log_duplicate(new, entry)
+        effects += [
+            protocol.Added(queue, created[queue], duplicates.get(queue, 0)) for queue in {**created, **duplicates}
+        ]
+
+
+def _with_state(entry: Earlier, first: int, states: bytes) -> Earlier:
+    """Fill in the state of a duplicate whose original was created by the same command."""
+    if entry.ref.number < first:
+        return entry
+    return msgspec.structs.replace(entry, state=states[entry.ref.number - first])

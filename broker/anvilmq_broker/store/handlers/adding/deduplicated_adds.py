@@ -1,0 +1,214 @@
+"""Adds batches that use deduplication (rule 2.3). Other batches are passed to `adds` unchanged."""
+
+from __future__ import annotations
+
+from collections import ChainMap, Counter, defaultdict
+from functools import partial
+from itertools import groupby
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.jobs import policies
+from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs, Earlier, NewJob
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.deduplication import (
+    Deduplication,
+    Mode,
+    Reservation,
+)
+from anvilmq_broker.domain.queues import deduplication
+from anvilmq_broker.domain.queues.receipt import Receipt
+from anvilmq_broker.store import protocol
+from anvilmq_broker.store.db.protocol import Row
+from anvilmq_broker.store.handlers.adding import adds
+from anvilmq_broker.store.handlers.common import removals
+from anvilmq_broker.store.protocol import Applied, Effect
+from anvilmq_broker.store.rows import job_rows, reservation_rows
+from anvilmq_broker.store.rows.reservation_rows import Key
+from anvilmq_broker.store.transaction import Transaction
+
+_BY_RECEIPT: Final = 1
+_BY_DEDUPLICATION: Final = 2
+
+
+def add_jobs(tx: Transaction, group: list[AddJobs]) -> list[Applied]:
+    """Execute consecutive AddJobs commands in order."""
+    results: list[Applied] = []
+    for deduplicates, run in groupby(group, lambda command: bool(command.deduplication)):
+        batches = list(run)
+        results += _add_batches(tx, batches) if deduplicates else adds.add_jobs(tx, batches)
+    return results
+
+
+class _Snapshot:
+    """The stored reservations that some commands need, and the jobs that hold them."""
+
+    def __init__(self, tx: Transaction, batches: list[AddJobs]) -> None:
+        keys = {
+            (queue.id, dedup_id)
+            for batch in batches
+            for name, dedup_id in _ids(batch)
+            if (queue := tx.find_queue(name))
+        }
+        self.reservations = reservation_rows.load(tx.db, sorted(keys), tx.now_ms)
+        numbers = [
+            ref.number for stored in self.reservations.values() for ref in (stored.holder, stored.pending) if ref
+        ]
+        self.jobs = {job.number: job for job in tx.load_many(numbers)}
+
+
+def _ids(command: AddJobs) -> set[tuple[str, str]]:
+    return {(command.jobs[index].queue, option.id) for index, option in (command.deduplication or {}).items()}
+
+
+def _add_batches(tx: Transaction, batches: list[AddJobs]) -> list[Applied]:
+    snapshot = _Snapshot(tx, batches)
+    return [_add_batch(tx, batch, snapshot) for batch in batches]
+
+
+def _add_batch(tx: Transaction, command: AddJobs, snapshot: _Snapshot) -> Applied:
+    run = _DeduplicatingWriter(tx, command, snapshot).run
+    can_reject = tx.has_size_limit(command.jobs) or any(new.key for new in command.jobs)
+    result = tx.undo_if_rejected(run) if command.atomic and can_reject else run()
+    return Applied(result, []) if isinstance(result, Rejection) else result
+
+
+class _DeduplicatingWriter(adds.AddJobsWriter):
+    """Deduplicates the jobs of one command in order, and then writes them with a fixed number of statements."""
+
+    def __init__(self, tx: Transaction, command: AddJobs, snapshot: _Snapshot) -> None:
+        super().__init__(tx)
+        # A later item can replace an earlier one, so no job starts until the dispatcher runs in this transaction.
+        self._take_slot = protocol.no_slot
+        self._command = command
+        self._options = command.deduplication or {}
+        self._snapshot = snapshot
+        self._changed: dict[Key, Reservation] = {}
+        self._jobs = ChainMap({}, snapshot.jobs)
+        self._option_rows: list[Row] = []
+        self._duplicate_receipts: list[Row] = []
+        self._states = bytearray()
+        self._earlier: list[Earlier] = []
+        self._replaced: dict[int, JobRef] = {}
+        self._counts: dict[str, Counter[str]] = defaultdict(Counter)
+        self._effects: list[Effect] = []
+
+    def run(self) -> Applied | Rejection:
+        command, first = self._command, self._tx.staged.next_number
+        self.prefetch([command])
+        if command.producer_id and (stored := self._replayed_response(command)) is not None:
+            return Applied(stored, [])
+        rejected = []
+        for index, new in enumerate(command.jobs):
+            if (rejection := self._add_item(index, new)) is not None:
+                rejected.append(replace(rejection, index=index))
+                if command.atomic:
+                    return rejected[0]
+        response = AddedJobs(first, self._tx.now_ms, self._earlier, rejected, replaced=self._replaced or None)
+        if command.producer_id:
+            self._new_responses[command.producer_id] = (command.seq, response)
+        self._write()
+        return Applied(replace(response, states=bytes(self._states)), self._effects)
+
+    def _add_item(self, index: int, new: NewJob) -> Rejection | None:
+        # Check the idempotency key first, so that a retried call cannot replace a newer job or extend a debounce
+        # window.
+        match = self._match_key(new, {}) if new.key else None
+        if isinstance(match, Rejection):
+            return match
+        if match is not None:
+            job = self._jobs.get(match.number)
+            self._drop(new, Earlier(index, match, job.state if job else self._state_of(match), _BY_RECEIPT))
+            return None
+        if (option := self._options.get(index)) is not None:
+            return self._deduplicate(index, new, option)
+        if (full := self._check_size(new)) is None:
+            self._states += self._create_all([new], self._take_number(new), self._effects)
+        return full
+
+    def _deduplicate(self, index: int, new: NewJob, option: Deduplication) -> Rejection | None:
+        tx = self._tx
+        key, ref = (tx.get_or_create_queue(new.queue).id, option.id), JobRef(tx.staged.next_number, tx.now_ms)
+        current = self._changed.get(key) or self._snapshot.reservations.get(key)
+        holder = self._jobs.get(current.holder.number) if current else None
+        decision = deduplication.decide(option, ref, current, holder, tx.now_ms)
+        reservation = decision.reservation
+        if decision.duplicate:
+            self._drop(new, Earlier(index, reservation.holder, holder.state if holder else 0, _BY_DEDUPLICATION))
+            if new.key and not new.singleton:
+                self._put_receipt(new, reservation.holder, holder)
+        else:
+            if decision.replaces is not None:
+                self._replace(index, self._jobs[decision.replaces.number])
+            elif (full := self._check_size(new)) is not None:
+                return full
+            if option.mode is Mode.DEBOUNCE and not (new.delay_ms or new.run_at_ms):
+                new = replace(new, delay_ms=option.ttl_ms)
+            adjust = partial(self._set_option, option=option, standby=reservation.pending == ref)
+            self._states.append(self._create(new, self._take_number(new), self._effects, adjust=adjust))
+        if reservation is not current:
+            self._changed[key] = reservation
+        return None
+
+    def _check_size(self, new: NewJob) -> Rejection | None:
+        # Replaced jobs are deleted at the end, so the queue's counts still include them.
+        return self.check_capacity(new.queue, -self._counts[new.queue]["replaced"])
+
+    def _take_number(self, new: NewJob) -> int:
+        self._counts[new.queue]["added"] += 1
+        self._tx.staged.next_number += 1
+        return self._tx.staged.next_number - 1
+
+    def _set_option(self, job: Job, *, option: Deduplication, standby: bool) -> Job:
+        job = replace(deduplication.enter_standby(job) if standby else job, deduplication=option)
+        self._jobs[job.number] = job
+        self._option_rows.append((job.number, job_rows.job_flags(job), msgspec.json.encode(option).decode()))
+        return job
+
+    def _drop(self, new: NewJob, entry: Earlier) -> None:
+        self._earlier.append(entry)
+        self._counts[new.queue]["existing" if entry.matched_by == _BY_RECEIPT else "deduplicated"] += 1
+        self._log_duplicate(new, entry)
+
+    def _replace(self, index: int, job: Job) -> None:
+        self._replaced[index] = job.ref
+        self._counts[job.queue]["replaced"] += 1
+        receipt = self._receipts.get(key := (job.queue, job.name, job.key))
+        if receipt is not None and receipt.singleton and receipt.number == job.number:
+            del self._receipts[key]
+
+    def _put_receipt(self, new: NewJob, ref: JobRef, holder: Job | None) -> None:
+        """Store a dropped duplicate's idempotency key, so that a retry creates no job once deduplication has ended."""
+        queue, now = self._tx.get_or_create_queue(new.queue), self._tx.now_ms
+        # When a job finishes, it sets the expiry time of its own idempotency key only. Any other key that refers to the
+        # job needs an expiry time now.
+        is_own = holder and not holder.terminal and (holder.name, holder.key) == (new.name, new.key)
+        expires_at = None if is_own else now + policies.merge(new.policy, queue.defaults).receipt_ttl_ms
+        key = (new.queue, new.name, new.key)
+        self._receipts[key] = Receipt(*key, False, ref.number, ref.created_ms, new.digest, now, expires_at or 0)
+        self._duplicate_receipts.append(
+            (queue.id, new.name, new.key, ref.number, ref.created_ms, expires_at, new.digest)
+        )
+
+    def _write(self) -> None:
+        tx = self._tx
+        self.flush()
+        if self._option_rows:
+            tx.db.run_rows("set_deduplication", self._option_rows)
+        if self._duplicate_receipts:
+            tx.db.run_rows("put_duplicate_receipts", self._duplicate_receipts, tx.now_ms)
+        reservation_rows.save(tx.db, self._changed)
+        self._effects += removals.delete_all(tx, [self._jobs[ref.number] for ref in self._replaced.values()])
+        # The command can no longer be rejected, so the commands that follow it may see its changes.
+        self._snapshot.reservations |= self._changed
+        self._snapshot.jobs |= self._jobs.maps[0]
+        for ref in self._replaced.values():
+            del self._snapshot.jobs[ref.number]
+        self._effects += [
+            protocol.Added(queue, count["added"], count["existing"], "api", count["deduplicated"], count["replaced"])
+            for queue, count in self._counts.items()
+        ]

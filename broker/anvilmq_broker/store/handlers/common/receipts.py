@@ -1,0 +1,84 @@
+"""Looks up, expires and releases idempotency keys."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from anvilmq_broker.domain import rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.receipts import DeleteReceipt, FreedReceipt, ReleaseReceipt
+from anvilmq_broker.domain.queues import receipt
+from anvilmq_broker.store.protocol import BLOCKED, Applied
+from anvilmq_broker.store.rows import job_rows
+from anvilmq_broker.store.transaction import Transaction
+
+
+def release_receipt(tx: Transaction, group: list[ReleaseReceipt]) -> list[Applied]:
+    """Release each key if the expected job holds it."""
+    return [Applied(_free(tx, command, command.expected), []) for command in group]
+
+
+def delete_receipt(tx: Transaction, group: list[DeleteReceipt]) -> list[Applied]:
+    """Release each key regardless of which job holds it."""
+    return [Applied(_free(tx, command, None), []) for command in group]
+
+
+def _free(tx: Transaction, command: ReleaseReceipt | DeleteReceipt, expected: JobRef | None) -> FreedReceipt:
+    queue, held = tx.find_queue(command.queue), find_receipt(tx, command.queue, command.name, command.key)
+    if queue is None or held is None:
+        return FreedReceipt(False)
+    holder = JobRef(held.number, held.job_created_ms)
+    if expected not in (None, holder):
+        return FreedReceipt(False, holder)
+    tx.db.run("free_receipt", queue.id, command.name, command.key, holder.number)
+    return FreedReceipt(True, holder)
+
+
+def find_receipt(tx: Transaction, queue: str, name: str, key: str) -> receipt.Receipt | None:
+    """Return the key's receipt, or None if it is missing or has expired."""
+    cached = tx.find_queue(queue)
+    rows = tx.db.run("get_receipt", cached.id, name, key) if cached else []
+    held = job_rows.to_receipt(rows[0], queue, name, key) if rows else None
+    return held if held is not None and held.live(tx.now_ms) else None
+
+
+def end_receipts(tx: Transaction, jobs: Sequence[Job]) -> None:
+    """Release the singleton keys of finished jobs, and set when their other idempotency keys expire (rule 2.1)."""
+    if singletons := [(*_key_of(tx, job), job.number) for job in jobs if job.key and job.singleton]:
+        tx.db.run_rows("free_receipts", singletons)
+    if retained := [(*_key_of(tx, job), job.number) for job in jobs if job.key and not job.singleton]:
+        tx.db.run_rows("set_receipt_expiries", retained, tx.now_ms)
+
+
+def restore_receipts(tx: Transaction, jobs: Sequence[Job]) -> None:
+    """Reacquire the singleton keys of retried jobs, and keep their other receipts from expiring."""
+    if singletons := [(*_key_of(tx, job), job.number, job.created_ms) for job in jobs if job.key and job.singleton]:
+        tx.db.run_rows("reacquire_keys", singletons, tx.now_ms, b"")
+    if retained := [(*_key_of(tx, job), job.number) for job in jobs if job.key and not job.singleton]:
+        tx.db.run_rows("clear_receipt_expiries", retained)
+
+
+def key_conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
+    """Return a rejection for each job whose singleton key is held, or is needed by an earlier job in the list."""
+    singletons = [(_key_of(tx, job), job) for job in jobs if job.key and job.singleton]
+    if not singletons:
+        return {}
+    holders: dict[tuple[int, str, str], JobRef] = {}
+    for queue_id, name, key, *columns in tx.db.run_rows("get_receipts", [key for key, _ in singletons]):
+        held = job_rows.to_receipt(columns, tx.queue_name(queue_id), name, key)
+        if held.live(tx.now_ms):
+            holders[queue_id, name, key] = JobRef(held.number, held.job_created_ms)
+    conflicts = {}
+    for key, job in singletons:
+        holder = holders.setdefault(key, job.ref)
+        if holder != job.ref:
+            conflicts[job.number] = rejections.key_held(job, holder)
+        elif tx.staged.steps.reserves_key(job.queue, job.name, job.key):
+            conflicts[job.number] = BLOCKED
+    return conflicts
+
+
+def _key_of(tx: Transaction, job: Job) -> tuple[int, str, str]:
+    return tx.get_or_create_queue(job.queue).id, job.name, job.key

@@ -1,0 +1,77 @@
+"""Deletes jobs on request."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from anvilmq_broker.domain import rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.jobs.job import Job, log_removal
+from anvilmq_broker.domain.messages.jobs import DeletedJobs, DeleteJob
+from anvilmq_broker.domain.queues import queue_scope
+from anvilmq_broker.domain.state import InterruptCause
+from anvilmq_broker.store import protocol
+from anvilmq_broker.store.handlers.common import pins, receipts, saving, subtrees
+from anvilmq_broker.store.protocol import Applied, Effect
+from anvilmq_broker.store.transaction import Transaction
+
+
+def delete_job(tx: Transaction, command: DeleteJob) -> Applied:
+    """Delete a job and all of its descendants atomically."""
+    target = tx.load(command.ref)
+    if target is None:
+        missing = DeletedJobs(0)
+        return Applied(missing if command.allow_missing else rejections.job_not_found(command.ref), [])
+    deleted = subtrees.load(tx, [target]).jobs
+    if (rejection := check(deleted, command.allowed, force=command.force)) is not None:
+        return Applied(rejection, [])
+    effects = delete_all(tx, deleted) + protocol.administered("delete", deleted)
+    return Applied(DeletedJobs(len(deleted)), effects)
+
+
+def check(jobs: Sequence[Job], allowed: list[str] | None, *, force: bool) -> Rejection | None:
+    """Return a rejection if one of the jobs is in an unauthorized queue, or is active and `force` is not set."""
+    active = (job for job in jobs if job.token is not None and not force)
+    return queue_scope.check(jobs, allowed) or next(map(rejections.job_active, active), None)
+
+
+def find_blocked(trees: subtrees.Subtrees, allowed: list[str] | None, *, force: bool) -> dict[int, Rejection]:
+    """Return a rejection for each job that cannot be deleted, or that has a descendant that cannot."""
+    blocked: dict[int, Rejection] = {}
+    for job in reversed(trees.jobs):
+        if rejection := check([job], allowed, force=force) or blocked.get(job.number):
+            blocked[job.number] = rejection
+            if job.number in trees.parents:
+                blocked[trees.parents[job.number]] = rejection
+    return blocked
+
+
+def delete_all(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:
+    """Delete jobs in any state. The list must include all of their descendants."""
+    if not jobs:
+        return []
+    changes = saving.ChangeBuffer(tx, jobs)
+    changes.detach({job.number: job for job in jobs})
+    effects = changes.write()
+    receipts.end_receipts(tx, [job for job in jobs if not job.terminal])
+    for job in jobs:
+        effects += _release_resources(tx, job)
+    for row in tx.db.run_each("remove_jobs", [job.number for job in jobs]):
+        pins.uncount(tx, *row)
+    tx.mark_deleted()
+    return effects
+
+
+def _release_resources(tx: Transaction, job: Job) -> list[Effect]:
+    queue = tx.get_or_create_queue(job.queue)
+    effects: list[Effect] = [protocol.Removed(job.number, job.created_ms)]
+    if job.token is not None:
+        cause = InterruptCause.REMOVED
+        effects.append(protocol.Interrupted(job.number, job.created_ms, job.token, cause))
+        effects.append(protocol.Freed(job.queue, job.number, job.token, 0, job.started_at_ms))
+        tx.staged.ended.add(job.token)
+    log_removal(job, tx.log)
+    if job.deduplication is not None and not job.terminal:
+        tx.staged.ended_deduplicated.append(job)
+    tx.mark_dequeued(queue, job)
+    return effects

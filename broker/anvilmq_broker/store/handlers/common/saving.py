@@ -1,0 +1,129 @@
+"""Saves job changes and propagates them to counts, events, receipts and parent jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from anvilmq_broker.domain.flows import flow
+from anvilmq_broker.domain.flows.propagation import JobGraph
+from anvilmq_broker.domain.jobs import lifecycle
+from anvilmq_broker.domain.jobs.job import Change, Job
+from anvilmq_broker.domain.messages.attempts import Settlement
+from anvilmq_broker.domain.messages.common import JobRef, LeaseRef
+from anvilmq_broker.domain.queues import deduplication, retention
+from anvilmq_broker.domain.state import ChildFailure, State
+from anvilmq_broker.store import protocol, schema
+from anvilmq_broker.store.cache import Queue
+from anvilmq_broker.store.handlers.common import pins, receipts
+from anvilmq_broker.store.handlers.groups import gate
+from anvilmq_broker.store.protocol import Effect
+from anvilmq_broker.store.ready_queue import UNKNOWN
+from anvilmq_broker.store.rows import job_rows, scheduler_results
+from anvilmq_broker.store.transaction import Transaction
+
+
+def save(tx: Transaction, change: Change) -> list[Effect]:
+    """Save one change, propagate it through the job's flow, and return the effects."""
+    changes = ChangeBuffer(tx, [change.before])
+    changes.apply(change)
+    return changes.write()
+
+
+def save_all(tx: Transaction, changes: Sequence[Change]) -> list[Effect]:
+    """Save changes in bulk. Unlike `save`, this does not update parents."""
+    changes = [deduplication.keep_on_standby(change) if change.job.standby else change for change in changes]
+    stored = {change.job.number: change.before for change in reversed(changes)}
+    latest = {change.job.number: change.job for change in changes}
+    save_without_events(tx, [(stored[number], job) for number, job in latest.items()])
+    finished = [change.job for change in changes if change.ended]
+    receipts.end_receipts(tx, finished)
+    scheduler_results.record(tx.db, finished)
+    ends = [(change.job, change.attempt_end) for change in changes if change.attempt_end is not None]
+    if ends:
+        tx.db.run_rows("insert_attempts", [job_rows.attempt_row(after.number, end) for after, end in ends])
+        if long_histories := [after.number for after, _ in ends if after.starts > retention.ATTEMPTS_KEPT]:
+            tx.db.run_each("trim_attempts", long_histories, retention.ATTEMPTS_KEPT)
+    if results := [
+        (change.job.number, change.result_content_type or None, change.result) for change in changes if change.result
+    ]:
+        tx.db.run_rows("insert_results", results)
+    effects: list[Effect] = []
+    for change in changes:
+        _update_derived_state(tx, change)
+        effects += protocol.effects_of(change)
+    if failed := [one.job for one in changes if one.job.group_id and one.ended and one.job.state is State.FAILED]:
+        gate.record_failures(tx, failed)
+    return effects
+
+
+def save_without_events(tx: Transaction, pairs: list[tuple[Job, Job]]) -> None:
+    """Save (before, after) pairs without treating them as transitions. The jobs become ineligible for bulk completion."""
+    saved = tx.db.run_rows("save_jobs", [job_rows.changed_row(before, after) for before, after in pairs])
+    if len(saved) != len(pairs):
+        raise AssertionError("a job changed between being loaded and being saved")
+    tx.staged.ended.update(before.token for before, _ in pairs if before.token is not None)
+    for before, after in pairs:
+        if after.group_id:
+            # Saving removed the job from the ready queue. `groups.gate` puts it back if it is next in its group.
+            queue = tx.get_or_create_queue(after.queue)
+            tx.mark_dequeued(queue, before)
+            tx.touch_group(queue.id, after.group_id, 0 if after.terminal else 1)
+
+
+def _update_derived_state(tx: Transaction, change: Change) -> None:
+    """Update the counts, event log and ready time for a saved change."""
+    before, after = change.before, change.job
+    queue = tx.get_or_create_queue(after.queue)
+    if before.state is not after.state:
+        tx.count(queue.id, before.state, -1)
+        tx.count(queue.id, after.state, 1)
+    change.log_event(tx.log)
+    if before.ready_at_ms is not None:
+        tx.set_next_ready_at(queue, UNKNOWN)
+    if change.ended:
+        _count_own(tx, queue, after, 1)
+        if after.deduplication is not None:
+            tx.staged.ended_deduplicated.append(after)
+    else:
+        if before.terminal:
+            _count_own(tx, queue, before, -1)
+        if after.ready_at_ms is not None and not after.group_id:
+            tx.mark_queued(queue, after.ready_at_ms)
+
+
+def _count_own(tx: Transaction, queue: Queue, ended: Job, change: int) -> None:
+    """Count finished jobs that override their queue's retention."""
+    if lifecycle.prune_at_ms(ended) is not None:
+        tx.count(queue.id, schema.own_slot(ended.state), change)
+
+
+class ChangeBuffer(JobGraph):
+    """Collects changes to the given jobs, and saves them with a fixed number of statements."""
+
+    def __init__(self, tx: Transaction, jobs: Sequence[Job]) -> None:
+        self._tx = tx
+        edges: dict[int, dict[int, flow.Edge]] = {}
+        if children := [job.number for job in jobs if job.level > 1]:
+            for parent, child, key, policy, held in tx.db.run_each("ancestor_edges", children):
+                edges.setdefault(child, {})[parent] = flow.Edge(key, ChildFailure(policy), bool(held))
+        ancestors = {parent for parents in edges.values() for parent in parents} - {job.number for job in jobs}
+        super().__init__([*jobs, *tx.load_many(sorted(ancestors))], edges, tx.context)
+
+    def find(self, ref: JobRef | LeaseRef | Settlement) -> Job | None:
+        """Return the job's current state, including buffered changes."""
+        job = self.jobs.get(ref.number)
+        return job if job is not None and job.created_ms == ref.created_ms else None
+
+    def write(self) -> list[Effect]:
+        """Save everything and return the effects. The buffer must not be used afterwards."""
+        tx = self._tx
+        effects = save_all(tx, self.changes) if self.changes else []
+        if self.pending:
+            tx.db.run_pairs("set_pending", self.pending)
+        if self.held:
+            tx.db.run_rows("set_edges_held", [(*edge, int(held)) for edge, held in self.held.items()])
+        if self.released:
+            tx.db.run_each("free_all_edges", sorted(self.released))
+        nodes = (change.job for change in self.changes if change.job.flow is not None)
+        pins.unpin_children(tx, [job.number for job in nodes if job.state is State.COMPLETED])
+        return effects

@@ -1,0 +1,1 @@
+"""Creates and extends flows, and stores and runs their templates."""

@@ -1,0 +1,185 @@
+"""Validates, creates and loads flows."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from anvilmq_broker.domain import costs, rejections
+from anvilmq_broker.domain.errors import Constraint, Rejection
+from anvilmq_broker.domain.flows import flow
+from anvilmq_broker.domain.jobs import creation
+from anvilmq_broker.domain.jobs.job import Job, Origin
+from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.common import Done, JobRef
+from anvilmq_broker.domain.messages.flows import AddedFlows, AddFlows, NewNode
+from anvilmq_broker.domain.messages.long_calls import BulkAccepted, BulkFinished
+from anvilmq_broker.domain.queues import receipt
+from anvilmq_broker.store import protocol
+from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
+from anvilmq_broker.store.pending_steps import InsertFlows, reserved_names
+from anvilmq_broker.store.protocol import Applied, Effect
+from anvilmq_broker.store.transaction import Transaction
+
+Nodes = Sequence[NewNode]
+Key = tuple[str, str, str]
+
+NODES_PER_STEP: Final = 1_000
+_decode_flows: Final = msgspec.msgpack.Decoder(list[list[NewNode]]).decode
+
+
+def add(tx: Transaction, group: list[AddFlows]) -> list[Applied]:
+    """Add flows. Each command is atomic."""
+    writer = JobWriter(tx)
+    writer.prefetch_receipts([node.job for command in group for nodes in command.flows for node in nodes])
+    applied = [_add_one(tx, writer, command) for command in group]
+    writer.flush()
+    return applied
+
+
+def _add_one(tx: Transaction, writer: JobWriter, command: AddFlows) -> Applied:
+    validator = Validator(tx, writer)
+    for index, nodes in enumerate(command.flows):
+        rejection = flow.check_size(nodes, tx.limits) or validator.check(nodes, "root")
+        if rejection is not None:
+            return Applied(rejection if rejection is protocol.BLOCKED else replace(rejection, index=index), [])
+    if costs.needs_steps(command):
+        return _accept(tx, command)
+    effects: list[Effect] = []
+    return Applied(AddedFlows(_create_all(tx, writer, command.flows, effects)), effects)
+
+
+def _accept(tx: Transaction, command: AddFlows) -> Applied:
+    """Store validated flows as pending steps. Once this commits, all of them will be created, even after a crash."""
+    assert not tx.staged.steps.inserts, "the previous bulk add has not finished"
+    steps = tx.staged.steps.with_results([])
+    highest_order: dict[tuple[str, str], int] = {}
+    for flows in _slices(command.flows):
+        jobs = [node.job for nodes in flows for node in nodes]
+        orders = [((job.queue, job.group_id), creation.order_key(job, tx.now_ms)) for job in jobs if job.group_id]
+        held_groups = frozenset(group for group, order in orders if order < highest_order.get(group, order))
+        for group, order in orders:
+            highest_order[group] = max(order, highest_order.get(group, order))
+        step = InsertFlows(Counter([job.queue for job in jobs]), reserved_names(jobs), held_groups)
+        payload = msgspec.msgpack.encode(flows)
+        tx.staged.bytes += len(payload)
+        steps = steps.add(tx.db, step, payload)
+    tx.staged.steps = steps
+    return Applied(BulkAccepted(), [])
+
+
+def _slices(flows: Sequence[Nodes]) -> Iterator[Sequence[Nodes]]:
+    start = size = 0
+    for end, nodes in enumerate(flows, 1):
+        size += len(nodes)
+        if size >= NODES_PER_STEP or end == len(flows):
+            yield flows[start:end]
+            start, size = end, 0
+
+
+def insert_accepted(tx: Transaction, step: InsertFlows, payload: bytes) -> Applied:
+    """Create the flows of one step of a bulk add."""
+    effects: list[Effect] = []
+    for queue, group_id in sorted(step.held_groups):
+        tx.touch_group(tx.get_or_create_queue(queue).id, group_id)
+    results = [*tx.staged.steps.bulk_results, *_insert(tx, _decode_flows(payload), effects)]
+    tx.staged.steps = tx.staged.steps.with_results(results)
+    return Applied(Done() if tx.staged.steps.inserts else BulkFinished(_response(results)), effects)
+
+
+def _insert(tx: Transaction, flows: Sequence[Nodes], effects: list[Effect]) -> Sequence[JobRef | Rejection]:
+    def write() -> list[JobRef]:
+        writer = JobWriter(tx)
+        roots = _create_all(tx, writer, flows, effects)
+        writer.flush()
+        return roots
+
+    effect_count = len(effects)
+    try:
+        return tx.attempt(write)
+    except Constraint as error:
+        # Only a gap in validation can cause this. Earlier flows may have run already, so skip only the invalid one.
+        del effects[effect_count:]
+        if len(flows) == 1:
+            return [rejections.constraint_violated(error.name)]
+    return [result for nodes in flows for result in _insert(tx, [nodes], effects)]
+
+
+def _response(results: Sequence[JobRef | Rejection]) -> AddedFlows | Rejection:
+    rejected = {index: result for index, result in enumerate(results) if isinstance(result, Rejection)}
+    if not rejected:
+        return AddedFlows([result for result in results if isinstance(result, JobRef)])
+    first = min(rejected)
+    message = f"{rejected[first].message} only the flows at indexes {list(rejected)}; the other flows were added"
+    return replace(rejected[first], message=message, index=first)
+
+
+def _create_all(tx: Transaction, writer: JobWriter, flows: Sequence[Nodes], effects: list[Effect]) -> list[JobRef]:
+    roots = [JobRef(create(tx, writer, nodes, effects), tx.now_ms) for nodes in flows]
+    effects += added_effects([node for nodes in flows for node in nodes])
+    effects.append(protocol.FlowsAdded(len(flows), sum(map(len, flows))))
+    return roots
+
+
+def create(
+    tx: Transaction,
+    writer: JobWriter,
+    nodes: Nodes,
+    effects: list[Effect],
+    origin: Origin | None = None,
+    template: str = "",
+) -> int:
+    """Buffer a validated flow and return the number of its root."""
+    root = JobRef(tx.staged.next_number, tx.now_ms)
+    writer.put_flow(root.number, template)
+    return writer.add_tree(nodes, flow.positions(nodes, root), effects, origin)
+
+
+def added_effects(nodes: Nodes, source: str = "api") -> list[Effect]:
+    """Return the effects that count the new jobs per queue."""
+    by_queue = Counter([node.job.queue for node in nodes])
+    return [protocol.Added(queue, count, source=source) for queue, count in by_queue.items()]
+
+
+class Validator:
+    """Checks idempotency keys and queue capacity across all the flows of a command."""
+
+    def __init__(self, tx: Transaction, writer: JobWriter) -> None:
+        self._tx = tx
+        self._writer = writer
+        self._keys: set[Key] = set()
+        self._queues: Counter[str] = Counter()
+
+    def check(self, nodes: Nodes, field: str) -> Rejection | None:
+        """Return a rejection if the nodes cannot be added. `field` is the request field that contains them."""
+        if self._tx.staged.steps.conflicts_with(node.job for node in nodes):
+            return protocol.BLOCKED
+        bounded = self._tx.has_size_limit(node.job for node in nodes)
+        for index, node in enumerate(nodes):
+            new = node.job
+            if new.key and (rejection := self._check_key(new)) is not None:
+                return flow.with_node_path(rejection, nodes, index, field)
+            if not bounded:
+                continue
+            if (full := self._writer.check_capacity(new.queue, self._queues[new.queue])) is not None:
+                return full
+            self._queues[new.queue] += 1
+        return None
+
+    def _check_key(self, new: NewJob) -> Rejection | None:
+        key = (new.queue, new.name, new.key)
+        if key in self._keys:
+            return rejections.duplicate_key(new)
+        self._keys.add(key)
+        held = self._writer.find_receipt(new)
+        return receipt.reused(held, new, self._writer.flow_of_holder(held)) if held is not None else None
+
+
+def nodes_of(tx: Transaction, *roots: JobRef) -> list[Job]:
+    """Load every node of these flows, parents first."""
+    rows = tx.db.run_rows("flow_nodes", [(root.number, root.created_ms) for root in roots]) if roots else []
+    return tx.load_many(sorted(number for (number,) in rows))

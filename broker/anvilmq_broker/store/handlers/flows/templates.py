@@ -1,0 +1,143 @@
+"""Stores and runs flow templates."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from msgspec.structs import replace
+
+from anvilmq_broker.domain import ids, ownership, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows import template
+from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.owners import ReleasedDefinition, ReleaseDefinition
+from anvilmq_broker.domain.messages.schedulers import FlowTarget
+from anvilmq_broker.domain.messages.templates import (
+    DeletedTemplate,
+    DeleteTemplate,
+    RanTemplate,
+    RunTemplate,
+    UpsertedTemplate,
+    UpsertTemplate,
+)
+from anvilmq_broker.domain.queues import queue_scope
+from anvilmq_broker.store import protocol
+from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
+from anvilmq_broker.store.handlers.flows import flows, rendering
+from anvilmq_broker.store.protocol import Applied, Effect
+from anvilmq_broker.store.rows import definition_scopes, template_rows
+from anvilmq_broker.store.transaction import Transaction
+
+
+def upsert(tx: Transaction, group: list[UpsertTemplate]) -> list[Applied]:
+    """Create or update templates."""
+    return [rendering.to_applied(_upsert_one(tx, command)) for command in group]
+
+
+def _upsert_one(tx: Transaction, command: UpsertTemplate) -> UpsertedTemplate | Rejection:
+    if (rejection := rendering.check(tx, command.spec)) is not None:
+        return rejection
+    stored = template_rows.find(tx.db, command.name)
+    authorize = definition_scopes.check_template if stored else definition_scopes.check_template_users
+    if (rejection := authorize(tx.db, command.name, command.allowed)) is not None:
+        return rejection
+    decision = template.upsert(stored, command, tx.now_ms)
+    if isinstance(decision, Rejection):
+        return decision
+    if not command.dry_run and decision.after is not stored:
+        template_rows.save(tx.db, decision.after)
+        definition_scopes.record_template(tx.db, command.name, decision.after.spec)
+    return UpsertedTemplate(template.record(decision.after), decision.outcome)
+
+
+def delete(tx: Transaction, group: list[DeleteTemplate]) -> list[Applied]:
+    """Delete templates. Flows created from them are not affected."""
+    return [Applied(_delete_one(tx, command), []) for command in group]
+
+
+def _delete_one(tx: Transaction, command: DeleteTemplate) -> DeletedTemplate | Rejection:
+    stored = template_rows.find(tx.db, command.name)
+    if stored is None:
+        return DeletedTemplate(False) if command.allow_missing else rejections.template_not_found(command.name)
+    rejection = queue_scope.check_queues(stored.spec.queues, command.allowed) or ownership.check_delete(
+        "template", command.name, stored.owner, command.owner
+    )
+    if rejection is not None:
+        return rejection
+    if command.owner is not None and not ownership.is_owner(stored.owner, command.owner):
+        return DeletedTemplate(False)
+    user = tx.db.scalar("user_of_template", command.name)
+    if user and not command.force:
+        return rejections.template_in_use(command.name, user)
+    definition_scopes.record_template(tx.db, command.name, stored.spec)
+    tx.db.run("delete_template", command.name)
+    return DeletedTemplate(True)
+
+
+def release(tx: Transaction, command: ReleaseDefinition) -> Applied:
+    """Remove a template's owner."""
+    stored = template_rows.find(tx.db, command.name)
+    if stored is None or not ownership.is_owner(stored.owner, command.owner):
+        return Applied(ReleasedDefinition(False), [])
+    template_rows.save(tx.db, replace(stored, owner=None, updated_ms=tx.now_ms))
+    return Applied(ReleasedDefinition(True), [])
+
+
+def run(tx: Transaction, command: RunTemplate) -> Applied:
+    """Render a template and add the resulting flow."""
+    stored = template_rows.find(tx.db, command.name)
+    if stored and (rejection := queue_scope.check_queues(stored.spec.queues, command.allowed)) is not None:
+        return Applied(rejection, [])
+    request_digest = template.digest(command, stored)
+    key = template.run_key(command.name, command.run_key) if command.run_key and not command.dry_run else ""
+    if key and (earlier := _find_run(tx, command, key, request_digest)) is not None:
+        return Applied(earlier, [])
+    if (rejection := template.check_run(stored, command)) is not None or stored is None:
+        assert rejection is not None
+        return Applied(rejection, [])
+    name = template.DRY_RUN if command.dry_run else ids.encode(tx.now_ms, tx.staged.next_number)
+    run_info = template.Run(name, tx.now_ms)
+    nodes = rendering.render(tx, stored, command.parameters_json, run_info, command.headers)
+    if isinstance(nodes, Rejection):
+        return rendering.to_applied(nodes)
+    if key:
+        nodes[0] = replace(nodes[0], job=replace(nodes[0].job, key=key, singleton=False, digest=request_digest))
+    writer = JobWriter(tx)
+    writer.prefetch_receipts([node.job for node in nodes])
+    if (rejection := flows.Validator(tx, writer).check(nodes, "root")) is not None:
+        return Applied(rejection, [])
+    if command.dry_run:
+        return Applied(RanTemplate(None, stored.content_hash, nodes=nodes), [])
+    effects: list[Effect] = []
+    root = flows.create(tx, writer, nodes, effects, template=command.name)
+    writer.flush()
+    if key:
+        root_job = nodes[0].job
+        tx.db.run(
+            "mark_template_run", tx.get_or_create_queue(root_job.queue).id, root_job.name, key, stored.content_hash
+        )
+    effects += flows.added_effects(nodes)
+    effects.append(protocol.FlowsAdded(1, len(nodes)))
+    return Applied(RanTemplate(JobRef(root, tx.now_ms), stored.content_hash), effects)
+
+
+def _find_run(tx: Transaction, command: RunTemplate, key: str, request_digest: bytes) -> RanTemplate | Rejection | None:
+    """Return the earlier run with this key, or a rejection if that run had different arguments."""
+    for queue_id, name, number, created_ms, digest, expires_at, content_hash in tx.db.run("find_run", key):
+        # The run may belong to an earlier template with this name, in a queue that the caller cannot access.
+        is_visible = queue_scope.allowed(tx.queue_name(queue_id), command.allowed)
+        if is_visible and (expires_at is None or expires_at > tx.now_ms):
+            ref = JobRef(number, created_ms)
+            if template.is_same(digest, request_digest):
+                return RanTemplate(ref, content_hash, existing=True)
+            return template.reused(command, NewJob(tx.queue_name(queue_id), name), ref)
+    return None
+
+
+def check_target(tx: Transaction, target: FlowTarget | None, allowed: list[str] | None) -> Rejection | None:
+    """Return a rejection if the caller cannot schedule this template."""
+    if target is None:
+        return None
+    rejection = definition_scopes.check_template(tx.db, target.template, allowed)
+    return rejection or template.check_target(target, partial(template_rows.find, tx.db))

@@ -1,0 +1,249 @@
+"""Keeps each unblocked group's next job (its head) in the ready queue, and other grouped jobs out (rule 3.6).
+
+Handlers only record which groups they touched. `refresh` then recomputes those groups from their jobs, with a fixed
+number of statements per queue. There is no lock that a crash or a removal could leave behind.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import islice
+from typing import Final
+
+from msgspec.structs import replace
+
+from anvilmq_broker.domain import events
+from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.messages.queues import QueueSettings
+from anvilmq_broker.domain.queues.groups import Group, GroupState
+from anvilmq_broker.store import protocol
+from anvilmq_broker.store.cache import Queue
+from anvilmq_broker.store.db.protocol import Row
+from anvilmq_broker.store.pending_steps import RecomputeGroups
+from anvilmq_broker.store.ready_queue import NEVER, UNKNOWN
+from anvilmq_broker.store.rows import group_rows
+from anvilmq_broker.store.rows.job_rows import DeliveryRow
+from anvilmq_broker.store.schema import count_key
+from anvilmq_broker.store.transaction import Transaction
+
+_PAGE_SIZE: Final = 1_000
+_HELD_UNTIL_MS: Final = 1 << 47
+"""A ready time in the distant future. The step that holds a group recomputes it."""
+
+
+def refresh(tx: Transaction) -> None:
+    """Recompute the state and next job of each changed group. Buffered rows must be written first."""
+    touched, tx.staged.touched_groups = tx.staged.touched_groups, {}
+    for queue_id, changes in touched.items():
+        queue = tx.get_or_create_queue(tx.queue_name(queue_id))
+        for group_id in _delete_finished(tx, queue, changes):
+            del changes[group_id]
+        if changes:
+            _recompute(tx, queue, changes, {})
+
+
+def take_effects(tx: Transaction) -> list[protocol.Effect]:
+    """Return the effects that notify the dispatcher of the grouped jobs that were queued since the last call."""
+    queued, tx.staged.queued_heads = tx.staged.queued_heads, {}
+    return [protocol.Queued(queue, at_ms) for queue, at_ms in queued.items()]
+
+
+def record_starts(tx: Transaction, queue: Queue, group_ids: Sequence[str]) -> bool:
+    """Recompute the group of each job that just started. Return whether any group queued its next job."""
+    # Taking sequence numbers from the job counter lets groups and ungrouped jobs alternate within one millisecond.
+    sequences = dict(zip(group_ids, tx.skip_numbers(len(group_ids)), strict=True))
+    for group_id in _serve_serial(tx, queue, sequences):
+        del sequences[group_id]
+    if not sequences:
+        return False
+    counts = Counter(group_ids)
+    starts = {group_id: (counts[group_id], seq) for group_id, seq in sequences.items()}
+    return _recompute(tx, queue, dict.fromkeys(starts, 0), starts)
+
+
+def record_failures(tx: Transaction, failed: Sequence[Job]) -> None:
+    """Halt the groups of permanently failed jobs, in the queues that are configured to do so (rule 3.2)."""
+    first: dict[tuple[int, str], Job] = {}
+    for job in failed:
+        first.setdefault((tx.get_or_create_queue(job.queue).id, job.group_id), job)
+    rows = [(*key, job.number, job.created_ms) for key, job in first.items()]
+    for key in sorted(tx.db.run_rows("halt_groups", rows, tx.now_ms)):
+        job = first[key]
+        tx.log.add_control(events.Kind.GROUP_HALTED, job.queue, job.group_id, (job.number, job.created_ms))
+
+
+def apply_settings(tx: Transaction, queue: Queue, before: QueueSettings, after: QueueSettings) -> None:
+    """Update the groups that a change to their queue's settings affects. The new settings must already be staged."""
+    if rate_changed := after.group_rate_limit != before.group_rate_limit:
+        tx.db.run("refill_group_buckets", queue.id, tx.now_ms)
+    refresh(tx)
+    if after.group_concurrency != before.group_concurrency:
+        low, high = sorted((before.group_concurrency, after.group_concurrency))
+        _recompute_pages(tx, queue, tx.db.run("groups_with_active_between", queue.id, low, high))
+    if (rate_changed or after.ordering_delay_ms != before.ordering_delay_ms) and tx.has_groups(queue.id):
+        _recompute_all(tx, queue)
+
+
+def postpone_early_heads(tx: Transaction, queue: Queue, heads: Sequence[DeliveryRow]) -> int:
+    """Requeue the jobs that were queued under a shorter ordering delay and are not due yet. Return their number."""
+    if not (delay_ms := tx.controls(queue).settings.ordering_delay_ms):
+        return 0
+    early = [(head.group_id,) for head in heads if head.group_id and (head.order_key or 0) + delay_ms > tx.now_ms]
+    _recompute_pages(tx, queue, early)
+    return len(early)
+
+
+def delete_empty(tx: Transaction, queue: Queue, limit: int) -> bool:
+    """Delete up to `limit` groups that have no jobs, including their settings. Return whether more may remain."""
+    refresh(tx)
+    deleted = tx.db.run("delete_groups_of_queue", queue.id, limit)
+    for (state,), count in Counter(deleted).items():
+        adjust_count(tx, queue, state, -count)
+    return len(deleted) == limit
+
+
+def follow_clock(tx: Transaction, queue: Queue, back_ms: int) -> None:
+    """Keep a queue's groups running and in order after the clock was set back."""
+    tx.db.run("rewind_groups", queue.id, back_ms, tx.now_ms)
+    if tx.has_groups(queue.id):
+        tx.db.run("rewind_waiting_members", queue.id, tx.now_ms)
+        tx.db.run("rewind_order_keys", queue.id, tx.now_ms)
+    refresh(tx)
+    _recompute_all(tx, queue)
+
+
+def recompute_page(tx: Transaction, step: RecomputeGroups) -> None:
+    """Recompute one page of a queue's groups, and leave the rest to a later transaction."""
+    refresh(tx)
+    queue = tx.get_or_create_queue(step.queue)
+    rows = tx.db.run("groups_from", queue.id, step.first_group, _PAGE_SIZE + 1)
+    _recompute_pages(tx, queue, rows[:_PAGE_SIZE])
+    if len(rows) > _PAGE_SIZE:
+        next_group, _ = rows[-1]
+        tx.staged.steps = tx.staged.steps.add(tx.db, replace(step, first_group=next_group))
+
+
+def _recompute_all(tx: Transaction, queue: Queue) -> None:
+    """Start recomputing every group of a queue. This replaces any pass over them that is still in progress."""
+    for step_id, step in tx.staged.steps.by_id.items():
+        if isinstance(step, RecomputeGroups) and step.queue == queue.name:
+            tx.staged.steps, _ = tx.staged.steps.take(tx.db, step_id)
+    recompute_page(tx, RecomputeGroups(queue.name))
+
+
+def is_serial(settings: QueueSettings) -> bool:
+    """Return whether the queue's groups run one job at a time without a rate limit, unless they override that."""
+    return settings.group_concurrency == 1 and not settings.group_rate_limit.max
+
+
+def _serve_serial(tx: Transaction, queue: Queue, sequences: Mapping[str, int]) -> Iterable[str]:
+    """Record the starts in groups that run one job at a time without a rate limit, and return those groups.
+
+    Such a group cannot queue another job now, so it does not have to be loaded.
+    """
+    if not is_serial(tx.controls(queue).settings):
+        return ()
+    states = map(int, (GroupState.READY, GroupState.BUSY, GroupState.NO_BACKLOG))
+    served = dict[str, int](tx.db.run_pairs("serve_serial_groups", sequences, queue.id, tx.now_ms, *states))
+    adjust_count(tx, queue, GroupState.READY, -len(served))
+    for state, count in Counter(served.values()).items():
+        adjust_count(tx, queue, state, count)
+    return served
+
+
+def _delete_finished(tx: Transaction, queue: Queue, changes: Mapping[str, int]) -> list[str]:
+    """Delete and return the groups that have lost their only job and have nothing to remember, without loading them."""
+    shrunk = [group_id for group_id, change in changes.items() if change == -1]
+    if not shrunk or tx.controls(queue).settings.group_rate_limit.max:
+        return []
+    deleted = tx.db.run_each("delete_finished_groups", shrunk, queue.id, int(GroupState.NO_BACKLOG))
+    adjust_count(tx, queue, GroupState.NO_BACKLOG, -len(deleted))
+    return [group_id for (group_id,) in deleted]
+
+
+def adjust_count(tx: Transaction, queue: Queue, state: int, change: int) -> None:
+    if change and state != GroupState.EMPTY:
+        key = count_key(queue.id, state)
+        tx.staged.group_counts[key] = tx.groups_in(key) + change
+
+
+def _recompute_pages(tx: Transaction, queue: Queue, rows: Iterable[Row]) -> None:
+    group_ids = (group_id for group_id, *_ in rows)
+    while page := dict.fromkeys(islice(group_ids, _PAGE_SIZE), 0):
+        _recompute(tx, queue, page, {})
+
+
+def _recompute(
+    tx: Transaction, queue: Queue, changes: Mapping[str, int], starts: Mapping[str, tuple[int, int]]
+) -> bool:
+    """Update the groups, and return whether any of them queued its next job.
+
+    `changes` holds the change in each group's number of unfinished jobs. `starts` holds how many jobs each group just
+    started, and its new sequence number in the ready queue.
+    """
+    now, writes, held = tx.now_ms, _Writes(tx, queue), tx.staged.steps.held_groups
+    for group in group_rows.load(tx.db, queue.id, tx.controls(queue).settings, list(changes)):
+        group.members += changes[group.group_id]
+        if starts:
+            count, seq = starts[group.group_id]
+            group.record_starts(count, now, seq)
+        state, position = group.evaluate(now)
+        if held and position and (queue.name, group.group_id) in held:
+            state, position = GroupState.DELAYED, (_HELD_UNTIL_MS, position[1])
+        writes.place_head(group, position)
+        writes.save(group, state)
+    writes.flush()
+    return writes.earliest != NEVER
+
+
+class _Writes:
+    """Buffers the changes to one queue's groups."""
+
+    def __init__(self, tx: Transaction, queue: Queue) -> None:
+        self._tx = tx
+        self._queue = queue
+        self._dequeued: list[int] = []
+        self._enqueued: list[Row] = []
+        self._saved: list[Row] = []
+        self._deleted: list[Row] = []
+        self._count_changes = [0] * len(GroupState)
+        self.earliest = NEVER
+
+    def place_head(self, group: Group, position: tuple[int, int] | None) -> None:
+        if group.queued is not None:
+            if group.queued == group.head and position == (group.queued_at, group.queued_seq):
+                return
+            self._dequeued.append(group.queued)
+        if position is not None:
+            ready_at, ready_seq = position
+            self._enqueued.append((group.head, ready_at, ready_seq, int(group.concurrency == 1)))
+            self.earliest = min(self.earliest, ready_at)
+
+    def save(self, group: Group, state: GroupState) -> None:
+        self._count_changes[group.state] -= 1
+        self._count_changes[state] += 1
+        expires_at = group.expires_at() if state is GroupState.EMPTY else None
+        if expires_at is not None and expires_at <= self._tx.now_ms:
+            self._deleted.append((self._queue.id, group.group_id))
+        else:
+            self._saved.append((
+                group.group_id, group.members, int(state), group.served_at, group.served_seq, group.rate_level,
+                group.rate_at, expires_at,
+            ))  # fmt: skip
+
+    def flush(self) -> None:
+        tx, queue, staged = self._tx, self._queue, self._tx.staged
+        if self._dequeued:
+            tx.db.run_each("dequeue_heads", self._dequeued)
+            tx.set_next_ready_at(queue, UNKNOWN)
+        if self._enqueued:
+            tx.db.run_rows("enqueue_heads", self._enqueued)
+            tx.mark_queued(queue, self.earliest)
+            staged.queued_heads[queue.name] = min(self.earliest, staged.queued_heads.get(queue.name, NEVER))
+        if self._saved:
+            tx.db.run_rows("save_groups", self._saved, queue.id)
+        if self._deleted:
+            tx.db.run_rows("delete_groups", self._deleted)
+        for state, change in enumerate(self._count_changes):
+            adjust_count(tx, queue, state, change)

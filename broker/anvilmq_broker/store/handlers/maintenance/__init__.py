@@ -1,0 +1,1 @@
+"""Upkeep that the engine starts by itself."""

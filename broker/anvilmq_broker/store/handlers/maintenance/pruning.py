@@ -1,0 +1,86 @@
+"""Deletes expired rows in bounded passes.
+
+A child is kept until its parent completes or is deleted, because the parent may be retried (rule 1.12). When a pass
+finds such a child, it pins the child, which removes it from the retention indexes.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from anvilmq_broker.domain.messages.maintenance import Prune, Pruned
+from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.store import retention_timers
+from anvilmq_broker.store.db.protocol import Row
+from anvilmq_broker.store.handlers.common import pins
+from anvilmq_broker.store.protocol import Applied
+from anvilmq_broker.store.schema import queue_of, slot_of
+from anvilmq_broker.store.transaction import Transaction
+
+MAX_KEYS_PER_PASS: Final = 50
+"""Maximum number of (queue, state) pairs examined in one pass."""
+
+
+def prune(tx: Transaction, group: list[Prune]) -> list[Applied]:
+    """Delete up to `limit` expired rows of each kind per command."""
+    return [Applied(_prune_one(tx, command.limit), []) for command in group]
+
+
+def _prune_one(tx: Transaction, limit: int) -> Pruned:
+    # Fetch one extra row to find out whether another pass is needed.
+    own = tx.db.run("past_own_retention", tx.now_ms, limit + 1)
+    others, scanned, more = _past_retention(tx, limit)
+    deleted, needed = list[int](), list[int]()
+    for number, is_needed, queue_id, state, prune_at in own[:limit] + others:
+        if is_needed:
+            needed.append(number)
+        else:
+            deleted.append(number)
+            pins.uncount(tx, queue_id, state, prune_at, 0)
+    removed = jobs = len(deleted)
+    if needed:
+        pins.count_pinned(tx, tx.db.run_each("pin_children", needed), 1)
+    if deleted:
+        more |= pins.unpin_children(tx, deleted)
+        tx.db.run_each("delete_jobs", deleted, expect=len(deleted))
+        tx.mark_deleted()
+    next_due = retention_timers.due_times(tx.db, scanned, tx)
+    tx.staged.retained |= next_due
+    now, first_kept = tx.now_ms, tx.staged.next_event - tx.limits.max_events
+    more |= len(own) > limit or any(at_ms is not None and at_ms <= now for at_ms in next_due.values())
+    for find, delete, args in (
+        ("expired_groups", "delete_groups", (now,)),
+        ("expired_receipts", "delete_receipts", (now,)),
+        ("expired_reservations", "delete_reservations", (now,)),
+        ("idle_producers", "delete_producers", (now - retention.PRODUCER_IDLE_MS,)),
+        ("excess_events", "delete_events", (first_kept,)),
+        ("old_events", "delete_events", (now - retention.EVENTS_MAX_AGE_MS, first_kept)),
+        ("old_ticks", "delete_ticks", (now - retention.TICKS_MS,)),
+        ("old_triggers", "delete_triggers", (now - retention.TRIGGERS_MS,)),
+    ):
+        rows = tx.db.run(find, *args, limit + 1)
+        more |= len(rows) > limit
+        if old := rows[:limit]:
+            tx.db.run_rows(delete, old)
+            removed += len(old)
+            if delete == "delete_producers":
+                tx.staged.producers |= dict.fromkeys(producer_id for (producer_id,) in old)
+    return Pruned(jobs, removed, more)
+
+
+def _past_retention(tx: Transaction, limit: int) -> tuple[list[Row], list[int], bool]:
+    """Return the expired jobs, the (queue, state) keys that were examined, and whether more keys are due."""
+    rows, due = list[Row](), tx.past_retention(MAX_KEYS_PER_PASS + 1)
+    scanned = due[:MAX_KEYS_PER_PASS]
+    for index, key in enumerate(scanned):
+        if len(rows) == limit:
+            return rows, scanned[:index], True
+        rows += _of_state(tx, key, limit - len(rows))
+    return rows, scanned, len(due) > len(scanned)
+
+
+def _of_state(tx: Transaction, key: int, limit: int) -> list[Row]:
+    queue_id, state, rules = queue_of(key), slot_of(key), tx.rules(key)
+    old = tx.db.run("finished_before", queue_id, state, tx.now_ms - rules.age_ms(state), limit)
+    over = min(retention_timers.excess(retention_timers.prunable_count(tx, key), rules, key), limit)
+    return old if over <= len(old) else tx.db.run("oldest_finished", queue_id, state, over)

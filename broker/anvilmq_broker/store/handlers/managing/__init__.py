@@ -1,0 +1,1 @@
+"""Cancels, retries, edits and deletes existing jobs on request."""

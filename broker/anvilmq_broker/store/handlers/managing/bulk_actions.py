@@ -1,0 +1,107 @@
+"""Retries, promotes, cancels or deletes one batch of the jobs that match a filter."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from anvilmq_broker.domain import rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, BulkCursor, BulkResult
+from anvilmq_broker.domain.state import State
+from anvilmq_broker.store.handlers.common import removals, reservations
+from anvilmq_broker.store.handlers.common.subtrees import Subtrees
+from anvilmq_broker.store.handlers.managing import bulk_selection, cancellations, edits, obliteration, retries
+from anvilmq_broker.store.handlers.managing.bulk_selection import MAX_JOBS, Selection
+from anvilmq_broker.store.protocol import BLOCKED, Applied, administered
+from anvilmq_broker.store.queries import job_listing, queue_queries
+from anvilmq_broker.store.transaction import Transaction
+
+_QUEUE_ACTIONS: Final = frozenset({BulkAction.DRAIN, BulkAction.CLEAN, BulkAction.OBLITERATE})
+
+
+def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
+    """Process the next batch of matching jobs, or count them in a dry run."""
+    if command.action in _QUEUE_ACTIONS and not _exists(tx, command.filter.queue):
+        return Applied(rejections.queue_not_found(command.filter.queue), [])
+    if command.dry_run:
+        return _count(command, bulk_selection.select(tx, command, command.limit))
+    if command.action is BulkAction.OBLITERATE:
+        return obliteration.run_batch(tx, command)
+    selection = bulk_selection.select(tx, command, min(command.limit, MAX_JOBS))
+    if not selection.matches:
+        return Applied(BulkResult(next=selection.next), [])
+    applied = _ACTIONS[command.action](tx, command, selection)
+    if tx.staged.ended_deduplicated:
+        # The next bulk action in this transaction may be a retry that needs these IDs.
+        applied.effects.extend(reservations.release_ended(tx))
+    return applied
+
+
+def _exists(tx: Transaction, name: str) -> bool:
+    queue = tx.cache.queues.get(name)
+    return queue is not None and queue_queries.is_visible(queue.id, tx.controls(queue), tx.jobs_in)
+
+
+def _count(command: BulkBatch, selection: Selection) -> Applied:
+    jobs = selection.matches
+    active = sum(job.state is State.ACTIVE for job in jobs) if command.action is BulkAction.CANCEL else 0
+    return Applied(BulkResult(len(jobs) - active, active, next=selection.next), [])
+
+
+def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
+    # Matching descendants join their parent's batch. Otherwise the parent could run before they were retried.
+    trees, cursor = selection.load_subtrees(tx)
+    matching = {job.number for job in trees.tops}
+    for child in job_listing.load_candidates(tx.cache, tx.db, sorted(trees.parents.keys() - matching)):
+        if bulk_selection.matches(command, child, selection.start, tx.now_ms):
+            matching.add(child.number)
+    jobs = [job for job in trees.jobs if job.number in matching]
+    conflicts = retries.key_conflicts(tx, jobs)
+    if BLOCKED in conflicts.values():
+        return Applied(BLOCKED, [])
+    jobs = [job for job in jobs if job.number not in conflicts]
+    _, effects = retries.retry_all(tx, jobs, reset_attempts=command.reset_attempts)
+    return Applied(_result(len(jobs), trees, conflicts, cursor), effects)
+
+
+def _promote(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
+    jobs = selection.load(tx)
+    effects = edits.promote_all(tx, jobs)
+    return Applied(BulkResult(len(jobs), next=selection.next), effects + administered(command.action, jobs))
+
+
+def _cancel(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
+    jobs = [job for job in selection.load(tx) if not job.cancel_requested]
+    cancelled, signalled, effects = cancellations.cancel_all(tx, jobs, command.reason)
+    result = BulkResult(cancelled, signalled, len(selection.matches) - len(jobs), next=selection.next)
+    return Applied(result, effects)
+
+
+def _delete(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
+    trees, cursor = selection.load_subtrees(tx)
+    blocked = removals.find_blocked(trees, command.filter.allowed, force=command.force)
+    deletable = {job.number for job in trees.tops} - blocked.keys()
+    for job in trees.jobs:
+        if trees.parents.get(job.number) in deletable:
+            deletable.add(job.number)
+    jobs = [job for job in trees.jobs if job.number in deletable]
+    effects = removals.delete_all(tx, jobs)
+    return Applied(_result(len(jobs), trees, blocked, cursor), effects + administered(command.action, jobs))
+
+
+def _result(changed: int, trees: Subtrees, rejected: Mapping[int, Rejection], cursor: BulkCursor | None) -> BulkResult:
+    # A rejected descendant is counted later, when the cursor reaches it.
+    skipped = [rejected[job.number] for job in trees.tops if job.number in rejected]
+    reasons = {rejection.reason: rejection.message for rejection in skipped}
+    return BulkResult(changed, skipped=len(skipped), skip_reasons=reasons, next=cursor)
+
+
+_ACTIONS: Final[Mapping[BulkAction, Callable[[Transaction, BulkBatch, Selection], Applied]]] = {
+    BulkAction.RETRY: _retry,
+    BulkAction.PROMOTE: _promote,
+    BulkAction.CANCEL: _cancel,
+    BulkAction.DELETE: _delete,
+    BulkAction.DRAIN: _delete,
+    BulkAction.CLEAN: _delete,
+}

@@ -1,0 +1,72 @@
+"""Selects the next batch of jobs for a bulk action."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from anvilmq_broker.domain import filters
+from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, BulkCursor
+from anvilmq_broker.domain.messages.jobs import ListJobs
+from anvilmq_broker.store.handlers.common import subtrees
+from anvilmq_broker.store.queries import job_listing
+from anvilmq_broker.store.queries.job_listing import Candidate
+from anvilmq_broker.store.transaction import Transaction
+
+MAX_JOBS: Final = 250
+"""Maximum number of matching jobs to change in one transaction."""
+MAX_SCANNED: Final = 2_000
+"""Maximum number of jobs to examine in one transaction."""
+
+
+class Selection(NamedTuple):
+    """Matching jobs, oldest first, and the positions before and after them. `next` is None at the end of the scan."""
+
+    matches: list[Candidate]
+    start: BulkCursor
+    next: BulkCursor | None
+
+    def load(self, tx: Transaction) -> list[Job]:
+        return tx.load_many([job.number for job in self.matches])
+
+    def load_subtrees(self, tx: Transaction) -> tuple[subtrees.Subtrees, BulkCursor | None]:
+        """Load as many jobs with their descendants as fit in a batch, and return the position after them."""
+        trees = subtrees.load(tx, self.load(tx))
+        if len(trees.tops) == len(self.matches):
+            return trees, self.next
+        return trees, replace(self.start, after=trees.tops[-1].number)
+
+
+def select(tx: Transaction, command: BulkBatch, limit: int) -> Selection:
+    """Find up to `limit` matching jobs after the command's cursor."""
+    start = command.cursor or BulkCursor(0, tx.cache.next_number - 1, tx.now_ms)
+    query = ListJobs(command.filter, limit, start.after, oldest_first=True)
+    selected: list[Candidate] = []
+    for scanned, job in enumerate(job_listing.scan(tx.cache, tx.db, query)):
+        if job.number > start.last:
+            break
+        is_match = matches(command, job, start, tx.now_ms)
+        if scanned == MAX_SCANNED or (is_match and len(selected) == limit):
+            return Selection(selected, start, replace(start, after=job.number - 1))
+        if is_match:
+            selected.append(job)
+    return Selection(selected, start, None)
+
+
+def matches(command: BulkBatch, job: Candidate, cursor: BulkCursor, now_ms: int) -> bool:
+    """Return whether the action applies to the job."""
+    if job.number > cursor.last or not filters.matches(command.filter, job, job.labels, now_ms):
+        return False
+    match command.action:
+        case BulkAction.RETRY:
+            # Skip jobs that finished after the bulk retry began. A child that was retried with its parent may have
+            # failed again, and must not be retried twice.
+            return job.finished_at_ms <= cursor.started_ms
+        case BulkAction.DRAIN:
+            return not job.starts
+        case BulkAction.CLEAN if command.older_than_ms:
+            return (job.finished_at_ms or job.created_ms) <= cursor.started_ms - command.older_than_ms
+        case _:
+            return True

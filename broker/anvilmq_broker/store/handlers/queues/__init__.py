@@ -1,0 +1,1 @@
+"""Stores the settings of queues and applies their limits."""

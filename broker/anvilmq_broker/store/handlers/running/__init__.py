@@ -1,0 +1,1 @@
+"""Starts, tracks and ends the attempts of jobs."""

@@ -1,0 +1,158 @@
+"""The fast path that completes many jobs with one statement."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from anvilmq_broker.domain import events
+from anvilmq_broker.domain.flows import flow
+from anvilmq_broker.domain.messages.attempts import Settle
+from anvilmq_broker.domain.state import FinishReason, SettleOutcome, State
+from anvilmq_broker.store import protocol, schema
+from anvilmq_broker.store.cache import Queue
+from anvilmq_broker.store.db.protocol import Row
+from anvilmq_broker.store.handlers.common import pins, saving
+from anvilmq_broker.store.protocol import Effect
+from anvilmq_broker.store.transaction import Transaction
+
+_COMPLETE: Final = int(SettleOutcome.COMPLETE)
+
+_COMPLETED: Final = int(State.COMPLETED)
+
+
+class Completions:
+    """Collects completions that can be written together, ahead of the other settlements.
+
+    Only a job's first settlement is eligible, so the outcome is the same as processing them all in order.
+    """
+
+    def __init__(self, tx: Transaction) -> None:
+        self._tx = tx
+        self._seen: set[int] = set()
+        self._numbers: list[int] = []
+        self._event_groups: dict[tuple[int, str, str], tuple[Queue, list[int]]] = {}
+        self._results: list[Row] = []
+        self._retained: list[Row] = []
+        self._singletons: list[Row] = []
+        self._nodes: list[int] = []
+        self._has_deferred_items = False
+
+    def take(self, command: Settle) -> tuple[bytearray, list[int], list[Effect]]:
+        """Collect the eligible items. Return the job states, the indexes of the remaining items, and the effects."""
+        staged, known = self._tx.staged, self._tx.cache.running
+        started, ended, seen, event_groups = staged.started, staged.ended, self._seen, self._event_groups
+        states, rest = bytearray(len(command.items)), list[int]()
+        by_queue: dict[str, list[tuple[int, int, str, int]]] = {}
+        for index, item in enumerate(command.items):
+            number, token = item.number, item.token
+            running = started.get(token) or known.get(token)
+            if number in seen or item.outcome != _COMPLETE or running is None or token in ended:
+                seen.add(number)
+                rest.append(index)
+                self._has_deferred_items = True
+                continue
+            seen.add(number)
+            leased_number, created, queue, name, attempt, worker_id, started_at, flags, key, group_id = running
+            if (
+                leased_number != number
+                or created != item.created_ms
+                or (flags & schema.NODE and self._has_deferred_items)
+            ):
+                # An earlier settlement in this batch may terminate this node or its parents, so process them in order.
+                rest.append(index)
+                self._has_deferred_items = True
+                continue
+            states[index] = _COMPLETED
+            ended.add(token)
+            self._numbers.append(number)
+            if flags & schema.NODE:
+                self._nodes.append(number)
+            _, jobs = event_groups.get((queue.id, name, worker_id)) or event_groups.setdefault(
+                (queue.id, name, worker_id), (queue, [])
+            )
+            jobs += (number, created, attempt)
+            done = by_queue.get(queue.name)
+            if done is None:
+                done = by_queue[queue.name] = []
+            done.append((number, created, token, started_at))
+            if group_id:
+                self._tx.touch_group(queue.id, group_id, -1)
+            if item.result:
+                self._results.append((number, item.result_content_type or None, item.result))
+            if key:
+                (self._singletons if flags & schema.SINGLETON else self._retained).append((queue.id, name, key, number))
+        return states, rest, [protocol.Completed(queue_name, jobs) for queue_name, jobs in by_queue.items()]
+
+    def write(self) -> list[Effect]:
+        """Write the completions and return their effects on parent jobs."""
+        if not self._numbers:
+            return []
+        tx, db = self._tx, self._tx.db
+        db.run_each("complete_jobs", self._numbers, tx.now_ms, expect=len(self._numbers))
+        for (queue_id, name, worker_id), (queue, jobs) in self._event_groups.items():
+            tx.log.add_run(
+                events.Kind.COMPLETED, queue.name, name, State.COMPLETED, State.ACTIVE, jobs, worker_id,
+                FinishReason.COMPLETED,
+            )  # fmt: skip
+            tx.count(queue_id, State.ACTIVE, -(len(jobs) // 3))
+            tx.count(queue_id, State.COMPLETED, len(jobs) // 3)
+        if self._results:
+            db.run_rows("insert_results", self._results)
+        if self._retained:
+            db.run_rows("set_receipt_expiries", self._retained, tx.now_ms)
+        if self._singletons:
+            db.run_rows("free_receipts", self._singletons)
+        return _release_parents(tx, self._nodes) if self._nodes else []
+
+
+def _release_parents(tx: Transaction, numbers: list[int]) -> list[Effect]:
+    """Update the parents of completed flow jobs, and let retention delete the completed jobs' children."""
+    db = tx.db
+    pins.unpin_children(tx, numbers)
+    order = {number: at for at, number in enumerate(numbers)}
+    freed: dict[int, int] = {}
+    last: dict[int, int] = {}
+    for parent, child in db.run_each("free_edges", numbers):
+        freed[parent] = freed.get(parent, 0) + 1
+        last[parent] = max(last.get(parent, 0), order[child])
+    effects = _count_down(tx, freed)
+    released = []
+    waiting: dict[int, int] = {}
+    for parent_job in sorted(tx.load_many(list(freed)), key=lambda job: last[job.number]):
+        step = flow.dropped(parent_job, freed[parent_job.number], tx.context)
+        if step.change is not None:
+            released.append(step.change)
+        else:
+            waiting[parent_job.number] = step.parent.pending
+    if released:
+        effects += saving.save_all(tx, released)
+    if waiting:
+        db.run_pairs("set_pending", waiting)
+    return effects
+
+
+def _count_down(tx: Transaction, freed: dict[int, int]) -> list[Effect]:
+    """Reduce the parents' counts of pending children with one statement.
+
+    `freed` maps each parent to its number of newly completed children. Updated parents are removed from it, and the
+    caller must handle the rest.
+    """
+    effects: list[Effect] = []
+    now = tx.now_ms
+    for number, created_ms, queue_id, name, state, attempt, group_id in (
+        tx.db.run_pairs("count_down", freed, now) if freed else ()
+    ):
+        del freed[number]
+        if state == State.WAITING:
+            queue = tx.get_or_create_queue(tx.queue_name(queue_id))
+            tx.log.add(
+                events.Kind.CHILDREN_DONE, queue.name, name, state, State.WAITING_CHILDREN, number, created_ms, attempt
+            )
+            tx.count(queue_id, State.WAITING_CHILDREN, -1)
+            tx.count(queue_id, State.WAITING, 1)
+            if group_id:
+                tx.touch_group(queue_id, group_id)
+            else:
+                tx.mark_queued(queue, now)
+                effects.append(protocol.Queued(queue.name, now))
+    return effects

@@ -1,0 +1,35 @@
+"""Applies the attempt limit and timeout of a worker's job handler to jobs that set none (rule 1.15)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from anvilmq_broker.domain.jobs import policies
+from anvilmq_broker.domain.messages.workers import HandlerLimits
+from anvilmq_broker.store.protocol import Started
+from anvilmq_broker.store.rows import job_rows
+from anvilmq_broker.store.transaction import Transaction
+
+
+def apply(tx: Transaction, starts: Sequence[tuple[Started, HandlerLimits]]) -> list[Started]:
+    """Update jobs that started in this batch, and return their updated effects in the same order."""
+    jobs = {job.number: job for job in tx.load_many([started.delivery.number for started, _ in starts])}
+    rows, effects = [], []
+    for started, limits in starts:
+        job = jobs.get(started.delivery.number)
+        # A later command in the batch may already have ended the attempt.
+        if job is not None and job.token == started.delivery.token:
+            policy = policies.with_handler_limits(job.policy, limits, job.attempt)
+            if policy != job.policy:
+                timeout_ms = policy.attempt_timeout_ms
+                timeout_at = job.started_at_ms + timeout_ms if timeout_ms else 0
+                flags = job_rows.job_flags(replace(job, policy=policy))
+                rows.append((job.number, policy.max_attempts, policy.max_starts, timeout_ms, timeout_at or None, flags))
+                delivery = replace(started.delivery, max_attempts=policy.max_attempts, attempt_timeout_ms=timeout_ms)
+                started = replace(started, delivery=delivery, timeout_at_ms=timeout_at)
+        effects.append(started)
+    if rows:
+        tx.db.run_rows("set_attempt_limits", rows)
+    return effects

@@ -1,0 +1,50 @@
+"""Stores the progress and log lines of running attempts."""
+
+from __future__ import annotations
+
+from anvilmq_broker.domain import events, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.messages.attempts import LogLine, Report
+from anvilmq_broker.domain.messages.common import Done
+from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.store.protocol import Applied
+from anvilmq_broker.store.transaction import Transaction
+
+
+def report(tx: Transaction, group: list[Report]) -> list[Applied]:
+    """Record each report whose lease is still valid."""
+    jobs = {(job.number, job.created_ms): job for job in tx.load_many(sorted({one.lease.number for one in group}))}
+    logged = sorted({one.lease.number for one in group if one.lines})
+    last_lines: dict[int, int] = dict(tx.db.run_each("last_log_lines", logged)) if logged else {}
+    return [
+        Applied(_report_one(tx, one, jobs.get((one.lease.number, one.lease.created_ms)), last_lines), [])
+        for one in group
+    ]
+
+
+def _report_one(tx: Transaction, command: Report, job: Job | None, last_lines: dict[int, int]) -> Done | Rejection:
+    if job is None or job.token != command.lease.token:
+        return rejections.lease_lost(command.lease, job)
+    if command.progress_json is not None:
+        tx.db.run("set_progress", job.number, command.progress_json)
+        jobs = [job.number, job.created_ms, job.attempt]
+        event = events.Run(events.Kind.PROGRESS, job.queue, job.name, job.state, job.state, jobs, job.worker_id)
+        if len(command.progress_json) <= events.MAX_PROGRESS_CHARS:
+            event.progress_json = command.progress_json
+        tx.log.add_single(event)
+    if command.lines:
+        _append_lines(tx, job, command.lines, last_lines[job.number])
+        last_lines[job.number] += len(command.lines)
+    return Done()
+
+
+def _append_lines(tx: Transaction, job: Job, lines: list[LogLine], last: int) -> None:
+    tx.db.run_rows(
+        "insert_log_lines",
+        [(last + offset, line.at_ms, line.level, line.line) for offset, line in enumerate(lines, 1)],
+        job.number,
+        job.attempt,
+    )
+    if (over := last + len(lines) - retention.LOG_LINES_KEPT) > 0:
+        tx.db.run("trim_log", job.number, over)

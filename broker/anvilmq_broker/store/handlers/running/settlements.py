@@ -1,0 +1,76 @@
+"""Records the outcomes that workers report for their attempts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+import msgspec
+
+from anvilmq_broker.domain import rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.jobs import execution
+from anvilmq_broker.domain.messages.attempts import Settle, Settled, Settlement
+from anvilmq_broker.store.handlers.common.saving import ChangeBuffer
+from anvilmq_broker.store.handlers.running.completions import Completions
+from anvilmq_broker.store.protocol import Applied, Effect
+from anvilmq_broker.store.transaction import Transaction
+
+_Responses = dict[tuple[int, str, int], int]
+"""The job states that earlier settlements returned, by job number, lease token and outcome."""
+
+
+def settle(tx: Transaction, group: list[Settle]) -> list[Applied]:
+    """Write the eligible completions in bulk, then process the remaining settlements in order."""
+    completions = Completions(tx)
+    parts = [completions.take(command) for command in group]
+    opened = completions.write()
+    items = [command.items[index] for command, (_, rest, _) in zip(group, parts, strict=True) for index in rest]
+    if items:
+        changes = ChangeBuffer(tx, tx.load_many([item.number for item in items]))
+        settle_one = partial(_settle_one, tx, changes, _load_earlier_responses(tx, changes, items))
+        applied = [_settle_rest(settle_one, command, *part) for command, part in zip(group, parts, strict=True)]
+        applied[-1].effects.extend(changes.write())
+    else:
+        applied = [Applied(Settled(bytes(states), []), effects) for states, _, effects in parts]
+    if opened:
+        applied[0].effects.extend(opened)
+    return applied
+
+
+def _load_earlier_responses(tx: Transaction, changes: ChangeBuffer, items: list[Settlement]) -> _Responses:
+    stale = [(item.number, item.token) for item in items if (job := changes.find(item)) and job.token != item.token]
+    rows = tx.db.run_rows("settled_attempts", stale) if stale else []
+    return {(number, token, outcome): state for number, token, outcome, state in rows}
+
+
+def _settle_rest(
+    settle_one: Callable[[Settlement], int | Rejection],
+    command: Settle,
+    states: bytearray,
+    rest: list[int],
+    effects: list[Effect],
+) -> Applied:
+    rejected: list[Rejection] = []
+    for index in rest:
+        response = settle_one(command.items[index])
+        if isinstance(response, Rejection):
+            rejected.append(msgspec.structs.replace(response, index=index))
+        else:
+            states[index] = response
+    return Applied(Settled(bytes(states), rejected), effects)
+
+
+def _settle_one(tx: Transaction, changes: ChangeBuffer, earlier: _Responses, item: Settlement) -> int | Rejection:
+    job = changes.find(item)
+    if job is None:
+        return rejections.lease_lost(item, None)
+    if job.token == item.token:
+        if execution.must_await(job, item):
+            return rejections.children_pending(job)
+        change = execution.settle(job, item, tx.context)
+        changes.apply(change)
+        return int(change.job.state)
+    if (response := execution.replayed_state(job, item)) is not None:
+        return response
+    return earlier.get((item.number, item.token, item.outcome)) or rejections.lease_lost(item, job)

@@ -1,0 +1,40 @@
+"""Handles expired leases, attempt timeouts and the other job timers."""
+
+from __future__ import annotations
+
+from anvilmq_broker.domain.jobs import execution, lifecycle
+from anvilmq_broker.domain.messages.common import Done
+from anvilmq_broker.domain.messages.maintenance import Reap
+from anvilmq_broker.store.handlers.common.saving import ChangeBuffer
+from anvilmq_broker.store.protocol import Applied, Effect
+from anvilmq_broker.store.transaction import Transaction
+
+
+def reap(tx: Transaction, group: list[Reap]) -> list[Applied]:
+    """Apply expired timers. Each is checked against the job's row, so a stale timer has no effect."""
+    return [Applied(Done(), _reap_one(tx, command)) for command in group]
+
+
+def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
+    leases = [*command.undelivered, *command.abandoned, *command.timed_out, *command.stalled]
+    numbers = [lease.number for lease in leases] + [ref.number for ref in (*command.expired, *command.parked)]
+    changes = ChangeBuffer(tx, tx.load_many(numbers))
+    for decide, expired_leases in (
+        (execution.undeliver, command.undelivered),
+        (execution.abandon, command.abandoned),
+        (execution.time_out, command.timed_out),
+        (execution.stall, command.stalled),
+    ):
+        for lease in expired_leases:
+            job = changes.find(lease)
+            if job is not None and job.token == lease.token:
+                changes.apply(decide(job, tx.context))
+    for ref in command.expired:
+        job = changes.find(ref)
+        if job is not None and (change := lifecycle.expire(job, tx.now_ms)) is not None:
+            changes.apply(change)
+    for ref in command.parked:
+        job = changes.find(ref)
+        if job is not None and (change := lifecycle.unpark(job, tx.context)) is not None:
+            changes.apply(change)
+    return changes.write()

@@ -1,0 +1,1 @@
+"""Stores schedulers and fires their ticks."""

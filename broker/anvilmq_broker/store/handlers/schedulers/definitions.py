@@ -1,0 +1,138 @@
+"""Creates, updates and deletes schedulers."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from anvilmq_broker.domain import events, ownership, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.owners import ReleasedDefinition, ReleaseDefinition
+from anvilmq_broker.domain.messages.schedulers import (
+    DeletedScheduler,
+    DeleteScheduler,
+    Reanchored,
+    ReanchorSchedulers,
+    SchedulerFound,
+    SchedulerRecord,
+    SuspendScheduler,
+    UpsertedScheduler,
+    UpsertScheduler,
+)
+from anvilmq_broker.domain.schedules import definitions
+from anvilmq_broker.domain.schedules.scheduler import Scheduler, anchored
+from anvilmq_broker.domain.state import DefinitionType, UpsertOutcome
+from anvilmq_broker.store import protocol
+from anvilmq_broker.store.handlers.flows import templates
+from anvilmq_broker.store.handlers.queues import settings
+from anvilmq_broker.store.protocol import Applied, Effect
+from anvilmq_broker.store.queries import scheduler_queries
+from anvilmq_broker.store.rows import definition_scopes, scheduler_rows
+from anvilmq_broker.store.transaction import Transaction
+
+_RESTORE_PAGE = 500
+
+
+def upsert(tx: Transaction, command: UpsertScheduler) -> Applied:
+    """Create or update a scheduler."""
+    if (rejection := definition_scopes.check_scheduler(tx.db, command.name, command.allowed)) is not None:
+        return Applied(rejection, [])
+    if (rejection := templates.check_target(tx, command.spec.flow, command.allowed)) is not None:
+        return Applied(rejection, [])
+    stored = scheduler_rows.find(tx.db, command.name)
+    decision = definitions.upsert(stored.definition if stored else None, command, tx.rng.token, tx.now_ms)
+    if isinstance(decision, Rejection):
+        return Applied(decision, [])
+    effects: list[Effect] = []
+    if not command.dry_run and (stored is None or decision.after is not stored.definition):
+        effects.append(protocol.ticks_of(decision.after))
+        if stored is None:
+            scheduler_rows.insert(tx.db, decision.after)
+        else:
+            scheduler_rows.save(tx.db, stored, decision.after)
+        if decision.outcome is not UpsertOutcome.UNCHANGED:
+            tx.log.add_tick(events.Kind.SCHEDULER_CHANGED, command.name, queue=command.spec.queue)
+    if not command.dry_run and decision.outcome is not UpsertOutcome.STALE_GENERATION:
+        definition_scopes.record_author(tx.db, command)
+    return Applied(UpsertedScheduler(_record(tx, decision.after), decision.outcome), effects)
+
+
+def delete(tx: Transaction, command: DeleteScheduler) -> Applied:
+    """Delete a scheduler. Jobs that it created are not affected."""
+    if (rejection := definition_scopes.check_scheduler(tx.db, command.name, command.allowed)) is not None:
+        return Applied(rejection, [])
+    stored = scheduler_rows.find(tx.db, command.name)
+    if stored is None:
+        missing = DeletedScheduler(False)
+        return Applied(missing if command.allow_missing else rejections.scheduler_not_found(command.name), [])
+    if (
+        rejection := ownership.check_delete("scheduler", command.name, stored.definition.owner, command.owner)
+    ) is not None:
+        return Applied(rejection, [])
+    if command.owner is not None and not ownership.is_owner(stored.definition.owner, command.owner):
+        return Applied(DeletedScheduler(False), [])
+    tx.db.run("delete_scheduler", stored.number)
+    tx.log.add_tick(events.Kind.SCHEDULER_CHANGED, command.name, queue=stored.definition.spec.queue)
+    return Applied(DeletedScheduler(True), [protocol.Ticks(stored.definition.uid, None)])
+
+
+def suspend(tx: Transaction, command: SuspendScheduler) -> Applied:
+    """Suspend or resume a scheduler."""
+    if (rejection := definition_scopes.check_scheduler(tx.db, command.name, command.allowed)) is not None:
+        return Applied(rejection, [])
+    stored = scheduler_rows.find(tx.db, command.name)
+    if stored is None:
+        return Applied(rejections.scheduler_not_found(command.name), [])
+    after = definitions.suspend(stored.definition, command.suspended, tx.now_ms)
+    if isinstance(after, Rejection):
+        return Applied(after, [])
+    effects = _change(tx, stored, after) if after is not stored.definition else []
+    return Applied(SchedulerFound(_record(tx, after)), effects)
+
+
+def release(tx: Transaction, command: ReleaseDefinition) -> Applied:
+    """Remove the owner of a scheduler, template or queue."""
+    if (
+        rejection := definition_scopes.check_definition(tx.db, command.kind, command.name, command.allowed)
+    ) is not None:
+        return Applied(rejection, [])
+    if command.kind == DefinitionType.QUEUE:
+        return settings.release(tx, command)
+    if command.kind == DefinitionType.TEMPLATE:
+        return templates.release(tx, command)
+    stored = scheduler_rows.find(tx.db, command.name)
+    if stored is None or not ownership.is_owner(stored.definition.owner, command.owner):
+        return Applied(ReleasedDefinition(False), [])
+    after = replace(stored.definition, owner=None, updated_ms=tx.now_ms)
+    return Applied(ReleasedDefinition(True), _change(tx, stored, after))
+
+
+def reanchor(tx: Transaction, command: ReanchorSchedulers) -> Applied:
+    """Recalculate the next tick for one page of schedulers after the clock was set back."""
+    rows = tx.db.run("schedulers_after", command.after, command.limit + 1)
+    changed: list[scheduler_rows.Stored] = []
+    for stored in map(scheduler_rows.to_stored, rows[: command.limit]):
+        after = definitions.reanchored(stored.definition, tx.now_ms)
+        if after is not stored.definition:
+            changed.append(scheduler_rows.Stored(stored.number, after))
+    scheduler_rows.save_states(tx.db, changed)
+    last = stored.definition.uid if len(rows) > command.limit else ""
+    return Applied(Reanchored(last), [protocol.ticks_of(stored.definition) for stored in changed])
+
+
+def skip_past_ticks(tx: Transaction) -> None:
+    """Restart every schedule from now after a restore, so that no tick fires twice (rule 8.2)."""
+    after = ""
+    while page := [scheduler_rows.to_stored(row) for row in tx.db.run("schedulers_after", after, _RESTORE_PAGE)]:
+        restarted = [scheduler_rows.Stored(stored.number, anchored(stored.definition, tx.now_ms)) for stored in page]
+        scheduler_rows.save_states(tx.db, restarted)
+        after = page[-1].definition.uid
+
+
+def _change(tx: Transaction, stored: scheduler_rows.Stored, after: Scheduler) -> list[Effect]:
+    scheduler_rows.save(tx.db, stored, after)
+    tx.log.add_tick(events.Kind.SCHEDULER_CHANGED, after.name, queue=after.spec.queue)
+    return [protocol.ticks_of(after)]
+
+
+def _record(tx: Transaction, definition: Scheduler) -> SchedulerRecord:
+    return scheduler_queries.record(tx.db, definition, tx.now_ms)

@@ -1,0 +1,149 @@
+"""Renders and starts the runs of many schedulers together, with a fixed number of reads."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+from anvilmq_broker.domain import ids, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows import template
+from anvilmq_broker.domain.jobs.job import Job, Origin
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.flows import NewNode
+from anvilmq_broker.domain.messages.schedulers import FlowTarget
+from anvilmq_broker.domain.queues import queue_scope
+from anvilmq_broker.domain.schedules.scheduler import Scheduler
+from anvilmq_broker.store import protocol
+from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
+from anvilmq_broker.store.handlers.flows import flows, rendering
+from anvilmq_broker.store.handlers.managing import cancellations
+from anvilmq_broker.store.protocol import Effect
+from anvilmq_broker.store.rows.definition_scopes import RunInputs
+from anvilmq_broker.store.rows.scheduler_rows import Stored
+from anvilmq_broker.store.transaction import Transaction
+
+MAX_PASSES: Final = 100
+"""Limits the round trips of a command. It needs several passes only to catch up, or if a replacement is rejected."""
+
+Outcome = JobRef | Rejection
+
+
+class Run(NamedTuple):
+    """A rendered run.
+
+    Attributes:
+        number: The number of the root job. It is chosen in advance, because a template can contain the run's ID.
+        nodes: The jobs to create. A job target is a single node.
+        replaces: The unfinished runs to cancel.
+    """
+
+    scheduler: Stored
+    tick: int
+    number: int
+    nodes: list[NewNode]
+    replaces: Sequence[JobRef] = ()
+
+
+class RunStarter:
+    """Starts runs of the given schedulers, and collects the effects."""
+
+    def __init__(self, tx: Transaction, definitions: list[Scheduler]) -> None:
+        self.effects: list[Effect] = []
+        self.passes_left = MAX_PASSES
+        self._tx = tx
+        self._inputs = RunInputs(tx.db, definitions)
+
+    def render(self, definition: Scheduler, tick: int, number: int) -> list[NewNode] | Rejection:
+        """Return the nodes of the run whose root job will have this number."""
+        spec = definition.spec
+        if spec.flow is not None:
+            run = template.Run(ids.encode(self._tx.now_ms, number), tick, spec.time_zone)
+            nodes = self._render_flow(definition.name, spec.flow, run)
+        else:
+            nodes = [NewNode(spec.job)] if spec.job is not None else rejections.no_target(definition.name)
+        if not isinstance(nodes, Rejection) and self._tx.staged.steps.conflicts_with(node.job for node in nodes):
+            return protocol.BLOCKED
+        return nodes
+
+    def start(self, runs: Sequence[Run]) -> dict[int, Outcome]:
+        """Start runs in order, and return the outcomes by number. Replacements are omitted once no passes are left.
+
+        Replaced runs are cancelled first, because the new runs may need their keys or capacity. If a replacement is
+        rejected anyway, its predecessor must keep running, so the pass is undone and repeated with fewer runs.
+        """
+        outcomes: dict[int, Outcome] = {}
+        size = len(runs)
+        while self.passes_left and (part := runs[len(outcomes) : len(outcomes) + size]):
+            self.passes_left -= 1
+            run_pass = partial(self._run_pass, part, outcomes)
+            rejection = self._tx.undo_if_rejected(run_pass) if any(run.replaces for run in part) else run_pass()
+            if rejection is None:
+                size *= 2
+            elif len(part) == 1:
+                outcomes[part[0].number] = rejection
+            else:
+                size = len(part) // 2
+        if others := [run for run in runs[len(outcomes) :] if not run.replaces]:
+            self._run_pass(others, outcomes)
+        return outcomes
+
+    def _render_flow(self, scheduler: str, target: FlowTarget, run: template.Run) -> list[NewNode] | Rejection:
+        stored = self._inputs.find_template(target.template)
+        if stored is None:
+            return rejections.template_not_found(target.template)
+        scope = self._inputs.author_scope(scheduler)
+        for queue in stored.spec.queues:
+            if not queue_scope.allowed(queue, scope):
+                return rejections.author_not_authorized(scheduler, queue)
+        return rendering.render(self._tx, stored, target, run)
+
+    def _run_pass(self, runs: Sequence[Run], outcomes: dict[int, Outcome]) -> Rejection | None:
+        """Start the runs and record their outcomes, or return the rejection of the first replacement that fails."""
+        effects = self._cancel_replaced([run for run in runs if run.replaces])
+        self._tx.assume_backlogs({node.job.queue for run in runs for node in run.nodes})
+        writer = JobWriter(self._tx)
+        writer.prefetch_receipts([node.job for run in runs for node in run.nodes])
+        results: dict[int, Outcome] = {}
+        for run in runs:
+            rejection = flows.Validator(self._tx, writer).check(run.nodes, "root")
+            if rejection is not None and run.replaces:
+                return rejection
+            results[run.number] = rejection or self._create(writer, run, effects)
+        writer.flush()
+        self.effects += effects
+        outcomes |= results
+        return None
+
+    def _create(self, writer: JobWriter, run: Run, effects: list[Effect]) -> JobRef:
+        tx, definition = self._tx, run.scheduler.definition
+        if unused := run.number - tx.staged.next_number:
+            tx.skip_numbers(unused)
+        origin = Origin(run.scheduler.number, definition.name, run.tick)
+        if definition.spec.flow is None:
+            return writer.add_run(run.nodes[0].job, origin, effects)
+        effects.append(protocol.FlowsAdded(1, len(run.nodes)))
+        root = flows.create(tx, writer, run.nodes, effects, origin, definition.spec.flow.template)
+        return JobRef(root, tx.now_ms)
+
+    def _cancel_replaced(self, runs: Sequence[Run]) -> list[Effect]:
+        """Cancel the runs that these replace, including every node of their flows."""
+        tx = self._tx
+        successors = {ref.number: run for run in runs for ref in run.replaces}
+        jobs = {job.number: job for job in tx.load_many(list(successors))}
+        by_root = {_root(job): successors[number] for number, job in jobs.items()}
+        jobs |= {job.number: job for job in flows.nodes_of(tx, *{job.flow for job in jobs.values() if job.flow})}
+        for root in (job for job in jobs.values() if job.level <= 1):
+            # A scheduler may have earlier runs in a queue that the token that last saved it cannot access.
+            scope = self._inputs.author_scope(by_root[root.ref].scheduler.definition.name)
+            if not queue_scope.allowed(root.queue, scope):
+                del by_root[root.ref]
+        top_down = [job for _, job in sorted(jobs.items()) if _root(job) in by_root]
+        causes = {job.number: JobRef(by_root[_root(job)].number, tx.now_ms) for job in top_down}
+        _, _, effects = cancellations.cancel_all(tx, top_down, causes=causes)
+        return effects
+
+
+def _root(job: Job) -> JobRef:
+    return job.flow or job.ref

@@ -1,0 +1,280 @@
+"""Fires scheduler ticks and manual triggers.
+
+A tick, its jobs and the time of the next tick are written in one transaction.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from anvilmq_broker.domain import events, rejections
+from anvilmq_broker.domain.errors import Constraint, Rejection
+from anvilmq_broker.domain.messages.common import Done, JobRef
+from anvilmq_broker.domain.messages.flows import NewNode
+from anvilmq_broker.domain.messages.long_calls import AwaitingRender
+from anvilmq_broker.domain.messages.schedulers import FireDue, TriggeredScheduler, TriggerScheduler
+from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.domain.schedules import scheduler
+from anvilmq_broker.domain.schedules.scheduler import Plan, Scheduler
+from anvilmq_broker.domain.state import Concurrency
+from anvilmq_broker.store import protocol
+from anvilmq_broker.store.db.protocol import Row
+from anvilmq_broker.store.handlers.flows import flows, rendering
+from anvilmq_broker.store.handlers.schedulers.runs import Run, RunStarter
+from anvilmq_broker.store.protocol import Applied, Effect
+from anvilmq_broker.store.rows import definition_scopes, scheduler_rows
+from anvilmq_broker.store.rows.scheduler_rows import Stored
+from anvilmq_broker.store.transaction import Transaction
+
+Tick = tuple[int, int]
+"""A scheduler's ID and the scheduled time."""
+
+MAX_WORK: Final = 2_000
+"""Number of jobs after which a command stops firing. The remaining ticks stay due and fire in later batches."""
+_BYTES_PER_JOB: Final = 2_048
+"""Number of payload bytes that count as one extra job towards MAX_WORK."""
+_REJECTED_FLOW_WORK: Final = 100
+"""Number of jobs that a rejected flow counts towards MAX_WORK, to cover the cost of rendering its template."""
+_RENDER_RETRY_MS: Final = 10_000
+"""When to retry a tick that awaits its template. The engine normally repeats it sooner, once rendering finishes."""
+_BLOCKED_RETRY_MS: Final = 500
+"""When to retry a tick that conflicts with a bulk add."""
+
+
+def fire_due(tx: Transaction, group: list[FireDue]) -> list[Applied]:
+    """Fire the due ticks. A scheduler whose job violates a constraint does not affect the others."""
+    return [_to_applied(_fire_all(tx, command)) for command in group]
+
+
+def _to_applied(effects: list[Effect]) -> Applied:
+    uids = [effect.uid for effect in effects if isinstance(effect, protocol.Ticks) and effect.awaits_render]
+    return Applied(AwaitingRender(uids) if uids else Done(), effects)
+
+
+def _fire_all(tx: Transaction, command: FireDue) -> list[Effect]:
+    try:
+        return tx.attempt(partial(_fire, tx, command))
+    except Constraint:
+        effects: list[Effect] = []
+        for uid in command.uids:
+            single = replace(command, uids=[uid])
+            try:
+                effects += tx.attempt(partial(_fire, tx, single))
+            except Constraint as error:
+                effects += _fire(tx, single, error)
+        return effects
+
+
+def _fire(tx: Transaction, command: FireDue, error: Constraint | None = None) -> list[Effect]:
+    """Fire the due ticks, or record them as skipped if `error` is set."""
+    rows = tx.db.run_rows("get_due_schedulers", _as_rows(command.uids))
+    by_uid = {stored.definition.uid: stored for stored in map(scheduler_rows.to_stored, rows)}
+    due = [by_uid[uid] for uid in command.uids if uid in by_uid]
+    plans: list[tuple[Stored, Plan]] = []
+    planned = 0
+    for stored in due:
+        if planned < MAX_WORK:
+            plan = scheduler.plan(stored.definition, tx.now_ms, command.serving_since_ms)
+        else:
+            plan = Plan([], stored.definition)
+        plans.append((stored, plan))
+        planned += len(plan.ticks)
+    return _Firing(tx, plans, error).fire()
+
+
+class _Progress:
+    """One scheduler's state while its ticks fire.
+
+    Attributes:
+        ticks: The due ticks that have been neither fired nor skipped.
+        is_stranded: Whether the open runs are replaced even though the policy is Forbid (rule 6.6).
+        is_cheap: Whether only one small job is due, which is exempt from MAX_WORK.
+        waits_for: NOT_RENDERED or BLOCKED if the next tick must be retried later.
+    """
+
+    def __init__(self, stored: Stored, plan: Plan, fired: set[Tick], open_runs: list[JobRef]) -> None:
+        self.stored = stored
+        self.after = plan.after
+        self.ticks = deque(tick for tick in plan.ticks if (stored.number, tick) not in fired)
+        self.policy = stored.definition.spec.concurrency_policy
+        self.open_runs = open_runs
+        self.is_stranded = False
+        self.waits_for: Rejection | None = None
+        job = stored.definition.spec.job
+        self.is_cheap = job is not None and len(plan.ticks) == 1 and len(job.data) <= _BYTES_PER_JOB
+
+    @property
+    def is_forbidden(self) -> bool:
+        return self.policy == Concurrency.FORBID and bool(self.open_runs) and not self.is_stranded
+
+
+_Decision = tuple[_Progress, Run | Rejection | None]
+"""What to do with a scheduler's next tick: start a run, skip it with an error, or skip it because of an overlap."""
+
+
+class _Firing:
+    """Executes one FireDue command."""
+
+    def __init__(self, tx: Transaction, plans: list[tuple[Stored, Plan]], error: Constraint | None) -> None:
+        self._tx = tx
+        self._rejection = rejections.constraint_violated(error.name) if error else None
+        due = [stored for stored, plan in plans if plan.ticks]
+        self._starter = RunStarter(tx, [stored.definition for stored in due])
+        fired = _fired_before(tx, [(stored.number, tick) for stored, plan in plans for tick in plan.ticks])
+        open_runs = _find_open_runs(
+            tx, [stored.number for stored in due if stored.definition.spec.concurrency_policy != Concurrency.ALLOW]
+        )
+        self._schedulers = [_Progress(stored, plan, fired, open_runs.get(stored.number, [])) for stored, plan in plans]
+        if blocked := {progress.stored.number: progress for progress in self._schedulers if progress.is_forbidden}:
+            for number in _find_stranded(tx, list(blocked)):
+                blocked[number].is_stranded = True
+        self._tick_rows: list[Row] = []
+        self._added: list[NewNode] = []
+        self._late_ms: list[int] = []
+        self._work = 0
+
+    def fire(self) -> list[Effect]:
+        """Fire as many ticks as the limits allow, and return the effects."""
+        while decisions := list(self._decide()):
+            outcomes = self._starter.start([run for _, run in decisions if isinstance(run, Run)])
+            for progress, decision in decisions:
+                if not isinstance(decision, Run):
+                    self._record_skip(progress, decision)
+                elif isinstance(outcome := outcomes.get(decision.number), Rejection):
+                    self._record_skip(progress, outcome)
+                elif outcome is not None:
+                    self._record_run(progress, decision.nodes, outcome)
+        return self._save()
+
+    def _decide(self) -> Iterator[_Decision]:
+        """Decide each tick that does not depend on the outcome of an earlier one."""
+        number = self._tx.staged.next_number
+        for progress in self._schedulers:
+            definition = progress.stored.definition
+            for tick in progress.ticks:
+                if progress.is_forbidden:
+                    yield progress, None
+                    continue
+                is_over_budget = self._work >= MAX_WORK and not progress.is_cheap
+                if progress.waits_for or is_over_budget or not self._starter.passes_left:
+                    break
+                nodes = self._rejection or self._starter.render(definition, tick, number)
+                if nodes is protocol.NOT_RENDERED or nodes is protocol.BLOCKED:
+                    progress.waits_for, self._work = nodes, MAX_WORK
+                elif isinstance(nodes, Rejection):
+                    self._work += _REJECTED_FLOW_WORK if definition.spec.flow else 1
+                    yield progress, nodes
+                else:
+                    self._work += sum(1 + len(node.job.data) // _BYTES_PER_JOB for node in nodes)
+                    yield progress, Run(progress.stored, tick, number, nodes, progress.open_runs)
+                    number += len(nodes)
+                    if progress.policy != Concurrency.ALLOW:
+                        break
+
+    def _record_run(self, progress: _Progress, nodes: list[NewNode], run: JobRef) -> None:
+        tick, before, root = progress.ticks.popleft(), progress.stored.definition, nodes[0].job
+        progress.after = scheduler.fired(progress.after, tick, run)
+        if progress.policy != Concurrency.ALLOW:
+            # Forget the cancelled runs, so that catching up on many ticks takes linear time.
+            progress.open_runs, progress.is_stranded = [run], False
+        self._added += nodes
+        self._late_ms.append(self._tx.now_ms - (_due_ms(before) if tick == before.next_tick_ms else tick))
+        self._tick_rows.append((progress.stored.number, tick, run.number))
+        self._tx.log.add_tick(
+            events.Kind.SCHEDULER_TICKED, before.name, tick, root.queue, root.name, (run.number, run.created_ms)
+        )
+
+    def _record_skip(self, progress: _Progress, error: Rejection | None) -> None:
+        tick, after = progress.ticks.popleft(), progress.after
+        progress.after = scheduler.skipped(after, error.reason, error.message) if error else scheduler.skipped(after)
+        self._tick_rows.append((progress.stored.number, tick, None))
+        self._tx.log.add_tick(events.Kind.SCHEDULER_SKIPPED, after.name, tick, after.spec.queue)
+
+    def _save(self) -> list[Effect]:
+        effects, changed = self._starter.effects, list[Stored]()
+        skipped = missed = 0
+        for progress in self._schedulers:
+            before = progress.stored.definition
+            after = replace(progress.after, next_tick_ms=progress.ticks[0]) if progress.ticks else progress.after
+            if after != before:
+                changed.append(Stored(progress.stored.number, after))
+            skipped += after.skipped_count - before.skipped_count
+            missed += after.missed_count - before.missed_count
+            effects.append(self._timer(after, progress.waits_for))
+        if self._tick_rows:
+            self._tx.db.run_rows("insert_ticks", self._tick_rows, self._tx.now_ms)
+        scheduler_rows.save_states(self._tx.db, changed)
+        effects += flows.added_effects(self._added, "scheduler")
+        if self._late_ms or skipped or missed:
+            effects.append(protocol.Ticked(self._late_ms, skipped, missed))
+        return effects
+
+    def _timer(self, definition: Scheduler, waits_for: Rejection | None) -> protocol.Ticks:
+        timer = protocol.ticks_of(definition)
+        if waits_for is protocol.NOT_RENDERED:
+            return replace(timer, due_ms=self._tx.now_ms + _RENDER_RETRY_MS, awaits_render=True)
+        return replace(timer, due_ms=self._tx.now_ms + _BLOCKED_RETRY_MS) if waits_for else timer
+
+
+def trigger(tx: Transaction, command: TriggerScheduler) -> Applied:
+    """Start a run immediately, regardless of the schedule."""
+    if (rejection := definition_scopes.check_scheduler(tx.db, command.name, command.allowed)) is not None:
+        return Applied(rejection, [])
+    stored = scheduler_rows.find(tx.db, command.name)
+    if stored is None:
+        return Applied(rejections.scheduler_not_found(command.name), [])
+    earlier = tx.db.run("get_trigger", stored.number, command.run_key) if command.run_key else []
+    for number, created_ms, triggered_ms, was_flow in earlier:
+        if triggered_ms > tx.now_ms - retention.TRIGGERS_MS:
+            previous = JobRef(number, created_ms)
+            return Applied(TriggeredScheduler(previous, existing=True, is_flow=bool(was_flow)), [])
+    starter, is_flow = RunStarter(tx, [stored.definition]), stored.definition.spec.flow is not None
+    nodes = starter.render(stored.definition, tx.now_ms, tx.staged.next_number)
+    if isinstance(nodes, Rejection):
+        return rendering.to_applied(nodes)
+    (run,) = starter.start([Run(stored, tx.now_ms, tx.staged.next_number, nodes)]).values()
+    if isinstance(run, Rejection):
+        return Applied(run, [])
+    if command.run_key:
+        key = (stored.number, command.run_key)
+        tx.db.run("put_trigger", *key, run.number, run.created_ms, tx.now_ms, int(is_flow))
+    after = replace(stored.definition, last_run=run, last_is_flow=is_flow)
+    scheduler_rows.save(tx.db, stored, after)
+    effects = [*starter.effects, *flows.added_effects(nodes, "scheduler"), protocol.ticks_of(after)]
+    return Applied(TriggeredScheduler(run, is_flow=is_flow), effects)
+
+
+def _fired_before(tx: Transaction, wanted: list[Tick]) -> set[Tick]:
+    return set(tx.db.run_rows("fired_ticks", wanted)) if wanted else set()
+
+
+def _find_open_runs(tx: Transaction, numbers: list[int]) -> dict[int, list[JobRef]]:
+    runs: dict[int, list[JobRef]] = {}
+    for number, run, created_ms in sorted(tx.db.run_rows("open_runs", _as_rows(numbers))) if numbers else ():
+        runs.setdefault(number, []).append(JobRef(run, created_ms))
+    return runs
+
+
+def _find_stranded(tx: Transaction, numbers: list[int]) -> set[int]:
+    """Find the schedulers that are blocked only by unstarted jobs in queues that they no longer use (rule 6.6)."""
+    stranded, progressing = set[int](), set[int]()
+    for number, current_queues, queue_id, starts, merged in tx.db.run_rows("open_run_queues", _as_rows(numbers)):
+        # A child that was merged into the flow can use a queue that the template never had.
+        if starts or merged or not current_queues or tx.queue_name(queue_id) in current_queues.split():
+            progressing.add(number)
+        else:
+            stranded.add(number)
+    return stranded - progressing
+
+
+def _due_ms(definition: Scheduler) -> int:
+    return scheduler.due_ms(definition) or 0
+
+
+def _as_rows(values: list[str] | list[int]) -> list[Row]:
+    return [(value,) for value in values]
