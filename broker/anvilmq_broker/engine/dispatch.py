@@ -129,7 +129,7 @@ class Dispatcher:
             self.add_credit(pool, 0)
 
     def is_served(self, queue: str) -> bool:
-        """Return whether any pool serves the queue, regardless of credit (rule 9.9)."""
+        """Return whether any pool serves the queue, regardless of credit."""
         state = self._queues.get(queue)
         return state is not None and state.pools > 0
 

@@ -254,7 +254,7 @@ class Inbox:
     def _claim(self, peer: Peer, call: int, message: Claim, iteration: Iteration) -> Item | None:
         self._memory.sessions.claimed(message)
         if not message.claim_id:
-            # Generate a claim ID, because an empty one marks a lease as belonging to a session (rule 9.11).
+            # Generate a claim ID, because an empty one marks a lease as belonging to a session.
             message = msgspec.structs.replace(
                 message, claim_id=f"{waits.GENERATED_ID_PREFIX}{self._clock.wall_ms()}.{peer.id}.{call}"
             )

@@ -1,4 +1,4 @@
-"""Tracks connected workers and their pools in memory (rule 9.11).
+"""Tracks connected workers and their pools in memory.
 
 This module neither writes nor sends. Changes that must be stored are returned as commands, and messages for workers are
 added to `PendingNotices` to be sent after the commit.
@@ -41,7 +41,7 @@ from anvilmq_broker.ipc.server import Peer
 from anvilmq_broker.store import protocol
 
 RECENT_CLAIM_MS: Final = 60_000
-"""How long a ClaimJobs caller is counted as a worker after its last call (rule 9.9)."""
+"""How long a ClaimJobs caller is counted as a worker after its last call."""
 
 
 class Session:
@@ -227,7 +227,7 @@ class Sessions:
         return None if lease.claim_id else self._by_worker.get(lease.worker_id)
 
     def is_served(self, queue: str) -> bool:
-        """Return whether a session or a recent ClaimJobs caller serves the queue (rule 9.9)."""
+        """Return whether a session or a recent ClaimJobs caller serves the queue."""
         return self._dispatcher.is_served(queue) or any(queue in caller.queues for caller in self._recent_callers())
 
     def worker_counts(self) -> Counter[str]:

@@ -1,4 +1,4 @@
-"""Opening, resuming, replacing, draining and losing worker sessions (rule 9.11)."""
+"""Opening, resuming, replacing, draining and losing worker sessions."""
 
 import asyncio
 

@@ -3,6 +3,7 @@
 import ast
 import functools
 import itertools
+import re
 from collections.abc import Iterator
 
 import pytest
@@ -66,3 +67,28 @@ class TestB:
 def helper(): ...
 """
     assert sorted(rules_above_tests(ast.parse(source))) == ["1.1", "1.2", "1.3", "1.4"]
+
+
+def cited_rules(text: str) -> list[str]:
+    """Return the numbers in citations such as "rules 1.4, 1.5 and 2.1", which can continue on the next line."""
+    space = r"[\s#*/-]+"
+    citations = re.findall(rf"\b[Rr]ules?{space}(\d+\.\d+(?:,?{space}(?:(?:and|or|to){space})?\d+\.\d+)*)", text)
+    return [number for citation in citations for number in re.findall(r"\d+\.\d+", citation)]
+
+
+def test_citations_are_found_in_lists_and_across_lines() -> None:
+    text = "Rule 1.1 applies (rules 1.2, 1.10 and\n    # 2.1) for 0.5 seconds, unlike rules 3.1 to 3.4."
+    assert cited_rules(text) == ["1.1", "1.2", "1.10", "2.1", "3.1", "3.4"]
+
+
+def test_every_cited_rule_exists() -> None:
+    directories = (*tree.SOURCE_DIRECTORIES, "docs", "tools", "clients/node/src")
+    paths = [*tree.ROOT.glob("*.md"), *(path for name in directories for path in (tree.ROOT / name).rglob("*"))]
+    unknown = [
+        f"{path.relative_to(tree.ROOT)}: {number}"
+        for path in paths
+        if path.suffix in {".py", ".sql", ".md", ".proto", ".ts"} and "node_modules" not in path.parts
+        for number in cited_rules(path.read_text(encoding="utf-8"))
+        if number not in rules.RULES
+    ]
+    assert unknown == []

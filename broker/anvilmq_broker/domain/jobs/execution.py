@@ -67,7 +67,7 @@ def must_await(job: Job, item: Settlement) -> bool:
 
 
 def replayed_state(job: Job, item: Settlement) -> int | None:
-    """If a worker repeats the last outcome that it reported, return the same job state as before (rules 1.4, 9.3)."""
+    """If a worker repeats the last outcome that it reported, return the same job state as before (rule 1.4)."""
     if job.last_token == item.token and job.last_outcome == item.outcome:
         return job.last_state
     return None

@@ -59,7 +59,7 @@ class FlowPosition(msgspec.Struct, frozen=True, gc=False):
 
 
 class Gate(msgspec.Struct, frozen=True):
-    """Options of a parent job that apply once, when it first stops waiting for children (rule 9.18)."""
+    """Options of a parent job that apply once, when it first stops waiting for children."""
 
     delay_ms: int = 0
     expires_after_ms: int = 0

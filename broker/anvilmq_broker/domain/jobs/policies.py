@@ -19,7 +19,7 @@ QUEUE_DEFAULT: Final = -1
 
 @lru_cache(maxsize=256)
 def merge(patch: PolicyPatch | None, queue: PolicyPatch | None) -> Policy:
-    """Apply the job's options over the queue's options and the broker's defaults (rules 1.6 and 9.23).
+    """Apply the job's options over the queue's options and the broker's defaults (rule 1.6).
 
     `max_starts` is raised to `max_attempts` if necessary. The gateway rejects an explicit value that is too low.
     """

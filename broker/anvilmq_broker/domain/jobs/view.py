@@ -64,7 +64,7 @@ class Body(msgspec.Struct, frozen=True):
 
 
 def reported_state(job: Listed, now_ms: int) -> State:
-    """Return the state that clients see. A delayed job is reported as waiting once it is due (rule 9.22)."""
+    """Return the state that clients see. A delayed job is reported as waiting once it is due (rule 1.3)."""
     return effective_state(job.state, job.run_at_ms, now_ms)
 
 

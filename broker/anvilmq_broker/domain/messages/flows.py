@@ -83,7 +83,7 @@ class MergedFlow(msgspec.Struct, frozen=True, array_like=True, tag=116):
 
 
 class CancelFlow(msgspec.Struct, frozen=True, array_like=True, tag=20):
-    """Cancel every unfinished job in a flow, without applying child failure policies (rule 9.18).
+    """Cancel every unfinished job in a flow, without applying child failure policies.
 
     Returns CancelledFlow, or rejects with FLOW_NOT_FOUND or SCOPE_MISSING.
     """

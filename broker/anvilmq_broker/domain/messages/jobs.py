@@ -76,7 +76,7 @@ class DeletedJobs(msgspec.Struct, frozen=True, array_like=True, tag=120):
 
 
 class Policy(Value, frozen=True):
-    """A job's effective options, resolved when it was added (rule 9.23).
+    """A job's effective options, resolved when it was added (rule 1.6).
 
     If a retention field is None, the queue's current retention applies.
 

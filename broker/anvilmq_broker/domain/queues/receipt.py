@@ -41,7 +41,7 @@ class Receipt(msgspec.Struct, frozen=True):
 def deduplicate(receipt: Receipt, new: NewJob) -> JobRef | Rejection:
     """Return the job that holds the key, or a rejection if the new request differs from the original.
 
-    A singleton receipt matches any request (rules 2.1 and 9.6).
+    A singleton receipt matches any request (rule 2.1).
     """
     if receipt.singleton or receipt.digest == new.digest:
         return JobRef(receipt.number, receipt.job_created_ms)

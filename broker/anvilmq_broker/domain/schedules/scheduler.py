@@ -140,7 +140,7 @@ def jitter_ms(uid: str, tick_ms: int, max_ms: int, until_next_ms: int | None) ->
     """Return the delay for a tick, from 0 to `max_ms`.
 
     The delay is a hash of the uid and the tick, so it is the same after a restart. It always ends before the next tick,
-    which keeps runs in order (rule 9.15).
+    which keeps runs in order (rule 6.5).
     """
     if until_next_ms is not None:
         max_ms = min(max_ms, until_next_ms - 1)
