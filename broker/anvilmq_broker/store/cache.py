@@ -14,7 +14,7 @@ from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.store.pending_steps import PendingSteps
-from anvilmq_broker.store.schema import queue_of, slot_of
+from anvilmq_broker.store.schema import counter_of, queue_of
 
 MAX_CACHED_PRODUCERS: Final = 4_096
 """Maximum number of producers whose last response is cached. Other responses are read from the database."""
@@ -194,9 +194,9 @@ class Cache:
     def job_counts(self) -> dict[tuple[str, int], int]:
         """Return the number of jobs per (queue, state)."""
         return {
-            (self.queue_names[queue_of(key)], slot_of(key)): jobs
+            (self.queue_names[queue_of(key)], counter_of(key)): jobs
             for key, jobs in self.counts.items()
-            if jobs and slot_of(key) <= State.CANCELLED and queue_of(key) in self.queue_names
+            if jobs and counter_of(key) <= State.CANCELLED and queue_of(key) in self.queue_names
         }
 
     def jobs_in(self, key: int) -> int:

@@ -9,7 +9,7 @@ from anvilmq_broker.store.cache import Cache, Queue
 from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.ready_queue import NEVER, find_next_ready_at
 from anvilmq_broker.store.rows import queue_rows, transfer_marker
-from anvilmq_broker.store.schema import slot_of
+from anvilmq_broker.store.schema import counter_of
 
 
 def recover(db: Database, *, check: bool = True) -> tuple[Cache, protocol.Opening]:
@@ -49,8 +49,8 @@ def _load_cache(db: Database, engine_row: Row) -> Cache:
     cache.steps = cache.steps.load(db)
     cache.counts = dict(db.run("all_counts"))
     cache.group_counts = dict(db.run("all_group_counts"))
-    pinned_slots = {schema.pinned_slot(state) for state in TERMINAL}
-    cache.pinned = sum(jobs for key, jobs in cache.counts.items() if slot_of(key) in pinned_slots)
+    pinned_counters = {schema.pinned_counter(state) for state in TERMINAL}
+    cache.pinned = sum(jobs for key, jobs in cache.counts.items() if counter_of(key) in pinned_counters)
     retention_timers.restore(cache, db)
     return cache
 

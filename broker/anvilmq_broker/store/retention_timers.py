@@ -13,7 +13,7 @@ from anvilmq_broker.domain.state import TERMINAL
 from anvilmq_broker.store import schema
 from anvilmq_broker.store.cache import Cache, Staged
 from anvilmq_broker.store.db.protocol import Database
-from anvilmq_broker.store.schema import count_key, queue_of, slot_of
+from anvilmq_broker.store.schema import count_key, counter_of, queue_of
 from anvilmq_broker.store.transaction import Transaction
 
 _KEPT_MS: Final = (
@@ -36,7 +36,7 @@ def next_due(cache: Cache, db: Database, max_events: int) -> int | None:
 
 def restore(cache: Cache, db: Database) -> None:
     """Rebuild the timers at startup."""
-    ended = [key for key, jobs in cache.counts.items() if jobs and slot_of(key) in TERMINAL]
+    ended = [key for key, jobs in cache.counts.items() if jobs and counter_of(key) in TERMINAL]
     for key, at_ms in due_times(db, ended, cache).items():
         if at_ms is not None:
             cache.retained.set(key, at_ms)
@@ -52,7 +52,7 @@ def update(cache: Cache, staged: Staged, now_ms: int) -> None:
             # A queue that is still due goes behind the other due queues, so that it cannot starve them.
             retained.set(key, 0 if at_ms <= now_ms else at_ms)
     for key in staged.counts:
-        if slot_of(key) in TERMINAL and (prunable := prunable_count(cache, key)) > 0:
+        if counter_of(key) in TERMINAL and (prunable := prunable_count(cache, key)) > 0:
             at_ms = _due_ms(key, now_ms, prunable, cache.rules(key))
             if key not in retained.deadlines or at_ms < retained.deadlines[key][0]:
                 retained.set(key, at_ms)
@@ -60,17 +60,17 @@ def update(cache: Cache, staged: Staged, now_ms: int) -> None:
 
 def prunable_count(source: Cache | Transaction, key: int) -> int:
     """Return how many jobs under this (queue, state) key are subject to the queue's retention."""
-    jobs_in, queue_id, state = source.jobs_in, queue_of(key), slot_of(key)
+    jobs_in, queue_id, state = source.jobs_in, queue_of(key), counter_of(key)
     return (
         jobs_in(key)
-        - jobs_in(count_key(queue_id, schema.own_slot(state)))
-        - jobs_in(count_key(queue_id, schema.pinned_slot(state)))
+        - jobs_in(count_key(queue_id, schema.own_counter(state)))
+        - jobs_in(count_key(queue_id, schema.pinned_counter(state)))
     )
 
 
 def excess(prunable: int, rules: retention.QueueRules, key: int) -> int:
     """Return the number of jobs over the queue's count limit."""
-    limit = rules.max_count(slot_of(key))
+    limit = rules.max_count(counter_of(key))
     return max(0, prunable - limit) if limit else 0
 
 
@@ -83,4 +83,4 @@ def due_times(db: Database, keys: list[int], source: Cache | Transaction) -> dic
 
 
 def _due_ms(key: int, ended_ms: int, prunable: int, rules: retention.QueueRules) -> int:
-    return 0 if excess(prunable, rules, key) else ended_ms + rules.age_ms(slot_of(key)) + 1
+    return 0 if excess(prunable, rules, key) else ended_ms + rules.age_ms(counter_of(key)) + 1

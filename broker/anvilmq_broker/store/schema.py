@@ -22,7 +22,7 @@ In these two cases, the value alone does not show whether the job set it. See `P
 TIMEOUT_SOURCE: Final = 32
 """Set if the job explicitly chose the default attempt timeout, or inherited a non-default one."""
 DEDUPLICATED: Final = 64
-STANDBY: Final = 128
+SUCCESSOR: Final = 128
 """The job is waiting for another job with the same deduplication ID to finish (keep-last mode)."""
 NO_BULK_COMPLETION: Final = 0xFFFF & ~(DATED | SINGLETON | NODE | ATTEMPTS_SOURCE | TIMEOUT_SOURCE)
 """The bits that exclude a job from bulk completion."""
@@ -35,7 +35,7 @@ SQL_CONSTANTS: Final[dict[str, int]] = {
     "SETTLE_COMPLETE": SettleOutcome.COMPLETE,
     "FLAG_DATED": DATED,
     "FLAG_NODE": NODE,
-    "FLAG_STANDBY": STANDBY,
+    "FLAG_SUCCESSOR": SUCCESSOR,
     "FLAGS_NO_BULK_COMPLETION": NO_BULK_COMPLETION,
 }
 """Names that the statement loader replaces with literals. A bound parameter could not use a partial index."""
@@ -44,35 +44,35 @@ SQL_CONSTANTS: Final[dict[str, int]] = {
 MAX_TEXT: Final = "\U0010ffff"
 MAX_JOB_NUMBER: Final = (1 << 53) - 1
 
-_SLOTS_PER_QUEUE: Final = 16
+_COUNTERS_PER_QUEUE: Final = 16
 
 
-def count_key(queue_id: int, slot: int) -> int:
+def count_key(queue_id: int, counter: int) -> int:
     """Return the ID of a row in the `counts` table, also called a (queue, state) key.
 
-    `slot` selects one of the queue's counters. It is a job state, or the result of `own_slot` or `pinned_slot`.
+    `counter` selects one of the queue's counters. It is a job state, or the result of `own_counter` or `pinned_counter`.
     """
-    return queue_id * _SLOTS_PER_QUEUE + slot
+    return queue_id * _COUNTERS_PER_QUEUE + counter
 
 
 def queue_of(key: int) -> int:
     """Return the queue ID of a (queue, state) key."""
-    return key // _SLOTS_PER_QUEUE
+    return key // _COUNTERS_PER_QUEUE
 
 
-def slot_of(key: int) -> int:
+def counter_of(key: int) -> int:
     """Return the counter index that was passed to `count_key`, which is usually a job state."""
-    return key % _SLOTS_PER_QUEUE
+    return key % _COUNTERS_PER_QUEUE
 
 
-def own_slot(state: int) -> int:
+def own_counter(state: int) -> int:
     """Return the counter index for finished jobs that override their queue's retention.
 
-    Jobs that are counted under `pinned_slot` are excluded.
+    Jobs that are counted under `pinned_counter` are excluded.
     """
     return state + 8
 
 
-def pinned_slot(state: int) -> int:
+def pinned_counter(state: int) -> int:
     """Return the counter index for finished jobs that are kept past their retention because a parent needs them."""
     return state + 3

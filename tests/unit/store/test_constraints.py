@@ -87,7 +87,7 @@ INVARIANT_VIOLATIONS: Final = {
     "derived_waiting_not_queued": "UPDATE jobs SET ready_at = NULL, ready_seq = NULL WHERE state = 1",
     "derived_receipt_of_open_job_expires": "UPDATE receipts SET expires_at = 1",
     "derived_reservation_without_holder": "INSERT INTO dedup (queue_id, dedup_id, mode, job_id) VALUES (1, 'd', 1, 777)",
-    "derived_standby_differs": "UPDATE jobs SET traits = traits | 128 WHERE state = 1",
+    "derived_successor_differs": "UPDATE jobs SET traits = traits | 128 WHERE state = 1",
 }
 """Statements that violate each invariant when constraints are disabled."""
 

@@ -147,7 +147,7 @@ def check_target(target: job.Job, command: MergeFlow) -> Rejection | None:
         return None if target.token == command.lease.token else rejections.lease_lost(command.lease, target)
     if target.terminal:
         return rejections.flow_target_terminal(target)
-    if target.standby:
+    if target.successor:
         return rejections.job_state(target, "jobs that are not waiting for a deduplication ID")
     return rejections.flow_target_active(target) if target.state is State.ACTIVE else None
 

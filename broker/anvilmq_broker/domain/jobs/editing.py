@@ -30,7 +30,7 @@ def check(job: Job, command: UpdateJob, now_ms: int) -> Rejection | None:
         return Rejection("REVISION_MISMATCH", message, "if_revision", {"revision": str(job.revision)})
     if command.lifo and job.group_id:
         return Rejection("INVALID_FIELD", "cannot be set on a job in a group, because groups run in order", "lifo")
-    if command.lifo and job.standby:
+    if command.lifo and job.successor:
         return Rejection("INVALID_FIELD", "cannot be set while the job is waiting for its deduplication ID", "lifo")
     if command.lifo and _is_delayed(job, command, now_ms):
         return Rejection("INVALID_FIELD", "cannot be set on a delayed job; also set the delay to 0", "lifo")

@@ -80,7 +80,7 @@ class Job(msgspec.Struct, frozen=True):
         pending: Number of children that the job is waiting for.
         past_starts: Number of starts before the last manual retry.
         dated: Whether the producer gave an absolute start or expiry time.
-        standby: Whether the job is waiting for another job with the same deduplication ID to finish (keep-last mode).
+        successor: Whether the job is waiting for another job with the same deduplication ID to finish (keep-last mode).
             Until then, it stays out of the ready queue and its group.
         group_id: The job's group, if any. The group then decides the job's position in the ready queue, so the store
             ignores any position that a transition sets.
@@ -126,7 +126,7 @@ class Job(msgspec.Struct, frozen=True):
     group_id: str = ""
     order_key: int = 0
     deduplication: Deduplication | None = None
-    standby: bool = False
+    successor: bool = False
 
     @property
     def scheduler(self) -> str:

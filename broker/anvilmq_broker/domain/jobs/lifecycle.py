@@ -27,7 +27,7 @@ def unpark(job: Job, context: Context) -> Change | None:
     """Requeue a job that its worker returned with a delay (rule 1.7). Return None if the timer no longer applies."""
     if job.group_id or job.state is not State.DELAYED or job.ready_at_ms is not None or job.run_at_ms > context.now_ms:
         return None
-    return None if job.standby else Change(job, requeue_at_front(job, context), events.Kind.RELEASED)
+    return None if job.successor else Change(job, requeue_at_front(job, context), events.Kind.RELEASED)
 
 
 def expire(job: Job, now_ms: int) -> Change | None:

@@ -1,7 +1,7 @@
 """Decides what happens to jobs that share a deduplication ID (rule 2.3).
 
-A reservation records the job that holds an ID. In keep-last mode, it can also name one pending job. That job is on
-standby: it stays out of the ready queue until the holder finishes.
+A reservation records the job that holds an ID. In keep-last mode, it can also name one pending job. That job is the
+*successor*, and it stays out of the ready queue until the holder finishes.
 """
 
 from __future__ import annotations
@@ -71,20 +71,20 @@ def without(current: Reservation, job: Job) -> Reservation | None:
     return current if current.ttl_ms and job.terminal and not abandoned else None
 
 
-def enter_standby(job: Job) -> Job:
-    return replace(job, standby=True, ready_at_ms=None, ready_seq=None)
+def make_successor(job: Job) -> Job:
+    return replace(job, successor=True, ready_at_ms=None, ready_seq=None)
 
 
-def keep_on_standby(change: Change) -> Change:
+def keep_as_successor(change: Change) -> Change:
     """Keep a job that is waiting for its deduplication ID out of the ready queue after an edit or a promotion."""
     job = change.job
-    return replace(change, job=replace(job, standby=False) if job.terminal else enter_standby(job))
+    return replace(change, job=replace(job, successor=False) if job.terminal else make_successor(job))
 
 
-def leave_standby(job: Job, now_ms: int) -> Job:
+def promote_successor(job: Job, now_ms: int) -> Job:
     """Queue a job that was waiting for its deduplication ID. Any remaining delay still applies."""
     ready_at = max(job.run_at_ms, now_ms) if job.state is State.DELAYED else now_ms
-    return replace(job, standby=False, run_at_ms=ready_at, ready_at_ms=ready_at, ready_seq=job.number)
+    return replace(job, successor=False, run_at_ms=ready_at, ready_at_ms=ready_at, ready_seq=job.number)
 
 
 def not_found(queue: str, deduplication_id: str) -> Rejection:

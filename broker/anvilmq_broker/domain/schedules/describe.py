@@ -83,7 +83,7 @@ def _dst_warnings(timing: schedule.Schedule, ticks: Sequence[int]) -> list[str]:
     by_day: list[tuple[date, str]] = []
     for tick in ticks:
         local = localtime.to_local(tick, zone)
-        if gap := timing.slots_in_gap(tick):
+        if gap := timing.matches_in_gap(tick):
             first, last = (_EPOCH + timedelta(seconds=wall) for wall in gap)
             by_day.append((local.date(), _gap_warning(first, last, local)))
         elif local.replace(fold=0).utcoffset() != local.replace(fold=1).utcoffset():
@@ -108,7 +108,7 @@ def _time(fields: cron.Fields) -> tuple[str, bool]:
         return f"Every {_quantity(step, 'minute')}{_window(hours, '59')}", False
     if len(minutes) == 60 and (step := _step(seconds, 60)):
         return f"Every {_quantity(step, 'second')}{_window(hours, '59:59')}", False
-    return f"At {_slots(fields)}", False
+    return f"At {_times_of_day(fields)}", False
 
 
 def _window(hours: tuple[int, ...], last: str) -> str:
@@ -119,7 +119,7 @@ def _window(hours: tuple[int, ...], last: str) -> str:
     return f" of {_numbered('hour', hours, 24)}"
 
 
-def _slots(fields: cron.Fields) -> str:
+def _times_of_day(fields: cron.Fields) -> str:
     """Describe the time fields one at a time, omitting the second if it is 0."""
     parts = [] if fields.seconds == (0,) else [_numbered("second", fields.seconds, 60)]
     parts.append(_numbered("minute", fields.minutes, 60))

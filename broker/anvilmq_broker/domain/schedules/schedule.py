@@ -97,8 +97,8 @@ class Manual(msgspec.Struct, frozen=True):
 class Cron(msgspec.Struct, frozen=True):
     """A cron expression in a time zone.
 
-    The private methods work in wall time, which is seconds since 1970-01-01 on the local clock. A slot is a wall time
-    that matches the expression.
+    The private methods work in wall time, which is seconds since 1970-01-01 on the local clock. A match is a wall time
+    that the expression selects.
     """
 
     text: str
@@ -111,7 +111,7 @@ class Cron(msgspec.Struct, frozen=True):
         # Search one year first, because almost every expression matches within a year.
         for span in (_YEAR_S, _SEARCH_S):
             for wall_range in self._wall_ranges(start, min(start + span, end)):
-                wall = wall_range.low if wall_range.moved else self._first_slot(wall_range.low, wall_range.high)
+                wall = wall_range.low if wall_range.moved else self._first_match(wall_range.low, wall_range.high)
                 if wall is not None:
                     return (wall - wall_range.offset) * 1000
         return None
@@ -120,7 +120,7 @@ class Cron(msgspec.Struct, frozen=True):
         until, after = min(until_ms, LAST_MS) // 1000, max(after_ms, _FIRST_MS) // 1000
         for span in (_YEAR_S, until - after):
             for wall_range in reversed(list(self._wall_ranges(max(after, until - span), until))):
-                wall = wall_range.low if wall_range.moved else self._last_slot(wall_range.low, wall_range.high)
+                wall = wall_range.low if wall_range.moved else self._last_match(wall_range.low, wall_range.high)
                 if wall is not None:
                     return (wall - wall_range.offset) * 1000
         return None
@@ -128,18 +128,19 @@ class Cron(msgspec.Struct, frozen=True):
     def count(self, after_ms: int, until_ms: int) -> int:
         wall_ranges = self._wall_ranges(max(after_ms, _FIRST_MS) // 1000, min(until_ms, LAST_MS) // 1000)
         return sum(
-            1 if wall_range.moved else self._count_slots(wall_range.low, wall_range.high) for wall_range in wall_ranges
+            1 if wall_range.moved else self._count_matches(wall_range.low, wall_range.high)
+            for wall_range in wall_ranges
         )
 
-    def slots_in_gap(self, end_ms: int) -> tuple[int, int] | None:
+    def matches_in_gap(self, end_ms: int) -> tuple[int, int] | None:
         """Return the first and last scheduled times that were skipped by a daylight saving gap ending at `end_ms`.
 
         Return None if no gap ends then, the gap contains no scheduled time, or the hour is a wildcard.
         """
         end = end_ms // 1000
         (*_, before), (*_, offset) = (next(self._periods(at, at + 1)) for at in (end - 1, end))
-        first = None if self.fields.wild else self._first_slot(end + before, end + offset)
-        last = None if first is None else self._last_slot(end + before, end + offset)
+        first = None if self.fields.wild else self._first_match(end + before, end + offset)
+        last = None if first is None else self._last_match(end + before, end + offset)
         return None if first is None or last is None else (first, last)
 
     def _periods(self, start_s: int, end_s: int) -> Iterator[tuple[int, int, int]]:
@@ -154,8 +155,8 @@ class Cron(msgspec.Struct, frozen=True):
             low, high = start + offset, end + offset
             if not self.fields.wild:
                 if before is not None and offset > before and after_s < start:
-                    skipped = self._first_slot(start + before, low) is not None
-                    if skipped and self._first_slot(low, low + 1) is None:
+                    skipped = self._first_match(start + before, low) is not None
+                    if skipped and self._first_match(low, low + 1) is None:
                         # All scheduled times that daylight saving time skips fire once, when the skipped period ends.
                         yield _WallRange(low, low + 1, offset, moved=True)
                 low = low if seen is None else max(low, seen)
@@ -178,39 +179,39 @@ class Cron(msgspec.Struct, frozen=True):
                 before = date(month // 12, month % 12 + 1, 1).toordinal() - 1 - localtime.EPOCH_ORDINAL
                 yield from (before + day for day in days[::step] if low <= before + day <= high)
 
-    def _first_slot(self, low: int, high: int) -> int | None:
-        """Return the first slot in the wall time range [low, high)."""
+    def _first_match(self, low: int, high: int) -> int | None:
+        """Return the first match in the wall time range [low, high)."""
         if low >= high:
             return None
         for day in self._days(low // _DAY_S, (high - 1) // _DAY_S):
-            second = self._slot(self._slots_below(max(low - day * _DAY_S, 0)))
+            second = self._match(self._matches_below(max(low - day * _DAY_S, 0)))
             if second is not None:
                 return day * _DAY_S + second if day * _DAY_S + second < high else None
         return None
 
-    def _last_slot(self, low: int, high: int) -> int | None:
-        """Return the last slot in the wall time range [low, high)."""
+    def _last_match(self, low: int, high: int) -> int | None:
+        """Return the last match in the wall time range [low, high)."""
         for day in self._days((high - 1) // _DAY_S, low // _DAY_S):
-            second = self._slot(self._slots_below(min(high - day * _DAY_S, _DAY_S)) - 1)
+            second = self._match(self._matches_below(min(high - day * _DAY_S, _DAY_S)) - 1)
             if second is not None:
                 return day * _DAY_S + second if day * _DAY_S + second >= low else None
         return None
 
-    def _count_slots(self, low: int, high: int) -> int:
-        """Count the slots in the wall time range [low, high)."""
+    def _count_matches(self, low: int, high: int) -> int:
+        """Count the matches in the wall time range [low, high)."""
         first, last = low // _DAY_S, (high - 1) // _DAY_S
         per_day = len(self.fields.hours) * len(self.fields.minutes) * len(self.fields.seconds)
         total = 0
         for day in self._days(first, last):
             total += per_day
             if day == first:
-                total -= self._slots_below(low - day * _DAY_S)
+                total -= self._matches_below(low - day * _DAY_S)
             if day == last:
-                total -= per_day - self._slots_below(high - day * _DAY_S)
+                total -= per_day - self._matches_below(high - day * _DAY_S)
         return total
 
-    def _slots_below(self, second: int) -> int:
-        """Count the slots of a matching day that come before the given second of that day."""
+    def _matches_below(self, second: int) -> int:
+        """Count the matches of a matching day that come before the given second of that day."""
         fields = self.fields
         hour, minute, rest = second // 3600, second // 60 % 60, second % 60
         total = bisect_left(fields.hours, hour) * len(fields.minutes) * len(fields.seconds)
@@ -220,8 +221,8 @@ class Cron(msgspec.Struct, frozen=True):
                 total += bisect_left(fields.seconds, rest)
         return total
 
-    def _slot(self, index: int) -> int | None:
-        """Return the second of the day for the slot with this index, or None if the index is out of range."""
+    def _match(self, index: int) -> int | None:
+        """Return the second of the day for the match with this index, or None if the index is out of range."""
         fields = self.fields
         in_hour = len(fields.minutes) * len(fields.seconds)
         if not 0 <= index < len(fields.hours) * in_hour:

@@ -14,13 +14,13 @@ from anvilmq_broker.domain.state import WaitReason
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows import group_rows
-from anvilmq_broker.store.schema import count_key, queue_of, slot_of
+from anvilmq_broker.store.schema import count_key, counter_of, queue_of
 
 
 def counts(cache: Cache) -> dict[tuple[str, GroupState], int]:
     """Return the number of groups per (queue, state)."""
     return {
-        (cache.queue_names[queue_of(key)], GroupState(slot_of(key))): total
+        (cache.queue_names[queue_of(key)], GroupState(counter_of(key))): total
         for key, total in cache.group_counts.items()
         if queue_of(key) in cache.queue_names
     }

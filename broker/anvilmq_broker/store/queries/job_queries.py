@@ -37,7 +37,7 @@ def get_job(cache: Cache, db: Database, query: GetJob, now_ms: int) -> JobFound 
 def _wait(cache: Cache, db: Database, job: Job, attempts: list[AttemptRecord], now_ms: int) -> Wait | None:
     held = flow_queries.held_child(cache, db, job) if job.pending else None
     wait = view.wait(job, attempts, _ahead(cache, db, job, now_ms), now_ms, held)
-    if job.standby and wait is not None and wait.reason is WaitReason.NEXT:
+    if job.successor and wait is not None and wait.reason is WaitReason.NEXT:
         return deduplication_queries.explain(cache, db, job, now_ms)
     if job.group_id and wait is not None and wait.reason is WaitReason.NEXT:
         wait = _wait_in_group(cache, db, job, now_ms)

@@ -46,7 +46,7 @@ def job_flags(job: Job) -> int:
     if job.policy.retain_completed_ms is not None or job.policy.retain_failed_ms is not None:
         bits |= schema.OWN_RETENTION
     if job.deduplication is not None:
-        bits |= schema.DEDUPLICATED | (schema.STANDBY if job.standby else 0)
+        bits |= schema.DEDUPLICATED | (schema.SUCCESSOR if job.successor else 0)
     if job.policy.own_max_attempts is not None:
         bits |= schema.ATTEMPTS_SOURCE
     if job.policy.own_attempt_timeout is not None:
@@ -143,7 +143,7 @@ def to_job(row: Row, queue_name: Callable[[int], str]) -> Job:
         order_key=order_key or 0,
         dated=bool(flags & schema.DATED),
         deduplication=_unpack_deduplication(deduplication) if deduplication else None,
-        standby=bool(flags & schema.STANDBY),
+        successor=bool(flags & schema.SUCCESSOR),
     )
 
 

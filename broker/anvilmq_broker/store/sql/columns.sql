@@ -33,7 +33,7 @@ j.id, j.created_ms, j.name, j.state, j.attempt, j.max_attempts, j.lease_ms, j.at
 
 -- define: GROUP_HEAD
 -- The condition that a job must meet to be the head of its group. It matches the jobs_group_head index.
-group_id IS NOT NULL AND state IN (WAITING, DELAYED) AND traits & FLAG_STANDBY = 0
+group_id IS NOT NULL AND state IN (WAITING, DELAYED) AND traits & FLAG_SUCCESSOR = 0
 
 -- define: IS_SUSPECT
 -- Whether a job may be crashing workers. A single stall usually has another cause, such as a lost node, so it counts

@@ -59,8 +59,8 @@ FROM dedup ORDER BY queue_id, dedup_id;
 SELECT count(*) FROM dedup
 WHERE expires_at IS NULL AND NOT EXISTS (SELECT 1 FROM jobs WHERE jobs.id = dedup.job_id AND jobs.state < COMPLETED);
 
--- name: derived_standby_differs
--- Count the jobs whose standby flag (waiting for a deduplication ID) disagrees with `dedup` or the ready queue.
+-- name: derived_successor_differs
+-- Count the jobs whose successor flag (waiting for a deduplication ID) disagrees with `dedup` or the ready queue.
 SELECT count(*) FROM jobs
-WHERE (traits & FLAG_STANDBY <> 0) <> (id IN (SELECT pending_job_id FROM dedup WHERE pending_job_id IS NOT NULL))
-OR (traits & FLAG_STANDBY <> 0 AND (ready_at IS NOT NULL OR state > DELAYED));
+WHERE (traits & FLAG_SUCCESSOR <> 0) <> (id IN (SELECT pending_job_id FROM dedup WHERE pending_job_id IS NOT NULL))
+OR (traits & FLAG_SUCCESSOR <> 0 AND (ready_at IS NOT NULL OR state > DELAYED));

@@ -39,12 +39,12 @@ SELECT count(*) FROM (
 SELECT coalesce(sum(jobs), 0) - (SELECT count(*) FROM jobs) FROM counts WHERE id % 16 <= CANCELLED;
 
 -- name: derived_own_retention_count
--- Check the stored counts of jobs that have their own retention (schema.own_slot).
+-- Check the stored counts of jobs that have their own retention (schema.own_counter).
 SELECT coalesce(sum(jobs), 0) - (SELECT count(*) FROM jobs WHERE prune_at IS NOT NULL AND pinned = 0) FROM counts WHERE id % 16 >= 13;
 
 -- name: derived_waiting_not_queued
 -- Count waiting jobs that are missing from the ready queue.
-SELECT count(*) FROM jobs WHERE state = WAITING AND ready_at IS NULL AND group_id IS NULL AND traits & FLAG_STANDBY = 0;
+SELECT count(*) FROM jobs WHERE state = WAITING AND ready_at IS NULL AND group_id IS NULL AND traits & FLAG_SUCCESSOR = 0;
 
 -- name: derived_receipt_of_open_job_expires
 -- Count receipts that have an expiry time although the job that they created is unfinished.
@@ -55,7 +55,7 @@ WHERE expires_at IS NOT NULL AND EXISTS (
 );
 
 -- name: derived_pinned_count
--- Check the stored counts of jobs that are kept past their retention for a parent (schema.pinned_slot).
+-- Check the stored counts of jobs that are kept past their retention for a parent (schema.pinned_counter).
 SELECT coalesce(sum(jobs), 0) - (SELECT count(*) FROM jobs WHERE pinned = 1) FROM counts WHERE id % 16 BETWEEN 8 AND 10;
 
 -- name: derived_pending_differs

@@ -148,7 +148,7 @@ class _DeduplicatingWriter(adds.AddJobsWriter):
                 return full
             if option.mode is Mode.DEBOUNCE and not (new.delay_ms or new.run_at_ms):
                 new = replace(new, delay_ms=option.ttl_ms)
-            adjust = partial(self._set_option, option=option, standby=reservation.pending == ref)
+            adjust = partial(self._set_option, option=option, successor=reservation.pending == ref)
             self._states.append(self._create(new, self._take_number(new), self._effects, adjust=adjust))
         if reservation is not current:
             self._changed[key] = reservation
@@ -163,8 +163,8 @@ class _DeduplicatingWriter(adds.AddJobsWriter):
         self._tx.staged.next_number += 1
         return self._tx.staged.next_number - 1
 
-    def _set_option(self, job: Job, *, option: Deduplication, standby: bool) -> Job:
-        job = replace(deduplication.enter_standby(job) if standby else job, deduplication=option)
+    def _set_option(self, job: Job, *, option: Deduplication, successor: bool) -> Job:
+        job = replace(deduplication.make_successor(job) if successor else job, deduplication=option)
         self._jobs[job.number] = job
         self._option_rows.append((job.number, job_rows.job_flags(job), msgspec.json.encode(option).decode()))
         return job

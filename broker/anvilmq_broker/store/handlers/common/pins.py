@@ -16,16 +16,16 @@ def uncount(tx: Transaction, queue_id: int, state: int, prune_at: int | None, pi
     if pinned:
         count_pinned(tx, [(queue_id, state, None)], -1)
     elif prune_at is not None:
-        tx.count(queue_id, schema.own_slot(state), -1)
+        tx.count(queue_id, schema.own_counter(state), -1)
 
 
 def count_pinned(tx: Transaction, rows: Sequence[Row], change: int) -> None:
     """Update the counts after pinning (+1) or unpinning (-1) jobs. Each row is (queue_id, state, prune_at)."""
     for queue_id, state, prune_at in rows:
         tx.staged.pinned += change
-        tx.count(queue_id, schema.pinned_slot(state), change)
+        tx.count(queue_id, schema.pinned_counter(state), change)
         if prune_at is not None:
-            tx.count(queue_id, schema.own_slot(state), -change)
+            tx.count(queue_id, schema.own_counter(state), -change)
         elif change < 0:
             tx.staged.retained[count_key(queue_id, state)] = 0
 

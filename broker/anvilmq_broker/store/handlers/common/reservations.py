@@ -77,7 +77,7 @@ def _needed_for_retry(tx: Transaction, jobs: Sequence[Job]) -> list[tuple[Key, R
 
 def _queue_pending(tx: Transaction, numbers: list[int]) -> list[Effect]:
     effects: list[Effect] = []
-    pairs = [(job, deduplication.leave_standby(job, tx.now_ms)) for job in tx.load_many(numbers)]
+    pairs = [(job, deduplication.promote_successor(job, tx.now_ms)) for job in tx.load_many(numbers)]
     if pairs:
         saving.save_without_events(tx, pairs)
     for _, job in pairs:

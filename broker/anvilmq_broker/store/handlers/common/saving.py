@@ -31,7 +31,7 @@ def save(tx: Transaction, change: Change) -> list[Effect]:
 
 def save_all(tx: Transaction, changes: Sequence[Change]) -> list[Effect]:
     """Save changes in bulk. Unlike `save`, this does not update parents."""
-    changes = [deduplication.keep_on_standby(change) if change.job.standby else change for change in changes]
+    changes = [deduplication.keep_as_successor(change) if change.job.successor else change for change in changes]
     stored = {change.job.number: change.before for change in reversed(changes)}
     latest = {change.job.number: change.job for change in changes}
     save_without_events(tx, [(stored[number], job) for number, job in latest.items()])
@@ -94,7 +94,7 @@ def _update_derived_state(tx: Transaction, change: Change) -> None:
 def _count_own(tx: Transaction, queue: Queue, ended: Job, change: int) -> None:
     """Count finished jobs that override their queue's retention."""
     if lifecycle.prune_at_ms(ended) is not None:
-        tx.count(queue.id, schema.own_slot(ended.state), change)
+        tx.count(queue.id, schema.own_counter(ended.state), change)
 
 
 class ChangeBuffer(JobGraph):

@@ -14,7 +14,7 @@ from anvilmq_broker.store import retention_timers
 from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.handlers.common import pins
 from anvilmq_broker.store.protocol import Applied
-from anvilmq_broker.store.schema import queue_of, slot_of
+from anvilmq_broker.store.schema import counter_of, queue_of
 from anvilmq_broker.store.transaction import Transaction
 
 MAX_KEYS_PER_PASS: Final = 50
@@ -80,7 +80,7 @@ def _past_retention(tx: Transaction, limit: int) -> tuple[list[Row], list[int], 
 
 
 def _of_state(tx: Transaction, key: int, limit: int) -> list[Row]:
-    queue_id, state, rules = queue_of(key), slot_of(key), tx.rules(key)
+    queue_id, state, rules = queue_of(key), counter_of(key), tx.rules(key)
     old = tx.db.run("finished_before", queue_id, state, tx.now_ms - rules.age_ms(state), limit)
     over = min(retention_timers.excess(retention_timers.prunable_count(tx, key), rules, key), limit)
     return old if over <= len(old) else tx.db.run("oldest_finished", queue_id, state, over)

@@ -10,7 +10,7 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.protocol import Queued
 from anvilmq_broker.store.ready_queue import NEVER
-from anvilmq_broker.store.schema import count_key, queue_of, slot_of
+from anvilmq_broker.store.schema import count_key, counter_of, queue_of
 from anvilmq_broker.store.transaction import Transaction
 
 
@@ -40,7 +40,7 @@ def wakeups(tx: Transaction) -> list[Queued]:
     """
     effects = []
     for key in tx.staged.counts:
-        queue = tx.find_queue(tx.queue_name(queue_of(key))) if slot_of(key) == State.ACTIVE else None
+        queue = tx.find_queue(tx.queue_name(queue_of(key))) if counter_of(key) == State.ACTIVE else None
         if queue and tx.controls(queue).settings.max_active:
             at_ms = max(tx.ready_hint(queue), next_start_at(tx, queue))
             if at_ms != NEVER:
