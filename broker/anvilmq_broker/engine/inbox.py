@@ -8,7 +8,6 @@ Commands are passed in chunks, and the loop checks its time and size limits afte
 from __future__ import annotations
 
 from collections.abc import Callable
-from operator import attrgetter
 from typing import Any, Final, cast, get_args
 
 import msgspec
@@ -51,7 +50,6 @@ GATHER_MS: Final = 15
 """How long completions accumulate before they join a write. Workers batch further completions in the meantime."""
 _QUERIES: Final = get_args(Query)
 _COMPLETE: Final = int(SettleOutcome.COMPLETE)
-_is_singleton: Final = attrgetter("singleton")
 
 
 class Inbox:
@@ -265,7 +263,7 @@ class Inbox:
 def _can_overtake_completions(command: Command) -> bool:
     # A completion releases its job's singleton key and deduplication ID. An add that overtook it would be discarded as
     # a duplicate of a job that has already run.
-    return type(command) is AddJobs and not (command.deduplication or any(map(_is_singleton, command.jobs)))
+    return type(command) is AddJobs and not any(job.singleton or job.deduplication for job in command.jobs)
 
 
 def _no_worker(worker_id: str) -> errors.Rejection:

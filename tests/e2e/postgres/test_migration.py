@@ -104,7 +104,8 @@ def stores(tmp_path, url):
 def use_every_feature(store, name):
     store.send(configure(name, group_concurrency=2))
     jobs = [new_job(name, "中\t\\N", key=f"k{n}", data=bytes(range(256)) * 1000 * n) for n in range(4)]
-    store.send(AddJobs(jobs, producer_id=name, seq=1, deduplication={3: Deduplication("d")}))
+    jobs[3] = replace(jobs[3], deduplication=Deduplication("d"))
+    store.send(AddJobs(jobs, producer_id=name, seq=1))
     completed, failed, active = store.claim(3, name)
     store.settle(complete(completed, b"\0result"), fail(failed))
     store.send(Report(lease(active), "50", [LogLine(1, "info", "halfway\n")]))

@@ -67,15 +67,11 @@ def claims(store, queue, size, kind):
 
 
 def deduplication(store, queue, size, mode):
-    options = {n: Deduplication(f"d{n}", mode=mode, ttl_ms=1_000 if mode in (2, 3) else 0) for n in range(size)}
-    add = AddJobs([new_job(queue)] * size, deduplication=options)
+    ttl_ms = 1_000 if mode in (2, 3) else 0
+    add = AddJobs([new_job(queue, deduplication=Deduplication(f"d{n}", mode, ttl_ms)) for n in range(size)])
     yield "add originals", 3, [add]
     yield "add duplicates", 4, [add]
-    yield (
-        "add duplicates separately",
-        4,
-        [AddJobs([new_job(queue)], deduplication={0: one}) for one in options.values()],
-    )
+    yield "add duplicates separately", 4, [AddJobs([job]) for job in add.jobs]
     store.clock.advance(1_000)
     running = store.claim(size, queue)
     yield "add duplicates of running jobs", 5, [add]

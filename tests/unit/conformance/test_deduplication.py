@@ -3,6 +3,7 @@
 import random
 
 import pytest
+from msgspec.structs import replace
 
 from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, BulkResult, PromoteJob, UpdateJob
@@ -61,7 +62,7 @@ def check_invariants(store):
 
 
 def bulk(option, *jobs, **fields):
-    return AddJobs(list(jobs), deduplication=dict.fromkeys(range(len(jobs)), option), **fields)
+    return AddJobs([replace(job, deduplication=option) for job in jobs], **fields)
 
 
 def add(store, option, **fields):
@@ -273,7 +274,8 @@ def random_command(rng, jobs, running):
         index: Deduplication(one.mode.name, one.mode, one.ttl_ms)
         for index, one in zip(rng.sample(range(3), 2), modes, strict=True)
     }
-    choices = [AddJobs([job(), job(), job()], rng.random() < 0.5, deduplication=options)] * 3
+    added = [replace(job(), deduplication=options.get(index)) for index in range(3)]
+    choices = [AddJobs(added, rng.random() < 0.5)] * 3
     if jobs:
         target = ref(rng.choice(jobs))
         choices += [kind(target) for kind in (CancelJob, RetryJob, PromoteJob)]
@@ -308,7 +310,7 @@ def test_random_histories_keep_ids_exclusive_and_leave_no_job_stuck(store, seed)
 
 
 def test_bulk_retry_can_take_an_id_that_a_bulk_cancel_freed_in_the_same_batch(store):
-    store.send(AddJobs([new_job()], deduplication={0: SIMPLE}))
+    store.send(AddJobs([new_job(deduplication=SIMPLE)]))
     _, retried = store.batch(
         BulkBatch(BulkAction.CANCEL, JobFilter(QUEUE, [State.WAITING])),
         BulkBatch(BulkAction.RETRY, JobFilter(QUEUE, [State.CANCELLED])),

@@ -3,12 +3,17 @@
 import tracemalloc
 from typing import Any
 
+import msgspec
 import pytest
 
 from anvilmq_broker.domain import ids
+from anvilmq_broker.domain.backoff import Backoff
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows.parameters import Parameter
+from anvilmq_broker.domain.flows.template import with_digest
+from anvilmq_broker.domain.messages.adding import NewJob, PolicyPatch
 from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.deduplication import Deduplication
 from anvilmq_broker.domain.messages.flows import GetChildren, ListFlows
 from anvilmq_broker.domain.messages.jobs import JobRecord
 from anvilmq_broker.domain.messages.owners import ListDefinitions, Owner, ReleasedDefinition, ReleaseDefinition
@@ -475,3 +480,10 @@ def test_unknown_time_zone_rejects_triggers_and_skips_ticks(store: StoreDriver) 
     assert (outcome.reason, outcome.metadata) == ("TIME_ZONE_UNKNOWN", {"time_zone": "Atlantis/Gone"})
     assert tick(store).skipped_count == 1
     assert store.store.counts() == {}
+
+
+def test_new_job_fields_do_not_change_the_digest_of_a_rendered_job():
+    job = NewJob("q", "n", b"1", key="k", headers={"b": "1", "a": "2"}, policy=PolicyPatch(5, Backoff()))
+    released = "c34ed652c8d688738a9abe396d6883468fbfc07ad1ad7cfa969987da271f5618"
+    assert with_digest(job).digest.hex() == released
+    assert with_digest(msgspec.structs.replace(job, deduplication=Deduplication("d"))).digest.hex() != released

@@ -4,6 +4,7 @@ import math
 import random
 
 import pytest
+from msgspec.structs import replace
 
 from anvilmq_broker.domain.messages import groups
 from anvilmq_broker.domain.messages.adding import AddJobs
@@ -72,8 +73,9 @@ class History:
 
     def add(self):
         jobs = [self.new_job() for _ in range(3)]
-        options = {index: self.pick(*OPTIONS) for index in range(self.rng.randrange(4))}
-        return AddJobs(jobs, self.pick(True, False), deduplication=options)
+        for index in range(self.rng.randrange(4)):
+            jobs[index] = replace(jobs[index], deduplication=self.pick(*OPTIONS))
+        return AddJobs(jobs, self.pick(True, False))
 
     def flow(self):
         return self.pick(

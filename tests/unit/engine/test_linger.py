@@ -74,7 +74,7 @@ def test_completions_are_gathered_while_jobs_keep_being_added() -> None:
     "add",
     [
         AddJobs([bundles.new_job(key="k", singleton=True)]),
-        AddJobs([bundles.new_job()], deduplication={0: Deduplication("k")}),
+        AddJobs([bundles.new_job(deduplication=Deduplication("k"))]),
     ],
     ids=["singleton", "deduplication"],
 )

@@ -381,7 +381,7 @@ def event_workload(store: StoreDriver) -> Iterator[str]:
 
 def deduplication_workload(store: StoreDriver) -> Iterator[str]:
     for key in "ab":
-        store.send(AddJobs([new_job("unique", key=key)], deduplication={0: Deduplication("d")}))
+        store.send(AddJobs([new_job("unique", key=key, deduplication=Deduplication("d"))]))
     store.settle(complete(store.start("unique")))
     yield "deduplicate"
     store.add_one(queue="limited")

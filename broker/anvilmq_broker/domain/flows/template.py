@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from anvilmq_broker.domain import ids, ownership, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import flow, parameters, substitution
-from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.adding import NewJob, PolicyPatch
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.owners import DefinitionRecord, Owner
@@ -34,6 +34,8 @@ _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _MAX_KEY: Final = 255
 _MAX_LABEL: Final = 128
 _MAX_HEADERS: Final = 8 << 10
+_ALWAYS_IN_DIGEST: Final = {NewJob: 18, PolicyPatch: 9}
+"""The number of leading fields that every digest covers. Never change these numbers."""
 _canonical: Final = msgspec.msgpack.Encoder(order="deterministic").encode
 _canonical_json: Final = msgspec.json.Encoder(order="deterministic").encode
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -75,7 +77,7 @@ class Run(msgspec.Struct, frozen=True):
 
 
 def content_hash(spec: TemplateSpec) -> str:
-    """Hash a spec, so that an upsert with identical content can be skipped."""
+    """Identify a version of a spec for clients. Compare specs by value instead, because new fields change the hash."""
     return hashlib.sha256(_canonical(spec)).hexdigest()[:32]
 
 
@@ -123,9 +125,8 @@ def path_by_key(nodes: Sequence[NewNode], index: int) -> str:
 
 def upsert(stored: Template | None, command: UpsertTemplate, now_ms: int) -> Upserted | Rejection:
     """Create or update a template, with the same ownership and idempotency rules as a scheduler (rule 6.7)."""
-    hashed = content_hash(command.spec)
     if stored is None:
-        created = Template(command.name, command.spec, hashed, now_ms, now_ms, command.owner)
+        created = Template(command.name, command.spec, content_hash(command.spec), now_ms, now_ms, command.owner)
         return Upserted(UpsertOutcome.CREATED, created)
     rejection = ownership.check_upsert("template", stored.name, stored.owner, command.owner, adopt=command.adopt)
     if rejection is not None:
@@ -133,8 +134,8 @@ def upsert(stored: Template | None, command: UpsertTemplate, now_ms: int) -> Ups
     if ownership.is_stale(stored.owner, command.owner):
         return Upserted(UpsertOutcome.STALE_GENERATION, stored)
     after = stored if command.owner == stored.owner else replace(stored, owner=command.owner)
-    if hashed != stored.content_hash:
-        changed = replace(after, spec=command.spec, content_hash=hashed, updated_ms=now_ms)
+    if command.spec != stored.spec:
+        changed = replace(after, spec=command.spec, content_hash=content_hash(command.spec), updated_ms=now_ms)
         return Upserted(UpsertOutcome.UPDATED, changed)
     adopted = stored.owner is None and after.owner is not None
     return Upserted(UpsertOutcome.UPDATED if adopted else UpsertOutcome.UNCHANGED, after)
@@ -303,7 +304,17 @@ def _render_job(
 
 def with_digest(job: NewJob) -> NewJob:
     """Set the digest of a rendered job, if it has an idempotency key."""
-    return replace(job, digest=_sha(msgspec.structs.astuple(replace(job, digest=b"")))) if job.key else job
+    return replace(job, digest=_sha(_digest_content(replace(job, digest=b"")))) if job.key else job
+
+
+def _digest_content(value: object) -> object:
+    """Leave out the newer fields that a job does not set, so that they do not change the digests in stored receipts."""
+    if not isinstance(value, NewJob | PolicyPatch):
+        return value
+    fields, count = msgspec.structs.astuple(value), _ALWAYS_IN_DIGEST[type(value)]
+    defaults = value.__struct_defaults__[len(value.__struct_defaults__) - len(fields) + count :]
+    newer = zip(value.__struct_fields__[count:], fields[count:], defaults, strict=True)
+    return [*map(_digest_content, fields[:count]), *((name, field) for name, field, unset in newer if field != unset)]
 
 
 def _check_rendered_job(job: NewJob, bounds: limits.Limits) -> Rejection | None:

@@ -51,6 +51,7 @@ def create(new: NewJob, number: int, policy: Policy, context: Context, origin: O
         singleton=new.singleton,
         origin=origin,
         dated=bool(new.run_at_ms or new.expires_at_ms),
+        deduplication=new.deduplication,
     )
 
 
@@ -63,33 +64,19 @@ def create_node(
     origin: Origin | None = None,
 ) -> Job:
     """Create a job in a flow. A job with children starts out waiting for them (rule 5.1)."""
+    job = replace(create(new, number, policy, context, origin), flow=position.flow, level=position.level)
     if not position.children:
-        leaf = create(new, number, policy, context, origin)
-        return replace(leaf, flow=position.flow, level=position.level)
-    now = context.now_ms
+        return job
     gate = Gate(new.delay_ms, new.expires_after_ms, new.lifo)
-    return Job(
-        number=number,
-        created_ms=now,
-        queue=new.queue,
-        name=new.name,
+    return replace(
+        job,
         state=State.WAITING_CHILDREN,
-        priority=new.priority,
-        run_at_ms=max(new.run_at_ms, now),
+        run_at_ms=max(new.run_at_ms, context.now_ms),
         ready_at_ms=None,
         ready_seq=None,
-        policy=policy,
         expires_at_ms=new.expires_at_ms,
-        group_id=new.group_id,
-        order_key=order_key(new, now) if new.group_id else 0,
-        key=new.key,
-        singleton=new.singleton,
-        origin=origin,
-        flow=position.flow,
-        level=position.level,
         pending=position.children,
         gate=None if gate == Gate() else gate,
-        dated=bool(new.run_at_ms or new.expires_at_ms),
     )
 
 

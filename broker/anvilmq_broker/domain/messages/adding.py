@@ -7,9 +7,7 @@ import msgspec
 from anvilmq_broker.domain.backoff import Backoff
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.common import JobRef, Value
-from anvilmq_broker.domain.messages.deduplication import (
-    Deduplication,
-)
+from anvilmq_broker.domain.messages.deduplication import Deduplication
 from anvilmq_broker.domain.state import StateOrZero
 
 
@@ -29,6 +27,8 @@ class PolicyPatch(Value, frozen=True):
 
 class NewJob(Value, frozen=True, gc=False):
     """A job to add, which the gateway has already validated.
+
+    Schedulers, templates and pending steps store this struct, so a new field must come last and have a default.
 
     Attributes:
         content_type: An empty string means application/json.
@@ -57,6 +57,7 @@ class NewJob(Value, frozen=True, gc=False):
     policy: PolicyPatch | None = None
     group_id: str = ""
     order_key: int | None = None
+    deduplication: Deduplication | None = None
 
 
 class Earlier(Value, frozen=True):
@@ -80,15 +81,12 @@ class AddJobs(msgspec.Struct, frozen=True, array_like=True, tag=1):
         atomic: Whether one invalid item rejects the whole batch.
         seq: The producer's sequence number. Repeating the latest one returns the stored result and writes nothing. A
             rejected batch does not consume its number.
-        deduplication: The option of each job that has one, by index. It is not a field of NewJob, whose encoding is
-            hashed in stored schedulers and templates.
     """
 
     jobs: list[NewJob]
     atomic: bool = True
     producer_id: str = ""
     seq: int = 0
-    deduplication: dict[int, Deduplication] | None = None
 
 
 class AddedJobs(msgspec.Struct, frozen=True, array_like=True, tag=101):

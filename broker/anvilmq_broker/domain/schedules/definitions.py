@@ -41,7 +41,7 @@ def upsert(
         return Upserted(UpsertOutcome.STALE_GENERATION, stored)
     suspended = stored.suspended if command.spec.suspended is None else command.spec.suspended
     after = stored if command.owner == stored.owner else replace(stored, owner=command.owner)
-    if scheduler.content_hash(command.spec, suspended) != stored.content_hash:
+    if (_without_suspension(command.spec), suspended) != (stored.spec, stored.suspended):
         return Upserted(
             UpsertOutcome.UPDATED, scheduler.edited(after, _without_suspension(command.spec), suspended, now_ms)
         )

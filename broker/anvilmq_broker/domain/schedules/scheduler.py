@@ -75,7 +75,7 @@ def timing(spec: SchedulerSpec) -> schedule.Schedule:
 
 
 def content_hash(spec: SchedulerSpec, suspended: bool) -> str:
-    """Hash a spec, so that an upsert with identical content can be skipped (rule 6.7)."""
+    """Identify a version of a spec for clients. Compare specs by value instead, because new fields change the hash."""
     canonical = msgspec.msgpack.Encoder(order="deterministic").encode(replace(spec, suspended=suspended))
     return hashlib.sha256(canonical).hexdigest()[:32]
 

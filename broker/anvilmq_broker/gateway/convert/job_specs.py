@@ -10,6 +10,7 @@ from msgspec.structs import force_setattr
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import JSON
+from anvilmq_broker.gateway.convert.deduplication import parse_deduplication
 from anvilmq_broker.gateway.convert.digests import request_digest
 from anvilmq_broker.gateway.convert.policies import parse_policy, policy_message
 from anvilmq_broker.gateway.errors import Rejected, invalid, payload_too_large
@@ -60,7 +61,7 @@ def parse_job_spec(
         and job.headers is None
         and job.order_key is None
         and len(shape) <= MAX_SHAPE_BYTES
-        and not spec.HasField("deduplication")
+        and job.deduplication is None
     ):
         if len(shapes) >= MAX_SHAPES:
             shapes.clear()
@@ -113,6 +114,7 @@ def _parse_fields(spec: types_pb2.JobSpec, data: bytes, in_flow: bool) -> NewJob
         parse_policy(spec.policy) if spec.HasField("policy") else None,
         group_id,
         order_key,
+        parse_deduplication(spec) if spec.HasField("deduplication") else None,
     )
 
 

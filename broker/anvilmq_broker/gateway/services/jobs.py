@@ -12,9 +12,6 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.filters import MAX_SCANNED_ROWS
 from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs, Earlier, NewJob
 from anvilmq_broker.domain.messages.common import JobRef
-from anvilmq_broker.domain.messages.deduplication import (
-    Deduplication,
-)
 from anvilmq_broker.domain.messages.jobs import (
     CancelJob,
     CancelledJob,
@@ -35,7 +32,6 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.gateway import limits, status, validate
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum
-from anvilmq_broker.gateway.convert.deduplication import parse_deduplication
 from anvilmq_broker.gateway.convert.job_specs import parse_job_spec
 from anvilmq_broker.gateway.convert.jobs import job_message, parse_job_filter
 from anvilmq_broker.gateway.convert.reports import log_line_message
@@ -83,8 +79,7 @@ async def add_job(context: Context, call: Call, request: pb.AddJobRequest) -> pb
     try:
         new = parse_job_spec(request.job, context.limits, context.shapes)
         call.caller.require(call.scopes, new.queue)
-        options = {0: parse_deduplication(request.job)} if request.job.HasField("deduplication") else None
-        added = await context.submit(AddJobs([new], deduplication=options), AddedJobs, call.source)
+        added = await context.submit(AddJobs([new]), AddedJobs, call.source)
     except Rejected as error:
         raise Rejected(with_prefix(error.rejection, "job.")) from None
     if added.earlier:
@@ -130,7 +125,6 @@ def prepare(context: Context, call: Call, request: Any, size: int) -> Batch:
     except Rejected as error:
         raise BatchRejected(error.rejection, None) from None
     jobs: list[NewJob] = []
-    options: dict[int, Deduplication] = {}
     request_indexes: list[int] | None = None
     rejections: list[Rejection] = []
     new_job, bounds, shapes, allowed = parse_job_spec, context.limits, context.shapes, None
@@ -140,8 +134,6 @@ def prepare(context: Context, call: Call, request: Any, size: int) -> Batch:
             if new.queue is not allowed:
                 call.caller.require(call.scopes, new.queue)
                 allowed = new.queue
-            if spec.HasField("deduplication"):
-                options[len(jobs)] = parse_deduplication(spec)
             jobs.append(new)
         except Rejected as error:
             if atomic:
@@ -152,7 +144,7 @@ def prepare(context: Context, call: Call, request: Any, size: int) -> Batch:
         else:
             if request_indexes is not None:
                 request_indexes.append(index)
-    command = AddJobs(jobs, atomic, call.caller.scoped(producer_id), seq, options or None) if jobs else None
+    command = AddJobs(jobs, atomic, call.caller.scoped(producer_id), seq) if jobs else None
     return Batch(command, len(specs), request_indexes, rejections)
 
 

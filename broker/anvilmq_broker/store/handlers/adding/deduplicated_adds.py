@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import ChainMap, Counter, defaultdict
 from functools import partial
 from itertools import groupby
+from operator import attrgetter
 from typing import Final
 
 import msgspec
@@ -31,6 +32,7 @@ from anvilmq_broker.store.rows import job_rows, reservation_rows
 from anvilmq_broker.store.rows.reservation_rows import Key
 from anvilmq_broker.store.transaction import Transaction
 
+_deduplication_of: Final = attrgetter("deduplication")
 _BY_RECEIPT: Final = 1
 _BY_DEDUPLICATION: Final = 2
 
@@ -38,7 +40,7 @@ _BY_DEDUPLICATION: Final = 2
 def add_jobs(tx: Transaction, group: list[AddJobs]) -> list[Applied]:
     """Execute consecutive AddJobs commands in order."""
     results: list[Applied] = []
-    for deduplicates, run in groupby(group, lambda command: bool(command.deduplication)):
+    for deduplicates, run in groupby(group, lambda command: any(map(_deduplication_of, command.jobs))):
         batches = list(run)
         results += _add_batches(tx, batches) if deduplicates else adds.add_jobs(tx, batches)
     return results
@@ -62,7 +64,7 @@ class _Snapshot:
 
 
 def _ids(command: AddJobs) -> set[tuple[str, str]]:
-    return {(command.jobs[index].queue, option.id) for index, option in (command.deduplication or {}).items()}
+    return {(new.queue, new.deduplication.id) for new in command.jobs if new.deduplication}
 
 
 def _add_batches(tx: Transaction, batches: list[AddJobs]) -> list[Applied]:
@@ -85,7 +87,6 @@ class _DeduplicatingWriter(adds.AddJobsWriter):
         # A later item can replace an earlier one, so no job starts until the dispatcher runs in this transaction.
         self._take_slot = protocol.no_slot
         self._command = command
-        self._options = command.deduplication or {}
         self._snapshot = snapshot
         self._changed: dict[Key, Reservation] = {}
         self._jobs = ChainMap({}, snapshot.jobs)
@@ -124,8 +125,8 @@ class _DeduplicatingWriter(adds.AddJobsWriter):
             job = self._jobs.get(match.number)
             self._drop(new, Earlier(index, match, job.state if job else self._state_of(match), _BY_RECEIPT))
             return None
-        if (option := self._options.get(index)) is not None:
-            return self._deduplicate(index, new, option)
+        if new.deduplication is not None:
+            return self._deduplicate(index, new, new.deduplication)
         if (full := self._check_size(new)) is None:
             self._states += self._create_all([new], self._take_number(new), self._effects)
         return full
