@@ -25,6 +25,7 @@ _BENCHMARKS = [
     "long_calls",
     "scheduler_burst",
     "idle",
+    "connections",
     "dashboard",
     "operator_scale",
     "store_cost",
