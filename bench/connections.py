@@ -68,7 +68,12 @@ async def _measure(options: argparse.Namespace, broker: Broker) -> dict[str, flo
         async with Anvil(broker.url) as app:
             await asyncio.gather(*(app.ref(_QUEUE, "noop").add(None) for _ in range(options.workers)))
     assert broker.completed(_QUEUE) == options.workers
-    return {"gateway_mib": rss["gateway"], "engine_mib": rss["engine"], "core": core, "served_s": time.monotonic() - began}
+    return {
+        "gateway_mib": rss["gateway"],
+        "engine_mib": rss["engine"],
+        "core": core,
+        "served_s": time.monotonic() - began,
+    }
 
 
 async def _work(channel: grpc.aio.Channel, name: str, connecting: asyncio.Semaphore, opened: asyncio.Barrier) -> None:

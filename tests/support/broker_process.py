@@ -13,6 +13,7 @@ import sys
 import time
 import urllib.error
 import urllib.request
+from collections.abc import Iterator
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -136,6 +137,15 @@ class BrokerProcess:
             raise AssertionError(f"the broker did not exit within {_STOP_S} s:\n{self.tail()}") from None
         finally:
             self._process = None
+
+    @contextlib.contextmanager
+    def frozen(self) -> Iterator[None]:
+        """Suspend all of the broker's processes for the duration of the block."""
+        os.killpg(self.process.pid, signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            os.killpg(self.process.pid, signal.SIGCONT)
 
     def kill_all(self) -> None:
         """Send SIGKILL to all of the broker's processes at once."""

@@ -87,6 +87,9 @@ class Final:
     attempt: int
     max_attempts: int
     stalled_count: int = 0
+    timeout_s: float = math.inf
+    timeouts: int = 0
+    """The number of attempts that the broker recorded as timed out."""
 
 
 @dataclasses.dataclass
@@ -110,6 +113,7 @@ class History:
             *_Flows(self).started_early(),
             *self._not_finished(),
             *self._attempts(),
+            *self._punished_for_downtime(),
         ]
 
     def _lost(self) -> Iterable[str]:
@@ -168,6 +172,18 @@ class History:
             for final in self.finals
             if final.attempt > final.max_attempts
         )
+
+    def _punished_for_downtime(self) -> Iterable[str]:
+        """Check that a job with a timeout neither times out nor runs again once its handler has returned in time."""
+        finals = {final.job_id: final for final in self.finals if final.timeout_s < math.inf}
+        began = {(start.job_id, start.starts): start.at_s for start in self.starts}
+        for end in self.ends:
+            final = finals.get(end.job_id)
+            if final and end.completed and end.at_s - began[end.job_id, end.starts] < final.timeout_s:
+                overran = sum(job_id == end.job_id and starts < end.starts for job_id, starts in began)
+                ran_again = any(job_id == end.job_id and starts > end.starts for job_id, starts in began)
+                if ran_again or final.timeouts > overran:
+                    yield f"timeout: start {end.starts} of {end.job_id} finished in time, but its result was discarded"
 
 
 class _Flows:

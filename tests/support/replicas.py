@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
-import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -29,15 +27,6 @@ class Replica(BrokerProcess):
         with suppress(OSError):
             return dict(json.loads(self.get("/statusz")))
         return {}
-
-    @contextmanager
-    def frozen(self) -> Iterator[None]:
-        """Suspend all of the replica's processes for the duration of the block."""
-        os.killpg(self.process.pid, signal.SIGSTOP)
-        try:
-            yield
-        finally:
-            os.killpg(self.process.pid, signal.SIGCONT)
 
     @contextmanager
     def killed(self) -> Iterator[None]:

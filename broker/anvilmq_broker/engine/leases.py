@@ -1,11 +1,14 @@
-"""Tracks which worker holds each running job and when its lease expires.
+"""Tracks which worker holds each running job and when its lease expires or its attempt times out.
 
 Leases are grouped by expiry time into 100 ms buckets, so an expiry is detected within 100 ms (rule 1.5). A renewal only
 updates the expiry time in memory. When a bucket becomes due, its renewed leases move to later buckets.
+
+All times are on the monotonic clock, so changing the date does not affect them.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -13,9 +16,14 @@ import msgspec
 
 from anvilmq_broker.clock import Clock
 from anvilmq_broker.domain.messages.common import LeaseRef
+from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.store import protocol
 
 BUCKET_MS: Final = 100
+REPORT_MS: Final = 5_000
+"""How long a worker has to reconnect and resend a result after losing its connection, not counting its backoff."""
+MAX_RECONNECT_MS: Final = 20_000
+"""The longest time that a client takes to notice a lost node, and also its longest backoff."""
 
 
 class Lease(msgspec.Struct, eq=False, gc=False):
@@ -26,6 +34,7 @@ class Lease(msgspec.Struct, eq=False, gc=False):
         expires_ms: The expiry time on the monotonic clock.
         awaited: Whether other jobs may be waiting for this one to finish.
         cancel: The cancellation reason, if cancellation was requested.
+        overdue_ms: When the attempt exceeds its timeout. After an outage, the engine waits longer than this for a result.
     """
 
     token: str
@@ -39,6 +48,7 @@ class Lease(msgspec.Struct, eq=False, gc=False):
     bucket: int = 0
     awaited: bool = True
     cancel: str | None = None
+    overdue_ms: float = math.inf
 
     @property
     def ref(self) -> LeaseRef:
@@ -56,7 +66,9 @@ class Leases:
         self._by_worker: dict[str, dict[str, Lease]] = {}
         self._buckets: dict[int, dict[str, Lease]] = {}
         self._next_bucket: int | None = None
-        self._renewable = True
+        self._timeouts: Timers[str] = Timers()
+        self._suspended_at_ms: float | None = None
+        """When the current outage began. Nothing expires or times out while this is set."""
 
     def __len__(self) -> int:
         return len(self._by_token)
@@ -107,14 +119,30 @@ class Leases:
                 bucket = self._open_bucket(number)
             bucket[token] = lease
 
-    def restore(self, held: protocol.HeldLease, now_ms: float) -> None:
-        """Restore a lease at startup. It gets its full duration, because the worker could not renew it (rule 1.5)."""
+    def set_timeout(self, token: str, at_ms: float) -> None:
+        """Limit the duration of the attempt that holds this lease."""
+        self._by_token[token].overdue_ms = at_ms
+        self._timeouts.set(token, at_ms)
+
+    def restore(self, held: protocol.HeldLease, now_ms: float, wall_ms: int) -> None:
+        """Restore a lease at startup, with its full duration and its full timeout (rule 1.5).
+
+        Args:
+            held: The stored lease.
+            now_ms: When the previous engine last wrote, on this engine's monotonic clock.
+            wall_ms: The same moment as a Unix time.
+        """
         lease = Lease(
             held.token, held.number, held.created_ms, held.queue, held.worker_id, held.claim_id, held.lease_ms
         )
         if held.cancel_requested:
             lease.cancel = ""
         self._add(lease, now_ms)
+        if held.timeout_at_ms:
+            # The wall clock may have been changed since the attempt began, so it must not shorten the wait.
+            timeout_ms = held.timeout_at_ms - held.started_at_ms
+            self._timeouts.set(held.token, now_ms + max(timeout_ms, MAX_RECONNECT_MS + REPORT_MS))
+            lease.overdue_ms = now_ms + min(timeout_ms, held.timeout_at_ms - wall_ms)
 
     def renew(self, ref: LeaseRef, worker_id: str, now_ms: float) -> Lease | None:
         """Extend a lease to its full duration and return it, or return None if it has been lost.
@@ -140,10 +168,12 @@ class Leases:
     def end_all(self, tokens: Iterable[str]) -> None:
         """Remove the leases with these tokens. Unknown tokens are ignored."""
         by_token, by_worker, buckets = self._by_token, self._by_worker, self._buckets
-        by_job = self._by_job
+        by_job, timeouts = self._by_job, self._timeouts
         for token in tokens:
             lease = by_token.pop(token, None)
             if lease is not None:
+                if timeouts.deadlines:
+                    timeouts.drop(token)
                 if by_job.get(lease.number) is lease:
                     del by_job[lease.number]
                 bucket = buckets.get(lease.bucket)
@@ -156,26 +186,48 @@ class Leases:
                         del by_worker[lease.worker_id]
 
     def postpone(self, by_ms: float) -> None:
-        """Extend every lease to make up for a period in which the engine could not process renewals."""
+        """Extend every lease and timeout to make up for an outage that has just ended (rule 1.5)."""
+        # Clients wait for up to half the length of an outage before they try again.
+        reconnected_ms = self._clock.monotonic_ms() + min(by_ms / 2, MAX_RECONNECT_MS)
         for lease in self._by_token.values():
-            lease.expires_ms += by_ms
+            lease.expires_ms = max(lease.expires_ms + by_ms, reconnected_ms + min(lease.lease_ms, REPORT_MS))
+        for token, (at_ms, _) in list(self._timeouts.deadlines.items()):
+            self._timeouts.set(token, max(at_ms + by_ms, reconnected_ms + REPORT_MS))
 
-    def set_renewable(self, renewable: bool) -> None:
-        """Suspend expiry while workers cannot reach the broker, and restart every lease when they can (rule 1.5)."""
-        if renewable and not self._renewable:
+    def await_reports(self, leases: Iterable[Lease]) -> None:
+        """Keep these attempts from timing out before their workers can reconnect and resend their results."""
+        until_ms, deadlines = self._clock.monotonic_ms() + REPORT_MS, self._timeouts.deadlines
+        for lease in leases:
+            if lease.token in deadlines and deadlines[lease.token][0] < until_ms:
+                self._timeouts.set(lease.token, until_ms)
+
+    def suspend(self, since_ms: float) -> None:
+        """Stop expiring leases and attempts, because no worker can reach the engine."""
+        if self._suspended_at_ms is None:
+            self._suspended_at_ms = since_ms
+
+    def resume(self) -> None:
+        """End any suspension, and give every lease its full duration (rule 1.5)."""
+        if self._suspended_at_ms is not None:
             now_ms = self._clock.monotonic_ms()
+            self.postpone(now_ms - self._suspended_at_ms)
+            self._suspended_at_ms = None
             for lease in self._by_token.values():
                 lease.expires_ms = max(lease.expires_ms, now_ms + lease.lease_ms)
-        self._renewable = renewable
 
     def next_ms(self) -> float | None:
-        """Return the monotonic time of the next check for expired leases."""
-        return None if self._next_bucket is None or not self._renewable else float(self._next_bucket * BUCKET_MS)
+        """Return the time of the next check for expired leases and timeouts."""
+        if self._suspended_at_ms is not None:
+            return None
+        timeout_ms = self._timeouts.next_ms()
+        if self._next_bucket is None:
+            return timeout_ms
+        return min(self._next_bucket * BUCKET_MS, math.inf if timeout_ms is None else timeout_ms)
 
     def pop_expired(self, now_ms: float, limit: int) -> list[Lease]:
         """Return up to `limit` expired leases. Each is returned only once, and the caller must end it."""
         expired: list[Lease] = []
-        if not self._renewable:
+        if self._suspended_at_ms is not None:
             return expired
         while self._next_bucket is not None and self._next_bucket * BUCKET_MS <= now_ms and len(expired) < limit:
             bucket = self._buckets[self._next_bucket]
@@ -189,6 +241,12 @@ class Leases:
                 del self._buckets[self._next_bucket]
                 self._next_bucket = min(self._buckets, default=None)
         return expired
+
+    def pop_timed_out(self, now_ms: float, limit: int) -> list[Lease]:
+        """Like `pop_expired`, but for the attempts that have timed out."""
+        if not self._timeouts.deadlines or self._suspended_at_ms is not None:
+            return []
+        return [self._by_token[token] for token in self._timeouts.pop_due(now_ms, limit)]
 
     def _add(self, lease: Lease, now_ms: float) -> None:
         lease.expires_ms = now_ms + lease.lease_ms

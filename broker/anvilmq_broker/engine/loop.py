@@ -50,7 +50,9 @@ MAX_WAIT_MS: Final = 10_000
 IDLE_MS: Final = 1_000
 """How long the engine must be idle before the store runs its heavier maintenance."""
 PAUSE_THRESHOLD_MS: Final = 1_000
-"""If an iteration is delayed by more than this, every lease is extended by the delay."""
+"""If an iteration is delayed by more than this, every lease and attempt timeout is extended by the delay."""
+PAUSE_CHECK_MS: Final = 500
+"""The longest wait while jobs are active. A pause that ends during a wait cannot be measured."""
 
 
 class Engine:
@@ -98,7 +100,6 @@ class Engine:
         """Rebuild the in-memory state from the store. Call this before the first `step`."""
         self._time = BrokerTime(self._clock, opening.now_ms)
         self.memory.restore(opening, self._time.now_ms())
-        self.memory.leases.set_renewable(self._hub.connected)
         self._maintenance_ms = self._clock.monotonic_ms() + IDLE_MS
         self._telemetry.serving(self._store.driver, self._store.schema_version, len(opening.leases))
 
@@ -142,15 +143,17 @@ class Engine:
         Raises:
             StoreError: The outcome of the batch is unknown. Nothing was acknowledged, and the engine must be discarded.
         """
-        self._wait(self.wait_ms() if wait_ms is None else wait_ms)
+        if wait_ms is None:
+            wait_ms = self.wait_ms(PAUSE_CHECK_MS if self.memory.leases else MAX_WAIT_MS)
+        iteration = Iteration(self._wait(wait_ms))
         lost, self._hub.lost = self._hub.lost, []
         for peer in lost:
             self.memory.drop_peer(peer)
-        iteration = Iteration(self._clock.monotonic_ms())
         if self.confirm_leadership is not None:
             self.confirm_leadership()
         if self._next_batch_ms is not None and iteration.started_ms < self._next_batch_ms:
             # The hub keeps transferring frames in the meantime, so that socket buffers do not limit large messages.
+            self._iteration_ms = self._clock.monotonic_ms() - iteration.started_ms
             return
         self._next_batch_ms = None
         if self._file_tasks.blocks_writes or (self._postponed and iteration.started_ms < self._postponed.until_ms):
@@ -376,16 +379,21 @@ class Engine:
             items = admission.reject_for_maintenance(iteration, items, reason)
         return admission.reject_adds(iteration, items) if items and not self._store.accepts_adds() else items
 
-    def _wait(self, wait_ms: float) -> None:
-        """Wait for frames. If the process was paused, extend the leases that workers were unable to renew."""
-        began = self._clock.monotonic_ms()
+    def _wait(self, wait_ms: float) -> float:
+        """Wait for frames and return the monotonic time. If the process was paused, make up for the time lost."""
+        began, leases = self._clock.monotonic_ms(), self.memory.leases
         self._hub.poll(wait_ms)
-        late_ms = self._iteration_ms + self._clock.monotonic_ms() - began - wait_ms
+        ended = self._clock.monotonic_ms()
+        late_ms = self._iteration_ms + max(0.0, ended - began - wait_ms)
         if late_ms > PAUSE_THRESHOLD_MS:
             self._telemetry.paused(late_ms)
-            self.memory.leases.postpone(late_ms)
+            leases.postpone(late_ms)
         # Workers can renew once a gateway is connected, because a gateway listens for clients before it connects.
-        self.memory.leases.set_renewable(self._hub.connected)
+        if self._hub.connected:
+            leases.resume()
+        else:
+            leases.suspend(ended)
+        return ended
 
     def _send_responses(self, iteration: Iteration) -> None:
         """Send the iteration's responses and notices, using one write per gateway."""

@@ -78,23 +78,19 @@ class Memory:
         self.scheduler = Scheduler(clock)
         self.queries: deque[tuple[Peer, int, Query]] = deque()
         """Queries that have been received but not yet run."""
-        self._timeouts: Timers[str] = Timers()
-        """Attempt timeouts by lease token. They use the monotonic clock, so changing the date does not affect them."""
         self._expiries: Timers[JobKey] = Timers()
         self._parked: Timers[JobKey] = Timers()
         self._undelivered: list[LeaseRef] = []
 
     def restore(self, opening: protocol.Opening, now_ms: int) -> None:
         """Load the state found in the store at startup. Every active job gets a full new lease (rule 1.5)."""
-        mono = self._clock.monotonic_ms()
         self._telemetry.history.advance(now_ms)
         self.scheduler.restore(opening.ticks, now_ms)
+        stopped_at_ms = min(now_ms, opening.now_ms)
+        stopped_mono = self._clock.monotonic_ms() - (now_ms - stopped_at_ms)
+        self.leases.suspend(stopped_mono)
         for held in opening.leases:
-            self.leases.restore(held, mono)
-            if held.timeout_at_ms:
-                # Cap the remaining time at the full timeout, in case the clock was set back during the restart.
-                left_ms = held.timeout_at_ms - max(now_ms, held.started_at_ms)
-                self._timeouts.set(held.token, mono + left_ms)
+            self.leases.restore(held, stopped_mono, stopped_at_ms)
         for parked in opening.parked:
             self._parked.set((parked.number, parked.created_ms), parked.at_ms)
         for expires in opening.expires:
@@ -105,6 +101,8 @@ class Memory:
     def drop_peer(self, peer: Peer) -> None:
         """Remove a disconnected gateway's sessions and waiting calls. Its workers keep their leases."""
         self._telemetry.gateway_lost(peer.id)
+        # Workers without a session may have used this gateway too.
+        self.leases.await_reports(self.leases)
         self.sessions.drop_peer(peer)
         self.claims.drop_peer(peer)
         self.watches.drop_peer(peer)
@@ -128,7 +126,6 @@ class Memory:
         """Return the earliest deadline on the monotonic clock."""
         moments = (
             self.leases.next_ms(),
-            self._timeouts.next_ms(),
             self.claims.next_ms(),
             self.watches.next_ms(),
             self.event_polls.next_ms(),
@@ -139,20 +136,20 @@ class Memory:
     def reap(self, iteration: Iteration) -> Reap | None:
         """Return a command that handles expired leases, timeouts and undelivered jobs, if there are any."""
         undelivered, self._undelivered = self._undelivered, []
-        # Each stalled job is requeued at the front of its priority class, so the oldest must be processed last.
-        mono = self._clock.monotonic_ms()
-        expired = self.leases.pop_expired(mono, MAX_REAPED)
-        if not (
-            expired or undelivered or self._timeouts.deadlines or self._expiries.deadlines or self._parked.deadlines
-        ):
+        # The engine may have been frozen since it last read from the gateways, so ignore the time since then.
+        mono = iteration.started_ms
+        expired, timed_out = self.leases.pop_expired(mono, MAX_REAPED), self.leases.pop_timed_out(mono, MAX_REAPED)
+        if not (expired or timed_out or undelivered or self._expiries.deadlines or self._parked.deadlines):
             return None
+        # Each stalled job is requeued at the front of its priority class, so the oldest must be processed last.
         expired.sort(key=lambda lease: -lease.number)
         for lease in expired:
             self.sessions.mark_unresponsive(lease)
-        overdue = [self.leases.find(token) for token in self._timeouts.pop_due(mono, MAX_REAPED)]
+        # A worker stops renewing at the timeout, so the lease can expire first if an outage postponed the timeout.
+        timed_out += [lease for lease in expired if lease.overdue_ms <= lease.expires_ms]
         reap = Reap(
-            stalled=[lease.ref for lease in expired],
-            timed_out=[lease.ref for lease in overdue if lease is not None],
+            stalled=[lease.ref for lease in expired if lease.overdue_ms > lease.expires_ms],
+            timed_out=[lease.ref for lease in timed_out],
             expired=[JobRef(*key) for key in self._expiries.pop_due(iteration.now_ms, MAX_REAPED)],
             parked=[JobRef(*key) for key in self._parked.pop_due(iteration.now_ms, MAX_REAPED)],
             undelivered=undelivered,
@@ -228,7 +225,7 @@ class Memory:
         for effect in starts:
             slot, delivery = effect.slot, effect.delivery
             if effect.timeout_at_ms:
-                self._timeouts.set(delivery.token, mono + effect.timeout_at_ms - now_ms)
+                self.leases.set_timeout(delivery.token, mono + effect.timeout_at_ms - now_ms)
             if expiries.deadlines:
                 expiries.drop((delivery.number, delivery.created_ms))
             handle = slot.handle
@@ -256,11 +253,10 @@ class Memory:
         return pool.id, out.deliveries.setdefault(session, [])
 
     def _complete(self, effect: protocol.Completed, now_ms: int) -> None:
-        jobs, timeouts = effect.jobs, self._timeouts
+        jobs = effect.jobs
         self.leases.end_all([job[2] for job in jobs])
-        if timeouts.deadlines or self._expiries.deadlines or self._parked.deadlines or self.watches:
-            for number, created_ms, token, _ in jobs:
-                timeouts.drop(token)
+        if self._expiries.deadlines or self._parked.deadlines or self.watches:
+            for number, created_ms, _, _ in jobs:
                 self._ended(number, created_ms)
         self._telemetry.completed(effect, now_ms)
 
@@ -279,7 +275,6 @@ class Memory:
             telemetry.added(effect)
         elif isinstance(effect, protocol.Freed):
             lease = self.leases.end(effect.token)
-            self._timeouts.drop(effect.token)
             if lease is not None and effect.outcome in _ENDED_BY_BROKER:
                 telemetry.attempt_expired(lease, effect.outcome)
                 self._interrupt(lease, _ENDED_BY_BROKER[effect.outcome], "", out)

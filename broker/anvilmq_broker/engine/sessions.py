@@ -154,6 +154,7 @@ class Sessions:
         """Close a session and discard its credit. Its leases remain so that the worker can resume them."""
         session = self._by_key.get((peer.id, number))
         if session is not None:
+            self._leases.await_reports(self._leases.held_by(session.worker.worker_id))
             self._end(session)
 
     def seen(self, peer: Peer, number: int) -> None:

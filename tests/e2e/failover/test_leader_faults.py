@@ -35,7 +35,9 @@ async def test_killing_freezing_or_isolating_the_leader_breaks_no_guarantee(node
             fault = (leader.killed, leader.frozen, nodes[leader].isolated)[number % 3]
             survivors = [replica for replica in replicas if replica is not leader]
             await workload.burst()
+            await workload.clients[leader].start_timed_job()
             with fault():
+                await workload.clients[leader].finish_timed_job()
                 successor = await wait_for_leader(survivors)
                 await workload.progress(survivors)
             print(f"{number + 1}/{FAILOVERS}: {leader.name} was {fault.__name__}, and {successor.name} took over")

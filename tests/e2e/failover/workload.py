@@ -103,7 +103,7 @@ async def checked_workload(replicas):
         await _configure(replicas[0].url)
         for client in clients:
             await stack.enter_async_context(client.app)
-            await stack.enter_async_context(client.app.worker(queues=[QUEUE], concurrency=SLOTS))
+            await stack.enter_async_context(client.app.worker(queues=[QUEUE, client.timed_queue], concurrency=SLOTS))
         async with asyncio.TaskGroup() as producers:
             for client in clients:
                 producers.create_task(client.produce_group())

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 import time
+import uuid
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 
@@ -20,6 +22,7 @@ from tests.support.history import Add, AddOutcome, End, Final, History, Start
 
 PRODUCERS = 4
 SLOTS = 16
+TIMEOUT_S = 3
 
 
 class Load:
@@ -29,6 +32,7 @@ class Load:
         self.history = History()
         self.app = Anvil(url)
         self.queue = queue
+        self.timed_queue = f"timed-{uuid.uuid4().hex}"
         self.stopping = False
         self._url = url
         self._numbers: Iterator[int] = itertools.count(1)
@@ -40,6 +44,30 @@ class Load:
                 pass
 
         self.note = note
+        self._timed_started = asyncio.Event()
+        self._timed_may_finish = asyncio.Event()
+
+        @self.app.job(queue=self.timed_queue, name="timed", max_attempts=3, attempt_timeout=f"{TIMEOUT_S}s")
+        async def timed(job: Job, args: str) -> None:
+            with self.running(job, args):
+                self._timed_started.set()
+                await self._timed_may_finish.wait()
+
+        self._timed = timed
+
+    async def start_timed_job(self) -> None:
+        """Start a job that has a short attempt timeout. A worker of this client must serve `timed_queue`."""
+        payload = f"{self.timed_queue}-{next(self._numbers)}"
+        self._timed_started.clear()
+        self._timed_may_finish.clear()
+        handle = await self._timed.add(payload)
+        self.history.adds.append(Add(payload, AddOutcome.ACKNOWLEDGED, handle.id))
+        await self._timed_started.wait()
+
+    async def finish_timed_job(self) -> None:
+        """Let the handler return, and wait until its timeout has passed. Call this during an outage."""
+        self._timed_may_finish.set()
+        await asyncio.sleep(TIMEOUT_S)
 
     @contextmanager
     def running(self, job: Job, payload: str) -> Iterator[None]:
@@ -121,7 +149,11 @@ async def _all_jobs(client: Admin) -> AsyncIterator[Final]:
         for job in page.jobs:
             state = types_pb.JobState.Name(job.state).removeprefix("JOB_STATE_").lower()
             payload = msgspec.json.decode(job.data, type=str)
-            yield Final(payload, job.job_id, state, job.attempt, job.policy.max_attempts, job.stalled_count)
+            timeout_s = job.policy.attempt_timeout_ms / 1_000 or math.inf
+            timeouts = sum(attempt.outcome == types_pb.ATTEMPT_OUTCOME_TIMED_OUT for attempt in job.attempts)
+            yield Final(
+                payload, job.job_id, state, job.attempt, job.policy.max_attempts, job.stalled_count, timeout_s, timeouts
+            )
         request.page_token = page.next_page_token
         if not request.page_token:
             return

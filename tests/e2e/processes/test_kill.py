@@ -98,3 +98,21 @@ async def test_add_with_a_lost_response_is_not_duplicated_even_without_an_idempo
                 await load.drained()
         assert len({handle.id for handle in handles}) == 200
         assert len(load.history.finals) == 201
+
+
+@rule("1.5")
+async def test_jobs_that_finish_in_time_during_an_outage_are_completed(broker: BrokerProcess) -> None:
+    broker.start()
+    load = Load(broker.url)
+    async with load.app, load.app.worker(queues=[load.timed_queue]):
+        for stop in (broker.stop, broker.kill_all):
+            await load.start_timed_job()
+            await asyncio.to_thread(stop)
+            await load.finish_timed_job()
+            await asyncio.to_thread(broker.start)
+            await load.drained()
+        await load.start_timed_job()
+        with broker.frozen():
+            await load.finish_timed_job()
+        await load.drained()
+    assert load.history.violations() == []

@@ -16,9 +16,10 @@ async def assert_lease_starts_when_a_gateway_connects(rig, ref):
     await rig.engine.advance(5_000)
     rig.broker = await rig.engine.connect()
     assert await rig.state(ref) is State.ACTIVE
-    await rig.engine.advance(900)
+    # Clients back off for up to half of the outage.
+    await rig.engine.advance(2_900)
     assert await rig.state(ref) is State.ACTIVE
-    await rig.engine.advance(300)
+    await rig.engine.advance(800)
     assert await rig.state(ref) is State.WAITING
 
 

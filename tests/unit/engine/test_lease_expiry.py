@@ -123,7 +123,7 @@ async def test_settled_attempt_does_not_time_out_later() -> None:
         worker = await rig.working(credit=1)
         ref = await rig.add_one(policy=bundles.policy(attempt_timeout_ms=45_000))
         await rig.settle(bundles.complete(worker.deliveries[0]))
-        assert len(rig.engine._engine.memory._timeouts) == 0
+        assert len(rig.engine._engine.memory.leases._timeouts) == 0
         await rig.engine.advance(60_000)
         assert await rig.state(ref) is State.COMPLETED
         assert worker.interrupts == []

@@ -95,7 +95,7 @@ def test_expired_leases_over_the_limit_are_returned_by_the_next_call() -> None:
 def test_restored_lease_gets_its_full_duration() -> None:
     clock = FakeClock()
     leases = Leases(clock)
-    leases.restore(HeldLease(1, START_MS, "token-1", "mail", "w", "", 30_000, 0, START_MS), 5_000)
+    leases.restore(HeldLease(1, START_MS, "token-1", "mail", "w", "", 30_000, 0, START_MS), 5_000, START_MS)
     assert leases.pop_expired(34_900, 10) == []
     assert len(leases.pop_expired(35_000, 10)) == 1
 

@@ -138,7 +138,7 @@ async def test_attempt_timeout_survives_a_backward_clock_step_during_downtime() 
     again = Rig(store)
     again.clock.set_wall(START_MS - DAY_MS)
     async with again as rig:
-        await rig.engine.advance(20_000)
+        await rig.engine.advance(25_000)
         assert await rig.state(ref) is State.FAILED
 
 
@@ -198,7 +198,7 @@ async def test_timers_survive_a_restart() -> None:
         assert await rig.state(parked) is State.WAITING
         assert await rig.state(expiring) is State.CANCELLED
         assert [item.number for item in other.deliveries] == [due.number]
-        await rig.engine.advance(5_000)
+        await rig.engine.advance(10_000)
         assert await rig.state(timed) is State.FAILED
 
 

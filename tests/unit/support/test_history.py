@@ -183,3 +183,14 @@ def test_merged_child_with_an_unknown_outcome_blocks_the_parent_once_it_starts()
     ran(history, "late", 0.5, 2)
     ended(history, "late")
     assert broken(history) == ["parent"]
+
+
+@pytest.mark.parametrize(("ended_s", "expected"), [(2, ["timeout"]), (9, [])])
+@pytest.mark.parametrize("runs_again", [False, True])
+def test_discarding_a_result_that_was_in_time_is_reported(ended_s, expected, runs_again) -> None:
+    history = History([Add("p", ACKNOWLEDGED)])
+    ran(history, "p", 1, ended_s)
+    if runs_again:
+        ran(history, "p", 10, 11, starts=2)
+    history.finals.append(Final("p", "id-p", "completed", 1, 3, 1, timeout_s=5, timeouts=int(not runs_again)))
+    assert broken(history) == expected
