@@ -15,7 +15,7 @@ UV := VIRTUAL_ENV="$(CURDIR)/$(VENV)" $(BIN)/uv
 JOBS ?= auto
 PYTEST := $(BIN)/pytest --numprocesses=$(JOBS) --maxprocesses=8 --dist=worksteal --durations=10
 CLUSTER := PYTHONSAFEPATH= $(BIN)/python -m tools.cluster
-TYPED := $(wildcard operator broker dashboard sdk proto scripts tools bench examples)
+TYPED := $(wildcard operator broker dashboard sdk common proto scripts tools bench examples)
 
 export PYTHONSAFEPATH := 1
 # Without cached bytecode, each process that a test starts would compile all of its imports again.
@@ -138,7 +138,7 @@ bench: $(STAMP) ## Run a benchmark (ARGS=--help)
 
 clean: ## Remove .venv, caches and build output
 	@rm -rf $(VENV) build dist .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis
-	@find operator broker dashboard sdk proto tests scripts bench examples -name __pycache__ -prune -exec rm -rf {} + 2>/dev/null || true
+	@find operator broker dashboard sdk common proto tests scripts bench examples -name __pycache__ -prune -exec rm -rf {} + 2>/dev/null || true
 
 setup: $(STAMP) ## Create .venv
 

@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final
 
-from anvilmq import _settings
 from anvilmq._transport.channel import Channel
+from anvilmq._transport.settings import read_settings
 from anvilmq.admin import Admin
 from anvilmq_proto.v1 import job_service_pb2, scheduler_service_pb2, types_pb2
 
@@ -48,7 +48,7 @@ async def runs(url: str) -> list[tuple[str, int, int]]:
 
 @asynccontextmanager
 async def _client(url: str) -> AsyncIterator[Admin]:
-    channel = Channel(_settings.read(url=url))
+    channel = Channel(read_settings(url=url))
     try:
         yield Admin(channel, timeout_s=60)
     finally:

@@ -12,9 +12,7 @@ from typing import Final
 import uvicorn
 from msgspec.structs import replace
 
-from anvilmq._settings import Settings
-from anvilmq._transport import Transport
-from anvilmq._transport.selection import create_transport
+from anvilmq.tooling.connection import Settings, Transport, create_transport
 from anvilmq_dashboard.app import create_app
 from anvilmq_dashboard.web.sessions import Sessions
 

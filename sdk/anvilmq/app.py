@@ -8,12 +8,13 @@ import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, ParamSpec, TypeVar, Unpack, cast, overload
 
-from anvilmq import _settings, _values, bulk, durations, queues
+from anvilmq import bulk, durations, queues
 from anvilmq._app.flows import FlowCalls
 from anvilmq._app.schedules import ScheduleCalls
-from anvilmq._codec import Codec
+from anvilmq._codec import Codec, option_values
 from anvilmq._producer.bulks import BATCH_TIMEOUT_S
 from anvilmq._transport.iothread import forbid_on_loop
+from anvilmq._transport.settings import read_settings
 from anvilmq._worker.hooks import Hook
 from anvilmq._worker.runner import Observer
 from anvilmq.bulk import BulkResult, Progress
@@ -83,7 +84,7 @@ class Anvil(ScheduleCalls, FlowCalls):
     ) -> None:
         super().__init__(
             functools.partial(
-                _settings.read,
+                read_settings,
                 url=url,
                 token=token,
                 token_file=token_file,
@@ -320,9 +321,9 @@ class Anvil(ScheduleCalls, FlowCalls):
             if isinstance(value, str):
                 raise TypeError(f"{name} must be a list. Use {name}=[{value!r}]")
         try:
-            kind_values: list[Any] = list(map(_values.one_of(event_service_pb2.EventKind), kinds))
+            kind_values: list[Any] = list(map(option_values.one_of(event_service_pb2.EventKind), kinds))
         except ValueError as error:
-            raise _values.option_error("kinds", error) from error
+            raise option_values.option_error("kinds", error) from error
         request = event_service_pb2.WatchEventsRequest(
             queues=queues,
             kinds=kind_values,

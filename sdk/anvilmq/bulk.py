@@ -7,11 +7,11 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from anvilmq import errors
+from anvilmq._jobs.specs import Spec, enqueuing, not_a_spec_error
 from anvilmq._producer.bulks import BATCH_BYTES, BATCH_JOBS
 from anvilmq._producer.client import Client
 from anvilmq._producer.enqueue import EnqueueMiddleware
 from anvilmq._producer.entries import Added, BatchResponse, read_outcomes
-from anvilmq._specs import Spec, enqueuing, not_a_spec_error
 from anvilmq._transport.iothread import Reply
 from anvilmq._transport.steps import drive as drive  # noqa: PLC0414
 from anvilmq._transport.steps import drive_sync as drive_sync  # noqa: PLC0414

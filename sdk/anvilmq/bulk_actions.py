@@ -6,14 +6,15 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final, TypedDict, Unpack
 
-from anvilmq import _values, durations
-from anvilmq._action_pages import ActionPages, ActionResult, FilterRequest, Request
+from anvilmq import durations
+from anvilmq._codec import option_values
 from anvilmq._producer.client import Client
-from anvilmq._protocols import App
+from anvilmq._producer.protocols import App
 from anvilmq._transport.iothread import Reply, forbid_on_loop
 from anvilmq.admin import Admin
 from anvilmq.durations import Duration
 from anvilmq.handles import State
+from anvilmq.tooling.action_pages import ActionPages, ActionResult, FilterRequest, Request
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.job_service_pb2 import (
     CancelJobsRequest,
@@ -238,7 +239,7 @@ def _job_filter(queue: str, options: Mapping[str, Any]) -> JobFilter:
         try:
             condition = JobFilter(**{field: convert(options[option])})
         except (TypeError, ValueError) as error:
-            raise _values.option_error(option, error) from error
+            raise option_values.option_error(option, error) from error
         if not condition.ListFields():
             raise ValueError(f"{option}: must not be empty")
         job_filter.MergeFrom(condition)
@@ -248,13 +249,16 @@ def _job_filter(queue: str, options: Mapping[str, Any]) -> JobFilter:
 def _states(names: Sequence[str]) -> list[int]:
     if isinstance(names, str):
         raise TypeError(f"must be a list, such as [{names!r}]")
-    return list(map(_values.one_of(types_pb2.JobState), names))
+    return list(map(option_values.one_of(types_pb2.JobState), names))
 
 
 _FILTER_FIELDS: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
     "states": ("states", _states),
-    "labels": ("labels", _values.string_map),
-    "finish_reason": ("finish_reason", _values.one_of(types_pb2.FinishReason)),
-    **{name: (name, _values.text) for name in ("name", "group_id", "scheduler", "flow_id")},
-    **{name: (f"{name}_at_ms", _values.instant_ms) for name in ("created_after", "created_before", "finished_before")},
+    "labels": ("labels", option_values.string_map),
+    "finish_reason": ("finish_reason", option_values.one_of(types_pb2.FinishReason)),
+    **{name: (name, option_values.text) for name in ("name", "group_id", "scheduler", "flow_id")},
+    **{
+        name: (f"{name}_at_ms", option_values.instant_ms)
+        for name in ("created_after", "created_before", "finished_before")
+    },
 }

@@ -10,14 +10,17 @@ from typing import Any, Final, TypeVar, overload
 
 import msgspec
 
-from anvilmq import _convert, _flow_calls, _values, flows
-from anvilmq._attempts import Attempt, Cause
-from anvilmq._specs import Spec, enqueuing, require_children
-from anvilmq._stubs import stub_attempt
+from anvilmq import flows
+from anvilmq._codec import option_values
+from anvilmq._jobs import flow_calls
+from anvilmq._jobs.attempts import Attempt, Cause
+from anvilmq._jobs.specs import Spec, enqueuing, require_children
+from anvilmq._jobs.stubs import stub_attempt
 from anvilmq._transport.iothread import Reply, forbid_on_loop
 from anvilmq._transport.steps import Steps, drive, drive_sync
 from anvilmq.admin import CALL_S
 from anvilmq.flows import Child
+from anvilmq.tooling import proto_values
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.job_service_pb2 import UpdateJobRequest, UpdateJobResponse
 
@@ -148,12 +151,12 @@ class Job:
     @property
     def tick_at(self) -> datetime | None:
         """The scheduled fire time in UTC, if a scheduler added the job."""
-        return _convert.to_datetime(self._attempt.delivery.tick_at_ms)
+        return proto_values.to_datetime(self._attempt.delivery.tick_at_ms)
 
     @property
     def deadline(self) -> datetime | None:
         """The approximate UTC time at which `attempt_timeout` expires, or None if there is no timeout."""
-        return _convert.to_datetime(self._attempt.deadline_ms)
+        return proto_values.to_datetime(self._attempt.deadline_ms)
 
     @property
     def last_progress(self) -> Any:
@@ -187,8 +190,8 @@ class Job:
             level: The log level, which is truncated to 16 bytes.
         """
         # The broker would drop the whole batch of lines if one of them were invalid.
-        level = _values.storable_text("".join(filter(str.isprintable, level)), MAX_LEVEL_BYTES)
-        self._attempt.reports.append_log(self._attempt, level, _values.storable_text(str(line), MAX_LINE_BYTES))
+        level = option_values.storable_text("".join(filter(str.isprintable, level)), MAX_LEVEL_BYTES)
+        self._attempt.reports.append_log(self._attempt, level, option_values.storable_text(str(line), MAX_LINE_BYTES))
 
     @property
     def cancelled(self) -> bool:
@@ -303,7 +306,7 @@ class Job:
         client = app.client
 
         async def fetch() -> dict[str, Child[Any]]:
-            return flows.read_children(await _flow_calls.get_children(client, job_id), value_type, app.codec)
+            return flows.read_children(await flow_calls.get_children(client, job_id), value_type, app.codec)
 
         return client.io.run(fetch)
 
@@ -312,8 +315,8 @@ class Job:
         app = self._attempt.definition.app
         client, lease = app.client, types_pb2.Lease(job_id=self.id, lease_token=self._attempt.token)
         with enqueuing(app.middleware, "add_children", list(children.values())) as (call, specs):
-            request = _flow_calls.merge_under(lease, dict(zip(children, specs, strict=True)))
-            response = yield client.io.run(lambda: _flow_calls.merge(client, request))
+            request = flow_calls.merge_under(lease, dict(zip(children, specs, strict=True)))
+            response = yield client.io.run(lambda: flow_calls.merge(client, request))
             call.job_ids = [child.job_id for child in response.children]
         return {child.key: child.job_id for child in response.children}
 

@@ -13,12 +13,13 @@ from typing import Any, Final, Self, cast
 
 import msgspec
 
-from anvilmq import _codec, _convert, _watching, errors
+from anvilmq import _codec, errors
 from anvilmq._producer.client import Client
-from anvilmq._protocols import App
+from anvilmq._producer.protocols import App
 from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq.admin import CALL_S, Admin
 from anvilmq.handles import MATCHED_BY, MatchedBy, State, state_of
+from anvilmq.tooling import proto_values, watching
 from anvilmq_proto.v1 import event_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
@@ -146,7 +147,7 @@ class EventStream:
         if self._closed:
             return None
         if self._responses is None:
-            self._responses = _watching.follow(
+            self._responses = watching.follow(
                 Admin(client.transport()),
                 self._request,
                 client.clock,
@@ -184,9 +185,9 @@ class EventStream:
 
 def _read_event(event: pb.Event, codec: _codec.Codec | None) -> Event:
     return Event(
-        kind=_convert.enum_name(pb.EventKind, event.kind),
+        kind=proto_values.enum_name(pb.EventKind, event.kind),
         cursor=event.cursor,
-        at=_convert.to_datetime(event.at_ms),
+        at=proto_values.to_datetime(event.at_ms),
         queue=event.queue,
         name=event.name,
         job_id=event.job_id,
@@ -197,9 +198,9 @@ def _read_event(event: pb.Event, codec: _codec.Codec | None) -> Event:
         group_id=event.group_id,
         flow_id=event.flow_id,
         scheduler=event.scheduler,
-        tick_at=_convert.to_datetime(event.tick_at_ms),
-        due_at=_convert.to_datetime(event.due_at_ms),
-        finish_reason=_convert.enum_label(types_pb2.FinishReason, event.finish_reason),
+        tick_at=proto_values.to_datetime(event.tick_at_ms),
+        due_at=proto_values.to_datetime(event.due_at_ms),
+        finish_reason=proto_values.enum_label(types_pb2.FinishReason, event.finish_reason),
         error_type=event.error.type,
         error_message=event.error.message,
         matched_by=MATCHED_BY.get(event.matched_by),

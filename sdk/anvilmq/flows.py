@@ -7,13 +7,15 @@ from typing import Any, Generic, TypeVar, cast
 
 import msgspec
 
-from anvilmq import _codec, _convert, _flow_calls, errors
+from anvilmq import _codec, errors
+from anvilmq._jobs import flow_calls
 from anvilmq._producer.client import Client
-from anvilmq._protocols import JobType
+from anvilmq._producer.protocols import JobType
 from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq.durations import Duration
 from anvilmq.handles import Handle, State, Wait, state_of
 from anvilmq.options import OnFailure
+from anvilmq.tooling import proto_values
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
@@ -144,12 +146,12 @@ class FlowHandle(Generic[R]):
         Raises:
             FlowNotFound: The flow does not exist.
         """
-        return read_tree(await self._client.run(_flow_calls.get_tree, self.id, depth, max_children))
+        return read_tree(await self._client.run(flow_calls.get_tree, self.id, depth, max_children))
 
     def tree_sync(self, *, depth: int | None = None, max_children: int | None = None) -> FlowTree:
         """Blocking version of `tree`, for code that is not running in an event loop."""
         forbid_on_loop("tree")
-        return read_tree(self._client.run(_flow_calls.get_tree, self.id, depth, max_children).result())
+        return read_tree(self._client.run(flow_calls.get_tree, self.id, depth, max_children).result())
 
     async def cancel(self, reason: str = "") -> int:
         """Cancel every unfinished job in the flow, without applying `on_failure` policies.
@@ -163,12 +165,12 @@ class FlowHandle(Generic[R]):
         Raises:
             FlowNotFound: The flow does not exist.
         """
-        return await self._client.run(_flow_calls.cancel, self.id, reason)
+        return await self._client.run(flow_calls.cancel, self.id, reason)
 
     def cancel_sync(self, reason: str = "") -> int:
         """Blocking version of `cancel`, for code that is not running in an event loop."""
         forbid_on_loop("cancel")
-        return self._client.run(_flow_calls.cancel, self.id, reason).result()
+        return self._client.run(flow_calls.cancel, self.id, reason).result()
 
     async def retry(self, *, reset_attempts: bool = False) -> int:
         """Retry every failed or cancelled job in the flow, children first.
@@ -183,12 +185,12 @@ class FlowHandle(Generic[R]):
             FlowNotFound: The flow does not exist.
             KeyHeld: Another job now holds one of the idempotency keys.
         """
-        return await self._client.run(_flow_calls.retry, self.id, reset_attempts)
+        return await self._client.run(flow_calls.retry, self.id, reset_attempts)
 
     def retry_sync(self, *, reset_attempts: bool = False) -> int:
         """Blocking version of `retry`, for code that is not running in an event loop."""
         forbid_on_loop("retry")
-        return self._client.run(_flow_calls.retry, self.id, reset_attempts).result()
+        return self._client.run(flow_calls.retry, self.id, reset_attempts).result()
 
     @property
     def _client(self) -> Client:
@@ -270,9 +272,9 @@ def _node(tree: pb.FlowTree) -> Node:
         queue=job.queue,
         name=job.name,
         state=state_of(job.state),
-        on_failure=cast("OnFailure", _convert.enum_name(types_pb2.ChildFailurePolicy, policy)),
+        on_failure=cast("OnFailure", proto_values.enum_name(types_pb2.ChildFailurePolicy, policy)),
         attempt=job.attempt,
-        finish_reason=_convert.enum_name(types_pb2.FinishReason, job.finish_reason) if job.finish_reason else "",
+        finish_reason=proto_values.enum_name(types_pb2.FinishReason, job.finish_reason) if job.finish_reason else "",
         finish_message=job.finish_message,
         pending_children=job.pending_children,
         child_count=job.child_count,
@@ -301,8 +303,8 @@ def _child(child: pb.ChildValue, type_: Any, codec: _codec.Codec | None) -> Chil
 
 
 def _error(child: pb.ChildValue) -> errors.JobEnded:
-    reason = _convert.enum_name(types_pb2.FinishReason, child.finish_reason)
-    detail = _convert.error_text(child.error)
+    reason = proto_values.enum_name(types_pb2.FinishReason, child.finish_reason)
+    detail = proto_values.error_text(child.error)
     if child.state == types_pb2.JOB_STATE_CANCELLED:
         text = f"child {child.key!r} was cancelled: {detail or reason}"
         return errors.JobCancelled(text, job_id=child.job_id, finish_reason=reason, attempts=0)

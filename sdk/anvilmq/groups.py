@@ -8,12 +8,14 @@ from typing import Any, Final, TypedDict, Unpack
 
 import msgspec
 
-from anvilmq import _convert, _values, durations, rate_limits
+from anvilmq import durations, rate_limits
+from anvilmq._codec import option_values
 from anvilmq._producer.client import Client
-from anvilmq._protocols import App
+from anvilmq._producer.protocols import App
 from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq.durations import Duration
 from anvilmq.rate_limits import RateLimit
+from anvilmq.tooling import proto_values
 from anvilmq_proto.v1 import queue_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
@@ -156,11 +158,11 @@ class Group:
 
     async def _rate_limit_for(self, client: Client, duration: Duration) -> datetime | None:
         request = pb.RateLimitForRequest(queue=self.queue, group_id=self.id, duration_ms=durations.parse_ms(duration))
-        return _convert.to_datetime((await client.call(pb.RateLimitForResponse, request)).until_at_ms)
+        return proto_values.to_datetime((await client.call(pb.RateLimitForResponse, request)).until_at_ms)
 
 
 _CONVERTERS: Final[dict[str, Callable[[Any], Any]]] = {
-    "concurrency": lambda value: 0 if value is None else _values.at_least_one(value),
+    "concurrency": lambda value: 0 if value is None else option_values.at_least_one(value),
     "rate_limit": rate_limits.to_message,
 }
 
@@ -174,7 +176,7 @@ def update_request(queue: str, group_id: str, settings: Mapping[str, Any]) -> pb
         try:
             request.MergeFrom(pb.UpdateGroupRequest(**{name: _CONVERTERS[name](value)}))
         except (TypeError, ValueError) as error:
-            raise _values.option_error(name, error) from error
+            raise option_values.option_error(name, error) from error
     return request
 
 
@@ -195,10 +197,10 @@ def _to_info(group: pb.Group) -> GroupInfo:
     return GroupInfo(
         id=group.group_id,
         head_job_id=group.head_job_id or None,
-        blocked_reason=_convert.enum_name(types_pb2.WaitReason, wait.reason) if wait.reason else None,
+        blocked_reason=proto_values.enum_name(types_pb2.WaitReason, wait.reason) if wait.reason else None,
         blocked_by_job_id=wait.holder_job_id or None,
-        blocked_since=_convert.to_datetime(wait.since_at_ms),
-        blocked_until=_convert.to_datetime(wait.until_at_ms),
+        blocked_since=proto_values.to_datetime(wait.since_at_ms),
+        blocked_until=proto_values.to_datetime(wait.until_at_ms),
         pending=group.pending,
         active=group.active,
         paused=group.paused,

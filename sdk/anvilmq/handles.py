@@ -10,13 +10,14 @@ from typing import Final, Generic, Literal, TypedDict, TypeVar, Unpack, cast
 
 import msgspec
 
-from anvilmq import _codec, _convert, _reasons, durations, errors, options
+from anvilmq import _codec, durations, errors, options
 from anvilmq._producer.client import Client
-from anvilmq._protocols import JobType
+from anvilmq._producer.protocols import JobType
 from anvilmq._transport import retry
 from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq.admin import CALL_S, Admin
 from anvilmq.durations import Duration
+from anvilmq.tooling import job_reasons, proto_values
 from anvilmq_proto.v1 import job_service_pb2, types_pb2
 
 R = TypeVar("R")
@@ -319,7 +320,7 @@ async def _wait(client: Client, job_id: str, timeout_s: float | None) -> types_p
             why = None
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(LAST_RESPONSE_S):
-                    why = await _reasons.fetch_explanation(Admin(client.transport()), job_id, client.clock.now_ms())
+                    why = await job_reasons.fetch_explanation(Admin(client.transport()), job_id, client.clock.now_ms())
             raise errors.WaitTimeout(f"job {job_id} is {why or state_of(response.job.state)}")
 
 
@@ -330,13 +331,13 @@ def _read_result(job: types_pb2.Job, ref: JobType[R]) -> R:
         except errors.PayloadInvalid as problem:
             text = f"the result of job {job.job_id}: {problem.message}"
             raise errors.PayloadInvalid(problem.path, text) from problem
-    reason = _convert.enum_name(types_pb2.FinishReason, job.finish_reason)
+    reason = proto_values.enum_name(types_pb2.FinishReason, job.finish_reason)
     if job.state == types_pb2.JOB_STATE_CANCELLED:
         text = f"job {job.job_id} was cancelled: {job.finish_message or reason}"
         raise errors.JobCancelled(text, job_id=job.job_id, finish_reason=reason, attempts=job.attempt)
     failed = [attempt.error for attempt in job.attempts if attempt.HasField("error")]
     last = failed[-1] if failed else types_pb2.JobError()
-    detail = _convert.error_text(last) or job.finish_message
+    detail = proto_values.error_text(last) or job.finish_message
     raise errors.JobFailed(
         f"job {job.job_id} failed ({reason}){': ' if detail else ''}{detail}",
         job_id=job.job_id,
@@ -350,11 +351,11 @@ def _read_result(job: types_pb2.Job, ref: JobType[R]) -> R:
 
 def _read_wait(wait: types_pb2.WaitInfo) -> Wait:
     return Wait(
-        reason=_convert.enum_name(types_pb2.WaitReason, wait.reason),
+        reason=proto_values.enum_name(types_pb2.WaitReason, wait.reason),
         holder_job_id=wait.holder_job_id,
         holder_worker_id=wait.holder_worker_id,
-        since=_convert.to_datetime(wait.since_at_ms),
-        until=_convert.to_datetime(wait.until_at_ms),
+        since=proto_values.to_datetime(wait.since_at_ms),
+        until=proto_values.to_datetime(wait.until_at_ms),
         jobs_ahead=wait.jobs_ahead,
         pending_children=wait.pending_children,
         holder_state=state_of(wait.holder_state) if wait.holder_state else None,
@@ -363,4 +364,4 @@ def _read_wait(wait: types_pb2.WaitInfo) -> Wait:
 
 def state_of(state: int) -> State:
     """Convert a protobuf job state to its name."""
-    return cast("State", _convert.enum_name(types_pb2.JobState, state))
+    return cast("State", proto_values.enum_name(types_pb2.JobState, state))

@@ -10,9 +10,9 @@ import typing
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from typing import Any, Literal, Protocol, TypeVar, cast, overload
 
-from anvilmq._protocols import App
-from anvilmq._specs import JobRef as JobRef  # noqa: PLC0414
-from anvilmq._specs import Spec as Spec  # noqa: PLC0414
+from anvilmq._jobs.specs import JobRef as JobRef  # noqa: PLC0414
+from anvilmq._jobs.specs import Spec as Spec  # noqa: PLC0414
+from anvilmq._producer.protocols import App
 from anvilmq.context import Job
 
 A = TypeVar("A")

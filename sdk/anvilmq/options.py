@@ -12,7 +12,8 @@ from typing import Any, Final, Literal, TypedDict, cast
 
 import msgspec
 
-from anvilmq import _values, durations
+from anvilmq import durations
+from anvilmq._codec import option_values
 from anvilmq.deduplication import Deduplication
 from anvilmq.durations import Duration
 from anvilmq_proto.v1 import types_pb2
@@ -162,7 +163,7 @@ def apply(spec: types_pb2.JobSpec, options: Mapping[str, Any]) -> None:
         try:
             _write(target, *field, value)
         except (TypeError, ValueError) as error:
-            raise _values.option_error(name, error) from error
+            raise option_values.option_error(name, error) from error
 
 
 def to_policy(options: JobOptions) -> types_pb2.JobPolicy:
@@ -193,7 +194,7 @@ def check_run_key(key: object) -> None:
         try:
             _key(key)
         except (TypeError, ValueError) as error:
-            raise _values.option_error("run_key", error) from error
+            raise option_values.option_error("run_key", error) from error
 
 
 def _write(target: Any, name: str, convert: Callable[[Any], Any], value: object) -> None:
@@ -228,22 +229,22 @@ def _deduplication(option: object) -> dict[str, object]:
         raise TypeError(
             f'must be created with a function such as simple("id") or throttle("id", ttl="10m"), got {option!r}'
         )
-    if not _values.text(option.id):
+    if not option_values.text(option.id):
         raise ValueError("the ID must not be empty")
     return {"id": option.id, "mode": _deduplication_mode(option.mode), "ttl_ms": option.ttl_ms}
 
 
 def _key(key: object) -> str:
     # The broker treats an empty string as no key, which would silently disable idempotency.
-    if not _values.text(key):
+    if not option_values.text(key):
         raise ValueError("must not be empty. Use None for no key.")
-    return _values.text(key)
+    return option_values.text(key)
 
 
 def _order_key(key: object) -> int:
     if isinstance(key, bool) or not isinstance(key, int | datetime):
         raise TypeError(f"must be a datetime or an integer in Unix milliseconds, got {key!r}")
-    return key if isinstance(key, int) else _values.instant_ms(key)
+    return key if isinstance(key, int) else option_values.instant_ms(key)
 
 
 def _fraction(jitter: float | None) -> float | None:
@@ -252,31 +253,31 @@ def _fraction(jitter: float | None) -> float | None:
     return jitter
 
 
-_deduplication_mode: Final = _values.one_of(types_pb2.DeduplicationMode)
+_deduplication_mode: Final = option_values.one_of(types_pb2.DeduplicationMode)
 _Field = tuple[str, Callable[[Any], Any]]
 
 _SPEC_FIELDS: Final[dict[str, _Field]] = {
-    "priority": ("priority", _values.integer),
-    "headers": ("headers", _values.string_map),
-    "labels": ("labels", _values.string_map),
+    "priority": ("priority", option_values.integer),
+    "headers": ("headers", option_values.string_map),
+    "labels": ("labels", option_values.string_map),
     "idempotency_key": ("idempotency_key", _key),
-    "idempotency_mode": ("idempotency_mode", _values.one_of(types_pb2.IdempotencyMode)),
+    "idempotency_mode": ("idempotency_mode", option_values.one_of(types_pb2.IdempotencyMode)),
     "deduplication": ("deduplication", _deduplication),
     "delay": ("delay_ms", durations.parse_ms),
-    "run_at": ("run_at_ms", _values.instant_ms),
-    "lifo": ("lifo", _values.flag),
-    "group_id": ("group_id", _values.text),
+    "run_at": ("run_at_ms", option_values.instant_ms),
+    "lifo": ("lifo", option_values.flag),
+    "group_id": ("group_id", option_values.text),
     "order_key": ("order_key", _order_key),
-    "expires_at": ("expires_at_ms", _values.instant_ms),
-    "expires_after": ("expires_after_ms", _values.positive_ms),
+    "expires_at": ("expires_at_ms", option_values.instant_ms),
+    "expires_after": ("expires_after_ms", option_values.positive_ms),
 }
 _POLICY_FIELDS: Final[dict[str, _Field]] = {
-    "max_attempts": ("max_attempts", _values.at_least_one),
+    "max_attempts": ("max_attempts", option_values.at_least_one),
     "backoff": ("backoff", _backoff),
     "lease": ("lease_ms", durations.parse_ms),
     "attempt_timeout": ("attempt_timeout_ms", durations.parse_ms),
-    "max_stalled": ("max_stalled", _values.integer),
-    "max_starts": ("max_starts", _values.at_least_one),
+    "max_stalled": ("max_stalled", option_values.integer),
+    "max_starts": ("max_starts", option_values.at_least_one),
     "retain_completed": ("retain_completed_ms", durations.parse_ms),
     "retain_failed": ("retain_failed_ms", durations.parse_ms),
     "receipt_ttl": ("receipt_ttl_ms", durations.parse_ms),

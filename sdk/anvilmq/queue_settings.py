@@ -6,10 +6,12 @@ from collections.abc import Callable, Mapping
 from datetime import timedelta
 from typing import Any, Final, Literal, TypedDict, cast
 
-from anvilmq import _convert, _values, durations, options, rate_limits
+from anvilmq import durations, options, rate_limits
+from anvilmq._codec import option_values
 from anvilmq.durations import Duration
 from anvilmq.options import JobOptions
 from anvilmq.rate_limits import RateLimit
+from anvilmq.tooling import proto_values
 from anvilmq_proto.v1 import queue_service_pb2 as pb
 
 
@@ -44,15 +46,15 @@ class QueueSettings(TypedDict, total=False):
 
 
 _CONVERTERS: Final[dict[str, Callable[[Any], Any]]] = {
-    "max_active": _values.integer,
+    "max_active": option_values.integer,
     "rate_limit": rate_limits.to_message,
-    "max_jobs": _values.integer,
+    "max_jobs": option_values.integer,
     "defaults": options.to_policy,
-    "max_completed": _values.integer,
-    "max_failed": _values.integer,
-    "group_concurrency": _values.at_least_one,
+    "max_completed": option_values.integer,
+    "max_failed": option_values.integer,
+    "group_concurrency": option_values.at_least_one,
     "group_rate_limit": rate_limits.to_message,
-    "on_group_failure": _values.one_of(pb.GroupFailurePolicy),
+    "on_group_failure": option_values.one_of(pb.GroupFailurePolicy),
     "ordering_delay": durations.parse_ms,
 }
 
@@ -67,7 +69,7 @@ def to_message(settings: Mapping[str, Any]) -> pb.QueueConfig:
         try:
             config.MergeFrom(pb.QueueConfig(**{field: _CONVERTERS[name](value)}))
         except (TypeError, ValueError) as error:
-            raise _values.option_error(name, error) from error
+            raise option_values.option_error(name, error) from error
     return config
 
 
@@ -82,6 +84,6 @@ def from_message(config: pb.QueueConfig) -> QueueSettings:
         max_failed=config.max_failed,
         group_concurrency=config.group_concurrency,
         group_rate_limit=rate_limits.from_message(config.group_rate_limit),
-        on_group_failure=cast("Any", _convert.enum_name(pb.GroupFailurePolicy, config.on_group_failure)),
+        on_group_failure=cast("Any", proto_values.enum_name(pb.GroupFailurePolicy, config.on_group_failure)),
         ordering_delay=timedelta(milliseconds=config.ordering_delay_ms),
     )

@@ -7,9 +7,10 @@ from typing import Unpack
 
 import msgspec
 
-from anvilmq import _convert, _values, durations, errors, queue_settings
+from anvilmq import durations, errors, queue_settings
+from anvilmq._codec import option_values
 from anvilmq._producer.client import Client
-from anvilmq._protocols import App
+from anvilmq._producer.protocols import App
 from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq.admin import Admin
 from anvilmq.bulk_actions import BulkActions
@@ -18,6 +19,7 @@ from anvilmq.durations import Duration
 from anvilmq.groups import Group, GroupInfo, list_groups
 from anvilmq.queue_settings import QueueSettings
 from anvilmq.schedules import Owner
+from anvilmq.tooling import proto_values
 from anvilmq_proto.v1 import queue_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
@@ -235,19 +237,19 @@ class Queue(BulkActions):
         return self._app.client.run(self._release_deduplication, id, job_id).result()
 
     async def _deduplication(self, client: Client, id: str) -> DeduplicationInfo | None:
-        request = pb.GetDeduplicationRequest(queue=self.name, deduplication_id=_values.text(id))
+        request = pb.GetDeduplicationRequest(queue=self.name, deduplication_id=option_values.text(id))
         try:
             response = await client.call(pb.GetDeduplicationResponse, request)
         except errors.DeduplicationNotFound:
             return None
-        mode = _convert.enum_name(types_pb2.DeduplicationMode, response.mode)
+        mode = proto_values.enum_name(types_pb2.DeduplicationMode, response.mode)
         return DeduplicationInfo(
-            response.job_id, mode, _convert.to_datetime(response.expires_at_ms), response.pending_job_id
+            response.job_id, mode, proto_values.to_datetime(response.expires_at_ms), response.pending_job_id
         )
 
     async def _release_deduplication(self, client: Client, id: str, job_id: str | None) -> bool:
         request = pb.ReleaseDeduplicationRequest(
-            queue=self.name, deduplication_id=_values.text(id), expected_job_id=job_id
+            queue=self.name, deduplication_id=option_values.text(id), expected_job_id=job_id
         )
         # Send this only once. A repeat could release the ID from a newer job.
         return (await Admin(client.transport()).release_deduplication(request)).released
@@ -262,11 +264,13 @@ class Queue(BulkActions):
 
     async def _rate_limit_for(self, client: Client, duration: Duration) -> datetime | None:
         request = pb.RateLimitForRequest(queue=self.name, duration_ms=durations.parse_ms(duration))
-        return _convert.to_datetime((await client.call(pb.RateLimitForResponse, request)).until_at_ms)
+        return proto_values.to_datetime((await client.call(pb.RateLimitForResponse, request)).until_at_ms)
 
     async def _metrics(self, client: Client, since: Duration, step: Duration) -> list[MetricPoint]:
         start_ms = max(1, client.clock.now_ms() - durations.parse_ms(since))
-        request = pb.GetQueueMetricsRequest(queue=self.name, start_at_ms=start_ms, step_ms=_values.positive_ms(step))
+        request = pb.GetQueueMetricsRequest(
+            queue=self.name, start_at_ms=start_ms, step_ms=option_values.positive_ms(step)
+        )
         return [
             MetricPoint(
                 datetime.fromtimestamp(point.at_ms / 1_000, UTC),
@@ -299,7 +303,7 @@ def _to_info(queue: pb.Queue) -> QueueInfo:
         counts={state: getattr(queue.counts, state) for state in queue.counts.DESCRIPTOR.fields_by_name},
         paused=queue.config.paused,
         pause_reason=queue.pause_reason,
-        rate_limited_until=_convert.to_datetime(queue.rate_limited_until_at_ms),
+        rate_limited_until=proto_values.to_datetime(queue.rate_limited_until_at_ms),
         oldest_waiting_age=timedelta(milliseconds=queue.oldest_waiting_age_ms),
         workers=queue.connected_workers,
         groups=queue.group_count,

@@ -7,8 +7,10 @@ from datetime import timedelta
 
 import msgspec
 
-from anvilmq import _times, _values, durations
+from anvilmq import durations
+from anvilmq._codec import option_values
 from anvilmq.durations import Duration
+from anvilmq.tooling import time_text
 from anvilmq_proto.v1 import types_pb2
 
 
@@ -19,7 +21,7 @@ class RateLimit(msgspec.Struct, frozen=True):
     window: Duration
 
     def __str__(self) -> str:
-        return f"{self.max}/{_times.exact(durations.parse_ms(self.window))}"
+        return f"{self.max}/{time_text.exact(durations.parse_ms(self.window))}"
 
 
 def to_message(limit: RateLimit | str | None) -> types_pb2.RateLimit:
@@ -32,12 +34,14 @@ def to_message(limit: RateLimit | str | None) -> types_pb2.RateLimit:
     if limit is None or limit == "none":
         return types_pb2.RateLimit()
     if not isinstance(limit, RateLimit):
-        match = re.fullmatch(r"([0-9]+) */ *(?:(ms|[smhd])|([0-9].*))", _values.text(limit))
+        match = re.fullmatch(r"([0-9]+) */ *(?:(ms|[smhd])|([0-9].*))", option_values.text(limit))
         if match is None:
             raise ValueError(f'expected a rate such as "10/s" or "500/15m", or "none", got {limit!r}')
         count, unit, window = match.groups()
         limit = RateLimit(int(count), window or f"1{unit}")
-    return types_pb2.RateLimit(max=_values.at_least_one(limit.max), window_ms=_values.positive_ms(limit.window))
+    return types_pb2.RateLimit(
+        max=option_values.at_least_one(limit.max), window_ms=option_values.positive_ms(limit.window)
+    )
 
 
 def from_message(message: types_pb2.RateLimit) -> RateLimit | None:

@@ -9,12 +9,14 @@ from typing import Any, Final, Literal, TypedDict, cast
 
 import msgspec
 
-from anvilmq import _convert, _values, durations
+from anvilmq import durations
+from anvilmq._codec import option_values
+from anvilmq._jobs.specs import Spec, not_a_spec_error
 from anvilmq._producer.client import Client
-from anvilmq._specs import Spec, not_a_spec_error
 from anvilmq.durations import Duration
 from anvilmq.handles import get_job
 from anvilmq.options import check_run_key
+from anvilmq.tooling import proto_values
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
@@ -182,7 +184,7 @@ async def upsert(client: Client, name: str, spec: Spec[Any], options: ScheduleOp
         scheduler=pb.Scheduler(name=name, spec=build_spec(spec, options)), dry_run=dry_run
     )
     response = await client.call(pb.UpsertSchedulerResponse, request)
-    outcome = cast("UpsertOutcome", _convert.enum_name(types_pb2.UpsertOutcome, response.outcome))
+    outcome = cast("UpsertOutcome", proto_values.enum_name(types_pb2.UpsertOutcome, response.outcome))
     return read(response.scheduler, outcome)
 
 
@@ -260,34 +262,34 @@ def read(message: pb.Scheduler, outcome: UpsertOutcome | None = None) -> Schedul
         every=timedelta(milliseconds=schedule.every_ms) if schedule.every_ms else None,
         offset=timedelta(milliseconds=schedule.offset_ms),
         time_zone=schedule.time_zone,
-        start=_convert.to_datetime(schedule.start_at_ms),
-        end=_convert.to_datetime(schedule.end_at_ms),
+        start=proto_values.to_datetime(schedule.start_at_ms),
+        end=proto_values.to_datetime(schedule.end_at_ms),
         limit=schedule.limit or None,
         jitter=timedelta(milliseconds=schedule.jitter_ms),
-        concurrency_policy=_convert.enum_name(pb.ConcurrencyPolicy, spec.concurrency_policy),
-        catch_up=_convert.enum_name(pb.CatchUpPolicy, spec.catch_up),
+        concurrency_policy=proto_values.enum_name(pb.ConcurrencyPolicy, spec.concurrency_policy),
+        catch_up=proto_values.enum_name(pb.CatchUpPolicy, spec.catch_up),
         max_catch_up_runs=spec.max_catch_up_runs,
         starting_deadline=timedelta(milliseconds=spec.starting_deadline_ms) if spec.starting_deadline_ms else None,
         suspended=spec.suspended,
         description=spec.description,
         owner=Owner(owner.kind, owner.namespace, owner.name) if message.HasField("owner") else None,
         uid=message.uid,
-        next_tick_at=_convert.to_datetime(message.next_tick_at_ms),
-        last_tick_at=_convert.to_datetime(message.last_tick_at_ms),
+        next_tick_at=proto_values.to_datetime(message.next_tick_at_ms),
+        last_tick_at=proto_values.to_datetime(message.last_tick_at_ms),
         last_job_id=message.last_job_id or None,
-        last_state=_convert.enum_name(types_pb2.JobState, message.last_state) if message.last_state else None,
-        last_result=_convert.enum_name(types_pb2.JobState, message.health.last_result)
+        last_state=proto_values.enum_name(types_pb2.JobState, message.last_state) if message.last_state else None,
+        last_result=proto_values.enum_name(types_pb2.JobState, message.health.last_result)
         if message.health.last_result
         else None,
-        last_success_at=_convert.to_datetime(message.health.last_success_at_ms),
+        last_success_at=proto_values.to_datetime(message.health.last_success_at_ms),
         consecutive_failures=message.health.consecutive_failures,
         run_count=message.run_count,
         skipped_count=message.skipped_count,
         missed_count=message.missed_count,
         problem_reason=message.problem_reason,
         problem_message=message.problem_message,
-        created_at=_convert.to_datetime(message.created_at_ms),
-        updated_at=_convert.to_datetime(message.updated_at_ms),
+        created_at=proto_values.to_datetime(message.created_at_ms),
+        updated_at=proto_values.to_datetime(message.updated_at_ms),
         outcome=outcome,
         template=spec.flow.template,
         last_flow_id=message.last_flow_id or None,
@@ -310,30 +312,30 @@ def _write(message: Any, options: Mapping[str, Any], fields: Mapping[str, _Field
             try:
                 setattr(message, field, convert(value))
             except (TypeError, ValueError) as error:
-                raise _values.option_error(option, error) from error
+                raise option_values.option_error(option, error) from error
 
 
 _Field = tuple[str, Callable[[Any], Any]]
 
 _TIMING_FIELDS: Final[dict[str, _Field]] = {
-    "cron": ("cron", _values.text),
+    "cron": ("cron", option_values.text),
     "every": ("every_ms", durations.parse_ms),
     "offset": ("offset_ms", durations.parse_ms),
-    "time_zone": ("time_zone", _values.text),
-    "start": ("start_at_ms", _values.instant_ms),
-    "end": ("end_at_ms", _values.instant_ms),
-    "limit": ("limit", _values.at_least_one),
+    "time_zone": ("time_zone", option_values.text),
+    "start": ("start_at_ms", option_values.instant_ms),
+    "end": ("end_at_ms", option_values.instant_ms),
+    "limit": ("limit", option_values.at_least_one),
     "jitter": ("jitter_ms", durations.parse_ms),
 }
 _SPEC_FIELDS: Final[dict[str, _Field]] = {
-    "concurrency_policy": ("concurrency_policy", _values.one_of(pb.ConcurrencyPolicy)),
-    "catch_up": ("catch_up", _values.one_of(pb.CatchUpPolicy)),
-    "max_catch_up_runs": ("max_catch_up_runs", _values.integer),
-    "starting_deadline": ("starting_deadline_ms", _values.positive_ms),
-    "suspended": ("suspended", _values.flag),
-    "description": ("description", _values.text),
+    "concurrency_policy": ("concurrency_policy", option_values.one_of(pb.ConcurrencyPolicy)),
+    "catch_up": ("catch_up", option_values.one_of(pb.CatchUpPolicy)),
+    "max_catch_up_runs": ("max_catch_up_runs", option_values.integer),
+    "starting_deadline": ("starting_deadline_ms", option_values.positive_ms),
+    "suspended": ("suspended", option_values.flag),
+    "description": ("description", option_values.text),
 }
 _PREVIEW_FIELDS: Final[dict[str, _Field]] = {
-    "after": ("after_at_ms", _values.instant_ms),
-    "count": ("count", _values.integer),
+    "after": ("after_at_ms", option_values.instant_ms),
+    "count": ("count", option_values.integer),
 }

@@ -20,21 +20,22 @@ from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final, Literal, Self, cast
 
-from anvilmq import _convert, durations
-from anvilmq._attempts import Attempt, AttemptResult
-from anvilmq._clock import ManualClock
+from anvilmq import durations
+from anvilmq._jobs.attempts import Attempt, AttemptResult
+from anvilmq._jobs.stubs import Reports
 from anvilmq._producer.client import Client
-from anvilmq._settings import Settings
-from anvilmq._stubs import Reports
 from anvilmq._transport import Method, Req, Resp
+from anvilmq._transport.clock import ManualClock
 from anvilmq._transport.iothread import InlineIo
 from anvilmq._transport.loopback import InprocBroker, Loopback
+from anvilmq._transport.settings import Settings
 from anvilmq.admin import Admin
 from anvilmq.app import Anvil
 from anvilmq.context import Job
 from anvilmq.durations import Duration
 from anvilmq.handles import State
 from anvilmq.jobs import JobDef
+from anvilmq.tooling import proto_values
 from anvilmq.worker import Worker
 from anvilmq_proto.v1 import job_service_pb2 as wire
 from anvilmq_proto.v1 import types_pb2 as types
@@ -341,7 +342,7 @@ class _DeadlockDetector(Loopback):
         job = (await Admin(self).get_job(wire.GetJobRequest(job_id=job_id))).job
         due = f" until {datetime.fromtimestamp(job.due_at_ms / 1_000, UTC):%H:%M:%S}" if job.due_at_ms else ""
         return (
-            f"{job.queue}/{job.name} {job_id} is {_convert.enum_name(types.JobState, job.state)}{due} and no handler is running."
+            f"{job.queue}/{job.name} {job_id} is {proto_values.enum_name(types.JobState, job.state)}{due} and no handler is running."
             ' The test clock is frozen, so call `await env.advance("...")` before waiting for the result.'
         )
 

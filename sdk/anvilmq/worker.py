@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final, Protocol, Self
 import msgspec
 
 from anvilmq import durations
-from anvilmq._protocols import App
-from anvilmq._values import option_error
+from anvilmq._codec.option_values import option_error
+from anvilmq._producer.protocols import App
 from anvilmq._version import __version__
 from anvilmq._worker import event_loop, signals
 from anvilmq._worker.hooks import Hook, Lifespan

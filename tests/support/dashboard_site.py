@@ -7,8 +7,8 @@ from html import unescape
 
 import httpx
 
-from anvilmq._settings import Settings
 from anvilmq._transport.channel import Channel
+from anvilmq._transport.settings import Settings
 from anvilmq.admin import Admin
 from anvilmq_broker.gateway.auth.tokens import SCOPES, Caller, Tokens
 from anvilmq_dashboard import server

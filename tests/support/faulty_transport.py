@@ -15,7 +15,7 @@ from typing import NamedTuple
 from google.protobuf.message import Message
 
 from anvilmq import errors, testing
-from anvilmq._clock import ManualClock
+from anvilmq._transport.clock import ManualClock
 from anvilmq._transport.loopback import Loopback
 from anvilmq.admin import Admin
 from anvilmq_broker.app import inproc

@@ -16,8 +16,8 @@ from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
 from anvilmq import errors
-from anvilmq._action_pages import ActionPages, ActionResult
 from anvilmq.admin import Admin
+from anvilmq.tooling.action_pages import ActionPages, ActionResult
 from anvilmq_dashboard.actions import single
 from anvilmq_dashboard.web import filters
 from anvilmq_dashboard.web.context import Context

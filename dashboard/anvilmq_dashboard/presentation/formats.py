@@ -12,10 +12,10 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from anvilmq import _convert, _times
+from anvilmq.tooling import proto_values, time_text
 from anvilmq_proto.v1 import types_pb2 as types
 
-STATES: Final = _convert.enum_values(types.JobState)
+STATES: Final = proto_values.enum_values(types.JobState)
 _PREVIEW_LENGTH: Final = 32_768
 _BINARY_PREVIEW_BYTES: Final = 512
 _MAX_INDENTED_DEPTH: Final = 20
@@ -39,11 +39,11 @@ def plural(count: int, noun: str) -> str:
 def duration(ms: int) -> str:
     if 1_000 < ms < 10_000:
         return f"{ms / 1_000:.2g}s"
-    return re.sub(r"(?<=[a-z])(?=\d)", " ", _times.short(ms))
+    return re.sub(r"(?<=[a-z])(?=\d)", " ", time_text.short(ms))
 
 
 def timestamp(at_ms: int) -> str:
-    return _times.iso(at_ms) if 0 <= at_ms <= _END_OF_YEAR_9999_MS else str(at_ms)
+    return time_text.iso(at_ms) if 0 <= at_ms <= _END_OF_YEAR_9999_MS else str(at_ms)
 
 
 def relative(at_ms: int, now_ms: int) -> str:
@@ -110,13 +110,13 @@ def percent(progress_json: str) -> float | None:
     return None
 
 
-state_name: Final = cache(partial(_convert.enum_name, types.JobState))
+state_name: Final = cache(partial(proto_values.enum_name, types.JobState))
 
 FILTERS: Final[dict[str, Callable[..., Any]]] = {
     "duration": duration,
     "enum": enum_field,
-    "error_text": _convert.error_text,
-    "exact_duration": _times.exact,
+    "error_text": proto_values.error_text,
+    "exact_duration": time_text.exact,
     "iso": timestamp,
     "label": label,
     "number": "{:,}".format,

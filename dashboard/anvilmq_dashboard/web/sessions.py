@@ -11,8 +11,8 @@ from typing import Any, Final
 from starlette.exceptions import HTTPException
 
 from anvilmq import errors
-from anvilmq._transport import Transport
 from anvilmq.admin import Admin
+from anvilmq.tooling.connection import Transport
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest, GetServerInfoResponse
 
 LIFETIME_S: Final = 12 * 3_600

@@ -12,9 +12,9 @@ from typing import Final, Protocol, TypeVar
 
 import msgspec
 
-from anvilmq import _settings, errors
-from anvilmq._transport import Transport
+from anvilmq import errors
 from anvilmq.admin import Admin
+from anvilmq.tooling.connection import Settings, Transport, create_transport
 from anvilmq_operator.telemetry import Telemetry
 from anvilmq_proto.v1 import system_service_pb2
 
@@ -130,10 +130,8 @@ class GrpcConnect:
 
     def __call__(self, endpoint: Endpoint) -> Transport:
         """Return a new channel to the endpoint."""
-        from anvilmq._transport.channel import Channel
-
-        return Channel(
-            _settings.Settings(
+        return create_transport(
+            Settings(
                 address=endpoint.address,
                 tls=endpoint.tls,
                 token=endpoint.token,

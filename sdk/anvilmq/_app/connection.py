@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Any, Self
 
 from anvilmq._producer.client import Client
-from anvilmq._settings import Settings
 from anvilmq._transport import threads
 from anvilmq._transport.iothread import forbid_on_loop
+from anvilmq._transport.settings import Settings
 from anvilmq.jobs import JobRef
 from anvilmq.middleware import Middleware
 from anvilmq_proto.v1 import types_pb2

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
-from anvilmq import _flow_calls, durations
+from anvilmq import durations
 from anvilmq._app.connection import AppConnection
-from anvilmq._flow_calls import AddedFlow
-from anvilmq._specs import enqueuing, require_children
+from anvilmq._jobs import flow_calls
+from anvilmq._jobs.flow_calls import AddedFlow
+from anvilmq._jobs.specs import enqueuing, require_children
 from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq._transport.steps import Steps, drive, drive_sync
 from anvilmq.durations import Duration
@@ -167,14 +168,14 @@ class FlowCalls(AppConnection):
 
     def _add_flow(self, spec: Spec[R], timeout: Duration | None) -> Steps[FlowHandle[R]]:
         with enqueuing(self.middleware, "add_flow", [spec]) as (call, (root,)):
-            added = yield self.client.run(_flow_calls.add, _flow_calls.flow_request(root), _timeout_s(timeout))
+            added = yield self.client.run(flow_calls.add, flow_calls.flow_request(root), _timeout_s(timeout))
             call.job_ids = [added.flow_id]
         return self._flow_handle(spec, added)
 
     def _add_flow_bulk(self, specs: Sequence[Spec[R]], timeout: Duration | None) -> Steps[list[FlowHandle[R]]]:
         with enqueuing(self.middleware, "add_flow_bulk", specs) as (call, roots):
-            request = _flow_calls.bulk_flow_request(roots)
-            flows = yield self.client.run(_flow_calls.add_bulk, request, _timeout_s(timeout))
+            request = flow_calls.bulk_flow_request(roots)
+            flows = yield self.client.run(flow_calls.add_bulk, request, _timeout_s(timeout))
             call.job_ids = [added.flow_id for added in flows]
         return [self._flow_handle(spec, added) for spec, added in zip(specs, flows, strict=True)]
 
@@ -183,8 +184,8 @@ class FlowCalls(AppConnection):
     ) -> Steps[Merged]:
         require_children(children)
         with enqueuing(self.middleware, "add_flow_merge", list(children.values())) as (call, specs):
-            request = _flow_calls.merge_by_key(under, key, dict(zip(children, specs, strict=True)))
-            response = yield self.client.run(_flow_calls.merge, request, _timeout_s(timeout))
+            request = flow_calls.merge_by_key(under, key, dict(zip(children, specs, strict=True)))
+            response = yield self.client.run(flow_calls.merge, request, _timeout_s(timeout))
             call.job_ids = [child.job_id for child in response.children]
         return self._merge_result(under, children, response)
 
@@ -193,7 +194,7 @@ class FlowCalls(AppConnection):
     ) -> Steps[FlowHandle[Any]]:
         with enqueuing(self.middleware, "run_template", ()) as (call, _):
             headers = {**call.headers, **(headers or {})}
-            root, existing = yield self.client.run(_flow_calls.run_template, name, parameters, run_key, headers)
+            root, existing = yield self.client.run(flow_calls.run_template, name, parameters, run_key, headers)
             call.job_ids = [root.job_id]
         return FlowHandle(self._ref_of(root), root.job_id, existing=existing)
 
@@ -216,4 +217,4 @@ class FlowCalls(AppConnection):
 
 
 def _timeout_s(timeout: Duration | None) -> float:
-    return _flow_calls.FLOW_TIMEOUT_S if timeout is None else durations.parse_s(timeout)
+    return flow_calls.FLOW_TIMEOUT_S if timeout is None else durations.parse_s(timeout)

@@ -21,10 +21,10 @@ from typing import Final
 import msgspec
 
 from anvilmq import errors
-from anvilmq._clock import Timer
 from anvilmq._producer.backlog import Backlog
 from anvilmq._producer.entries import ADD_STREAM, Added, EncodedJob, Entry, Frame, deliver, read_outcomes
 from anvilmq._transport import Transport, retry, threads
+from anvilmq._transport.clock import Timer
 from anvilmq._transport.iothread import Io
 from anvilmq_proto.v1 import job_service_pb2
 

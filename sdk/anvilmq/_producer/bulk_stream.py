@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing, suppress
 
 from anvilmq import errors
-from anvilmq._clock import Clock
 from anvilmq._producer.entries import ADD_STREAM
 from anvilmq._transport import Transport
+from anvilmq._transport.clock import Clock
 from anvilmq_proto.v1.job_service_pb2 import AddJobStreamRequest, AddJobStreamResponse
 
 

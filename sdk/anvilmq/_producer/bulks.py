@@ -11,10 +11,10 @@ from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 
 from anvilmq import errors
-from anvilmq._clock import Clock
 from anvilmq._producer.bulk_stream import BulkStream
 from anvilmq._producer.entries import BatchResponse, EncodedJob, put_jobs
 from anvilmq._transport import Transport, method, retry
+from anvilmq._transport.clock import Clock
 from anvilmq_proto.v1 import job_service_pb2
 
 ADD_BULK: Final = method(

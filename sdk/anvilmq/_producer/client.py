@@ -15,9 +15,9 @@ from google.protobuf.message import Message
 from anvilmq import errors
 from anvilmq._producer.adds import AddBatcher
 from anvilmq._producer.bulks import Lanes
-from anvilmq._settings import Settings
 from anvilmq._transport import Resp, Transport, method_returning, retry, selection
 from anvilmq._transport.iothread import SHARED, Io, Reply
+from anvilmq._transport.settings import Settings
 from anvilmq.admin import CALL_S
 
 T = TypeVar("T")

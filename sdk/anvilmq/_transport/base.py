@@ -8,8 +8,8 @@ import time
 from typing import Final
 
 from anvilmq import errors
-from anvilmq._settings import Settings
 from anvilmq._transport import Method, Req, Resp
+from anvilmq._transport.settings import Settings
 from anvilmq._version import __version__
 
 # Without keepalive pings, it takes TCP many minutes to detect a lost node.

@@ -15,8 +15,8 @@ from typing import Any, Final, cast
 from google.protobuf.message import Message
 
 from anvilmq import errors
-from anvilmq._settings import Settings, configure_grpc
 from anvilmq._transport import Method, Req, Resp, base, failures, tls
+from anvilmq._transport.settings import Settings, configure_grpc
 
 # gRPC reads the environment on import, so configure it first.
 configure_grpc()

@@ -21,8 +21,8 @@ from grpclib.protocol import Connection, H2Protocol
 from h2.exceptions import H2Error
 
 from anvilmq import errors
-from anvilmq._settings import Settings
 from anvilmq._transport import Method, Req, Resp, base, failures, threads, tls
+from anvilmq._transport.settings import Settings
 
 T = TypeVar("T")
 

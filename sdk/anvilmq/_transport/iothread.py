@@ -16,8 +16,8 @@ from concurrent import futures
 from typing import Any, Generic, TypeVar
 
 from anvilmq import errors
-from anvilmq._clock import Clock, SystemClock
 from anvilmq._transport import threads
+from anvilmq._transport.clock import Clock, SystemClock
 
 T = TypeVar("T")
 

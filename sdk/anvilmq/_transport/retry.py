@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import Final
 
 from anvilmq import errors
-from anvilmq._clock import Clock
 from anvilmq._transport import Method, Req, Resp, Transport
+from anvilmq._transport.clock import Clock
 
 MIN_WINDOW_S: Final = 0.2
 MAX_WINDOW_S: Final = 20.0

@@ -8,8 +8,8 @@ from __future__ import annotations
 import os
 import sys
 
-from anvilmq._settings import Settings
 from anvilmq._transport import Transport, threads
+from anvilmq._transport.settings import Settings
 
 _grpcio_pids: set[int] = set()
 """The processes that have loaded grpcio, among this one and its ancestors."""

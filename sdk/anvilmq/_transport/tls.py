@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from anvilmq import errors
-from anvilmq._settings import Settings
+from anvilmq._transport.settings import Settings
 
 _CERTIFICATE: Final = re.compile(rb"-----BEGIN ((?:TRUSTED )?CERTIFICATE)-----[\w\s+/=]+-----END \1-----")
 

@@ -12,9 +12,9 @@ from concurrent import futures
 from typing import Final, cast
 
 from anvilmq import errors
-from anvilmq._attempts import Attempt, AttemptResult, Cause
-from anvilmq._clock import Timer
-from anvilmq._protocols import RunnableJob
+from anvilmq._jobs.attempts import Attempt, AttemptResult, Cause
+from anvilmq._producer.protocols import RunnableJob
+from anvilmq._transport.clock import Timer
 from anvilmq._transport.iothread import Io
 from anvilmq._worker import settlements
 from anvilmq._worker.handler_options import OptionCheck

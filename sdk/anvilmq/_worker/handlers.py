@@ -18,8 +18,8 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable,
 from queue import SimpleQueue
 from typing import Any, cast
 
-from anvilmq._attempts import Attempt
-from anvilmq._protocols import RunnableJob
+from anvilmq._jobs.attempts import Attempt
+from anvilmq._producer.protocols import RunnableJob
 from anvilmq._transport.iothread import Mailbox
 from anvilmq._worker.isolation.routing import IsolatedJob
 from anvilmq._worker.runner import RunElsewhere, Runner

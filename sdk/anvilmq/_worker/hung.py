@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-from anvilmq._attempts import Attempt
+from anvilmq._jobs.attempts import Attempt
 from anvilmq._worker import logs
 from anvilmq._worker.handlers import Handlers
 from anvilmq._worker.watchdog import Watchdog

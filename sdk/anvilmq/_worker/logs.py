@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 
 from anvilmq import context
-from anvilmq._attempts import DONE, Attempt, AttemptResult
+from anvilmq._jobs.attempts import DONE, Attempt, AttemptResult
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 

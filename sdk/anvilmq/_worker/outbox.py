@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from anvilmq._attempts import COMPLETED, Attempt
+from anvilmq._jobs.attempts import COMPLETED, Attempt
 from anvilmq._worker.leases import Lease
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Final
 
-from anvilmq._attempts import Attempt
+from anvilmq._jobs.attempts import Attempt
 
 MAX_OPEN_CREDIT: Final = 1_000
 """The most jobs that the broker lets one pool request at a time."""

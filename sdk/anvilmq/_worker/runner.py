@@ -12,8 +12,8 @@ from collections.abc import Callable, Sequence
 from typing import Final, NoReturn, Protocol
 
 from anvilmq import _codec, context, errors
-from anvilmq._attempts import DONE, Attempt, AttemptResult
-from anvilmq._protocols import RunnableJob
+from anvilmq._jobs.attempts import DONE, Attempt, AttemptResult
+from anvilmq._producer.protocols import RunnableJob
 from anvilmq._worker.settlements import from_exception, interrupted
 from anvilmq._worker.signals import FORKS
 from anvilmq.context import Job

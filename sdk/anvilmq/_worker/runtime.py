@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 
 from anvilmq._codec import Codec
 from anvilmq._producer.client import Client
-from anvilmq._protocols import RunnableJob
+from anvilmq._producer.protocols import RunnableJob
 from anvilmq._transport.iothread import Reply
 from anvilmq._worker.dispatcher import Dispatcher
 from anvilmq._worker.handler_options import OptionCheck, declare_limits

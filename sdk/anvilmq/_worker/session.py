@@ -14,9 +14,9 @@ from typing import Final, Protocol, cast
 import msgspec
 
 from anvilmq import errors
-from anvilmq._attempts import Attempt, AttemptResult, Cause
-from anvilmq._clock import Timer
+from anvilmq._jobs.attempts import Attempt, AttemptResult, Cause
 from anvilmq._transport import Transport, method, retry
+from anvilmq._transport.clock import Timer
 from anvilmq._transport.iothread import Io
 from anvilmq._worker.leases import Lease, LeaseTable
 from anvilmq._worker.outbox import Outbox, PendingSettlement

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from typing import Final, cast
 
 from anvilmq import errors, outcomes
-from anvilmq._attempts import Attempt, AttemptResult
-from anvilmq._values import storable_text
+from anvilmq._codec.option_values import storable_text
+from anvilmq._jobs.attempts import Attempt, AttemptResult
 from anvilmq._worker import logs
 from anvilmq._worker.outbox import PendingSettlement
 from anvilmq_proto.v1 import types_pb2 as types

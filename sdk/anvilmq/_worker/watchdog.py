@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
-from anvilmq._attempts import Attempt
+from anvilmq._jobs.attempts import Attempt
 from anvilmq._worker import logs
 from anvilmq._worker.leases import RENEW_AT, Lease
 

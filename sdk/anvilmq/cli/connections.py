@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 import msgspec
 
 if TYPE_CHECKING:
-    from anvilmq._settings import Settings
     from anvilmq._transport.channel import Channel
+    from anvilmq._transport.settings import Settings
     from anvilmq.admin import Admin
 
 
@@ -35,9 +35,9 @@ class Connection(msgspec.Struct, frozen=True):
         return any((self.url, self.token_file, self.ca_file, self.client_cert_file, self.client_key_file))
 
     def read_settings(self) -> Settings:
-        from anvilmq import _settings
+        from anvilmq._transport.settings import read_settings
 
-        settings = _settings.read(
+        settings = read_settings(
             url=self.url,
             token=self.token,
             token_file=self.token_file,
@@ -70,8 +70,8 @@ async def open_admin(connection: Connection) -> AsyncIterator[Admin]:
 async def _wait_ready(channel: Channel, within_s: float) -> None:
     """Wait for the broker to respond. Errors are ignored because the command's own request will report them."""
     from anvilmq import errors
-    from anvilmq._clock import SystemClock
     from anvilmq._transport import retry
+    from anvilmq._transport.clock import SystemClock
     from anvilmq.admin import GET_SERVER_INFO
     from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest
 

@@ -14,7 +14,7 @@ from anvilmq.cli.output.printer import Printer
 from anvilmq.cli.output.terminal import Terminal
 
 if TYPE_CHECKING:
-    from anvilmq._clock import Clock
+    from anvilmq._transport.clock import Clock
     from anvilmq.admin import Admin
 
 OpenAdmin = Callable[[Connection], AbstractAsyncContextManager["Admin"]]

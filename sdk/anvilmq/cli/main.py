@@ -39,7 +39,7 @@ from anvilmq.cli.output.terminal import Terminal
 from anvilmq.cli.registration import HELP_OPTION, register, shared_options, with_signature
 
 if TYPE_CHECKING:
-    from anvilmq._clock import Clock
+    from anvilmq._transport.clock import Clock
 
 _HELP: Final = "Manage jobs, queues, workers, flows and schedules in AnvilMQ, a job broker for Kubernetes."
 
@@ -258,6 +258,6 @@ def _describe_usage_error(error: typer.TyperException) -> str:
 
 def system_clock() -> Clock:
     """Create the real clock."""
-    from anvilmq._clock import SystemClock
+    from anvilmq._transport.clock import SystemClock
 
     return SystemClock()

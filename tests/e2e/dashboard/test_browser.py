@@ -8,7 +8,7 @@ from urllib.parse import quote
 import pytest
 from playwright.async_api import expect
 
-from anvilmq._settings import Settings
+from anvilmq._transport.settings import Settings
 from anvilmq_dashboard import server
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
 from anvilmq_proto.v1 import queue_service_pb2 as queue_api

@@ -12,8 +12,9 @@ from contextlib import asynccontextmanager, contextmanager
 
 import msgspec
 
-from anvilmq import Anvil, Job, _settings, errors
+from anvilmq import Anvil, Job, errors
 from anvilmq._transport.channel import Channel
+from anvilmq._transport.settings import read_settings
 from anvilmq.admin import Admin
 from anvilmq_proto.v1 import job_service_pb2 as job_pb
 from anvilmq_proto.v1 import types_pb2 as types_pb
@@ -135,7 +136,7 @@ class Load:
 @asynccontextmanager
 async def admin(url: str, token: str | None = None) -> AsyncIterator[Admin]:
     """Open an admin client on the current event loop."""
-    channel = Channel(_settings.read(url=url, token=token))
+    channel = Channel(read_settings(url=url, token=token))
     try:
         yield Admin(channel)
     finally:

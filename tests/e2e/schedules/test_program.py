@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from anvilmq import Anvil, Job, OwnedByCrd, ScheduleInvalid, _settings
+from anvilmq import Anvil, Job, OwnedByCrd, ScheduleInvalid
 from anvilmq._transport.channel import Channel
+from anvilmq._transport.settings import read_settings
 from anvilmq.admin import Admin
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import system_service_pb2, types_pb2
@@ -31,7 +32,7 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
 
 @asynccontextmanager
 async def open_admin(broker: BrokerProcess) -> AsyncIterator[Admin]:
-    channel = Channel(_settings.read(url=broker.url))
+    channel = Channel(read_settings(url=broker.url))
     try:
         yield Admin(channel, timeout_s=TIMEOUT_S)
     finally:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from anvilmq._settings import Settings
+from anvilmq._transport.settings import Settings
 from anvilmq_dashboard import server
 from anvilmq_dashboard.actions.single import ACTIONS
 from anvilmq_dashboard.web import sessions

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parents[3]
-PACKAGE_DIRECTORIES: Final = ("operator", "broker", "dashboard", "sdk", "proto")
+PACKAGE_DIRECTORIES: Final = ("operator", "broker", "dashboard", "sdk", "common", "proto")
 SOURCE_DIRECTORIES: Final = (*PACKAGE_DIRECTORIES, "tests", "scripts", "bench", "examples")
 
 

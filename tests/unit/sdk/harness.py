@@ -2,8 +2,8 @@
 
 from anvilmq import Anvil
 from anvilmq._producer.client import Client
-from anvilmq._settings import Settings
 from anvilmq._transport.iothread import InlineIo
+from anvilmq._transport.settings import Settings
 from anvilmq_proto.v1 import job_service_pb2 as jobs
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as workers

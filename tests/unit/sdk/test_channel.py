@@ -19,10 +19,11 @@ from google.rpc import code_pb2, error_details_pb2, status_pb2
 from grpc import aio
 from grpc_status import rpc_status
 
-from anvilmq import _settings, errors
+from anvilmq import errors
 from anvilmq._producer.entries import ADD_STREAM
 from anvilmq._transport import base, method, selection
 from anvilmq._transport.channel import Channel, _read_failure, is_local
+from anvilmq._transport.settings import read_settings
 from anvilmq.cli.output.messages import describe_error
 from anvilmq_proto.v1 import event_service_pb2, job_service_pb2
 from anvilmq_proto.v1 import job_service_pb2 as wire
@@ -96,7 +97,7 @@ async def serving(
 @asynccontextmanager
 async def connected(url: str, **given: Any) -> AsyncIterator[Channel]:
     environ = {"ANVILMQ_TRANSPORT": os.environ["ANVILMQ_TRANSPORT"]}
-    channel = selection.create_transport(_settings.read(url=url, environ=environ, **given))
+    channel = selection.create_transport(read_settings(url=url, environ=environ, **given))
     try:
         yield channel
     finally:
@@ -315,13 +316,13 @@ async def test_unchanged_token_is_not_retried(tmp_path: Path) -> None:
 
 async def test_unreadable_token_file_is_reported(tmp_path: Path) -> None:
     with pytest.raises(errors.SettingInvalid, match="ANVILMQ_TOKEN_FILE: cannot be read"):
-        Channel(_settings.read(token_file=tmp_path / "none", environ={}))
+        Channel(read_settings(token_file=tmp_path / "none", environ={}))
 
 
 async def test_deleted_ca_file_is_reported(tmp_path: Path) -> None:
     file = tmp_path / "ca.crt"
     file.touch()
-    settings = _settings.read(url="anvilmqs://a:1", ca_file=file, environ={})
+    settings = read_settings(url="anvilmqs://a:1", ca_file=file, environ={})
     file.unlink()
     with pytest.raises(errors.SettingInvalid, match="ANVILMQ_CA_FILE: cannot be read"):
         Channel(settings)
@@ -385,7 +386,9 @@ async def test_pending_calls_raise_closed_on_close() -> None:
         await asyncio.Event().wait()
         raise AssertionError
 
-    async def read(requests: AsyncIterator[Any], context: Context) -> AsyncGenerator[wire.AddJobStreamResponse, None]:
+    async def read(
+        requests: AsyncIterator[Any], context: Context
+    ) -> AsyncGenerator[wire.AddJobStreamResponse, None]:
         async for _ in requests:
             asked.release()
         yield wire.AddJobStreamResponse()
@@ -541,7 +544,7 @@ def test_invalid_ca_file_is_rejected_before_connecting(tmp_path: Path) -> None:
     empty = tmp_path / "empty.crt"
     empty.write_text("no certificate")
     with pytest.raises(errors.SettingInvalid, match=r"ANVILMQ_CA_FILE: .*empty.crt does not contain a PEM certificate"):
-        Channel(_settings.read(url="anvilmqs://localhost:1", ca_file=empty, environ={}))
+        Channel(read_settings(url="anvilmqs://localhost:1", ca_file=empty, environ={}))
 
 
 def test_method_lookup_uses_the_descriptors() -> None:

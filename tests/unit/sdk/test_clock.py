@@ -5,7 +5,7 @@ import functools
 
 import uvloop
 
-from anvilmq._clock import ManualClock, SystemClock
+from anvilmq._transport.clock import ManualClock, SystemClock
 
 
 async def test_sleep_ends_at_its_deadline() -> None:

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from anvilmq import Anvil, Job, errors
-from anvilmq._attempts import Attempt
-from anvilmq._flow_calls import flow_request
+from anvilmq._jobs.attempts import Attempt
+from anvilmq._jobs.flow_calls import flow_request
 from anvilmq.jobs import Spec
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1 import flow_template_service_pb2 as templates

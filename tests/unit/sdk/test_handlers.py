@@ -11,7 +11,7 @@ import pytest
 import pytest_asyncio
 
 from anvilmq import Anvil
-from anvilmq._attempts import Attempt, AttemptResult, Cause
+from anvilmq._jobs.attempts import Attempt, AttemptResult, Cause
 from anvilmq._worker.handlers import Handlers
 from anvilmq._worker.pools import Slots
 from anvilmq._worker.runner import Runner

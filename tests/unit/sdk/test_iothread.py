@@ -12,8 +12,8 @@ import pytest
 
 from anvilmq import Anvil, errors
 from anvilmq._producer.client import Client
-from anvilmq._settings import Settings
 from anvilmq._transport.iothread import Io, IoThread, Mailbox, SharedIo
+from anvilmq._transport.settings import Settings
 from anvilmq.context import Job
 from tests.support.faulty_transport import DROP_REQUEST, FaultyTransport
 from tests.unit.sdk.harness import Harness

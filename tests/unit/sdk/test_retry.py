@@ -8,8 +8,8 @@ from datetime import timedelta
 import pytest
 
 from anvilmq import errors
-from anvilmq._clock import ManualClock
 from anvilmq._transport import retry
+from anvilmq._transport.clock import ManualClock
 from tests.support.faulty_transport import FaultyTransport, run_until_idle
 
 ALMOST_ONE = 0.999_999

@@ -12,8 +12,8 @@ import msgspec
 import pytest
 
 from anvilmq import outcomes
-from anvilmq._attempts import Attempt, AttemptResult, Cause
 from anvilmq._codec.checked import CheckedEncoder
+from anvilmq._jobs.attempts import Attempt, AttemptResult, Cause
 from anvilmq._worker.outbox import PendingSettlement
 from anvilmq._worker.pools import Slots
 from anvilmq._worker.runner import Runner

@@ -10,7 +10,7 @@ import pytest
 import pytest_asyncio
 
 from anvilmq import errors
-from anvilmq._attempts import Attempt, AttemptResult, Cause
+from anvilmq._jobs.attempts import Attempt, AttemptResult, Cause
 from anvilmq._worker.outbox import PendingSettlement
 from anvilmq._worker.pools import Slots
 from anvilmq._worker.session import Session

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from anvilmq import _values
+from anvilmq._codec import option_values
 from anvilmq_broker.gateway import validate
 from anvilmq_broker.gateway.errors import Rejected
 
@@ -13,8 +13,8 @@ NAMES = ["a", "", "a b", "_a.b:c-d", ".a", "-a", "a\n", "ä", "a" * 128, "a" * 1
 
 @pytest.mark.parametrize("name", [*NAMES, "\u2028"], ids=ascii)
 def test_name_validation_matches_the_broker(name: str) -> None:
-    assert _values.is_queue_name(name) == is_accepted(validate.queue, name)
-    assert _values.is_job_name(name) == is_accepted(validate.name, name)
+    assert option_values.is_queue_name(name) == is_accepted(validate.queue, name)
+    assert option_values.is_job_name(name) == is_accepted(validate.name, name)
 
 
 def is_accepted(check: Callable[[str], object], name: str) -> bool:

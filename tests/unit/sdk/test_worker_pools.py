@@ -6,7 +6,7 @@ from typing import Any, cast
 
 import pytest
 
-from anvilmq._attempts import Attempt
+from anvilmq._jobs.attempts import Attempt
 from anvilmq._worker.pools import COOLDOWN_RUNS, Slots, prefetch
 from anvilmq.worker import Pool, _pools
 from tests.unit.sdk.harness import delivery

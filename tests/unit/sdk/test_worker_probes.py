@@ -10,7 +10,7 @@ from typing import Any, cast
 import pytest
 
 from anvilmq import errors
-from anvilmq._attempts import Attempt, AttemptResult
+from anvilmq._jobs.attempts import Attempt, AttemptResult
 from anvilmq._worker.logs import JobFields
 from anvilmq._worker.metrics import Metrics
 from anvilmq._worker.pools import Slots

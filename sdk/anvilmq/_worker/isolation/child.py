@@ -19,7 +19,7 @@ from multiprocessing.connection import Connection
 from queue import SimpleQueue
 from typing import Any, Final
 
-from anvilmq._attempts import Attempt, AttemptResult
+from anvilmq._jobs.attempts import Attempt, AttemptResult
 from anvilmq._producer.client import Client
 from anvilmq._worker import event_loop, recycling, settlements
 from anvilmq._worker.hooks import Lifespan

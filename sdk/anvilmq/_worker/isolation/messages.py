@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from anvilmq._attempts import Cause
-from anvilmq._settings import Settings
+from anvilmq._jobs.attempts import Cause
+from anvilmq._transport.settings import Settings
 
 
 class AppLocation(NamedTuple):

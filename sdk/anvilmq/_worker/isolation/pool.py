@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from anvilmq import errors
-from anvilmq._attempts import Attempt, AttemptResult, Cause
+from anvilmq._jobs.attempts import Attempt, AttemptResult, Cause
 from anvilmq._worker import logs, settlements
 from anvilmq._worker.isolation import messages
 from anvilmq._worker.isolation.process import ChildProcess

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, cast
 
-from anvilmq._protocols import RunnableJob
+from anvilmq._producer.protocols import RunnableJob
 from anvilmq._worker.pools import Slots
 from anvilmq.jobs import Isolation, JobDef, Registry
 

@@ -15,7 +15,7 @@ DeduplicationId = Annotated[str, argument("ID", "Deduplication ID.")]
 
 async def get(cli: Cli, queue: Queue, deduplication_id: DeduplicationId) -> None:
     """Show which job holds a deduplication ID, and for how long."""
-    from anvilmq import _convert, _times
+    from anvilmq.tooling import proto_values, time_text
     from anvilmq_proto.v1.queue_service_pb2 import GetDeduplicationRequest
     from anvilmq_proto.v1.types_pb2 import DeduplicationMode
 
@@ -26,8 +26,8 @@ async def get(cli: Cli, queue: Queue, deduplication_id: DeduplicationId) -> None
     details = [
         ("Job", response.job_id),
         ("Pending job", response.pending_job_id),
-        ("Mode", _convert.enum_label(DeduplicationMode, response.mode).replace("_", "-")),
-        ("Expires", _times.relative(response.expires_at_ms, cli.now_ms()) or "when the job finishes"),
+        ("Mode", proto_values.enum_label(DeduplicationMode, response.mode).replace("_", "-")),
+        ("Expires", time_text.relative(response.expires_at_ms, cli.now_ms()) or "when the job finishes"),
     ]
     cli.printer.one(response, View(columns=(), details=lambda _: details, name=lambda _: response.job_id))
 

@@ -90,10 +90,10 @@ async def events(
 
 
 async def _print_events(cli: Cli, admin: Admin, request: WatchEventsRequest, limit: int | None) -> None:
-    from anvilmq import _watching
     from anvilmq.cli.output import event_views
+    from anvilmq.tooling import watching
 
-    responses = _watching.follow(
+    responses = watching.follow(
         admin,
         request,
         cli.clock,

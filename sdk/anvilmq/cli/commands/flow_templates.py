@@ -5,7 +5,6 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Annotated, Unpack
 
-from anvilmq import _times
 from anvilmq.cli import exits
 from anvilmq.cli.commands.flows import Parameter, Params
 from anvilmq.cli.context import Cli
@@ -20,6 +19,7 @@ from anvilmq.cli.input.options import (
 )
 from anvilmq.cli.operations import paging
 from anvilmq.cli.operations.paging import PageFlags
+from anvilmq.tooling import time_text
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
@@ -173,7 +173,7 @@ def render(
 
 def _run_values(at_ms: int) -> dict[str, str]:
     date = datetime.fromtimestamp(at_ms / 1_000, UTC).date()
-    return {"run.time": _times.iso(at_ms), "run.date": date.isoformat()}
+    return {"run.time": time_text.iso(at_ms), "run.date": date.isoformat()}
 
 
 def _entries(cli: Cli, files: list[str]) -> list[Entry[FlowTemplate]]:

@@ -115,7 +115,7 @@ async def limit_for(
     duration: Annotated[str, argument("DURATION", "How long to stop delivering jobs, up to 24h. Use 0 to resume.")],
 ) -> None:
     """Stop delivering a group's jobs for a while."""
-    from anvilmq import _times
+    from anvilmq.tooling import time_text
     from anvilmq_proto.v1.queue_service_pb2 import RateLimitForRequest
 
     if not group_id:
@@ -123,7 +123,7 @@ async def limit_for(
     request = RateLimitForRequest(queue=queue, group_id=group_id, duration_ms=times.duration_ms("DURATION", duration))
     async with _admin_for(cli, queue) as admin:
         response = await admin.rate_limit_for(request)
-    until = _times.iso(response.until_at_ms)
+    until = time_text.iso(response.until_at_ms)
     note = f"limited group {group_id} until {until}" if until else f"lifted the temporary limit on group {group_id}"
     _report(cli, group_id, response, note)
 

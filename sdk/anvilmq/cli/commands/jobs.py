@@ -71,12 +71,12 @@ async def get_job(cli: Cli, job_id: JobId) -> None:
 
 async def why(cli: Cli, job_id: JobId) -> None:
     """Explain why a job is in its current state."""
-    from anvilmq import _reasons
     from anvilmq.cli.output import job_views
+    from anvilmq.tooling import job_reasons
 
     async with cli.admin() as admin:
         job = await _get(admin, job_id)
-    sentence = _reasons.explain_state(job, cli.now_ms())
+    sentence = job_reasons.explain_state(job, cli.now_ms())
     if cli.printer.format.is_table:
         cli.terminal.out(sentence)
     elif cli.printer.format is Format.NAME:

@@ -12,7 +12,7 @@ from anvilmq.cli.input import times, values
 from anvilmq.cli.input.options import DryRun, option
 
 if TYPE_CHECKING:
-    from anvilmq._action_pages import QueueRequest
+    from anvilmq.tooling.action_pages import QueueRequest
 
 
 async def drain(

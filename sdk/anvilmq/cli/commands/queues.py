@@ -5,7 +5,6 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Unpack
 
-from anvilmq import _times
 from anvilmq.cli import exits
 from anvilmq.cli.context import Cli
 from anvilmq.cli.input import queue_flags, times
@@ -13,6 +12,7 @@ from anvilmq.cli.input.options import DryRun, Files, NamePrefix, argument, optio
 from anvilmq.cli.input.queue_flags import QueueFlags
 from anvilmq.cli.operations import paging
 from anvilmq.cli.operations.paging import PageFlags
+from anvilmq.tooling import time_text
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
@@ -195,7 +195,7 @@ async def limit_for(
     if not cli.printer.format.is_table:
         cli.printer.ids([queue], response)
     elif response.until_at_ms:
-        cli.terminal.note(f"limited {queue} until {_times.iso(response.until_at_ms)}")
+        cli.terminal.note(f"limited {queue} until {time_text.iso(response.until_at_ms)}")
     else:
         cli.terminal.note(f"lifted the temporary limit on {queue}")
 

@@ -93,14 +93,14 @@ async def remove(cli: Cli, queue: Queue, name: Name, key: Key) -> None:
 
 
 def _view(now_ms: int) -> View[Receipt]:
-    from anvilmq import _convert, _times
+    from anvilmq.tooling import proto_values, time_text
     from anvilmq_proto.v1 import types_pb2 as types
 
     def mode(receipt: Receipt) -> str:
-        return _convert.enum_label(types.IdempotencyMode, receipt.mode).replace("_", "-")
+        return proto_values.enum_label(types.IdempotencyMode, receipt.mode).replace("_", "-")
 
     def state(receipt: Receipt) -> str:
-        return _convert.enum_label(types.JobState, receipt.job_state) or "removed"
+        return proto_values.enum_label(types.JobState, receipt.job_state) or "removed"
 
     return View(
         columns=(
@@ -109,8 +109,8 @@ def _view(now_ms: int) -> View[Receipt]:
             Column("JOB", lambda receipt: receipt.job_id),
             Column("STATE", state),
             Column("MODE", mode),
-            Column("AGE", lambda receipt: _times.age(receipt.created_at_ms, now_ms)),
-            Column("EXPIRES", lambda receipt: _times.iso(receipt.expires_at_ms), wide=True),
+            Column("AGE", lambda receipt: time_text.age(receipt.created_at_ms, now_ms)),
+            Column("EXPIRES", lambda receipt: time_text.iso(receipt.expires_at_ms), wide=True),
             Column("DIGEST", lambda receipt: receipt.digest, wide=True),
         ),
         details=lambda receipt: [
@@ -120,8 +120,8 @@ def _view(now_ms: int) -> View[Receipt]:
             ("Job", receipt.job_id),
             ("Job state", state(receipt)),
             ("Mode", mode(receipt)),
-            ("Created", _times.relative(receipt.created_at_ms, now_ms)),
-            ("Expires", _times.relative(receipt.expires_at_ms, now_ms) or "not until the job finishes"),
+            ("Created", time_text.relative(receipt.created_at_ms, now_ms)),
+            ("Expires", time_text.relative(receipt.expires_at_ms, now_ms) or "not until the job finishes"),
             ("Digest", receipt.digest),
         ],
         name=lambda receipt: receipt.idempotency_key,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated, TypedDict, Unpack
 
-from anvilmq import _times
 from anvilmq.cli import exits
 from anvilmq.cli.context import Cli
 from anvilmq.cli.input import times, values
@@ -23,6 +22,7 @@ from anvilmq.cli.output import tables
 from anvilmq.cli.output.messages import describe_error
 from anvilmq.cli.output.printer import Format
 from anvilmq.cli.output.tables import Column
+from anvilmq.tooling import time_text
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -268,15 +268,15 @@ def _print_preview(cli: Cli, response: PreviewScheduleResponse) -> None:
     output_format, now_ms = cli.printer.format, cli.now_ms()
     if output_format is Format.NAME:
         for tick in response.ticks:
-            cli.terminal.out(_times.iso(tick.at_ms))
+            cli.terminal.out(time_text.iso(tick.at_ms))
     elif not output_format.is_table:
         cli.printer.message(response)
     else:
         cli.terminal.out(response.description)
         columns = (
             Column[SchedulePreviewTick]("LOCAL", lambda tick: tick.local),
-            Column[SchedulePreviewTick]("UTC", lambda tick: _times.iso(tick.at_ms)),
-            Column[SchedulePreviewTick]("IN", lambda tick: _times.short(tick.at_ms - now_ms)),
+            Column[SchedulePreviewTick]("UTC", lambda tick: time_text.iso(tick.at_ms)),
+            Column[SchedulePreviewTick]("IN", lambda tick: time_text.short(tick.at_ms - now_ms)),
         )
         tables.print_table(cli.terminal, columns, response.ticks)
         for warning in response.warnings:

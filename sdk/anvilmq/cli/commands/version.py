@@ -58,17 +58,17 @@ def _print(cli: Cli, client_version: str, info: GetServerInfoResponse | None) ->
 
 
 def _server_lines(info: GetServerInfoResponse) -> list[str]:
-    from anvilmq import _convert, _times
+    from anvilmq.tooling import proto_values, time_text
     from anvilmq_proto.v1 import system_service_pb2 as system
 
-    durability = _convert.enum_label(system.Durability, info.durability)
+    durability = proto_values.enum_label(system.Durability, info.durability)
     facts = {
         "durability": durability,
         "namespace": info.namespace,
         "replica": info.replica,
         "leader": f"{info.leader} (epoch {info.epoch})" if info.leader else "",
         "features": ", ".join(info.features),
-        "up": _times.short(info.now_at_ms - info.started_at_ms),
+        "up": time_text.short(info.now_at_ms - info.started_at_ms),
         "maintenance": (info.maintenance_reason or "on") if info.maintenance else "",
     }
     return [f"server   {info.version}", *(f"  {name}: {fact}" for name, fact in facts.items() if fact)]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated, Literal, Unpack
 
-from anvilmq import _times
 from anvilmq.cli import exits
 from anvilmq.cli.context import Cli
 from anvilmq.cli.input import values
@@ -13,6 +12,7 @@ from anvilmq.cli.operations import paging
 from anvilmq.cli.operations.paging import PageFlags
 from anvilmq.cli.output.printer import View
 from anvilmq.cli.output.tables import Column
+from anvilmq.tooling import time_text
 
 if TYPE_CHECKING:
     from anvilmq_proto.v1.worker_service_pb2 import Worker
@@ -151,8 +151,8 @@ def _view(now_ms: int) -> View[Worker]:
             Column("QUEUES", queues),
             Column("RUNNING", lambda worker: str(worker.running)),
             Column("SLOTS", slots),
-            Column("AGE", lambda worker: _times.age(worker.connected_at_ms, now_ms)),
-            Column("SEEN", lambda worker: _times.age(worker.last_seen_at_ms, now_ms), wide=True),
+            Column("AGE", lambda worker: time_text.age(worker.connected_at_ms, now_ms)),
+            Column("SEEN", lambda worker: time_text.age(worker.last_seen_at_ms, now_ms), wide=True),
             Column("CREDIT", lambda worker: str(worker.open_credit), wide=True),
             Column("POD", lambda worker: worker.identity.pod, wide=True),
             Column("NODE", lambda worker: worker.identity.node, wide=True),

@@ -15,7 +15,7 @@ from google.protobuf import json_format
 from google.protobuf.message import Message
 from msgspec import inspect
 
-from anvilmq import _values
+from anvilmq._codec import option_values
 from anvilmq.manifests.specs import JobTemplate, ManifestError
 from anvilmq_proto.v1.types_pb2 import JobSpec
 
@@ -70,14 +70,14 @@ def decode(value: Any, spec_type: type[T], path: str = "") -> T:
 
 def check_name(name: str, path: str = "name") -> None:
     """Check the name of a queue, schedule or template."""
-    if not _values.is_queue_name(name):
+    if not option_values.is_queue_name(name):
         raise _error_at(path, f"{name!r} must be 1-128 characters from A-Z a-z 0-9 _ . : - and not start with . : -")
 
 
 def check_job(job: JobTemplate | JobSpec, path: str) -> None:
     """Check a job's queue, name and payload."""
     check_name(job.queue, f"{path}.queue")
-    if not _values.is_job_name(job.name):
+    if not option_values.is_job_name(job.name):
         raise ManifestError(f"{path}.name: {job.name!r} must be 1-128 bytes without control characters")
     if isinstance(job, JobTemplate) and job.data_json is not None:
         if job.data is not msgspec.UNSET:

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from anvilmq import _convert
 from anvilmq.cli.exits import UsageError
 from anvilmq.cli.input import files
+from anvilmq.tooling import proto_values
 
 if TYPE_CHECKING:
     from google.protobuf.internal.enum_type_wrapper import EnumTypeWrapper
@@ -99,7 +99,7 @@ def _check_json(flag: str, data: bytes, source: str, remedy: str) -> None:
 
 def enum_name(flag: str, enum: EnumTypeWrapper, word: str) -> str:
     """Convert a word such as `waiting` to its protobuf enum name, JOB_STATE_WAITING."""
-    known = _convert.enum_values(enum)
+    known = proto_values.enum_values(enum)
     number = known.get(word.lower().replace("-", "_"))
     if number is None:
         raise UsageError(flag, f"must be one of {', '.join(known)}, got {word!r}")

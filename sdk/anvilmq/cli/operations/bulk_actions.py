@@ -9,10 +9,10 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from anvilmq import errors
-from anvilmq._action_pages import ActionPages, Request
 from anvilmq.cli import exits
 from anvilmq.cli.output.printer import Format
 from anvilmq.cli.output.progress import Progress
+from anvilmq.tooling.action_pages import ActionPages, Request
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin

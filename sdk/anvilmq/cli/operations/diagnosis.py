@@ -10,13 +10,15 @@ from typing import Final, Literal
 
 import msgspec
 
-from anvilmq import _settings, _times, errors
+from anvilmq import errors
 from anvilmq._transport.channel import is_local
+from anvilmq._transport.settings import Settings, proxy_variable
 from anvilmq.admin import Admin
 from anvilmq.cli import exits
 from anvilmq.cli.context import Cli
 from anvilmq.cli.operations.paging import pages
 from anvilmq.cli.output.messages import describe_error
+from anvilmq.tooling import time_text
 from anvilmq_proto.v1 import system_service_pb2 as system
 from anvilmq_proto.v1.queue_service_pb2 import ListQueuesRequest
 from anvilmq_proto.v1.scheduler_service_pb2 import ListSchedulersRequest
@@ -63,14 +65,14 @@ async def run_checks(cli: Cli) -> AsyncIterator[Finding]:
         yield Finding("connection", "failed", describe_error(error), remedy)
 
 
-async def _check_network(settings: _settings.Settings) -> AsyncIterator[Finding]:
+async def _check_network(settings: Settings) -> AsyncIterator[Finding]:
     has_token = bool(settings.token or settings.token_file)
     detail = f"{settings.address}, {'TLS' if settings.tls else 'no TLS'}, {'token set' if has_token else 'no token'}"
     yield Finding("settings", "ok", detail)
     if not is_local(settings.host):
         if has_token and not settings.tls:
             yield Finding("tls", "warning", "the token is sent unencrypted", "Enable TLS and use an anvilmqs:// URL.")
-        if variable := _settings.proxy_variable(settings.host):
+        if variable := proxy_variable(settings.host):
             remedy = f"If the proxy cannot reach the broker, add {settings.host} to no_proxy."
             yield Finding("proxy", "warning", f"connections use the proxy in {variable}", remedy)
             # The proxy resolves the name, so a local lookup would prove nothing.
@@ -87,7 +89,7 @@ async def _check_broker(cli: Cli, admin: Admin) -> AsyncIterator[Finding]:
     # The broker read its clock at some point during the call, so only a time outside that interval shows skew.
     if (skew_ms := max(sent_ms - info.now_at_ms, info.now_at_ms - received_ms)) > _MAX_CLOCK_SKEW_MS:
         remedy = "Enable time synchronization on both machines."
-        yield Finding("clock", "warning", f"the broker's clock differs by {_times.short(skew_ms)}", remedy)
+        yield Finding("clock", "warning", f"the broker's clock differs by {time_text.short(skew_ms)}", remedy)
     else:
         yield Finding("clock", "ok", "in sync with the broker")
     for finding in _check_configuration(info):

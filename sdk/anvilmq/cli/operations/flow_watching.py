@@ -5,11 +5,11 @@ from __future__ import annotations
 import shutil
 from typing import TYPE_CHECKING, Final, Self
 
-from anvilmq import _reasons
 from anvilmq.cli import exits
 from anvilmq.cli.operations.results import create_waiter
 from anvilmq.cli.output import flow_trees, flow_views, tables
 from anvilmq.cli.output.terminal import escape_controls
+from anvilmq.tooling import job_reasons
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest, GetFlowResponse
 
@@ -37,7 +37,7 @@ async def watch(cli: Cli, admin: Admin, request: GetFlowRequest) -> int:
     print_tree(cli, last)
     if last.root.job.state == types.JOB_STATE_COMPLETED:
         return exits.SUCCESS
-    cli.terminal.error(f"flow {root_id}: {_reasons.explain_state(last.root.job, cli.now_ms())}")
+    cli.terminal.error(f"flow {root_id}: {job_reasons.explain_state(last.root.job, cli.now_ms())}")
     return exits.FAILED
 
 

@@ -13,13 +13,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from anvilmq import errors
-from anvilmq._action_pages import FilterRequest
 from anvilmq.cli import exits
 from anvilmq.cli.input import job_filters
 from anvilmq.cli.operations.bulk_actions import REMOVAL_OUTCOMES, SKIPPED, Report, count_matches, count_text
 from anvilmq.cli.operations.paging import pages
 from anvilmq.cli.output.messages import describe_error
 from anvilmq.cli.output.printer import Format
+from anvilmq.tooling.action_pages import FilterRequest
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.job_service_pb2 import (
     CancelJobRequest,

@@ -6,11 +6,11 @@ import itertools
 import shutil
 from typing import TYPE_CHECKING, Final
 
-from anvilmq import _times
 from anvilmq.cli.operations import paging
 from anvilmq.cli.operations.retrying import Retrier
 from anvilmq.cli.output import queue_views, tables
 from anvilmq.cli.output.tables import Column
+from anvilmq.tooling import time_text
 from anvilmq_proto.v1 import queue_service_pb2 as pb
 
 if TYPE_CHECKING:
@@ -64,5 +64,5 @@ def _draw(cli: Cli, queues: list[pb.Queue], rates: list[Column[pb.Queue]]) -> No
         cli.terminal.write(_CLEAR_SCREEN)
         # Leave room for the heading, the column titles and the cursor.
         shown = queues[: max(1, shutil.get_terminal_size().lines - 3)]
-    cli.terminal.out(f"{_times.iso(cli.now_ms())}   {len(shown)} of {len(queues)} queues")
+    cli.terminal.out(f"{time_text.iso(cli.now_ms())}   {len(shown)} of {len(queues)} queues")
     tables.print_table(cli.terminal, [*queue_views.SUMMARY, *rates], shown)

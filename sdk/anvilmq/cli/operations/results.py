@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from anvilmq import _convert, _times
 from anvilmq.cli import exits
 from anvilmq.cli.operations.retrying import Retrier
 from anvilmq.cli.operations.waiting import LogReader, Waiter
 from anvilmq.cli.output import job_views
+from anvilmq.tooling import proto_values, time_text
 from anvilmq_proto.v1 import types_pb2 as types
 
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ def print_outcome(cli: Cli, job: types.Job) -> int:
         cli.terminal.out_bytes(job.result)
     if job.state == types.JOB_STATE_COMPLETED:
         return exits.SUCCESS
-    reason = _convert.enum_label(types.FinishReason, job.finish_reason)
+    reason = proto_values.enum_label(types.FinishReason, job.finish_reason)
     why = job.finish_message or job_views.last_error(job)
     cli.terminal.error(
         ": ".join(part for part in (f"job {job.job_id} {job_views.state_text(job)}", reason, why) if part)
@@ -69,4 +69,4 @@ def print_outcome(cli: Cli, job: types.Job) -> int:
 
 def log_text(line: types.JobLogLine) -> str:
     """Format a log line with its time, level and attempt number."""
-    return f"{_times.iso(line.at_ms)} {line.level or '-'} [{line.attempt}] {line.line}"
+    return f"{time_text.iso(line.at_ms)} {line.level or '-'} [{line.attempt}] {line.line}"

@@ -10,7 +10,7 @@ from anvilmq import errors
 from anvilmq._transport import retry
 
 if TYPE_CHECKING:
-    from anvilmq._clock import Clock
+    from anvilmq._transport.clock import Clock
 
 T = TypeVar("T")
 RETRY_BUDGET_S: Final = 60.0

@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any
 
-from anvilmq import _convert
 from anvilmq.cli.exits import UsageError
 from anvilmq.cli.input import values
 from anvilmq.cli.output import flow_views
+from anvilmq.tooling import proto_values
 from anvilmq_proto.v1 import flow_template_service_pb2 as pb
 
 if TYPE_CHECKING:
@@ -69,5 +69,5 @@ def _value(name: str, text: str, type_: int) -> Any:
     try:
         return json.loads(text)
     except ValueError:
-        kind = _convert.enum_label(pb.ParameterType, type_)
+        kind = proto_values.enum_label(pb.ParameterType, type_)
         raise UsageError("--param", f"{name} must be a JSON {kind}, got {text!r}") from None

@@ -5,15 +5,16 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from anvilmq import _reasons, errors
+from anvilmq import errors
 from anvilmq.admin import CALL_S
+from anvilmq.tooling import job_reasons
 from anvilmq_proto.v1.job_service_pb2 import ListJobLogsRequest, WaitJobRequest, WaitJobResponse
 from anvilmq_proto.v1.types_pb2 import JOB_STATE_DELAYED, JOB_STATE_WAITING, JOB_VIEW_FULL
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
-    from anvilmq._clock import Clock
+    from anvilmq._transport.clock import Clock
     from anvilmq.admin import Admin
     from anvilmq.cli.operations.retrying import Retrier
     from anvilmq_proto.v1.types_pb2 import Job, JobLogLine
@@ -82,7 +83,7 @@ class Waiter:
             if response.finished:
                 return response.job
             if self._remaining_ms(self._deadline, POLL_MS) == 0:
-                why = await _reasons.fetch_explanation(self._admin, job_id, self._clock.now_ms())
+                why = await job_reasons.fetch_explanation(self._admin, job_id, self._clock.now_ms())
                 raise errors.WaitTimeout(f"timed out waiting for job {job_id}{', which is still ' if why else ''}{why}")
             if self._remaining_ms(self._note_at, POLL_MS) == 0:
                 self._note_at = None
@@ -95,7 +96,7 @@ class Waiter:
     async def _explain(self, job: Job) -> None:
         # The attempt number is 0 until the job really starts, even if a worker received and released it.
         if job.state in {JOB_STATE_WAITING, JOB_STATE_DELAYED} and not job.attempt:
-            why = await _reasons.fetch_explanation(self._admin, job.job_id, self._clock.now_ms())
+            why = await job_reasons.fetch_explanation(self._admin, job.job_id, self._clock.now_ms())
             if why:
                 self._retrier.note(f"job {job.job_id} is {why}")
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from anvilmq import _convert, _times
 from anvilmq.cli.output.job_views import payload_text
 from anvilmq.cli.output.printer import Format, Printer
 from anvilmq.cli.output.terminal import Terminal, escape_controls
+from anvilmq.tooling import proto_values, time_text
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.event_service_pb2 import Event, EventKind, WatchEventsResponse
 
@@ -33,22 +33,22 @@ def _print_document(terminal: Terminal, printer: Printer, message: Event | Watch
 
 
 def _line(event: Event, *, wide: bool) -> str:
-    kind = _convert.enum_label(EventKind, event.kind)
-    reason = _convert.enum_label(types_pb2.FinishReason, event.finish_reason)
+    kind = proto_values.enum_label(EventKind, event.kind)
+    reason = proto_values.enum_label(types_pb2.FinishReason, event.finish_reason)
     details = {
         "attempt": event.attempt,
         "group": event.group_id,
         "schedule": event.scheduler,
-        "due": _times.iso(event.due_at_ms),
-        "matched-by": _convert.enum_label(types_pb2.MatchedBy, event.matched_by),
+        "due": time_text.iso(event.due_at_ms),
+        "matched-by": proto_values.enum_label(types_pb2.MatchedBy, event.matched_by),
         "reason": reason if reason != kind else "",
         **({"worker": event.worker_id, "flow": event.flow_id, "cursor": event.cursor} if wide else {}),
-        "error": _convert.error_text(event.error),
+        "error": proto_values.error_text(event.error),
         "progress": event.progress_json,
         "result": payload_text(event.result, event.result_content_type),
     }
     subject = "/".join(filter(None, (event.queue, event.name)))
-    parts = [_times.iso(event.at_ms), kind.ljust(9), subject, event.job_id]
+    parts = [time_text.iso(event.at_ms), kind.ljust(9), subject, event.job_id]
     parts += [f"{label}={value}" for label, value in details.items() if value]
     # A line break in an error or result must not look like the start of another event.
     return escape_controls("  ".join(filter(None, parts))).replace("\n", "\\n")

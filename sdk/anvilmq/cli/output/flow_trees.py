@@ -6,9 +6,9 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
-from anvilmq import _times
 from anvilmq.cli.output import job_views
 from anvilmq.cli.output.tables import one_line
+from anvilmq.tooling import time_text
 from anvilmq_proto.v1 import types_pb2 as types
 
 if TYPE_CHECKING:
@@ -89,9 +89,9 @@ def _facts(tree: FlowTree, now_ms: int) -> Iterator[str]:
     if job.attempt > 1:
         yield f"attempt {job.attempt}"
     if job.state == types.JOB_STATE_ACTIVE:
-        yield f"for {_times.short(now_ms - job.started_at_ms)}"
+        yield f"for {time_text.short(now_ms - job.started_at_ms)}"
     elif job.finished_at_ms and job.started_at_ms:
-        yield f"took {_times.short(job.finished_at_ms - job.started_at_ms)}"
+        yield f"took {time_text.short(job.finished_at_ms - job.started_at_ms)}"
 
 
 def _blocking(children: Sequence[FlowTree]) -> str:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from anvilmq import _convert, _times
 from anvilmq.cli.output import job_views
 from anvilmq.cli.output.printer import View
 from anvilmq.cli.output.tables import Column
+from anvilmq.tooling import proto_values, time_text
 from anvilmq_proto.v1 import flow_service_pb2 as flows
 from anvilmq_proto.v1 import flow_template_service_pb2 as templates
 from anvilmq_proto.v1 import types_pb2 as types
@@ -31,7 +31,7 @@ def summary(now_ms: int) -> View[flows.FlowSummary]:
             Column("ID", lambda flow: flow.flow_id),
             Column("STATE", job_views.state_text),
             Column("PROGRESS", lambda flow: progress_text(flow.counts)),
-            Column("AGE", lambda flow: _times.age(flow.created_at_ms, now_ms)),
+            Column("AGE", lambda flow: time_text.age(flow.created_at_ms, now_ms)),
         ),
         details=lambda flow: [
             ("Id", flow.flow_id),
@@ -39,9 +39,9 @@ def summary(now_ms: int) -> View[flows.FlowSummary]:
             ("Reason", job_views.reason_text(flow)),
             ("Progress", f"{progress_text(flow.counts)} nodes"),
             ("Nodes", counts_text(flow.counts)),
-            ("Created", _times.relative(flow.created_at_ms, now_ms)),
-            ("Started", _times.relative(flow.started_at_ms, now_ms)),
-            ("Finished", _times.relative(flow.finished_at_ms, now_ms)),
+            ("Created", time_text.relative(flow.created_at_ms, now_ms)),
+            ("Started", time_text.relative(flow.started_at_ms, now_ms)),
+            ("Finished", time_text.relative(flow.finished_at_ms, now_ms)),
         ],
         name=lambda flow: flow.flow_id,
     )
@@ -55,9 +55,9 @@ def roots(now_ms: int) -> View[types.Job]:
             Column("QUEUE", lambda job: job.queue),
             Column("NAME", lambda job: job.name),
             Column("STATE", job_views.state_text),
-            Column("AGE", lambda job: _times.age(job.created_at_ms, now_ms)),
+            Column("AGE", lambda job: time_text.age(job.created_at_ms, now_ms)),
             Column("PENDING", lambda job: str(job.pending_children or ""), wide=True),
-            Column("REASON", lambda job: _convert.enum_label(types.FinishReason, job.finish_reason), wide=True),
+            Column("REASON", lambda job: proto_values.enum_label(types.FinishReason, job.finish_reason), wide=True),
             Column("KEY", lambda job: job.idempotency_key, wide=True),
             Column("SCHEDULE", lambda job: job.scheduler, wide=True),
         ),
@@ -74,8 +74,8 @@ def template(now_ms: int) -> View[templates.FlowTemplate]:
             Column("NODES", lambda template: str(template.node_count)),
             Column("PARAMETERS", lambda template: ",".join(parameter.name for parameter in template.parameters)),
             Column("OWNER", _owner),
-            Column("AGE", lambda template: _times.age(template.created_at_ms, now_ms)),
-            Column("UPDATED", lambda template: _times.age(template.updated_at_ms, now_ms), wide=True),
+            Column("AGE", lambda template: time_text.age(template.created_at_ms, now_ms)),
+            Column("UPDATED", lambda template: time_text.age(template.updated_at_ms, now_ms), wide=True),
             Column("HASH", lambda template: template.content_hash, wide=True),
         ),
         details=lambda template: [
@@ -86,8 +86,8 @@ def template(now_ms: int) -> View[templates.FlowTemplate]:
             ("Tree", "\n".join(tree_lines(template.root))),
             ("Owner", _owner(template)),
             ("Hash", template.content_hash),
-            ("Created", _times.relative(template.created_at_ms, now_ms)),
-            ("Updated", _times.relative(template.updated_at_ms, now_ms)),
+            ("Created", time_text.relative(template.created_at_ms, now_ms)),
+            ("Updated", time_text.relative(template.updated_at_ms, now_ms)),
         ],
         name=lambda template: template.name,
     )
@@ -98,7 +98,7 @@ def upserted() -> View[templates.UpsertFlowTemplateResponse]:
     return View(
         columns=(
             Column("NAME", lambda response: response.template.name),
-            Column("OUTCOME", lambda response: _convert.enum_label(types.UpsertOutcome, response.outcome)),
+            Column("OUTCOME", lambda response: proto_values.enum_label(types.UpsertOutcome, response.outcome)),
             Column("NODES", lambda response: str(response.template.node_count)),
         ),
         details=lambda _: [],
@@ -108,7 +108,7 @@ def upserted() -> View[templates.UpsertFlowTemplateResponse]:
 
 def tree_lines(node: types.FlowNode, head: str = "", indent: str = "") -> list[str]:
     """Draw a template's nodes as a tree."""
-    policy = _convert.enum_label(types.ChildFailurePolicy, node.on_failure)
+    policy = proto_values.enum_label(types.ChildFailurePolicy, node.on_failure)
     parts = [f"{node.key}  " if node.key else "", f"{node.job.queue}/{node.job.name}", f"  {policy}" if policy else ""]
     lines = [f"{head}{''.join(parts)}"]
     for index, child in enumerate(node.children):
@@ -118,7 +118,7 @@ def tree_lines(node: types.FlowNode, head: str = "", indent: str = "") -> list[s
 
 
 def _parameter(parameter: templates.FlowParameter) -> str:
-    kind = _convert.enum_label(templates.ParameterType, parameter.type) or "string"
+    kind = proto_values.enum_label(templates.ParameterType, parameter.type) or "string"
     default = f" = {parameter.default_json}" if parameter.HasField("default_json") else ", required"
     allowed = f", one of {', '.join(parameter.enum_json)}" if parameter.enum_json else ""
     return f"{parameter.name}: {kind}{default}{allowed}{f' ({parameter.description})' if parameter.description else ''}"

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from anvilmq import _reasons, _times, rate_limits
+from anvilmq import rate_limits
 from anvilmq.cli.output.printer import View
 from anvilmq.cli.output.tables import Column
+from anvilmq.tooling import job_reasons, time_text
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.queue_service_pb2 import Group
 
@@ -27,8 +28,10 @@ def view(now_ms: int) -> View[Group]:
             Column("ACTIVE", lambda group: f"{group.active}/{group.concurrency}"),
             Column("HEAD", lambda group: group.head_job_id),
             Column("BLOCKED BY", lambda group: group.halted_by_job_id or group.head_wait.holder_job_id),
-            Column("SINCE", lambda group: _times.age(group.head_wait.since_at_ms, now_ms) if group.head_job_id else ""),
-            Column("UNTIL", lambda group: _times.iso(group.head_wait.until_at_ms), wide=True),
+            Column(
+                "SINCE", lambda group: time_text.age(group.head_wait.since_at_ms, now_ms) if group.head_job_id else ""
+            ),
+            Column("UNTIL", lambda group: time_text.iso(group.head_wait.until_at_ms), wide=True),
             Column("RATE LIMIT", _rate_limit, wide=True),
         ),
         details=lambda group: [
@@ -57,7 +60,7 @@ def _status(group: Group) -> str:
 def _explanation(group: Group, now_ms: int) -> str:
     if not group.head_job_id or group.head_wait.reason == types.WAIT_REASON_NEXT:
         return ""
-    return _reasons.explain_wait(types.Job(wait=group.head_wait), now_ms)
+    return job_reasons.explain_wait(types.Job(wait=group.head_wait), now_ms)
 
 
 def _rate_limit(group: Group) -> str:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from anvilmq import _convert, _reasons, _times
 from anvilmq.cli.output.printer import View
 from anvilmq.cli.output.tables import Column
+from anvilmq.tooling import job_reasons, proto_values, time_text
 from anvilmq_proto.v1 import types_pb2 as types
 
 if TYPE_CHECKING:
@@ -19,12 +19,12 @@ _STACK_LINES: Final = 12
 
 def state_text(job: types.Job | FlowSummary) -> str:
     """Return the state as a lowercase word."""
-    return _convert.enum_label(types.JobState, job.state)
+    return proto_values.enum_label(types.JobState, job.state)
 
 
 def reason_text(job: types.Job | FlowSummary) -> str:
     """Return the finish reason and message, or "" if the job has not finished."""
-    reason = _convert.enum_label(types.FinishReason, job.finish_reason)
+    reason = proto_values.enum_label(types.FinishReason, job.finish_reason)
     return ": ".join(part for part in (reason, job.finish_message) if part)
 
 
@@ -37,13 +37,13 @@ def view(now_ms: int) -> View[types.Job]:
             Column("NAME", lambda job: job.name),
             Column("STATE", _state_now),
             Column("ATTEMPT", lambda job: str(job.attempt)),
-            Column("AGE", lambda job: _times.age(job.created_at_ms, now_ms)),
+            Column("AGE", lambda job: time_text.age(job.created_at_ms, now_ms)),
             Column("PRIORITY", lambda job: str(job.priority), wide=True),
-            Column("CREATED", lambda job: _times.iso(job.created_at_ms), wide=True),
-            Column("DUE", lambda job: _times.iso(job.due_at_ms), wide=True),
-            Column("STARTED", lambda job: _times.iso(job.started_at_ms), wide=True),
-            Column("FINISHED", lambda job: _times.iso(job.finished_at_ms), wide=True),
-            Column("REASON", lambda job: _convert.enum_label(types.FinishReason, job.finish_reason), wide=True),
+            Column("CREATED", lambda job: time_text.iso(job.created_at_ms), wide=True),
+            Column("DUE", lambda job: time_text.iso(job.due_at_ms), wide=True),
+            Column("STARTED", lambda job: time_text.iso(job.started_at_ms), wide=True),
+            Column("FINISHED", lambda job: time_text.iso(job.finished_at_ms), wide=True),
+            Column("REASON", lambda job: proto_values.enum_label(types.FinishReason, job.finish_reason), wide=True),
             Column("WORKER", lambda job: job.worker_id, wide=True),
             Column("KEY", lambda job: job.idempotency_key, wide=True),
             Column("SCHEDULE", lambda job: job.scheduler, wide=True),
@@ -75,16 +75,16 @@ def details(job: types.Job, now_ms: int) -> list[tuple[str, str]]:
         ("Children", _children(job)),
         ("Caused by", job.caused_by_job_id),
         ("Schedule", job.scheduler),
-        ("Tick", _times.iso(job.tick_at_ms)),
+        ("Tick", time_text.iso(job.tick_at_ms)),
         ("Labels", _pairs(job.labels)),
         ("Headers", _pairs(job.headers)),
-        ("Created", _times.relative(job.created_at_ms, now_ms)),
-        ("Due", _times.relative(job.due_at_ms, now_ms)),
-        ("Expires", _times.relative(job.expires_at_ms, now_ms)),
-        ("Started", _times.relative(job.started_at_ms, now_ms)),
-        ("Finished", _times.relative(job.finished_at_ms, now_ms)),
+        ("Created", time_text.relative(job.created_at_ms, now_ms)),
+        ("Due", time_text.relative(job.due_at_ms, now_ms)),
+        ("Expires", time_text.relative(job.expires_at_ms, now_ms)),
+        ("Started", time_text.relative(job.started_at_ms, now_ms)),
+        ("Finished", time_text.relative(job.finished_at_ms, now_ms)),
         ("Worker", job.worker_id),
-        ("Lease expires", _times.relative(job.lease_expires_at_ms, now_ms)),
+        ("Lease expires", time_text.relative(job.lease_expires_at_ms, now_ms)),
         ("Policy", policy_text(job.policy)),
         ("Data", payload_text(job.data, job.content_type)),
         ("Progress", job.progress_json),
@@ -96,7 +96,7 @@ def details(job: types.Job, now_ms: int) -> list[tuple[str, str]]:
 def last_error(job: types.Job) -> str:
     """Return the error from the last failed attempt, or "" if there is none."""
     failed = [attempt.error for attempt in job.attempts if attempt.HasField("error")]
-    return _convert.error_text(failed[-1]) if failed else ""
+    return proto_values.error_text(failed[-1]) if failed else ""
 
 
 def payload_text(data: bytes, content_type: str) -> str:
@@ -114,30 +114,30 @@ def policy_text(policy: types.JobPolicy) -> str:
         name, is_duration = field.name.removesuffix("_ms"), field.name.endswith("_ms")
         if name not in {"backoff", "max_attempts"}:
             value = getattr(policy, field.name)
-            lines.append(f"{name.replace('_', '-')} {_times.exact(value) if is_duration else value}")
+            lines.append(f"{name.replace('_', '-')} {time_text.exact(value) if is_duration else value}")
     return "\n".join(lines)
 
 
 def _backoff_text(backoff: types.Backoff) -> str:
-    kind = _convert.enum_label(types.BackoffKind, backoff.kind) or "exponential"
-    max_delay = f",max={_times.exact(backoff.max_delay_ms)}" if kind == "exponential" else ""
-    return f"{kind}:{_times.exact(backoff.delay_ms)}{max_delay},jitter={backoff.jitter:g}"
+    kind = proto_values.enum_label(types.BackoffKind, backoff.kind) or "exponential"
+    max_delay = f",max={time_text.exact(backoff.max_delay_ms)}" if kind == "exponential" else ""
+    return f"{kind}:{time_text.exact(backoff.delay_ms)}{max_delay},jitter={backoff.jitter:g}"
 
 
 def attempt_text(attempt: types.Attempt, now_ms: int) -> str:
     """Format an attempt's outcome, duration, worker and last stack trace lines."""
-    outcome = _convert.enum_label(types.AttemptOutcome, attempt.outcome) or "running"
-    took = _times.short((attempt.ended_at_ms or now_ms) - attempt.started_at_ms)
-    lines = [f"{outcome} after {took} on {attempt.worker_id}, started {_times.iso(attempt.started_at_ms)}"]
+    outcome = proto_values.enum_label(types.AttemptOutcome, attempt.outcome) or "running"
+    took = time_text.short((attempt.ended_at_ms or now_ms) - attempt.started_at_ms)
+    lines = [f"{outcome} after {took} on {attempt.worker_id}, started {time_text.iso(attempt.started_at_ms)}"]
     if attempt.HasField("error"):
-        lines.append(_convert.error_text(attempt.error))
+        lines.append(proto_values.error_text(attempt.error))
         lines.extend(attempt.error.stack.splitlines()[-_STACK_LINES:])
     return "\n".join(lines)
 
 
 def _flow(job: types.Job) -> str:
     key = f"as {job.node_key}" if job.node_key else ""
-    policy = _convert.enum_label(types.ChildFailurePolicy, job.on_failure)
+    policy = proto_values.enum_label(types.ChildFailurePolicy, job.on_failure)
     return ", ".join(
         part for part in (f"{job.flow_id} {key}".strip(), f"on failure {policy}" if policy else "") if part
     )
@@ -152,7 +152,7 @@ def _why(job: types.Job, now_ms: int) -> list[tuple[str, str]]:
     if job.finished_at_ms:
         return [("Reason", reason_text(job))]
     if job.HasField("wait"):
-        return [("Why", _reasons.explain_wait(job, now_ms))]
+        return [("Why", job_reasons.explain_wait(job, now_ms))]
     return []
 
 

@@ -20,7 +20,7 @@ _FLAGS: Final = {
 
 def describe_error(error: AnvilError) -> str:
     """Format an error on one line, including its field paths and reason code."""
-    from anvilmq._settings import DEFAULT_URL
+    from anvilmq._transport.settings import DEFAULT_URL
     from anvilmq.errors import CallError, SettingInvalid, Unreachable
 
     text = " ".join(error.message.split())

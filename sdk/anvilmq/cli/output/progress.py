@@ -5,12 +5,12 @@ from __future__ import annotations
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
-from anvilmq import _times
+from anvilmq.tooling import time_text
 
 if TYPE_CHECKING:
     import rich.progress
 
-    from anvilmq._clock import Clock
+    from anvilmq._transport.clock import Clock
     from anvilmq.cli.output.terminal import Terminal
 
 REPORT_INTERVAL_S: Final = 5.0
@@ -57,7 +57,7 @@ class Progress:
         rate = self._done / took_s if took_s > 0 else 0.0
         parts = [self._count(), f"{rate:.0f}/s"]
         if self._total is not None and rate > 0:
-            parts.append(f"{_times.short(round(max(self._total - self._done, 0) / rate * 1_000))} left")
+            parts.append(f"{time_text.short(round(max(self._total - self._done, 0) / rate * 1_000))} left")
         return f"{self._label}: {', '.join(parts)}"
 
     def _count(self) -> str:

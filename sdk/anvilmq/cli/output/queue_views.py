@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from anvilmq import _convert, _times, rate_limits
+from anvilmq import rate_limits
 from anvilmq.cli.output.printer import View
 from anvilmq.cli.output.tables import Column
+from anvilmq.tooling import proto_values, time_text
 from anvilmq_proto.v1 import queue_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2 as types
 
@@ -25,7 +26,7 @@ def status(queue: pb.Queue) -> str:
 
 
 def _oldest(queue: pb.Queue) -> str:
-    return _times.short(queue.oldest_waiting_age_ms) if queue.oldest_waiting_age_ms else ""
+    return time_text.short(queue.oldest_waiting_age_ms) if queue.oldest_waiting_age_ms else ""
 
 
 def _rate(limit: types.RateLimit) -> str:
@@ -49,7 +50,7 @@ SUMMARY: Final[tuple[Column[pb.Queue], ...]] = (
 OUTCOMES: Final[View[pb.ApplyQueueResponse]] = View(
     columns=(
         Column("NAME", lambda response: response.queue.queue),
-        Column("OUTCOME", lambda response: _convert.enum_label(types.UpsertOutcome, response.outcome)),
+        Column("OUTCOME", lambda response: proto_values.enum_label(types.UpsertOutcome, response.outcome)),
     ),
     details=lambda _: (),
     name=lambda response: response.queue.queue,
@@ -57,15 +58,15 @@ OUTCOMES: Final[View[pb.ApplyQueueResponse]] = View(
 
 METRICS: Final[View[pb.QueueMetricPoint]] = View(
     columns=(
-        Column("TIME", lambda point: _times.iso(point.at_ms)),
+        Column("TIME", lambda point: time_text.iso(point.at_ms)),
         Column("ADDED", lambda point: str(point.added)),
         Column("COMPLETED", lambda point: str(point.completed)),
         Column("FAILED", lambda point: str(point.failed)),
-        Column("WAIT P95", lambda point: _times.short(point.wait_p95_ms) if point.wait_p95_ms else ""),
-        Column("RUN P95", lambda point: _times.short(point.run_p95_ms) if point.run_p95_ms else ""),
+        Column("WAIT P95", lambda point: time_text.short(point.wait_p95_ms) if point.wait_p95_ms else ""),
+        Column("RUN P95", lambda point: time_text.short(point.run_p95_ms) if point.run_p95_ms else ""),
     ),
     details=lambda _: (),
-    name=lambda point: _times.iso(point.at_ms),
+    name=lambda point: time_text.iso(point.at_ms),
 )
 
 
@@ -92,7 +93,7 @@ def _details(queue: pb.Queue, now_ms: int) -> list[tuple[str, str]]:
         ("Name", queue.queue),
         ("Status", status(queue)),
         ("Pause reason", queue.pause_reason),
-        ("Limited until", _times.relative(queue.rate_limited_until_at_ms, now_ms)),
+        ("Limited until", time_text.relative(queue.rate_limited_until_at_ms, now_ms)),
         ("Jobs", ", ".join(f"{count} {field.name}" for field, count in queue.counts.ListFields()) or "none"),
         ("Oldest waiting", _oldest(queue)),
         ("Workers", str(queue.connected_workers)),
@@ -104,8 +105,8 @@ def _details(queue: pb.Queue, now_ms: int) -> list[tuple[str, str]]:
         ("Max failed", str(config.max_failed or "")),
         ("Group concurrency", str(config.group_concurrency)),
         ("Group rate limit", _rate(config.group_rate_limit)),
-        ("On group failure", _convert.enum_label(pb.GroupFailurePolicy, config.on_group_failure)),
-        ("Ordering delay", _times.exact(config.ordering_delay_ms) if config.ordering_delay_ms else ""),
+        ("On group failure", proto_values.enum_label(pb.GroupFailurePolicy, config.on_group_failure)),
+        ("Ordering delay", time_text.exact(config.ordering_delay_ms) if config.ordering_delay_ms else ""),
         ("Job defaults", "\n".join(_default(field.name, value) for field, value in config.defaults.ListFields())),
         ("Owner", _owner(queue)),
     ]
@@ -114,9 +115,9 @@ def _details(queue: pb.Queue, now_ms: int) -> list[tuple[str, str]]:
 def _default(field: str, value: int | types.Backoff) -> str:
     """Format a default job option with the name and syntax of its command-line option."""
     if isinstance(value, types.Backoff):
-        cap = f",max={_times.exact(value.max_delay_ms)}" if value.kind == types.BACKOFF_KIND_EXPONENTIAL else ""
-        kind = _convert.enum_label(types.BackoffKind, value.kind)
-        text = f"{kind}:{_times.exact(value.delay_ms)}{cap},jitter={value.jitter:g}"
+        cap = f",max={time_text.exact(value.max_delay_ms)}" if value.kind == types.BACKOFF_KIND_EXPONENTIAL else ""
+        kind = proto_values.enum_label(types.BackoffKind, value.kind)
+        text = f"{kind}:{time_text.exact(value.delay_ms)}{cap},jitter={value.jitter:g}"
     else:
-        text = _times.exact(value) if field.endswith("_ms") else str(value)
+        text = time_text.exact(value) if field.endswith("_ms") else str(value)
     return f"{field.removesuffix('_ms').replace('_', '-')} {text}"

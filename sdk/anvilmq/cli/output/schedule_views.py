@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from anvilmq import _convert, _times
 from anvilmq.cli.output import job_views
 from anvilmq.cli.output.printer import View
 from anvilmq.cli.output.tables import Column
+from anvilmq.tooling import proto_values, time_text
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
@@ -21,15 +21,17 @@ def view(now_ms: int) -> View[pb.Scheduler]:
             Column("JOB", lambda scheduler: scheduler.spec.job.name or scheduler.spec.flow.template),
             Column("STATE", state),
             Column("NEXT", lambda scheduler: _until(scheduler.next_tick_at_ms, now_ms)),
-            Column("LAST", lambda scheduler: _times.age(scheduler.last_tick_at_ms, now_ms)),
+            Column("LAST", lambda scheduler: time_text.age(scheduler.last_tick_at_ms, now_ms)),
             Column("RESULT", _result),
             Column("FAILURES", lambda scheduler: str(scheduler.health.consecutive_failures)),
             Column(
-                "LAST SUCCESS", lambda scheduler: _times.age(scheduler.health.last_success_at_ms, now_ms), wide=True
+                "LAST SUCCESS", lambda scheduler: time_text.age(scheduler.health.last_success_at_ms, now_ms), wide=True
             ),
             Column("LAST JOB", lambda scheduler: scheduler.last_job_id, wide=True),
             Column(
-                "LAST STATE", lambda scheduler: _convert.enum_label(types_pb2.JobState, scheduler.last_state), wide=True
+                "LAST STATE",
+                lambda scheduler: proto_values.enum_label(types_pb2.JobState, scheduler.last_state),
+                wide=True,
             ),
             Column("RUNS", lambda scheduler: str(scheduler.run_count), wide=True),
             Column("SKIPPED", lambda scheduler: str(scheduler.skipped_count), wide=True),
@@ -48,9 +50,9 @@ def outcomes(now_ms: int) -> View[pb.UpsertSchedulerResponse]:
             Column("NAME", lambda response: response.scheduler.name),
             Column(
                 "OUTCOME",
-                lambda response: _convert.enum_label(types_pb2.UpsertOutcome, response.outcome).replace("_", " "),
+                lambda response: proto_values.enum_label(types_pb2.UpsertOutcome, response.outcome).replace("_", " "),
             ),
-            Column("NEXT", lambda response: _times.relative(response.scheduler.next_tick_at_ms, now_ms)),
+            Column("NEXT", lambda response: time_text.relative(response.scheduler.next_tick_at_ms, now_ms)),
         ),
         details=lambda response: details(response.scheduler, now_ms),
         name=lambda response: response.scheduler.name,
@@ -67,11 +69,11 @@ def details(scheduler: pb.Scheduler, now_ms: int) -> list[tuple[str, str]]:
         ("Problem", ": ".join(part for part in (scheduler.problem_reason, scheduler.problem_message) if part)),
         ("When", when(schedule)),
         ("Time zone", schedule.time_zone),
-        ("Start", _times.relative(schedule.start_at_ms, now_ms)),
-        ("End", _times.relative(schedule.end_at_ms, now_ms)),
-        ("Jitter", f"up to {_times.exact(schedule.jitter_ms)}" if schedule.jitter_ms else ""),
-        ("Next", _times.relative(scheduler.next_tick_at_ms, now_ms)),
-        ("Last", _times.relative(scheduler.last_tick_at_ms, now_ms)),
+        ("Start", time_text.relative(schedule.start_at_ms, now_ms)),
+        ("End", time_text.relative(schedule.end_at_ms, now_ms)),
+        ("Jitter", f"up to {time_text.exact(schedule.jitter_ms)}" if schedule.jitter_ms else ""),
+        ("Next", time_text.relative(scheduler.next_tick_at_ms, now_ms)),
+        ("Last", time_text.relative(scheduler.last_tick_at_ms, now_ms)),
         (
             "Last job",
             " ".join(
@@ -79,15 +81,15 @@ def details(scheduler: pb.Scheduler, now_ms: int) -> list[tuple[str, str]]:
             ),
         ),
         ("Last result", ": ".join(part for part in (_last_result(scheduler), health.last_message) if part)),
-        ("Last success", _times.relative(health.last_success_at_ms, now_ms)),
+        ("Last success", time_text.relative(health.last_success_at_ms, now_ms)),
         ("Failures", f"{health.consecutive_failures} in a row" if health.consecutive_failures else ""),
         ("Waiting", f"no worker serves queue {health.unserved_queue}" if health.unserved_queue else ""),
         ("Runs", f"{scheduler.run_count} of {schedule.limit}" if schedule.limit else str(scheduler.run_count)),
         ("Skipped", str(scheduler.skipped_count or "")),
         ("Missed", str(scheduler.missed_count or "")),
-        ("Concurrency", _convert.enum_label(pb.ConcurrencyPolicy, spec.concurrency_policy)),
+        ("Concurrency", proto_values.enum_label(pb.ConcurrencyPolicy, spec.concurrency_policy)),
         ("Catch up", _catch_up(spec)),
-        ("Deadline", _times.exact(spec.starting_deadline_ms) if spec.starting_deadline_ms else ""),
+        ("Deadline", time_text.exact(spec.starting_deadline_ms) if spec.starting_deadline_ms else ""),
         ("Queue", spec.job.queue),
         ("Job", spec.job.name),
         ("Template", spec.flow.template),
@@ -95,8 +97,8 @@ def details(scheduler: pb.Scheduler, now_ms: int) -> list[tuple[str, str]]:
         ("Labels", ",".join(f"{key}={value}" for key, value in sorted(spec.job.labels.items()))),
         ("Data", job_views.payload_text(spec.job.data, spec.job.content_type)),
         ("Owner", owner(scheduler)),
-        ("Created", _times.relative(scheduler.created_at_ms, now_ms)),
-        ("Updated", _times.relative(scheduler.updated_at_ms, now_ms)),
+        ("Created", time_text.relative(scheduler.created_at_ms, now_ms)),
+        ("Updated", time_text.relative(scheduler.updated_at_ms, now_ms)),
     ]
 
 
@@ -104,8 +106,8 @@ def when(schedule: pb.Schedule) -> str:
     """Format the cron expression or interval."""
     if schedule.HasField("cron"):
         return schedule.cron
-    shift = f" +{_times.exact(schedule.offset_ms)}" if schedule.offset_ms else ""
-    return f"every {_times.exact(schedule.every_ms)}{shift}"
+    shift = f" +{time_text.exact(schedule.offset_ms)}" if schedule.offset_ms else ""
+    return f"every {time_text.exact(schedule.every_ms)}{shift}"
 
 
 def state(scheduler: pb.Scheduler) -> str:
@@ -131,7 +133,7 @@ def owner(scheduler: pb.Scheduler) -> str:
 def _until(at_ms: int, now_ms: int) -> str:
     if not at_ms:
         return ""
-    return f"in {_times.short(at_ms - now_ms)}" if at_ms > now_ms else "now"
+    return f"in {time_text.short(at_ms - now_ms)}" if at_ms > now_ms else "now"
 
 
 def _result(scheduler: pb.Scheduler) -> str:
@@ -139,15 +141,15 @@ def _result(scheduler: pb.Scheduler) -> str:
 
 
 def _last_result(scheduler: pb.Scheduler) -> str:
-    return _convert.enum_label(types_pb2.JobState, scheduler.health.last_result)
+    return proto_values.enum_label(types_pb2.JobState, scheduler.health.last_result)
 
 
 def _last_state(scheduler: pb.Scheduler) -> str:
     if not scheduler.last_job_id and not scheduler.last_flow_id:
         return ""
-    return f"({_convert.enum_label(types_pb2.JobState, scheduler.last_state) or 'removed'})"
+    return f"({proto_values.enum_label(types_pb2.JobState, scheduler.last_state) or 'removed'})"
 
 
 def _catch_up(spec: pb.SchedulerSpec) -> str:
-    word = _convert.enum_label(pb.CatchUpPolicy, spec.catch_up)
+    word = proto_values.enum_label(pb.CatchUpPolicy, spec.catch_up)
     return f"{word}, at most {spec.max_catch_up_runs}" if spec.catch_up == pb.CATCH_UP_POLICY_ALL else word

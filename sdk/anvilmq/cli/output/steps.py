@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from anvilmq.cli.output.progress import Progress
 
 if TYPE_CHECKING:
-    from anvilmq._clock import Clock
+    from anvilmq._transport.clock import Clock
     from anvilmq.cli.output.terminal import Terminal
 
 

@@ -2,8 +2,8 @@
 
 import asyncio
 
-from anvilmq import _settings
 from anvilmq._transport.channel import Channel
+from anvilmq._transport.settings import Settings
 from anvilmq.admin import Admin
 from anvilmq_proto.v1 import scheduler_service_pb2, worker_service_pb2
 from tests.e2e.kubernetes.resources import JOB
@@ -11,7 +11,7 @@ from tests.e2e.kubernetes.resources import JOB
 
 def call(broker, method, request):
     async def send():
-        channel = Channel(_settings.Settings(address=broker.url))
+        channel = Channel(Settings(address=broker.url))
         try:
             return await getattr(Admin(channel), method)(request)
         finally:

@@ -4,8 +4,9 @@ import json
 
 import pytest
 
-from anvilmq import _reasons, errors
+from anvilmq import errors
 from anvilmq.cli.operations import paging, waiting
+from anvilmq.tooling import job_reasons
 from anvilmq_proto.v1 import job_service_pb2 as jobs
 from anvilmq_proto.v1 import types_pb2 as types
 from tests.support.rules import rule
@@ -155,12 +156,12 @@ def test_why_explains_each_stage_of_a_job(shell, broker):
 def test_explanation_includes_the_wait_details(reason, fields, phrases):
     job = types.Job(wait={"reason": f"WAIT_REASON_{reason}", "holder_job_id": "j9", **fields})
     for phrase in phrases:
-        assert phrase in _reasons.explain_state(job, NOW_MS)
+        assert phrase in job_reasons.explain_state(job, NOW_MS)
 
 
 @pytest.mark.parametrize("reason", types.WaitReason.keys()[1:])
 def test_every_wait_reason_has_an_explanation(reason):
-    explanation = _reasons.explain_state(types.Job(wait={"reason": reason}), NOW_MS)
+    explanation = job_reasons.explain_state(types.Job(wait={"reason": reason}), NOW_MS)
     assert len(explanation.split()) > 2
     assert "{" not in explanation
 

@@ -7,10 +7,11 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
-from anvilmq import _times, durations
+from anvilmq import durations
 from anvilmq.cli.input import yaml_loader
 from anvilmq.cli.output import tables, worker_logs, yaml_text
 from anvilmq.cli.output.terminal import escape_controls
+from anvilmq.tooling import time_text
 
 JSON = st.recursive(
     st.none()
@@ -39,17 +40,17 @@ def test_yaml_uses_block_style_and_quotes_ambiguous_strings():
     [(-5, "0ms"), (0, "0ms"), (999, "999ms"), (1_000, "1s"), (61_000, "1m1s"), (3_600_000, "1h"), (90_061_000, "1d1h")],
 )
 def test_short_durations_use_at_most_two_units(ms, text):
-    assert _times.short(ms) == text
+    assert time_text.short(ms) == text
 
 
 @given(st.integers(0, 2**50))
 def test_exact_durations_round_trip(ms):
-    assert durations.parse_ms(_times.exact(ms)) == ms
+    assert durations.parse_ms(time_text.exact(ms)) == ms
 
 
 def test_timestamps_are_utc_with_milliseconds():
-    assert _times.iso(1_900_000_000_007) == "2030-03-17T17:46:40.007Z"
-    assert _times.iso(0) == ""
+    assert time_text.iso(1_900_000_000_007) == "2030-03-17T17:46:40.007Z"
+    assert time_text.iso(0) == ""
 
 
 @given(st.text())

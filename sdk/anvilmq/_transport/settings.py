@@ -55,7 +55,7 @@ class Settings(msgspec.Struct, frozen=True):
         )
 
 
-def read(
+def read_settings(
     *,
     url: str | None = None,
     token: str | None = None,

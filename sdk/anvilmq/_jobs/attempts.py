@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from anvilmq._protocols import RunnableJob
+from anvilmq._producer.protocols import RunnableJob
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
 

@@ -9,8 +9,8 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from anvilmq import _codec
-from anvilmq._attempts import Attempt, Cause
 from anvilmq._codec.checked import CheckedEncoder
+from anvilmq._jobs.attempts import Attempt, Cause
 from anvilmq_proto.v1 import flow_service_pb2 as flow
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as work

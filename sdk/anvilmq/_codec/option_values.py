@@ -7,7 +7,8 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
-from anvilmq import _convert, durations
+from anvilmq import durations
+from anvilmq.tooling import proto_values
 
 _QUEUE: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}")
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
@@ -63,7 +64,7 @@ def positive_ms(value: Any) -> int:
 
 
 def one_of(enum: Any) -> Callable[[object], int]:
-    known = _convert.enum_values(enum)
+    known = proto_values.enum_values(enum)
 
     def number(word: object) -> int:
         if not isinstance(word, str) or word not in known:

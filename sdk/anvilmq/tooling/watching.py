@@ -10,8 +10,8 @@ from contextlib import aclosing
 from typing import Final
 
 from anvilmq import errors
-from anvilmq._clock import Clock
 from anvilmq._transport import retry
+from anvilmq._transport.clock import Clock
 from anvilmq.admin import Admin
 from anvilmq_proto.v1.event_service_pb2 import WatchEventsRequest, WatchEventsResponse
 

@@ -9,11 +9,12 @@ from typing import Any, Final, Generic, TypeVar, Unpack
 
 import msgspec
 
-from anvilmq import _codec, _values, durations, errors, options
+from anvilmq import _codec, durations, errors, options
+from anvilmq._codec import option_values
 from anvilmq._codec.checked import CheckedEncoder
 from anvilmq._producer.enqueue import Enqueue, EnqueueMiddleware, Operation, intercept
 from anvilmq._producer.entries import Added, EncodedJob
-from anvilmq._protocols import App
+from anvilmq._producer.protocols import App
 from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq.handles import MATCHED_BY, Handle
 from anvilmq.options import AddOptions, OnFailure, SpecOptions
@@ -124,11 +125,11 @@ class JobRef(Generic[A, R]):
     """
 
     def __init__(self, app: App, queue: str, name: str, defaults: Mapping[str, Any]) -> None:
-        if not _values.is_queue_name(queue):
+        if not option_values.is_queue_name(queue):
             raise ValueError(
                 f"queue name must be 1 to 128 characters from A-Z a-z 0-9 _ . : - and not start with . : or -, got {queue!r}"
             )
-        if not _values.is_job_name(name):
+        if not option_values.is_job_name(name):
             raise ValueError(f"job name must be 1 to 128 bytes without control characters, got {name!r}")
         self.app = app
         self.queue = queue

@@ -5,7 +5,8 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING, Final
 
-from anvilmq import _convert, _times, errors
+from anvilmq import errors
+from anvilmq.tooling import proto_values, time_text
 from anvilmq_proto.v1 import job_service_pb2
 from anvilmq_proto.v1 import types_pb2 as types
 
@@ -26,14 +27,14 @@ async def fetch_explanation(admin: Admin, job_id: str, now_ms: int) -> str:
 
 def explain_state(job: types.Job, now_ms: int) -> str:
     """Return the job's state followed by the reason for it."""
-    state = _convert.enum_label(types.JobState, job.state)
+    state = proto_values.enum_label(types.JobState, job.state)
     if job.state == types.JOB_STATE_ACTIVE:
         return f"active on worker {job.worker_id}, lease expires {_when(job.lease_expires_at_ms, now_ms)}"
     if job.finished_at_ms:
-        reason = _convert.enum_label(types.FinishReason, job.finish_reason)
+        reason = proto_values.enum_label(types.FinishReason, job.finish_reason)
         because = f" ({reason})" if reason and reason != state else ""
         text = f": {job.finish_message}" if job.finish_message else ""
-        return f"{state} {_times.short(now_ms - job.finished_at_ms)} ago{because}{text}"
+        return f"{state} {time_text.short(now_ms - job.finished_at_ms)} ago{because}{text}"
     return f"{state}: {explain_wait(job, now_ms)}"
 
 
@@ -43,7 +44,7 @@ def explain_wait(job: types.Job, now_ms: int) -> str:
     if wait.reason == types.WAIT_REASON_CHILDREN and wait.holder_state:
         return _blocked(wait)
     message = _WAIT_MESSAGES.get(
-        wait.reason, _convert.enum_label(types.WaitReason, wait.reason) or "reason unknown"
+        wait.reason, proto_values.enum_label(types.WaitReason, wait.reason) or "reason unknown"
     ).format(
         job=wait.holder_job_id or "another job",
         worker=wait.holder_worker_id or "another worker",
@@ -53,8 +54,8 @@ def explain_wait(job: types.Job, now_ms: int) -> str:
         children=wait.pending_children,
         whose="its group's" if wait.by_group else "the queue's",
     )
-    until = f" until {_times.relative(wait.until_at_ms, now_ms)}" if wait.until_at_ms else ""
-    since = f", since {_times.relative(wait.since_at_ms, now_ms)}" if wait.since_at_ms else ""
+    until = f" until {time_text.relative(wait.until_at_ms, now_ms)}" if wait.until_at_ms else ""
+    since = f", since {time_text.relative(wait.since_at_ms, now_ms)}" if wait.since_at_ms else ""
     return f"{message}{until}{since}{_last_release(job)}"
 
 
@@ -69,14 +70,14 @@ def _blocked(wait: types.WaitInfo) -> str:
 def _last_release(job: types.Job) -> str:
     # A worker releases a job with a delay if it has no handler for it. Reporting only the delay would hide that.
     last = job.attempts[-1] if job.attempts else types.Attempt()
-    reason = _convert.error_text(last.error) if last.outcome == types.ATTEMPT_OUTCOME_RELEASED else ""
+    reason = proto_values.error_text(last.error) if last.outcome == types.ATTEMPT_OUTCOME_RELEASED else ""
     return f"; last released: {reason}" if reason else ""
 
 
 def _when(at_ms: int, now_ms: int) -> str:
     if not at_ms:
         return "at an unknown time"
-    return f"in {_times.short(at_ms - now_ms)}" if at_ms > now_ms else f"{_times.short(now_ms - at_ms)} ago"
+    return f"in {time_text.short(at_ms - now_ms)}" if at_ms > now_ms else f"{time_text.short(now_ms - at_ms)} ago"
 
 
 def _ahead(jobs: int) -> str:

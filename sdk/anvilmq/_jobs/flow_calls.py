@@ -9,12 +9,13 @@ from typing import Any, Final, NamedTuple, cast
 import msgspec
 from google.protobuf.internal.containers import RepeatedCompositeFieldContainer
 
-from anvilmq import _convert, errors
+from anvilmq import errors
+from anvilmq._jobs.specs import JobRef, Spec
 from anvilmq._producer.client import Client
-from anvilmq._specs import JobRef, Spec
 from anvilmq.admin import Admin
 from anvilmq.handles import get_job
 from anvilmq.options import check_run_key
+from anvilmq.tooling import proto_values
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1 import flow_template_service_pb2 as templates
 from anvilmq_proto.v1 import receipt_service_pb2, types_pb2
@@ -121,7 +122,7 @@ def _put(node: types_pb2.FlowNode, spec: Spec[Any]) -> None:
     job.MergeFromString(spec.job.spec)
     job.data = spec.job.data
     if spec.on_failure is not None:
-        known = _convert.enum_values(types_pb2.ChildFailurePolicy)
+        known = proto_values.enum_values(types_pb2.ChildFailurePolicy)
         if spec.on_failure not in known:
             raise ValueError(f"on_failure: must be one of {', '.join(known)}, got {spec.on_failure!r}")
         node.on_failure = cast("types_pb2.ChildFailurePolicy", known[spec.on_failure])

@@ -1,0 +1,1 @@
+"""Job specs, attempts and flow requests, which the public job and flow modules build on."""
