@@ -49,7 +49,7 @@ def kill_halfway(progress):
 
 migrate(Options(to=to, data_dir=data_dir, postgres_url=url, lock_wait=30_000), kill_halfway)
 """
-transcript = released.transcript
+stored = released.stored
 
 
 class Stores:
@@ -147,13 +147,14 @@ def test_moving_back_and_forth_gives_the_same_data_as_never_moving(stores, tmp_p
         assert stores.contents(source) == "store_migrated"
 
 
-def test_released_data_returns_the_recorded_responses_and_finishes_after_moving_back(stores, transcript, tmp_path):
+@pytest.mark.parametrize("stored", ["schema-1", "schema-7"], indirect=True)
+def test_released_data_returns_the_recorded_responses_and_finishes_after_moving_back(stores, stored, tmp_path):
     stores.migrate("postgres")
     with running(tmp_path, RECORDED_AT_MS, ANVILMQ_STORE="postgres", ANVILMQ_POSTGRES_URL=stores.url) as client:
-        for method, request, recorded in transcript:
+        for method, request, recorded in stored.transcript:
             assert released.without_new_fields(client.call(method, **request), recorded) == recorded, method
     stores.migrate("libsql")
-    released.test_unfinished_work_runs_once_and_in_order(transcript, tmp_path)
+    released.test_unfinished_work_runs_once_and_in_order(stored)
 
 
 @pytest.mark.parametrize("phase", ["copy", "verify", "check", "retire", "activate"])
