@@ -49,6 +49,7 @@ def _parse_text(text: str) -> int:
         return 0
     sign = -1 if compact.startswith("-") else 1
     compact = compact.removeprefix("-")
-    if not re.fullmatch(f"(?:{_PART})+", compact, re.ASCII):
+    # Without its space, "1 30m" would read as 130 minutes.
+    if not re.fullmatch(f"(?:{_PART})+", compact, re.ASCII) or re.search(r"[\d.] +[\d.]", text):
         raise ValueError(f'a duration must have a unit (ms, s, m, h, d, w), such as "1h30m", got {text!r}')
     return sign * round(sum(float(number) * _UNITS_MS[unit] for number, unit in re.findall(_PART, compact)))

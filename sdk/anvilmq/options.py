@@ -59,7 +59,8 @@ def exponential(delay: Duration, *, max: Duration | None = None, jitter: float |
 
     Args:
         delay: The delay before the first retry.
-        max: The longest delay. Defaults to 5 minutes.
+        max: The longest delay. Defaults to 5 minutes, or to `delay` if that is longer, so set it to let a long delay
+            grow.
         jitter: The largest fraction by which a delay is randomly shortened, from 0 to 1. Defaults to 0.25.
 
     Raises:
@@ -92,7 +93,8 @@ class JobOptions(TypedDict, total=False):
             hour. The worker renews the lease while the handler runs.
         attempt_timeout: Time limit per attempt. Use "0" for no limit.
         max_stalled: How many expired leases the job survives, from 0 to 100.
-        max_starts: How many times the job can start for any reason, up to 10,000.
+        max_starts: How many times the job can start for any reason, up to 10,000. It is raised to
+            `max_attempts` if the queue or the handler allows more attempts.
         retain_completed: How long to keep the job after it completes. Use "0" to delete it immediately. By default,
             each queue keeps its newest 10,000 completed jobs for 24 hours.
         retain_failed: How long to keep the job after it fails or is cancelled. Defaults to 7 days.

@@ -386,9 +386,7 @@ async def test_pending_calls_raise_closed_on_close() -> None:
         await asyncio.Event().wait()
         raise AssertionError
 
-    async def read(
-        requests: AsyncIterator[Any], context: Context
-    ) -> AsyncGenerator[wire.AddJobStreamResponse, None]:
+    async def read(requests: AsyncIterator[Any], context: Context) -> AsyncGenerator[wire.AddJobStreamResponse, None]:
         async for _ in requests:
             asked.release()
         yield wire.AddJobStreamResponse()

@@ -67,6 +67,7 @@ def _parse_backoff(message: types_pb2.Backoff) -> backoff.Backoff:
     delay, max_delay, jitter = default.delay_ms, default.max_delay_ms, default.jitter_permille
     if message.HasField("delay_ms"):
         delay = validate.duration(message.delay_ms, "policy.backoff.delay_ms", limits.MAX_BACKOFF_MS)
+        max_delay = max(max_delay, delay)
     if message.HasField("max_delay_ms"):
         max_delay = validate.duration(message.max_delay_ms, "policy.backoff.max_delay_ms", limits.MAX_BACKOFF_MS)
     if message.HasField("jitter"):
