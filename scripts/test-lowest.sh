@@ -10,7 +10,7 @@ export VIRTUAL_ENV=$PWD/build/lowest
 "$uv" pip compile --quiet pyproject.toml --all-extras --resolution lowest-direct --output-file "$VIRTUAL_ENV/pins.txt"
 "$uv" pip install --quiet --reinstall-package anvilmq . --requirement "$VIRTUAL_ENV/pins.txt" \
     --requirement <("$uv" pip freeze --quiet --python .venv | grep -E '^(pytest|hypothesis|kmock|cronsim|pydantic|httpx)') \
-    fastapi opentelemetry-sdk
+    fastapi flask opentelemetry-sdk
 
 "$VIRTUAL_ENV/bin/pytest" -q --numprocesses=2 -W ignore::DeprecationWarning "$@" \
     tests/compatibility \
