@@ -56,10 +56,14 @@ power-cuts: $(STAMP) ## Simulate 1,000 power cuts
 soak: $(STAMP) ## Check exact delivery and resource use for 20 minutes
 	@PYTHONSAFEPATH= $(BIN)/python -m bench soak $(ARGS)
 
-e2e-postgres: $(STAMP) ## Test on a real PostgreSQL server (installed with micromamba if there is none)
+e2e-postgres: $(STAMP) ## Test on PostgreSQL 18 (installed with micromamba if it is missing)
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.pgbouncer
 	@ANVILMQ_TEST_DATABASES=postgres $(PYTEST) tests/e2e/postgres tests/unit/conformance tests/compatibility/test_data.py $(ARGS)
+
+.PHONY: postgres-versions
+postgres-versions: ## Run e2e-postgres on PostgreSQL 16 and 17 (CI tests 18)
+	@for version in 16 17; do ANVILMQ_TEST_POSTGRES_VERSION=$$version $(MAKE) e2e-postgres || exit; done
 
 .PHONY: e2e-failover failovers
 e2e-failover: $(STAMP) ## Test replicas on PostgreSQL under faults, in a private network namespace (needs root)

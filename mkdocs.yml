@@ -72,6 +72,7 @@ nav:
       - howto/high-availability.md
       - howto/migrate-between-stores.md
       - howto/back-up-and-restore.md
+      - howto/back-up-postgres.md
       - howto/disk-space.md
   - Monitoring and diagnosis:
       - howto/dashboard.md

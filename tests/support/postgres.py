@@ -16,11 +16,11 @@ from typing import Any
 
 import psycopg
 
-from anvilmq_broker.store.db.postgres.session import MIN_SERVER_VERSION
 from tests.support.broker_process import free_ports
 from tools.cluster import packages
 
 PASSWORD = "s3cret-test-password"
+VERSION = int(os.environ.get("ANVILMQ_TEST_POSTGRES_VERSION", "18"))
 _INSTALL_DIR = Path(tempfile.gettempdir()) / f"anvilmq-postgresql-{os.getuid()}"
 _START_TIMEOUT_S = 60
 _DELETE_ALL_DATA = """
@@ -40,14 +40,14 @@ END $$
 
 
 def find_binaries() -> Path:
-    """Return the bin directory of a supported server, installing one from conda-forge if necessary."""
+    """Return the bin directory of the selected major version, installing it from conda-forge if necessary."""
     candidates = [*Path("/usr/lib/postgresql").glob("*/bin"), *map(Path, os.get_exec_path())]
     for directory in candidates:
         if (directory / "postgres").exists() and (directory / "initdb").exists():
             version = subprocess.check_output([directory / "postgres", "--version"], text=True)
-            if int(re.findall(r"\d+", version)[0]) >= MIN_SERVER_VERSION:
+            if int(re.findall(r"\d+", version)[0]) == VERSION:
                 return directory
-    return install(17)
+    return install(VERSION)
 
 
 def install(version: int) -> Path:
@@ -57,7 +57,7 @@ def install(version: int) -> Path:
     assert _INSTALL_DIR.lstat().st_uid == os.getuid(), f"{_INSTALL_DIR} belongs to another user"
     prefix = _INSTALL_DIR / str(version)
     if not (prefix / "bin/postgres").exists():
-        assert shutil.which("micromamba"), f"put PostgreSQL {MIN_SERVER_VERSION}+ or micromamba on PATH"
+        assert shutil.which("micromamba"), f"put PostgreSQL {version} or micromamba on PATH"
         packages.install_from_conda(prefix, f"postgresql={version}")
     return prefix / "bin"
 
@@ -132,6 +132,16 @@ class Server:
             host=str(self._directory), port=self.port, user="admin", dbname="postgres", autocommit=True
         ) as connection:
             connection.execute(sql)
+
+    def run_client(self, program: str, url: str, *args: object) -> subprocess.CompletedProcess[str]:
+        """Run a client program, such as pg_dump, without checking its exit code."""
+        return subprocess.run([self._binaries / program, "-d", url, *map(str, args)], capture_output=True, text=True)
+
+    def create_database(self) -> str:
+        """Create a database that the broker's role owns, and return its URL."""
+        name = f"test_{next(self._schemas)}"
+        self.execute(f"CREATE DATABASE {name} OWNER broker")
+        return f"postgresql://broker:{PASSWORD}@{self.host}:{self.port}/{name}"
 
     @contextmanager
     def schema(self) -> Iterator[str]:

@@ -26,6 +26,7 @@ def _run(start: Start, channel: ControlChannel) -> int:
         postgres_url=settings.postgres_url,
         postgres_schema=settings.postgres_schema,
         postgres_ca_file=settings.postgres_ca_file,
+        postgres_check_fsync=settings.postgres_check_fsync,
         durability=settings.durability,
         socket=Path(start.engine_socket),
         lock_wait_ms=settings.lock_wait,

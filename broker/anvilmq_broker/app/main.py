@@ -8,21 +8,21 @@ import sys
 
 def main() -> None:
     """Run the broker and exit with its exit code."""
-    is_migration = sys.argv[1:2] == ["migrate"]
+    is_offline = sys.argv[1:2] in (["migrate"], ["finish-restore"])
     for number in (signal.SIGTERM, signal.SIGINT):
         # There is nothing to clean up yet. The supervisor replaces these handlers when it starts.
-        signal.signal(number, lambda *_: sys.exit(1 if is_migration else 0))
+        signal.signal(number, lambda *_: sys.exit(1 if is_offline else 0))
     try:
-        if is_migration:
+        if is_offline:
             from anvilmq_broker.app import migrate
 
-            sys.exit(migrate.run(sys.argv[2:]))
+            sys.exit((migrate.run if sys.argv[1] == "migrate" else migrate.finish_restore)(sys.argv[2:]))
         from anvilmq_broker.app import program
 
         code = program.run()
     except ModuleNotFoundError as missing:
         from anvilmq_common.install import missing_dependency
 
-        sys.exit(f"error: {missing_dependency(missing, 'postgres' if is_migration else 'broker')}")
+        sys.exit(f"error: {missing_dependency(missing, 'postgres' if is_offline else 'broker')}")
 
     sys.exit(code)

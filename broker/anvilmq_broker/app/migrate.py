@@ -1,11 +1,11 @@
-"""The `anvilmq-broker migrate` command."""
+"""The commands that work on a stopped broker's data: `anvilmq-broker migrate` and `finish-restore`."""
 
 from __future__ import annotations
 
 import os
 import signal
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 import structlog
@@ -13,6 +13,7 @@ import structlog
 from anvilmq_broker.app import logs, settings
 from anvilmq_broker.app.control import EXIT_STARTUP_ERROR
 from anvilmq_broker.app.program import report_exit
+from anvilmq_broker.clock import SystemClock
 from anvilmq_broker.domain.errors import StartupError
 from anvilmq_common.install import missing_dependency
 from anvilmq_common.settings import SettingsInvalid, build_parser
@@ -22,6 +23,10 @@ if TYPE_CHECKING:
 
 _TEMPORARY_REASONS: Final = ("database_unreachable", "database_in_use", "data_folder_in_use", "migration_interrupted")
 _LOG_INTERVAL_S: Final = 1
+_EPILOG: Final = (
+    "The exit code is 0 on success, 1 if a retry may help, 2 for a usage error, and 78 for any other error. The "
+    "last line of output is a JSON object with a reason and a message."
+)
 
 
 def run(arguments: Sequence[str]) -> int:
@@ -32,8 +37,7 @@ def run(arguments: Sequence[str]) -> int:
         settings.MIGRATION_TABLE,
         "anvilmq-broker migrate",
         "Move a stopped broker's data between libSQL and PostgreSQL. It is safe to run this again after a failure.",
-        "The exit code is 0 on success, 1 if a retry may help, 2 for a usage error, and 78 for any other error. The "
-        "last line of output is a JSON object with a reason and a message.",
+        _EPILOG,
     )
     parser.add_argument("--to", required=True, choices=("postgres", "libsql"), help="Store to move the data to.")
     parser.add_argument(
@@ -45,23 +49,54 @@ def run(arguments: Sequence[str]) -> int:
     if flags.check and flags.to != "postgres":
         parser.error("--check requires --to postgres")
     os.umask(0o077)
-    try:
+
+    def command(values: settings.Settings) -> tuple[str, str]:
         from anvilmq_broker.transfer.migrate import Options, check_target, migrate
 
-        values = settings.read_for_migration(vars(flags))
-        logs.configure(values, "migrate")
         options = Options.from_settings(flags.to, values)
         if flags.check:
-            report_exit("target_ready", str(check_target(options)))
-            return 0
+            return "target_ready", str(check_target(options))
         result = migrate(options, _ProgressLog().report)
+        return "already_migrated" if result.already_migrated else "migrated", str(result)
+
+    return _execute("migrate", vars(flags), command)
+
+
+def finish_restore(arguments: Sequence[str]) -> int:
+    """Prepare a restored PostgreSQL schema and return the exit code."""
+    parser = build_parser(
+        [setting for setting in settings.MIGRATION_TABLE if setting.name not in ("data_dir", "allow_filesystem")],
+        "anvilmq-broker finish-restore",
+        "Prepare a PostgreSQL schema that was restored from a backup, before a broker starts on it. Jobs that were "
+        "running are requeued, and schedules skip the runs between the backup and now.",
+        _EPILOG,
+    )
+
+    def command(values: settings.Settings) -> tuple[str, str]:
+        from anvilmq_broker.engine.random_source import SystemRandomSource
+        from anvilmq_broker.transfer import migrate, restored
+
+        options = migrate.Options.from_settings("postgres", values)
+        jobs = restored.finish_restore(options, SystemClock().wall_ms(), SystemRandomSource())
+        return "restore_finished", f"the schema is ready (requeued jobs: {jobs}); start the broker"
+
+    return _execute("finish-restore", vars(parser.parse_args(arguments)), command)
+
+
+def _execute(
+    name: str, flags: Mapping[str, str | None], command: Callable[[settings.Settings], tuple[str, str]]
+) -> int:
+    """Run a command that returns a reason and a message, and report its outcome."""
+    try:
+        values = settings.read_for_migration(flags)
+        logs.configure(values, name)
+        report_exit(*command(values))
     except ModuleNotFoundError as error:
         return _fail("dependency_missing", missing_dependency(error, "postgres"))
     except SettingsInvalid as error:
         return _fail("settings_invalid", str(error))
     except StartupError as error:
         return _fail(error.reason, error.message)
-    report_exit("already_migrated" if result.already_migrated else "migrated", str(result))
     return 0
 
 

@@ -74,6 +74,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     postgres_url: str
     postgres_schema: str
     postgres_ca_file: str
+    postgres_check_fsync: bool
     link_address: Address
     advertise_host: str
     link_cert_file: str
@@ -245,6 +246,13 @@ TABLE: Final = (
         "",
         "CA certificates in PEM format. If set, the broker requires TLS and verifies the PostgreSQL server.",
     ),
+    _setting(
+        "postgres_check_fsync",
+        BOOLEAN,
+        "1",
+        "Set to 0 to accept a PostgreSQL server that has fsync off because its storage service makes commits durable, "
+        "as on Neon.",
+    ),
     _setting("grpc_address", _ADDRESS, "127.0.0.1:50051", "Address to listen on for workers and producers."),
     _setting(
         "http_address",
@@ -402,7 +410,7 @@ def parser() -> argparse.ArgumentParser:
         TABLE,
         "anvilmq-broker",
         "Run the AnvilMQ broker. Send SIGTERM to shut it down gracefully. To move its data to another store, "
-        "see `anvilmq-broker migrate --help`.",
+        "see `anvilmq-broker migrate --help`. After restoring PostgreSQL, see `anvilmq-broker finish-restore --help`.",
         "The exit code is 0 after a clean shutdown, 1 after a failure, 2 for a usage error, and 78 if the broker "
         "cannot start. With 78, the last line of output is a JSON object with a reason and a message.",
     )

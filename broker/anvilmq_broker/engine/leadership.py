@@ -16,6 +16,7 @@ from anvilmq_broker.engine.loop import Engine
 from anvilmq_broker.ipc.link import Hello
 from anvilmq_broker.ipc.reporting import Reporter
 from anvilmq_broker.metrics import Snapshot
+from anvilmq_broker.store.db.postgres import origin
 from anvilmq_broker.store.db.postgres.database import PostgresDatabase
 from anvilmq_broker.store.db.postgres.election import Election
 from anvilmq_broker.store.protocol import Opening
@@ -42,6 +43,10 @@ _REPLICATION_STALLED: Final = ElectionStatus(
     message="PostgreSQL cannot commit because no synchronous standby is responding: restore a standby, or correct "
     "synchronous_standby_names",
 )
+_CANNOT_EVICT: Final = (
+    "this replica cannot replace a frozen leader, because its PostgreSQL role cannot see or end the leader's session: "
+    "give every replica the same login, or grant it pg_read_all_stats and pg_signal_backend"
+)
 
 
 class Leadership:
@@ -52,6 +57,7 @@ class Leadership:
     ) -> None:
         assert isinstance(store.database, PostgresDatabase)
         self._store = store
+        self._database = store.database
         self._candidate = candidate
         self._reporter = reporter
         self._clock = clock
@@ -78,6 +84,11 @@ class Leadership:
                 self._stand_by(max(lock_wait_ms, _MIN_LOCK_WAIT_MS))
                 self._report(_STARTING)
                 opening = self._store.start(check=always_check or self._election.last_leader is None)
+                if origin.was_restored_in_place(self._database):
+                    self._store.finish_restore(opening, self._clock.wall_ms())
+                    log.warning("database_restored", requeued_jobs=len(opening.leases))
+                    opening = self._store.start()
+                origin.record(self._database)
                 self._page_token_key = self._election.page_token_key()
             except StoreError as error:
                 self._wait_out(self._store.database.startup_error(error))
@@ -105,7 +116,7 @@ class Leadership:
 
     def _confirm(self) -> None:
         if (now_ms := self._clock.monotonic_ms()) >= self._confirm_at_ms:
-            if not self._election.confirm():
+            if not self._election.confirm(self._store.cache.seq):
                 self.superseded = True
                 log.info("leader_handing_over")
             self._confirm_at_ms = now_ms + CONFIRM_INTERVAL_MS
@@ -115,10 +126,10 @@ class Leadership:
         election.join()
         deadline_ms = self._clock.monotonic_ms() + lock_wait_ms
         while not election.poll():
-            status = ElectionStatus("standby", election.leader)
-            if election.replication_stalled:
-                # The blocked session may belong to this broker's previous engine. It ends when its commit returns.
-                status, deadline_ms = _REPLICATION_STALLED, self._clock.monotonic_ms() + lock_wait_ms
+            status = self._standby_status()
+            if not status.database_available:
+                # The blocked session may belong to this broker's previous engine. It ends when its statement returns.
+                deadline_ms = self._clock.monotonic_ms() + lock_wait_ms
             if not (self._candidate.host or election.awaits_handover) and self._clock.monotonic_ms() > deadline_ms:
                 in_use = self._store.database.startup_error(Busy("the schema is locked"))
                 remedy = "To run several replicas, give each one a link certificate (ANVILMQ_LINK_CERT_FILE)"
@@ -126,6 +137,18 @@ class Leadership:
             self._report(status)
             time.sleep(_POLL_S if election.leader else _LEADERLESS_POLL_S)
             self._reporter.readable()
+
+    def _standby_status(self) -> ElectionStatus:
+        election = self._election
+        if election.replication_stalled:
+            return _REPLICATION_STALLED
+        if election.blocking_lock:
+            return ElectionStatus(
+                reason="database_locked",
+                message=f"the leader is waiting for {election.blocking_lock} in PostgreSQL: let that session's "
+                "transaction finish, or end it with pg_terminate_backend",
+            )
+        return ElectionStatus("standby", election.leader, message=_CANNOT_EVICT if election.cannot_evict else "")
 
     def _wait_out(self, error: StartupError) -> None:
         self._store.stop()
@@ -145,6 +168,8 @@ class Leadership:
             log.error("database_unavailable", reason=status.reason, text=status.message)
         elif (leader := status.leader) is not None:
             log.info("leader_elected", role=status.role, leader=leader.candidate.name, epoch=leader.epoch)
+            if status.message:
+                log.warning("failover_limited", text=status.message)
 
 
 class _StandbyControl:

@@ -53,6 +53,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     postgres_url: str = ""
     postgres_schema: str = ""
     postgres_ca_file: str = ""
+    postgres_check_fsync: bool = True
     lock_wait_ms: int = 0
     commit_interval_ms: int = 0
     limits: Limits = Limits()
@@ -160,6 +161,7 @@ def _create_database(config: Config, warn: Callable[[str], None]) -> Database:
             config.postgres_url,
             schema=config.postgres_schema,
             ca_file=config.postgres_ca_file,
+            check_fsync=config.postgres_check_fsync,
             durability=durability,
             lock_wait_s=lock_wait_s,
         )

@@ -116,8 +116,10 @@ class Staged(msgspec.Struct):
 class Cache:
     """Committed state. The fields correspond to those of `Staged`."""
 
-    def __init__(self, epoch: int, now_ms: int, next_number: int, next_front: int, next_event: int) -> None:
+    def __init__(self, epoch: int, seq: int, now_ms: int, next_number: int, next_front: int, next_event: int) -> None:
         self.epoch = epoch
+        self.seq = seq
+        """The number of the last committed batch."""
         self.now_ms = now_ms
         self.next_number = next_number
         self.next_front = next_front
@@ -152,6 +154,7 @@ class Cache:
 
     def apply(self, staged: Staged, now_ms: int) -> None:
         """Apply the changes of a committed transaction."""
+        self.seq += 1
         self.now_ms = now_ms
         self.next_number = staged.next_number
         self.next_front = staged.next_front

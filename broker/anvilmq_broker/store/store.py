@@ -6,6 +6,8 @@ from contextlib import suppress
 
 from anvilmq_broker.domain.commands import Command, Query, QueryResult
 from anvilmq_broker.domain.errors import StoreError
+from anvilmq_broker.domain.messages.common import LeaseRef
+from anvilmq_broker.domain.messages.maintenance import Reap
 from anvilmq_broker.domain.messages.queues import QueueControls
 from anvilmq_broker.domain.queues.groups import GroupState
 from anvilmq_broker.domain.queues.limits import Limits
@@ -14,6 +16,7 @@ from anvilmq_broker.store import invariants, protocol, ready_queue, recovery, re
 from anvilmq_broker.store.batch import SqlBatch
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
+from anvilmq_broker.store.handlers.schedulers import definitions
 from anvilmq_broker.store.queries import conflicts, exports, group_queries, routing
 
 
@@ -44,6 +47,16 @@ class SqlStore:
             raise
         self._is_open = True
         return opening
+
+    def finish_restore(self, opening: protocol.Opening, now_ms: int) -> None:
+        """Requeue the active jobs of a restored database, and skip the ticks that may already have fired (rule 8.2)."""
+        # Each job moves to the front of its queue, so the oldest must be requeued last.
+        leases = sorted(opening.leases, key=lambda lease: -lease.number)
+        active = [LeaseRef(lease.number, lease.created_ms, lease.token) for lease in leases]
+        batch = self.begin(max(now_ms, opening.now_ms))
+        batch.apply([Reap(abandoned=active)], protocol.no_slot)
+        definitions.skip_past_ticks(batch)
+        batch.commit()
 
     def stop(self) -> None:
         self._is_open = False

@@ -56,14 +56,22 @@ class Transaction:
         self.context = Context(now_ms, rng.spread, self.staged.take_front)
 
     def begin(self) -> None:
-        """Start the database transaction. Raise Fenced if another broker has taken over."""
+        """Start the database transaction. Raise Fenced if another broker has taken over, or after a restore."""
         cache = self.cache
         self.db.begin()
         try:
-            self.db.run("begin_batch", self.now_ms, cache.next_number, cache.next_front, cache.next_event, cache.epoch)
+            self.db.run(
+                "begin_batch",
+                self.now_ms,
+                cache.next_number,
+                cache.next_front,
+                cache.next_event,
+                cache.epoch,
+                cache.seq,
+            )
             self.db.flush()
         except Constraint as error:
-            raise Fenced("another broker has taken over this database, so this one must stop") from error
+            raise Fenced("another broker has taken over this database, or it was restored") from error
         if self.now_ms < cache.now_ms:
             self._rewind_ready_times(cache.now_ms)
 

@@ -29,6 +29,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     postgres_url: str
     postgres_schema: str = ""
     postgres_ca_file: str = ""
+    postgres_check_fsync: bool = True
     lock_wait: int = 0
     durability: Durability = "full"
     allow_filesystem: str = ""
@@ -88,7 +89,7 @@ def check_target(options: Options) -> TargetReady:
     This does not use the data directory, so the broker can keep running.
     """
     with _explained(), ExitStack() as stack:
-        postgres, empty = _create_postgres(options), SqliteDatabase(StdlibConnection(":memory:"))
+        postgres, empty = create_postgres(options), SqliteDatabase(StdlibConnection(":memory:"))
         _open(postgres, stack)
         _open(empty, stack)
         if transfer_marker.load(postgres).state != "active":
@@ -114,7 +115,7 @@ def _open_stores(options: Options, stack: ExitStack) -> tuple[SqliteTables, Post
     file = FileDatabase(
         data_dir, lock_wait_s=lock_wait_s, allow_filesystem=options.allow_filesystem, connect=StdlibConnection
     )
-    postgres = _create_postgres(options)
+    postgres = create_postgres(options)
     # Open the source first, so that no target is created for a mistyped source.
     if options.to == "postgres":
         if _is_missing(data_dir / volume.DATABASE):
@@ -138,13 +139,16 @@ def _open_stores(options: Options, stack: ExitStack) -> tuple[SqliteTables, Post
     return SqliteTables(file), PostgresTables(postgres)
 
 
-def _create_postgres(options: Options) -> PostgresDatabase:
+def create_postgres(options: Options) -> PostgresDatabase:
+    """Create the database for an offline command, without connecting to it."""
     return PostgresDatabase(
         options.postgres_url,
         schema=options.postgres_schema,
         ca_file=options.postgres_ca_file,
         durability=options.durability,
+        check_fsync=options.postgres_check_fsync,
         lock_wait_s=options.lock_wait / 1000,
+        offline=True,
     )
 
 

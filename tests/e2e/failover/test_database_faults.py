@@ -2,6 +2,7 @@
 
 import asyncio
 
+import psycopg
 import pytest
 
 from anvilmq_proto.v1 import flow_service_pb2 as flow_pb
@@ -77,6 +78,21 @@ async def test_missing_synchronous_standby_is_reported_until_it_returns(tmp_path
             standby.start()
         await wait_for_leader(replicas)
         assert reasons() == {"Connected"}
+
+
+async def test_lock_that_blocks_the_leader_is_reported_until_it_is_released(url, tmp_path):
+    with replica_set(tmp_path, url, TWO_HOSTS, ANVILMQ_FAILOVER_TIMEOUT="1s") as replicas:
+        load = Load((await start_all(replicas)).url)
+        async with load.app:
+            with psycopg.connect(url) as blocker:
+                blocker.execute("LOCK TABLE jobs")
+                adding = asyncio.create_task(load.note.add("blocked", timeout="2m"))
+                await eventually(lambda: all(r.status()["database"]["reason"] == "DatabaseLocked" for r in replicas))
+                for replica in replicas:
+                    assert f"process {blocker.info.backend_pid}" in replica.status()["database"]["message"]
+                    assert "lock on jobs" in replica.log.read_text()
+            await wait_for_leader(replicas)
+            await adding
 
 
 async def test_engine_that_starts_without_a_synchronous_standby_suggests_the_cause(tmp_path):

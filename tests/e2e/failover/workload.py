@@ -35,6 +35,7 @@ class Client(Load):
         super().__init__(replica.url, QUEUE)
         self.history = history
         self.added = 0
+        self.ticks = set()
         self._name = replica.name
         self._busy = busy
         self._flows = FlowLoad(self, random.Random(replica.name))
@@ -48,6 +49,7 @@ class Client(Load):
 
         @self.app.job(queue=QUEUE, name=TICK)
         async def tick(job: Job, args: str) -> None:
+            self.ticks.add((job.tick_at, job.id))
             with self.running(job, job.id):
                 pass
 
@@ -100,7 +102,7 @@ async def checked_workload(replicas):
     workload = Workload(replicas)
     clients, history = list(workload.clients.values()), workload.history
     async with AsyncExitStack() as stack:
-        await _configure(replicas[0].url)
+        await configure(replicas[0].url)
         for client in clients:
             await stack.enter_async_context(client.app)
             await stack.enter_async_context(client.app.worker(queues=[QUEUE, client.timed_queue], concurrency=SLOTS))
@@ -117,7 +119,7 @@ async def checked_workload(replicas):
         suspend = scheduler_pb.SetSchedulerSuspendedRequest(name=TICK, suspended=True)
         scheduler = (await api.set_scheduler_suspended(suspend)).scheduler
         await clients[0].drained(within_s=120)
-        runs = [job async for job in _scheduled_runs(api)]
+        runs = [job async for job in scheduled_runs(api)]
     # All scheduled jobs have the same payload, so the history identifies them by ID.
     history.adds += [Add(job.job_id, AddOutcome.ACKNOWLEDGED, job.job_id) for job in runs]
     history.finals = [
@@ -131,7 +133,7 @@ async def checked_workload(replicas):
     assert len(ticks) == scheduler.run_count
 
 
-async def _configure(url):
+async def configure(url):
     spec = scheduler_pb.SchedulerSpec(
         schedule=scheduler_pb.Schedule(every_ms=TICK_MS),
         job=types_pb2.JobSpec(queue=QUEUE, name=TICK, data=f'"{TICK}"'.encode()),
@@ -143,7 +145,7 @@ async def _configure(url):
         await api.upsert_scheduler(scheduler_pb.UpsertSchedulerRequest(scheduler={"name": TICK, "spec": spec}))
 
 
-async def _scheduled_runs(api):
+async def scheduled_runs(api):
     request = job_pb.ListJobsRequest(filter=job_pb.JobFilter(scheduler=TICK), page_size=1_000)
     while True:
         page = await api.list_jobs(request)

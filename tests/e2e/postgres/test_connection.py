@@ -1,13 +1,15 @@
 """Connection settings, and the errors for servers that the broker cannot use."""
 
 import json
+import ssl
 import traceback
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing
 
 import pytest
 
 from anvilmq_broker.app import settings
-from anvilmq_broker.domain.errors import StartupError
+from anvilmq_broker.domain.errors import StartupError, StorageIO
 from anvilmq_broker.store.db.postgres.database import PostgresDatabase
 from anvilmq_broker.store.store import SqlStore
 from anvilmq_common.settings import SettingsInvalid
@@ -58,6 +60,10 @@ def test_mistyped_url_never_reveals_the_password(template, reason):
     assert start(template.format(password=PASSWORD, address=f"127.0.0.1:{postgres.server().port}")).startswith(reason)
 
 
+def test_unknown_parameter_is_named_as_a_possible_cause(url):
+    assert "parameters that libpq does not know" in start(f"{url}&pgbouncer=true")
+
+
 def test_url_in_the_wrong_setting_never_reveals_the_password(url, capsys):
     with pytest.raises(SettingsInvalid, match=r"ANVILMQ_STORE is .*broker:\*\*\*@"):
         settings.read([], {"ANVILMQ_STORE": url})
@@ -95,7 +101,7 @@ def test_schema_is_created_if_the_role_may_do_so(own_server):
         own_server.execute('SELECT FROM "user".jobs')
 
 
-def test_ca_file_requires_tls_and_verifies_the_server(own_server, tmp_path):
+def test_ca_file_requires_tls_and_verifies_the_server(own_server, tmp_path, monkeypatch):
     pair = certificates.self_signed("database", "localhost")
     trusted, other = tmp_path / "trusted.pem", tmp_path / "other.pem"
     trusted.write_bytes(pair.certificate)
@@ -110,6 +116,13 @@ def test_ca_file_requires_tls_and_verifies_the_server(own_server, tmp_path):
         assert "ANVILMQ_POSTGRES_CA_FILE" in start(by_name, ca_file=str(other))
         assert "does not match host name" in start(url, ca_file=str(trusted))
 
+        defaults = ssl.get_default_verify_paths()
+        monkeypatch.setattr(ssl, "get_default_verify_paths", lambda: defaults._replace(cafile=str(trusted)))
+        assert start(f"{by_name}&sslrootcert=system") == "started"
+        assert "does not match host name" in start(f"{url}&sslrootcert=system")
+        monkeypatch.setenv("PGSSLROOTCERT", "system")
+        assert start(by_name) == "started"
+
 
 @pytest.mark.parametrize("setting", ["fsync", "synchronous_commit"])
 def test_unsafe_durability_requires_the_relaxed_setting(own_server, setting):
@@ -118,6 +131,44 @@ def test_unsafe_durability_requires_the_relaxed_setting(own_server, setting):
         assert start(url).startswith(f"database_not_durable: PostgreSQL has {setting}=off")
         assert start(url, durability="relaxed") == "started"
     own_server.restart()
+
+
+def test_skipping_the_fsync_check_keeps_commits_synchronous(own_server):
+    own_server.restart(fsync="off")
+    with own_server.schema() as url:
+        assert "ANVILMQ_POSTGRES_CHECK_FSYNC=0" in start(url)
+        with closing(PostgresDatabase(url, check_fsync=False)) as database:
+            database.open()
+            assert database.execute("SHOW synchronous_commit") == [("on",)]
+        assert "synchronous_commit=off" in start(f"{url}%20-csynchronous_commit%3Doff", check_fsync=False)
+    own_server.restart()
+
+
+def test_server_that_becomes_read_only_is_reported_with_disk_space_as_a_cause(url):
+    with closing(PostgresDatabase(url)) as database:
+        database.connect()
+        database.execute("SET default_transaction_read_only = on")
+        with pytest.raises(StartupError, match="disk space") as caught:
+            SqlStore(database, rng=SeededRandom()).start()
+    assert caught.value.reason == "database_read_only"
+
+
+@pytest.mark.parametrize("statement", ["commit", "autocommit"])
+def test_commit_fails_if_its_wait_for_a_synchronous_standby_is_cancelled(own_server, statement):
+    own_server.restart(synchronous_standby_names="absent", synchronous_commit="local", client_min_messages="error")
+    with own_server.schema() as url, closing(PostgresDatabase(url)) as database, ThreadPoolExecutor() as threads:
+        database.open()
+        database.execute("SET synchronous_commit = on")
+        write = "UPDATE engine SET now_ms = 1"
+        if statement == "commit":
+            database.begin()
+            database.execute(write)
+        outcome = threads.submit(database.commit if statement == "commit" else lambda: database.execute(write))
+        while wait([outcome], timeout=0.05).not_done:
+            own_server.execute("SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
+    own_server.restart()
+    with pytest.raises(StorageIO, match="synchronous standby"):
+        outcome.result()
 
 
 def test_standby_is_rejected_unless_the_url_also_lists_a_primary(url):

@@ -57,6 +57,7 @@ class Node:
         """Observe the lock holder for some time, and return whether this node evicted it."""
         # A session reports that it is waiting just after it has sent its last response.
         running = (
+            "SET LOCAL ROLE NONE; "
             "SELECT 1 FROM pg_stat_activity WHERE usename = user AND pid <> pg_backend_pid() AND wait_event IS NULL"
         )
         wait_until(lambda: not self.db.execute(running), "the other sessions are waiting")
@@ -138,7 +139,7 @@ def test_leader_is_evicted_only_after_a_full_timeout_of_silence(node, last_state
     assert standby.watch(1)
     assert standby.lead().election.leader.epoch == 2
     with pytest.raises(StoreError):
-        leader.election.confirm()
+        leader.election.confirm(0)
 
 
 def test_leader_that_waits_for_the_database_is_not_evicted(node):
@@ -147,6 +148,41 @@ def test_leader_that_waits_for_the_database_is_not_evicted(node):
     leader.db.connection.pgconn.send_query(b"SELECT pg_advisory_lock(1)")
     wait_until(lambda: standby.db.execute("SELECT 1 FROM pg_locks WHERE NOT granted"), "the statement is blocked")
     assert not standby.watch(100 * TIMEOUT_MS)
+
+
+@pytest.mark.parametrize("inherits", ["INHERIT", "NOINHERIT"])
+def test_frozen_leader_is_evicted_when_the_login_switches_to_another_role(url, clock, inherits):
+    login = f"rotated_{inherits.lower()}"
+    postgres.server().execute(
+        f"CREATE ROLE {login} LOGIN {inherits} PASSWORD '{postgres.PASSWORD}' IN ROLE broker;"
+        f"ALTER ROLE {login} SET role = broker"
+    )
+    with ExitStack() as cleanup:
+        leader, standby = (Node(url.replace("broker", login), clock, cleanup).join() for _ in range(2))
+        leader.lead()
+        wait_until(lambda: standby.watch(TIMEOUT_MS), "the leader is evicted", 5)
+        assert standby.lead().election.leader.epoch == 2
+
+
+@pytest.mark.parametrize(
+    ("login", "grants", "evicts"),
+    [
+        ("stranger", "", False),
+        ("observer", ", pg_read_all_stats", False),
+        ("administrator", ", pg_read_all_stats, pg_signal_backend", True),
+    ],
+)
+def test_standby_with_another_login_reports_if_it_cannot_evict_the_leader(url, clock, login, grants, evicts):
+    postgres.server().execute(
+        f"CREATE ROLE {login}_leader LOGIN PASSWORD '{postgres.PASSWORD}' IN ROLE broker;"
+        f"ALTER ROLE {login}_leader SET role = broker;"
+        f"CREATE ROLE {login} LOGIN PASSWORD '{postgres.PASSWORD}' IN ROLE broker{grants}"
+    )
+    with ExitStack() as cleanup:
+        Node(url.replace("broker", f"{login}_leader"), clock, cleanup).join().lead()
+        standby = Node(url.replace("broker", login), clock, cleanup).join()
+        assert any(standby.watch(TIMEOUT_MS) for _ in range(5)) == evicts
+        assert standby.election.cannot_evict != evicts
 
 
 def test_engine_that_is_still_starting_gets_a_longer_timeout(node):
@@ -173,7 +209,7 @@ def test_repeated_evictions_double_the_timeout_up_to_a_limit(node):
 def test_leader_hands_over_only_to_a_newer_incompatible_build(node, build, generation, keeps_leading):
     leader = node().join().lead()
     assert not node(build=build, generation=generation).join().election.poll()
-    assert leader.election.confirm() == keeps_leading
+    assert leader.election.confirm(0) == keeps_leading
 
 
 def test_older_replica_competes_again_once_the_handover_request_expires(node):

@@ -5,6 +5,8 @@ import os
 import signal
 import subprocess
 import sys
+import threading
+import time
 from contextlib import closing, contextmanager
 from pathlib import Path
 
@@ -299,3 +301,49 @@ def test_admin_command_checks_the_target_while_the_source_is_in_use(stores):
     result = check("postgres")
     assert result.returncode == 4
     assert "already contains other data" in result.stderr
+
+
+@pytest.mark.parametrize("to", ["postgres", "libsql"])
+def test_migration_ignores_the_timeouts_of_the_role(stores, to):
+    def pause(progress):
+        if progress.phase == "copy" and progress.done and not pauses:
+            pauses.append(time.sleep(0.5))
+
+    expected, pauses = stores.fill(OTHER[to]), []
+    limits = ["statement_timeout", *(["transaction_timeout"] if postgres.VERSION >= 17 else [])]
+    stores.migrate(to, pause, postgres_url=stores.url + "".join(f"%20-c{name}%3D400" for name in limits))
+    assert pauses
+    assert stores.contents(to) == expected
+
+
+def migrate_large_payloads(stores, interfere):
+    """Migrate to PostgreSQL, and call `interfere` once with the process ID of the backend that is receiving payloads."""
+
+    def on_progress(progress):
+        if progress.phase == "copy" and not backends:
+            backends.extend(connection.execute("SELECT pid FROM pg_stat_activity WHERE query ~ '^COPY .job_bodies'"))
+            for (pid,) in backends:
+                interfere(pid)
+
+    backends = []
+    with stores.open("libsql") as driver:
+        driver.add(*[new_job(data=bytes(1 << 20))] * 32)
+    with psycopg.connect(stores.url, autocommit=True) as connection:
+        result = stores.migrate("postgres", on_progress)
+    assert backends
+    return result
+
+
+def test_migration_waits_for_a_server_that_stops_reading(stores):
+    def suspend(pid):
+        os.kill(pid, signal.SIGSTOP)
+        threading.Timer(9, os.kill, (pid, signal.SIGCONT)).start()
+
+    assert migrate_large_payloads(stores, suspend).job_count == 32
+
+
+def test_interrupted_migration_reports_the_reason_that_the_server_gave(stores):
+    with pytest.raises(StartupError, match="administrator command"):
+        migrate_large_payloads(
+            stores, lambda pid: postgres.server().execute(f"SELECT pg_terminate_backend({pid}, 9000)")
+        )

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple, Protocol
 
 from anvilmq_broker.store.db.protocol import Database, Row
 
-_LOCAL_META_KEYS: Final = "'transfer', 'leader', 'handover', 'page_token_key'"
+_LOCAL_META_KEYS: Final = "'transfer', 'leader', 'handover', 'page_token_key', 'origin'"
 
 
 class Table(NamedTuple):

@@ -1,15 +1,15 @@
 -- name: begin_batch
--- Check the epoch and save the clock and counters. If another broker has taken over, the epoch becomes NULL and
--- violates its constraint.
--- params: now_ms int, next_number int, next_front int, next_event int, epoch int
+-- Check the epoch and save the clock and counters. If another broker has taken over, or the database was restored to
+-- an earlier batch, the epoch becomes NULL and violates its constraint.
+-- params: now_ms int, next_number int, next_front int, next_event int, epoch int, seq int
 UPDATE engine SET
-    epoch = CASE WHEN epoch = :epoch THEN epoch END, seq = seq + 1, now_ms = :now_ms, next_number = :next_number,
-    next_front = :next_front, next_event = :next_event
+    epoch = CASE WHEN epoch = :epoch AND seq = :seq THEN epoch END, seq = seq + 1, now_ms = :now_ms,
+    next_number = :next_number, next_front = :next_front, next_event = :next_event
 WHERE id = 1;
 
 -- name: take_epoch
 -- Increment the epoch, a counter that every transaction checks, so that the previous broker can no longer write.
-UPDATE engine SET epoch = epoch + 1 WHERE id = 1 RETURNING epoch, now_ms, next_number, next_front, next_event;
+UPDATE engine SET epoch = epoch + 1 WHERE id = 1 RETURNING epoch, seq, now_ms, next_number, next_front, next_event;
 
 -- name: set_counters
 -- Save the counters after a batch that deleted jobs or moved jobs to the front.

@@ -6,15 +6,17 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final
 
+import msgspec
 import psycopg
 from psycopg.adapt import Transformer
 from psycopg.pq import Format, TransactionStatus
 from psycopg.pq.abc import PGresult
+from psycopg.sql import quote
 
 from anvilmq_broker.domain.errors import Busy, Constraint, StartupError, StorageIO, StoreError
 from anvilmq_broker.metrics import Snapshot
 from anvilmq_broker.store.db import migrations
-from anvilmq_broker.store.db.postgres import dialect, encoding, session
+from anvilmq_broker.store.db.postgres import dialect, encoding, errors, session
 from anvilmq_broker.store.db.postgres.pipeline import Pipeline
 from anvilmq_broker.store.db.postgres.vacuum import Vacuum
 from anvilmq_broker.store.db.protocol import Database, Durability, Pairs, Row, Scalar
@@ -46,6 +48,11 @@ _SESSION_SETTINGS: Final = {
     "tcp_user_timeout": 25_000,
 }
 
+_TIME_LIMITS: Final = (
+    "FROM pg_settings WHERE name IN ('statement_timeout', 'transaction_timeout', 'idle_in_transaction_session_timeout')"
+)
+"""Selects the limits that a role or server can set. PostgreSQL 16 has no transaction_timeout."""
+
 _ROWS_BETWEEN_GROWTH_CHECKS: Final = 2_000
 
 
@@ -53,17 +60,31 @@ class PostgresDatabase(Database):
     """One session, which holds an advisory lock on the first schema in its search path.
 
     The adapter never reconnects, because another broker may have written in the meantime. The engine restarts instead.
+
+    Args:
+        check_fsync: Whether to reject a server that has fsync off.
+        offline: Whether the session is for a command that processes whole tables. It then has no time limits.
     """
 
     driver = "psycopg"
 
     def __init__(
-        self, url: str, *, schema: str = "", ca_file: str = "", durability: Durability = "full", lock_wait_s: float = 0
+        self,
+        url: str,
+        *,
+        schema: str = "",
+        ca_file: str = "",
+        durability: Durability = "full",
+        check_fsync: bool = True,
+        lock_wait_s: float = 0,
+        offline: bool = False,
     ) -> None:
         self._url = url
         self._schema = schema
         self._ca_file = ca_file
         self._durability = durability
+        self._check_fsync = check_fsync
+        self._offline = offline
         self._lock_wait_s = max(lock_wait_s, _MIN_LOCK_WAIT_S)
         self._statements = dialect.load()
         self._vacuum = Vacuum(self, migrations.table_names("postgres"))
@@ -73,9 +94,10 @@ class PostgresDatabase(Database):
 
     def connect(self) -> None:
         """Start the session and check the server, without locking or changing the schema."""
-        self._connection = session.connect(self._url, self._schema, self._ca_file)
+        self._connection = session.connect(self._url, self._schema, self._ca_file, patient=self._offline)
         self._pgconn = self._connection.pgconn
         self.pipeline = Pipeline(self._pgconn)
+        self._connection.add_notice_handler(self.pipeline.on_notice)
         self._transformer = Transformer(self._connection)
         self._prepared.clear()
         self._configure_durability()
@@ -83,9 +105,14 @@ class PostgresDatabase(Database):
     def open(self) -> int:
         if self._connection is None:
             self.connect()
+        # A schema migration can take as long as it takes to index a table.
+        self.execute(f"SELECT set_config(name, '0', false) {_TIME_LIMITS}")
         self._lock_schema()
         version = migrations.migrate(self, migrations.load("postgres"))
         self.execute("; ".join(f"SET {name} = {value}" for name, value in _SESSION_SETTINGS.items()))
+        self.execute(
+            "SET tcp_user_timeout = 0" if self._offline else f"SELECT set_config(name, reset_val, false) {_TIME_LIMITS}"
+        )
         self._vacuum.tune()
         return version
 
@@ -101,6 +128,8 @@ class PostgresDatabase(Database):
                 "another broker is using this PostgreSQL schema: stop that broker, or wait for it to exit by setting "
                 "ANVILMQ_LOCK_WAIT=60s",
             )
+        if isinstance(error, errors.ReadOnly):
+            return StartupError("database_read_only", str(error))
         if isinstance(error, StorageIO):
             return StartupError("database_unreachable", f"{error}: check that the PostgreSQL server is running")
         return StartupError(
@@ -170,6 +199,13 @@ class PostgresDatabase(Database):
     def set_schema_version(self, version: int) -> None:
         self.execute(f"UPDATE anvilmq_schema SET version = {version:d}")  # noqa: S608
 
+    def write_meta(self, key: str, record: msgspec.Struct) -> None:
+        """Store a record as JSON in the `meta` table."""
+        self.execute(
+            f"INSERT INTO meta (key, value) VALUES ({quote(key)}, {quote(msgspec.json.encode(record).decode())}) "  # noqa: S608
+            "ON CONFLICT (key) DO UPDATE SET value = excluded.value"
+        )
+
     def maintain(self, idle: bool) -> bool:
         if self._rows_since_growth_check >= _ROWS_BETWEEN_GROWTH_CHECKS:
             self._rows_since_growth_check = 0
@@ -183,13 +219,20 @@ class PostgresDatabase(Database):
         if self._durability == "relaxed":
             self.execute("SET synchronous_commit = off")
             return
-        for setting in ("fsync", "synchronous_commit"):
+        alternatives = {"synchronous_commit": "accept the risk with ANVILMQ_DURABILITY=relaxed"}
+        if self._check_fsync:
+            alternatives["fsync"] = (
+                "set ANVILMQ_POSTGRES_CHECK_FSYNC=0 if the provider makes commits durable in another way, as Neon does"
+            )
+        for setting, alternative in alternatives.items():
             if self._value(f"SHOW {setting}") == "off":
                 raise StartupError(
                     "database_not_durable",
-                    f"PostgreSQL has {setting}=off, so a crash could lose acknowledged jobs: turn it on, or accept "
-                    "the risk with ANVILMQ_DURABILITY=relaxed",
+                    f"PostgreSQL has {setting}=off, so a crash could lose acknowledged jobs: turn it on, or "
+                    f"{alternative}",
                 )
+        # A warning is the only sign that a commit was not replicated.
+        self.execute("SET client_min_messages = warning")
         # Pin the value, so that reloading the server's configuration cannot turn it off for this session.
         self.execute("SELECT set_config('synchronous_commit', current_setting('synchronous_commit'), false)")
 

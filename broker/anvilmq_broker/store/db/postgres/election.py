@@ -20,6 +20,7 @@ from anvilmq_broker.clock import Clock
 from anvilmq_broker.domain.errors import Busy, Fenced, StartupError
 from anvilmq_broker.domain.leadership import Candidate, Leader
 from anvilmq_broker.store.db import migrations
+from anvilmq_broker.store.db.postgres import origin
 from anvilmq_broker.store.db.postgres.database import LOCK_CLASS, PostgresDatabase
 
 log: Final = structlog.get_logger("anvilmq.election")
@@ -34,10 +35,18 @@ _CANDIDATE_LOCK_CLASS: Final = LOCK_CLASS + 1
 """Engines share this lock, which distinguishes them from other holders of the schema lock, such as a migration."""
 
 _SCHEMA: Final = "quote_ident(current_schema())::regnamespace::oid"
+_TAKE_CANDIDATE_LOCK: Final = f"SELECT pg_advisory_lock_shared({_CANDIDATE_LOCK_CLASS}, {_SCHEMA}::integer)"
 _NOW_MS: Final = "ceil(extract(epoch FROM clock_timestamp()) * 1000)::bigint"
 _LAST_ACTIVE_MS: Final = "(extract(epoch FROM state_change) * 1000)::bigint"
 _WAITING_FOR_CLIENT: Final = "(wait_event_type = 'Client' AND state_change IS NOT NULL)"
-_REPLICATION_STALLED: Final = "(wait_event = 'SyncRep' AND state_change < clock_timestamp() - interval '3 seconds')"
+_IS_STUCK: Final = "state_change < clock_timestamp() - interval '3 seconds'"
+_REPLICATION_STALLED: Final = f"(wait_event = 'SyncRep' AND {_IS_STUCK})"
+_WAITING_FOR_LOCK: Final = f"(wait_event_type = 'Lock' AND {_IS_STUCK})"
+_CAN_EVICT: Final = (
+    "(backend_start IS NOT NULL AND (pg_has_role(usesysid, 'USAGE') OR pg_has_role('pg_signal_backend', 'USAGE')))"
+)
+_ROLES: Final = ("", "SET LOCAL ROLE NONE; ")
+"""Prefixes that run a statement as the current role or as the login role. A session belongs to its login role."""
 _ENGINE_HOLDING_LOCK: Final = f"""
     SELECT pid FROM pg_locks
     WHERE locktype = 'advisory' AND granted AND classid IN ({LOCK_CLASS}, {_CANDIDATE_LOCK_CLASS}) AND objid = {_SCHEMA}
@@ -59,6 +68,9 @@ class _Session(NamedTuple):
     last_active_ms: int | None
     waiting_for_client: bool | None
     replication_stalled: bool | None
+    waiting_for_lock: bool | None
+    can_evict: bool
+    role: str
 
 
 class Election:
@@ -79,12 +91,17 @@ class Election:
         self._watched: _Session | None = None
         self._silent_since_ms = 0.0
         self._evictions = 0
+        self._table_oid = 0
         self.last_leader: Leader | None = None
         """The most recently announced leader, which may have stopped since."""
         self.leader: Leader | None = None
         """The current leader, if there is one."""
         self.replication_stalled = False
         """Whether the lock holder's commit is stuck waiting for a synchronous standby of the database."""
+        self.blocking_lock = ""
+        """A description of the lock that the lock holder's statement is stuck waiting for, if there is one."""
+        self.cannot_evict = False
+        """Whether this replica's role lacks the privileges to watch or terminate the lock holder's session."""
 
     def join(self) -> None:
         """Connect as a standby. Raises StartupError if the server is unreachable or unsuitable."""
@@ -94,7 +111,7 @@ class Election:
                 "database_unsupported",
                 "PostgreSQL has track_activities=off, so replicas cannot detect a frozen leader: turn it on",
             )
-        self._db.execute(f"SELECT pg_advisory_lock_shared({_CANDIDATE_LOCK_CLASS}, {_SCHEMA}::integer)")
+        self._db.execute(_TAKE_CANDIDATE_LOCK)
         # A leader that freezes during a schema migration holds table locks, which must not block its eviction.
         self._db.execute("SET lock_timeout = 200")
 
@@ -109,16 +126,19 @@ class Election:
         eligible = self._version <= self._supported_version and not self._is_superseded()
         # The result is NULL if the schema does not exist, which the store reports when it starts.
         if eligible and self._value(f"SELECT pg_try_advisory_lock({LOCK_CLASS}, {_SCHEMA}::integer)") is not False:
-            self._db.execute("RESET lock_timeout")
+            # A restore may have replaced the schema, and so changed the key of the lock, since `join`.
+            self._db.execute(f"RESET lock_timeout; {_TAKE_CANDIDATE_LOCK}")
             return True
         holder = self._find_holder()
         self.replication_stalled = bool(holder and holder.replication_stalled)
+        self.blocking_lock = self._describe_lock(holder.pid) if holder and holder.waiting_for_lock else ""
+        self.cannot_evict = bool(holder and self._candidate.host and not holder.can_evict)
         if self.leader is None or not self._candidate.is_compatible(self.leader.candidate):
             migrations.check_version(self._version, self._supported_version)
         if eligible and self.awaits_handover:
             with suppress(Busy):
-                self._write("handover", _HandoverRequest(self._candidate, self._now_ms() + _HANDOVER_TTL_MS))
-        if eligible and holder is not None and self._candidate.host:
+                self._db.write_meta("handover", _HandoverRequest(self._candidate, self._now_ms() + _HANDOVER_TTL_MS))
+        if eligible and holder is not None and holder.can_evict and self._candidate.host:
             self._evict_if_silent(holder)
         return False
 
@@ -135,22 +155,23 @@ class Election:
 
     def announce(self, epoch: int) -> None:
         """Publish this candidate's address, so that the other replicas forward to it."""
-        backend_pid = self._value("SELECT pg_backend_pid()")
+        ((backend_pid, self._table_oid),) = self._db.execute(f"SELECT pg_backend_pid(), {origin.TABLE_OID}")
         self.leader = Leader(self._candidate, epoch, backend_pid, self._now_ms(), self._evictions)
-        self._write("leader", self.leader)
+        self._db.write_meta("leader", self.leader)
 
-    def confirm(self) -> bool:
+    def confirm(self, seq: int) -> bool:
         """Prove that this engine is still the leader, or raise Fenced. Return False if it should hand over.
 
         This commits a write, because a read would also succeed on a primary whose synchronous standby was promoted.
+        `seq` is the number of the last batch that this engine committed.
         """
         assert self.leader is not None
         rows = self._db.execute(
-            f"UPDATE engine SET seq = seq + 1 WHERE id = 1 AND epoch = {self.leader.epoch} "
-            f"RETURNING ({_HANDOVER_REQUEST})"
+            f"UPDATE engine SET seq = seq WHERE id = 1 AND epoch = {self.leader.epoch} AND seq = {seq} "
+            f"AND tableoid = {self._table_oid} RETURNING ({_HANDOVER_REQUEST})"
         )
         if not rows:
-            raise Fenced("another replica has become the leader")
+            raise Fenced("another replica has become the leader, or the database was restored")
         ((request,),) = rows
         self._requester = _parse_requester(request)
         return not self._is_superseded()
@@ -180,11 +201,28 @@ class Election:
         return None if pid is None else self._find_session(pid)
 
     def _find_session(self, pid: int, condition: str = "true") -> _Session | None:
+        views = []
+        for role in _ROLES:
+            rows = self._db.execute(
+                f"{role}SELECT pid, {_LAST_ACTIVE_MS}, {_WAITING_FOR_CLIENT}, {_REPLICATION_STALLED}, "
+                f"{_WAITING_FOR_LOCK}, {_CAN_EVICT} IS TRUE, {quote(role)} "
+                f"FROM pg_stat_get_activity({pid}) WHERE {condition}"
+            )
+            if not rows:
+                return None
+            if (session := _Session(*rows[0])).can_evict:
+                return session
+            views.append(session)
+        return max(views, key=lambda view: view.last_active_ms is not None)
+
+    def _describe_lock(self, pid: int) -> str:
         rows = self._db.execute(
-            f"SELECT pid, {_LAST_ACTIVE_MS}, {_WAITING_FOR_CLIENT}, {_REPLICATION_STALLED} "
-            f"FROM pg_stat_get_activity({pid}) WHERE {condition}"
+            "SELECT coalesce(relation::regclass::text, 'a row'), (pg_blocking_pids(pid))[1] FROM pg_locks "
+            f"WHERE pid = {pid} AND NOT granted"
         )
-        return _Session(*rows[0]) if rows else None
+        return next(
+            (f"a lock on {target} that process {other} holds" for target, other in rows if other is not None), ""
+        )
 
     def _evict_if_silent(self, holder: _Session) -> None:
         # Time that the server spends on a statement does not count, because another leader would be no faster.
@@ -200,19 +238,16 @@ class Election:
         timeout_ms = factor * self._timeout_ms
         # Count the eviction early, because another standby may perform it and this one may still win the lock.
         self._evictions = evictions + 1 if silent_ms > timeout_ms * 0.6 else 0
-        if silent_ms >= timeout_ms and self._db.execute(
-            f"SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity({holder.pid}) "
-            f"WHERE pid = ({_ENGINE_HOLDING_LOCK}) AND {_LAST_ACTIVE_MS} = {holder.last_active_ms}"
+        # Look for the lock separately, because the login role may not have access to the schema.
+        if silent_ms < timeout_ms or self._value(f"SELECT ({_ENGINE_HOLDING_LOCK})") != holder.pid:
+            return
+        if self._db.execute(
+            f"{holder.role}SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity({holder.pid}) "
+            f"WHERE {_LAST_ACTIVE_MS} = {holder.last_active_ms}"
         ):
             name = self.leader.candidate.name if self.leader else ""
             log.warning("leader_evicted", leader=name, silent_ms=round(silent_ms))
             self.leader = None
-
-    def _write(self, key: str, record: msgspec.Struct) -> None:
-        self._db.execute(
-            f"INSERT INTO meta (key, value) VALUES ({quote(key)}, {quote(msgspec.json.encode(record).decode())}) "
-            "ON CONFLICT (key) DO UPDATE SET value = excluded.value"
-        )
 
     def _now_ms(self) -> int:
         return int(self._value(f"SELECT {_NOW_MS}"))

@@ -8,14 +8,47 @@ from contextlib import contextmanager
 from typing import Final
 
 import psycopg
+from psycopg.errors import Diagnostic
 from psycopg.pq import DiagnosticField
 from psycopg.pq.abc import PGresult
 
 from anvilmq_broker.domain.errors import Busy, Constraint, Corrupt, StorageFull, StorageIO, StoreError
 
 CONNECTION_LOST: Final = "lost the connection to PostgreSQL"
-_ERRORS: Final = {"53100": StorageFull, "55P03": Busy, "58030": StorageIO, "XX001": Corrupt, "XX002": Corrupt}
+_ERRORS: Final = {
+    "40P01": StorageIO,  # deadlock_detected, for example with pg_restore
+    "53100": StorageFull,
+    "55P03": Busy,
+    "58030": StorageIO,
+    "XX001": Corrupt,
+    "XX002": Corrupt,
+}
 _KEY_COLUMNS: Final = re.compile(r"\((.*?)\)=")
+READ_ONLY: Final = (
+    "the PostgreSQL server is read-only: check that ANVILMQ_POSTGRES_URL points at the primary, that "
+    "default_transaction_read_only is off, and that the server has free disk space"
+)
+
+
+class ReadOnly(StoreError):
+    """The server accepted the connection, but has since stopped accepting writes."""
+
+
+def from_notice(notice: Diagnostic) -> StoreError | None:
+    """Return an error if a message that is not a statement's result means that the session must not be used."""
+    if notice.source_function == "SyncRepWaitForLSN":
+        # The server reports success for such a commit, although a failover could lose it.
+        return StorageIO("a commit was cancelled while it was waiting for a synchronous standby")
+    return StorageIO(_session_ended(notice.message_primary or "")) if notice.severity_nonlocalized == "FATAL" else None
+
+
+def is_fatal(result: PGresult) -> bool:
+    """Return whether the server ended the session with this result."""
+    return result.error_field(DiagnosticField.SEVERITY_NONLOCALIZED) == b"FATAL"
+
+
+def _session_ended(reason: str) -> str:
+    return f"{CONNECTION_LOST}: {reason}"
 
 
 @contextmanager
@@ -40,6 +73,8 @@ def translate(result: PGresult) -> StoreError:
     match field(DiagnosticField.SQLSTATE):
         case "":
             return StorageIO(CONNECTION_LOST)
+        case "25006":  # read_only_sql_transaction
+            return ReadOnly(READ_ONLY)
         case "23502":  # not_null_violation
             return Constraint(f"{table}.{field(DiagnosticField.COLUMN_NAME)}", message)
         case "23503":  # foreign_key_violation
@@ -50,7 +85,7 @@ def translate(result: PGresult) -> StoreError:
             return Constraint(field(DiagnosticField.CONSTRAINT_NAME), message)
         case "22003" | "54000":  # numeric_value_out_of_range, program_limit_exceeded
             return Constraint("value_too_large", message)
-        case sqlstate if sqlstate.startswith(("08", "57P")):  # connection_exception, server shutdown
-            return StorageIO(message)
+        case sqlstate if is_fatal(result) or sqlstate.startswith(("08", "57P")):  # connection_exception, shutdown
+            return StorageIO(_session_ended(message))
         case sqlstate:
             return _ERRORS.get(sqlstate, StoreError)(message)

@@ -6,10 +6,11 @@ import select
 from collections.abc import Sequence
 from typing import Final
 
-from psycopg.pq import ExecStatus, Format
+from psycopg.errors import Diagnostic
+from psycopg.pq import ConnStatus, ExecStatus, Format
 from psycopg.pq.abc import PGconn, PGresult
 
-from anvilmq_broker.domain.errors import StorageIO
+from anvilmq_broker.domain.errors import StorageIO, StoreError
 from anvilmq_broker.store.db.postgres import errors
 
 _SUCCESS: Final = (ExecStatus.COMMAND_OK, ExecStatus.TUPLES_OK)
@@ -28,6 +29,11 @@ class Pipeline:
         self.queued: list[tuple[str, int | None]] = []
         self._pgconn = pgconn
         self._poll = select.poll()
+        self._failure: StoreError | None = None
+
+    def on_notice(self, notice: Diagnostic) -> None:
+        """Receive a warning from the server. Some warnings fail the statement that is running, and every later one."""
+        self._failure = self._failure or errors.from_notice(notice)
 
     def prepare(self, name: str, sql: str) -> bool:
         """Prepare a statement immediately, and return whether it produces rows."""
@@ -82,16 +88,28 @@ class Pipeline:
             # Keep reading, or both sides could block on full socket buffers.
             self._wait(select.POLLIN | select.POLLOUT)
 
+    def disconnect_reason(self) -> StoreError | None:
+        """Return the reason that the server gave for closing the connection, if it is still unread."""
+        if self._pgconn.status == ConnStatus.BAD:
+            # The first call ends the interrupted command. The second passes the remaining input to `on_notice`.
+            self._pgconn.get_result()
+            self._pgconn.get_result()
+        return self._failure
+
     def _enqueue(self, name: str, expect: int | None = None) -> None:
         if not self.queued:
             self._pgconn.enter_pipeline_mode()
         self.queued.append((name, expect))
 
     def _statement_result(self) -> PGresult:
-        results = list(iter(self._next_result, None))
-        if not results:
-            raise StorageIO(errors.CONNECTION_LOST)
-        return results[-1]
+        last = None
+        for last in iter(self._next_result, None):
+            if last.status not in _SUCCESS and errors.is_fatal(last):
+                # Reading further would replace the server's reason with a closed connection.
+                raise errors.translate(last)
+        if last is None or self._failure is not None:
+            raise self._failure or StorageIO(errors.CONNECTION_LOST)
+        return last
 
     def _next_result(self) -> PGresult | None:
         while self._pgconn.is_busy():

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import re
+import ssl
 from contextlib import suppress
+from pathlib import Path
 from typing import Any, Final
 
 import psycopg
 from psycopg import sql
 from psycopg.conninfo import conninfo_to_dict
+from psycopg.pq import Conninfo
 
 from anvilmq_broker.domain.errors import StartupError
 from anvilmq_broker.store.db.postgres import errors
@@ -30,15 +33,18 @@ _AUTH_FAILED: Final = re.compile(
 )
 
 
-def connect(url: str, schema: str = "", ca_file: str = "") -> psycopg.Connection[Row]:
+def connect(url: str, schema: str = "", ca_file: str = "", *, patient: bool = False) -> psycopg.Connection[Row]:
     """Connect in autocommit mode and select the schema. Options in the URL override the defaults.
+
+    A `patient` connection waits for as long as a running server takes to read the data that is sent to it.
 
     Raises:
         StartupError: The server is unreachable or unsuitable.
         StoreError: The schema cannot be created, or the new connection was lost.
     """
-    options: dict[str, Any] = {**_CONNECTION_DEFAULTS, **_parse(url), "client_encoding": "UTF8"}
-    if ca_file:
+    defaults = _CONNECTION_DEFAULTS | ({"tcp_user_timeout": 0} if patient else {})
+    options: dict[str, Any] = {**defaults, **_parse(url), "client_encoding": "UTF8"}
+    if ca_file := ca_file or _system_ca_file(options):
         options["sslrootcert"] = ca_file
         if options.get("sslmode") != "verify-ca":
             options["sslmode"] = "verify-full"
@@ -54,6 +60,16 @@ def connect(url: str, schema: str = "", ca_file: str = "") -> psycopg.Connection
     return connection
 
 
+def _system_ca_file(options: dict[str, Any]) -> str:
+    """Resolve sslrootcert=system, because the OpenSSL that psycopg bundles does not know the system's paths."""
+    from_environment = any(item.keyword == b"sslrootcert" and item.val == b"system" for item in Conninfo.get_defaults())
+    if options.get("sslrootcert", "system" if from_environment else "") != "system":
+        return ""
+    paths = ssl.get_default_verify_paths()
+    bundle = Path(paths.openssl_capath, "ca-certificates.crt")
+    return paths.cafile or (str(bundle) if bundle.is_file() else "")
+
+
 def _parse(url: str) -> dict[str, Any]:
     # libpq's syntax errors quote the URL. An unescaped "@" or "/" would move part of the password into the host,
     # port or database name.
@@ -64,8 +80,8 @@ def _parse(url: str) -> dict[str, Any]:
             return options
     raise StartupError(
         "database_url_invalid",
-        "ANVILMQ_POSTGRES_URL is not valid: use postgresql://USER:PASSWORD@HOST:5432/DATABASE, and percent-encode "
-        "special characters in the password",
+        "ANVILMQ_POSTGRES_URL is not valid: use postgresql://USER:PASSWORD@HOST:5432/DATABASE, percent-encode "
+        "special characters in the password, and remove parameters that libpq does not know, such as pgbouncer=true",
     )
 
 
@@ -145,11 +161,7 @@ def _value(connection: psycopg.Connection[Row], query: str) -> Any:
 
 
 def _read_only() -> StartupError:
-    return StartupError(
-        "database_read_only",
-        "the PostgreSQL server is read-only: point ANVILMQ_POSTGRES_URL at the primary, and make sure that "
-        "default_transaction_read_only is off",
-    )
+    return StartupError("database_read_only", errors.READ_ONLY)
 
 
 def _pooled() -> StartupError:

@@ -10,6 +10,7 @@ import psycopg
 from psycopg.abc import Buffer
 from psycopg.copy import LibpqWriter
 
+from anvilmq_broker.domain.errors import StorageIO
 from anvilmq_broker.store.db.postgres import errors
 from anvilmq_broker.store.db.postgres.database import PostgresDatabase
 from anvilmq_broker.store.db.postgres.pipeline import Pipeline
@@ -29,7 +30,7 @@ class PostgresTables:
     def __init__(self, db: PostgresDatabase) -> None:
         self.db: Database = db
         self._connection = db.connection
-        db.execute("SET statement_timeout = 0")
+        self._pipeline = db.pipeline
 
     def read(self, table: Table) -> Generator[Row]:
         with self._copy(table, f"(SELECT {table.column_list} {table.from_clause}) TO STDOUT") as copy:
@@ -59,13 +60,16 @@ class PostgresTables:
 
     @contextmanager
     def _copy(self, table: Table, arguments: str) -> Iterator[psycopg.Copy]:
-        with (
-            errors.translated(),
-            self._connection.cursor() as cursor,
-            cursor.copy(f"COPY {arguments} (FORMAT binary)", writer=_BlockingWriter(cursor)) as copy,
-        ):
-            copy.set_types([_TYPES[kind] for kind in table.types])
-            yield copy
+        try:
+            with (
+                errors.translated(),
+                self._connection.cursor() as cursor,
+                cursor.copy(f"COPY {arguments} (FORMAT binary)", writer=_BlockingWriter(cursor)) as copy,
+            ):
+                copy.set_types([_TYPES[kind] for kind in table.types])
+                yield copy
+        except StorageIO as error:
+            raise self._pipeline.disconnect_reason() or error from None
 
 
 class _BlockingWriter(LibpqWriter):

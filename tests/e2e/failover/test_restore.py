@@ -1,0 +1,93 @@
+"""A dump that was taken under load is restored under running replicas."""
+
+import asyncio
+from collections import Counter
+from contextlib import AsyncExitStack, closing
+
+import pytest
+
+from anvilmq_broker.store.db.postgres.database import PostgresDatabase
+from anvilmq_broker.store.store import SqlStore
+from anvilmq_proto.v1 import queue_service_pb2 as queue_pb
+from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_pb
+from tests.e2e.failover.workload import QUEUE, TICK, Workload, configure
+from tests.e2e.processes.load import SLOTS, admin
+from tests.support import postgres
+from tests.support.history import AddOutcome
+from tests.support.replicas import eventually, replica_set, start_all, wait_for_leader
+from tests.support.rng import SeededRandom
+from tests.support.rules import rule
+
+
+def restore(url, dump):
+    """Try to restore. PostgreSQL may resolve a deadlock with the leader by rolling back the restore."""
+    result = postgres.server().run_client("pg_restore", url, "--clean", "--single-transaction", dump)
+    assert not result.returncode or "deadlock detected" in result.stderr, result.stderr
+    return not result.returncode
+
+
+@rule("8.2")
+@pytest.mark.timeout(300)
+async def test_work_finishes_with_correct_counts_and_no_repeated_tick(tmp_path):
+    def acknowledged():
+        return {add.payload for add in workload.history.adds if add.outcome is AddOutcome.ACKNOWLEDGED}
+
+    def ticks():
+        return set().union(*(client.ticks for client in clients))
+
+    server, dump, release = postgres.server(), tmp_path / "dump", asyncio.Event()
+    url = server.create_database()
+    with replica_set(tmp_path, url, ["127.0.0.1"] * 2) as replicas:
+        await start_all(replicas)
+        await configure(replicas[0].url)
+        workload = Workload(replicas)
+        clients, starts = list(workload.clients.values()), []
+
+        @clients[0].app.job(queue="held", lease="1h")
+        async def held(job, args: str) -> None:
+            starts.append(job.attempt)
+            await release.wait()
+
+        async with AsyncExitStack() as stack:
+            for client in clients:
+                await stack.enter_async_context(client.app)
+                await stack.enter_async_context(client.app.worker(queues=[QUEUE], concurrency=SLOTS))
+            await stack.enter_async_context(clients[0].app.worker(queues=["held"]))
+            handle = await held.add("active in the dump")
+            async with asyncio.TaskGroup() as producers:
+                for client in clients:
+                    producers.create_task(client.produce_group())
+                    producers.create_task(client.produce_flows())
+                await workload.progress(replicas)
+                await eventually(lambda: starts)
+                in_dump = acknowledged()
+                dumping = asyncio.to_thread(server.run_client, "pg_dump", url, "--format=custom", "--file", dump)
+                (await asyncio.gather(dumping, workload.burst()))[0].check_returncode()
+                release.set()
+                await handle.result(timeout="60s")
+                fired = len(ticks())
+                await eventually(lambda: len(ticks()) > fired + 5)
+
+                await eventually(lambda: restore(url, dump))
+                await eventually(lambda: any("database_restored" in replica.log.read_text() for replica in replicas))
+                await wait_for_leader(replicas)
+                await workload.progress(replicas)
+                earlier, fired = acknowledged(), len(ticks())
+                await workload.progress(replicas)
+                await eventually(lambda: len(ticks()) > fired)
+                for client in clients:
+                    client.stop_producing()
+            api = await stack.enter_async_context(admin(replicas[0].url))
+            await api.set_scheduler_suspended(scheduler_pb.SetSchedulerSuspendedRequest(name=TICK, suspended=True))
+            await clients[0].drained(within_s=120)
+            counts = (await api.get_queue(queue_pb.GetQueueRequest(queue=QUEUE))).queue.counts
+
+    finals = [final for final in workload.history.finals if final.job_id != handle.id]
+    assert in_dump | (acknowledged() - earlier) <= {final.payload for final in finals}
+    assert Counter({field.name: count for field, count in counts.ListFields()}) == Counter(f.state for f in finals)
+    assert starts == [1, 1]
+    assert max(Counter(tick_at for tick_at, _ in ticks()).values()) == 1
+    with closing(PostgresDatabase(url, lock_wait_s=30)) as database:
+        store = SqlStore(database, rng=SeededRandom())
+        store.start()
+        assert store.violations() == []
