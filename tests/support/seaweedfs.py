@@ -13,6 +13,7 @@ from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
 from tests.support.broker_process import free_ports
+from tests.support.certificates import self_signed
 from tools.cluster.packages import install_from_conda
 
 BUCKET = "backups"
@@ -41,13 +42,16 @@ def environment(port: int) -> dict[str, str]:
         "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
         "BOTO_CONFIG": os.devnull,
         "AWS_MAX_ATTEMPTS": "1",
-        "no_proxy": "127.0.0.1",
+        "no_proxy": "127.0.0.1,localhost",
     }
 
 
 @contextmanager
-def serve(directory: Path, port: int):
-    """Run a server with one empty bucket, and yield a boto3 client for it."""
+def serve(directory: Path, port: int, tls_port: int):
+    """Run a server with one empty bucket, and yield a boto3 client for it. Its TLS certificate is directory/ca.pem."""
+    pair = self_signed("s3", "localhost")
+    (directory / "ca.pem").write_bytes(pair.certificate)
+    (directory / "key.pem").write_bytes(pair.key)
     identity = {
         "name": "test",
         "credentials": [{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}],
@@ -63,6 +67,7 @@ def serve(directory: Path, port: int):
         *"-s3 -s3.config=s3.json -s3.port.iceberg=0 -s3.localSocket=s3.sock -filer.localSocket=filer.sock".split(),
         *"-master.volumeSizeLimitMB=64 -volume.max=32 -volume.minFreeSpace=0".split(),
         f"-s3.port={port}",
+        *f"-s3.port.https={tls_port} -s3.cert.file=ca.pem -s3.key.file=key.pem".split(),
         *(f"-{flag}={number}" for flag, number in zip(other_ports, free_ports(len(other_ports)), strict=True)),
     ]
     log = directory / "server.log"

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from anvilmq_broker.backup import journal, snapshot
+from anvilmq_broker.backup import history, journal, snapshot
 from anvilmq_broker.backup.errors import BackupError, reporting
 from anvilmq_broker.backup.locations.base import Location
 from anvilmq_broker.backup.locations.urls import open_location
@@ -25,15 +25,24 @@ def create_backup(
     now_ms: int,
     label: str = "",
     store_id: str = "",
+    last_sequence: int | None = None,
     scheduled: bool = False,
     on_progress: OnProgress = ignore,
 ) -> Manifest:
-    """Back up a database, which may be in use, to a directory or S3 prefix. Raise BackupError on failure."""
+    """Back up a database, which may be in use, to a directory or S3 prefix. Raise BackupError on failure.
+
+    `last_sequence` belongs to the last backup that this data directory knows of. If the location has a later backup
+    of the same database, the directory is a copy or was rolled back, so the new backup gets a new database ID.
+    """
     with reporting(f"back up to {url}"), snapshot.staging_directory(staging_path(data_dir, url)) as staging:
         location, name = open_location(url), backup_name(now_ms, label)
         journal.delete_orphans(data_dir, location)
-        if name in location.backup_names():
+        existing = location.backups()
+        if any(backup.name == name for backup in existing):
             raise BackupError(f"{url} already contains {name}; try again")
+        own = [backup.sequence for backup in existing if backup.manifest and backup.manifest.store_id == store_id]
+        if last_sequence is not None and max(own, default=0) > last_sequence:
+            store_id = history.new_id()
         database = staging / f"{name}.db"
         contents = snapshot.copy(data_dir, database, on_progress, spare_bytes=_spare_bytes(data_dir, staging))
         with database.open("rb") as file:
@@ -47,6 +56,7 @@ def create_backup(
             job_count=contents.job_count,
             store_id=store_id,
             scheduled=scheduled,
+            sequence=max(now_ms, (last_sequence or 0) + 1, existing[0].sequence + 1 if existing else 0),
         )
         with journal.changing(data_dir, name):
             _publish(location, database, manifest, on_progress)
@@ -66,13 +76,12 @@ def apply_retention(data_dir: Path, url: str, latest: Manifest, keep: int) -> No
     """Delete the oldest scheduled backups of the same database until `keep` remain, including `latest`."""
     with reporting(f"delete old backups from {url}"):
         location = open_location(url)
-        earlier = []
-        for name in reversed(location.backup_names()):
-            # Leave a backup alone if its manifest is unreadable, because it may belong to another database.
-            with suppress(BackupError):
-                manifest = location.read_manifest(name)
-                if manifest.scheduled and manifest.store_id == latest.store_id and name != latest.name:
-                    earlier.append(name)
+        # Leave a backup alone if its manifest is unreadable, because it may belong to another database.
+        earlier = [
+            name
+            for sequence, name, manifest in location.backups()
+            if manifest and manifest.scheduled and manifest.store_id == latest.store_id and sequence < latest.sequence
+        ]
         for name in earlier[keep - 1 :]:
             with journal.changing(data_dir, name):
                 location.delete_backup(name)

@@ -8,17 +8,28 @@ from typing import Final
 
 import msgspec
 
+from anvilmq_broker.backup.manifest import Manifest
 from anvilmq_broker.store.db.libsql import volume
 
 _FILE: Final = "last-backup.json"
 
 
 class History(msgspec.Struct, frozen=True):
-    """The database's identity, and the time and file name of its last backup."""
+    """The database's identity, and the time, file name and sequence of its last backup."""
 
     store_id: str
     at_ms: int = 0
     path: str = ""
+    sequence: int = 0
+
+
+def new_id() -> str:
+    return uuid.uuid4().hex
+
+
+def after(manifest: Manifest) -> History:
+    """Return the record of a backup that has just been created."""
+    return History(manifest.store_id, manifest.created_at_ms, f"{manifest.name}.db", manifest.sequence)
 
 
 def load(data_dir: Path) -> History:
@@ -27,9 +38,10 @@ def load(data_dir: Path) -> History:
     If there is none, the database gets a new ID. Earlier backups have a different ID, so retention never deletes them.
     """
     try:
-        return msgspec.json.decode((data_dir / _FILE).read_bytes(), type=History)
+        history = msgspec.json.decode((data_dir / _FILE).read_bytes(), type=History)
     except (OSError, msgspec.DecodeError):
-        return History(uuid.uuid4().hex)
+        return History(new_id())
+    return msgspec.structs.replace(history, sequence=history.sequence or history.at_ms)
 
 
 def save(data_dir: Path, history: History) -> None:

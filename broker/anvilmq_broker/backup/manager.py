@@ -12,16 +12,14 @@ from msgspec.structs import replace
 from anvilmq_broker import metrics
 from anvilmq_broker.backup import history
 from anvilmq_broker.backup.task import Backup, Compaction, Result, Task
+from anvilmq_broker.backup.timing import RETRY_MS, Timing
 from anvilmq_broker.clock import Clock
 from anvilmq_broker.domain.commands import QueryResult
 from anvilmq_broker.domain.errors import Busy, Rejection, StorageFull
 from anvilmq_broker.domain.messages import storage
-from anvilmq_broker.domain.schedules import schedule
 from anvilmq_broker.store.db.libsql.database import FileDatabase
 
 POLL_MS: Final = 50
-RETRY_MS: Final = 300_000
-"""Delay after a scheduled backup fails, or after an automatic compaction fails or is interrupted."""
 IDLE_MS: Final = 1_000
 """How long the database must be unchanged before an automatic compaction starts."""
 MIN_RECLAIMABLE_BYTES: Final = 64 << 20
@@ -48,11 +46,9 @@ class BackupManager:
         self._log = structlog.get_logger("anvilmq.backup")
         self._location = policy.location or str(database.data_dir.absolute() / "backups")
         self._keep = policy.keep
-        self._schedule = schedule.parse_cron(policy.schedule or "@manual")
         self._history = history.load(database.data_dir)
-        # Calculate the next backup time from the last backup, so that one missed during downtime runs now.
-        now_ms = clock.wall_ms()
-        self._next_backup_ms = self._schedule.next_after(min(self._history.at_ms or now_ms, now_ms))
+        self._timing = Timing(policy.schedule, clock, self._history.at_ms)
+        self._started_ms = 0.0
         self._last_error = ""
         self._failures = metrics.Counter("anvilmq_backup_failures_total", "Backups that reported an error.")
         self._failures.add((), 0)
@@ -78,6 +74,9 @@ class BackupManager:
 
     def step(self, wrote: bool) -> None:
         monotonic_ms = self._clock.monotonic_ms()
+        if self._task is None and (last_ms := self._timing.last_ms()) != self._history.at_ms:
+            self._log.warning("backup_time_corrected", recorded_ms=self._history.at_ms, corrected_ms=last_ms)
+            self._record(replace(self._history, at_ms=last_ms))
         if wrote:
             self._reclaim_ms = max(monotonic_ms + IDLE_MS, self._reclaim_backoff_ms)
             if self._is_compacting():
@@ -88,7 +87,7 @@ class BackupManager:
             if monotonic_ms >= self._poll_ms:
                 self._poll_ms = monotonic_ms + POLL_MS
                 self._poll(self._task)
-        elif self._next_backup_ms is not None and self._next_backup_ms <= self._clock.wall_ms():
+        elif (next_ms := self._timing.next_ms()) is not None and next_ms <= self._clock.wall_ms():
             self._start(self._backup("scheduled", self._keep))
         elif self._reclaim_ms is not None and self._reclaim_ms <= monotonic_ms:
             self._reclaim_ms = None
@@ -102,8 +101,8 @@ class BackupManager:
             return min(longest_ms, POLL_MS)
         if self._reclaim_ms is not None:
             longest_ms = min(longest_ms, self._reclaim_ms - self._clock.monotonic_ms())
-        if self._next_backup_ms is not None:
-            longest_ms = min(longest_ms, self._next_backup_ms - self._clock.wall_ms())
+        if (next_ms := self._timing.next_ms()) is not None:
+            longest_ms = min(longest_ms, next_ms - self._clock.wall_ms())
         return max(0, longest_ms)
 
     def describe(self, info: storage.StorageInfo) -> storage.StorageInfo:
@@ -123,10 +122,10 @@ class BackupManager:
             wal_bytes=sizes.parts["wal"],
             reclaimable_bytes=unused,
             disk_free_bytes=sizes.free,
-            last_backup_at_ms=self._history.at_ms,
+            last_backup_at_ms=self._timing.last_ms(),
             last_backup_path=self._history.path,
             last_backup_error=self._last_error,
-            next_backup_at_ms=self._next_backup_ms or 0,
+            next_backup_at_ms=self._timing.next_ms() or 0,
         )
 
     def snapshot(self) -> metrics.Snapshot:
@@ -134,9 +133,9 @@ class BackupManager:
             "anvilmq_backup_last_success_timestamp_seconds",
             "Unix time at which the last successful backup started, or 0 if there is none.",
         )
-        last_success.set(self._history.at_ms / 1000)
+        last_success.set(self._timing.last_ms() / 1000)
         scheduled = metrics.Gauge("anvilmq_backup_scheduled", "1 if backups run on a schedule, and 0 otherwise.")
-        scheduled.set(int(self._next_backup_ms is not None))
+        scheduled.set(int(self._timing.next_ms() is not None))
         return [last_success.family(), scheduled.family(), self._failures.family()]
 
     def close(self) -> None:
@@ -150,7 +149,8 @@ class BackupManager:
         return self._task is not None and isinstance(self._task.request, Compaction)
 
     def _backup(self, label: str, keep: int) -> Backup:
-        return Backup(self._location, self._clock.wall_ms(), label, self._history.store_id, keep)
+        self._started_ms = self._clock.monotonic_ms()
+        return Backup(self._location, self._clock.wall_ms(), label, self._history, keep)
 
     def _start(self, request: Backup | Compaction) -> None:
         try:
@@ -176,25 +176,30 @@ class BackupManager:
             respond(response)
 
     def _finish_backup(self, request: Backup, result: Result) -> storage.CreatedBackup | Rejection:
-        manifest, now_ms = result.manifest, self._clock.wall_ms()
+        manifest = result.manifest
         if request.keep:
-            self._next_backup_ms = self._schedule.next_after(now_ms)
-            if manifest is None and self._next_backup_ms is not None:
-                self._next_backup_ms = min(self._next_backup_ms, now_ms + RETRY_MS)
+            self._timing.plan_next(retry=manifest is None)
         self._last_error = result.error
         if result.error:
             self._failures.add()
             self._log.error("backup_failed", text=result.error)
         if manifest is None:
             return _rejection(result)
-        path = f"{manifest.name}.db"
-        self._history = history.History(manifest.store_id, manifest.created_at_ms, path)
+        if manifest.store_id != self._history.store_id:
+            text = "another copy of this database has made backups here, so earlier backups will no longer be deleted"
+            self._log.warning("backup_location_shared", location=self._location, text=text)
+        self._timing.succeeded(manifest.created_at_ms, self._started_ms)
+        self._record(history.after(manifest))
+        path = self._history.path
         self._log.info("backup_created", location=self._location, path=path, size_bytes=manifest.size_bytes)
+        return storage.CreatedBackup(path, manifest.size_bytes, manifest.sha256, self._location)
+
+    def _record(self, last: history.History) -> None:
+        self._history = last
         try:
-            history.save(self._database.data_dir, self._history)
+            history.save(self._database.data_dir, last)
         except OSError as error:
             self._log.warning("backup_not_recorded", text=str(error))
-        return storage.CreatedBackup(path, manifest.size_bytes, manifest.sha256, self._location)
 
     def _install_copy(self, result: Result) -> storage.CompactedStorage | Rejection:
         if not result.error:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from datetime import UTC, datetime
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 import msgspec
 
@@ -18,8 +18,10 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     """Describes a backup. It is stored last, so a backup without a manifest is incomplete.
 
     Attributes:
-        store_id: Identifies the database across restores. Retention only deletes backups of the same database.
+        store_id: Identifies the database. Retention only deletes backups of the same database.
         scheduled: Whether the backup schedule created this backup.
+        sequence: Orders the backups in a location. It is the creation time, raised if necessary to exceed the sequence
+            of every earlier backup, so a clock step cannot change the order. Older manifests have none.
     """
 
     format: Literal[1] = 1
@@ -31,9 +33,26 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     job_count: int
     store_id: str
     scheduled: bool
+    sequence: int = 0
+
+
+class Listed(NamedTuple):
+    """A backup in a location. `manifest` is None if it cannot be read."""
+
+    sequence: int
+    name: str
+    manifest: Manifest | None
+
+
+def time_in_name(name: str) -> int:
+    """Return the Unix time in milliseconds that a backup's name contains, or 0 if it is not a valid date."""
+    try:
+        return round(datetime.fromisoformat(name.split("-")[1]).timestamp() * 1000)
+    except ValueError:
+        return 0
 
 
 def backup_name(now_ms: int, label: str) -> str:
-    """Return a name, without an extension, that sorts by creation time."""
+    """Return a name, without an extension, that contains the creation time."""
     created = datetime.fromtimestamp(now_ms // 1000, UTC)
     return f"anvilmq-{created:%Y%m%dT%H%M%S}.{now_ms % 1000:03}Z" + (f"-{label}" if label else "")

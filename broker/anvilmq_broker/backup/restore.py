@@ -8,17 +8,16 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from anvilmq_broker.backup import history, snapshot
 from anvilmq_broker.backup.errors import DataExists, reporting
-from anvilmq_broker.backup.locations.urls import find_backup
+from anvilmq_broker.backup.locations.urls import selected_backup
 from anvilmq_broker.backup.progress import OnProgress, Progress, ignore
 from anvilmq_broker.backup.verify import Verified
-from anvilmq_broker.domain.messages.common import LeaseRef
-from anvilmq_broker.domain.messages.maintenance import Reap
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.db.libsql import drivers, volume
 from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
-from anvilmq_broker.store.handlers.schedulers import definitions
 from anvilmq_broker.store.store import SqlStore
 
 
@@ -36,8 +35,11 @@ def restore(
         DataExists: The directory is in use.
         BackupError: The backup is missing or damaged, or cannot be written.
     """
-    with reporting(f"restore {source}"), _reserve(data_dir):
-        location, manifest = find_backup(source)
+    with (
+        reporting(f"restore {source}"),
+        _reserve(data_dir),
+        selected_backup(source, on_progress) as (location, manifest),
+    ):
         with snapshot.staging_directory(data_dir / "restore.tmp") as staging:
             database = staging / volume.DATABASE
             database.parent.mkdir(0o700)
@@ -50,10 +52,10 @@ def restore(
             volume.flush_file(database)
             # The rename fails if a broker has created a database in the meantime.
             volume.replace_durably(database.parent, data_dir / "db")
-        # The restore is complete, so ignore errors. Without the backup history, earlier backups are never deleted, but
-        # nothing else is affected.
+        # The restore is complete, so ignore errors. The copy gets its own ID, because the original may still exist, and
+        # its backups must not be rotated out by those of the copy.
         with suppress(OSError):
-            history.save(data_dir, history.History(manifest.store_id, manifest.created_at_ms, f"{manifest.name}.db"))
+            history.save(data_dir, replace(history.after(manifest), store_id=history.new_id()))
         return Verified(f"{location.url}/{manifest.name}.db", *contents)
 
 
@@ -86,12 +88,6 @@ def _prepare(database: Path, now_ms: int, rng: protocol.RandomSource) -> None:
     store = SqlStore(SqliteDatabase(connection), rng=rng)
     opening = store.start()
     try:
-        # Each job moves to the front of its queue, so the oldest must be requeued last.
-        leases = sorted(opening.leases, key=lambda lease: -lease.number)
-        active = [LeaseRef(lease.number, lease.created_ms, lease.token) for lease in leases]
-        batch = store.begin(max(now_ms, opening.now_ms))
-        batch.apply([Reap(abandoned=active)], protocol.no_slot)
-        definitions.skip_past_ticks(batch)
-        batch.commit()
+        store.finish_restore(opening, now_ms)
     finally:
         store.stop()

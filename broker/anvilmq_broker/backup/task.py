@@ -13,7 +13,7 @@ from pathlib import Path
 
 import msgspec
 
-from anvilmq_broker.backup import create, snapshot
+from anvilmq_broker.backup import create, history, snapshot
 from anvilmq_broker.backup.errors import BackupError, NoSpace, reporting
 from anvilmq_broker.backup.manifest import Manifest
 from anvilmq_broker.backup.progress import Progress
@@ -26,7 +26,7 @@ class Backup(msgspec.Struct, frozen=True, tag=True):
     url: str
     now_ms: int
     label: str
-    store_id: str
+    last: history.History
     keep: int
 
 
@@ -109,10 +109,14 @@ def _run(data_dir: Path, request: Backup | Compaction) -> Result:
                 request.url,
                 now_ms=request.now_ms,
                 label=request.label,
-                store_id=request.store_id,
+                store_id=request.last.store_id,
+                last_sequence=request.last.sequence,
                 scheduled=bool(request.keep),
                 on_progress=_send,
             )
+            # Record the backup now. If the broker stopped first, it would later mistake it for another copy's backup.
+            with suppress(OSError):
+                history.save(data_dir, history.after(manifest))
             if request.keep:
                 create.apply_retention(data_dir, request.url, manifest, request.keep)
     except BackupError as error:

@@ -10,7 +10,7 @@ import msgspec
 
 from anvilmq_broker.backup import snapshot
 from anvilmq_broker.backup.errors import BackupError, reporting
-from anvilmq_broker.backup.locations.urls import find_backup
+from anvilmq_broker.backup.locations.urls import selected_backup
 from anvilmq_broker.backup.progress import OnProgress, ignore
 from anvilmq_broker.domain.errors import StartupError
 from anvilmq_broker.store.db.libsql import volume
@@ -29,17 +29,17 @@ def verify(source: str, on_progress: OnProgress = ignore) -> Verified:
     with reporting(f"verify {source}"):
         if Path(source, volume.DATABASE).exists():
             return _verify_data_directory(Path(source), on_progress)
-        location, manifest = find_backup(source)
-        file_name = f"{manifest.name}.db"
-        if location.directory is not None:
-            location.read_database(manifest, on_progress)
-            contents = snapshot.check(location.directory / file_name, on_progress)
-        else:
-            with tempfile.NamedTemporaryFile(prefix="anvilmq-verify-") as download:
-                location.read_database(manifest, on_progress, download)
-                download.flush()
-                contents = snapshot.check(Path(download.name), on_progress)
-        return Verified(f"{location.url}/{file_name}", *contents)
+        with selected_backup(source, on_progress) as (location, manifest):
+            file_name = f"{manifest.name}.db"
+            if location.directory is not None:
+                location.read_database(manifest, on_progress)
+                contents = snapshot.check(location.directory / file_name, on_progress)
+            else:
+                with tempfile.NamedTemporaryFile(prefix="anvilmq-verify-") as download:
+                    location.read_database(manifest, on_progress, download)
+                    download.flush()
+                    contents = snapshot.check(Path(download.name), on_progress)
+            return Verified(f"{location.url}/{file_name}", *contents)
 
 
 def _verify_data_directory(data_dir: Path, on_progress: OnProgress) -> Verified:

@@ -1,8 +1,10 @@
 """Backups to SeaweedFS through the S3 API."""
 
 import os
+from types import SimpleNamespace
 
 import pytest
+from botocore.httpsession import URLLib3Session
 
 from anvilmq_broker.backup.create import apply_retention, create_backup
 from anvilmq_broker.backup.errors import BackupError
@@ -17,15 +19,20 @@ from tests.support.seaweedfs import BUCKET
 from tests.support.store_driver import StoreDriver, file_store
 
 
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    port, tls_port = free_ports(2)
+    return SimpleNamespace(directory=tmp_path_factory.mktemp("s3"), port=port, tls_port=tls_port)
+
+
 @pytest.fixture(scope="module", autouse=True)
-def s3(tmp_path_factory):
-    (port,) = free_ports(1)
+def s3(server):
     with pytest.MonkeyPatch.context() as patch:
         for name in [name for name in os.environ if name.startswith("AWS_")]:
             patch.delenv(name)
-        for name, value in seaweedfs.environment(port).items():
+        for name, value in seaweedfs.environment(server.port).items():
             patch.setenv(name, value)
-        with seaweedfs.serve(tmp_path_factory.mktemp("s3"), port) as client:
+        with seaweedfs.serve(server.directory, server.port, server.tls_port) as client:
             yield client
 
 
@@ -90,3 +97,36 @@ def test_wrong_credentials_are_reported(tmp_path, monkeypatch):
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "mistyped")
     with pytest.raises(BackupError, match=r"SignatureDoesNotMatch.*check the bucket"):
         create_backup(tmp_path, f"s3://{BUCKET}/shop", now_ms=1)
+
+
+def test_private_ca_is_trusted_through_aws_ca_bundle(server, tmp_path, monkeypatch):
+    create_database(tmp_path)
+    url = f"s3://{BUCKET}/tls"
+    monkeypatch.setenv("AWS_ENDPOINT_URL", f"https://localhost:{server.tls_port}")
+    with pytest.raises(BackupError, match="set AWS_CA_BUNDLE"):
+        create_backup(tmp_path, url, now_ms=1)
+    monkeypatch.setenv("AWS_CA_BUNDLE", str(server.directory / "ca.pem"))
+    name = create_backup(tmp_path, url, now_ms=1).name
+    assert verify(url).source == f"{url}/{name}.db"
+
+
+@pytest.mark.parametrize(("calculation", "header"), [("", "Content-MD5"), ("when_supported", "x-amz-checksum-crc32")])
+def test_every_upload_has_the_checksum_that_object_lock_requires(s3, tmp_path, monkeypatch, calculation, header):
+    def record(session, request):
+        if request.method == "PUT":
+            uploads.append({name for name in ("Content-MD5", "x-amz-checksum-crc32") if name in request.headers})
+        return send(session, request)
+
+    bucket, uploads, send = f"locked-{header.lower()}", [], URLLib3Session.send
+    s3.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=True)
+    retention = {"DefaultRetention": {"Mode": "GOVERNANCE", "Days": 1}}
+    s3.put_object_lock_configuration(
+        Bucket=bucket, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled", "Rule": retention}
+    )
+    create_database(tmp_path, megabytes=9)
+    if calculation:
+        monkeypatch.setenv("AWS_REQUEST_CHECKSUM_CALCULATION", calculation)
+    monkeypatch.setattr(URLLib3Session, "send", record)
+    create_backup(tmp_path, f"s3://{bucket}", now_ms=1)
+    # The database has two parts, and the manifest is one object.
+    assert uploads == [{header}] * 3

@@ -1,6 +1,7 @@
 """The engine runs real backup and compaction processes. It notices their end only when the fake clock advances."""
 
 import asyncio
+import shutil
 import signal
 import subprocess
 import sys
@@ -9,6 +10,7 @@ import pytest
 
 from anvilmq_broker.backup import manager
 from anvilmq_broker.backup.manager import BackupManager, Policy
+from anvilmq_broker.backup.restore import restore
 from anvilmq_broker.domain.messages import storage
 from anvilmq_broker.domain.messages.attempts import Settle
 from anvilmq_broker.domain.messages.jobs import DeleteJob
@@ -79,6 +81,56 @@ async def test_failed_scheduled_backup_is_reported_and_retried(tmp_path):
         info = await rig.run_scheduled_backup()
         assert info.last_backup_at_ms
         assert not info.last_backup_error
+
+
+@pytest.mark.parametrize("corrected", ["during the backup", "after the backup", "while stopped"])
+async def test_backups_continue_and_show_their_age_after_the_clock_was_ahead(tmp_path, corrected):
+    async with FileRig(tmp_path, schedule="@hourly") as rig:
+        now_ms = rig.clock.wall_ms()
+        rig.clock.set_wall(now_ms + 24 * HOUR_MS)
+        await rig.info()
+        if corrected == "during the backup":
+            rig.clock.set_wall(now_ms)
+        await rig.finish_task()
+        if corrected != "while stopped":
+            rig.clock.set_wall(now_ms + manager.POLL_MS)
+            info = await rig.info()
+            assert (info.last_backup_at_ms, info.next_backup_at_ms) == (now_ms, now_ms + HOUR_MS)
+    async with FileRig(tmp_path, schedule="@hourly") as rig:
+        reported_ms = rig.metric("anvilmq_backup_last_success_timestamp_seconds") * 1000
+        if corrected == "while stopped":
+            assert 0 < reported_ms < now_ms - 365 * 24 * HOUR_MS
+            reported_ms = (await rig.finish_task()).last_backup_at_ms
+        assert reported_ms == now_ms
+
+
+async def test_backup_keeps_its_time_if_the_clock_jumps_and_returns_afterwards(tmp_path):
+    async with FileRig(tmp_path) as rig:
+        call = await rig.begin(storage.CreateBackup())
+        at_ms = (await rig.finish_task()).last_backup_at_ms
+        await call
+        now_ms = rig.clock.wall_ms()
+        for wall_ms in (now_ms + 24 * HOUR_MS, now_ms):
+            rig.clock.set_wall(wall_ms)
+            assert (await rig.info()).last_backup_at_ms == at_ms
+
+
+@pytest.mark.parametrize("copied_by", ["restore", "volume snapshot"])
+async def test_copy_of_a_broker_does_not_delete_the_backups_of_the_original(tmp_path, copied_by):
+    original, copy, location = tmp_path / "original", tmp_path / "copy", tmp_path / "backups"
+    policy = {"schedule": "@hourly", "keep": 1, "location": str(location)}
+    async with FileRig(original, **policy) as rig:
+        await rig.run_scheduled_backup()
+    if copied_by == "restore":
+        restore(str(location), copy, now_ms=rig.clock.wall_ms(), rng=SeededRandom())
+    else:
+        shutil.copytree(original, copy)
+    async with FileRig(original, later_ms=2 * HOUR_MS, **policy) as rig:
+        kept = (await rig.finish_task()).last_backup_path
+    async with FileRig(copy, later_ms=3 * HOUR_MS, **policy) as rig:
+        await rig.finish_task()
+        own = (await rig.run_scheduled_backup()).last_backup_path
+    assert {path.name for path in location.glob("*.db")} == {kept, own}
 
 
 async def test_only_one_backup_runs_and_its_death_is_reported(tmp_path):

@@ -79,7 +79,7 @@ def test_newest_backup_restores_exactly_the_rows_it_was_taken_with(site):
     files = contents(site.backups)
     assert verify(str(site.backups)).job_count == site.restore().job_count == 20
     assert site.open(site.target).rows() == expected
-    assert history.load(site.target).store_id == "original"
+    assert history.load(site.target).store_id != "original"
     assert contents(site.backups) == files
 
 
@@ -171,6 +171,32 @@ def test_damaged_backup_is_rejected_without_creating_anything(site, message):
     with pytest.raises(BackupError, match=message):
         site.restore(path)
     assert not site.target.parent.exists()
+
+
+@pytest.mark.parametrize("damage", sorted(DAMAGE.keys() - {"needs both"}))
+def test_damaged_newest_backup_names_an_older_one_that_is_intact(site, damage):
+    site.live.add_one(data=b"payload")
+    _, intact, truncated, newest = (site.backups / f"{site.back_up().name}.db" for _ in range(4))
+    DAMAGE["truncated"](truncated)
+    DAMAGE[damage](newest)
+    for action in (site.restore, lambda: verify(str(site.backups))):
+        with pytest.raises(BackupError, match=damage) as caught:
+            action()
+        assert str(caught.value).endswith(str(intact))
+    assert site.restore(intact).job_count == 1
+
+
+@rule("8.1")
+def test_backup_made_while_the_clock_was_ahead_does_not_stay_the_newest(site):
+    now_ms = site.clock.wall_ms()
+    site.clock.set_wall(now_ms + 86_400_000)
+    site.back_up(scheduled=True)
+    site.clock.set_wall(now_ms)
+    site.live.add_one()
+    later = [site.back_up(scheduled=True) for _ in range(2)]
+    assert verify(str(site.backups)).job_count == 1
+    apply_retention(site.data, str(site.backups), later[-1], keep=2)
+    assert {path.stem for path in site.backups.iterdir()} == {backup.name for backup in later}
 
 
 @rule("8.2")

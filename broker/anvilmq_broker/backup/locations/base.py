@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from abc import ABC, abstractmethod
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import IO, Final
 
@@ -12,7 +12,7 @@ import msgspec
 
 from anvilmq_broker.backup import manifest as manifests
 from anvilmq_broker.backup.errors import BackupError
-from anvilmq_broker.backup.manifest import Manifest
+from anvilmq_broker.backup.manifest import Listed, Manifest
 from anvilmq_broker.backup.progress import OnProgress, Progress
 
 _CHUNK_BYTES: Final = 4 << 20
@@ -46,8 +46,18 @@ class Location(ABC):
         """Delete a file if it exists."""
 
     def backup_names(self) -> list[str]:
-        """List the complete backups, oldest first."""
+        """List the names of the complete backups."""
         return sorted(name.removesuffix(".json") for name in self.file_names() if manifests.FILE_NAME.fullmatch(name))
+
+    def backups(self) -> list[Listed]:
+        """List the complete backups, newest first. This reads every manifest."""
+        listed = []
+        for name in self.backup_names():
+            manifest = None
+            with suppress(BackupError, OSError):
+                manifest = self.read_manifest(name)
+            listed.append(Listed((manifest and manifest.sequence) or manifests.time_in_name(name), name, manifest))
+        return sorted(listed, reverse=True)
 
     def delete_backup(self, name: str) -> None:
         """Delete the manifest first, so that an interruption cannot leave a backup that only appears complete."""

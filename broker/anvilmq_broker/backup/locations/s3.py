@@ -2,27 +2,30 @@
 
 from __future__ import annotations
 
+import base64
+import hashlib
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import IO, Final
+from typing import IO, Any, Final
 
 import boto3
 from boto3.exceptions import Boto3Error
 from boto3.s3.transfer import TransferConfig
 from botocore.config import Config
-from botocore.exceptions import BotoCoreError, ClientError
+from botocore.exceptions import BotoCoreError, ClientError, SSLError
+from botocore.session import Session
 
 from anvilmq_broker.backup.locations.base import Location
 from anvilmq_broker.backup.progress import OnProgress, Progress
 
+_CONFIG: Final = Config(connect_timeout=10, retries={"mode": "standard"})
 # Many S3-compatible servers reject the optional checksums. Backups are read back and compared by SHA-256 instead.
-_CONFIG: Final = Config(
-    connect_timeout=10,
-    retries={"mode": "standard"},
-    request_checksum_calculation="when_required",
-    response_checksum_validation="when_required",
-)
+# Unlike values in Config, these defaults yield to the environment and to the AWS configuration file.
+_DEFAULTS: Final = {
+    name: (name, f"AWS_{name.upper()}", "when_required", None)
+    for name in ("request_checksum_calculation", "response_checksum_validation")
+}
 
 
 class S3Location(Location):
@@ -32,7 +35,9 @@ class S3Location(Location):
         self.url = url.rstrip("/")
         self._bucket, _, self._prefix = f"{self.url}/".removeprefix("s3://").partition("/")
         with _as_os_error():
-            self._client = boto3.Session().client("s3", config=_CONFIG)
+            self._client = boto3.Session(botocore_session=Session(_DEFAULTS)).client("s3", config=_CONFIG)
+        for operation in ("PutObject", "UploadPart"):
+            self._client.meta.events.register(f"before-parameter-build.s3.{operation}", _add_content_md5)
 
     def file_names(self) -> list[str]:
         with _as_os_error():
@@ -70,9 +75,22 @@ class S3Location(Location):
             self._client.delete_object(Bucket=self._bucket, Key=self._prefix + file_name)
 
 
+def _add_content_md5(params: dict[str, Any], **_: object) -> None:
+    """Add the one checksum that every server accepts. A bucket with Object Lock rejects uploads that have none."""
+    if "ChecksumAlgorithm" not in params:
+        body, digest = params["Body"], hashlib.md5(usedforsecurity=False)
+        start = body.tell()
+        while chunk := body.read(1 << 20):
+            digest.update(chunk)
+        body.seek(start)
+        params["ContentMD5"] = base64.b64encode(digest.digest()).decode()
+
+
 @contextmanager
 def _as_os_error() -> Iterator[None]:
     try:
         yield
+    except SSLError as error:
+        raise OSError(f"{error}; if the server uses a private CA, set AWS_CA_BUNDLE to its certificate") from error
     except (Boto3Error, BotoCoreError, ClientError) as error:
         raise OSError(f"{str(error).rstrip('.')}; check the bucket, the endpoint and the AWS credentials") from error

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import posixpath
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from anvilmq_broker.backup.errors import BackupError
+from anvilmq_broker.backup.errors import BackupError, NoSpace
 from anvilmq_broker.backup.locations.base import Location
 from anvilmq_broker.backup.locations.directory import DirectoryLocation
-from anvilmq_broker.backup.manifest import Manifest
+from anvilmq_broker.backup.manifest import Listed, Manifest
+from anvilmq_broker.backup.progress import OnProgress
+from anvilmq_broker.domain.errors import Corrupt, StartupError
+from anvilmq_broker.store.db import migrations
 
 
 def open_location(url: str) -> Location:
@@ -29,15 +34,36 @@ def open_location(url: str) -> Location:
         raise BackupError(f"cannot use {url}: {error}; check AWS_ENDPOINT_URL and the other AWS settings") from error
 
 
-def find_backup(source: str) -> tuple[Location, Manifest]:
-    """Find a backup from the name of either of its files, or the newest backup in a directory or S3 prefix."""
+@contextmanager
+def selected_backup(source: str, on_progress: OnProgress) -> Iterator[tuple[Location, Manifest]]:
+    """Provide the backup that either of its files names, or the newest backup in a directory or S3 prefix.
+
+    If the newest backup turns out to be unusable, the error names an intact one. That one is never used in its place,
+    because it would lose more jobs than the administrator expects.
+    """
     parent, file_name = posixpath.split(source)
     name, extension = posixpath.splitext(file_name)
     if extension in (".db", ".json") and parent != "s3:" and not Path(source).is_dir():
         location = open_location(parent)
-        return location, location.read_manifest(name)
+        yield location, location.read_manifest(name)
+        return
     location = open_location(source)
-    names = location.backup_names()
-    if not names:
+    if not (backups := location.backups()):
         raise BackupError(f"{source} contains no backups; check the location, or name a backup's .db file")
-    return location, location.read_manifest(names[-1])
+    newest, *older = backups
+    try:
+        yield location, location.read_manifest(newest.name)
+    except NoSpace:
+        raise
+    except (BackupError, FileNotFoundError, Corrupt, StartupError) as error:
+        raise BackupError(f"{error}. {_suggest(location, older, on_progress)}") from error
+
+
+def _suggest(location: Location, backups: Sequence[Listed], on_progress: OnProgress) -> str:
+    supported = migrations.load("sqlite")[-1].version
+    for _, name, manifest in backups:
+        if manifest is not None and manifest.schema_version <= supported:
+            with suppress(BackupError, OSError):
+                location.read_database(manifest, on_progress)
+                return f"The newest backup that matches its checksum is {location.url}/{name}.db"
+    return "This location has no usable older backup"

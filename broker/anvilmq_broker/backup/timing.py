@@ -1,0 +1,54 @@
+"""Tracks when the last backup was made and when the next one is due, while the wall clock may jump."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from anvilmq_broker.clock import MAX_STANDSTILL_MS, Clock
+from anvilmq_broker.domain.schedules import schedule
+
+RETRY_MS: Final = 300_000
+"""Delay after a scheduled backup fails, or after an automatic compaction fails or is interrupted."""
+UNKNOWN_TIME_MS: Final = 1_000
+"""Stands for the time of a backup whose age is unknown, so that it counts as overdue. 0 would mean no backup."""
+_TOLERANCE_MS: Final = 1_000
+
+
+class Timing:
+    """Keeps both times correct after the clock is set back. A forward step only makes the next backup due sooner."""
+
+    def __init__(self, expression: str, clock: Clock, last_ms: int) -> None:
+        self._schedule = schedule.parse_cron(expression or "@manual")
+        self._clock = clock
+        now_ms = clock.wall_ms()
+        self._last_ms = UNKNOWN_TIME_MS if last_ms > now_ms + MAX_STANDSTILL_MS else min(last_ms, now_ms)
+        self._last_monotonic_ms = clock.monotonic_ms() - (now_ms - self._last_ms)
+        # Plan from the last backup, so that one missed during downtime runs now.
+        self._plan(self._last_ms or now_ms, retry=False)
+
+    def last_ms(self) -> int:
+        """Return when the last backup started according to the current wall clock, or 0 if there is none."""
+        latest_ms = round(self._clock.wall_ms() - (self._clock.monotonic_ms() - self._last_monotonic_ms))
+        if self._last_ms > max(latest_ms + _TOLERANCE_MS, UNKNOWN_TIME_MS):
+            self._last_ms = max(latest_ms, UNKNOWN_TIME_MS)
+        return self._last_ms
+
+    def next_ms(self) -> int | None:
+        """Return when the next scheduled backup is due, or None if there is no schedule."""
+        if (now_ms := self._clock.wall_ms()) < self._planned_ms:
+            self._plan(now_ms, retry=self._is_retry)
+        return self._next_ms
+
+    def succeeded(self, started_ms: int, started_monotonic_ms: float) -> None:
+        """Record a manual or scheduled backup."""
+        self._last_ms, self._last_monotonic_ms = started_ms, started_monotonic_ms
+
+    def plan_next(self, *, retry: bool) -> None:
+        """Choose the next time after a scheduled backup has ended."""
+        self._plan(self._clock.wall_ms(), retry=retry)
+
+    def _plan(self, after_ms: int, *, retry: bool) -> None:
+        self._planned_ms, self._is_retry = after_ms, retry
+        self._next_ms = self._schedule.next_after(after_ms)
+        if retry and self._next_ms is not None:
+            self._next_ms = min(self._next_ms, after_ms + RETRY_MS)
