@@ -29,6 +29,7 @@ _BENCHMARKS = [
     "dashboard",
     "operator_scale",
     "store_cost",
+    "job_options",
     "recovery",
     "failover",
     "overload",

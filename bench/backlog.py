@@ -67,7 +67,13 @@ class _Backlog:
 def _fill(store: protocol.Store, backlog: int, payload: bytes, groups: int) -> None:
     for first in range(0, backlog, 1_000):
         jobs = [
-            NewJob(storage.QUEUE, "bench", payload, group_id=str(n % groups) if groups else "")
+            NewJob(
+                storage.QUEUE,
+                "bench",
+                payload,
+                group_id=str(n % groups) if groups else "",
+                **storage.standard_options(),
+            )
             for n in range(first, min(first + 1_000, backlog))
         ]
         batch = store.begin(_now_ms())

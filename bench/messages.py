@@ -2,11 +2,20 @@
 
 from __future__ import annotations
 
+import random
+
 import msgspec
 
 QUEUE = "bench"
 WARM_UP = 1 << 31
 """Job numbers at or above this value belong to the warm-up and are not measured."""
+MAX_ATTEMPTS = 5
+"""The standard job sets this limit and carries a trace header, as jobs in production do."""
+
+
+def trace_headers() -> dict[str, str]:
+    """Return the W3C trace context of a new trace."""
+    return {"traceparent": f"00-{random.getrandbits(128):032x}-{random.getrandbits(64):016x}-01"}
 
 
 class ProducerConfig(msgspec.Struct, frozen=True):

@@ -6,12 +6,15 @@ import secrets
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
+from anvilmq_broker.domain.messages.adding import PolicyPatch
 from anvilmq_broker.domain.messages.attempts import Settlement
 from anvilmq_broker.domain.state import SettleOutcome
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.db.libsql.database import FileDatabase
 from anvilmq_broker.store.store import SqlStore
+from bench.messages import MAX_ATTEMPTS, trace_headers
 
 QUEUE = "bench"
 
@@ -34,6 +37,11 @@ def fresh_store(directory: Path) -> Iterator[protocol.Store]:
         yield store
     finally:
         store.stop()
+
+
+def standard_options() -> dict[str, Any]:
+    """Return the NewJob fields of the standard job."""
+    return {"policy": PolicyPatch(MAX_ATTEMPTS), "headers": trace_headers()}
 
 
 def completions(started: Sequence[protocol.Started]) -> list[Settlement]:

@@ -77,7 +77,7 @@ class _Steady:
 
     def __init__(self, store: protocol.Store, batch: int, payload: bytes, *, direct: bool) -> None:
         self._store = store
-        self._jobs = [NewJob(queue=storage.QUEUE, name="bench", data=payload) for _ in range(batch)]
+        self._jobs = [NewJob(storage.QUEUE, "bench", payload, **storage.standard_options()) for _ in range(batch)]
         self._slots = [protocol.Slot("worker-1", handle=1)] * batch
         self._direct = direct
         self._held: list[Settlement] = []

@@ -35,8 +35,20 @@ class Queue(msgspec.Struct):
     rules: retention.QueueRules = retention.DEFAULT
 
 
-Running = tuple[int, int, Queue, str, int, str, int, int, str, str]
-"""An active attempt: job number, created_ms, queue, job name, attempt, worker ID, start time, flags, key and group."""
+class Running(msgspec.Struct, frozen=True, gc=False):
+    """An active attempt, with everything that completing it needs."""
+
+    number: int
+    created_ms: int
+    queue: Queue
+    name: str
+    attempt: int
+    worker_id: str
+    started_at_ms: int
+    flags: int
+    key: str
+    group_id: str
+
 
 LastResponse = tuple[int, AddedJobs]
 """The sequence number of a producer's latest request, and the response to it."""

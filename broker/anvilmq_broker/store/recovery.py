@@ -5,7 +5,7 @@ from __future__ import annotations
 from anvilmq_broker.domain.errors import StartupError
 from anvilmq_broker.domain.state import TERMINAL
 from anvilmq_broker.store import invariants, protocol, retention_timers, schema
-from anvilmq_broker.store.cache import Cache, Queue
+from anvilmq_broker.store.cache import Cache, Queue, Running
 from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.ready_queue import NEVER, find_next_ready_at
 from anvilmq_broker.store.rows import queue_rows, transfer_marker
@@ -64,7 +64,7 @@ def _restore_attempt(cache: Cache, row: Row) -> protocol.HeldLease:
         cache.suspects.add(number)
     queue, worker_id, started_at = cache.queues[cache.queue_names[queue_id]], worker_id or "", started_at or 0
     if not cancel_requested and not flags & schema.NO_BULK_COMPLETION and not pending and not scheduler:
-        cache.running[token] = (
+        cache.running[token] = Running(
             number, created_ms, queue, name, attempt, worker_id, started_at, flags, key or "", group_id or ""
         )  # fmt: skip
     return protocol.HeldLease(

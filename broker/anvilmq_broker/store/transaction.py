@@ -204,15 +204,6 @@ class Transaction:
         rows = self.db.run("get_job", ref.number, ref.created_ms)
         return job_rows.to_job(rows[0], self.queue_name) if rows else None
 
-    def track_attempt(self, started: Job, queue: Queue) -> None:
-        """Register a new attempt for bulk completion, if it is eligible."""
-        flags = job_rows.job_flags(started)
-        if not flags & schema.NO_BULK_COMPLETION and started.origin is None and started.token is not None:
-            self.staged.started[started.token] = (
-                started.number, started.created_ms, queue, started.name, started.attempt, started.worker_id,
-                started.started_at_ms, flags, started.key, started.group_id,
-            )  # fmt: skip
-
     def cached_response(self, name: str) -> LastResponse | None:
         """Return the producer's latest response, if it is cached."""
         staged = self.staged.producers

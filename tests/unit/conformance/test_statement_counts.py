@@ -35,7 +35,7 @@ def statements(store, monkeypatch):
         return record
 
     database = store.store.database
-    for method in ("run", "run_rows", "run_each", "run_pairs"):
+    for method in ("run", "run_rows", "run_each", "run_pairs", "insert"):
         monkeypatch.setattr(database, method, recording(getattr(database, method)))
     return names
 

@@ -107,7 +107,7 @@ FILL: Final = (
 
 
 class StepRecorder:
-    """Wraps a connection and records the step count of each named statement."""
+    """Wraps a connection and records the step count of each named or generated statement."""
 
     def __init__(self, inner: Connection) -> None:
         self._connection = inner
@@ -121,9 +121,9 @@ class StepRecorder:
         """Run the statement and read its step count, which is only available while the cursor exists."""
         cursor = self._connection._inner.execute(sql, tuple(args))
         rows = cursor.fetchall() or []
-        if sql in self._names:
+        if sql in self._names or sql.startswith("INSERT INTO job"):
             ((steps,),) = self._connection.execute("SELECT nstep FROM sqlite_stmt WHERE sql = ?", (sql,))
-            self.recorded.append((self._names[sql], steps))
+            self.recorded.append((self._names.get(sql, sql), steps))
         return rows
 
 

@@ -85,7 +85,7 @@ def test_constraint_violation_skips_only_that_scheduler(store: StoreDriver) -> N
 def test_two_hundred_ticks_cost_as_many_statements_as_two(store: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
     uids = [define(store, f"s{n}", concurrency_policy=1 + n % 2) for n in range(200)]
     names: list[str] = []
-    for method in ("run", "run_rows"):
+    for method in ("run", "run_rows", "insert"):
         original = getattr(SqliteDatabase, method)
 
         def recorder(self: SqliteDatabase, name: str, *args: Any, original: Any = original) -> Any:

@@ -46,7 +46,7 @@ def create(new: NewJob, number: int, policy: Policy, context: Context, origin: O
         policy=policy,
         expires_at_ms=expires,
         group_id=new.group_id,
-        order_key=order_key(new, now) if new.group_id else 0,
+        order_key=order_key(new, now),
         key=new.key,
         singleton=new.singleton,
         origin=origin,
@@ -81,4 +81,7 @@ def create_node(
 
 
 def order_key(new: NewJob, now_ms: int) -> int:
+    """Return a job's position in its group, or 0 if it has no group (rule 3.1)."""
+    if not new.group_id:
+        return 0
     return now_ms if new.order_key is None else new.order_key

@@ -93,9 +93,9 @@ class Job(msgspec.Struct, frozen=True):
     state: State
     priority: int
     run_at_ms: int
-    ready_at_ms: int | None
-    ready_seq: int | None
-    policy: Policy
+    ready_at_ms: int | None = None
+    ready_seq: int | None = None
+    policy: Policy = Policy()
     expires_at_ms: int = 0
     attempt: int = 0
     starts: int = 0

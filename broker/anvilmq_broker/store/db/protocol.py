@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
-from typing import Any, Literal
+from typing import Any, Final, Literal
 
 from anvilmq_broker.domain.errors import Constraint, StartupError, StoreError
 from anvilmq_broker.metrics import Snapshot
+from anvilmq_broker.store.job_columns import Table
 from anvilmq_broker.store.protocol import Sizes
 
 Scalar = int | str | bytes | None
 Row = tuple[Any, ...]
 Pairs = Mapping[int, int | str] | Mapping[str, int | str]
+MAX_CACHED_INSERTS: Final = 256
+"""Limits the generated statements that an adapter keeps, because jobs can combine their options in many ways."""
 Durability = Literal["full", "relaxed"]
 
 
@@ -64,6 +67,15 @@ class Database(ABC):
     @abstractmethod
     def run_pairs(self, name: str, pairs: Pairs, *args: Scalar, expect: int | None = None) -> list[Row]:
         """Run a batch statement, marked `-- pairs:` in its SQL file, on the items of a mapping."""
+
+    @abstractmethod
+    def insert(self, table: Table, shared: Mapping[str, Scalar], each: Mapping[str, Sequence[Scalar]]) -> None:
+        """Insert rows. Columns that are not named get their defaults.
+
+        Args:
+            shared: The columns that have the same value in every row.
+            each: The other columns, starting with the table's key, with one value per row. Without any, there is one row.
+        """
 
     @abstractmethod
     def execute(self, sql: str) -> list[Row]:

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from anvilmq_broker.store import schema
+from anvilmq_broker.store import job_columns, schema
 
 _FIELDS: Final = {"each": 1, "pairs": 2}
 _SHAPES: Final = ("rows", *_FIELDS)
@@ -103,6 +103,7 @@ def _statement(name: str, block: str, where: str) -> Statement:
 def _definitions() -> dict[str, str]:
     constants = {name: str(int(value)) for name, value in schema.SQL_CONSTANTS.items()}
     columns = _DEFINITION.findall((_DIRECTORY / _COLUMNS_FILE).read_text("utf-8"))
+    constants["JOB_COLUMNS"] = ", ".join(job_columns.SELECTED)
     return constants | {name: _expand(text.strip(), constants) for name, text in columns}
 
 

@@ -1,33 +1,56 @@
-"""Converts between job rows and domain values. Field order must match the statements in `sql/`."""
+"""Converts between job rows and domain values. Field order must match `job_columns` and the statements in `sql/`."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from functools import lru_cache
+from operator import attrgetter
+from typing import Any, Final, get_args
 
 import msgspec
 
 from anvilmq_broker.domain import backoff
 from anvilmq_broker.domain.jobs import lifecycle, policies
-from anvilmq_broker.domain.jobs.job import AttemptEnd, Gate, Job, Origin
-from anvilmq_broker.domain.messages.adding import NewJob, PolicyPatch
+from anvilmq_broker.domain.jobs.job import AttemptEnd, Job
+from anvilmq_broker.domain.messages.adding import PolicyPatch
 from anvilmq_broker.domain.messages.attempts import Delivery, ErrorInfo
 from anvilmq_broker.domain.messages.common import JobRef, Node
-from anvilmq_broker.domain.messages.deduplication import (
-    Deduplication,
-)
 from anvilmq_broker.domain.messages.jobs import AttemptRecord, Policy
 from anvilmq_broker.domain.queues import receipt
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store import schema
+from anvilmq_broker.store import job_columns, schema
 from anvilmq_broker.store.db.protocol import Row, Scalar
+from anvilmq_broker.store.job_columns import Column
 
 _pack = msgspec.msgpack.Encoder().encode
 _unpack_texts = msgspec.msgpack.Decoder(dict[str, str]).decode
 _unpack_backoff = msgspec.msgpack.Decoder(backoff.Backoff).decode
-_unpack_deduplication = msgspec.json.Decoder(Deduplication).decode
-_unpack_gate = msgspec.json.Decoder(Gate).decode
 unpack_policy_patch = msgspec.msgpack.Decoder(PolicyPatch).decode
+
+
+def _span(columns: Sequence[Column]) -> slice:
+    """Locate adjacent columns in JOB_COLUMNS."""
+    start = job_columns.SELECTED.index(f"j.{columns[0].name}")
+    return slice(start, start + len(columns))
+
+
+_FIELD_INFO: Final = {field.name: field for field in msgspec.structs.fields(Job)}
+_JOB_FIELDS: Final = [column.field for column in job_columns.OF_JOB]
+_get_fields: Final = attrgetter(*_JOB_FIELDS)
+_UNSET: Final = [
+    (column.name, column.default if _FIELD_INFO[column.field].required else _FIELD_INFO[column.field].default)
+    for column in job_columns.OF_JOB
+]
+"""Each column with the value of its field that need not be inserted."""
+_POLICY_SPAN: Final = _span(job_columns.OF_POLICY)
+_PARTS: Final = [
+    (field, get_args(_FIELD_INFO[field].type)[0], [column.name for column in columns], _span(columns))
+    for field, columns in job_columns.OF_PARTS.items()
+]
+_JSON_PARTS: Final = [
+    (column.field, msgspec.json.Decoder(_FIELD_INFO[column.field].type).decode, _span([column]).start)
+    for column in job_columns.AS_JSON
+]
 
 
 def pack_strings(texts: dict[str, str] | None) -> bytes | None:
@@ -54,129 +77,68 @@ def job_flags(job: Job) -> int:
     return bits if job.flow is None else bits | schema.NODE
 
 
-def is_plain(job: Job) -> bool:
-    """Return whether this job can be stored with `insert_waiting_jobs` or `insert_runs`, which omit most options."""
-    return job.policy is policies.DEFAULT and not (job.dated or job.expires_at_ms or job.key or job.token)
+def pack_backoff(own: backoff.Backoff) -> bytes | None:
+    """Encode a backoff. The default is stored as NULL."""
+    return None if own == backoff.DEFAULT else _pack(own)
 
 
-def plain_row(job: Job, queue_id: int) -> tuple[Scalar, ...]:
-    """Build a row for `insert_waiting_jobs`."""
-    return (
-        job.number, queue_id, job.name, int(job.state), job.priority, job.run_at_ms, job.ready_at_ms,
-        job.ready_seq,
-    )  # fmt: skip
+def to_columns(job: Job, queue_id: int, flags: int) -> dict[str, Scalar]:
+    """Return the columns of a new job that differ from their defaults. `flags` is the result of `job_flags`."""
+    columns = {name: value for (name, unset), value in zip(_UNSET, _get_fields(job), strict=True) if value != unset}
+    columns["queue_id"], columns["state"] = queue_id, int(job.state)
+    if flags:
+        columns["traits"] = flags
+    if job.policy is not policies.DEFAULT:
+        columns |= _policy_columns(job.policy)
+    for field, _, names, _ in _PARTS:
+        if (part := getattr(job, field)) is not None:
+            columns.update(zip(names, msgspec.structs.astuple(part), strict=True))
+    for column in job_columns.AS_JSON:
+        if (part := getattr(job, column.field)) is not None:
+            columns[column.name] = msgspec.json.encode(part).decode()
+    return columns
 
 
-def grouped_row(job: Job, queue_id: int) -> tuple[Scalar, ...]:
-    """Build a row for `insert_grouped_jobs`."""
-    return job.number, queue_id, job.name, int(job.state), job.priority, job.run_at_ms, job.group_id, job.order_key
-
-
-def origin_columns(job: Job) -> tuple[Scalar, ...]:
-    """Return the ID and name of the scheduler that created the job, and the scheduled fire time."""
-    origin = job.origin
-    return (None, None, None) if origin is None else (origin.number, origin.scheduler, origin.tick_ms)
+@lru_cache(maxsize=256)
+def _policy_columns(policy: Policy) -> dict[str, Scalar]:
+    columns = {column.name: getattr(policy, column.field) for column in job_columns.OF_POLICY}
+    columns["jitter_permille"] = policy.backoff.jitter_permille
+    return {name: value for name, value in columns.items() if value != job_columns.JOBS.columns[name].default}
 
 
 def to_job(row: Row, queue_name: Callable[[int], str]) -> Job:
     """Build a Job from a database row with the columns in JOB_COLUMNS."""
-    (
-        number, created_ms, queue_id, name, state, priority, run_at, ready_at, ready_seq, expires_at, attempt, starts,
-        stalled, token, worker_id, claim_id, started_at, timeout_at, finished_at, finish_reason, finish_message,
-        cancel_requested, last_token, last_outcome, last_state, max_attempts, lease_ms, attempt_timeout_ms,
-        max_stalled, max_starts, retain_completed_ms, retain_failed_ms, receipt_ttl_ms, flags, revision,
-        packed_backoff, key, scheduler_id, scheduler, tick_ms, caused_by, caused_by_created_ms, flow_id,
-        flow_created_ms, level, pending, gate, past_starts, group_id, order_key, deduplication,
-    ) = row  # fmt: skip
-    own_backoff = _unpack_backoff(packed_backoff) if packed_backoff else backoff.DEFAULT
-    policy = Policy(
-        max_attempts,
-        own_backoff,
-        lease_ms,
-        attempt_timeout_ms,
-        max_stalled,
-        max_starts,
-        retain_completed_ms,
-        retain_failed_ms,
-        receipt_ttl_ms,
-        max_attempts == policies.DEFAULT.max_attempts if flags & schema.ATTEMPTS_SOURCE else None,
-        attempt_timeout_ms == policies.DEFAULT.attempt_timeout_ms if flags & schema.TIMEOUT_SOURCE else None,
-    )
+    fields = {field: value for field, value in zip(_JOB_FIELDS, row, strict=False) if value is not None}
+    for field, part_type, _, span in _PARTS:
+        if row[span.start] is not None:
+            fields[field] = part_type(*row[span])
+    for field, decode, index in _JSON_PARTS:
+        if row[index] is not None:
+            fields[field] = decode(row[index])
+    queue_id, flags, packed_backoff, key = row[-4:]
+    fields["state"], fields["cancel_requested"] = State(fields["state"]), bool(fields["cancel_requested"])
     return Job(
-        number=number,
-        created_ms=created_ms,
         queue=queue_name(queue_id),
-        name=name,
-        state=State(state),
-        priority=priority,
-        run_at_ms=run_at,
-        ready_at_ms=ready_at,
-        ready_seq=ready_seq,
-        policy=policy,
-        expires_at_ms=expires_at or 0,
-        attempt=attempt,
-        starts=starts,
-        stalled=stalled,
-        token=token,
-        worker_id=worker_id or "",
-        claim_id=claim_id or "",
-        started_at_ms=started_at or 0,
-        timeout_at_ms=timeout_at or 0,
-        finished_at_ms=finished_at or 0,
-        finish_reason=finish_reason or 0,
-        finish_message=finish_message or "",
-        cancel_requested=bool(cancel_requested),
-        last_token=last_token or "",
-        last_outcome=last_outcome or 0,
-        last_state=last_state or 0,
+        policy=_to_policy(row[_POLICY_SPAN], packed_backoff, flags),
         key=key or "",
         singleton=bool(flags & schema.SINGLETON),
-        revision=revision,
-        origin=None if scheduler_id is None else Origin(scheduler_id, scheduler, tick_ms),
-        caused_by=None if caused_by is None else JobRef(caused_by, caused_by_created_ms),
-        flow=None if flow_id is None else JobRef(flow_id, flow_created_ms),
-        level=level,
-        pending=pending,
-        gate=None if gate is None else _unpack_gate(gate),
-        past_starts=past_starts,
-        group_id=group_id or "",
-        order_key=order_key or 0,
         dated=bool(flags & schema.DATED),
-        deduplication=_unpack_deduplication(deduplication) if deduplication else None,
         successor=bool(flags & schema.SUCCESSOR),
+        **fields,
     )
 
 
-def is_plain_node(job: Job) -> bool:
-    """Return whether this flow job can be stored with `insert_plain_nodes`, a shorter INSERT that omits most options."""
-    policy, ttl_ms = job.policy, policies.DEFAULT.receipt_ttl_ms
-    return (
-        (policy is policies.DEFAULT or msgspec.structs.replace(policy, receipt_ttl_ms=ttl_ms) == policies.DEFAULT)
-        and job.run_at_ms == job.created_ms
-        and job.ready_seq in (None, job.number)
-        and not job.expires_at_ms
-        and job.token is None
-        and job.origin is None
-        and job.gate is None
-        and not job.group_id
+@lru_cache(maxsize=256)
+def _to_policy(values: Row, packed_backoff: bytes | None, flags: int) -> Policy:
+    policy = Policy(**{column.field: value for column, value in zip(job_columns.OF_POLICY, values, strict=True)})
+    usual_attempts = policy.max_attempts == policies.DEFAULT.max_attempts
+    usual_timeout = policy.attempt_timeout_ms == policies.DEFAULT.attempt_timeout_ms
+    return msgspec.structs.replace(
+        policy,
+        backoff=_unpack_backoff(packed_backoff) if packed_backoff else backoff.DEFAULT,
+        own_max_attempts=usual_attempts if flags & schema.ATTEMPTS_SOURCE else None,
+        own_attempt_timeout=usual_timeout if flags & schema.TIMEOUT_SOURCE else None,
     )
-
-
-def plain_node_row(job: Job, queue_id: int) -> tuple[Scalar, ...]:
-    """Build a row for `insert_plain_nodes` from a node that has not started."""
-    flow = job.flow
-    assert flow is not None
-    return (
-        job.number, queue_id, job.name, int(job.state), job.priority, job_flags(job), flow.number, flow.created_ms,
-        job.level, job.pending, job.policy.receipt_ttl_ms, None, None,
-    )  # fmt: skip
-
-
-def node_row(job: Job, queue_id: int) -> tuple[Scalar, ...]:
-    """Build a row for `insert_nodes`."""
-    assert job.flow is not None
-    position = (job.flow.number, job.flow.created_ms, job.level, job.pending)
-    return (*full_row(job, queue_id), *position, _gate(job))
 
 
 def _gate(job: Job) -> str | None:
@@ -196,56 +158,6 @@ def to_nodes(rows: list[Row]) -> dict[int, Node]:
             JobRef(flow, flow_created), key or "", parents, policy or 0, children & _COUNT, children >> 32
         )
     return nodes
-
-
-def full_row(job: Job, queue_id: int) -> tuple[Scalar, ...]:
-    """Build a row for `insert_jobs`."""
-    policy = job.policy
-    return (
-        job.number,
-        queue_id,
-        job.name,
-        int(job.state),
-        job.priority,
-        job.run_at_ms,
-        job.ready_at_ms,
-        job.ready_seq,
-        job_flags(job),
-        job.attempt,
-        job.starts,
-        job.token,
-        job.worker_id or None,
-        job.claim_id or None,
-        job.started_at_ms or None,
-        job.timeout_at_ms or None,
-        policy.max_attempts,
-        policy.lease_ms,
-        policy.attempt_timeout_ms,
-        policy.max_stalled,
-        policy.max_starts,
-        policy.backoff.jitter_permille,
-        policy.retain_completed_ms,
-        policy.retain_failed_ms,
-        policy.receipt_ttl_ms,
-        job.expires_at_ms or None,
-        job.group_id or None,
-        job.order_key if job.group_id else None,
-        *origin_columns(job),
-    )
-
-
-def full_body(job: Job, new: NewJob) -> tuple[Scalar, ...]:
-    """Build a row for `insert_full_bodies`."""
-    own = job.policy.backoff
-    return (
-        job.number,
-        new.content_type or None,
-        pack_strings(new.headers),
-        pack_strings(new.labels),
-        None if own == backoff.DEFAULT else _pack(own),
-        new.key or None,
-        new.data,
-    )
 
 
 def changed_row(before: Job, after: Job) -> tuple[Scalar, ...]:

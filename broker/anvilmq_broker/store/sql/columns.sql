@@ -1,13 +1,3 @@
--- define: JOB_COLUMNS
--- The columns that job_rows.to_job reads.
-j.id, j.created_ms, j.queue_id, j.name, j.state, j.priority, j.run_at, j.ready_at, j.ready_seq, j.expires_at, j.attempt,
-    j.starts, j.stalled, j.token, j.worker_id, j.claim_id, j.started_at, j.timeout_at, j.finished_at, j.finish_reason,
-    j.finish_message, j.cancel_requested, j.last_token, j.last_outcome, j.last_answer, j.max_attempts, j.lease_ms,
-    j.attempt_timeout_ms, j.max_stalled, j.max_starts, j.retain_completed_ms, j.retain_failed_ms, j.receipt_ttl_ms,
-    j.traits, j.revision, b.backoff, b.idempotency_key, j.scheduler_id, j.scheduler, j.tick_ms, j.caused_by,
-    j.caused_by_created_ms, j.flow_id, j.flow_created_ms, j.level, j.pending, j.gate, j.past_starts, j.group_id, j.order_key,
-    j.deduplication
-
 -- define: LISTING_COLUMNS
 -- The columns that job list filters need.
 j.id, j.created_ms, j.queue_id, j.name, j.state, j.run_at, j.finished_at, j.finish_reason, b.idempotency_key, b.labels,

@@ -34,11 +34,6 @@ SELECT queue_id, dedup_id FROM dedup WHERE expires_at IS NOT NULL AND expires_at
 -- params: back_ms int, now_ms int
 UPDATE dedup SET expires_at = expires_at - :back_ms WHERE expires_at > :now_ms AND expires_at - ttl_ms > :now_ms;
 
--- name: set_deduplication
--- Store the deduplication option of new jobs. This is separate from the inserts, so other jobs need not bind it.
--- rows: id int, traits small, deduplication text
-UPDATE jobs SET traits = :traits, deduplication = :deduplication FROM rows WHERE jobs.id = :id;
-
 -- name: put_duplicate_receipts
 -- Store the receipts of adds that matched an existing job by its deduplication ID, replacing expired ones.
 -- params: created_ms int

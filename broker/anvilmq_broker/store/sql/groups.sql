@@ -1,19 +1,3 @@
--- name: insert_grouped_jobs
--- Insert grouped jobs that otherwise have default options. They enter the ready queue through `enqueue_heads`.
--- params: created_ms int
--- rows: id int, queue_id small, name text, state small, priority small, run_at int, group_id text, order_key int
-INSERT INTO jobs (id, created_ms, queue_id, name, state, priority, run_at, group_id, order_key)
-SELECT :id, :created_ms, :queue_id, :name, :state, :priority, :run_at, :group_id, :order_key
-FROM rows WHERE true;
-
--- name: insert_grouped_jobs_of_a_kind
--- Insert grouped jobs that are due and share a queue, name and priority. `packed` is "<order key> <group ID>".
--- params: created_ms int, queue_id small, name text, priority small
--- pairs: id int, packed text
-INSERT INTO jobs (id, created_ms, queue_id, name, state, priority, run_at, group_id, order_key)
-SELECT :id, :created_ms, :queue_id, :name, WAITING, :priority, :created_ms, packed_text(:packed), packed_id(:packed)
-FROM rows WHERE true;
-
 -- name: existing_groups
 -- Select the groups that have a row, each with 1 if an active job fills a concurrency that it has not overridden.
 -- params: queue_id small
@@ -23,18 +7,6 @@ SELECT g.group_id, CASE WHEN g.concurrency IS NULL AND (
     WHERE queue_id = :queue_id AND group_id = g.group_id AND state = ACTIVE
 ) > 0 THEN 1 ELSE 0 END
 FROM rows CROSS JOIN groups AS g ON g.queue_id = :queue_id AND g.group_id = :group_id;
-
--- name: insert_started_members
--- Insert jobs that have default options and start immediately as the only active job of their group.
--- params: now_ms int, queue_id small
--- rows: id int, name text, priority small, token text, worker_id text, group_id text
-INSERT INTO jobs (
-    id, created_ms, queue_id, name, state, priority, run_at, attempt, starts, token, worker_id, started_at, solo,
-    group_id, order_key
-)
-SELECT :id, :now_ms, :queue_id, :name, ACTIVE, :priority, :now_ms, 1, 1, :token, :worker_id, :now_ms, 1,
-    :group_id, :now_ms
-FROM rows WHERE true;
 
 -- name: insert_served_groups
 -- Insert groups whose first job has just started.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -19,7 +19,9 @@ from anvilmq_broker.store.db import migrations
 from anvilmq_broker.store.db.postgres import dialect, encoding, errors, session
 from anvilmq_broker.store.db.postgres.pipeline import Pipeline
 from anvilmq_broker.store.db.postgres.vacuum import Vacuum
-from anvilmq_broker.store.db.protocol import Database, Durability, Pairs, Row, Scalar
+from anvilmq_broker.store.db.protocol import MAX_CACHED_INSERTS, Database, Durability, Pairs, Row, Scalar
+from anvilmq_broker.store.db.statements import Statement
+from anvilmq_broker.store.job_columns import Table
 
 LOCK_CLASS: Final = int.from_bytes(b"Anvl")
 """First half of the advisory lock's key. The second half is the schema's OID."""
@@ -86,7 +88,8 @@ class PostgresDatabase(Database):
         self._check_fsync = check_fsync
         self._offline = offline
         self._lock_wait_s = max(lock_wait_s, _MIN_LOCK_WAIT_S)
-        self._statements = dialect.load()
+        self._statements = dict(dialect.load())
+        self._inserts: dict[tuple[Table, tuple[str, ...], tuple[str, ...]], str] = {}
         self._vacuum = Vacuum(self, migrations.table_names("postgres"))
         self._rows_since_growth_check = 0
         self._prepared: dict[str, tuple[list[Format], bool]] = {}
@@ -149,6 +152,19 @@ class PostgresDatabase(Database):
 
     def run_pairs(self, name: str, pairs: Pairs, *args: Scalar, expect: int | None = None) -> list[Row]:
         return self._run(name, "pairs", args, [list(pairs), list(pairs.values())], expect)
+
+    def insert(self, table: Table, shared: Mapping[str, Scalar], each: Mapping[str, Sequence[Scalar]]) -> None:
+        columns = (table, tuple(shared), tuple(each))
+        name = self._inserts.pop(columns, None)
+        if name is None:
+            name = self._free_insert_name()
+            self._statements[name] = dialect.insert(name, *columns)
+        self._inserts[columns] = name
+        if name not in self.pipeline.prepared:
+            statement = self._statements[name]
+            self.pipeline.queue_prepare(name, dialect.render(statement))
+            self._prepared[name] = _formats(statement), False
+        self._run(name, "rows" if each else "", tuple(shared.values()), list(each.values()))
 
     def execute(self, sql: str) -> list[Row]:
         return self._rows(self.pipeline.execute(sql))
@@ -215,6 +231,17 @@ class PostgresDatabase(Database):
     def metrics(self) -> Snapshot:
         return self._vacuum.metrics()
 
+    def _free_insert_name(self) -> str:
+        """Return a name for a generated statement. At the limit, discard the least recently used one."""
+        if len(self._inserts) < MAX_CACHED_INSERTS:
+            return f"generated_insert_{len(self._inserts)}"
+        columns, name = next(iter(self._inserts.items()))
+        if name in self.pipeline.prepared:
+            self.execute(f"DEALLOCATE {name}")
+            self.pipeline.prepared.remove(name)
+        del self._inserts[columns]
+        return name
+
     def _configure_durability(self) -> None:
         if self._durability == "relaxed":
             self.execute("SET synchronous_commit = off")
@@ -258,8 +285,7 @@ class PostgresDatabase(Database):
             raise
         self._rows_since_growth_check += len(columns[0]) if columns else 1
         if name not in self._prepared:
-            formats = [encoding.wire_format(kind) for kind in (statement.params | statement.row).values()]
-            self._prepared[name] = formats, self.pipeline.prepare(name, dialect.render(statement))
+            self._prepared[name] = _formats(statement), self.pipeline.prepare(name, dialect.render(statement))
         formats, returns_rows = self._prepared[name]
         can_defer = not returns_rows and self.in_transaction
         self.pipeline.queue(name, values, formats, expect)
@@ -274,3 +300,7 @@ class PostgresDatabase(Database):
     def _value(self, sql: str) -> Any:
         ((value,),) = self.execute(sql)
         return value
+
+
+def _formats(statement: Statement) -> list[Format]:
+    return [encoding.wire_format(kind) for kind in (statement.params | statement.row).values()]

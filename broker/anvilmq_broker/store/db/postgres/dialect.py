@@ -9,6 +9,7 @@ from typing import Final
 
 from anvilmq_broker.store.db import statements
 from anvilmq_broker.store.db.statements import Statement
+from anvilmq_broker.store.job_columns import Table
 
 _TYPES: Final = {"int": "bigint", "small": "bigint", "text": "text", "blob": "bytea"}
 _REWRITES: Final = (
@@ -29,6 +30,15 @@ def load() -> dict[str, Statement]:
     """Return the shared statements by name, with the PostgreSQL overrides applied."""
     text = (resources.files("anvilmq_broker.store.db.postgres") / "overrides.sql").read_text("utf-8")
     return statements.load() | {override.name: override for override in statements.parse(text, "overrides.sql")}
+
+
+def insert(name: str, table: Table, shared: tuple[str, ...], each: tuple[str, ...]) -> Statement:
+    """Generate an INSERT that takes the `shared` columns as parameters and the others as rows."""
+    params: dict[str, str] = {column: table.columns[column].type for column in shared}
+    row: dict[str, str] = {column: table.columns[column].type for column in each}
+    columns = [*params, *row]
+    sql = f"INSERT INTO {table.name} ({', '.join(columns)}) SELECT :{', :'.join(columns)}"
+    return Statement(name, f"{sql} FROM rows" if row else sql, params, row, "rows" if row else "")
 
 
 def render(statement: Statement) -> str:

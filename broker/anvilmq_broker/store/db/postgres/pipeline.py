@@ -22,11 +22,14 @@ class Pipeline:
     Attributes:
         round_trips: Number of times that the pipeline has waited for results.
         queued: The name and expected row count of each queued statement. Transaction control has an empty name.
+        prepared: The statements from `queue_prepare`, except those that the server skipped after an error.
     """
 
     def __init__(self, pgconn: PGconn) -> None:
         self.round_trips = 0
         self.queued: list[tuple[str, int | None]] = []
+        self.prepared: set[str] = set()
+        self._preparing: dict[int, str] = {}
         self._pgconn = pgconn
         self._poll = select.poll()
         self._failure: StoreError | None = None
@@ -44,6 +47,14 @@ class Pipeline:
             self._pgconn.send_describe_prepared(name.encode())
         return self.sync().nfields > 0
 
+    def queue_prepare(self, name: str, sql: str) -> None:
+        """Queue the preparation of a statement that produces no rows, which saves the round trip of `prepare`."""
+        self._preparing[len(self.queued)] = name
+        self.prepared.add(name)
+        with errors.translated():
+            self._enqueue(name)
+            self._pgconn.send_prepare(name.encode(), sql.encode())
+
     def queue(self, name: str, values: Sequence[bytes | None], formats: Sequence[Format], expect: int | None) -> None:
         """Queue a prepared statement."""
         with errors.translated():
@@ -59,6 +70,7 @@ class Pipeline:
     def sync(self) -> PGresult:
         """Run the queued statements. Raise the first error, or return the last result."""
         queued, self.queued = self.queued, []
+        preparing, self._preparing = self._preparing, {}
         self.round_trips += 1
         with errors.translated():
             self._pgconn.pipeline_sync()
@@ -66,6 +78,7 @@ class Pipeline:
             results = [self._statement_result() for _ in queued]
             self._next_result()  # The server acknowledges the end of the pipeline.
             self._pgconn.exit_pipeline_mode()
+        self.prepared -= {name for index, name in preparing.items() if results[index].status not in _SUCCESS}
         for (name, expect), result in zip(queued, results, strict=True):
             _check(result)
             if expect is not None and result.command_tuples != expect:

@@ -11,6 +11,7 @@ import msgspec
 from anvilmq_broker.domain.errors import Constraint
 from anvilmq_broker.store.db.protocol import Row, Scalar, check_text
 
+LENGTH_BITS: Final = 26
 _EXACT: Final = 1 << 53
 _BINDABLE: Final = frozenset({int, str, bytes, type(None)})
 _encode = msgspec.json.Encoder().encode
@@ -61,6 +62,21 @@ def split_blobs(rows: Sequence[Row], blob_indexes: tuple[int, ...]) -> tuple[lis
         encoded_rows.append(fields)
     # substr() returns NULL for an empty blob, so always bind at least one byte.
     return encoded_rows, b"".join(pieces) or b"\0"
+
+
+def join_blobs(blobs: Sequence[bytes | None]) -> tuple[list[int | None], bytes]:
+    """Concatenate blobs. Return the result with each blob's 1-based offset, shifted by LENGTH_BITS, plus its length."""
+    spans: list[int | None] = []
+    start = 1
+    for blob in blobs:
+        if blob is None:
+            spans.append(None)
+        else:
+            size = len(blob)
+            spans.append(start << LENGTH_BITS | size)
+            start += size
+    # substr() returns NULL for an empty blob, so always bind at least one byte.
+    return spans, b"".join(filter(None, blobs)) or b"\0"
 
 
 def check_arguments(args: Sequence[Scalar]) -> None:

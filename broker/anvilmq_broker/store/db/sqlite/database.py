@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Mapping, Sequence
+from typing import Any, cast
 
 from anvilmq_broker.store.db import migrations
 from anvilmq_broker.store.db.protocol import Database, Pairs, Row, Scalar
 from anvilmq_broker.store.db.sqlite import binding, dialect
 from anvilmq_broker.store.db.sqlite.connection import Connection
 from anvilmq_broker.store.db.sqlite.dialect import Rendered
+from anvilmq_broker.store.job_columns import Table
 
 
 class SqliteDatabase(Database):
@@ -51,6 +52,29 @@ class SqliteDatabase(Database):
         statement = self._statements[name]
         statement.source.check_call("pairs", len(args), 2)
         return self._run_narrow(statement, pairs, next(iter(pairs.items()), ()), args, expect)
+
+    def insert(self, table: Table, shared: Mapping[str, Scalar], each: Mapping[str, Sequence[Scalar]]) -> None:
+        args = [*map(binding.exact, shared.values())]
+        if not each:
+            self.connection.execute(dialect.render_insert(table, tuple(shared), (), ()), args)
+            return
+        keys = each[table.key]
+        like_key = tuple([name for name, values in each.items() if values is keys])
+        others = tuple([name for name in each if name not in like_key])
+        fields: list[Sequence[Scalar]] = []
+        for name in others:
+            values = each[name]
+            if table.columns[name].type == "blob":
+                values, joined = binding.join_blobs(cast("Sequence[bytes | None]", values))
+                args.append(joined)
+            fields.append(values)
+        rows = (
+            dict(zip(keys, fields[0] if len(fields) == 1 else zip(*fields, strict=True), strict=True))
+            if fields
+            else keys
+        )
+        sql = dialect.render_insert(table, tuple(shared), like_key, others)
+        self.connection.execute(sql, (*args, binding.to_json(rows)))
 
     def execute(self, sql: str) -> list[Row]:
         return self.connection.execute(sql)

@@ -13,7 +13,10 @@ from typing import Final
 import msgspec
 
 from anvilmq_broker.store.db import statements
+from anvilmq_broker.store.db.protocol import MAX_CACHED_INSERTS
+from anvilmq_broker.store.db.sqlite.binding import LENGTH_BITS
 from anvilmq_broker.store.db.statements import Statement
+from anvilmq_broker.store.job_columns import Table
 
 _SINGLE_ROW_REWRITES: Final = (
     (re.compile(r"(?s)^((?:INSERT|REPLACE) .*?)SELECT (.*?)\s+FROM rows WHERE true"), r"\1VALUES (\2)"),
@@ -57,6 +60,32 @@ def render(statement: Statement) -> Rendered:
     single = _for_one_row(sql, params | row) if row else ""
     blobs = tuple(index for index, kind in enumerate(row.values()) if kind == "blob")
     return Rendered(statement, _bind_rows(sql, params, row, statement.shape), single, blobs)
+
+
+@functools.lru_cache(maxsize=MAX_CACHED_INSERTS)
+def render_insert(table: Table, shared: tuple[str, ...], like_key: tuple[str, ...], others: tuple[str, ...]) -> str:
+    """Generate an INSERT. The tables are STRICT, so they convert the floats and strings that stand for integers.
+
+    The parameters are the shared values, the concatenated blobs of each other blob column, and the rows as JSON.
+    The rows are a list of keys if there are no other columns. Otherwise they map each key to the other values.
+
+    Args:
+        shared: The columns that have the same value in every row.
+        like_key: The table's key, and the columns that equal it.
+        others: The remaining columns.
+    """
+    names = ", ".join(table.columns[name].name for name in (*shared, *like_key, *others))
+    # A cast converts a shared integer once, instead of once per row.
+    values = ["CAST(? AS INTEGER)" if like_key and table.columns[name].type == "int" else "?" for name in shared]
+    values += ["key" if others else "value"] * len(like_key)
+    for index, name in enumerate(others):
+        value = "value" if len(others) == 1 else f"(value ->> {index})"
+        is_blob = table.columns[name].type == "blob"
+        values.append(f"substr(?, {value} >> {LENGTH_BITS}, {value} & {(1 << LENGTH_BITS) - 1})" if is_blob else value)
+    if not like_key:
+        return f"INSERT INTO {table.name} ({names}) VALUES ({', '.join(values)})"  # noqa: S608
+    source = "(SELECT key, value FROM json_each(?) LIMIT -1)" if len(others) > 2 else _NARROW
+    return f"INSERT INTO {table.name} ({names}) SELECT {', '.join(values)} FROM {source}"  # noqa: S608
 
 
 def _bind_rows(sql: str, params: dict[str, str], row: dict[str, str], shape: str) -> str:

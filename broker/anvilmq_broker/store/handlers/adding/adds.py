@@ -1,12 +1,8 @@
-"""Adds jobs. All commands are validated first, and their rows are then written with a few bulk statements.
-
-A "plain" job has default options and no key. Most jobs are plain, so they have a fast path.
-"""
+"""Adds jobs. All commands are validated first, and their rows are then written with a few bulk statements."""
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
-from typing import Final
+from collections import Counter
 
 import msgspec
 
@@ -15,66 +11,36 @@ from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs import creation
 from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs, Earlier, NewJob
-from anvilmq_broker.domain.messages.attempts import Delivery
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.queues import limits, receipt
-from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.cache import LastResponse
-from anvilmq_broker.store.handlers.adding.inserts import Kind
-from anvilmq_broker.store.handlers.adding.job_writer import (
-    LEASE_MS,
-    MAX_ATTEMPTS,
-    JobWriter,
-    ReceiptKey,
-    has_options_besides_group,
-    new_receipt,
-    receipt_key,
-)
+from anvilmq_broker.store.handlers.adding import new_groups
+from anvilmq_broker.store.handlers.adding.job_writer import JobWriter, ReceiptKey, new_receipt, receipt_key
 from anvilmq_broker.store.handlers.adding.new_groups import NewGroups
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.transaction import Transaction
 
 _pack_response = msgspec.msgpack.Encoder().encode
 _unpack_response = msgspec.msgpack.Decoder(AddedJobs).decode
-_WAITING: Final = int(State.WAITING)
-_ACTIVE: Final = int(State.ACTIVE)
 
 
 def add_jobs(tx: Transaction, group: list[AddJobs]) -> list[Applied]:
     """Execute consecutive AddJobs commands. A rejected command writes nothing and uses no job numbers."""
-    writer = AddJobsWriter(tx, _find_new_groups(tx, group))
+    writer = AddJobsWriter(tx, new_groups.find(tx, group))
     writer.prefetch(group)
     applied = [writer.add(command) for command in group]
     writer.flush()
     return applied
 
 
-def _find_new_groups(tx: Transaction, batches: list[AddJobs]) -> dict[str, NewGroups]:
-    """Find the new groups in each queue that receives only jobs whose sole option is their group."""
-    if not any(batch.jobs and batch.jobs[0].group_id for batch in batches):
-        return {}
-    by_queue: defaultdict[str, set[str]] = defaultdict(set)
-    excluded: set[str] = set()
-    for batch in batches:
-        for new in batch.jobs:
-            if new.group_id and new.order_key is None and not has_options_besides_group(new):
-                by_queue[new.queue].add(new.group_id)
-            else:
-                excluded.add(new.queue)
-    return {
-        queue: groups
-        for queue, group_ids in by_queue.items()
-        if queue not in excluded and (groups := NewGroups.find(tx, queue, group_ids))
-    }
-
-
 class AddJobsWriter(JobWriter):
     """Executes AddJobs commands, and stores each producer's last response so that a retry adds nothing."""
 
-    def __init__(self, tx: Transaction, new_groups: dict[str, NewGroups] | None = None) -> None:
+    def __init__(self, tx: Transaction, groups: dict[str, NewGroups] | None = None) -> None:
         super().__init__(tx)
-        self._new_groups = new_groups or {}
+        self._new_groups = groups or {}
+        self._duplicates: list[tuple[NewJob, Earlier]] = []
         self._responses: dict[str, LastResponse] = {}
         self._new_responses: dict[str, LastResponse] = {}
         self._keyed = False
@@ -102,8 +68,7 @@ class AddJobsWriter(JobWriter):
         first = self._tx.staged.next_number
         effects: list[Effect] = []
         self._take_slot = self._tx.take_slot if creation.start_in_order(new_jobs) else protocol.no_slot
-        states = self._create_all(new_jobs, first, effects)
-        self._tx.staged.next_number += len(new_jobs)
+        states = self._create(new_jobs, effects)
         if earlier:
             earlier = [_with_state(entry, first, states) for entry in earlier]
         response = AddedJobs(first, self._tx.now_ms, earlier, rejected)
@@ -114,9 +79,13 @@ class AddJobsWriter(JobWriter):
 
     def flush(self) -> None:
         """Write all buffered rows."""
-        for groups in self._new_groups.values():
-            groups.flush()
         super().flush()
+        # A duplicate can match a job of this writer, whose ADDED event must come first.
+        for new, entry in self._duplicates:
+            self._tx.log.add(
+                events.Kind.DUPLICATE, new.queue, new.name, entry.state, 0, entry.ref.number, entry.ref.created_ms, 0,
+                matched_by=entry.matched_by,
+            )  # fmt: skip
         if self._new_responses:
             stored = [(name, seq, _pack_response(response)) for name, (seq, response) in self._new_responses.items()]
             self._tx.db.run_rows("put_producers", stored, self._tx.now_ms)
@@ -125,7 +94,6 @@ class AddJobsWriter(JobWriter):
                 name: None if response.earlier or response.rejected or response.replaced else (seq, response)
                 for name, (seq, response) in self._new_responses.items()
             }
-        self._new_responses.clear()
 
     def _replayed_response(self, command: AddJobs) -> AddedJobs | Rejection | None:
         producer = command.producer_id
@@ -185,83 +153,6 @@ class AddJobsWriter(JobWriter):
         holder = self._holders.get(ref.number)
         return int(holder.state) if holder is not None else 0
 
-    def _create_all(self, new_jobs: list[NewJob], first: int, effects: list[Effect]) -> bytes:
-        """Buffer the jobs, numbered from `first`, and return their states.
-
-        For plain jobs, this inlines `creation.create` and `execution.start` with the default policy.
-        """
-        tx, inserts = self._tx, self._inserts
-        now, take, new_token, running = tx.now_ms, self._take_slot, tx.rng.token, tx.staged.started
-        states = bytearray()
-        kind: Kind | None = None
-        content_type, put_body = "", inserts.bodies("").put
-        may_start = notified = False
-        for number, new in enumerate(new_jobs, first):
-            queue, name, priority = new.queue, new.name, new.priority
-            if has_options_besides_group(new):
-                states.append(self._create(new, number, effects))
-                kind = None
-                continue
-            if kind is None or queue != kind.queue.name or name != kind.name or priority != kind.priority:
-                target_queue = tx.get_or_create_queue(queue)
-                if target_queue.defaults is not None:
-                    states.append(self._create(new, number, effects))
-                    kind = None
-                    continue
-                kind = inserts.kind(target_queue, name, priority)
-                may_start, notified = tx.can_start_directly(target_queue), False
-            if new.group_id:
-                # Later jobs must not overtake this one, which enters the ready queue when its group is recomputed.
-                may_start = False
-                states.append(self._add_member(kind, number, new, effects))
-            elif (slot := take(queue) if may_start else None) is None:
-                may_start = False
-                if not notified:
-                    notified = True
-                    tx.mark_queued(kind.queue, now)
-                    effects.append(protocol.Queued(queue, now))
-                kind.waiting.append(number)
-                states.append(_WAITING)
-            elif slot.claim_id:
-                states.append(self._create(new, number, effects, slot=slot))
-                continue
-            else:
-                token, worker_id = new_token(), slot.worker_id
-                kind.started[token] = f"{number} {worker_id}"
-                worker_events = kind.started_events.get(worker_id)
-                if worker_events is None:
-                    worker_events = kind.started_events[worker_id] = []
-                worker_events += (number, now, 1)
-                running[token] = (number, now, kind.queue, name, 1, worker_id, now, 0, "", "")
-                delivery = Delivery(
-                    number, now, token, queue, name, new.data, new.content_type, 1, MAX_ATTEMPTS, LEASE_MS, 0, None, None,
-                    priority,
-                )  # fmt: skip
-                effects.append(protocol.Started(slot, delivery, 0, now))
-                states.append(_ACTIVE)
-            kind.added_events += (number, now, 0)
-            if new.content_type != content_type:
-                content_type = new.content_type
-                put_body = inserts.bodies(content_type).put
-            put_body(number, new.data)
-        return bytes(states)
-
-    def _add_member(self, kind: Kind, number: int, new: NewJob, effects: list[Effect]) -> int:
-        """Buffer a grouped job that has no other options, and return its state."""
-        groups = self._new_groups.get(new.queue)
-        if groups is not None and (started := groups.start(kind, number, new, self._take_slot)) is not None:
-            effects.append(started)
-            return _ACTIVE
-        self._tx.touch_group(kind.queue.id, new.group_id, 1)
-        kind.grouped[number] = f"{creation.order_key(new, self._tx.now_ms)} {new.group_id}"
-        return _WAITING
-
-    def _log_duplicate(self, new: NewJob, entry: Earlier) -> None:
-        self._tx.log.add(
-            events.Kind.DUPLICATE, new.queue, new.name, entry.state, 0, entry.ref.number, entry.ref.created_ms, 0,
-            matched_by=entry.matched_by,
-        )  # fmt: skip
-
     def _record_added(
         self,
         new_jobs: list[NewJob],
@@ -278,7 +169,7 @@ class AddJobsWriter(JobWriter):
         for entry in earlier:
             new = command.jobs[entry.index]
             duplicates[new.queue] = duplicates.get(new.queue, 0) + 1
-            self._log_duplicate(new, entry)
+            self._duplicates.append((new, entry))
         effects += [
             protocol.Added(queue, created[queue], duplicates.get(queue, 0)) for queue in {**created, **duplicates}
         ]

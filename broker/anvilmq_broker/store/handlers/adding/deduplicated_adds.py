@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections import ChainMap, Counter, defaultdict
+from collections.abc import Callable
 from functools import partial
 from itertools import groupby
 from operator import attrgetter
 from typing import Final
 
-import msgspec
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.errors import Rejection
@@ -28,7 +28,7 @@ from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.handlers.adding import adds
 from anvilmq_broker.store.handlers.common import removals
 from anvilmq_broker.store.protocol import Applied, Effect
-from anvilmq_broker.store.rows import job_rows, reservation_rows
+from anvilmq_broker.store.rows import reservation_rows
 from anvilmq_broker.store.rows.reservation_rows import Key
 from anvilmq_broker.store.transaction import Transaction
 
@@ -89,8 +89,7 @@ class _DeduplicatingWriter(adds.AddJobsWriter):
         self._command = command
         self._snapshot = snapshot
         self._changed: dict[Key, Reservation] = {}
-        self._jobs = ChainMap({}, snapshot.jobs)
-        self._option_rows: list[Row] = []
+        self._known = ChainMap({}, snapshot.jobs)
         self._duplicate_receipts: list[Row] = []
         self._states = bytearray()
         self._earlier: list[Earlier] = []
@@ -122,20 +121,20 @@ class _DeduplicatingWriter(adds.AddJobsWriter):
         if isinstance(match, Rejection):
             return match
         if match is not None:
-            job = self._jobs.get(match.number)
+            job = self._known.get(match.number)
             self._drop(new, Earlier(index, match, job.state if job else self._state_of(match), _BY_RECEIPT))
             return None
         if new.deduplication is not None:
             return self._deduplicate(index, new, new.deduplication)
         if (full := self._check_size(new)) is None:
-            self._states += self._create_all([new], self._take_number(new), self._effects)
+            self._create_one(new)
         return full
 
     def _deduplicate(self, index: int, new: NewJob, option: Deduplication) -> Rejection | None:
         tx = self._tx
         key, ref = (tx.get_or_create_queue(new.queue).id, option.id), JobRef(tx.staged.next_number, tx.now_ms)
         current = self._changed.get(key) or self._snapshot.reservations.get(key)
-        holder = self._jobs.get(current.holder.number) if current else None
+        holder = self._known.get(current.holder.number) if current else None
         decision = deduplication.decide(option, ref, current, holder, tx.now_ms)
         reservation = decision.reservation
         if decision.duplicate:
@@ -144,13 +143,12 @@ class _DeduplicatingWriter(adds.AddJobsWriter):
                 self._put_receipt(new, reservation.holder, holder)
         else:
             if decision.replaces is not None:
-                self._replace(index, self._jobs[decision.replaces.number])
+                self._replace(index, self._known[decision.replaces.number])
             elif (full := self._check_size(new)) is not None:
                 return full
             if option.mode is Mode.DEBOUNCE and not (new.delay_ms or new.run_at_ms):
                 new = replace(new, delay_ms=option.ttl_ms)
-            adjust = partial(self._set_option, option=option, successor=reservation.pending == ref)
-            self._states.append(self._create(new, self._take_number(new), self._effects, adjust=adjust))
+            self._create_one(new, partial(self._remember, successor=reservation.pending == ref))
         if reservation is not current:
             self._changed[key] = reservation
         return None
@@ -159,21 +157,18 @@ class _DeduplicatingWriter(adds.AddJobsWriter):
         # Replaced jobs are deleted at the end, so the queue's counts still include them.
         return self.check_capacity(new.queue, -self._counts[new.queue]["replaced"])
 
-    def _take_number(self, new: NewJob) -> int:
+    def _create_one(self, new: NewJob, adjust: Callable[[Job], Job] | None = None) -> None:
         self._counts[new.queue]["added"] += 1
-        self._tx.staged.next_number += 1
-        return self._tx.staged.next_number - 1
+        self._states += self._create([new], self._effects, adjust=adjust)
 
-    def _set_option(self, job: Job, *, option: Deduplication, successor: bool) -> Job:
-        job = replace(deduplication.make_successor(job) if successor else job, deduplication=option)
-        self._jobs[job.number] = job
-        self._option_rows.append((job.number, job_rows.job_flags(job), msgspec.json.encode(option).decode()))
+    def _remember(self, job: Job, *, successor: bool) -> Job:
+        job = self._known[job.number] = deduplication.make_successor(job) if successor else job
         return job
 
     def _drop(self, new: NewJob, entry: Earlier) -> None:
         self._earlier.append(entry)
         self._counts[new.queue]["existing" if entry.matched_by == _BY_RECEIPT else "deduplicated"] += 1
-        self._log_duplicate(new, entry)
+        self._duplicates.append((new, entry))
 
     def _replace(self, index: int, job: Job) -> None:
         self._replaced[index] = job.ref
@@ -198,15 +193,13 @@ class _DeduplicatingWriter(adds.AddJobsWriter):
     def _write(self) -> None:
         tx = self._tx
         self.flush()
-        if self._option_rows:
-            tx.db.run_rows("set_deduplication", self._option_rows)
         if self._duplicate_receipts:
             tx.db.run_rows("put_duplicate_receipts", self._duplicate_receipts, tx.now_ms)
         reservation_rows.save(tx.db, self._changed)
-        self._effects += removals.delete_all(tx, [self._jobs[ref.number] for ref in self._replaced.values()])
+        self._effects += removals.delete_all(tx, [self._known[ref.number] for ref in self._replaced.values()])
         # The command can no longer be rejected, so the commands that follow it may see its changes.
         self._snapshot.reservations |= self._changed
-        self._snapshot.jobs |= self._jobs.maps[0]
+        self._snapshot.jobs |= self._known.maps[0]
         for ref in self._replaced.values():
             del self._snapshot.jobs[ref.number]
         self._effects += [

@@ -3,29 +3,51 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
-from anvilmq_broker.domain import events
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.jobs import creation, execution, policies, view
+from anvilmq_broker.domain.jobs import creation, policies
 from anvilmq_broker.domain.jobs.job import FlowPosition, Job, Origin
 from anvilmq_broker.domain.messages.adding import NewJob
-from anvilmq_broker.domain.messages.attempts import Delivery
 from anvilmq_broker.domain.messages.common import JobRef, Node
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.queues import limits, receipt
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store import protocol, schema
+from anvilmq_broker.store import protocol
 from anvilmq_broker.store.db.protocol import Row
-from anvilmq_broker.store.handlers.adding.inserts import Inserts
+from anvilmq_broker.store.handlers.adding import inserts
+from anvilmq_broker.store.handlers.adding.new_groups import NewGroups
+from anvilmq_broker.store.handlers.adding.shapes import Shape, options_of
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.rows import job_rows
 from anvilmq_broker.store.transaction import Transaction
 
-MAX_ATTEMPTS: Final = policies.DEFAULT.max_attempts
-LEASE_MS: Final = policies.DEFAULT.lease_ms
+_BYTES_PER_JOB: Final = 700
+"""Estimated WAL bytes for a job's rows and index entries, excluding its payload."""
+_ACTIVE: Final = int(State.ACTIVE)
 
 ReceiptKey = tuple[str, str, str]
+
+
+class Holder(NamedTuple):
+    """The state and flow of a job that holds an idempotency key."""
+
+    state: int
+    flow: JobRef | None
+
+
+class Tree(NamedTuple):
+    """The flow nodes of the jobs to create. `under` is the existing parent of the top-level nodes, if there is one."""
+
+    nodes: Sequence[NewNode]
+    positions: Sequence[FlowPosition]
+    under: JobRef | None
+
+    def node(self, index: int, first: JobRef) -> Node:
+        """Describe a node for its worker. `first` is the job of the first node."""
+        node, flow = self.nodes[index], self.positions[index].flow
+        parent = self.under if node.parent < 0 else JobRef(first.number + node.parent, first.created_ms)
+        return Node(flow) if parent is None else Node(flow, node.key, [parent], node.on_failure)
 
 
 class JobWriter:
@@ -33,11 +55,18 @@ class JobWriter:
 
     def __init__(self, tx: Transaction) -> None:
         self._tx = tx
-        self._inserts = Inserts(tx)
+        self._shapes: dict[object, Shape] = {}
+        self._numbers: list[int] = []
+        self._jobs: list[NewJob] = []
+        self._backoffs: list[bytes | None] = []
+        self._counted = 0
+        self._per_queue: dict[str, int] = {}
+        self._edges: dict[int, dict[int, str]] = {}
+        self._flows: list[Row] = []
+        self._new_groups: dict[str, NewGroups] = {}
         self._receipts: dict[ReceiptKey, receipt.Receipt] = {}
         self._receipt_rows: dict[ReceiptKey, Row] = {}
-        self._holders: dict[int, Job] = {}
-        self._queued: set[str] = set()
+        self._holders: dict[int, Holder] = {}
         self._take_slot: protocol.TakeSlot = tx.take_slot
 
     def check_capacity(self, queue: str, new: int = 0) -> Rejection | None:
@@ -48,8 +77,7 @@ class JobWriter:
     def add_run(self, new: NewJob, origin: Origin, effects: list[Effect]) -> JobRef:
         """Buffer a job created by a scheduler."""
         number = self._tx.staged.next_number
-        self._create(new, number, effects, origin)
-        self._tx.staged.next_number += 1
+        self._create([new], effects, origin)
         return JobRef(number, self._tx.now_ms)
 
     def prefetch_receipts(self, new_jobs: list[NewJob]) -> None:
@@ -66,7 +94,7 @@ class JobWriter:
             if held.live(self._tx.now_ms):
                 self._receipts[held.queue, name, key] = held
         holders = self._tx.load_many([held.number for held in self._receipts.values()])
-        self._holders |= {job.number: job for job in holders}
+        self._holders |= {job.number: Holder(job.state, job.flow) for job in holders}
 
     def flow_of_holder(self, held: receipt.Receipt) -> JobRef | None:
         """Return the flow of the job that holds a key, if that job still exists and is in a flow."""
@@ -86,97 +114,115 @@ class JobWriter:
         under: JobRef | None = None,
     ) -> int:
         """Buffer a flow, or subtrees below the job `under`, and return the number of the first node."""
-        tx, inserts, queued = self._tx, self._inserts, self._queued
-        first, now = tx.staged.next_number, tx.now_ms
-        tx.staged.next_number += len(nodes)
-        queued.clear()
-        self._take_slot = tx.take_slot if creation.start_in_order([one.job for one in nodes]) else protocol.no_slot
-        top, kind = under.number if under is not None else 0, None
-        content_type, put_body = "", inserts.bodies("").put
-        for number, (node, position) in enumerate(zip(nodes, positions, strict=True), first):
-            new = node.job
-            parent = top if node.parent < 0 else first + node.parent
-            if parent:
-                inserts.put_edge(parent, number, node.key, node.on_failure)
-            queue, name, priority = new.queue, new.name, new.priority
-            if kind is None or queue != kind.queue.name or name != kind.name or priority != kind.priority:
-                kind = inserts.node_kind(tx.get_or_create_queue(queue), name, priority)
-            if origin is not None or _has_options(new) or kind.queue.defaults is not None:
-                parent_ref = under if node.parent < 0 else JobRef(parent, now)
-                self._create(
-                    new, number, effects, origin, position=position, node=_node_info(node, position, parent_ref)
-                )
-                continue
-            may_start = not position.children and queue not in queued and tx.can_start_directly(kind.queue)
-            if may_start and (slot := self._take_slot(queue)) is not None:
-                parent_ref = under if node.parent < 0 else JobRef(parent, now)
-                self._start_node(new, number, effects, slot, position, _node_info(node, position, parent_ref))
-                continue
-            kind.nodes.append((number, position))
-            if new.content_type != content_type:
-                content_type = new.content_type
-                put_body = inserts.bodies(content_type).put
-            put_body(number, new.data)
-            if not position.children and queue not in queued:
-                queued.add(queue)
-                tx.mark_queued(kind.queue, now)
-                effects.append(protocol.Queued(queue, now))
+        first, jobs = self._tx.staged.next_number, [node.job for node in nodes]
+        self._take_slot = self._tx.take_slot if creation.start_in_order(jobs) else protocol.no_slot
+        self._create(jobs, effects, origin, Tree(nodes, positions, under))
+        top = under.number if under is not None else 0
+        for number, node in enumerate(nodes, first):
+            if parent := top if node.parent < 0 else first + node.parent:
+                self._edges.setdefault(node.on_failure, {})[number] = f"{parent} {node.key}"
         return first
 
     def put_flow(self, root: int, template: str = "") -> None:
         """Buffer the row for a new flow."""
-        self._inserts.put_flow(root, template)
+        self._flows.append((root, template or None))
 
     def flush(self) -> None:
-        """Write all buffered rows."""
-        self._inserts.flush()
+        """Write the buffered rows. The writer cannot be used afterwards."""
+        if not self._jobs:
+            return
+        tx, db = self._tx, self._tx.db
+        inserts.write_jobs(db, [rows for shape in self._shapes.values() for rows in shape.finish()])
+        payload_bytes = inserts.write_bodies(db, self._numbers, self._jobs, self._backoffs)
+        tx.staged.bytes += payload_bytes + _BYTES_PER_JOB * len(self._jobs)
+        for groups in self._new_groups.values():
+            groups.flush()
+        for policy, edges in self._edges.items():
+            db.run_pairs("insert_edges", edges, int(policy))
+        if self._flows:
+            db.run_rows("insert_flows", self._flows)
         if self._receipt_rows:
-            self._tx.db.run_rows("put_receipts", list(self._receipt_rows.values()), self._tx.now_ms)
-            self._receipt_rows.clear()
+            db.run_rows("put_receipts", list(self._receipt_rows.values()), tx.now_ms)
 
     def _unfinished(self, name: str) -> int:
+        # Only queues with a size limit need these counts, so they are brought up to date here.
+        for new in self._jobs[self._counted :]:
+            self._per_queue[new.queue] = self._per_queue.get(new.queue, 0) + 1
+        self._counted = len(self._jobs)
         queue = self._tx.find_queue(name)
-        created = self._tx.open_jobs(queue) + self._inserts.open_jobs(queue) if queue else 0
-        return created + self._tx.staged.steps.jobs.get(name, 0)
-
-    def _start_node(
-        self,
-        new: NewJob,
-        number: int,
-        effects: list[Effect],
-        slot: protocol.Slot,
-        position: FlowPosition,
-        node: Node,
-    ) -> None:
-        """Start a flow job that has default options and no children directly on an idle worker."""
-        if slot.claim_id:
-            self._create(new, number, effects, slot=slot, position=position, node=node)
-            return
-        tx, now, token = self._tx, self._tx.now_ms, self._tx.rng.token()
-        queue = tx.get_or_create_queue(new.queue)
-        self._inserts.put_started_node(number, new, queue, position, token, slot.worker_id)
-        tx.staged.started[token] = (number, now, queue, new.name, 1, slot.worker_id, now, schema.NODE, "", "")
-        delivery = Delivery(
-            number, now, token, queue.name, new.name, new.data, new.content_type, 1, MAX_ATTEMPTS, LEASE_MS, 0, None, None,
-            new.priority, node=node,
-        )  # fmt: skip
-        effects.append(protocol.Started(slot, delivery, 0, now))
+        stored = self._tx.open_jobs(queue) if queue else 0
+        return stored + self._per_queue.get(name, 0) + self._tx.staged.steps.jobs.get(name, 0)
 
     def _create(
         self,
-        new: NewJob,
-        number: int,
+        jobs: list[NewJob],
         effects: list[Effect],
         origin: Origin | None = None,
-        slot: protocol.Slot | None = None,
-        position: FlowPosition | None = None,
-        node: Node | None = None,
+        tree: Tree | None = None,
         adjust: Callable[[Job], Job] | None = None,
-    ) -> int:
-        """Buffer a job with any options and return its state.
+    ) -> bytes:
+        """Give the jobs the next numbers, start or queue each one, and return their states.
 
-        `slot` is a worker slot that is already reserved. `adjust` can modify the job before it is buffered.
+        `adjust` can change a job after the rules have created it. Such a job does not share its shape with earlier calls.
         """
+        tx, take, states = self._tx, self._take_slot, bytearray()
+        first = JobRef(tx.staged.next_number, tx.now_ms)
+        tx.staged.next_number += len(jobs)
+        self._numbers += range(first.number, tx.staged.next_number)
+        self._jobs += jobs
+        previous = position = None
+        for index, new in enumerate(jobs):
+            number = first.number + index
+            if tree is None:
+                key: object = (options_of(new), not new.group_id, origin, adjust)
+            else:
+                position = tree.positions[index]
+                key = (options_of(new), not new.group_id, origin, (position.flow.created_ms, not position.children))
+            if key != previous:
+                previous = key
+                shape = self._shapes.get(key) or self._shapes.setdefault(
+                    key, self._new_shape(new, number, origin, position, adjust)
+                )
+                job, queue = shape.job, shape.queue
+                ready_at, is_due = job.ready_at_ms, job.state is State.WAITING
+                # Call can_start_directly even for a delayed job. It loads the queue's next ready time if necessary,
+                # which must happen before any rows are buffered for that queue.
+                may_start = ready_at is not None and tx.can_start_directly(queue) and is_due
+            if may_start:
+                slot = take(new.queue)
+            elif new.group_id and (groups := self._new_groups.get(new.queue)):
+                slot = groups.take_slot(new.group_id, take if is_due else protocol.no_slot)
+            else:
+                slot = None
+            if slot is not None:
+                effects.append(shape.start((number, new, position), slot, tree and tree.node(index, first)))
+                states.append(_ACTIVE)
+            else:
+                shape.enqueue((number, new, position))
+                states.append(job.state)
+                if new.group_id:
+                    # This also keeps later jobs from starting directly, because they could overtake this one.
+                    tx.touch_group(queue.id, new.group_id, 1)
+                elif ready_at is not None:
+                    tx.mark_queued(queue, ready_at)
+                    effects.append(protocol.Queued(new.queue, ready_at))
+                    # The following jobs of this shape wait behind this one, so they need no notice of their own.
+                    ready_at, may_start = None, False
+                if job.expires_at_ms:
+                    effects.append(protocol.Expires(number, job.created_ms, job.expires_at_ms))
+            self._backoffs.append(shape.backoff)
+            if new.key:
+                self._hold_key(new, number, queue.id, Holder(states[-1], position.flow if position else None))
+        return bytes(states)
+
+    def _new_shape(
+        self,
+        new: NewJob,
+        number: int,
+        origin: Origin | None,
+        position: FlowPosition | None,
+        adjust: Callable[[Job], Job] | None,
+    ) -> Shape:
         tx = self._tx
         queue = tx.get_or_create_queue(new.queue)
         policy = policies.merge(new.policy, queue.defaults)
@@ -184,67 +230,13 @@ class JobWriter:
             job = creation.create(new, number, policy, tx.context, origin)
         else:
             job = creation.create_node(new, number, policy, tx.context, position, origin)
-        if adjust is not None:
-            job = adjust(job)
-        due = job.run_at_ms if job.state is State.DELAYED else 0
-        tx.log.add(events.Kind.ADDED, job.queue, job.name, job.state, 0, number, job.created_ms, 0, due_at_ms=due)
-        if job.group_id:
-            # Marking the group as changed also keeps this job from starting immediately, which could overtake an
-            # earlier job of the group that is still buffered.
-            tx.touch_group(queue.id, job.group_id, 1)
-        # Call can_start_directly even for a delayed job. It loads the queue's next ready time from the database if
-        # necessary, which must happen before any rows are buffered for that queue.
-        if slot is None and tx.can_start_directly(queue) and job.state is State.WAITING:
-            slot = self._take_slot(new.queue)
-        if slot is not None:
-            before, token = job, tx.rng.token()
-            job = execution.start(job, token, slot.worker_id, slot.claim_id, tx.now_ms)
-            tx.log.add(
-                events.Kind.STARTED, job.queue, job.name, job.state, before.state, number, job.created_ms,
-                job.attempt, job.worker_id,
-            )  # fmt: skip
-            tx.track_attempt(job, queue)
-            effects.append(
-                protocol.Started(
-                    slot,
-                    view.delivery(job, view.Body(new.data, new.content_type, new.headers, new.labels), node),
-                    job.timeout_at_ms,
-                    job.run_at_ms,
-                )
-            )
-        else:
-            if job.ready_at_ms is not None:
-                tx.mark_queued(queue, job.ready_at_ms)
-                effects.append(protocol.Queued(new.queue, job.ready_at_ms))
-            if job.expires_at_ms:
-                effects.append(protocol.Expires(number, job.created_ms, job.expires_at_ms))
-        tx.count(queue.id, job.state, 1)
-        self._inserts.put(job, new, queue)
-        if new.key:
-            self._holders[number] = job
-            self._receipts[receipt_key(new)] = new_receipt(new, number, job.created_ms)
-            self._receipt_rows[receipt_key(new)] = (
-                queue.id, new.name, new.key, int(new.singleton), number, new.digest
-            )  # fmt: skip
-        return int(job.state)
+        return Shape(tx, queue, adjust(job) if adjust else job)
 
-
-def _has_options(new: NewJob) -> object:
-    """Return a true value if the job sets an option that the fast insert path does not support."""
-    return new.group_id or has_options_besides_group(new)
-
-
-def has_options_besides_group(new: NewJob) -> object:
-    return (
-        new.key or new.delay_ms or new.run_at_ms or new.lifo or new.policy is not None or new.headers or new.labels
-        or new.expires_at_ms or new.expires_after_ms
-    )  # fmt: skip
-
-
-def _node_info(node: NewNode, position: FlowPosition, parent_ref: JobRef | None) -> Node:
-    if parent_ref is None:
-        return Node(position.flow)
-    return Node(position.flow, node.key, [parent_ref], node.on_failure)
+    def _hold_key(self, new: NewJob, number: int, queue_id: int, holder: Holder) -> None:
+        key = receipt_key(new)
+        self._holders[number] = holder
+        self._receipts[key] = new_receipt(new, number, self._tx.now_ms)
+        self._receipt_rows[key] = (queue_id, new.name, new.key, int(new.singleton), number, new.digest)
 
 
 def receipt_key(new: NewJob) -> ReceiptKey:

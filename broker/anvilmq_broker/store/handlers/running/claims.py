@@ -13,7 +13,7 @@ from anvilmq_broker.domain.messages.attempts import Claim, Claimed, Delivery
 from anvilmq_broker.domain.messages.common import Node
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol, ready_queue, schema
-from anvilmq_broker.store.cache import Queue
+from anvilmq_broker.store.cache import Queue, Running
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.handlers.groups import followers, gate
 from anvilmq_broker.store.handlers.queues import limits
@@ -182,7 +182,7 @@ def _start(tx: Transaction, queue: Queue, heads: list[DeliveryRow], slots: Seque
         delivery = row.to_delivery(token, queue.name, nodes.get(number) if nodes else None)
         started.append(protocol.Started(slot, delivery, now + timeout if timeout else 0, row.run_at))
         if not row.flags & schema.NO_BULK_COMPLETION and not row.scheduler:
-            running[token] = (
+            running[token] = Running(
                 number,
                 row.created_ms,
                 queue,

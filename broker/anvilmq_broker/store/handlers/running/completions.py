@@ -52,9 +52,9 @@ class Completions:
                 self._has_deferred_items = True
                 continue
             seen.add(number)
-            leased_number, created, queue, name, attempt, worker_id, started_at, flags, key, group_id = running
+            created, queue, name, flags = running.created_ms, running.queue, running.name, running.flags
             if (
-                leased_number != number
+                running.number != number
                 or created != item.created_ms
                 or (flags & schema.NODE and self._has_deferred_items)
             ):
@@ -67,19 +67,18 @@ class Completions:
             self._numbers.append(number)
             if flags & schema.NODE:
                 self._nodes.append(number)
-            _, jobs = event_groups.get((queue.id, name, worker_id)) or event_groups.setdefault(
-                (queue.id, name, worker_id), (queue, [])
-            )
-            jobs += (number, created, attempt)
+            event_key = (queue.id, name, running.worker_id)
+            _, jobs = event_groups.get(event_key) or event_groups.setdefault(event_key, (queue, []))
+            jobs += (number, created, running.attempt)
             done = by_queue.get(queue.name)
             if done is None:
                 done = by_queue[queue.name] = []
-            done.append((number, created, token, started_at))
-            if group_id:
-                self._tx.touch_group(queue.id, group_id, -1)
+            done.append((number, created, token, running.started_at_ms))
+            if running.group_id:
+                self._tx.touch_group(queue.id, running.group_id, -1)
             if item.result:
                 self._results.append((number, item.result_content_type or None, item.result))
-            if key:
+            if key := running.key:
                 (self._singletons if flags & schema.SINGLETON else self._retained).append((queue.id, name, key, number))
         return states, rest, [protocol.Completed(queue_name, jobs) for queue_name, jobs in by_queue.items()]
 
