@@ -64,12 +64,13 @@ def create_node(
     origin: Origin | None = None,
 ) -> Job:
     """Create a job in a flow. A job with children starts out waiting for them (rule 5.1)."""
-    job = replace(create(new, number, policy, context, origin), flow=position.flow, level=position.level)
     if not position.children:
-        return job
+        return replace(create(new, number, policy, context, origin), flow=position.flow, level=position.level)
     gate = Gate(new.delay_ms, new.expires_after_ms, new.lifo)
     return replace(
-        job,
+        create(replace(new, lifo=False), number, policy, context, origin),
+        flow=position.flow,
+        level=position.level,
         state=State.WAITING_CHILDREN,
         run_at_ms=max(new.run_at_ms, context.now_ms),
         ready_at_ms=None,
