@@ -1,9 +1,14 @@
-"""Lookups in the index of jobs that are waiting to be claimed."""
+"""Lookups in the indexes of jobs that are waiting to be claimed.
+
+One lookup finds the earliest job in a bucket. A bucket is a priority, a block of 128 priorities, or a region of 128
+blocks, and each of these levels has an index. A search visits at most 128 buckets of a level before it moves to wider
+ones, so its cost does not depend on the number of priorities in use. Blocks and regions omit the priorities below 128.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from itertools import starmap
+from itertools import pairwise, starmap
 from typing import Final, NamedTuple
 
 from anvilmq_broker.store.cache import Queue
@@ -18,6 +23,15 @@ UNKNOWN: Final = -1
 
 BEFORE_FIRST_PRIORITY: Final = -1
 
+_FANOUT: Final = 128
+_AFTER_LAST_PRIORITY: Final = _FANOUT**3
+_NEXT_DUE: Final = ("next_due_by_priority", "next_due_by_block", "next_due_by_region")
+_COUNT_DUE: Final = {
+    "priority": "count_due_by_priority",
+    "block": "count_due_by_block",
+    "region": "count_due_by_region",
+}
+
 
 class Head(NamedTuple):
     """The first job at one priority."""
@@ -26,28 +40,54 @@ class Head(NamedTuple):
     ready_at: int
 
 
+class DueJobs(NamedTuple):
+    """The number of due jobs in one bucket. `level` is a key of `schema.PRIORITY_LEVELS`."""
+
+    level: str
+    bucket: int
+    jobs: int
+
+
 def find_next_ready_at(db: Database, queue_id: int, now_ms: int = -1) -> int:
-    """Return when the queue's first job becomes ready, or NEVER if the queue is empty.
+    """Return when the queue's first job becomes ready, `now_ms` if a job is due by then, or NEVER if it is empty."""
+    due, later = find_next_due(db, queue_id, BEFORE_FIRST_PRIORITY, now_ms)
+    return later if due is None else now_ms
 
-    This takes one index lookup per priority in use. It stops early and returns `now_ms` if a job is due by then.
+
+def find_next_due(db: Database, queue_id: int, above: int, now_ms: int, depth: int = 0) -> tuple[int | None, int]:
+    """Return the next priority that has a due job, and the earliest ready time among those skipped, or NEVER.
+
+    With a `depth` of 1 or 2, the search is over blocks or regions instead.
     """
-    due, later = db.run("next_due_priority", queue_id, BEFORE_FIRST_PRIORITY, now_ms)[0]
-    if due is not None:
-        return now_ms
-    return NEVER if later is None else later
+    due, later, stopped_at = db.run(_NEXT_DUE[depth], queue_id, above, now_ms, _FANOUT)[0]
+    earliest = NEVER if later is None else later
+    if due is None and stopped_at is not None and depth + 1 < len(_NEXT_DUE):
+        # The wider bucket may overlap those just visited, but it cannot reach back to `above`.
+        wider, beyond = find_next_due(db, queue_id, (stopped_at + 1) // _FANOUT - 1, now_ms, depth + 1)
+        earliest = min(earliest, beyond)
+        if wider is not None:
+            due, within = find_next_due(db, queue_id, wider * _FANOUT - 1, now_ms, depth)
+            earliest = min(earliest, within)
+    return due, earliest
 
 
-def priorities(db: Database, queue_id: int) -> list[int]:
-    """Return the priorities in use, in claim order."""
-    return [priority for priority, _ in priority_heads(db, queue_id)]
-
-
-def priority_heads(db: Database, queue_id: int) -> Iterator[Head]:
-    """Yield the first job at each priority."""
-    above = BEFORE_FIRST_PRIORITY
-    while (head := next_priority_head(db, queue_id, above)) is not None:
-        yield head
-        above = head.priority
+def count_due(
+    db: Database, queue_id: int, now_ms: int, limit: int, below: int = _AFTER_LAST_PRIORITY
+) -> Iterator[DueJobs]:
+    """Count the due jobs with a priority less than `below`, by bucket, until the counts add up to `limit`."""
+    block, region = below // _FANOUT, below // _FANOUT**2
+    for level, first, end in (
+        ("priority", 0, min(below, _FANOUT)),
+        ("region", 0, region),
+        ("block", max(1, region * _FANOUT), block),
+        ("priority", max(1, block) * _FANOUT, below),
+    ):
+        if first < end and limit:
+            totals = db.run(_COUNT_DUE[level], queue_id, first - 1, end, now_ms, limit)
+            for (bucket, before), (_, after) in pairwise(totals):
+                if jobs := min(after - before, limit):
+                    limit -= jobs
+                    yield DueJobs(level, bucket, jobs)
 
 
 def next_priority_head(db: Database, queue_id: int, priority: int) -> Head | None:
@@ -67,7 +107,11 @@ def waiting_since_ms(db: Database, queues: Mapping[str, Queue], now_ms: int) -> 
     """Implement `protocol.Store.waiting_since_ms`."""
     names = {queue.id: name for name, queue in queues.items() if queue.next_ready_at <= now_ms}
     oldest: dict[str, int] = {}
-    for queue_id, *times in db.run_each("waiting_since", list(names)) if names else ():
-        name = names[queue_id]
-        oldest[name] = min(oldest.get(name, NEVER), *(NEVER if at is None else at for at in times))
+    unfinished = list(names)
+    for statement in ("waiting_since_by_priority", "waiting_since_by_region"):
+        rows = db.run_each(statement, unfinished, _FANOUT) if unfinished else []
+        unfinished = [queue_id for queue_id, step, *_ in rows if step == _FANOUT]
+        for queue_id, _, *times in rows:
+            name = names[queue_id]
+            oldest[name] = min(oldest.get(name, NEVER), *(NEVER if at is None else at for at in times))
     return {name: at for name, at in oldest.items() if at <= now_ms}

@@ -40,6 +40,14 @@ SQL_CONSTANTS: Final[dict[str, int]] = {
 }
 """Names that the statement loader replaces with literals. A bound parameter could not use a partial index."""
 
+_IN_RANGE_INDEX: Final = "ready_at IS NOT NULL AND priority >= 128"
+PRIORITY_LEVELS: Final = {
+    "priority": {"BUCKET": "priority", "BUCKET_INDEX": "jobs_line", "IS_INDEXED": "ready_at IS NOT NULL"},
+    "block": {"BUCKET": "priority / 128", "BUCKET_INDEX": "jobs_line_by_block", "IS_INDEXED": _IN_RANGE_INDEX},
+    "region": {"BUCKET": "priority / 16384", "BUCKET_INDEX": "jobs_line_by_region", "IS_INDEXED": _IN_RANGE_INDEX},
+}
+"""The indexes of queued jobs, and the names that the loader replaces in a statement for each. See ready_queue.py."""
+
 # Upper bounds for keyset pagination.
 MAX_TEXT: Final = "\U0010ffff"
 MAX_JOB_NUMBER: Final = (1 << 53) - 1

@@ -17,7 +17,7 @@ from anvilmq_broker.domain.queues import retention, throttling
 from anvilmq_broker.domain.queues.groups import GroupState
 from anvilmq_broker.domain.queues.limits import Limits
 from anvilmq_broker.domain.state import TERMINAL, State
-from anvilmq_broker.store import protocol, ready_queue, schema
+from anvilmq_broker.store import protocol, schema
 from anvilmq_broker.store.cache import Cache, LastResponse, Queue
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.protocol import Slot, TakeSlot
@@ -147,8 +147,7 @@ class Transaction:
         """Keep waiting jobs claimable after the clock was set back from `was_ms`."""
         self._pristine = False
         for queue in self.all_queues():
-            for priority in ready_queue.priorities(self.db, queue.id):
-                self.db.run("rewind_ready_times", queue.id, priority, was_ms, self.now_ms)
+            self.db.run("rewind_ready_times", queue.id, was_ms, self.now_ms)
             self.set_next_ready_at(queue, UNKNOWN)
 
     def count(self, queue_id: int, state: int, change: int) -> None:

@@ -1,12 +1,17 @@
 """The work per job does not grow with the backlog, even when the planner's statistics are stale."""
 
+import re
+
 import pytest
 
 from anvilmq_broker.domain.messages.flows import AddFlows
 from anvilmq_broker.domain.messages.queues import ListQueues
+from anvilmq_broker.store.db.postgres import dialect
+from tests.support import priorities
 from tests.support.bundles import complete, new_job
 from tests.support.trees import flat, node
 from tests.unit.conformance.grouping import configure
+from tests.unit.store.test_statements import hot
 
 
 def index_entries_read(store):
@@ -88,3 +93,49 @@ def test_counting_due_jobs_does_not_read_the_backlog(store, monkeypatch, analyze
     before = index_entries_read(store)
     store.query(ListQueues(count_due_as_waiting=True))
     assert 20 <= index_entries_read(store) - before < 100
+
+
+@pytest.mark.parametrize("statistics", ["from empty tables", "from one priority", "current"])
+def test_reads_stay_low_with_20000_priorities(store, monkeypatch, statistics):
+    monkeypatch.setattr("anvilmq_broker.store.queries.demand_queries.MAX_RUNNABLE", 100)
+    if statistics == "from one priority":
+        store.add(*[new_job()] * 1_000)
+    store.store.database.execute("VACUUM ANALYZE")
+    priorities.fill(store, 20_000)
+    if statistics == "current":
+        store.store.database.execute("VACUUM ANALYZE")
+    reads, before = {}, index_entries_read(store)
+    for operation in priorities.workload(store):
+        after = index_entries_read(store)
+        reads[operation], before = after - before, after
+    assert max(reads.values()) < 1_500, reads
+
+
+def index_scans(plan):
+    if "Index Name" in plan:
+        yield plan["Index Name"], plan.get("Index Cond", "")
+    for child in plan.get("Plans", ()):
+        yield from index_scans(child)
+
+
+@pytest.mark.parametrize("completed_when_analyzed", [None, 200, 5_000])
+def test_no_statement_skips_the_first_column_of_an_index(store, completed_when_analyzed):
+    """PostgreSQL 18 plans such a scan when it expects few matches, and then reads every match in every queue."""
+    db = store.store.database
+    if completed_when_analyzed:
+        store.add(*[new_job()] * completed_when_analyzed)
+        complete_jobs(store, completed_when_analyzed)
+        db.execute("VACUUM ANALYZE")
+    first_columns = dict(
+        db.execute("SELECT indexrelid::regclass::text, pg_get_indexdef(indexrelid, 1, true) FROM pg_index")
+    )
+    skipping = [
+        (name, index, condition)
+        for name, statement in dialect.load().items()
+        if hot(name)
+        for index, condition in index_scans(
+            db.execute(f"EXPLAIN (GENERIC_PLAN, FORMAT JSON) {dialect.render(statement)}")[0][0][0]["Plan"]
+        )
+        if condition and not re.search(rf"\({first_columns[index]}\b", condition)
+    ]
+    assert not skipping, "\n".join(map(str, skipping))

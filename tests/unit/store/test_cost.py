@@ -68,7 +68,7 @@ from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.handlers.running import handler_limits
 from anvilmq_broker.store.rows import transfer_marker
-from tests.support import bundles
+from tests.support import bundles, priorities
 from tests.support.bulk_actions import run_bulk
 from tests.support.bundles import complete, fail, new_job, policy, release
 from tests.support.clock import START_MS, FakeClock
@@ -271,6 +271,9 @@ def admin_workload(store: StoreDriver) -> Iterator[str]:
     store.add(*(new_job("priorities", priority=n) for n in range(6)))
     store.settle(*map(complete, store.claim(5, "priorities")))
     yield "claim across priorities"
+    store.add(*(new_job(priorities.QUEUE, priority=n * 128, delay_ms=10**12) for n in range(300)))
+    store.add(new_job(priorities.QUEUE, priority=200_000, group_id="g"))
+    yield from priorities.workload(store)
     assert store.send(BulkBatch(BulkAction.CANCEL, JobFilter("mail", [1]), 5)).changed == 5
     yield "cancel part of a large backlog"
     flow = add_flow(store, node("root", node("child", queue="other"), queue="admin"))
@@ -488,7 +491,7 @@ def test_cost_is_the_same_with_1000_and_100000_jobs(steps: tuple[Steps, Steps]) 
     }
     # Setting the clock far back is rare, and has to visit every delayed and finished job.
     followed = {small[0] for small, _ in differing.pop("set the clock back")}
-    assert followed <= {"rewind_delays", "rewind_finish_times"}
+    assert followed <= {"rewind_delays", "rewind_finish_times", "rewind_ready_times"}
     assert differing == {}
 
 
@@ -516,3 +519,22 @@ def test_step_counts_detect_a_table_scan(tmp_path: Path) -> None:
         recorded += connection.recorded
         connection.close()
     assert recorded[0] != recorded[1]
+
+
+def test_steps_do_not_grow_with_the_number_of_priorities(tmp_path, monkeypatch):
+    def steps_by_operation(count):
+        driver = StoreDriver(lambda: file_store(tmp_path / str(count), rng=SeededRandom()), FakeClock())
+        priorities.fill(driver, count)
+        recorder = driver.store.database.connection = StepRecorder(driver.store.database.connection)
+        totals = {}
+        for operation in priorities.workload(driver):
+            totals[operation], recorder.recorded = sum(steps for _, steps in recorder.recorded), []
+        driver.store.stop()
+        return totals
+
+    monkeypatch.setattr("anvilmq_broker.store.queries.demand_queries.MAX_RUNNABLE", 100)
+    few, many = steps_by_operation(1_000), steps_by_operation(20_000)
+    # A search visits up to 128 blocks, but 1,000 priorities fill only 8.
+    assert {
+        operation: (few[operation], steps) for operation, steps in many.items() if steps > 2.5 * few[operation]
+    } == {}

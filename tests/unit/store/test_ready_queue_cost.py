@@ -22,7 +22,7 @@ def test_wait_times_for_all_queues_take_one_statement(tmp_path: Path) -> None:
     store.add(*(new_job(f"q{n}") for n in range(50)), *(new_job(f"later{n}", delay_ms=5_000) for n in range(50)))
     recorder = recorded(store)
     assert len(store.store.waiting_since_ms(store.now_ms)) == 50
-    assert [name for name, _ in recorder.recorded] == ["waiting_since"]
+    assert [name for name, _ in recorder.recorded] == ["waiting_since_by_priority"]
     store.store.stop()
 
 

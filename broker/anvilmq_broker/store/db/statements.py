@@ -22,6 +22,7 @@ PACKED_ID: Final = re.compile(r"packed_id\((:\w+)\)")
 PACKED_TEXT: Final = re.compile(r"packed_text\((:\w+)\)")
 _UPPERCASE_WORD: Final = re.compile(r"\b[A-Z_]+\b")
 _DEFINITION: Final = re.compile(r"(?m)^-- define: (\w+)\n(?:--.*\n)*((?:.+\n)+)")
+_LEVELS: Final = re.compile(r"(?m)^-- levels: (.+)$")
 _DIRECTORY: Final = resources.files("anvilmq_broker.store") / "sql"
 _COLUMNS_FILE: Final = "columns.sql"
 
@@ -73,7 +74,11 @@ def parse(text: str, where: str) -> Iterator[Statement]:
         raise SqlFileError(f"{where}: text before the first '-- name:' line")
     for block in blocks[1:]:
         head, _, rest = block.partition("\n")
-        yield _statement(head.strip(), rest, where)
+        if levels := _LEVELS.search(rest):
+            for level in levels[1].split(", "):
+                yield _statement(f"{head.strip()}_by_{level}", _expand(rest, schema.PRIORITY_LEVELS[level]), where)
+        else:
+            yield _statement(head.strip(), rest, where)
 
 
 def _statement(name: str, block: str, where: str) -> Statement:

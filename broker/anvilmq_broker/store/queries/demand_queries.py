@@ -11,16 +11,20 @@ from typing import Final
 
 from anvilmq_broker.domain.messages.demand import Demand, GetDemand
 from anvilmq_broker.domain.queues import throttling
-from anvilmq_broker.domain.queues.groups import Group
+from anvilmq_broker.domain.queues.groups import Group, GroupState
 from anvilmq_broker.domain.state import State
+from anvilmq_broker.store import ready_queue
 from anvilmq_broker.store.cache import Cache, Queue
 from anvilmq_broker.store.db.protocol import Database
-from anvilmq_broker.store.ready_queue import BEFORE_FIRST_PRIORITY
 from anvilmq_broker.store.rows import group_rows
 from anvilmq_broker.store.schema import count_key
 
 MAX_RUNNABLE: Final = 10_000
 """Counting stops at this number, so that the cost does not grow with the backlog."""
+_CONCURRENT_GROUPS: Final = {
+    "priority": "due_concurrent_groups_by_priority",
+    "region": "due_concurrent_groups_by_region",
+}
 
 
 def get_demand(cache: Cache, db: Database, query: GetDemand, now_ms: int) -> Demand:
@@ -32,19 +36,19 @@ def get_demand(cache: Cache, db: Database, query: GetDemand, now_ms: int) -> Dem
         return Demand(0, active)
     # A worker that keeps up with a rate limit leaves the bucket empty. Count one job, so that it is not scaled away.
     limit = max(1, throttling.allowance(queue.controls, active, MAX_RUNNABLE, now_ms))
-    return Demand(_count_runnable(db, queue, limit, now_ms), active)
+    return Demand(_count_runnable(cache, db, queue, limit, now_ms), active)
 
 
-def _count_runnable(db: Database, queue: Queue, limit: int, now_ms: int) -> int:
+def _count_runnable(cache: Cache, db: Database, queue: Queue, limit: int, now_ms: int) -> int:
     settings = queue.controls.settings
-    remaining, priority = limit, BEFORE_FIRST_PRIORITY
-    while remaining:
-        ((priority, _),) = db.run("next_due_priority", queue.id, priority, now_ms)
-        if priority is None:
+    has_groups = any(cache.group_counts.get(count_key(queue.id, state)) for state in GroupState)
+    buckets = list(ready_queue.count_due(db, queue.id, now_ms, limit))
+    remaining = limit - sum(due.jobs for due in buckets)
+    # Only a group's head is in the ready queue, but its concurrency may allow more members to start.
+    for level, bucket, _ in buckets if has_groups else ():
+        if not remaining:
             break
-        remaining -= db.scalar("due_at_priority", queue.id, priority, now_ms, remaining)
-        # Only a group's head is in the ready queue, but its concurrency may allow more members to start.
-        rows = db.run("due_concurrent_groups", queue.id, priority, now_ms, settings.group_concurrency, remaining)
+        rows = db.run(_CONCURRENT_GROUPS[level], queue.id, bucket, now_ms, settings.group_concurrency, remaining)
         for group in group_rows.load(db, queue.id, settings, [group_id for (group_id,) in rows]) if rows else ():
             remaining -= _count_behind_head(db, queue.id, group, remaining, now_ms)
     return limit - remaining

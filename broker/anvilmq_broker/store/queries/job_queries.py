@@ -61,12 +61,8 @@ def _ahead(cache: Cache, db: Database, job: Job, now_ms: int) -> int:
     """Count the ready jobs ahead of this one, up to `view.MAX_JOBS_AHEAD`."""
     if job.ready_at_ms is None or job.ready_seq is None:
         return 0
-    queue, ahead = cache.queues[job.queue].id, 0
-    for priority, ready_at in ready_queue.priority_heads(db, queue):
-        if priority >= job.priority or ahead == view.MAX_JOBS_AHEAD:
-            break
-        if ready_at <= now_ms:
-            ahead += db.scalar("due_at_priority", queue, priority, now_ms, view.MAX_JOBS_AHEAD - ahead)
+    queue = cache.queues[job.queue].id
+    ahead = sum(due.jobs for due in ready_queue.count_due(db, queue, now_ms, view.MAX_JOBS_AHEAD, job.priority))
     position = (job.priority, job.ready_at_ms, job.ready_seq)
     return ahead + int(db.scalar("due_before", queue, *position, now_ms, view.MAX_JOBS_AHEAD - ahead))
 

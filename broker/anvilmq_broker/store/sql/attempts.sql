@@ -6,7 +6,7 @@
 UPDATE jobs SET
     state = COMPLETED, token = NULL, claim_id = NULL, timeout_at = NULL, finished_at = :now_ms,
     finish_reason = REASON_COMPLETED, last_token = token, last_outcome = SETTLE_COMPLETE, last_answer = COMPLETED
-WHERE id IN (SELECT :id FROM rows) AND state = ACTIVE AND traits & FLAGS_NO_BULK_COMPLETION = 0 AND cancel_requested = 0 AND pending = 0;
+WHERE id IN (SELECT :id FROM rows) AND state + 0 = ACTIVE AND traits & FLAGS_NO_BULK_COMPLETION = 0 AND cancel_requested = 0 AND pending = 0;
 
 -- name: insert_results
 -- Store job results. An empty result has no row.

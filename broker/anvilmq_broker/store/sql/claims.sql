@@ -65,7 +65,7 @@ UPDATE jobs SET
     worker_id = packed_text(:packed), claim_id = :claim_id, started_at = :now_ms,
     timeout_at = CASE WHEN attempt_timeout_ms > 0 THEN :now_ms + attempt_timeout_ms END
 FROM rows
-WHERE jobs.id = packed_id(:packed) AND jobs.state IN (WAITING, DELAYED)
+WHERE jobs.id = packed_id(:packed) AND jobs.state + 0 IN (WAITING, DELAYED)
 AND (jobs.ready_seq IS NOT NULL OR jobs.order_key IS NOT NULL);
 
 -- name: suspects_among

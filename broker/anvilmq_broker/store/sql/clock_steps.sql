@@ -1,8 +1,8 @@
 -- name: rewind_ready_times
--- After the clock is set back, keep the waiting jobs at one priority claimable.
--- params: queue_id small, priority small, was_ms int, now_ms int
+-- After the clock is set back, keep a queue's waiting jobs claimable.
+-- params: queue_id small, was_ms int, now_ms int
 UPDATE jobs SET ready_at = :now_ms, run_at = CASE WHEN run_at < :now_ms THEN run_at ELSE :now_ms END
-WHERE queue_id = :queue_id AND priority = :priority AND ready_at IS NOT NULL AND ready_at > :now_ms
+WHERE queue_id = :queue_id AND ready_at IS NOT NULL AND ready_at > :now_ms
 AND ready_at <= :was_ms AND state = WAITING;
 
 -- name: rewind_delays

@@ -1,12 +1,13 @@
 -- name: due_concurrent_groups
--- Get the groups whose head is due at one priority and that may run several jobs at once. The scan is bounded, because
--- the caller passes a limit of 0 unless it has counted every due job at this priority.
--- params: queue_id small, priority small, now_ms int, default_concurrency small, max_rows small
-SELECT j.group_id FROM jobs AS j INDEXED BY jobs_line
+-- Get the groups whose head is due in one bucket and that may run several jobs at once. The scan is bounded, because
+-- the caller runs it only if it has counted every due job in this bucket.
+-- levels: priority, region
+-- params: queue_id small, bucket small, now_ms int, default_concurrency small, max_rows small
+SELECT j.group_id FROM jobs AS j INDEXED BY BUCKET_INDEX
 CROSS JOIN groups AS g ON g.queue_id = j.queue_id AND g.group_id = j.group_id
-WHERE j.queue_id = :queue_id AND j.priority = :priority AND j.ready_at IS NOT NULL AND j.ready_at <= :now_ms
+WHERE j.queue_id = :queue_id AND IS_INDEXED AND BUCKET = :bucket AND j.ready_at <= :now_ms
 AND g.members > 1 AND coalesce(nullif(g.concurrency, 0), :default_concurrency) > 1
-LIMIT :max_rows;
+ORDER BY j.ready_at LIMIT :max_rows;
 
 -- name: members_behind_head
 -- Get the times that decide when the members after the head are due, in group order.

@@ -39,7 +39,7 @@ UPDATE jobs SET
     run_at = CASE WHEN pending = :freed THEN :now_ms ELSE run_at END,
     ready_at = CASE WHEN pending = :freed AND group_id IS NULL THEN :now_ms END,
     ready_seq = CASE WHEN pending = :freed AND group_id IS NULL THEN jobs.id END
-FROM rows WHERE jobs.id = :id AND state = WAITING_CHILDREN AND gate IS NULL AND run_at <= :now_ms
+FROM rows WHERE jobs.id = :id AND state + 0 = WAITING_CHILDREN AND gate IS NULL AND run_at <= :now_ms
 RETURNING id, created_ms, queue_id, name, state, attempt, group_id;
 
 -- name: set_pending
@@ -121,7 +121,7 @@ WHERE e.parent_id = :parent_id AND e.held = 1 ORDER BY e.child_id LIMIT 1;
 -- Get the first failed or cancelled child that blocks a job.
 -- params: parent_id int
 SELECT c.id, c.created_ms FROM edges AS e CROSS JOIN jobs AS c ON c.id = e.child_id
-WHERE e.parent_id = :parent_id AND e.held = 1 AND e.policy = BLOCK_PARENT AND c.state > COMPLETED ORDER BY e.child_id LIMIT 1;
+WHERE e.parent_id = :parent_id AND e.held = 1 AND e.policy = BLOCK_PARENT AND c.state + 0 > COMPLETED ORDER BY e.child_id LIMIT 1;
 
 -- name: children_page
 -- Get a page of a job's children, each with its result and, if it failed or was cancelled, its last error.

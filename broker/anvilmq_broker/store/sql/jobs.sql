@@ -125,5 +125,5 @@ UPDATE jobs SET
     caused_by = :caused_by, caused_by_created_ms = :caused_by_created_ms, traits = :traits, flow_id = :flow_id,
     flow_created_ms = :flow_created_ms, level = :level, pending = :pending, gate = :gate, past_starts = :past_starts
 FROM rows
-WHERE jobs.id = :id AND jobs.state = :was_state AND coalesce(jobs.token, '') = coalesce(:was_token, '')
+WHERE jobs.id = :id AND jobs.state + 0 = :was_state AND coalesce(jobs.token, '') = coalesce(:was_token, '')
 RETURNING id;

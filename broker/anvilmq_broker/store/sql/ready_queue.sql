@@ -1,37 +1,61 @@
 -- name: waiting_since
--- For each queue and priority, get the ready times of the two candidates for the longest wait: the first job moved to
--- the front, and the first of the others. Recursion is cheaper than one statement per priority.
+-- For each queue and its first buckets, get the ready times of the two candidates for the longest wait: the first job
+-- moved to the front, and the first of the others. Recursion is cheaper than one statement per bucket.
+-- levels: priority, region
+-- params: max_buckets small
 -- each: queue_id small
-WITH RECURSIVE reached (queue_id, priority) AS (
+WITH RECURSIVE reached (queue_id, bucket, step) AS (
     SELECT queue_id, (
-        SELECT priority FROM jobs WHERE queue_id = q.queue_id AND ready_at IS NOT NULL ORDER BY priority LIMIT 1
-    ) FROM (SELECT :queue_id AS queue_id FROM rows) AS q
+        SELECT BUCKET FROM jobs INDEXED BY BUCKET_INDEX
+        WHERE queue_id = q.queue_id AND IS_INDEXED ORDER BY BUCKET, ready_at LIMIT 1
+    ), 1 FROM (SELECT :queue_id AS queue_id FROM rows) AS q
     UNION ALL
     SELECT queue_id, (
-        SELECT priority FROM jobs
-        WHERE queue_id = reached.queue_id AND ready_at IS NOT NULL AND priority > reached.priority
-        ORDER BY priority LIMIT 1
-    ) FROM reached WHERE priority IS NOT NULL
+        SELECT BUCKET FROM jobs INDEXED BY BUCKET_INDEX
+        WHERE queue_id = reached.queue_id AND IS_INDEXED AND BUCKET > reached.bucket
+        ORDER BY BUCKET, ready_at LIMIT 1
+    ), step + 1 FROM reached WHERE bucket IS NOT NULL AND step < :max_buckets
 )
 SELECT
     queue_id,
+    step,
     (
-        SELECT run_at FROM jobs WHERE queue_id = reached.queue_id AND priority = reached.priority AND ready_at = 0
-        ORDER BY ready_seq DESC LIMIT 1
+        SELECT run_at FROM jobs INDEXED BY BUCKET_INDEX
+        WHERE queue_id = reached.queue_id AND IS_INDEXED AND BUCKET = reached.bucket
+        AND ready_at = 0 ORDER BY ready_seq DESC LIMIT 1
     ),
     (
-        SELECT run_at FROM jobs WHERE queue_id = reached.queue_id AND priority = reached.priority AND ready_at > 0
-        ORDER BY ready_at, ready_seq LIMIT 1
+        SELECT run_at FROM jobs INDEXED BY BUCKET_INDEX
+        WHERE queue_id = reached.queue_id AND IS_INDEXED AND BUCKET = reached.bucket
+        AND ready_at > 0 ORDER BY ready_at, ready_seq LIMIT 1
     )
-FROM reached WHERE priority IS NOT NULL;
+FROM reached WHERE bucket IS NOT NULL;
 
--- name: due_at_priority
--- Count the ready jobs at one priority, up to a limit.
--- params: queue_id small, priority small, now_ms int, max_rows small
-SELECT count(*) FROM (
-    SELECT 1 FROM jobs
-    WHERE queue_id = :queue_id AND priority = :priority AND ready_at IS NOT NULL AND ready_at <= :now_ms LIMIT :max_rows
-);
+-- name: count_due
+-- List the buckets in use between two bounds, each with the number of due jobs in the buckets before it. The list ends
+-- with a bucket that is NULL or out of bounds, or once that number reaches a limit.
+-- levels: priority, block, region
+-- params: queue_id small, above small, below small, now_ms int, max_rows small
+WITH RECURSIVE reached (bucket, due) AS (
+    SELECT (
+        SELECT BUCKET FROM jobs INDEXED BY BUCKET_INDEX
+        WHERE queue_id = :queue_id AND IS_INDEXED AND BUCKET > :above
+        ORDER BY BUCKET, ready_at LIMIT 1
+    ), CAST(0 AS BIGINT)
+    UNION ALL
+    SELECT (
+        SELECT BUCKET FROM jobs INDEXED BY BUCKET_INDEX
+        WHERE queue_id = :queue_id AND IS_INDEXED AND BUCKET > reached.bucket
+        ORDER BY BUCKET, ready_at LIMIT 1
+    ), due + (
+        SELECT count(*) FROM (
+            SELECT 1 FROM jobs INDEXED BY BUCKET_INDEX
+            WHERE queue_id = :queue_id AND IS_INDEXED AND BUCKET = reached.bucket
+            AND ready_at <= :now_ms ORDER BY ready_at LIMIT :max_rows
+        )
+    ) FROM reached WHERE bucket < :below AND due < :max_rows
+)
+SELECT bucket, due FROM reached;
 
 -- name: due_before
 -- Count the ready jobs ahead of a position at one priority, up to a limit.
@@ -50,17 +74,21 @@ SELECT priority, ready_at FROM jobs
 WHERE queue_id = :queue_id AND ready_at IS NOT NULL AND priority > :above
 ORDER BY priority, ready_at LIMIT 1;
 
--- name: next_due_priority
--- Get the next priority that has a due job, and the earliest ready time among the priorities skipped. Either may be
--- NULL. Recursion is cheaper than one statement per priority.
--- params: queue_id small, above small, now_ms int
-WITH RECURSIVE reached (priority, ready_at) AS (
-    SELECT :above, CAST(NULL AS BIGINT)
+-- name: next_due
+-- Get the next bucket that has a due job, and the earliest ready time among the buckets skipped. Either may be NULL.
+-- The last column is the last bucket reached, if the search stopped at its limit.
+-- levels: priority, block, region
+-- params: queue_id small, above small, now_ms int, max_buckets small
+WITH RECURSIVE reached (bucket, at_ms, step) AS (
+    SELECT :above, CAST(NULL AS BIGINT), 0
     UNION ALL
-    SELECT j.priority, j.ready_at FROM reached CROSS JOIN jobs AS j ON j.id = (
-        SELECT id FROM jobs WHERE queue_id = :queue_id AND ready_at IS NOT NULL AND priority > reached.priority
-        ORDER BY priority, ready_at LIMIT 1
-    ) WHERE reached.ready_at IS NULL OR reached.ready_at > :now_ms
+    SELECT BUCKET, j.ready_at, step + 1 FROM reached CROSS JOIN jobs AS j ON j.id = (
+        SELECT id FROM jobs INDEXED BY BUCKET_INDEX
+        WHERE queue_id = :queue_id AND IS_INDEXED AND BUCKET > reached.bucket
+        ORDER BY BUCKET, ready_at LIMIT 1
+    ) WHERE (at_ms IS NULL OR at_ms > :now_ms) AND step < :max_buckets
 )
-SELECT max(CASE WHEN ready_at <= :now_ms THEN priority END), min(CASE WHEN ready_at > :now_ms THEN ready_at END)
+SELECT
+    max(CASE WHEN at_ms <= :now_ms THEN bucket END), min(CASE WHEN at_ms > :now_ms THEN at_ms END),
+    max(CASE WHEN step = :max_buckets THEN bucket END)
 FROM reached;

@@ -22,7 +22,7 @@ WHERE prune_at IS NOT NULL AND pinned = 0 AND prune_at <= :now_ms ORDER BY prune
 -- name: delete_jobs
 -- Delete finished jobs. Foreign keys delete their related rows.
 -- each: id int
-DELETE FROM jobs WHERE id IN (SELECT :id FROM rows) AND state >= COMPLETED;
+DELETE FROM jobs WHERE id IN (SELECT :id FROM rows) AND state + 0 >= COMPLETED;
 
 -- name: pin_children
 -- Remove expired jobs from the retention indexes while a parent still needs them.

@@ -92,8 +92,8 @@ def _claim_ready(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[p
         if first is not None and (not heads or first.priority == above + 1 or first.ready_at > now):
             # No more jobs are due at this priority. Skip to the next priority that has one, and remember the earliest
             # ready time among those skipped.
-            due, later = tx.db.run("next_due_priority", queue.id, first.priority, now)[0]
-            earliest = min(earliest, first.ready_at, NEVER if later is None else later)
+            due, later = ready_queue.find_next_due(tx.db, queue.id, first.priority, now)
+            earliest = min(earliest, first.ready_at, later)
             if due is None:
                 first = None
             else:
