@@ -20,7 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from anvilmq import Anvil, Job, Spec
-from bench.messages import QUEUE, WARM_UP, Produced, ProducerConfig, Worked, WorkerConfig
+from bench.messages import MAX_ATTEMPTS, QUEUE, WARM_UP, Produced, ProducerConfig, Worked, WorkerConfig, trace_headers
 
 
 class Item(msgspec.Struct):
@@ -63,9 +63,13 @@ class _Handled:
 handled = _Handled()
 
 
-@app.job(queue=QUEUE, name="item")
+@app.job(queue=QUEUE, name="item", max_attempts=MAX_ATTEMPTS)
 async def item(_job: Job, args: Item) -> None:
     handled.add(args)
+
+
+def _spec(payload: Item) -> Spec[None]:
+    return item.spec(payload, headers=trace_headers())
 
 
 def tree(nodes: list[Spec[None]]) -> Spec[None]:
@@ -113,19 +117,19 @@ class Producer:
         }[self._config.mode]()
 
     async def _run_add(self) -> None:
-        await self._saturate(1, lambda items: item.add(items[0]))
+        await self._saturate(1, lambda items: item.add(items[0], headers=trace_headers()))
 
     async def _run_grouped(self) -> None:
         index, groups = self._config.index, self._config.groups
-        await self._saturate(1, lambda items: item.add(items[0], group_id=f"{index}-{items[0].n % groups}"))
+        await self._saturate(
+            1, lambda items: item.add(items[0], group_id=f"{index}-{items[0].n % groups}", headers=trace_headers())
+        )
 
     async def _run_bulk(self) -> None:
-        await self._saturate(self._config.batch, lambda items: app.add_bulk(map(item.spec, items)))
+        await self._saturate(self._config.batch, lambda items: app.add_bulk(map(_spec, items)))
 
     async def _run_flow(self) -> None:
-        await self._saturate(
-            self._config.batch, lambda items: app.add_flow(tree([item.spec(payload) for payload in items]))
-        )
+        await self._saturate(self._config.batch, lambda items: app.add_flow(tree([*map(_spec, items)])))
 
     async def _saturate(self, size: int, add: Callable[[list[Item]], Awaitable[object]]) -> None:
         """Add all jobs, `size` per call, with `inflight` concurrent calls."""
@@ -143,7 +147,7 @@ class Producer:
                 group.create_task(add_sequentially())
 
     async def _add(self, n: int, due_ns: int) -> None:
-        await item.add(self.item(n, due_ns))
+        await item.add(self.item(n, due_ns), headers=trace_headers())
         self.ack_us.append((time.monotonic_ns() - due_ns) // 1_000)
 
     async def _run_rate(self) -> None:

@@ -15,7 +15,7 @@ import time
 import msgspec
 
 from bench.client import Item, Producer, cpu_s, handled, open_tally, send
-from bench.messages import WARM_UP, Produced, ProducerConfig, WorkerConfig
+from bench.messages import MAX_ATTEMPTS, WARM_UP, Produced, ProducerConfig, WorkerConfig, trace_headers
 
 address, role, config_json = sys.argv[1:]
 # Celery is not a dependency of the project, so the type checker cannot resolve it.
@@ -27,7 +27,7 @@ def handle(producer: int, n: int, due_ns: int, pad: str) -> None:
     handled.add(Item(producer, n, due_ns, pad))
 
 
-task = app.task(handle, name="item")
+task = app.task(handle, name="item", autoretry_for=(Exception,), max_retries=MAX_ATTEMPTS - 1)
 
 
 def produce(config: ProducerConfig) -> None:
@@ -35,7 +35,7 @@ def produce(config: ProducerConfig) -> None:
 
     def add(n: int) -> int:
         item = producer.item(n, time.monotonic_ns())
-        task.delay(*msgspec.structs.astuple(item))
+        task.apply_async(msgspec.structs.astuple(item), headers=trace_headers())
         return (time.monotonic_ns() - item.due_ns) // 1_000
 
     for n in range(8):

@@ -1,9 +1,11 @@
 // The Node.js counterpart of bench/client.py, with the same protocol: node client.mjs LIBRARY ADDRESS ROLE CONFIG
+import { randomUUID } from "node:crypto";
 import { openSync, writeSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 
 const QUEUE = "bench";
+const MAX_ATTEMPTS = 5;
 const WARM_UP = 2 ** 31;
 const [library, address, role, configJson] = process.argv.slice(2);
 const config = JSON.parse(configJson);
@@ -16,6 +18,15 @@ const nowNs = () => Number(process.hrtime.bigint());
 const microsSince = (ns) => Math.round((nowNs() - ns) / 1e3);
 const groupOf = (item) => `${config.index}-${item.n % (config.groups || WARM_UP)}`;
 
+// The options of the standard job. BullMQ keeps trace context in `telemetry.metadata`.
+function jobOptions() {
+  const id = randomUUID().replaceAll("-", "");
+  const headers = { traceparent: `00-${id}-${id.slice(16)}-01` };
+  return library === "anvilmq"
+    ? { attempts: MAX_ATTEMPTS, headers }
+    : { attempts: MAX_ATTEMPTS, telemetry: { metadata: JSON.stringify(headers) } };
+}
+
 function cpuSeconds(since) {
   const { user, system } = process.cpuUsage(since);
   return (user + system) / 1e6;
@@ -23,7 +34,7 @@ function cpuSeconds(since) {
 
 // Builds a flow with one root and three inner nodes, which share the remaining nodes as leaves.
 function tree(items) {
-  const [root, ...rest] = items.map((data) => ({ name: "item", queueName: QUEUE, data }));
+  const [root, ...rest] = items.map((data) => ({ name: "item", queueName: QUEUE, data, opts: jobOptions() }));
   root.children = rest.splice(0, 3);
   for (const [index, inner] of root.children.entries()) inner.children = rest.filter((_, n) => n % 3 === index);
   return root;
@@ -34,9 +45,9 @@ function useQueueApi({ Queue, Worker, FlowProducer }, connection, workerOptions)
   const queue = role === "producer" && new Queue(QUEUE, { connection });
   const flows = config.mode === "flow" && new FlowProducer({ connection });
   return {
-    add: ([item]) => queue.add("item", item),
-    grouped: ([item]) => queue.add("item", item, { groupId: groupOf(item) }),
-    bulk: (items) => queue.addBulk(items.map((data) => ({ name: "item", data }))),
+    add: ([item]) => queue.add("item", item, jobOptions()),
+    grouped: ([item]) => queue.add("item", item, { ...jobOptions(), groupId: groupOf(item) }),
+    bulk: (items) => queue.addBulk(items.map((data) => ({ name: "item", data, opts: jobOptions() }))),
     flow: (items) => flows.add(tree(items)),
     work: (handler) => new Worker(QUEUE, handler, { connection, concurrency: config.concurrency, ...workerOptions }),
   };
@@ -46,7 +57,7 @@ async function useGroupMq(autoBatch) {
   const [{ Queue, Worker }, { default: Redis }] = await Promise.all([import("groupmq"), import("ioredis")]);
   const queue = new Queue({ redis: new Redis(redisOptions), namespace: QUEUE, autoBatch });
   // GroupMQ requires a group, so each unordered job gets its own.
-  const add = ([item]) => queue.add({ groupId: groupOf(item), data: item });
+  const add = ([item]) => queue.add({ groupId: groupOf(item), data: item, maxAttempts: MAX_ATTEMPTS });
   return { add, grouped: add, work: (handler) => new Worker({ queue, handler, concurrency: config.concurrency }) };
 }
 

@@ -18,7 +18,7 @@ import msgspec
 from msgspec.structs import asdict
 
 from bench.client import Item, Producer, cpu_s, handled, open_tally, send
-from bench.messages import QUEUE, WARM_UP, Produced, ProducerConfig, WorkerConfig
+from bench.messages import MAX_ATTEMPTS, QUEUE, WARM_UP, Produced, ProducerConfig, WorkerConfig
 
 # Procrastinate is not a dependency of the project, so the type checker cannot resolve it.
 procrastinate = importlib.import_module("procrastinate")
@@ -33,7 +33,7 @@ def create_app(url: str, max_connections: int) -> Any:
     app = procrastinate.App(
         connector=procrastinate.PsycopgConnector(conninfo=url, max_size=max(_DEFAULT_POOL_SIZE, max_connections))
     )
-    app.task(name="item", queue=QUEUE)(handle)
+    app.task(name="item", queue=QUEUE, retry=MAX_ATTEMPTS - 1)(handle)
     return app
 
 
