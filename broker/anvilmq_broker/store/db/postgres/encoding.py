@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from typing import Final
+from itertools import chain
+from typing import Any, Final, cast
 
 import msgspec
 from psycopg.pq import Format
@@ -37,8 +38,17 @@ def array(kind: str, values: Sequence[Scalar]) -> bytes:
     """Encode a one-dimensional array."""
     if kind not in _BINARY_TYPE_OIDS:
         return b"{%b}" % msgspec.json.encode(values)[1:-1]
+    has_nulls = None in values
     # The header holds the dimension count, a has-nulls flag, the element type, the length and the lower bound.
-    parts = [_pack_array_header(1, None in values, _BINARY_TYPE_OIDS[kind], len(values), 1)]
-    for encoded in map(scalar, values):
-        parts += (_NULL,) if encoded is None else (_pack_length(len(encoded)), encoded)
+    parts = [_pack_array_header(1, has_nulls, _BINARY_TYPE_OIDS[kind], len(values), 1)]
+    if has_nulls:
+        for encoded in map(scalar, values):
+            parts += (_NULL,) if encoded is None else (_pack_length(len(encoded)), encoded)
+        return b"".join(parts)
+    # Without NULLs, no Python code has to run per element.
+    elements = cast("Sequence[Any]", values)
+    if kind == "text":
+        check_text("".join(elements))
+        elements = [*map(str.encode, elements)]
+    parts += chain.from_iterable(zip(map(_pack_length, map(len, elements)), elements, strict=True))
     return b"".join(parts)

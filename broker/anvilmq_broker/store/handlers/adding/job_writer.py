@@ -170,14 +170,13 @@ class JobWriter:
         tx.staged.next_number += len(jobs)
         self._numbers += range(first.number, tx.staged.next_number)
         self._jobs += jobs
-        previous = position = None
+        previous = position = place = None
         for index, new in enumerate(jobs):
             number = first.number + index
-            if tree is None:
-                key: object = (options_of(new), not new.group_id, origin, adjust)
-            else:
+            if tree is not None:
                 position = tree.positions[index]
-                key = (options_of(new), not new.group_id, origin, (position.flow.created_ms, not position.children))
+                place = (position.flow.created_ms, not position.children)
+            key = (options_of(new), not new.group_id, place, origin, adjust)
             if key != previous:
                 previous = key
                 shape = self._shapes.get(key) or self._shapes.setdefault(

@@ -1,1 +1,1 @@
-"""Upkeep that the engine starts by itself."""
+"""Prunes expired rows, and adjusts stored times after the clock is set back."""
