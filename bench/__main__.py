@@ -24,6 +24,7 @@ _BENCHMARKS = [
     "bulk_retry",
     "long_calls",
     "scheduler_burst",
+    "outbox",
     "idle",
     "connections",
     "dashboard",

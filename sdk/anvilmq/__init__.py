@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from anvilmq.groups import Group as Group
     from anvilmq.groups import GroupInfo as GroupInfo
     from anvilmq.handles import Handle as Handle
+    from anvilmq.job_info import JobInfo as JobInfo
     from anvilmq.jobs import JobDef as JobDef
     from anvilmq.jobs import JobRef as JobRef
     from anvilmq.jobs import Spec as Spec
@@ -102,6 +103,7 @@ _MODULES = {
     "events": ("Event", "EventStream"),
     "flows": ("Child", "FlowHandle", "FlowTree", "Merged"),
     "handles": ("Handle",),
+    "job_info": ("JobInfo",),
     "jobs": ("JobDef", "JobRef", "Spec"),
     "middleware": ("Middleware",),
     "options": ("exponential", "fixed"),

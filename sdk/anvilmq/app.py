@@ -21,9 +21,22 @@ from anvilmq.bulk import BulkResult, Progress
 from anvilmq.context import Job
 from anvilmq.durations import Duration
 from anvilmq.events import EventStream
-from anvilmq.jobs import AsyncJob, Decorator, ForeignJob, Isolation, JobDef, JobRef, PlainJob, Registry, Spec
+from anvilmq.jobs import (
+    AsyncJob,
+    Decorator,
+    ExceptionTypes,
+    ForeignJob,
+    Isolation,
+    JobDef,
+    JobRef,
+    PlainJob,
+    Registry,
+    Spec,
+    exception_types,
+)
 from anvilmq.middleware import Middleware
 from anvilmq.options import JobOptions
+from anvilmq.outbox import Relay
 from anvilmq.queues import Queue, QueueInfo
 from anvilmq.worker import DEFAULT_MAX_HUNG, Pool, Worker
 from anvilmq_proto.v1 import event_service_pb2, types_pb2
@@ -98,6 +111,7 @@ class Anvil(ScheduleCalls, FlowCalls):
         self.strict_payloads = strict_payloads
         self.startup_hooks: list[Hook] = []
         self.shutdown_hooks: list[Hook] = []
+        self.relays: list[Relay] = []
 
     @_require_queue_keyword
     def job(
@@ -105,7 +119,9 @@ class Anvil(ScheduleCalls, FlowCalls):
         *,
         queue: str,
         name: str | None = None,
-        no_retry_on: Sequence[type[BaseException]] = (),
+        extra_queues: Sequence[str] = (),
+        retry_on: ExceptionTypes | None = None,
+        no_retry_on: ExceptionTypes = (),
         isolation: Isolation | None = None,
         **options: Unpack[JobOptions],
     ) -> Decorator:
@@ -118,7 +134,10 @@ class Anvil(ScheduleCalls, FlowCalls):
         Args:
             queue: The queue that the job is added to.
             name: The job name. Defaults to the function's name.
-            no_retry_on: Exception types that fail the job without a retry.
+            extra_queues: Other queues on which workers run this handler. A call selects one with its `queue` option.
+            retry_on: The only exception types to retry. By default, every exception is retried. `Retry`, timeouts and
+                crashes are retried in either case.
+            no_retry_on: Exception types that fail the job without a retry, even if they match `retry_on`.
             isolation: "process" runs the handler in a child process, which is killed on a timeout or cancellation.
                 "none" runs it in the worker's process. Defaults to the worker's setting.
             **options: Default options for this job. See `JobOptions`.
@@ -130,10 +149,24 @@ class Anvil(ScheduleCalls, FlowCalls):
             ValueError: A name or option is invalid, or the app already has a job with this queue and name.
             TypeError: The handler does not accept `(job, args)`, or an option has the wrong type.
         """
+        if isinstance(extra_queues, str) or not all(map(option_values.is_queue_name, extra_queues)):
+            raise ValueError(f"extra_queues must be a list of queue names, such as ['urgent'], got {extra_queues!r}")
+        final = exception_types("no_retry_on", no_retry_on)
+        retried = None if retry_on is None else exception_types("retry_on", retry_on)
 
         def define(fn: Callable[[Job, Any], Any], /) -> JobDef[Any, Any]:
             kind: type[JobDef[Any, Any]] = AsyncJob if inspect.iscoroutinefunction(fn) else PlainJob
-            definition = kind(self, queue, name or fn.__name__, options, fn, tuple(no_retry_on), isolation)
+            definition = kind(
+                self,
+                queue,
+                name or fn.__name__,
+                options,
+                fn,
+                final,
+                isolation,
+                retry_on=retried,
+                extra_queues=extra_queues,
+            )
             self.registry.add(definition)
             return definition
 

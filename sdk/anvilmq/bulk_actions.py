@@ -2,24 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from datetime import datetime
-from typing import Any, Final, TypedDict, Unpack
+from collections.abc import Callable, Iterator, Sequence
+from typing import TypedDict, Unpack
 
 from anvilmq import durations
-from anvilmq._codec import option_values
 from anvilmq._producer.client import Client
 from anvilmq._producer.protocols import App
 from anvilmq._transport.iothread import Reply, forbid_on_loop
 from anvilmq.admin import Admin
 from anvilmq.durations import Duration
 from anvilmq.handles import State
+from anvilmq.job_info import JobConditions, check_options, job_filter
 from anvilmq.tooling.action_pages import ActionPages, ActionResult, FilterRequest, Request
-from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.job_service_pb2 import (
     CancelJobsRequest,
     DeleteJobsRequest,
-    JobFilter,
     PromoteJobsRequest,
     RetryJobsRequest,
 )
@@ -40,34 +37,8 @@ class ActionOptions(TypedDict, total=False):
     on_progress: Callable[[ActionResult], object]
 
 
-class FilterOptions(ActionOptions, total=False):
-    """Conditions that a job must all meet, in addition to the `ActionOptions`.
-
-    None and empty values are rejected, so that a missing value cannot select every job by accident.
-
-    Attributes:
-        states: Match jobs in any of these states.
-        name: Match jobs with this name.
-        labels: Match jobs that have all of these labels.
-        group_id: Match jobs in this group.
-        scheduler: Match jobs that this scheduler created.
-        flow_id: Match jobs in this flow.
-        finish_reason: Match jobs that finished for this reason, such as "attempts_exhausted".
-        created_after: Match jobs that were added after this time.
-        created_before: Match jobs that were added before this time.
-        finished_before: Match jobs that finished before this time.
-    """
-
-    states: Sequence[State]
-    name: str
-    labels: Mapping[str, str]
-    group_id: str
-    scheduler: str
-    flow_id: str
-    finish_reason: str
-    created_after: datetime
-    created_before: datetime
-    finished_before: datetime
+class FilterOptions(ActionOptions, JobConditions, total=False):
+    """The `JobConditions` that select the jobs, together with the `ActionOptions`."""
 
 
 class BulkActions:
@@ -87,14 +58,14 @@ class BulkActions:
             **options: See `FilterOptions`.
         """
         return await self._run_action(
-            RetryJobsRequest(filter=_job_filter(self.name, options), reset_attempts=reset_attempts), options
+            RetryJobsRequest(filter=job_filter(self.name, options), reset_attempts=reset_attempts), options
         )
 
     def retry_jobs_sync(self, *, reset_attempts: bool = False, **options: Unpack[FilterOptions]) -> ActionResult:
         """Blocking version of `retry_jobs`, for code that is not running in an event loop."""
         forbid_on_loop("retry_jobs")
         return self._run_action_sync(
-            RetryJobsRequest(filter=_job_filter(self.name, options), reset_attempts=reset_attempts), options
+            RetryJobsRequest(filter=job_filter(self.name, options), reset_attempts=reset_attempts), options
         )
 
     async def promote_jobs(self, **options: Unpack[FilterOptions]) -> ActionResult:
@@ -103,12 +74,12 @@ class BulkActions:
         Args:
             **options: See `FilterOptions`.
         """
-        return await self._run_action(PromoteJobsRequest(filter=_job_filter(self.name, options)), options)
+        return await self._run_action(PromoteJobsRequest(filter=job_filter(self.name, options)), options)
 
     def promote_jobs_sync(self, **options: Unpack[FilterOptions]) -> ActionResult:
         """Blocking version of `promote_jobs`, for code that is not running in an event loop."""
         forbid_on_loop("promote_jobs")
-        return self._run_action_sync(PromoteJobsRequest(filter=_job_filter(self.name, options)), options)
+        return self._run_action_sync(PromoteJobsRequest(filter=job_filter(self.name, options)), options)
 
     async def cancel_jobs(self, *, reason: str = "", **options: Unpack[FilterOptions]) -> ActionResult:
         """Cancel the matching jobs. `states` defaults to all unfinished states.
@@ -117,12 +88,12 @@ class BulkActions:
             reason: A message of up to 1 KiB to store with each job.
             **options: See `FilterOptions`.
         """
-        return await self._run_action(CancelJobsRequest(filter=_job_filter(self.name, options), reason=reason), options)
+        return await self._run_action(CancelJobsRequest(filter=job_filter(self.name, options), reason=reason), options)
 
     def cancel_jobs_sync(self, *, reason: str = "", **options: Unpack[FilterOptions]) -> ActionResult:
         """Blocking version of `cancel_jobs`, for code that is not running in an event loop."""
         forbid_on_loop("cancel_jobs")
-        return self._run_action_sync(CancelJobsRequest(filter=_job_filter(self.name, options), reason=reason), options)
+        return self._run_action_sync(CancelJobsRequest(filter=job_filter(self.name, options), reason=reason), options)
 
     async def delete_jobs(self, *, force: bool = False, **options: Unpack[FilterOptions]) -> ActionResult:
         """Delete the matching jobs and their descendants. `states` is required.
@@ -131,12 +102,12 @@ class BulkActions:
             force: Also delete active jobs, and interrupt their handlers.
             **options: See `FilterOptions`.
         """
-        return await self._run_action(DeleteJobsRequest(filter=_job_filter(self.name, options), force=force), options)
+        return await self._run_action(DeleteJobsRequest(filter=job_filter(self.name, options), force=force), options)
 
     def delete_jobs_sync(self, *, force: bool = False, **options: Unpack[FilterOptions]) -> ActionResult:
         """Blocking version of `delete_jobs`, for code that is not running in an event loop."""
         forbid_on_loop("delete_jobs")
-        return self._run_action_sync(DeleteJobsRequest(filter=_job_filter(self.name, options), force=force), options)
+        return self._run_action_sync(DeleteJobsRequest(filter=job_filter(self.name, options), force=force), options)
 
     async def drain(self, *, include_delayed: bool = False, **options: Unpack[ActionOptions]) -> ActionResult:
         """Delete the waiting jobs that have never started.
@@ -211,9 +182,7 @@ class BulkActions:
 
 def _calls(client: Client, request: Request, options: ActionOptions) -> Iterator[Reply[ActionResult]]:
     """Yield each call for the caller to wait on, so that `on_progress` runs in the caller's thread."""
-    accepted = FilterOptions if isinstance(request, FilterRequest) else ActionOptions
-    if unknown := options.keys() - accepted.__annotations__.keys():
-        raise TypeError(f"unknown option {min(unknown)!r}; the options are {', '.join(accepted.__annotations__)}")
+    check_options(options, FilterOptions if isinstance(request, FilterRequest) else ActionOptions)
     pages = ActionPages(request, dry_run=options.get("dry_run", False))
     while pages.more:
         yield client.run(_send, pages)
@@ -228,37 +197,5 @@ async def _send(client: Client, pages: ActionPages) -> ActionResult:
 
 def _clean_request(queue: str, states: Sequence[State], older_than: Duration) -> CleanQueueRequest:
     return CleanQueueRequest(
-        queue=queue, states=_job_filter(queue, {"states": states}).states, older_than_ms=durations.parse_ms(older_than)
+        queue=queue, states=job_filter(queue, {"states": states}).states, older_than_ms=durations.parse_ms(older_than)
     )
-
-
-def _job_filter(queue: str, options: Mapping[str, Any]) -> JobFilter:
-    job_filter = JobFilter(queue=queue)
-    for option in sorted(options.keys() & _FILTER_FIELDS.keys()):
-        field, convert = _FILTER_FIELDS[option]
-        try:
-            condition = JobFilter(**{field: convert(options[option])})
-        except (TypeError, ValueError) as error:
-            raise option_values.option_error(option, error) from error
-        if not condition.ListFields():
-            raise ValueError(f"{option}: must not be empty")
-        job_filter.MergeFrom(condition)
-    return job_filter
-
-
-def _states(names: Sequence[str]) -> list[int]:
-    if isinstance(names, str):
-        raise TypeError(f"must be a list, such as [{names!r}]")
-    return list(map(option_values.one_of(types_pb2.JobState), names))
-
-
-_FILTER_FIELDS: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
-    "states": ("states", _states),
-    "labels": ("labels", option_values.string_map),
-    "finish_reason": ("finish_reason", option_values.one_of(types_pb2.FinishReason)),
-    **{name: (name, option_values.text) for name in ("name", "group_id", "scheduler", "flow_id")},
-    **{
-        name: (f"{name}_at_ms", option_values.instant_ms)
-        for name in ("created_after", "created_before", "finished_before")
-    },
-}

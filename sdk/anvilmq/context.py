@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from contextvars import ContextVar
 from datetime import UTC, datetime
-from typing import Any, Final, TypeVar, overload
+from typing import Any, Final, TypeVar, cast, overload
 
 import msgspec
 
@@ -16,6 +15,7 @@ from anvilmq._jobs import flow_calls
 from anvilmq._jobs.attempts import Attempt, Cause
 from anvilmq._jobs.specs import Spec, enqueuing, require_children
 from anvilmq._jobs.stubs import stub_attempt
+from anvilmq._producer.running_job import RUNNING_JOB
 from anvilmq._transport.iothread import Reply, forbid_on_loop
 from anvilmq._transport.steps import Steps, drive, drive_sync
 from anvilmq.admin import CALL_S
@@ -29,8 +29,6 @@ V = TypeVar("V")
 MAX_PROGRESS_BYTES: Final = 64 << 10
 MAX_LEVEL_BYTES: Final = 16
 MAX_LINE_BYTES: Final = 4 << 10
-
-_current: ContextVar[Job] = ContextVar("anvilmq_job")
 
 
 class Interrupted(asyncio.CancelledError):
@@ -312,6 +310,8 @@ class Job:
 
     def _add_children(self, children: Mapping[str, Spec[Any]]) -> Steps[dict[str, str]]:
         require_children(children)
+        if not children:
+            return {}
         app = self._attempt.definition.app
         client, lease = app.client, types_pb2.Lease(job_id=self.id, lease_token=self._attempt.token)
         with enqueuing(app.middleware, "add_children", list(children.values())) as (call, specs):
@@ -345,11 +345,11 @@ def current_job() -> Job:
         LookupError: The function was called outside a handler.
     """
     try:
-        return _current.get()
+        return cast("Job", RUNNING_JOB.get())
     except LookupError:
         raise LookupError("current_job() was called outside a job handler") from None
 
 
 def enter(job: Job) -> None:
     """Set the current job. The worker calls this in each attempt's own context."""
-    _current.set(job)
+    RUNNING_JOB.set(job)

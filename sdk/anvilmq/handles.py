@@ -6,24 +6,26 @@ import asyncio
 import contextlib
 import math
 from datetime import datetime
-from typing import Final, Generic, Literal, TypedDict, TypeVar, Unpack, cast
+from typing import Any, Final, Generic, Literal, TypedDict, TypeVar, Unpack, cast
 
 import msgspec
 
 from anvilmq import _codec, durations, errors, options
 from anvilmq._producer.client import Client
 from anvilmq._producer.protocols import JobType
+from anvilmq._producer.running_job import warn_if_waiting_in_handler
 from anvilmq._transport import retry
 from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq.admin import CALL_S, Admin
 from anvilmq.durations import Duration
+from anvilmq.job_info import JobInfo
+from anvilmq.job_info import State as State  # noqa: PLC0414
+from anvilmq.job_info import state_of as state_of  # noqa: PLC0414
 from anvilmq.tooling import job_reasons, proto_values
 from anvilmq_proto.v1 import job_service_pb2, types_pb2
 
 R = TypeVar("R")
 
-State = Literal["waiting", "delayed", "active", "waiting_children", "completed", "failed", "cancelled", "unspecified"]
-"""A job's state. "unspecified" represents a state from a newer broker that this SDK does not recognize."""
 MatchedBy = Literal["receipt", "deduplication"]
 
 LAST_RESPONSE_S: Final = 1.0
@@ -121,6 +123,19 @@ class Handle(Generic[R]):
         """Blocking version of `state`, for code that is not running in an event loop."""
         forbid_on_loop("state")
         return self._ref.app.client.run(self._state).result()
+
+    async def info(self) -> JobInfo[Any, R]:
+        """Return the job's details, including its progress, attempts and timestamps.
+
+        Raises:
+            JobNotFound: The job does not exist.
+        """
+        return await self._ref.app.client.run(self._info)
+
+    def info_sync(self) -> JobInfo[Any, R]:
+        """Blocking version of `info`, for code that is not running in an event loop."""
+        forbid_on_loop("info")
+        return self._ref.app.client.run(self._info).result()
 
     async def why(self) -> Wait | None:
         """Return the reason why the job is waiting, or None if it is running or finished.
@@ -229,15 +244,20 @@ class Handle(Generic[R]):
             JobNotFound: The job does not exist, was replaced by deduplication, or was deleted after its retention
                 period. See `retain_completed` and `retain_failed` in `JobOptions`.
         """
+        warn_if_waiting_in_handler()
         return await self._ref.app.client.run(self._result, timeout)
 
     def result_sync(self, *, timeout: Duration | None = None) -> R:
         """Blocking version of `result`, for code that is not running in an event loop."""
         forbid_on_loop("result")
+        warn_if_waiting_in_handler()
         return self._ref.app.client.run(self._result, timeout).result()
 
     async def _state(self, client: Client) -> State:
         return state_of((await get_job(client, self.id)).state)
+
+    async def _info(self, client: Client) -> JobInfo[Any, R]:
+        return JobInfo(await get_job(client, self.id, types_pb2.JOB_VIEW_FULL), self._ref)
 
     async def _why(self, client: Client) -> Wait | None:
         job = await get_job(client, self.id)
@@ -281,10 +301,9 @@ async def _update(client: Client, request: job_service_pb2.UpdateJobRequest) -> 
     return state_of((await Admin(client.transport()).update_job(request)).job.state)
 
 
-async def get_job(client: Client, job_id: str) -> types_pb2.Job:
-    """Fetch the basic view of a job."""
+async def get_job(client: Client, job_id: str, view: types_pb2.JobView = types_pb2.JOB_VIEW_BASIC) -> types_pb2.Job:
     response = await client.call(
-        job_service_pb2.GetJobResponse, job_service_pb2.GetJobRequest(job_id=job_id, view=types_pb2.JOB_VIEW_BASIC)
+        job_service_pb2.GetJobResponse, job_service_pb2.GetJobRequest(job_id=job_id, view=view)
     )
     return response.job
 
@@ -360,8 +379,3 @@ def _read_wait(wait: types_pb2.WaitInfo) -> Wait:
         pending_children=wait.pending_children,
         holder_state=state_of(wait.holder_state) if wait.holder_state else None,
     )
-
-
-def state_of(state: int) -> State:
-    """Convert a protobuf job state to its name."""
-    return cast("State", proto_values.enum_name(types_pb2.JobState, state))

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import copy
 import functools
 import inspect
+import logging
+import re
 import sys
 import types
 import typing
-from collections.abc import Callable, Coroutine, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal, Protocol, TypeVar, cast, overload
 
 from anvilmq._jobs.specs import JobRef as JobRef  # noqa: PLC0414
@@ -19,6 +22,9 @@ A = TypeVar("A")
 R = TypeVar("R")
 
 Isolation = Literal["none", "process"]
+ExceptionTypes = type[BaseException] | Sequence[type[BaseException]]
+
+_log = logging.getLogger("anvilmq")
 
 
 def check_isolation(isolation: str) -> None:
@@ -59,6 +65,8 @@ class JobDef(JobRef[A, R]):
         fn: The handler function.
         is_async: Whether the handler is a coroutine function.
         no_retry_on: Exception types that fail the job without a retry.
+        retry_on: The only exception types that are retried, or None for all types.
+        queues: Every queue that the handler serves.
         isolation: Where the handler runs, or None to use the worker's setting.
     """
 
@@ -71,6 +79,9 @@ class JobDef(JobRef[A, R]):
         fn: Callable[[Job, A], Any],
         no_retry_on: tuple[type[BaseException], ...],
         isolation: Isolation | None = None,
+        *,
+        retry_on: tuple[type[BaseException], ...] | None = None,
+        extra_queues: Sequence[str] = (),
     ) -> None:
         if isolation is not None:
             check_isolation(isolation)
@@ -79,6 +90,8 @@ class JobDef(JobRef[A, R]):
         self.isolation = isolation
         self.is_async = inspect.iscoroutinefunction(fn)
         self.no_retry_on = no_retry_on
+        self.retry_on = retry_on
+        self.queues = tuple(dict.fromkeys([queue, *extra_queues]))
         self._args_name = _second_parameter(fn)
         self.__doc__ = fn.__doc__
         self.__module__ = getattr(fn, "__module__", self.__module__)
@@ -101,6 +114,12 @@ class JobDef(JobRef[A, R]):
             TypeError: An annotation cannot be resolved.
         """
         return cast("type[R]", self._annotation("return"))
+
+    def _check_queue(self, queue: str) -> None:
+        if queue not in self.queues:
+            raise ValueError(
+                f"queue: {self.name} has no handler on {queue!r}. Define it with extra_queues=[{queue!r}]."
+            )
 
     def _annotation(self, name: str) -> object:
         """Resolve one annotation on first use. The others may name types that are imported only for type checking."""
@@ -166,13 +185,33 @@ class Registry:
         return self._jobs.get((queue, name))
 
     def add(self, job: JobDef[Any, Any]) -> None:
-        """Register a definition. Raise ValueError if its queue and name are already registered."""
-        earlier = self._jobs.setdefault((job.queue, job.name), job)
-        if earlier is not job:
-            raise ValueError(
-                f"job {job.name!r} of queue {job.queue!r} is defined twice: {_handler_name(earlier)} and {_handler_name(job)};"
-                " pass a different name= to one of them"
-            )
+        """Register a definition on each of its queues. Raise ValueError if its name is already registered on one."""
+        for queue in job.queues:
+            earlier = self.find(queue, job.name)
+            if earlier is not None and earlier is not job and not _redefines(job, earlier):
+                raise ValueError(
+                    f"job {job.name!r} of queue {queue!r} is defined twice: {_handler_name(earlier)} and"
+                    f" {_handler_name(job)}; pass a different name= to one of them"
+                )
+        for queue in job.queues:
+            served = job if queue == job.queue else copy.copy(job)
+            served.queue = queue
+            self._jobs[queue, job.name] = served
+
+
+def exception_types(option: str, value: ExceptionTypes) -> tuple[type[BaseException], ...]:
+    """Return an option's exception classes as a tuple. Raise TypeError if it holds anything else."""
+    classes: tuple[Any, ...] = tuple(value) if isinstance(value, Iterable) and not isinstance(value, type) else (value,)
+    if not all(isinstance(item, type) and issubclass(item, BaseException) for item in classes):
+        raise TypeError(f"{option} must be a list of exception classes, such as [ValueError], got {value!r}")
+    return classes
+
+
+def _redefines(job: JobDef[Any, Any], earlier: JobDef[Any, Any]) -> bool:
+    """Return whether a notebook or an interactive interpreter is running the same definition again."""
+    namespace = getattr(inspect.unwrap(job.fn), "__globals__", {})
+    interactive = namespace.get("__name__") == "__main__" and ("__file__" not in namespace or hasattr(sys, "ps1"))
+    return interactive and _handler_name(job) == _handler_name(earlier)
 
 
 def _signature(fn: Callable[..., Any]) -> inspect.Signature:
@@ -195,7 +234,21 @@ def _second_parameter(fn: Callable[..., Any]) -> str:
         raise TypeError(
             f"{getattr(fn, '__qualname__', fn)} must accept (job, args). Use `args: None` if there is no payload."
         )
+    if not _may_be_a_job(positional[0]):
+        _log.warning(
+            "handler_signature_suspicious: %s receives the Job as %r and the whole payload as %r. Define it as"
+            " (job: Job, args), and pass several values in one dataclass or dictionary.",
+            getattr(fn, "__qualname__", fn),
+            positional[0].name,
+            positional[1].name,
+        )
     return positional[1].name
+
+
+def _may_be_a_job(parameter: inspect.Parameter) -> bool:
+    if parameter.annotation is parameter.empty:
+        return re.search(r"^_|^j$|job|task|self|ctx|context", parameter.name) is not None
+    return re.search(r"Job|\bAny\b|\bobject\b", str(parameter.annotation)) is not None
 
 
 def _handler_name(job: JobDef[Any, Any]) -> str:

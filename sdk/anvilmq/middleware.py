@@ -49,6 +49,22 @@ class Middleware:
         """
         return _as_async(self.attempt(job))
 
+    def attempt_killed(self, job: Job, error: Exception) -> None:
+        """Handle an isolated attempt whose process ended before it could leave `attempt`.
+
+        This runs in the worker's own process, and cannot change the outcome. Exceptions are logged.
+
+        Args:
+            job: The job. Its `cause` is set if the worker killed the process, and None if the process crashed.
+            error: A `HandlerCrashed` error, with the child's stack as a note if it is known.
+        """
+
+    def flush(self) -> None:
+        """Send any buffered data, because the next job could kill the process that holds it.
+
+        With process isolation, this runs in a background thread after each attempt, and is given one second.
+        """
+
 
 @contextlib.asynccontextmanager
 async def _as_async(manager: AbstractContextManager[object]) -> AsyncIterator[None]:

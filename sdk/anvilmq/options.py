@@ -6,6 +6,7 @@ as "1h30m".
 
 from __future__ import annotations
 
+import difflib
 from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
 from typing import Any, Final, Literal, TypedDict, cast
@@ -121,6 +122,7 @@ class SpecOptions(JobOptions, total=False):
     """Options for a single job, in addition to `JobOptions`.
 
     Attributes:
+        queue: The queue to add the job to, instead of its usual one. The handler must list it in `extra_queues`.
         delay: How long to wait before the job can run. It cannot be combined with `run_at`.
         run_at: The earliest time at which the job can run, as a timezone-aware datetime.
         lifo: Put the job ahead of other jobs with the same priority.
@@ -132,6 +134,7 @@ class SpecOptions(JobOptions, total=False):
         expires_at: Cancel the job if it has not started by this time. It cannot be combined with `expires_after`.
     """
 
+    queue: str
     delay: Duration | None
     run_at: datetime | None
     lifo: bool | None
@@ -161,7 +164,7 @@ def apply(spec: types_pb2.JobSpec, options: Mapping[str, Any]) -> None:
             field = _POLICY_FIELDS.get(name)
             target = cast("types_pb2.JobSpec", spec.policy)
         if field is None:
-            raise TypeError(f"unknown job option {name!r}")
+            raise TypeError(f"unknown job option {name!r}{_suggestion(name)}")
         try:
             _write(target, *field, value)
         except (TypeError, ValueError) as error:
@@ -197,6 +200,13 @@ def check_run_key(key: object) -> None:
             _key(key)
         except (TypeError, ValueError) as error:
             raise option_values.option_error("run_key", error) from error
+
+
+def _suggestion(name: str) -> str:
+    if name in _CELERY_OPTIONS:
+        return f". Use {_CELERY_OPTIONS[name]}."
+    similar = difflib.get_close_matches(name, [*_SPEC_FIELDS, *_POLICY_FIELDS], n=1)
+    return f". Did you mean {similar[0]!r}?" if similar else ""
 
 
 def _write(target: Any, name: str, convert: Callable[[Any], Any], value: object) -> None:
@@ -243,6 +253,14 @@ def _key(key: object) -> str:
     return option_values.text(key)
 
 
+def _queue(name: object) -> str:
+    if not option_values.is_queue_name(option_values.text(name)):
+        raise ValueError(
+            f"must be 1 to 128 characters from A-Z a-z 0-9 _ . : - and not start with . : or -, got {name!r}"
+        )
+    return option_values.text(name)
+
+
 def _order_key(key: object) -> int:
     if isinstance(key, bool) or not isinstance(key, int | datetime):
         raise TypeError(f"must be a datetime or an integer in Unix milliseconds, got {key!r}")
@@ -258,7 +276,25 @@ def _fraction(jitter: float | None) -> float | None:
 _deduplication_mode: Final = option_values.one_of(types_pb2.DeduplicationMode)
 _Field = tuple[str, Callable[[Any], Any]]
 
+_CELERY_OPTIONS: Final = {
+    "countdown": 'delay="10s"',
+    "eta": "run_at",
+    "expires": "expires_after or expires_at",
+    "max_retries": "max_attempts, which also counts the first attempt",
+    "autoretry_for": "retry_on",
+    "dont_autoretry_for": "no_retry_on",
+    "default_retry_delay": 'backoff=fixed("3m")',
+    **dict.fromkeys(("retry_backoff", "retry_backoff_max", "retry_jitter"), 'backoff=exponential("1s", max="10m")'),
+    **dict.fromkeys(("time_limit", "soft_time_limit"), 'attempt_timeout="5m"'),
+    "rate_limit": 'app.queue(name).update(rate_limit=RateLimit(10, "1m")), which limits all workers together',
+    "task_id": "idempotency_key",
+    "bind": "the handler's first parameter, which is always the job",
+    "acks_late": "no option, because a job is always acknowledged after its handler returns",
+    "ignore_result": 'retain_completed="0"',
+    "link": "a flow",
+}
 _SPEC_FIELDS: Final[dict[str, _Field]] = {
+    "queue": ("queue", _queue),
     "priority": ("priority", option_values.integer),
     "headers": ("headers", option_values.string_map),
     "labels": ("labels", option_values.string_map),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
-from typing import Unpack
+from typing import Any, Unpack
 
 import msgspec
 
@@ -17,6 +17,7 @@ from anvilmq.bulk_actions import BulkActions
 from anvilmq.deduplication import DeduplicationInfo
 from anvilmq.durations import Duration
 from anvilmq.groups import Group, GroupInfo, list_groups
+from anvilmq.job_info import JobInfo, ListOptions, list_jobs
 from anvilmq.queue_settings import QueueSettings
 from anvilmq.schedules import Owner
 from anvilmq.tooling import proto_values
@@ -84,6 +85,19 @@ class Queue(BulkActions):
         """Blocking version of `info`, for code that is not running in an event loop."""
         forbid_on_loop("info")
         return self._app.client.run(self._info).result()
+
+    async def jobs(self, **options: Unpack[ListOptions]) -> list[JobInfo[Any, Any]]:
+        """List the queue's jobs. By default, this returns the 100 that were added last, newest first.
+
+        Args:
+            **options: The conditions, the limit and the order. See `ListOptions`.
+        """
+        return await self._app.client.run(self._jobs, options)
+
+    def jobs_sync(self, **options: Unpack[ListOptions]) -> list[JobInfo[Any, Any]]:
+        """Blocking version of `jobs`, for code that is not running in an event loop."""
+        forbid_on_loop("jobs")
+        return self._app.client.run(self._jobs, options).result()
 
     async def update(self, *, if_revision: int = 0, **settings: Unpack[QueueSettings]) -> QueueInfo:
         """Change the given settings and keep the others. Running jobs are not interrupted.
@@ -253,6 +267,9 @@ class Queue(BulkActions):
         )
         # Send this only once. A repeat could release the ID from a newer job.
         return (await Admin(client.transport()).release_deduplication(request)).released
+
+    async def _jobs(self, client: Client, options: ListOptions) -> list[JobInfo[Any, Any]]:
+        return await list_jobs(client, self.name, options, self._app._ref_of)  # noqa: SLF001
 
     async def _info(self, client: Client) -> QueueInfo:
         return _to_info((await client.call(pb.GetQueueResponse, pb.GetQueueRequest(queue=self.name))).queue)

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, Literal, TypedDict, cast
 
 import msgspec
+from msgspec.structs import replace
 
 from anvilmq import durations
 from anvilmq._codec import option_values
+from anvilmq._jobs import scheduled_flows
 from anvilmq._jobs.specs import Spec, not_a_spec_error
 from anvilmq._producer.client import Client
 from anvilmq.durations import Duration
@@ -64,6 +66,7 @@ class ScheduleOptions(TimingOptions, total=False):
         suspended: Whether the scheduler is paused. None keeps the stored value, so a deployment does not resume a
             scheduler that was paused manually.
         description: A description of up to 1 KiB.
+        parameters: Values for the parameters of a stored template. They can contain placeholders such as `$(run.date)`.
         dry_run: Validate and return the scheduler without storing it.
     """
 
@@ -73,6 +76,7 @@ class ScheduleOptions(TimingOptions, total=False):
     starting_deadline: Duration | None
     suspended: bool | None
     description: str | None
+    parameters: Mapping[str, Any] | None
     dry_run: bool
 
 
@@ -177,12 +181,23 @@ class SchedulePreview(msgspec.Struct, frozen=True):
     warnings: list[str]
 
 
-async def upsert(client: Client, name: str, spec: Spec[Any], options: ScheduleOptions) -> Scheduler:
-    """Create or update a scheduler."""
+async def upsert(client: Client, name: str, spec: Spec[Any] | str, options: ScheduleOptions) -> Scheduler:
+    """Create or update a scheduler for a job, a flow or the name of a template."""
     dry_run = options.get("dry_run", False)
-    request = pb.UpsertSchedulerRequest(
-        scheduler=pb.Scheduler(name=name, spec=build_spec(spec, options)), dry_run=dry_run
-    )
+    if not isinstance(spec, Spec) or not spec.children:
+        return await _upsert(client, name, build_spec(spec, options), dry_run=dry_run)
+    # Check the scheduler with only the root job first, so that a rejected call does not replace the stored flow.
+    checked = await _upsert(client, name, build_spec(replace(spec, children={}), options), dry_run=True)
+    changed = await scheduled_flows.store(client, name, spec, dry_run=dry_run)
+    template = scheduled_flows.template_name(name)
+    if dry_run and changed:
+        return replace(checked, queue="", job_name="", template=template)
+    stored = await _upsert(client, name, build_spec(template, options), dry_run=dry_run)
+    return replace(stored, outcome="updated") if changed and stored.outcome == "unchanged" else stored
+
+
+async def _upsert(client: Client, name: str, spec: pb.SchedulerSpec, *, dry_run: bool) -> Scheduler:
+    request = pb.UpsertSchedulerRequest(scheduler=pb.Scheduler(name=name, spec=spec), dry_run=dry_run)
     response = await client.call(pb.UpsertSchedulerResponse, request)
     outcome = cast("UpsertOutcome", proto_values.enum_name(types_pb2.UpsertOutcome, response.outcome))
     return read(response.scheduler, outcome)
@@ -202,9 +217,20 @@ async def list_all(client: Client, prefix: str, queue: str) -> list[Scheduler]:
 
 async def delete(client: Client, name: str) -> bool:
     """Delete a scheduler and return whether it existed."""
-    return (
-        await client.call(pb.DeleteSchedulerResponse, pb.DeleteSchedulerRequest(name=name, allow_missing=True))
-    ).deleted
+    response = await client.call(pb.DeleteSchedulerResponse, pb.DeleteSchedulerRequest(name=name, allow_missing=True))
+    await scheduled_flows.delete(client, name)
+    return response.deleted
+
+
+async def prune(client: Client, prefix: str, keep: Collection[str]) -> list[str]:
+    """Delete the schedulers under a prefix that are neither kept nor owned, and return their names."""
+    if isinstance(keep, str):
+        raise TypeError(f"keep must be a list of names, such as [{keep!r}]")
+    kept, stored = set(keep), await list_all(client, option_values.text(prefix), "")
+    names = [scheduler.name for scheduler in stored if scheduler.owner is None and scheduler.name not in kept]
+    for name in names:
+        await delete(client, name)
+    return names
 
 
 async def trigger(client: Client, name: str, run_key: str | None) -> tuple[types_pb2.Job, bool]:
@@ -227,13 +253,21 @@ async def preview(client: Client, options: PreviewOptions) -> SchedulePreview:
     return SchedulePreview(ticks, response.description, list(response.warnings))
 
 
-def build_spec(spec: Spec[Any], options: ScheduleOptions) -> pb.SchedulerSpec:
-    """Validate a job and options, and convert them to a `SchedulerSpec` message."""
+def build_spec(spec: Spec[Any] | str, options: ScheduleOptions) -> pb.SchedulerSpec:
+    """Validate a job or a template's name, and convert it with the options to a `SchedulerSpec` message."""
     _check_known(options, ScheduleOptions)
-    if not isinstance(spec, Spec):
+    message, parameters = pb.SchedulerSpec(), options.get("parameters")
+    if isinstance(spec, str):
+        message.flow.template = spec
+        message.flow.parameters_json = msgspec.json.encode(dict(parameters)).decode() if parameters else ""
+    elif not isinstance(spec, Spec):
         raise not_a_spec_error(spec, "schedule requires a Spec")
-    spec.require_single("schedule")
-    message = pb.SchedulerSpec(schedule=build_schedule(options), job=spec.wire)
+    elif parameters is not None:
+        raise TypeError("parameters apply only to a template. Put the values in the job's payload.")
+    else:
+        spec.require_single("schedule")
+        message.job.CopyFrom(spec.wire)
+    message.schedule.CopyFrom(build_schedule(options))
     _write(message, options, _SPEC_FIELDS)
     return message
 

@@ -7,28 +7,34 @@
             await env.advance("31s")  # The lease expires and the job runs again.
             assert await handle.result() == ...
 
-The environment requires the `broker` extra. To call a handler without a broker, use `Job.stub`.
+`env_sync` is the same environment for tests that are not async. Both require the `broker` extra. To call a handler
+without a broker, use `Job.stub`.
 """
 
 from __future__ import annotations
 
 import asyncio
-import math
+import contextlib
+import functools
 import random
+import threading
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from datetime import UTC, datetime
-from typing import Any, Final, Literal, Self, cast
+from typing import Any, Final, Literal, NoReturn, Self, cast
 
 from anvilmq import durations
 from anvilmq._jobs.attempts import Attempt, AttemptResult
 from anvilmq._jobs.stubs import Reports
 from anvilmq._producer.client import Client
+from anvilmq._testing.clock import EngineClock
+from anvilmq._testing.handler_waits import HandlerWaits
+from anvilmq._testing.loops import BlockingEnvIo, EnvIo, background_loop, has_running_loop
 from anvilmq._transport import Method, Req, Resp
-from anvilmq._transport.clock import ManualClock
-from anvilmq._transport.iothread import InlineIo
+from anvilmq._transport.clock import Clock, ManualClock
 from anvilmq._transport.loopback import InprocBroker, Loopback
 from anvilmq._transport.settings import Settings
+from anvilmq._worker.runtime import WorkerRuntime
 from anvilmq.admin import Admin
 from anvilmq.app import Anvil
 from anvilmq.context import Job
@@ -40,15 +46,16 @@ from anvilmq.worker import Worker
 from anvilmq_proto.v1 import job_service_pb2 as wire
 from anvilmq_proto.v1 import types_pb2 as types
 
-__all__ = ["Env", "Reports", "env", "reports"]
+__all__ = ["Env", "Reports", "SyncEnv", "env", "env_sync", "fixture", "reports"]
 
 START_MS: Final = 1_800_000_000_000
 """Every environment starts at 2027-01-15 08:00 UTC."""
 REAL_WAIT_S: Final = 1.0
-"""Real time to wait for sync handlers to finish, and before reporting a deadlock."""
+"""Real time to wait before reporting a deadlock."""
 MAX_ITERATIONS: Final = 200_000
 MAX_RUNS: Final = 10_000
 _IDLE_ITERATIONS: Final = 3
+_POLL_S: Final = 0.05
 
 
 def env(app: Anvil, *, concurrency: int = 8, work: bool = True, seed: int = 0) -> Env:
@@ -64,6 +71,30 @@ def env(app: Anvil, *, concurrency: int = 8, work: bool = True, seed: int = 0) -
         An async context manager. The app's previous connection is restored on exit.
     """
     return Env(app, concurrency=concurrency, work=work, seed=seed)
+
+
+def env_sync(app: Anvil, *, concurrency: int = 8, work: bool = True, seed: int = 0) -> SyncEnv:
+    """Create a test environment for a test that is not async. It takes the same arguments as `env`.
+
+    Returns:
+        A context manager. The app's previous connection is restored on exit.
+    """
+    return SyncEnv(Env(app, concurrency=concurrency, work=work, seed=seed))
+
+
+def fixture(app: Anvil, *, concurrency: int = 8, work: bool = True, seed: int = 0) -> object:
+    """Create a pytest fixture that gives each test a new `SyncEnv`. It takes the same arguments as `env`.
+
+    Assign the result to a variable in `conftest.py`, such as `anvil = testing.fixture(app)`. The variable's name is the
+    fixture's name.
+    """
+    import pytest
+
+    def environment() -> Iterator[SyncEnv]:
+        with env_sync(app, concurrency=concurrency, work=work, seed=seed) as started:
+            yield started
+
+    return pytest.fixture(environment)
 
 
 def reports(job: Job) -> Reports:
@@ -97,28 +128,35 @@ class Env:
         self._crashes: set[asyncio.Task[None]] = set()
         self._ended = asyncio.Event()
         self._worker: Worker | None = None
+        self._create_io: Callable[[Clock], EnvIo] = EnvIo
+
+    def __enter__(self) -> NoReturn:
+        raise TypeError("testing.env requires `async with`. In a test that is not async, use testing.env_sync.")
+
+    def __exit__(self, *exc_info: object) -> None: ...
 
     async def __aenter__(self) -> Self:
         from anvilmq_broker.app import inproc
 
         self._loop = asyncio.get_running_loop()
         self._clock = ManualClock(start_ms=START_MS)
-        self._engine_clock = _EngineClock(self._clock)
+        self._engine_clock = EngineClock(self._clock)
         self._broker, self._engine = inproc.in_memory(
             self._engine_clock, self._clock, draw=random.Random(self._seed).randbytes
         )
         await self._broker.start()
-        self._loopback = _DeadlockDetector(self._broker, self._progress_marker)
+        self._io = self._create_io(self._clock)
+        self._loopback = _DeadlockDetector(self._broker, self._io, self._progress_marker)
         # Zero jitter makes the SDK reconnect immediately, without the test having to advance the clock.
-        self._client = Client(
-            Settings(address="testing:1"), InlineIo(self._clock), lambda: self._loopback, rng=lambda: 0.0
-        )
+        self._client = Client(Settings(address="testing:1"), self._io, lambda: self._loopback, rng=lambda: 0.0)
         # `lose_answer("AddJobBulk")` must apply to every bulk add.
         self._client.lanes.may_stream = False
+        # An application that closes its app, as a FastAPI lifespan does, must not then reach a real broker.
+        self._client.outlives_app = True
         self._previous_client = self.app.use_client(self._client)
         if self._work:
             await self._start_worker()
-        await self._wait_idle()
+        await self._run_ready_callbacks()
         return self
 
     async def __aexit__(self, *exc_info: object) -> None:
@@ -138,26 +176,31 @@ class Env:
     async def advance(self, duration: Duration) -> None:
         """Advance the clock without sleeping, running jobs and timers in order as they become due.
 
+        The clock stands still while handlers are running, as described for `run_until_idle`.
+
         Args:
             duration: How far to advance, such as "5m".
         """
         end_ms = self._now_ms() + durations.parse_ms(duration)
-        await self._wait_idle()
-        while (left_ms := end_ms - self._now_ms()) > 0:
-            await self._engine.advance(self._engine_clock.limit_step(left_ms))
-            await self._wait_idle()
+        waits = HandlerWaits()
+        with self._io.waiting_for_jobs():
+            await self._wait_idle(waits)
+            while (left_ms := end_ms - self._now_ms()) > 0:
+                await self._engine.advance(self._engine_clock.limit_step(left_ms))
+                await self._wait_idle(waits)
 
     async def run_until_idle(self) -> None:
         """Run jobs until nothing more can happen without advancing the clock.
 
-        This does not wait for an async handler that is blocked on something external, such as a socket or
-        `asyncio.sleep`. Await that job's result instead. Sync handlers get one second of real time to finish.
+        This waits for running handlers, until none has finished for five seconds of real time. It does not wait for an
+        async handler that is in a longer sleep, or that awaits another job or an `asyncio.Event` of its own.
 
         Raises:
             RuntimeError: Jobs never stop running, for example because a handler keeps adding its own job.
         """
         self._runs.clear()
-        await self._wait_idle()
+        with self._io.waiting_for_jobs():
+            await self._wait_idle(HandlerWaits())
 
     def crash_worker(self, *, on: JobDef[Any, Any], at: Literal["start", "end"] = "start") -> None:
         """Crash the worker during a job's next attempt and start a replacement.
@@ -204,7 +247,8 @@ class Env:
             state: A state to filter by.
 
         Returns:
-            Protobuf `Job` messages with their payloads, oldest first.
+            Protobuf `Job` messages with their payloads, oldest first. `JobRef.jobs` and `Queue.jobs` return typed
+            details instead.
         """
         filter_ = wire.JobFilter()
         if isinstance(of, str):
@@ -230,16 +274,23 @@ class Env:
         return round(self._clock.monotonic() * 1_000)
 
     async def _start_worker(self) -> None:
-        # `_runs_in_thread` assumes that every leased job has a slot, so disable prefetching.
-        self._worker = _InProcessWorker(self.app, concurrency=self._concurrency, prefetch=0, observers=[self])
+        # `_unfinished` assumes that every leased job has a slot, so disable prefetching.
+        self._worker = _InProcessWorker(self._io, self.app, concurrency=self._concurrency, prefetch=0, observers=[self])
         await self._worker.start()
 
-    async def _wait_idle(self) -> None:
+    async def _wait_idle(self, waits: HandlerWaits) -> None:
         await self._run_ready_callbacks()
-        end_at = self._loop.time() + REAL_WAIT_S
-        while self._runs_in_thread() and (left_s := end_at - self._loop.time()) > 0:
+        give_up_at = self._loop.time() + waits.timeout_s
+        while attempts := waits.select(self._unfinished()):
+            if self._loop.time() >= give_up_at:
+                waits.abandon(attempts)
+                return
             self._ended.clear()
-            await asyncio.wait([asyncio.ensure_future(self._ended.wait())], timeout=left_s)
+            # Poll too, because a handler can go on to wait for the test without finishing.
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._ended.wait(), _POLL_S)
+            if self._ended.is_set():
+                give_up_at = self._loop.time() + waits.timeout_s
             await self._run_ready_callbacks()
 
     async def _run_ready_callbacks(self) -> None:
@@ -276,14 +327,14 @@ class Env:
             self._worker.runtime.session.schedule_flush()
         self._ended.set()
 
-    def _runs_in_thread(self) -> bool:
-        """Return whether a sync handler is running or its result has yet to reach the session."""
+    def _unfinished(self) -> set[Attempt]:
+        """Return the attempts that are running or whose results have yet to reach the session."""
         runtime = None if self._worker is None else self._worker.runtime
         if runtime is None:
-            return False
+            return set()
         # A job frees its concurrency slot before its outcome is queued, so check the leases too.
         unsettled = (lease.owner for lease in runtime.session.leases.held() if not lease.settling)
-        return any(not attempt.definition.is_async for attempt in (*runtime.dispatcher.running(), *unsettled))
+        return {*runtime.dispatcher.running(), *unsettled}
 
     def _crash(self) -> None:
         crash = self._loop.create_task(self._crash_now())
@@ -312,8 +363,75 @@ class Env:
         await task
 
 
+class SyncEnv:
+    """A blocking version of `Env`, whose broker runs in a background thread. Create one with `env_sync`.
+
+    Sync handlers run on the test's own thread, and only during `run_until_idle`, `advance` or a wait for a result. They
+    therefore see the test's database transaction. If another thread waits for a result, they run in worker threads.
+    Async handlers run in the background thread as soon as they are due.
+    """
+
+    def __init__(self, environment: Env) -> None:
+        self.app = environment.app
+        self._env = environment
+
+    def __enter__(self) -> Self:
+        if has_running_loop():
+            raise RuntimeError("env_sync() blocks the running event loop. Use `async with testing.env(app)` instead.")
+        self._env._create_io = functools.partial(BlockingEnvIo, threading.get_ident())  # noqa: SLF001
+        with contextlib.ExitStack() as stack:
+            loop = stack.enter_context(background_loop())
+            asyncio.run_coroutine_threadsafe(self._env.__aenter__(), loop).result()
+            stack.callback(lambda: asyncio.run_coroutine_threadsafe(self._env.__aexit__(), loop).result())
+            self._cleanup = stack.pop_all()
+        return self
+
+    def __exit__(self, *exc_info: object) -> None:
+        self._cleanup.close()
+
+    @property
+    def now(self) -> datetime:
+        """The current simulated time, in UTC."""
+        return self._env.now
+
+    def advance(self, duration: Duration) -> None:
+        """Advance the clock, such as by "5m", running jobs as they become due. See `Env.advance`."""
+        self._run(lambda: self._env.advance(duration))
+
+    def run_until_idle(self) -> None:
+        """Run jobs until nothing more can happen without advancing the clock. See `Env.run_until_idle`."""
+        self._run(self._env.run_until_idle)
+
+    def crash_worker(self, *, on: JobDef[Any, Any], at: Literal["start", "end"] = "start") -> None:
+        """Crash the worker during a job's next attempt. See `Env.crash_worker`."""
+        self._env.crash_worker(on=on, at=at)
+
+    def lose_answer(self, method: str) -> None:
+        """Drop the next response of an RPC. See `Env.lose_answer`."""
+        self._env.lose_answer(method)
+
+    def _run(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        io = cast("BlockingEnvIo", self._env._io)  # noqa: SLF001
+        io.run(work).result()
+        while io.overran:
+            io.overran = False
+            io.run(self._env.run_until_idle).result()
+
+
 class _InProcessWorker(Worker):
     """Ignores process isolation, because a child process could not reach the test's broker or see its mocks."""
+
+    def __init__(self, io: EnvIo, app: Anvil, **options: Any) -> None:
+        super().__init__(app, **options)
+        self._io = io
+
+    def _create_runtime(self) -> WorkerRuntime:
+        runtime = super()._create_runtime()
+        self._io.attach(runtime.handlers)
+        return runtime
+
+    def _start_relays(self) -> None:
+        """A relay's thread could not see the test's transaction, so tests call `Relay.flush` instead."""
 
     def _create_processes(self, count: int) -> None:
         return None
@@ -322,18 +440,22 @@ class _InProcessWorker(Worker):
 class _DeadlockDetector(Loopback):
     """A transport that raises if a test waits for a job that cannot finish until the clock advances."""
 
-    def __init__(self, broker: InprocBroker, progress_marker: Callable[[], object]) -> None:
+    def __init__(self, broker: InprocBroker, io: EnvIo, progress_marker: Callable[[], object]) -> None:
         super().__init__(broker)
+        self._io = io
         self._progress_marker = progress_marker
 
     async def unary(self, method: Method[Req, Resp], request: Req, *, timeout_s: float) -> Resp:
+        if not isinstance(request, wire.WaitJobRequest):
+            return await super().unary(method, request, timeout_s=timeout_s)
         call = asyncio.ensure_future(super().unary(method, request, timeout_s=timeout_s))
         try:
-            while isinstance(request, wire.WaitJobRequest) and not call.done():
-                before = self._progress_marker()
-                await asyncio.wait([call], timeout=REAL_WAIT_S)
-                if not call.done() and before is not None and before == self._progress_marker():
-                    raise RuntimeError(await self._describe_deadlock(request.job_id))
+            with self._io.waiting_for_jobs():
+                while not call.done():
+                    before = self._progress_marker()
+                    await asyncio.wait([call], timeout=REAL_WAIT_S)
+                    if not call.done() and before is not None and before == self._progress_marker():
+                        raise RuntimeError(await self._describe_deadlock(request.job_id))
             return await call
         finally:
             call.cancel()
@@ -343,28 +465,5 @@ class _DeadlockDetector(Loopback):
         due = f" until {datetime.fromtimestamp(job.due_at_ms / 1_000, UTC):%H:%M:%S}" if job.due_at_ms else ""
         return (
             f"{job.queue}/{job.name} {job_id} is {proto_values.enum_name(types.JobState, job.state)}{due} and no handler is running."
-            ' The test clock is frozen, so call `await env.advance("...")` before waiting for the result.'
+            ' The test clock is frozen, so call `env.advance("...")` before waiting for the result.'
         )
-
-
-class _EngineClock:
-    """Adapts the SDK's manual clock to the broker's clock interface."""
-
-    def __init__(self, clock: ManualClock) -> None:
-        self._clock = clock
-
-    def wall_ms(self) -> int:
-        return self._clock.now_ms()
-
-    def monotonic_ms(self) -> float:
-        return round(self._clock.monotonic() * 1_000)
-
-    def limit_step(self, by_ms: int) -> int:
-        """Limit how far the clock advances, so that it stops at the SDK's next timer."""
-        if (due_at := self._clock.next_due_at()) is None:
-            return by_ms
-        return max(1, math.ceil(min(by_ms, due_at * 1_000 - 1e-6 - self.monotonic_ms())))
-
-    def advance(self, by_ms: int) -> None:
-        # The engine knows only its own timers. Without this limit it would skip past a worker's lease renewals.
-        self._clock.advance_to((self.monotonic_ms() + self.limit_step(by_ms)) / 1_000)

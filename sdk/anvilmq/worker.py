@@ -29,6 +29,7 @@ from anvilmq._worker.runtime import WorkerRuntime
 from anvilmq.durations import Duration
 from anvilmq.jobs import Isolation, Registry, check_isolation
 from anvilmq.middleware import Middleware
+from anvilmq.outbox import Relay
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
 if TYPE_CHECKING:
@@ -48,6 +49,7 @@ class _WorkerApp(App, contextlib.AbstractAsyncContextManager[object], Protocol):
     middleware: list[Middleware]
     startup_hooks: list[Hook]
     shutdown_hooks: list[Hook]
+    relays: list[Relay]
 
 
 class Pool(msgspec.Struct, frozen=True):
@@ -142,6 +144,7 @@ class Worker:
         self._import_path = import_path
         self._max_hung = max_hung
         self._processes: ProcessPool | None = None
+        self._relays = contextlib.ExitStack()
         self._cleaning_up = asyncio.Lock()
         self.runtime: WorkerRuntime | None = None
 
@@ -174,6 +177,7 @@ class Worker:
                 # Jobs that are released at shutdown must stop running, even if the event loop is blocked.
                 runtime.dispatcher.finished.add_done_callback(lambda _: processes.abort())
                 await processes.start()
+            self._start_relays()
         except BaseException:
             await self._clean_up()
             raise
@@ -181,9 +185,15 @@ class Worker:
 
     async def _clean_up(self) -> None:
         async with self._cleaning_up:
+            if self._app.relays:
+                await asyncio.to_thread(self._relays.close)
             if self._processes is not None:
                 await asyncio.to_thread(self._processes.close)
             await self._lifespan.stop()
+
+    def _start_relays(self) -> None:
+        for relay in self._app.relays:
+            self._relays.enter_context(relay.running())
 
     def _create_processes(self, count: int) -> ProcessPool | None:
         from anvilmq._worker.isolation import loading, messages
@@ -195,7 +205,7 @@ class Worker:
             middleware=[type(middleware).__name__ for middleware in self._app.middleware],
             log_level=logging.getLogger().level,
         )
-        return ProcessPool(setup, count, self._recycling.max_memory)
+        return ProcessPool(setup, count, self._recycling.max_memory, self._app.middleware)
 
     def _create_runtime(self) -> WorkerRuntime:
         served = dict.fromkeys(queue for pool in self.pools for queue in pool.queues)
@@ -224,6 +234,7 @@ class Worker:
             run_isolated=self._processes.run if self._processes else None,
             recycling=self._recycling,
             max_hung=self._max_hung,
+            outbox_failures=lambda: sum(relay.failures for relay in self._app.relays),
         )
 
     def _check_queues(self, served: Iterable[str]) -> None:

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from google.protobuf.message import Message
 
 from anvilmq import errors, testing
+from anvilmq._testing.clock import EngineClock
 from anvilmq._transport.clock import ManualClock
 from anvilmq._transport.loopback import Loopback
 from anvilmq.admin import Admin
@@ -70,7 +71,7 @@ class FaultyTransport:
 
     def __init__(self, start_ms=testing.START_MS):
         self.clock = ManualClock(start_ms=start_ms)
-        self._engine_clock = testing._EngineClock(self.clock)
+        self._engine_clock = EngineClock(self.clock)
         self.calls = []
         self.streams = []
         self.down = None

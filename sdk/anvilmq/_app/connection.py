@@ -67,13 +67,17 @@ class AppConnection:
         connection then closes anyway, and unacknowledged adds raise `Unavailable`. The app reconnects if you use it
         again.
         """
-        if (client := self.use_client(None)) is not None and not client.inherited:
+        if self._client is not None and self._client.outlives_app:
+            await self.flush()
+        elif (client := self.use_client(None)) is not None and not client.inherited:
             await client.close()
 
     def close_sync(self) -> None:
         """Blocking version of `close`, for code that is not running in an event loop."""
         forbid_on_loop("close")
-        if (client := self.use_client(None)) is not None and not client.inherited:
+        if self._client is not None and self._client.outlives_app:
+            self.flush_sync()
+        elif (client := self.use_client(None)) is not None and not client.inherited:
             client.close_sync()
 
     async def __aenter__(self) -> Self:

@@ -173,6 +173,8 @@ class FlowCalls(AppConnection):
         return self._flow_handle(spec, added)
 
     def _add_flow_bulk(self, specs: Sequence[Spec[R]], timeout: Duration | None) -> Steps[list[FlowHandle[R]]]:
+        if not specs:
+            return []
         with enqueuing(self.middleware, "add_flow_bulk", specs) as (call, roots):
             request = flow_calls.bulk_flow_request(roots)
             flows = yield self.client.run(flow_calls.add_bulk, request, _timeout_s(timeout))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Any, Unpack
 
 from anvilmq import schedules
@@ -14,15 +15,16 @@ from anvilmq_proto.v1 import types_pb2
 
 
 class ScheduleCalls(AppConnection):
-    async def schedule(self, name: str, spec: Spec[Any], **options: Unpack[ScheduleOptions]) -> Scheduler:
-        """Create or update a scheduler, which adds a job on a recurring schedule.
+    async def schedule(self, name: str, spec: Spec[Any] | str, **options: Unpack[ScheduleOptions]) -> Scheduler:
+        """Create or update a scheduler, which adds a job or a flow on a recurring schedule.
 
         Repeating the call with the same arguments changes nothing, so you can call it on every startup. A new cron
         expression, time zone or interval takes effect from the current time.
 
         Args:
             name: The scheduler name, 1 to 128 characters from `A-Z a-z 0-9 _ . : -`.
-            spec: The job to add. It cannot set `idempotency_key`, `run_at` or `expires_at`.
+            spec: The job or flow to add, or the name of a stored template. It cannot set `idempotency_key`, `run_at` or
+                `expires_at`. A flow is stored as the template `schedule:NAME`.
             **options: The schedule and its policies, such as `cron="0 2 * * *"`. See `ScheduleOptions`.
 
         Returns:
@@ -40,7 +42,7 @@ class ScheduleCalls(AppConnection):
         """
         return await self.client.run(schedules.upsert, name, spec, options)
 
-    def schedule_sync(self, name: str, spec: Spec[Any], **options: Unpack[ScheduleOptions]) -> Scheduler:
+    def schedule_sync(self, name: str, spec: Spec[Any] | str, **options: Unpack[ScheduleOptions]) -> Scheduler:
         """Blocking version of `schedule`, for code that is not running in an event loop."""
         forbid_on_loop("schedule")
         return self.client.run(schedules.upsert, name, spec, options).result()
@@ -63,6 +65,25 @@ class ScheduleCalls(AppConnection):
         """Blocking version of `unschedule`, for code that is not running in an event loop."""
         forbid_on_loop("unschedule")
         return self.client.run(schedules.delete, name).result()
+
+    async def prune_schedules(self, *, prefix: str, keep: Collection[str]) -> list[str]:
+        """Delete the schedulers that the application no longer declares, such as one that was renamed.
+
+        Schedulers that a Kubernetes resource manages are never deleted.
+
+        Args:
+            prefix: Consider only names that start with this prefix, so that other applications keep their schedulers.
+            keep: The names to keep.
+
+        Returns:
+            The names of the deleted schedulers.
+        """
+        return await self.client.run(schedules.prune, prefix, keep)
+
+    def prune_schedules_sync(self, *, prefix: str, keep: Collection[str]) -> list[str]:
+        """Blocking version of `prune_schedules`, for code that is not running in an event loop."""
+        forbid_on_loop("prune_schedules")
+        return self.client.run(schedules.prune, prefix, keep).result()
 
     async def schedules(self, *, prefix: str = "", queue: str = "") -> list[Scheduler]:
         """List schedulers.

@@ -76,6 +76,12 @@ class Attempt(msgspec.Struct, eq=False):
     coroutine: Coroutine[Any, Any, Any] | None = None
     finished: bool = False
 
+    @property
+    def failed_by_interrupt(self) -> bool:
+        """Whether the interrupt means that the broker has failed the job permanently."""
+        is_last = self.delivery.attempt >= self.delivery.max_attempts
+        return self.cause is Cause.CHILD_FAILED or (self.cause is Cause.ATTEMPT_TIMEOUT and is_last)
+
     def cancel_task(self) -> None:
         """Cancel a suspended async handler. An attempt that has not started checks for an interrupt when it does."""
         if self.task is not None and not self.task.done():

@@ -5,18 +5,20 @@ from __future__ import annotations
 import contextlib
 import functools
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, Final, Generic, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, Unpack
 
 import msgspec
 
 from anvilmq import _codec, durations, errors, options
 from anvilmq._codec import option_values
 from anvilmq._codec.checked import CheckedEncoder
+from anvilmq._producer.client import Client
 from anvilmq._producer.enqueue import Enqueue, EnqueueMiddleware, Operation, intercept
 from anvilmq._producer.entries import Added, EncodedJob
 from anvilmq._producer.protocols import App
 from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq.handles import MATCHED_BY, Handle
+from anvilmq.job_info import JobInfo, ListOptions, list_jobs
 from anvilmq.options import AddOptions, OnFailure, SpecOptions
 from anvilmq_proto.v1 import types_pb2
 
@@ -28,6 +30,13 @@ MAX_PAYLOAD_BYTES: Final = 15 << 20
 """A larger payload does not fit in a request, regardless of the broker's settings."""
 _FRAMING_BYTES: Final = 16
 """Approximate protobuf overhead per job."""
+_CELERY_METHODS: Final = {
+    **dict.fromkeys(("delay", "apply_async"), "add_sync(args), or `await add(args)`"),
+    **dict.fromkeys(("s", "si", "signature"), "spec(args)"),
+    "delay_on_commit": "add_on_commit from anvilmq.contrib.django",
+    "retry": '`raise Retry(after="1m")`',
+    "AsyncResult": "handle(job_id)",
+}
 
 
 class Spec(msgspec.Struct, Generic[R], frozen=True):
@@ -146,6 +155,12 @@ class JobRef(Generic[A, R]):
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.queue}/{self.name}>"
 
+    if not TYPE_CHECKING:  # A type checker would otherwise accept every attribute.
+
+        def __getattr__(self, name: str) -> Any:
+            remedy = f". Use {_CELERY_METHODS[name]}." if name in _CELERY_METHODS else ""
+            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}{remedy}")
+
     @property
     def payload_type(self) -> type[A]:
         """The type that payloads are decoded to."""
@@ -261,6 +276,24 @@ class JobRef(Generic[A, R]):
         """
         return Handle(self, job_id)
 
+    async def jobs(self, **options: Unpack[ListOptions]) -> list[JobInfo[A, R]]:
+        """List the jobs of this type in its queue. By default, this returns the 100 that were added last, newest first.
+
+        Args:
+            **options: The conditions, the limit and the order. See `ListOptions`.
+        """
+        return await self.app.client.run(self._jobs, options)
+
+    def jobs_sync(self, **options: Unpack[ListOptions]) -> list[JobInfo[A, R]]:
+        """Blocking version of `jobs`, for code that is not running in an event loop."""
+        forbid_on_loop("jobs")
+        return self.app.client.run(self._jobs, options).result()
+
+    async def _jobs(self, client: Client, options: ListOptions) -> list[JobInfo[A, R]]:
+        if "name" in options:
+            raise TypeError("name is set by the job type. Use app.queue(...).jobs() to list other jobs.")
+        return await list_jobs(client, self.queue, {**options, "name": self.name}, lambda _: self)
+
     def _build(self, args: A, overrides: SpecOptions | AddOptions) -> tuple[EncodedJob, int]:
         data, content_type = self.payload_encoder.encode(args, self.app.codec)
         if len(data) > MAX_PAYLOAD_BYTES:
@@ -281,10 +314,15 @@ class JobRef(Generic[A, R]):
         if content_type:
             spec.content_type = content_type
         options.apply(spec, overrides)
+        if spec.queue != self.queue:
+            self._check_queue(spec.queue)
         for name in self._handler_limits:
             if overrides.get(name, ...) is None:
                 spec.policy.ignore_handler_limits = True
         return spec.SerializeToString()
+
+    def _check_queue(self, queue: str) -> None:
+        """Reject a queue on which the job is known to have no handler."""
 
     def _handle_for(self, added: Added) -> Handle[R]:
         if isinstance(added, str):

@@ -55,6 +55,8 @@ class Client:
         self.rng = rng
         self._transport: Transport | None = None
         self._pid = os.getpid()
+        self.outlives_app = False
+        """Whether closing the app only flushes this client, because a test environment owns it."""
         self._closed = False
         self._io_released = False
 

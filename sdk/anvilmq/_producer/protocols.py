@@ -9,6 +9,7 @@ from anvilmq._codec import Codec
 from anvilmq._codec.checked import CheckedEncoder
 from anvilmq._producer.client import Client
 from anvilmq._producer.enqueue import EnqueueMiddleware
+from anvilmq_proto.v1 import types_pb2
 
 R_co = TypeVar("R_co", covariant=True)
 
@@ -25,6 +26,8 @@ class App(Protocol):
     @property
     def middleware(self) -> Sequence[EnqueueMiddleware]: ...
 
+    def _ref_of(self, job: types_pb2.Job) -> JobType[Any]: ...
+
 
 class JobType(Protocol[R_co]):
     """The attributes of a `JobRef` that a `Handle` needs."""
@@ -36,6 +39,9 @@ class JobType(Protocol[R_co]):
     result_encoder: CheckedEncoder
 
     @property
+    def payload_type(self) -> type[Any]: ...
+
+    @property
     def result_type(self) -> type[R_co]: ...
 
 
@@ -45,6 +51,4 @@ class RunnableJob(JobType[Any], Protocol):
     fn: Callable[[Any, Any], Any]
     is_async: bool
     no_retry_on: tuple[type[BaseException], ...]
-
-    @property
-    def payload_type(self) -> type[Any]: ...
+    retry_on: tuple[type[BaseException], ...] | None

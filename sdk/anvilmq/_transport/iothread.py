@@ -57,17 +57,17 @@ class Reply(Generic[T]):
     It can be awaited on any event loop. Cancelling the await cancels the coroutine.
     """
 
-    __slots__ = ("_future",)
+    __slots__ = ("future",)
 
     def __init__(self, future: futures.Future[T]) -> None:
-        self._future = future
+        self.future = future
 
     def __await__(self) -> Generator[Any, None, T]:
-        return asyncio.wrap_future(self._future).__await__()
+        return asyncio.wrap_future(self.future).__await__()
 
     def result(self) -> T:
         """Block until the result is available. Call `forbid_on_loop` before starting the work."""
-        return self._future.result()
+        return self.future.result()
 
 
 class Io:

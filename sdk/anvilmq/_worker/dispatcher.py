@@ -6,6 +6,7 @@ Every method except `ended` runs on the I/O loop.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Callable, Sequence
 from concurrent import futures
@@ -16,7 +17,7 @@ from anvilmq._jobs.attempts import Attempt, AttemptResult, Cause
 from anvilmq._producer.protocols import RunnableJob
 from anvilmq._transport.clock import Timer
 from anvilmq._transport.iothread import Io
-from anvilmq._worker import settlements
+from anvilmq._worker import logs, settlements
 from anvilmq._worker.handler_options import OptionCheck
 from anvilmq._worker.handlers import Handlers
 from anvilmq._worker.hung import HungHandlers
@@ -114,6 +115,9 @@ class Dispatcher:
         """Interrupt the handler, or finish the attempt directly if it has not started."""
         if not attempt.interrupt(cause, text):
             return
+        if attempt.failed_by_interrupt:
+            with contextlib.suppress(Exception):  # A broken logging handler must not end the session.
+                logs.log_final_interrupt(attempt)
         if attempt.slots.withdraw(attempt):
             self._end_unstarted(attempt, settlements.interrupted(attempt))
         else:

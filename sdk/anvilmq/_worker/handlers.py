@@ -40,7 +40,8 @@ class Handlers:
         self._runner = runner
         self._notify_finished = notify_finished
         self._mailbox = Mailbox(self.loop)
-        self._threads = _Threads(self._run_sync)
+        self.threads = Threads(self._run_sync)
+        self.start_sync: Callable[[Attempt], None] = self.threads.start
         self._thread_id = threading.get_ident()
         self._suspending: set[RunnableJob] = set()
         self._next_attempts: list[Attempt] = []
@@ -58,7 +59,7 @@ class Handlers:
 
     def interrupt(self, attempt: Attempt) -> None:
         """Cancel an async handler. A sync handler must poll `Job.check` instead."""
-        if attempt.definition.is_async:
+        if attempt.definition.is_async or attempt.task is not None:
             self._mailbox.post(attempt.cancel_task)
 
     def post(self, call: Callable[[], None]) -> None:
@@ -82,7 +83,7 @@ class Handlers:
 
     def stop(self) -> None:
         """Stop idle threads. Busy threads exit when their handler returns."""
-        self._threads.stop()
+        self.threads.stop()
 
     # Methods that run on the handler loop
 
@@ -101,7 +102,7 @@ class Handlers:
     def _start_in_threads(self, attempts: Iterable[Attempt]) -> None:
         for attempt in attempts:
             if not attempt.definition.is_async:
-                self._threads.start(attempt)
+                self.start_sync(attempt)
 
     async def _run(self, attempts: Sequence[Attempt], *, shared_task: bool) -> None:
         task = cast("asyncio.Task[None]", asyncio.current_task())
@@ -200,7 +201,7 @@ def _resume(
         on_finished(end.value)
 
 
-class _Threads:
+class Threads:
     """A thread pool that grows on demand. It uses daemon threads so that a stuck handler cannot block exit."""
 
     def __init__(self, run: Callable[[Attempt], Attempt | None]) -> None:
@@ -224,10 +225,14 @@ class _Threads:
                 self._queue.put(None)
             self._threads = 0
 
+    def run_here(self, attempt: Attempt) -> None:
+        """Run an attempt, and those that take over its slot, on the calling thread."""
+        successor: Attempt | None = attempt
+        while successor is not None:
+            successor = self._run(successor)
+
     def _serve(self) -> None:
         while (attempt := self._queue.get()) is not None:
-            successor: Attempt | None = attempt
-            while successor is not None:
-                successor = self._run(successor)
+            self.run_here(attempt)
             with self._lock:
                 self._busy -= 1

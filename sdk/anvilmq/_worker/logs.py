@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 
 from anvilmq import context
-from anvilmq._jobs.attempts import DONE, Attempt, AttemptResult
+from anvilmq._jobs.attempts import DONE, Attempt, AttemptResult, Cause
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
@@ -38,10 +38,12 @@ class AttemptLog:
                 "attempt_interrupted: %s: %s", attempt_name(attempt), attempt.cause, extra=attempt_fields(attempt)
             )
         elif ending.settlement.outcome == wire.SETTLE_OUTCOME_FAIL:
-            log_failure(attempt, ending, ending.settlement.error)
+            log_failure(attempt, ending, ending.settlement.error, seen_by_middleware=True)
 
 
-def log_failure(attempt: Attempt, ending: AttemptResult, error: types.JobError) -> None:
+def log_failure(
+    attempt: Attempt, ending: AttemptResult, error: types.JobError, *, seen_by_middleware: bool = False
+) -> None:
     """Log a failed attempt. Include the traceback only if the job will not be retried."""
     _log.log(
         logging.ERROR if ending.is_final else logging.WARNING,
@@ -53,7 +55,19 @@ def log_failure(attempt: Attempt, ending: AttemptResult, error: types.JobError) 
         # An exception in a child process reaches the worker only as text.
         f"\n{error.stack}" if ending.is_final and ending.error is None else "",
         exc_info=ending.error if ending.is_final else None,
-        extra=attempt_fields(attempt) | {"err_type": error.type},
+        extra=attempt_fields(attempt) | {"err_type": error.type, "_seen_by_middleware": seen_by_middleware},
+    )
+
+
+def log_final_interrupt(attempt: Attempt) -> None:
+    """Log a permanent failure when it happens, because the interrupted handler may never return."""
+    is_timeout = attempt.cause is Cause.ATTEMPT_TIMEOUT
+    _log.error(
+        "attempt_failed: %s, will not be retried: %s: %s",
+        attempt_name(attempt),
+        attempt.cause,
+        attempt.cause_text,
+        extra=attempt_fields(attempt) | {"err_type": str(attempt.cause), "_seen_by_middleware": is_timeout},
     )
 
 

@@ -41,6 +41,7 @@ class Metrics:
         leases_lost: MetricReader,
         adds_pending: MetricReader,
         hung_handlers: MetricReader = int,
+        outbox_failures: MetricReader = int,
     ) -> None:
         self._counters = {
             "worker_loop_stalls": (
@@ -52,6 +53,7 @@ class Metrics:
                 "Number of times a job's lease was lost before its outcome was recorded.",
                 leases_lost,
             ),
+            "worker_outbox_failures": ("Number of failed outbox polls and rejected outbox rows.", outbox_failures),
         }
         self._adds_pending = adds_pending
         self._hung_handlers = hung_handlers

@@ -8,12 +8,12 @@ import inspect
 import logging
 import os
 import traceback
-from collections.abc import Callable, Sequence
-from typing import Final, NoReturn, Protocol
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from concurrent import futures
+from typing import Any, Final, NoReturn, Protocol
 
 from anvilmq import _codec, context, errors
 from anvilmq._jobs.attempts import DONE, Attempt, AttemptResult
-from anvilmq._producer.protocols import RunnableJob
 from anvilmq._worker.settlements import from_exception, interrupted
 from anvilmq._worker.signals import FORKS
 from anvilmq.context import Job
@@ -51,7 +51,10 @@ class Runner:
         observers: Sequence[Observer],
         monotonic: Callable[[], float],
         middleware: Sequence[Middleware] = (),
+        run_task: Callable[[Coroutine[Any, Any, None]], object] = asyncio.run,
     ) -> None:
+        """`run_task` runs a coroutine on the loop for async handlers, in the calling thread's context."""
+        self._run_task = run_task
         self._middleware = middleware
         self._fork_depth = FORKS.depth
         self._codec = codec
@@ -84,7 +87,7 @@ class Runner:
             if self._middleware:
                 ending = self._call_with_middleware_sync(attempt, job)
             else:
-                ending = self._returned(attempt, attempt.definition.fn(job, self._decode(attempt)))
+                ending = self._returned(attempt, self._awaited(attempt, self.call_sync(attempt, job)))
         except BaseException as error:  # noqa: BLE001 - every handler exception is an outcome
             ending = from_exception(attempt, error)
         return self._end(attempt, ending)
@@ -118,8 +121,20 @@ class Runner:
         with contextlib.ExitStack() as stack:
             for middleware in self._middleware:
                 stack.enter_context(middleware.attempt(job))
-            ending = self._returned(attempt, attempt.definition.fn(job, self._decode(attempt)))
+            ending = self._returned(attempt, self._awaited(attempt, self.call_sync(attempt, job)))
         return ending  # noqa: RET504
+
+    def call_sync(self, attempt: Attempt, job: Job) -> object:
+        """Call a sync handler. A child process interrupts a handler only while this method is on the stack."""
+        return attempt.definition.fn(job, self._decode(attempt))
+
+    def _awaited(self, attempt: Attempt, value: object) -> object:
+        """Return a sync handler's value. If it is awaitable, as from a decorated async function, wait for it."""
+        if value is None or not inspect.isawaitable(value):
+            return value
+        outcome: futures.Future[object] = futures.Future()
+        self._run_task(_await(attempt, value, outcome))
+        return outcome.result()
 
     def _begin(self, attempt: Attempt) -> Job | None:
         """Record the start time and set the current job. Return None if the attempt is already interrupted."""
@@ -148,7 +163,9 @@ class Runner:
             return DONE
         if inspect.iscoroutine(value):
             value.close()
-            raise TypeError(_unawaited_message(attempt.definition))
+            raise TypeError(
+                f"{attempt.definition.name} returned a coroutine that was never awaited. Use `return await ...`."
+            )
         try:
             result, content_type = attempt.definition.result_encoder.encode(value, self._codec)
             if len(result) > MAX_SENDABLE_BYTES:
@@ -187,6 +204,16 @@ class Runner:
                     _log.exception("observer_failed: %s", type(observer).__name__)
 
 
+async def _await(attempt: Attempt, awaitable: Awaitable[object], outcome: futures.Future[object]) -> None:
+    attempt.task = asyncio.current_task()
+    if attempt.cause is not None:  # The interrupt arrived before there was a task to cancel.
+        attempt.cancel_task()
+    try:
+        outcome.set_result(await awaitable)
+    except BaseException as error:  # noqa: BLE001 - raised again in the handler's thread
+        outcome.set_exception(error)
+
+
 def _is_being_destroyed(attempt: Attempt) -> bool:
     """Return whether the attempt's coroutine is being closed from outside its task."""
     return attempt.task is not None and asyncio.current_task(attempt.task.get_loop()) is not attempt.task
@@ -200,12 +227,3 @@ def _exit_forked_process(error: BaseException | None) -> NoReturn:
             traceback.print_exception(error)
     finally:
         os._exit(code & 0xFF if isinstance(code, int) else int(code is not None))
-
-
-def _unawaited_message(definition: RunnableJob) -> str:
-    if definition.is_async:
-        return f"{definition.name} returned a coroutine that was never awaited. Use `return await ...`."
-    return (
-        f"{definition.name} is a sync handler but returned a coroutine. Define it with `async def` and await"
-        " the call, or use a blocking method such as `add_sync`."
-    )

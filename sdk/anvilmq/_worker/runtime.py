@@ -43,6 +43,7 @@ class WorkerRuntime:
         run_isolated: RunElsewhere | None,
         recycling: Recycling,
         max_hung: int,
+        outbox_failures: Callable[[], int],
     ) -> None:
         self._io = client.io
         self._grace_s = grace_s
@@ -69,17 +70,20 @@ class WorkerRuntime:
             loop_stalls=lambda: self.dispatcher.watchdog.stalls,
             reconnects=lambda: self.session.reconnect.reconnects,
             leases_lost=lambda: self.session.leases_lost,
+            outbox_failures=outbox_failures,
             adds_pending=lambda: client.adds.pending,
             hung_handlers=lambda: self.dispatcher.hung.count(),  # noqa: PLW0108 - the attribute is set at start
         )
+        loop = asyncio.get_running_loop()
         self._runner = Runner(
             codec=codec,
             settle=self.session.end,
             observers=(AttemptLog(), *((self.metrics,) if http else ()), *observers),
             monotonic=client.clock.monotonic,
             middleware=middleware,
+            run_task=lambda coroutine: loop.call_soon_threadsafe(loop.create_task, coroutine),
         )
-        self._handlers = Handlers(self._runner, self.dispatcher.ended, run_isolated)
+        self.handlers = Handlers(self._runner, self.dispatcher.ended, run_isolated)
         self.http = (
             HttpServer(http, ready=self._is_ready, metrics=self.metrics.text, problem=self._problem) if http else None
         )
@@ -98,7 +102,7 @@ class WorkerRuntime:
     async def _start(self) -> None:
         if self.http is not None:
             await self.http.start()
-        self.dispatcher.start(self.session, self._runner, self._handlers, self._grace_s)
+        self.dispatcher.start(self.session, self._runner, self.handlers, self._grace_s)
         self._started = True
         if self._drain_requested:
             self._drain()

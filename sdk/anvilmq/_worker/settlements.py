@@ -39,10 +39,17 @@ def from_exception(attempt: Attempt, error: BaseException) -> AttemptResult:
             return release(attempt, str(error.reason), delay_ms=error.delay_ms, error=error)
         if isinstance(error, outcomes.AwaitChildren):
             return await_children(attempt, error)
-        final = error is attempt.codec_error or isinstance(error, (outcomes.Fail, *attempt.definition.no_retry_on))
+        final = _is_non_retryable(attempt, error)
     except BaseException as problem:  # noqa: BLE001 - a malformed outcome counts as an ordinary failure
         return fail(attempt, problem)
     return fail(attempt, error, non_retryable=final)
+
+
+def _is_non_retryable(attempt: Attempt, error: BaseException) -> bool:
+    definition = attempt.definition
+    if error is attempt.codec_error or isinstance(error, (outcomes.Fail, *definition.no_retry_on)):
+        return True
+    return definition.retry_on is not None and not isinstance(error, definition.retry_on)
 
 
 def interrupted(attempt: Attempt, error: BaseException | None = None) -> AttemptResult:
@@ -137,12 +144,16 @@ def _message(error: BaseException) -> str:
         # A task group's own message does not say what went wrong.
         first = error.exceptions[0]
         return f"{error}: {_type_name(first)}: {_message(first)}"
+    if isinstance(error, outcomes.Outcome) and (cause := error.__cause__) is not None:
+        return ": ".join(filter(None, (str(error), _type_name(cause), _message(cause))))
     return str(error)
 
 
 def _full_stack(error: BaseException) -> str:
-    # Omit the SDK's stack frame that called the handler. If a child process crashed, omit this process's whole stack.
+    # Omit the SDK's frames that called the handler. If a child process crashed, omit this process's whole stack.
     stack = None if isinstance(error, errors.HandlerCrashed) else error.__traceback__ and error.__traceback__.tb_next
+    while stack is not None and stack.tb_frame.f_globals.get("__name__") == "anvilmq._worker.runner" and stack.tb_next:
+        stack = stack.tb_next
     parts = traceback.format_exception(type(error), error, stack)
     # Truncate each part, so that a long message cannot displace the frames.
     return "".join(storable_text(part, MAX_MESSAGE_BYTES) for part in parts)

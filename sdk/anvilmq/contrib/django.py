@@ -11,6 +11,7 @@ import django
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django import db
 from django.apps import apps
+from django.conf import settings
 from django.db import transaction
 from django.utils.module_loading import autodiscover_modules
 
@@ -30,7 +31,8 @@ _log = logging.getLogger("anvilmq.django")
 def setup(app: Anvil, *, module: str = "jobs") -> None:
     """Load Django, import the handlers of each installed Django app, and add `DjangoMiddleware`.
 
-    Call this in the worker's entry module, after setting `DJANGO_SETTINGS_MODULE`. Producers do not need it.
+    Call this in the worker's entry module, after setting `DJANGO_SETTINGS_MODULE`. Producers do not need it. If the
+    `TASKS` setting uses AnvilMQ's backend, each Django app's `tasks` module is imported too.
 
     Args:
         app: The app that the worker runs.
@@ -39,6 +41,8 @@ def setup(app: Anvil, *, module: str = "jobs") -> None:
     if not apps.ready:
         django.setup(set_prefix=False)
     autodiscover_modules(module)
+    if any("anvilmq." in backend.get("BACKEND", "") for backend in getattr(settings, "TASKS", {}).values()):
+        autodiscover_modules("tasks")
     if not any(isinstance(middleware, DjangoMiddleware) for middleware in app.middleware):
         # Make it the outermost middleware, because others may also use the database.
         app.middleware.insert(0, DjangoMiddleware())
@@ -92,6 +96,8 @@ def _release_connections(*, reuse: bool) -> None:
     db.reset_queries()
     for connection in db.connections.all(initialized_only=True):
         try:
+            if connection.in_atomic_block and _in_test_transaction(connection):
+                continue
             if reuse:
                 # Without this check, a database restart would cost one attempt per persistent connection.
                 connection.health_check_enabled = True
@@ -101,3 +107,8 @@ def _release_connections(*, reuse: bool) -> None:
         except db.Error as error:
             # A cleanup error must not change the job's outcome.
             _log.warning("database_close_failed: %s: %s", connection.alias, error)
+
+
+def _in_test_transaction(connection: Any) -> bool:
+    """Return whether the handler runs inside a `TestCase`, whose connection must stay open."""
+    return any(block._from_testcase for block in connection.atomic_blocks)  # noqa: SLF001

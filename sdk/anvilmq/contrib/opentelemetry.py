@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Literal
 
 from opentelemetry import context, propagate, trace
+from opentelemetry.propagators.textmap import Getter
 from opentelemetry.trace import Link, Span, SpanKind, StatusCode
 
 from anvilmq._version import __version__
@@ -38,6 +39,7 @@ class OpenTelemetryMiddleware(Middleware):
         if trace_mode not in {"link", "parent"}:
             raise ValueError(f'trace_mode must be "link" or "parent", got {trace_mode!r}')
         self._trace_mode = trace_mode
+        self._provider = tracer_provider
         self._tracer = trace.get_tracer("anvilmq", __version__, tracer_provider)
 
     @contextlib.contextmanager
@@ -48,7 +50,10 @@ class OpenTelemetryMiddleware(Middleware):
             "anvilmq.job.name": _only({job.name for job in call.jobs}),
         }
         with self._span(call.operation, _only({job.queue for job in call.jobs}), SpanKind.PRODUCER, attributes) as span:
-            propagate.inject(call.headers)
+            headers: dict[str, str] = {}
+            propagate.inject(headers)
+            # The broker requires lowercase names, but some propagators, such as AWS X-Ray, use mixed case.
+            call.headers.update({name.lower(): value for name, value in headers.items()})
             if len(call.headers.get("baggage", "")) > _MAX_BAGGAGE_BYTES:
                 # Baggage from an incoming request must not push the job over the broker's header limit.
                 del call.headers["baggage"]
@@ -63,7 +68,33 @@ class OpenTelemetryMiddleware(Middleware):
 
     @contextlib.contextmanager
     def attempt(self, job: Job) -> Iterator[None]:
-        received = propagate.extract(dict(job.headers), context.Context())
+        with self._attempt_span(job) as span:
+            try:
+                yield
+            except (Release, AwaitChildren) as outcome:
+                span.set_attribute(
+                    "anvilmq.outcome", "released" if isinstance(outcome, Release) else "waiting_children"
+                )
+                raise
+            except BaseException as error:
+                _record_failure(span, job, error)
+                raise
+            span.set_attribute("anvilmq.outcome", "completed")
+
+    def attempt_killed(self, job: Job, error: Exception) -> None:
+        elapsed = timedelta(seconds=job._attempt.definition.app.client.clock.monotonic() - job._attempt.started_at)  # noqa: SLF001
+        with self._attempt_span(job, datetime.now(UTC) - elapsed) as span:
+            _record_failure(span, job, error)
+
+    def flush(self) -> None:
+        # Only the SDK's provider buffers spans. The API's default provider has no such method.
+        if force_flush := getattr(self._provider or trace.get_tracer_provider(), "force_flush", None):
+            force_flush()
+
+    @contextlib.contextmanager
+    def _attempt_span(self, job: Job, started_at: datetime | None = None) -> Iterator[Span]:
+        started_at = started_at or datetime.now(UTC)
+        received = propagate.extract(job.headers, context.Context(), _LowercaseGetter())
         producer = trace.get_current_span(received).get_span_context()
         if self._trace_mode == "link" or job.scheduler:
             received = trace.set_span_in_context(trace.INVALID_SPAN, received)
@@ -75,24 +106,13 @@ class OpenTelemetryMiddleware(Middleware):
             "anvilmq.group.id": job.group_id,
             "anvilmq.flow.id": job.flow_id,
             "anvilmq.scheduler": job.scheduler,
-            "anvilmq.wait_ms": max(0, (datetime.now(UTC) - job.created_at) // timedelta(milliseconds=1)),
+            "anvilmq.wait_ms": max(0, (started_at - job.created_at) // timedelta(milliseconds=1)),
         }
         links = [Link(producer)] if producer.is_valid else []
         with contextlib.ExitStack() as stack:
             stack.callback(context.detach, context.attach(received))
-            span = stack.enter_context(self._span("process", job.queue, SpanKind.CONSUMER, attributes, links))
-            try:
-                yield
-            except (Release, AwaitChildren) as outcome:
-                span.set_attribute(
-                    "anvilmq.outcome", "released" if isinstance(outcome, Release) else "waiting_children"
-                )
-                raise
-            except BaseException as error:
-                span.set_attribute("anvilmq.outcome", "interrupted" if job.cause else "failed")
-                _record_error(span, error)
-                raise
-            span.set_attribute("anvilmq.outcome", "completed")
+            start_ns = round(started_at.timestamp() * 1e9)
+            yield stack.enter_context(self._span("process", job.queue, SpanKind.CONSUMER, attributes, links, start_ns))
 
     def _span(
         self,
@@ -101,6 +121,7 @@ class OpenTelemetryMiddleware(Middleware):
         kind: SpanKind,
         attributes: Mapping[str, str | int | None],
         links: list[Link] | None = None,
+        start_ns: int | None = None,
     ) -> contextlib.AbstractContextManager[Span]:
         attributes = {
             "messaging.system": "anvilmq",
@@ -113,9 +134,23 @@ class OpenTelemetryMiddleware(Middleware):
             kind=kind,
             attributes={name: value for name, value in attributes.items() if value is not None},
             links=links,
+            start_time=start_ns,
             record_exception=False,
             set_status_on_exception=False,
         )
+
+
+class _LowercaseGetter(Getter[Mapping[str, str]]):
+    def get(self, carrier: Mapping[str, str], key: str) -> list[str] | None:
+        return [carrier[key.lower()]] if key.lower() in carrier else None
+
+    def keys(self, carrier: Mapping[str, str]) -> list[str]:
+        return list(carrier)
+
+
+def _record_failure(span: Span, job: Job, error: BaseException) -> None:
+    span.set_attribute("anvilmq.outcome", "interrupted" if job.cause else "failed")
+    _record_error(span, error)
 
 
 def _only(values: set[str]) -> str | None:

@@ -136,7 +136,6 @@ async def test_merge_finds_parent_by_key_or_lease(harness) -> None:
     ("fields", "field"),
     [
         ({"children": [node(key="a")]}, "key"),
-        ({"lease": LEASE}, "children"),
         ({"lease": LEASE, "children": [node(key="a"), node()]}, "children[1].key"),
         ({"lease": LEASE, "children": [node(node(job=spec(name="")), key="a")]}, "children[0].children[0].job.name"),
     ],

@@ -371,9 +371,7 @@ async def test_waiting_for_a_delayed_job_suggests_advance(
     monkeypatch.setattr(testing, "REAL_WAIT_S", 0.01)
     async with testing.env(shop.app) as env:
         handle = await shop.resize.add(Resize("u"), delay="5m")
-        with pytest.raises(
-            RuntimeError, match=r"is delayed until 08:05:00 and no handler is running.*await env\.advance"
-        ):
+        with pytest.raises(RuntimeError, match=r"is delayed until 08:05:00 and no handler is running.*env\.advance"):
             await handle.result(timeout=timeout)
         monkeypatch.undo()
         waiting = asyncio.create_task(handle.result(timeout=timeout))

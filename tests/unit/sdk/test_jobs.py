@@ -156,7 +156,7 @@ def test_add_options_override_or_clear_defaults() -> None:
 
 
 def test_every_supported_protobuf_field_has_an_option() -> None:
-    without = {"queue", "name", "data", "content_type", "policy"}
+    without = {"name", "data", "content_type", "policy"}
     fields = {field.name for field in types.JobSpec.DESCRIPTOR.fields} - without
     fields |= {field.name for field in types.JobPolicy.DESCRIPTOR.fields}
     named = {field.removesuffix("_ms").removesuffix("_at_ms") for field in fields}

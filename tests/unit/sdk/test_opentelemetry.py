@@ -1,7 +1,8 @@
 """Spans for enqueue calls and attempts."""
 
 import pytest
-from opentelemetry import baggage, context
+from opentelemetry import baggage, context, propagate
+from opentelemetry.propagators.aws import AwsXRayPropagator
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
@@ -79,3 +80,13 @@ async def test_rejected_add_is_recorded_and_trace_headers_do_not_affect_idempote
         None,
         "IdempotencyKeyReused",
     ]
+
+
+async def test_propagator_with_mixed_case_headers_carries_the_trace(monkeypatch):
+    monkeypatch.setattr(propagate, "get_global_textmap", AwsXRayPropagator)
+    app, spans = traced_app(trace_mode="parent")
+    job = app.job(queue="mail", name="send")(lambda job, args: None)
+    async with testing.env(app):
+        await (await job.add(None)).result()
+    [enqueue], [attempt] = spans(SpanKind.PRODUCER), spans(SpanKind.CONSUMER)
+    assert attempt.parent.span_id == enqueue.context.span_id

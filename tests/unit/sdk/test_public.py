@@ -19,7 +19,7 @@ EXPORTS: Final = """
     FlowTooLarge FlowTree Handle IdempotencyKeyReused Job JobCancelled JobDef JobFailed JobNotFound JobRef Merged Middleware
     Overloaded OwnedByCrd ParameterInvalid PayloadInvalid PayloadTooLarge Pool QueueFull Release Retry ScheduleInvalid
     SchedulePreview Scheduler Spec TemplateNotFound Unavailable WaitTimeout Worker current_job exponential fixed
-    Event EventStream debounce keep_last_if_active simple throttle Group GroupInfo Queue QueueInfo RateLimit
+    Event EventStream debounce keep_last_if_active simple throttle Group GroupInfo Queue QueueInfo RateLimit JobInfo
 """.split()
 
 

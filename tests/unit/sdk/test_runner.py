@@ -55,6 +55,7 @@ class RunnerHarness:
             payload_type=payload_type or type(None),
             is_async=asyncio.iscoroutinefunction(fn),
             no_retry_on=(Quota,),
+            retry_on=None,
             name="f",
         )
         message = delivery(**fields)
@@ -340,11 +341,11 @@ async def test_the_last_attempt_is_final_and_earlier_ones_are_not(harness: Runne
     assert (await harness.run(harness.attempt(raising(ValueError()), attempt=2, max_attempts=2))).is_final
 
 
-def test_sync_handler_returning_a_coroutine_suggests_async_def(harness: RunnerHarness) -> None:
-    async def inner() -> None: ...
+def test_sync_handler_returning_a_coroutine_completes_with_its_result(harness: RunnerHarness) -> None:
+    async def inner() -> int:
+        return 7
 
-    message = settlement(harness.run_sync(harness.attempt(lambda job, args: inner())))
-    assert message.error.message.startswith("f is a sync handler but returned a coroutine. Define it")
+    assert settlement(harness.run_sync(harness.attempt(lambda job, args: inner()))).result == b"7"
 
 
 async def test_async_handler_returning_a_coroutine_suggests_await(harness: RunnerHarness) -> None:

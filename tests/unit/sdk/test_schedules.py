@@ -221,7 +221,7 @@ async def test_unschedule_returns_whether_the_scheduler_existed(harness: Harness
     await harness.app.schedule("nightly", album(harness.app).spec(1), cron="@daily")
     assert await harness.app.unschedule("nightly")
     assert not await harness.app.unschedule("nightly")
-    assert harness.transport.calls[-1].request == pb.DeleteSchedulerRequest(name="nightly", allow_missing=True)
+    assert harness.transport.calls[-2].request == pb.DeleteSchedulerRequest(name="nightly", allow_missing=True)
 
 
 async def test_trigger_returns_a_handle_and_honours_the_run_key(harness: Harness) -> None:

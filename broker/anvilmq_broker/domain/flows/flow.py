@@ -130,10 +130,10 @@ def replay(
     """
     roots = [index for index, node in enumerate(nodes) if node.parent < 0]
     present = [index for index in roots if existing[index] is not None]
+    if len(present) == len(roots):  # This includes a merge without children, which changes nothing.
+        return list(existing)
     if not present:
         return None
-    if len(present) == len(roots):
-        return list(existing)
     ref = existing[present[0]]
     assert ref is not None
     return rejections.flow_child_exists(

@@ -128,7 +128,8 @@ async def add_flow_merge(context: Context, call: Call, request: pb.AddFlowMergeR
             lease = parse_lease(request.lease)
         case _:
             raise invalid("key", "is required unless lease is set; one of them must identify the parent job")
-    validate.batch(len(request.children), "children", context.limits.max_flow_nodes)
+    if request.children:
+        validate.batch(len(request.children), "children", context.limits.max_flow_nodes)
     nodes = FlowParser(context, call).read_merge(request)
     result = await context.submit(MergeFlow(nodes, key, lease, call.allowed), MergedFlow, call.source)
     return pb.AddFlowMergeResponse(

@@ -17,18 +17,22 @@ import time
 import traceback
 from multiprocessing.connection import Connection
 from queue import SimpleQueue
-from typing import Any, Final
+from types import FrameType
+from typing import Any, Final, cast
 
-from anvilmq._jobs.attempts import Attempt, AttemptResult
+from anvilmq._jobs.attempts import Attempt, AttemptResult, Cause
 from anvilmq._producer.client import Client
 from anvilmq._worker import event_loop, recycling, settlements
 from anvilmq._worker.hooks import Lifespan
 from anvilmq._worker.isolation import loading, messages
+from anvilmq._worker.isolation.flushing import Flusher
 from anvilmq._worker.pools import Slots
 from anvilmq._worker.runner import Runner
+from anvilmq.context import Interrupted
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
 _PR_SET_PDEATHSIG: Final = 1
+_SIGNAL_EVERY_S: Final = 0.05
 
 
 def main(socket_fd: int, stack_fd: int) -> None:
@@ -58,6 +62,7 @@ class _Parent(logging.Handler):
         super().__init__()
         self._connection = connection
         self._sending = threading.RLock()
+        self.flusher = Flusher(())
         # Writes from a process that a handler has forked would corrupt the stream.
         os.register_at_fork(after_in_child=connection.close)
 
@@ -84,11 +89,15 @@ class _Parent(logging.Handler):
         self.send(messages.JobLog(attempt.token, level, line))
 
     def settle(self, attempt: Attempt, ending: AttemptResult) -> None:
-        assert ending.settlement is not None  # The worker kills the child instead of reporting a lost lease.
         # A later job may get this process killed, which would discard buffered output.
         with contextlib.suppress(Exception):
             sys.stdout.flush()
-        self.send(messages.Finished(ending.settlement.SerializeToString(), ending.is_final, recycling.resident_bytes()))
+        self.flusher.flush()
+        if ending.settlement is None or attempt.cause not in (None, Cause.SHUTDOWN):
+            self.send(messages.Stopped(settlements.describe(ending.error).stack if ending.error else ""))
+        else:
+            encoded = ending.settlement.SerializeToString()
+            self.send(messages.Finished(encoded, ending.is_final, recycling.resident_bytes()))
 
 
 class _Child:
@@ -111,8 +120,17 @@ class _Child:
             raise RuntimeError(
                 f"middleware {names} must be added when {setup.app.module} is imported or in a startup hook"
             )
+        parent.flusher = Flusher(app.middleware)
+        self._to_interrupt: Attempt | None = None
+        if signal.getsignal(signal.SIGUSR1) is signal.SIG_DFL:
+            signal.signal(signal.SIGUSR1, self._raise_in_handler)
         self._runner = Runner(
-            codec=app.codec, settle=parent.settle, observers=(), monotonic=time.monotonic, middleware=app.middleware
+            codec=app.codec,
+            settle=parent.settle,
+            observers=(),
+            monotonic=time.monotonic,
+            middleware=app.middleware,
+            run_task=lambda coroutine: event_loop.run_until_done(self._loop.create_task(coroutine)),
         )
 
     def listen(self, connection: Connection) -> None:
@@ -127,6 +145,8 @@ class _Child:
                     case messages.Interrupt(cause, text) if attempt is not None:
                         attempt.interrupt(cause, text)
                         self._loop.call_soon_threadsafe(attempt.cancel_task)
+                        if cause is not Cause.SHUTDOWN:
+                            self._interrupt_sync_handler(attempt)
                     case messages.Stop():
                         self._requests.put(None)
         os.killpg(0, signal.SIGKILL)
@@ -135,6 +155,24 @@ class _Child:
         while (request := self._requests.get()) is not None:
             self._run(*request)
         event_loop.run_until_done(self._loop.create_task(self._lifespan.stop(), context=self._context))
+
+    def _interrupt_sync_handler(self, attempt: Attempt) -> None:
+        """Signal the main thread until the handler has been interrupted. The worker then discards this process."""
+        self._to_interrupt = attempt
+        while self._to_interrupt is not None and attempt.task is None and not attempt.finished:
+            if signal.getsignal(signal.SIGUSR1) != self._raise_in_handler:
+                return  # The application uses this signal, so only `Job.check` can stop the handler.
+            signal.pthread_kill(cast("int", threading.main_thread().ident), signal.SIGUSR1)
+            time.sleep(_SIGNAL_EVERY_S)
+
+    def _raise_in_handler(self, _signal: int, frame: FrameType | None) -> None:
+        attempt = self._to_interrupt
+        running = {caller.f_code for caller, _ in traceback.walk_stack(frame)}
+        # An exception in the middle of a message to the worker would corrupt the stream.
+        if attempt and attempt.cause and Runner.call_sync.__code__ in running and _Parent.send.__code__ not in running:
+            self._to_interrupt = None
+            if not isinstance(sys.exception(), Interrupted):  # The handler is not already cleaning up.
+                raise Interrupted(attempt.cause, attempt.cause_text)
 
     def _create_attempt(self, run: messages.Run) -> Attempt:
         delivery = wire.Delivery.FromString(run.delivery)

@@ -61,6 +61,12 @@ class LogRecord(NamedTuple):
     fields: dict[str, object]
 
 
+class Stopped(NamedTuple):
+    """Reports that a handler has ended after an interrupt that decides its outcome, and where it was at the time."""
+
+    stack: str
+
+
 class Finished(NamedTuple):
     settlement: bytes
     is_final: bool

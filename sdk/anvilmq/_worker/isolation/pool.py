@@ -7,7 +7,7 @@ import contextlib
 import logging
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
@@ -16,6 +16,8 @@ from anvilmq._jobs.attempts import Attempt, AttemptResult, Cause
 from anvilmq._worker import logs, settlements
 from anvilmq._worker.isolation import messages
 from anvilmq._worker.isolation.process import ChildProcess
+from anvilmq.context import Job
+from anvilmq.middleware import Middleware
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
 _log = logging.getLogger("anvilmq.worker")
@@ -23,12 +25,17 @@ _log = logging.getLogger("anvilmq.worker")
 START_TIMEOUT_S: Final = 300.0
 STOP_TIMEOUT_S: Final = 5.0
 """Time that a child gets to run its shutdown hooks."""
+CLEANUP_S: Final = 2.0
+"""Time that an interrupted handler gets to run its `finally` blocks before it is killed."""
 
 
 class ProcessPool:
     """Grows on demand, but keeps `min_size` children ready so that imports do not use up a job's timeout."""
 
-    def __init__(self, setup: messages.Setup, min_size: int, max_memory: int | None) -> None:
+    def __init__(
+        self, setup: messages.Setup, min_size: int, max_memory: int | None, middleware: Sequence[Middleware]
+    ) -> None:
+        self._middleware = middleware
         self._setup = setup
         self._min_size = min_size
         self._max_memory = max_memory
@@ -51,6 +58,7 @@ class ProcessPool:
             ending, used_bytes = self._supervise(child, attempt)
         except Exception as error:  # noqa: BLE001 - the attempt needs an outcome whatever went wrong
             ending = settlements.interrupted(attempt) if attempt.cause else settlements.fail(attempt, error)
+            self._notify_killed(attempt, error)
         report(ending)
         if child is None:
             return
@@ -83,7 +91,7 @@ class ProcessPool:
         self._spawner.shutdown()
 
     def _supervise(self, child: ChildProcess, attempt: Attempt) -> tuple[AttemptResult, int | None]:
-        """Return the outcome and the child's memory use, which is None if the child was killed."""
+        """Return the outcome and the child's memory use, which is None if the child must be replaced."""
         if attempt.cause:  # The attempt was interrupted while the child was starting.
             return settlements.interrupted(attempt), 0
         module = attempt.definition.fn.__module__
@@ -102,9 +110,31 @@ class ProcessPool:
                     settlement = wire.Settlement.FromString(encoded)
                     settlement.job_id, settlement.lease_token = attempt.job_id, attempt.token
                     return AttemptResult(settlement, len(encoded), is_final=is_final), used_bytes
-        stack = child.abort()
-        _log.warning("handler_process_killed: %s: %s\n%s", logs.attempt_name(attempt), attempt.cause, stack)
+        self._interrupt(child, attempt, cause)
         return settlements.interrupted(attempt), None
+
+    def _interrupt(self, child: ChildProcess, attempt: Attempt, cause: Cause) -> None:
+        """Let the handler clean up. If it does not finish in time, kill its process and raise HandlerCrashed."""
+        child.send(messages.Interrupt(cause, attempt.cause_text))
+        deadline, message = time.monotonic() + CLEANUP_S, None
+        while not isinstance(message, messages.Stopped | messages.Finished) and time.monotonic() < deadline:
+            message = child.receive()
+        stopped = isinstance(message, messages.Stopped | messages.Finished)
+        stack = getattr(message, "stack", "") if stopped else child.abort()
+        # A cancelled job is released next, so none of the handler's processes may still be running.
+        child.kill()
+        _log.warning("handler_process_killed: %s: %s\n%s", logs.attempt_name(attempt), cause, stack)
+        if not stopped:
+            error = errors.HandlerCrashed(f"the handler's process was killed after {cause}")
+            error.add_note(stack)
+            raise error
+
+    def _notify_killed(self, attempt: Attempt, error: Exception) -> None:
+        for middleware in self._middleware:
+            try:
+                middleware.attempt_killed(Job(attempt), error)
+            except Exception:  # noqa: BLE001 - the child must still be replaced
+                _log.exception("middleware_failed: %s.attempt_killed", type(middleware).__name__)
 
     def _acquire(self) -> ChildProcess:
         while True:

@@ -69,7 +69,7 @@ class ChildProcess:
             raise error
         if isinstance(message, messages.LogRecord):
             with contextlib.suppress(Exception):  # A broken logging handler must not fail the job.
-                logging.getLogger().callHandlers(logging.makeLogRecord(message.fields))
+                _emit(logging.makeLogRecord(message.fields))
             return None
         return message
 
@@ -102,6 +102,13 @@ class ChildProcess:
             return os.read(self._stacks.fileno(), _MAX_STACK_BYTES).decode(errors="replace")
         except BlockingIOError:
             return ""
+
+
+def _emit(record: logging.LogRecord) -> None:
+    # Error trackers patch `Logger.callHandlers`, and have already seen this record in the child.
+    for handler in logging.getLogger().handlers or filter(None, [logging.lastResort]):
+        if record.levelno >= handler.level:
+            handler.handle(record)
 
 
 def _describe_exit(code: int) -> str:

@@ -65,6 +65,17 @@ def run(
             min=0,
         ),
     ] = 8,
+    log_level: Annotated[
+        Literal["debug", "info", "warning", "error"] | None,
+        option("--log-level LEVEL", "debug, info, warning or error. Defaults to the app's setting, or to info."),
+    ] = None,
+    log_format: Annotated[
+        Literal["auto", "text", "json"] | None,
+        option(
+            "--log-format FORMAT",
+            "text, json, or auto for text on a terminal. Defaults to the app's setting, or to auto.",
+        ),
+    ] = None,
 ) -> int:
     """Run a worker for an app.
 
@@ -94,6 +105,8 @@ def run(
         max_jobs=max_jobs,
         max_memory=max_memory,
         max_hung=max_hung,
+        log_level=log_level,
+        log_format=log_format,
     )
 
 

@@ -67,7 +67,8 @@ def payload(flag: str, text: str | None, content_type: str, terminal: Terminal) 
     source, data = _read(flag, text, terminal)
     if content_type in {"", JSON_TYPE}:
         data = data.removeprefix(BOM_UTF8)
-        _check_json(flag, data, source, "check your shell quoting, or set --content-type")
+        advice = "check your shell quoting" if source == _INLINE_SOURCE else "correct it"
+        _check_json(flag, data, source, f"{advice}, or set --content-type")
     return data
 
 

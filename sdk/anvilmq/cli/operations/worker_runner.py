@@ -41,6 +41,8 @@ def run_worker(
     max_jobs: int | None,
     max_memory: str | None,
     max_hung: int,
+    log_level: worker_logs.LogLevel | None,
+    log_format: worker_logs.LogFormat | None,
 ) -> int:
     """Run a worker until it is stopped, and return the exit code."""
     # In a container this is PID 1, which ignores SIGTERM unless it has a handler. Install one now so that a pod deleted
@@ -52,8 +54,8 @@ def run_worker(
         max_bytes = None if max_memory is None else parse_memory(max_memory)
     except ValueError as error:
         raise exits.UsageError("--max-memory", str(error)) from error
-    worker_logs.write_to(cli.terminal.stderr)
-    app = load_app(target)
+    with worker_logs.configured(cli.terminal.stderr, log_level, log_format):
+        app = load_app(target)
     idle, message = find_strange_queues(app.registry, [*(queues or ()), *pools], target)
     if idle:  # If only some queues lack handlers, the worker logs a warning instead.
         raise exits.UsageError("--queues", message)

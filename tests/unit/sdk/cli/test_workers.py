@@ -1,5 +1,6 @@
 """Listing, draining and running workers."""
 
+import contextlib
 import re
 import sys
 from collections.abc import Iterator
@@ -126,7 +127,7 @@ class RecordingWorker:
 def test_options_are_passed_to_the_worker(shell, monkeypatch, directory):
     (directory / "shop_jobs.py").write_text(APP)
     monkeypatch.setattr(worker_runner, "Worker", RecordingWorker)
-    monkeypatch.setattr(worker_runner.worker_logs, "write_to", lambda stream: None)
+    monkeypatch.setattr(worker_runner.worker_logs, "configured", lambda *_: contextlib.nullcontext())
     flags = "--queues a,pdf --pool pdf=2 --concurrency 3 --prefetch 0 --grace 10s --http :8081 --name blue"
     assert shell.run("worker", "run", "shop_jobs:broker", *flags.split()).code == 0
     arguments = RecordingWorker.arguments
@@ -152,7 +153,7 @@ def test_options_are_passed_to_the_worker(shell, monkeypatch, directory):
 def test_at_least_one_queue_must_have_a_handler(shell, monkeypatch, directory):
     (directory / "shop_jobs.py").write_text(APP)
     monkeypatch.setattr(worker_runner, "Worker", RecordingWorker)
-    monkeypatch.setattr(worker_runner.worker_logs, "write_to", lambda stream: None)
+    monkeypatch.setattr(worker_runner.worker_logs, "configured", lambda *_: contextlib.nullcontext())
     RecordingWorker.arguments = {}
     result = shell.run("worker", "run", "shop_jobs:broker", "--queues", "imags", "--pool", "pdf=1")
     assert result.code == 2

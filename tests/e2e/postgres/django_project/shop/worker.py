@@ -3,5 +3,7 @@
 from shop import app
 
 from anvilmq.contrib.django import setup
+from anvilmq.contrib.django_outbox import add_relay
 
 setup(app)
+add_relay(app)
