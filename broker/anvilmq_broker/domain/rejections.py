@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.errors import Rejection
@@ -11,6 +13,7 @@ from anvilmq_broker.domain.messages.attempts import Settlement
 from anvilmq_broker.domain.messages.common import JobRef, LeaseRef
 from anvilmq_broker.domain.messages.flows import FlowKey
 from anvilmq_broker.domain.messages.owners import Owner
+from anvilmq_broker.domain.state import State
 
 
 def job_not_found(ref: JobRef) -> Rejection:
@@ -54,6 +57,12 @@ def job_state(job: Job, wanted: str) -> Rejection:
     return _wrong_state(
         "JOB_STATE", job, f"is {job.state.name.lower()}; this operation applies only to {wanted}", "job_id"
     )
+
+
+def in_ordering_delay(job: Job) -> Rejection:
+    """Reject the promotion of a job that has no delay of its own."""
+    text = "is held by its queue's ordering delay; wait for it, or lower the queue's ordering_delay"
+    return _wrong_state("JOB_STATE", replace(job, state=State.DELAYED), text, "job_id")
 
 
 def job_active(job: Job) -> Rejection:

@@ -46,6 +46,11 @@ class WaitReason(IntEnum):
     NO_WORKER = 9
     NEXT = 10
     DEDUPLICATION = 11
+    SUSPECT = 12
+    WORKERS_UNAVAILABLE = 13
+    MAINTENANCE = 14
+    STORAGE = 15
+    GROUP_UPDATING = 16
 
 
 class FinishReason(IntEnum):

@@ -9,7 +9,7 @@ A slot is a worker's capacity for one job. Its handle is an integer that identif
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
 from anvilmq_broker.domain.messages.workers import HandlerLimits
@@ -31,7 +31,7 @@ class QueueState:
         ready_at: A lower bound on when the next job can be claimed, or None if the queue is empty. A value that is too
             early only costs one query, so it is safe to lower it before the commit.
         ring: The pools that may have credit, in round-robin order.
-        pools: The number of pools that serve this queue, with or without credit.
+        pools: The pools that serve this queue, with or without credit.
         served: The sequence number of the last assignment from this queue.
     """
 
@@ -41,7 +41,7 @@ class QueueState:
         self.name = name
         self.ready_at: int | None = None
         self.ring: dict[Pool, None] = {}
-        self.pools = 0
+        self.pools: dict[Pool, None] = {}
         self.served = 0
 
 
@@ -86,7 +86,7 @@ class Dispatcher:
             self._handler_limits[pool.slot.handle] = {(limits.queue, limits.name): limits for limits in handlers}
         for queue in dict.fromkeys(pool.queues):
             state = self._queue_state(queue)
-            state.pools += 1
+            state.pools[pool] = None
             pool.queue_states.append(state)
 
     def close(self, pool: Pool) -> None:
@@ -97,7 +97,7 @@ class Dispatcher:
         self._congested.pop(pool, None)
         self._handler_limits.pop(pool.slot.handle, None)
         for state in pool.queue_states:
-            state.pools -= 1
+            del state.pools[pool]
             state.ring.pop(pool, None)
 
     def find(self, handle: int) -> Pool | None:
@@ -128,10 +128,10 @@ class Dispatcher:
             pool.paused = False
             self.add_credit(pool, 0)
 
-    def is_served(self, queue: str) -> bool:
-        """Return whether any pool serves the queue, regardless of credit."""
+    def pools(self, queue: str) -> Collection[Pool]:
+        """Return the pools that serve the queue, regardless of credit."""
         state = self._queues.get(queue)
-        return state is not None and state.pools > 0
+        return () if state is None else state.pools
 
     def queued(self, queue: str, ready_at_ms: int) -> None:
         """Record that the queue has a job that can be claimed from `ready_at_ms` onwards."""

@@ -25,6 +25,7 @@ from anvilmq_broker.domain.messages.jobs import WaitJob
 from anvilmq_broker.domain.messages.maintenance import FollowClock, Info, Pruned
 from anvilmq_broker.domain.messages.schedulers import Reanchored
 from anvilmq_broker.domain.messages.storage import StorageQuery
+from anvilmq_broker.domain.state import WaitReason
 from anvilmq_broker.engine import admission, claim_responses, event_polls, long_calls, scheduler_metrics
 from anvilmq_broker.engine.inbox import MAX_BYTES, Inbox
 from anvilmq_broker.engine.iteration import Item, Iteration
@@ -82,7 +83,7 @@ class Engine:
         self._time = BrokerTime(clock)
         self.memory = Memory(clock, telemetry)
         self._inbox = Inbox(hub, self.memory, clock, telemetry, store.limits_concurrency, linger_ms)
-        self._reader = Reader(store, self.memory.leases, self.memory.sessions, telemetry, durability)
+        self._reader = Reader(store, self.memory.leases, self.memory.sessions, telemetry, durability, self._stopped)
         self._long_calls = long_calls.LongCalls(store, clock, telemetry, renderer)
         self._pruner = Pruner(clock, store.prune_at_ms)
         self._file_tasks = file_tasks or NoFileTasks()
@@ -195,6 +196,12 @@ class Engine:
             )
             + self._telemetry.queue_limits(self._store.queue_controls(), now_ms)
         )
+
+    def _stopped(self) -> WaitReason | None:
+        """Return why no job can start, if that is the case."""
+        if self._postponed is not None:
+            return WaitReason.STORAGE
+        return None if self._storage.maintenance_reason is None else WaitReason.MAINTENANCE
 
     def _write(self, iteration: Iteration) -> None:
         """Write a batch. If the volume is full, retry without the adds, and then wait for free space."""

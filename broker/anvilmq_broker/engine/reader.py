@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final, TypeVar
 
 import msgspec
 
 from anvilmq_broker.domain.commands import Query, QueryResult
 from anvilmq_broker.domain.jobs import view
-from anvilmq_broker.domain.messages.jobs import GetJob, JobFound, JobPage, JobRecord, ListJobs, WaitJob
+from anvilmq_broker.domain.messages.jobs import GetJob, JobFound, JobPage, JobRecord, ListJobs, Wait, WaitJob
 from anvilmq_broker.domain.messages.maintenance import GetInfo, Info
 from anvilmq_broker.domain.messages.owners import DefinitionPage, DefinitionRecord, ListDefinitions
 from anvilmq_broker.domain.messages.queues import GetQueue, GetQueueMetrics, ListQueues, QueueMetrics, QueuePage
@@ -31,16 +32,26 @@ Record = TypeVar("Record", SchedulerRecord, DefinitionRecord)
 
 
 class Reader:
-    """Executes queries. It is only used between batches, so it sees only committed state."""
+    """Executes queries. It is only used between batches, so it sees only committed state.
+
+    `stopped` returns the reason if the broker is not starting any jobs.
+    """
 
     def __init__(
-        self, store: protocol.Store, leases: Leases, sessions: Sessions, telemetry: Telemetry, durability: int
+        self,
+        store: protocol.Store,
+        leases: Leases,
+        sessions: Sessions,
+        telemetry: Telemetry,
+        durability: int,
+        stopped: Callable[[], WaitReason | None],
     ) -> None:
         self._store = store
         self._leases = leases
         self._sessions = sessions
         self._telemetry = telemetry
         self._durability = durability
+        self._stopped = stopped
 
     def execute(self, query: Query, now_ms: int) -> QueryResult:
         """Return the result of a query without blocking. WaitJob is treated as GetJob."""
@@ -74,11 +85,21 @@ class Reader:
         job = response.job
         if job.state == State.ACTIVE:
             return JobFound(self._with_lease(job))
-        wait = job.wait
-        if wait is not None and wait.reason == WaitReason.NEXT and not self._sessions.is_served(job.queue):
-            wait = msgspec.structs.replace(wait, reason=int(WaitReason.NO_WORKER))
-            return JobFound(msgspec.structs.replace(job, wait=wait))
-        return response
+        if job.wait is None or job.wait.reason != WaitReason.NEXT:
+            return response
+        return JobFound(msgspec.structs.replace(job, wait=self._explain_ready_job(job.queue, job.wait)))
+
+    def _explain_ready_job(self, queue: str, wait: Wait) -> Wait:
+        """Replace NEXT if the broker or the queue's workers cannot start a job that the store considers ready."""
+        if (reason := self._stopped()) is not None:
+            return msgspec.structs.replace(wait, reason=reason)
+        if not any(self._sessions.available_workers(queue)):
+            reason = WaitReason.WORKERS_UNAVAILABLE if self._sessions.is_served(queue) else WaitReason.NO_WORKER
+            return msgspec.structs.replace(wait, reason=reason)
+        for worker_id in self._sessions.available_workers(queue) if wait.running_suspects else ():
+            if holder := (wait.running_suspects or {}).get(worker_id):
+                return Wait(WaitReason.SUSPECT, holder, worker_id, wait.since_at_ms, by_group=wait.behind_suspect)
+        return wait
 
     def _annotate_page(self, response: QueryResult) -> QueryResult:
         if not isinstance(response, JobPage):

@@ -229,7 +229,15 @@ class Sessions:
 
     def is_served(self, queue: str) -> bool:
         """Return whether a session or a recent ClaimJobs caller serves the queue."""
-        return self._dispatcher.is_served(queue) or any(queue in caller.queues for caller in self._recent_callers())
+        return bool(self._dispatcher.pools(queue)) or any(queue in caller.queues for caller in self._recent_callers())
+
+    def available_workers(self, queue: str) -> Iterator[str]:
+        """Yield the workers that get the queue's jobs when they have a free slot. A worker may be repeated."""
+        for pool in self._dispatcher.pools(queue):
+            session = self._by_handle.get(pool.slot.handle)
+            if not (pool.paused or pool.peer.congested or (session and session.draining)):
+                yield pool.slot.worker_id
+        yield from (caller.worker.worker_id for caller in self._recent_callers() if queue in caller.queues)
 
     def worker_counts(self) -> Counter[str]:
         """Count the sessions and recent ClaimJobs callers that serve each queue."""

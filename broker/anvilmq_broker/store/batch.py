@@ -43,9 +43,9 @@ from anvilmq_broker.store import protocol, retention_timers
 from anvilmq_broker.store.handlers.adding import deduplicated_adds
 from anvilmq_broker.store.handlers.common import receipts, removals, reservations
 from anvilmq_broker.store.handlers.flows import flows, merges, steps, templates
-from anvilmq_broker.store.handlers.groups import controls, gate
+from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.handlers.maintenance import clock_steps, pruning
-from anvilmq_broker.store.handlers.managing import bulk_actions, cancellations, edits, retries
+from anvilmq_broker.store.handlers.managing import bulk_actions, cancellations, edits, group_controls, retries
 from anvilmq_broker.store.handlers.queues import limits, settings
 from anvilmq_broker.store.handlers.running import claims, handler_limits, reports, settlements, suspects, timeouts
 from anvilmq_broker.store.handlers.schedulers import definitions, ticks
@@ -77,10 +77,10 @@ _HANDLERS: dict[type, Handler] = {
     Prune: pruning.prune,
     RetryJob: _each(retries.retry_job),
     DeleteJob: _each(removals.delete_job),
-    group_messages.PauseGroup: _each(controls.pause),
-    group_messages.ResumeGroup: _each(controls.resume),
-    group_messages.UpdateGroup: _each(controls.update),
-    group_messages.LimitGroup: _each(controls.limit_for),
+    group_messages.PauseGroup: _each(group_controls.pause),
+    group_messages.ResumeGroup: _each(group_controls.resume),
+    group_messages.UpdateGroup: _each(group_controls.update),
+    group_messages.LimitGroup: _each(group_controls.limit_for),
     UpdateJob: _each(edits.update_job),
     PromoteJob: _each(edits.promote_job),
     BulkBatch: _each(bulk_actions.run_batch),

@@ -369,7 +369,7 @@ class Store(Protocol):
         """Run a query against committed state.
 
         The engine handles WaitJob, ListWorkers and GetInfo itself. The store does not know about workers, so it reports
-        the wait reason NEXT in place of NO_WORKER.
+        the wait reason NEXT in place of those that depend on workers or the engine.
         """
 
     def has_pending_steps(self) -> bool:

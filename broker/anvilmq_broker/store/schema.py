@@ -24,7 +24,13 @@ TIMEOUT_SOURCE: Final = 32
 DEDUPLICATED: Final = 64
 SUCCESSOR: Final = 128
 """The job is waiting for another job with the same deduplication ID to finish (keep-last mode)."""
-NO_BULK_COMPLETION: Final = 0xFFFF & ~(DATED | SINGLETON | NODE | ATTEMPTS_SOURCE | TIMEOUT_SOURCE)
+RELATIVE_DELAY: Final = 256
+"""The job is DATED because of its expiry time, but its due time is relative."""
+RELATIVE_EXPIRY: Final = 512
+"""The job is DATED because of its due time, but its expiry time is relative."""
+NO_BULK_COMPLETION: Final = 0xFFFF & ~(
+    DATED | RELATIVE_DELAY | RELATIVE_EXPIRY | SINGLETON | NODE | ATTEMPTS_SOURCE | TIMEOUT_SOURCE
+)
 """The bits that exclude a job from bulk completion."""
 
 SQL_CONSTANTS: Final[dict[str, int]] = {
@@ -34,6 +40,8 @@ SQL_CONSTANTS: Final[dict[str, int]] = {
     "REASON_COMPLETED": FinishReason.COMPLETED,
     "SETTLE_COMPLETE": SettleOutcome.COMPLETE,
     "FLAG_DATED": DATED,
+    "FLAG_RELATIVE_DELAY": RELATIVE_DELAY,
+    "FLAG_RELATIVE_EXPIRY": RELATIVE_EXPIRY,
     "FLAG_NODE": NODE,
     "FLAG_SUCCESSOR": SUCCESSOR,
     "FLAGS_NO_BULK_COMPLETION": NO_BULK_COMPLETION,

@@ -32,6 +32,11 @@ class WaitReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     WAIT_REASON_NO_WORKER: _ClassVar[WaitReason]
     WAIT_REASON_NEXT: _ClassVar[WaitReason]
     WAIT_REASON_DEDUPLICATION: _ClassVar[WaitReason]
+    WAIT_REASON_SUSPECT: _ClassVar[WaitReason]
+    WAIT_REASON_WORKERS_UNAVAILABLE: _ClassVar[WaitReason]
+    WAIT_REASON_MAINTENANCE: _ClassVar[WaitReason]
+    WAIT_REASON_STORAGE: _ClassVar[WaitReason]
+    WAIT_REASON_GROUP_UPDATING: _ClassVar[WaitReason]
 
 class FinishReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -125,6 +130,11 @@ WAIT_REASON_CHILDREN: WaitReason
 WAIT_REASON_NO_WORKER: WaitReason
 WAIT_REASON_NEXT: WaitReason
 WAIT_REASON_DEDUPLICATION: WaitReason
+WAIT_REASON_SUSPECT: WaitReason
+WAIT_REASON_WORKERS_UNAVAILABLE: WaitReason
+WAIT_REASON_MAINTENANCE: WaitReason
+WAIT_REASON_STORAGE: WaitReason
+WAIT_REASON_GROUP_UPDATING: WaitReason
 FINISH_REASON_UNSPECIFIED: FinishReason
 FINISH_REASON_COMPLETED: FinishReason
 FINISH_REASON_ATTEMPTS_EXHAUSTED: FinishReason

@@ -52,6 +52,7 @@ def explain_wait(job: types.Job, now_ms: int) -> str:
         ahead=_ahead(wait.jobs_ahead),
         stopped=f"halted because job {wait.holder_job_id} failed" if wait.holder_job_id else "paused",
         children=wait.pending_children,
+        suspect="the first job in its group" if wait.by_group else "it",
         whose="its group's" if wait.by_group else "the queue's",
     )
     until = f" until {time_text.relative(wait.until_at_ms, now_ms)}" if wait.until_at_ms else ""
@@ -96,4 +97,14 @@ _WAIT_MESSAGES: Final[dict[int, str]] = {
     types.WAIT_REASON_NO_WORKER: "no worker serves this queue (start one for it)",
     types.WAIT_REASON_NEXT: "ready to run when a worker has a free slot ({ahead} ahead of it)",
     types.WAIT_REASON_DEDUPLICATION: "job {job} with the same deduplication ID has not finished",
+    types.WAIT_REASON_SUSPECT: (
+        "{suspect} has stalled repeatedly, so it needs a worker that is not running another such job; "
+        "{worker} is running job {job} (wait for that job, or start another worker)"
+    ),
+    types.WAIT_REASON_WORKERS_UNAVAILABLE: (
+        "every worker for this queue is draining or not responding (check `anvilmq worker list`)"
+    ),
+    types.WAIT_REASON_MAINTENANCE: "the broker is in maintenance mode (end it with `anvilmq admin maintenance off`)",
+    types.WAIT_REASON_STORAGE: "the broker cannot write because its disk is full or it is compacting the database",
+    types.WAIT_REASON_GROUP_UPDATING: "the broker is still applying a bulk add or new queue settings to its group",
 }

@@ -1,9 +1,13 @@
 """Durations keep their intended length when a wall clock that ran ahead is set back."""
 
+import pytest
+
+from anvilmq_broker.domain.messages.admin import UpdateJob
 from anvilmq_broker.domain.messages.common import Done
+from anvilmq_broker.domain.messages.deduplication import Deduplication, Mode
 from anvilmq_broker.domain.messages.flows import CancelFlow, FlowKey, RetryFlow
 from anvilmq_broker.domain.messages.maintenance import FollowClock
-from anvilmq_broker.domain.state import State
+from anvilmq_broker.domain.state import State, WaitReason
 from anvilmq_broker.store import protocol
 from tests.support.bundles import complete, fail, policy, release
 from tests.support.rules import rule
@@ -34,6 +38,64 @@ def test_delays_keep_their_length(store: StoreDriver) -> None:
     store.reap(parked=[parked])
     store.clock.advance(2_000)
     assert [item.name for item in store.claim(9)] == ["parked", "delayed", "failed"]
+
+
+@rule("1.11")
+@pytest.mark.parametrize("before", ["delayed", "expiring", "failed", "parent"])
+def test_edited_delay_keeps_its_length_and_an_edited_time_stays(store: StoreDriver, before: str) -> None:
+    def create():
+        if before == "parent":
+            return add_flow(store, node("root", node("a", queue="other"))).ref
+        if before == "failed":
+            job = store.add_one()
+            store.settle(fail(store.start(), retry_after_ms=9 * DAY))
+            return job
+        return store.add_one(delay_ms=9 * DAY, expires_at_ms=store.now_ms + 20 * DAY if before == "expiring" else 0)
+
+    relative = create()
+    store.clock.advance(DAY)
+    absolute, at = create(), store.now_ms + 5_000
+    store.batch(UpdateJob(relative, delay_ms=600_000), UpdateJob(absolute, run_at_ms=at))
+    set_back(store)
+    assert (store.job(relative).due_at_ms, store.job(absolute).due_at_ms) == (store.now_ms + 600_000, at)
+
+
+@rule("1.9")
+def test_relative_time_keeps_its_length_next_to_an_absolute_one(store: StoreDriver) -> None:
+    at = store.now_ms + 9_000
+    jobs = store.add_one(delay_ms=1_000, expires_at_ms=at), store.add_one(run_at_ms=at, expires_after_ms=20_000)
+    set_back(store)
+    times = [(store.job(job).due_at_ms, store.job(job).expires_at_ms) for job in jobs]
+    assert times == [(store.now_ms + 1_000, at), (at, store.now_ms + 20_000)]
+
+
+@rule("1.9")
+def test_editing_the_due_time_leaves_the_expiry_relative(store: StoreDriver) -> None:
+    job = store.add_one(expires_after_ms=9_000)
+    store.send(UpdateJob(job, run_at_ms=store.now_ms + 5_000))
+    set_back(store)
+    assert store.job(job).expires_at_ms == store.now_ms + 9_000
+
+
+@rule("2.3")
+def test_job_that_stopped_waiting_for_its_deduplication_id_stays_due(store: StoreDriver) -> None:
+    keep_last = Deduplication("d", Mode.KEEP_LAST_IF_ACTIVE)
+    store.add_one(deduplication=keep_last)
+    holder = store.start()
+    store.add_one(deduplication=keep_last, delay_ms=1_000)
+    store.clock.advance(DAY)
+    store.settle(complete(holder))
+    set_back(store)
+    assert len(store.claim()) == 1
+
+
+@rule("1.1")
+def test_job_at_the_front_is_not_reported_as_delayed(store: StoreDriver) -> None:
+    released = store.add_one()
+    store.settle(release(store.start()))
+    lifo = store.add_one(lifo=True)
+    set_back(store)
+    assert [store.job(job).wait.reason for job in (released, lifo)] == [WaitReason.NEXT] * 2
 
 
 @rule("1.9")

@@ -116,13 +116,24 @@ def test_debounce_leaves_only_the_newest_delayed_job(store):
     assert add(store, DEBOUNCE) not in jobs
 
 
-def test_debounce_window_extends_after_its_job_is_due_and_ends_if_it_is_cancelled(store):
-    job = add(store, DEBOUNCE, delay_ms=1)
-    for _ in range(3):
-        store.clock.advance(TTL - 1)
-        assert add(store, DEBOUNCE) == job
-    store.cancel(job)
-    assert add(store, DEBOUNCE) != job
+@rule("2.3")
+@pytest.mark.parametrize("holder", ["promoted", "active", "completed", "deleted", "retrying"])
+def test_debounce_never_drops_the_last_add(store, holder):
+    first = add(store, DEBOUNCE)
+    store.send(PromoteJob(first))
+    if holder != "promoted":
+        delivery = store.start()
+    if holder in ("completed", "deleted"):
+        store.settle(complete(delivery))
+    if holder == "deleted":
+        store.send(DeleteJob(first))
+    if holder == "retrying":
+        store.settle(fail(delivery, retry_after_ms=100 * TTL))
+    *_, last = [add(store, DEBOUNCE) for _ in range(3)]
+    assert claim_all(store) == []
+    store.clock.advance(TTL)
+    assert claim_all(store) == [last]
+    assert store.exists(first) == (holder not in ("promoted", "deleted"))
 
 
 @rule("2.3")

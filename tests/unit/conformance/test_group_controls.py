@@ -7,7 +7,7 @@ from anvilmq_broker.domain.messages.groups import GetGroup, LimitGroup, ListGrou
 from anvilmq_broker.domain.messages.jobs import RetryJob
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.domain.state import WaitReason
-from tests.support.bundles import QUEUE, fail, new_job
+from tests.support.bundles import QUEUE, fail, new_job, policy
 from tests.support.rules import rule
 from tests.unit.conformance.grouping import HALT, configure, group, member, members, names, run_all
 
@@ -41,6 +41,29 @@ def test_halted_group_runs_the_retried_job_first_once_resumed(store):
     assert run_all(store) == "a1 a2"
     logged = [events.Kind(kind).name for _, _, _, _, _, kind, *_ in store.rows()["events"]]
     assert [kind for kind in logged if "GROUP" in kind] == ["GROUP_HALTED", "GROUP_RESUMED"]
+
+
+@rule("1.12")
+@pytest.mark.parametrize("own_retention", [None, 0])
+def test_retention_keeps_the_job_that_halts_a_group_until_it_is_resumed(store, own_retention):
+    configure(store, on_group_failure=HALT)
+    failed, _ = store.add(member("a1", policy=policy(retain_failed_ms=own_retention)), member("a2"))
+    store.settle(fail(store.start(), non_retryable=True))
+    store.clock.advance(30 * 86_400_000)
+    store.prune_all()
+    store.reopen()
+    assert store.exists(failed)
+    assert store.store.violations() == []
+    store.send(ResumeGroup(QUEUE, "a"))
+    store.prune_all()
+    assert not store.exists(failed)
+
+
+def test_job_in_a_group_that_is_still_being_updated_says_so(store):
+    configure(store, ordering_delay_ms=60_000)
+    *_, last = store.add(*(new_job(group_id=f"{number:04}") for number in range(1_001)))
+    configure(store, ordering_delay_ms=0)
+    assert store.job(last).wait.reason == WaitReason.GROUP_UPDATING
 
 
 @rule("3.5")

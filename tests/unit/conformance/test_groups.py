@@ -4,10 +4,13 @@ import random
 
 import pytest
 
+from anvilmq_broker.domain.jobs import view
 from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, PromoteJob
 from anvilmq_broker.domain.messages.attempts import Claim, Settle
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, JobFilter, ListJobs, Wait
 from anvilmq_broker.domain.messages.maintenance import FollowClock, Reap
+from anvilmq_broker.domain.messages.queues import GetQueue
 from anvilmq_broker.domain.state import State, WaitReason
 from anvilmq_broker.store.protocol import Started
 from tests.support import bundles
@@ -149,6 +152,31 @@ def test_concurrency_can_be_raised_and_lowered_while_jobs_run(store):
         assert store.claim(9) == []
         store.settle(complete(delivery))
     assert names(store.claim(9)) == "a4"
+
+
+@rule("3.3")
+def test_job_in_its_ordering_delay_is_delayed_in_every_query(store):
+    def states():
+        listed = [
+            state
+            for state in (State.WAITING, State.DELAYED)
+            if store.query(ListJobs(JobFilter(QUEUE, [state]), 9)).jobs
+        ]
+        counted = [state for state, jobs in store.query(GetQueue(QUEUE)).queues[0].counts.items() if jobs]
+        job = store.job(held)
+        return {*listed, *counted, view.effective_state(job.state, job.due_at_ms, store.now_ms)}
+
+    configure(store, ordering_delay_ms=100)
+    (held,) = store.add(member("a1"))
+    assert (states(), store.job(held).due_at_ms) == ({State.DELAYED}, store.now_ms + 100)
+    assert "ordering delay" in store.send(PromoteJob(held)).message
+    promoted = store.send(BulkBatch(BulkAction.PROMOTE, JobFilter(QUEUE, [State.DELAYED]), 9))
+    assert (promoted.changed, promoted.skipped) == (0, 1)
+    configure(store, ordering_delay_ms=0)
+    assert states() == {State.WAITING}
+    configure(store, ordering_delay_ms=50)
+    store.clock.advance(50)
+    assert states() == {State.WAITING}
 
 
 @rule("3.3")

@@ -102,7 +102,7 @@ def test_adding_flows_behind_a_backlog_checks_the_ready_queue_once(store, statem
     store.start()
     statements.clear()
     store.batch(*[AddFlows([flat(tree)])] * 5)
-    assert statements.count("next_due_priority") == 1
+    assert statements.count("next_due_by_priority") == 1
 
 
 @pytest.mark.parametrize("full", [False, True])

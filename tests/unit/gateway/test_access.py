@@ -397,13 +397,13 @@ async def test_adding_a_flow_requires_scope_for_every_node(with_scopes, name: st
     "name", ["JobService/CancelJob", "JobService/DeleteJob", "FlowService/RetryFlow", "FlowService/CancelFlow"]
 )
 async def test_changing_a_flow_requires_scope_for_every_node(with_scopes, name: str) -> None:
-    scope = rule_of(name).scopes[0]
+    scope, required = rule_of(name).scopes[0], " or ".join(rule_of(name).scopes)
     harness = await with_scopes(**{scope: ["q", "a*"]})
     await harness.admin.call("AddFlow", root=TWO_QUEUES)
     if name == "FlowService/RetryFlow":
         await harness.admin.call("CancelFlow", flow_id=JOB_ID)
     error = await harness.rejection(name, IN_QUEUE_Q[name], metadata=BEARER)
-    assert (error.code, error.reason, error.metadata) == (7, "SCOPE_MISSING", {"scope": scope, "queue": "r"})
+    assert (error.code, error.reason, error.metadata) == (7, "SCOPE_MISSING", {"scope": required, "queue": "r"})
     assert "token 'shop'" in error.message
 
 

@@ -34,7 +34,7 @@ from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, GetJob, Jo
 from anvilmq_broker.domain.messages.long_calls import RunStep
 from anvilmq_broker.domain.messages.maintenance import FollowClock
 from anvilmq_broker.domain.messages.owners import ListDefinitions, Owner, ReleaseDefinition
-from anvilmq_broker.domain.messages.queues import ListQueues, QueueSettings, UpdateQueue
+from anvilmq_broker.domain.messages.queues import GetQueue, ListQueues, QueueSettings, UpdateQueue
 from anvilmq_broker.domain.messages.receipts import DeleteReceipt, GetReceipt, ListReceipts
 from anvilmq_broker.domain.messages.schedulers import (
     DeleteScheduler,
@@ -59,6 +59,7 @@ from anvilmq_broker.domain.messages.templates import (
 )
 from anvilmq_broker.domain.messages.workers import HandlerLimits
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
+from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import recovery
 from anvilmq_broker.store.db import migrations, statements
 from anvilmq_broker.store.db.libsql.driver import LibsqlConnection
@@ -315,6 +316,11 @@ def group_workload(store: StoreDriver) -> Iterator[str]:
     yield "add grouped jobs with options, and empty a group at once"
     store.add(new_job("grouped", group_id="e"), idle=bundles.slots(1))
     yield "start a new group directly"
+    store.send(bundles.configure("grouped", ordering_delay_ms=HOUR))
+    store.add(new_job("grouped", group_id="f"))
+    assert store.query(GetQueue("grouped")).queues[0].counts[State.DELAYED] == 1
+    store.send(bundles.configure("grouped", ordering_delay_ms=0))
+    yield "count jobs in an ordering delay"
 
 
 def flow_workload(store: StoreDriver) -> Iterator[str]:
@@ -491,7 +497,7 @@ def test_cost_is_the_same_with_1000_and_100000_jobs(steps: tuple[Steps, Steps]) 
     }
     # Setting the clock far back is rare, and has to visit every delayed and finished job.
     followed = {small[0] for small, _ in differing.pop("set the clock back")}
-    assert followed <= {"rewind_delays", "rewind_finish_times", "rewind_ready_times"}
+    assert followed <= {"rewind_delays", "rewind_finish_times", "rewind_ready_times", "rewind_waiting_jobs"}
     assert differing == {}
 
 

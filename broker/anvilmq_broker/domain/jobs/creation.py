@@ -50,7 +50,8 @@ def create(new: NewJob, number: int, policy: Policy, context: Context, origin: O
         key=new.key,
         singleton=new.singleton,
         origin=origin,
-        dated=bool(new.run_at_ms or new.expires_at_ms),
+        absolute_start=bool(new.run_at_ms),
+        absolute_expiry=bool(new.expires_at_ms),
         deduplication=new.deduplication,
     )
 

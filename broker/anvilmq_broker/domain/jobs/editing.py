@@ -43,7 +43,7 @@ def update(job: Job, command: UpdateJob, context: Context, next_position: NextPo
     priority = job.priority if command.priority is None else command.priority
     after = replace(job, priority=priority, revision=job.revision + 1)
     if due_ms is not None:
-        after = replace(after, run_at_ms=due_ms, dated=bool(command.run_at_ms or (job.dated and job.expires_at_ms)))
+        after = replace(after, run_at_ms=due_ms)
     if job.state is State.WAITING_CHILDREN:
         gate = job.gate or Gate()
         lifo = (gate.lifo or command.lifo) and not _is_delayed(job, command, now)

@@ -79,7 +79,8 @@ class Job(msgspec.Struct, frozen=True):
         level: Depth in the flow, where the root is 1.
         pending: Number of children that the job is waiting for.
         past_starts: Number of starts before the last manual retry.
-        dated: Whether the producer gave an absolute start or expiry time.
+        absolute_start: Whether the producer gave the due time as a date. A change of the clock does not move it.
+        absolute_expiry: The same for the expiry time.
         successor: Whether the job is waiting for another job with the same deduplication ID to finish (keep-last mode).
             Until then, it stays out of the ready queue and its group.
         group_id: The job's group, if any. The group then decides the job's position in the ready queue, so the store
@@ -122,7 +123,8 @@ class Job(msgspec.Struct, frozen=True):
     pending: int = 0
     gate: Gate | None = None
     past_starts: int = 0
-    dated: bool = False
+    absolute_start: bool = False
+    absolute_expiry: bool = False
     group_id: str = ""
     order_key: int = 0
     deduplication: Deduplication | None = None

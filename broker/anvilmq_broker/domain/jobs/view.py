@@ -12,6 +12,8 @@ from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.attempts import Delivery
 from anvilmq_broker.domain.messages.common import JobRef, Node
 from anvilmq_broker.domain.messages.jobs import AttemptRecord, JobRecord, Wait
+from anvilmq_broker.domain.messages.queues import QueueSettings
+from anvilmq_broker.domain.queues import groups
 from anvilmq_broker.domain.queues.retention import QueueRules
 from anvilmq_broker.domain.state import State, WaitReason
 
@@ -70,7 +72,18 @@ def reported_state(job: Listed, now_ms: int) -> State:
 
 def effective_state(state: State, run_at_ms: int, now_ms: int) -> State:
     """Return the state that clients see, given a stored state and a due time."""
-    return State.WAITING if state is State.DELAYED and run_at_ms <= now_ms else state
+    if state in (State.WAITING, State.DELAYED):
+        return State.DELAYED if run_at_ms > now_ms else State.WAITING
+    return state
+
+
+def with_ordering_delay(job: Job, settings: QueueSettings) -> Job:
+    """Include the queue's ordering delay in a job's due time. It is not stored, because it can change (rule 3.3)."""
+    if job.group_id and job.state in (State.WAITING, State.DELAYED):
+        due_at_ms = groups.due_at(settings, job.run_at_ms, job.order_key)
+        if due_at_ms > job.run_at_ms:
+            return msgspec.structs.replace(job, state=State.DELAYED, run_at_ms=due_at_ms)
+    return job
 
 
 def record(job: Job, body: Body, node: Node | None = None) -> JobRecord:
@@ -156,7 +169,7 @@ def wait(
 ) -> Wait | None:
     """Explain why a job is not running, or return None if it is active or finished (rule 1.1).
 
-    Only the engine knows about workers, so it changes NEXT to NO_WORKER where that applies.
+    Only the engine knows about workers, so it can replace NEXT with another reason.
 
     Args:
         ahead: Number of claimable jobs before this one in the ready queue.

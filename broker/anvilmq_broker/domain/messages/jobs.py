@@ -82,7 +82,7 @@ class Policy(Value, frozen=True):
 
     Attributes:
         own_max_attempts: Whether the job set its own attempt limit. None means that it did if the limit differs from
-            the default, which is also the best guess for jobs that were stored without this information.
+            the default.
         own_attempt_timeout: Whether the job set its own attempt timeout, with the same meaning for None.
     """
 
@@ -115,6 +115,10 @@ class Wait(Value, frozen=True):
     """Explains why an unfinished job is not running.
 
     `holder` is the job that it is waiting for. `holder_state` is set only if that is a finished child that blocks it.
+
+    Attributes:
+        running_suspects: For a suspect, the other suspects that are running, by worker (rule 1.14).
+        behind_suspect: Whether `running_suspects` applies to the head of the job's group instead of the job itself.
     """
 
     reason: WaitReason
@@ -126,6 +130,8 @@ class Wait(Value, frozen=True):
     pending_children: int = 0
     by_group: bool = False
     holder_state: StateOrZero = 0
+    running_suspects: dict[str, JobRef] | None = None
+    behind_suspect: bool = False
 
 
 class JobRecord(Value, frozen=True):

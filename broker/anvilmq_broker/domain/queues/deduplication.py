@@ -49,9 +49,8 @@ def decide(
     # Never replace a job that has started or has children, because it may already have caused side effects.
     untouched = holder if holder is not None and not holder.starts and holder.flow is None else None
     if option.mode is Mode.DEBOUNCE:
-        if untouched and untouched.state is State.DELAYED and untouched.run_at_ms > now_ms:
-            return Decision(fresh, replaces=current.holder)
-        return Decision(replace(fresh, holder=current.holder), duplicate=True)
+        # Never drop the add, because an earlier job cannot process its payload.
+        return Decision(fresh, replaces=current.holder if untouched and not untouched.terminal else None)
     if untouched and current.pending is None:
         return Decision(fresh, replaces=current.holder)
     return Decision(replace(current, pending=new), replaces=current.pending)
@@ -65,8 +64,6 @@ def without(current: Reservation, job: Job) -> Reservation | None:
         return current
     if current.pending is not None:
         return replace(current, holder=current.pending, pending=None)
-    # Release the ID of a cancelled job. Each duplicate extends the debounce window, so new jobs could otherwise be
-    # dropped indefinitely.
     abandoned = current.mode is Mode.DEBOUNCE and job.state is State.CANCELLED
     return current if current.ttl_ms and job.terminal and not abandoned else None
 

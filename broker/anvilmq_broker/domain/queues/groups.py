@@ -33,6 +33,12 @@ class GroupState(IntEnum):
 BLOCKED: Final = frozenset({GroupState.BUSY, GroupState.DELAYED, GroupState.PAUSED, GroupState.HALTED})
 
 
+def due_at(settings: QueueSettings, run_at: int, order_key: int) -> int:
+    """Return when a grouped job's own delay and the queue's `ordering_delay_ms` have both passed (rule 3.3)."""
+    delay_ms = settings.ordering_delay_ms
+    return max(run_at, order_key + delay_ms) if delay_ms else run_at
+
+
 class Group(msgspec.Struct, gc=False):
     """A group's stored row, together with facts derived from its jobs.
 
@@ -75,9 +81,7 @@ class Group(msgspec.Struct, gc=False):
         return RateLimit(self.rate_max, self.rate_window_ms or 0) if self.rate_max else self.settings.group_rate_limit
 
     def due_at(self, run_at: int, order_key: int) -> int:
-        """Return when a job's own delay and the queue's `ordering_delay_ms` have both passed (rule 3.3)."""
-        delay_ms = self.settings.ordering_delay_ms
-        return max(run_at, order_key + delay_ms) if delay_ms else run_at
+        return due_at(self.settings, run_at, order_key)
 
     def rate_limited_until(self) -> int:
         """Return when the rate limits allow the next start. The time may be in the past."""

@@ -14,6 +14,16 @@ from anvilmq_broker.store.db.protocol import Database
 _FILE_NAME: Final = re.compile(r"(\d{4})_[a-z0-9_]+\.sql")
 _CREATE_TABLE: Final = re.compile(r"(?m)^CREATE TABLE (\w+)")
 _SEPARATOR: Final = re.compile(r"(?m)^-- next$")
+_EXTRA_STATEMENTS: Final = {
+    # Schema 1 did not record whether a job chose the default limits, and never applied a handler's. Mark the stored
+    # ones as the job's own with ATTEMPTS_SOURCE and TIMEOUT_SOURCE (rule 1.15).
+    # Later migrations cannot tell these jobs from newer ones.
+    2: (
+        """UPDATE jobs SET traits = traits | CASE WHEN max_attempts = 3 THEN 16 ELSE 0 END
+        | CASE WHEN attempt_timeout_ms = 0 THEN 32 ELSE 0 END""",
+    ),
+}
+"""Statements that run in the same transaction as a released migration, whose file must not change."""
 
 
 class Step(msgspec.Struct, frozen=True):
@@ -28,7 +38,7 @@ def load(dialect: str) -> list[Step]:
     """Return the migrations for "sqlite" or "postgres" in order."""
     directory = resources.files("anvilmq_broker.store.db") / dialect / "migrations"
     steps = [
-        Step(int(match[1]), file.name, tuple(part.strip() for part in _SEPARATOR.split(file.read_text("utf-8"))))
+        Step(int(match[1]), file.name, _statements(int(match[1]), file.read_text("utf-8")))
         for file in directory.iterdir()
         if (match := _FILE_NAME.fullmatch(file.name))
     ]
@@ -36,6 +46,10 @@ def load(dialect: str) -> list[Step]:
     if [step.version for step in steps] != list(range(1, len(steps) + 1)):
         raise ValueError("migrations must be numbered consecutively from 1")
     return steps
+
+
+def _statements(version: int, text: str) -> tuple[str, ...]:
+    return *(part.strip() for part in _SEPARATOR.split(text)), *_EXTRA_STATEMENTS.get(version, ())
 
 
 def check_version(current: int, latest: int) -> None:

@@ -109,7 +109,9 @@ def _definitions() -> dict[str, str]:
     constants = {name: str(int(value)) for name, value in schema.SQL_CONSTANTS.items()}
     columns = _DEFINITION.findall((_DIRECTORY / _COLUMNS_FILE).read_text("utf-8"))
     constants["JOB_COLUMNS"] = ", ".join(job_columns.SELECTED)
-    return constants | {name: _expand(text.strip(), constants) for name, text in columns}
+    definitions = constants | {name: _expand(text.strip(), constants) for name, text in columns}
+    # A definition can use another one.
+    return {name: _expand(text, definitions) for name, text in definitions.items()}
 
 
 def _expand(sql: str, definitions: dict[str, str]) -> str:

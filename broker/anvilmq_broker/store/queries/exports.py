@@ -28,7 +28,7 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
     attempts: Rows = []
     logs: Rows = []
     for number, created in db.run("export_jobs"):
-        job = records.find_job(cache, db, JobRef(number, created))
+        job = records.find_stored_job(cache, db, JobRef(number, created))
         assert job is not None
         jobs.append(export_rows.job_row(job, records.body_of(db, job)))
         for *row, token, settle_outcome, settled_state in db.run("export_attempts", number):

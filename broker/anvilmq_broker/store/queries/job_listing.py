@@ -15,7 +15,7 @@ from anvilmq_broker.domain.messages.jobs import JobFilter, JobPage, JobRecord, L
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import schema
-from anvilmq_broker.store.cache import Cache
+from anvilmq_broker.store.cache import Cache, Queue
 from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.queries import records
 from anvilmq_broker.store.rows import job_rows
@@ -123,8 +123,8 @@ def scan(cache: Cache, db: Database, query: ListJobs, *, skip_empty: bool = Fals
     if job_filter.states and not job_filter.queue:
         scopes = [
             (queue.id, state)
-            for state in _stored_states(job_filter.states)
             for name, queue in cache.queues.items()
+            for state in _stored_states(job_filter.states, queue)
             if (not skip_empty or cache.jobs_in(schema.count_key(queue.id, state)))
             and queue_scope.allowed(name, job_filter.allowed)
         ]
@@ -139,7 +139,9 @@ def scan(cache: Cache, db: Database, query: ListJobs, *, skip_empty: bool = Fals
     queue = cache.queues.get(job_filter.queue)
     if queue is None:
         return
-    yield from _merge_states(cache, db, [(queue.id, state) for state in _stored_states(job_filter.states)], query)
+    yield from _merge_states(
+        cache, db, [(queue.id, state) for state in _stored_states(job_filter.states, queue)], query
+    )
 
 
 def _merge_states(
@@ -154,11 +156,14 @@ def _number(job: Candidate) -> int:
     return job.number
 
 
-def _stored_states(reported: list[State]) -> list[int]:
+def _stored_states(reported: list[State], queue: Queue) -> list[int]:
     if not reported:
         return [int(state) for state in State]
-    # A delayed job that is due is reported as waiting.
-    return sorted({*map(int, reported), *([int(State.DELAYED)] if State.WAITING in reported else [])})
+    stored = set(reported)
+    # A delayed job that is due is reported as waiting, and a waiting job in an ordering delay as delayed.
+    if State.WAITING in reported or (State.DELAYED in reported and queue.controls.settings.ordering_delay_ms):
+        stored |= {State.WAITING, State.DELAYED}
+    return sorted(map(int, stored))
 
 
 def _pages(

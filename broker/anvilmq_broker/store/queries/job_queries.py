@@ -9,6 +9,7 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs import view
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.attempts import LogLine
+from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.jobs import AttemptRecord, GetJob, JobFound, ListJobLogs, LogPage, Wait
 from anvilmq_broker.domain.state import WaitReason
 from anvilmq_broker.store import ready_queue
@@ -37,11 +38,20 @@ def get_job(cache: Cache, db: Database, query: GetJob, now_ms: int) -> JobFound 
 def _wait(cache: Cache, db: Database, job: Job, attempts: list[AttemptRecord], now_ms: int) -> Wait | None:
     held = flow_queries.held_child(cache, db, job) if job.pending else None
     wait = view.wait(job, attempts, _ahead(cache, db, job, now_ms), now_ms, held)
-    if job.successor and wait is not None and wait.reason is WaitReason.NEXT:
+    if wait is None or wait.reason is not WaitReason.NEXT:
+        return wait
+    if job.successor:
         return deduplication_queries.explain(cache, db, job, now_ms)
-    if job.group_id and wait is not None and wait.reason is WaitReason.NEXT:
-        wait = _wait_in_group(cache, db, job, now_ms)
-    return wait
+    return _wait_in_group(cache, db, job, now_ms) if job.group_id else _with_suspects(cache, db, job, job, wait)
+
+
+def _with_suspects(cache: Cache, db: Database, job: Job, head: Job, wait: Wait) -> Wait:
+    """List the running suspects if `head`, which is the job itself or the head of its group, is a suspect too."""
+    rows = db.run_each("suspects_among", sorted({head.number, *cache.suspects})) if head.stalled else []
+    if all(number != head.number for number, _, _ in rows):
+        return wait
+    running = {worker_id: JobRef(number, created_ms) for number, created_ms, worker_id in rows if worker_id}
+    return msgspec.structs.replace(wait, running_suspects=running, behind_suspect=head.number != job.number)
 
 
 def _wait_in_group(cache: Cache, db: Database, job: Job, now_ms: int) -> Wait:
@@ -50,11 +60,13 @@ def _wait_in_group(cache: Cache, db: Database, job: Job, now_ms: int) -> Wait:
     due_at = group.due_at(job.run_at_ms, job.order_key)
     if (blocked := group_queries.explain(db, queue_id, group, job.ref, due_at, now_ms)) is not None:
         return blocked
-    head = records.find_job(cache, db, group_queries.head_of(db, group) or job.ref)
-    ahead = _ahead(cache, db, head or job, now_ms)
+    if cache.steps.by_id and (group.queued_at or 0) > now_ms:
+        return Wait(WaitReason.GROUP_UPDATING, since_at_ms=due_at)
+    head = records.find_job(cache, db, group_queries.head_of(db, group) or job.ref) or job
+    ahead = _ahead(cache, db, head, now_ms)
     position = (job.group_id, job.order_key, job.number)
     ahead += db.scalar("group_members_before", queue_id, *position, view.MAX_JOBS_AHEAD - ahead)
-    return Wait(WaitReason.NEXT, since_at_ms=due_at, jobs_ahead=ahead)
+    return _with_suspects(cache, db, job, head, Wait(WaitReason.NEXT, since_at_ms=due_at, jobs_ahead=ahead))
 
 
 def _ahead(cache: Cache, db: Database, job: Job, now_ms: int) -> int:

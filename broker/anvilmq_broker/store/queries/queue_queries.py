@@ -32,8 +32,7 @@ def get_queue(cache: Cache, db: Database, query: GetQueue, now_ms: int) -> Queue
     if queue is None or not is_visible(queue.id, queue.controls, cache.jobs_in):
         return rejections.queue_not_found(query.queue)
     records = _records(cache, db, [query.queue], now_ms)
-    if query.count_due_as_waiting:
-        _count_due_as_waiting(cache, db, records, now_ms)
+    _adjust_counts(cache, db, records, now_ms, count_due=query.count_due_as_waiting)
     return QueuePage(records)
 
 
@@ -49,8 +48,7 @@ def list_queues(cache: Cache, db: Database, query: ListQueues, now_ms: int) -> Q
     names = heapq.nsmallest(query.limit + 1, matching)
     page = names[: query.limit]
     records = _records(cache, db, page, now_ms)
-    if query.count_due_as_waiting:
-        _count_due_as_waiting(cache, db, records, now_ms)
+    _adjust_counts(cache, db, records, now_ms, count_due=query.count_due_as_waiting)
     return QueuePage(records, page[-1] if len(names) > len(page) else "")
 
 
@@ -76,15 +74,18 @@ def _records(cache: Cache, db: Database, names: list[str], now_ms: int) -> list[
     ]
 
 
-def _count_due_as_waiting(cache: Cache, db: Database, records: list[QueueRecord], now_ms: int) -> None:
-    """Adjust the records' counts in place."""
-    counts = {cache.queues[record.name].id: record.counts for record in records if record.counts[State.DELAYED]}
-    if not counts:
-        return
-    limit = _limit_per_queue([by_state[State.DELAYED] for by_state in counts.values()])
-    for queue_id, due in db.run_each("count_due_delayed_jobs", list(counts), limit, now_ms):
-        counts[queue_id][State.DELAYED] -= due
-        counts[queue_id][State.WAITING] += due
+def _adjust_counts(cache: Cache, db: Database, records: list[QueueRecord], now_ms: int, *, count_due: bool) -> None:
+    """Count jobs in an ordering delay as delayed, and optionally due jobs as waiting. This changes the records."""
+    ordered = [record for record in records if record.controls.settings.ordering_delay_ms]
+    for statement, checked, stored, reported in (
+        ("count_due_delayed_jobs", records if count_due else [], State.DELAYED, State.WAITING),
+        ("count_jobs_in_ordering_delay", ordered, State.WAITING, State.DELAYED),
+    ):
+        if counts := {cache.queues[record.name].id: record.counts for record in checked if record.counts[stored]}:
+            limit = _limit_per_queue([by_state[stored] for by_state in counts.values()])
+            for queue_id, jobs in db.run_each(statement, list(counts), limit, now_ms):
+                counts[queue_id][stored] -= jobs
+                counts[queue_id][reported] += jobs
 
 
 def _limit_per_queue(sizes: list[int]) -> int:

@@ -16,9 +16,19 @@ from anvilmq_broker.store.rows import job_rows
 
 
 def find_job(cache: Cache, db: Database, ref: JobRef) -> Job | None:
-    """Return the job, or None if it does not exist."""
+    """Return the job as clients see it, or None if it does not exist."""
+    job = find_stored_job(cache, db, ref)
+    return job and _as_reported(cache, job)
+
+
+def find_stored_job(cache: Cache, db: Database, ref: JobRef) -> Job | None:
+    """Like `find_job`, but without the effect of the queue's ordering delay."""
     rows = db.run("get_job", ref.number, ref.created_ms)
     return job_rows.to_job(rows[0], cache.queue_names.__getitem__) if rows else None
+
+
+def _as_reported(cache: Cache, job: Job) -> Job:
+    return view.with_ordering_delay(job, cache.queues[job.queue].controls.settings) if job.group_id else job
 
 
 def body_of(db: Database, job: Job) -> view.Body:
@@ -83,7 +93,7 @@ def full_records(cache: Cache, db: Database, numbers: list[int], max_bytes: int)
 def _load_jobs(cache: Cache, db: Database, numbers: list[int]) -> list[tuple[Job, Any, Node | None]]:
     """Return each job with its packed labels and its position in a flow."""
     rows = db.run_each("get_labelled_jobs", numbers) if numbers else []
-    jobs = [(job_rows.to_job(row[:-1], cache.queue_names.__getitem__), row[-1]) for row in rows]
+    jobs = [(_as_reported(cache, job_rows.to_job(row[:-1], cache.queue_names.__getitem__)), row[-1]) for row in rows]
     in_flows = sorted({job.number for job, _ in jobs if job.flow})
     nodes = job_rows.to_nodes(db.run_each("nodes_of", in_flows)) if in_flows else {}
     return [(job, labels, nodes.get(job.number)) for job, labels in jobs]

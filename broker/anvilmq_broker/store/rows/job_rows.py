@@ -65,7 +65,10 @@ def unpack_strings(blob: bytes | None) -> dict[str, str] | None:
 
 def job_flags(job: Job) -> int:
     """Return the job's bit flags, which are stored in the `traits` column."""
-    bits = (schema.SINGLETON if job.singleton else 0) | (schema.DATED if job.dated else 0)
+    bits = schema.SINGLETON if job.singleton else 0
+    if job.absolute_start or job.absolute_expiry:
+        bits |= schema.DATED | (0 if job.absolute_start else schema.RELATIVE_DELAY)
+        bits |= 0 if job.absolute_expiry else schema.RELATIVE_EXPIRY
     if job.policy.retain_completed_ms is not None or job.policy.retain_failed_ms is not None:
         bits |= schema.OWN_RETENTION
     if job.deduplication is not None:
@@ -122,7 +125,8 @@ def to_job(row: Row, queue_name: Callable[[int], str]) -> Job:
         policy=_to_policy(row[_POLICY_SPAN], packed_backoff, flags),
         key=key or "",
         singleton=bool(flags & schema.SINGLETON),
-        dated=bool(flags & schema.DATED),
+        absolute_start=flags & (schema.DATED | schema.RELATIVE_DELAY) == schema.DATED,
+        absolute_expiry=flags & (schema.DATED | schema.RELATIVE_EXPIRY) == schema.DATED,
         successor=bool(flags & schema.SUCCESSOR),
         **fields,
     )

@@ -3,6 +3,11 @@
 -- params: id int, priority small, revision int
 UPDATE jobs SET priority = :priority, revision = :revision WHERE id = :id;
 
+-- name: set_delay_start
+-- Record when an edited delay began, or 0 if the edit set an absolute time.
+-- params: id int, delayed_at int
+UPDATE jobs SET delayed_at = :delayed_at WHERE id = :id;
+
 -- name: set_payload
 -- Replace a job's payload.
 -- params: job_id int, data blob

@@ -5,30 +5,35 @@ UPDATE jobs SET ready_at = :now_ms, run_at = CASE WHEN run_at < :now_ms THEN run
 WHERE queue_id = :queue_id AND ready_at IS NOT NULL AND ready_at > :now_ms
 AND ready_at <= :was_ms AND state = WAITING;
 
+-- name: rewind_waiting_jobs
+-- After the clock is set back, keep the waiting jobs due, including those at the front or outside the ready queue.
+-- params: queue_id small, now_ms int
+UPDATE jobs SET run_at = :now_ms WHERE queue_id = :queue_id AND state = WAITING AND run_at > :now_ms;
+
 -- name: rewind_delays
--- After the clock is set back, shift delays that began at a time that is now in the future. A job with an absolute
--- start time keeps that time until its first attempt.
+-- After the clock is set back, shift delays that began at a time that is now in the future. Without `delayed_at`, the
+-- delay began when the job was added, or it was set by an earlier release when an attempt or a child ended.
 -- params: queue_id small, state small, back_ms int, now_ms int
-UPDATE jobs SET run_at = run_at - :back_ms, ready_at = ready_at - :back_ms
-WHERE queue_id = :queue_id AND state = :state AND run_at > :now_ms AND (starts > 0 OR traits & FLAG_DATED = 0) AND (
-    CASE
-        WHEN starts = 0 THEN created_ms > :now_ms
-        ELSE EXISTS (
-            SELECT 1 FROM attempts
-            WHERE attempts.job_id = jobs.id AND attempts.start = jobs.starts AND attempts.ended_at > :now_ms
-        )
-    END
-    OR EXISTS (
+UPDATE jobs SET run_at = run_at - :back_ms, ready_at = ready_at - :back_ms, delayed_at = delayed_at - :back_ms
+WHERE queue_id = :queue_id AND state = :state AND run_at > :now_ms AND CASE
+    WHEN delayed_at IS NOT NULL THEN delayed_at > :now_ms
+    WHEN starts = 0 AND traits & (FLAG_DATED | FLAG_RELATIVE_DELAY) = FLAG_DATED THEN false
+    WHEN starts = 0 AND created_ms > :now_ms THEN true
+    ELSE EXISTS (
+        SELECT 1 FROM attempts
+        WHERE attempts.job_id = jobs.id AND attempts.start = jobs.starts AND attempts.ended_at > :now_ms
+    ) OR EXISTS (
         SELECT 1 FROM edges AS e CROSS JOIN jobs AS c ON c.id = e.child_id
         WHERE e.parent_id = jobs.id AND c.finished_at > :now_ms
     )
-);
+END;
 
 -- name: rewind_expiries
 -- After the clock is set back, shift relative expiry times that began in what is now the future.
 -- params: back_ms int, now_ms int
 UPDATE jobs SET expires_at = expires_at - :back_ms
-WHERE expires_at IS NOT NULL AND starts = 0 AND state IN (WAITING, DELAYED, WAITING_CHILDREN) AND expires_at > :now_ms AND traits & FLAG_DATED = 0 AND (
+WHERE expires_at IS NOT NULL AND starts = 0 AND state IN (WAITING, DELAYED, WAITING_CHILDREN) AND expires_at > :now_ms
+AND traits & (FLAG_DATED | FLAG_RELATIVE_EXPIRY) <> FLAG_DATED AND (
     created_ms > :now_ms OR EXISTS (
         SELECT 1 FROM edges AS e CROSS JOIN jobs AS c ON c.id = e.child_id
         WHERE e.parent_id = jobs.id AND c.finished_at > :now_ms

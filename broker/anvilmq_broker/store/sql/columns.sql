@@ -1,6 +1,6 @@
 -- define: LISTING_COLUMNS
 -- The columns that job list filters need.
-j.id, j.created_ms, j.queue_id, j.name, j.state, j.run_at, j.finished_at, j.finish_reason, b.idempotency_key, b.labels,
+j.id, j.created_ms, j.queue_id, j.name, j.state, DUE_AT, j.finished_at, j.finish_reason, b.idempotency_key, b.labels,
     j.scheduler, j.flow_id, j.flow_created_ms, j.group_id, j.starts
 
 -- define: SCHEDULER_COLUMNS
@@ -10,16 +10,29 @@ s.id, s.uid, s.name, s.suspended, s.anchor_ms, s.next_tick, s.last_tick, s.last_
     c.spec, s.last_is_flow
 
 -- define: PRUNING_COLUMNS
--- A finished job, and whether a parent that has not completed still needs it.
-id, flow_id IS NOT NULL AND EXISTS (
+-- A finished job, and whether it is still needed.
+id, IS_NEEDED, queue_id, state, prune_at
+
+-- define: IS_NEEDED
+-- Whether a finished job has a parent that has not completed, or is halting its group. Either way it may be retried.
+((jobs.flow_id IS NOT NULL AND EXISTS (
     SELECT 1 FROM edges AS e CROSS JOIN jobs AS p ON p.id = e.parent_id WHERE e.child_id = jobs.id AND p.state <> COMPLETED
-), queue_id, state, prune_at
+)) OR (jobs.group_id IS NOT NULL AND coalesce((
+    SELECT g.halted_by FROM groups AS g
+    WHERE g.queue_id = jobs.queue_id AND g.group_id = jobs.group_id AND g.halted_at IS NOT NULL
+), 0) = jobs.id))
 
 -- define: DELIVERY_COLUMNS
 -- The fields of job_rows.DeliveryRow, except for the payload, which comes last.
 j.id, j.created_ms, j.name, j.state, j.attempt, j.max_attempts, j.lease_ms, j.attempt_timeout_ms, j.starts, j.stalled,
     b.content_type, b.headers, b.labels, b.idempotency_key, p.progress, j.run_at, j.scheduler, j.tick_ms, j.traits,
     j.priority, j.group_id, j.order_key, length(b.data)
+
+-- define: DUE_AT
+-- When a job is due, including its queue's ordering delay. This matches `groups.due_at`.
+CASE WHEN j.order_key IS NULL THEN j.run_at ELSE greatest(j.run_at, coalesce((
+    SELECT j.order_key + d.ordering_delay_ms FROM queues AS d WHERE d.id = j.queue_id AND d.ordering_delay_ms > 0
+), 0)) END
 
 -- define: GROUP_HEAD
 -- The condition that a job must meet to be the head of its group. It matches the jobs_group_head index.

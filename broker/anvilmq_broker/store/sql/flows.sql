@@ -102,7 +102,7 @@ WHERE j.flow_created_ms = :created_ms;
 -- name: flow_states
 -- Get the node states for the summaries of several flows.
 -- each: flow_id int
-SELECT j.flow_id, j.flow_created_ms, j.state, j.run_at, j.started_at
+SELECT j.flow_id, j.flow_created_ms, j.state, DUE_AT, j.started_at
 FROM rows CROSS JOIN jobs AS j ON j.flow_id = :flow_id AND j.flow_id IS NOT NULL;
 
 -- name: get_labelled_jobs
@@ -138,6 +138,6 @@ WHERE e.parent_id = :parent_id AND e.child_id > :after ORDER BY e.child_id LIMIT
 -- name: newest_flows
 -- Get a page of flows, newest first.
 -- params: before int, page small
-SELECT f.root_id, j.queue_id, j.state, j.run_at, coalesce(f.template, '')
+SELECT f.root_id, j.queue_id, j.state, DUE_AT, coalesce(f.template, '')
 FROM flows AS f CROSS JOIN jobs AS j ON j.id = f.root_id
 WHERE f.root_id < :before ORDER BY f.root_id DESC LIMIT :page;

@@ -205,12 +205,6 @@ UPDATE groups SET
     limited_until = limited_until - :back_ms
 WHERE queue_id = :queue_id;
 
--- name: rewind_waiting_members
--- After the clock is set back, keep the jobs that are waiting for their turn in a group due.
--- params: queue_id small, now_ms int
-UPDATE jobs SET run_at = :now_ms
-WHERE queue_id = :queue_id AND state = WAITING AND group_id IS NOT NULL AND run_at > :now_ms;
-
 -- name: rewind_order_keys
 -- After the clock is set back, cap default order keys at the current time, so that new jobs still sort after them.
 -- params: queue_id small, now_ms int

@@ -64,11 +64,8 @@ SELECT count(*) FROM jobs
 WHERE pending <> (SELECT count(*) FROM edges WHERE edges.parent_id = jobs.id AND edges.held = 1);
 
 -- name: derived_pinned_without_parent
--- Count jobs that are exempt from retention although no parent needs them. They would never be deleted.
-SELECT count(*) FROM jobs
-WHERE pinned = 1 AND (state < COMPLETED OR NOT EXISTS (
-    SELECT 1 FROM edges INNER JOIN jobs AS p ON p.id = edges.parent_id WHERE edges.child_id = jobs.id AND p.state <> COMPLETED
-));
+-- Count jobs that are exempt from retention although no parent or group needs them. They would never be deleted.
+SELECT count(*) FROM jobs WHERE pinned = 1 AND (state < COMPLETED OR NOT IS_NEEDED);
 
 -- name: derived_held_by_ended_child
 -- Count finished children that still block a parent, except for failures under BLOCK_PARENT.

@@ -111,6 +111,7 @@ DELETE FROM results WHERE job_id IN (SELECT :job_id FROM rows);
 
 -- name: save_jobs
 -- Save every mutable column, provided that the job's state and token have not changed since it was loaded.
+-- params: now_ms int
 -- rows: id int, was_state small, was_token text, state small, run_at int, ready_at int, ready_seq int, attempt small
 -- rows: starts small, stalled small, token text, worker_id text, claim_id text, started_at int, timeout_at int
 -- rows: finished_at int, finish_reason small, finish_message text, cancel_requested small, last_token text
@@ -123,7 +124,8 @@ UPDATE jobs SET
     finish_message = :finish_message, cancel_requested = :cancel_requested, last_token = :last_token,
     last_outcome = :last_outcome, last_answer = :last_answer, prune_at = :prune_at, expires_at = :expires_at,
     caused_by = :caused_by, caused_by_created_ms = :caused_by_created_ms, traits = :traits, flow_id = :flow_id,
-    flow_created_ms = :flow_created_ms, level = :level, pending = :pending, gate = :gate, past_starts = :past_starts
+    flow_created_ms = :flow_created_ms, level = :level, pending = :pending, gate = :gate, past_starts = :past_starts,
+    delayed_at = CASE WHEN jobs.run_at = :run_at THEN jobs.delayed_at ELSE :now_ms END
 FROM rows
 WHERE jobs.id = :id AND jobs.state + 0 = :was_state AND coalesce(jobs.token, '') = coalesce(:was_token, '')
 RETURNING id;

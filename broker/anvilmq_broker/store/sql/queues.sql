@@ -30,7 +30,18 @@ UPDATE queues SET rate_level = :rate_level, rate_at = :rate_at WHERE id = :id;
 -- each: queue_id small
 SELECT q.queue_id, (
     SELECT count(*) FROM (
-        SELECT j.run_at FROM jobs AS j WHERE j.queue_id IN (q.queue_id) AND j.state = DELAYED
+        SELECT DUE_AT AS run_at FROM jobs AS j WHERE j.queue_id IN (q.queue_id) AND j.state = DELAYED
         ORDER BY j.queue_id, j.id LIMIT :max_rows
     ) WHERE run_at <= :now_ms
+) FROM (SELECT :queue_id AS queue_id FROM rows) AS q;
+
+-- name: count_jobs_in_ordering_delay
+-- For each queue, count the jobs that are not due yet among its newest waiting jobs.
+-- params: max_rows small, now_ms int
+-- each: queue_id small
+SELECT q.queue_id, (
+    SELECT count(*) FROM (
+        SELECT DUE_AT AS run_at FROM jobs AS j WHERE j.queue_id IN (q.queue_id) AND j.state = WAITING
+        ORDER BY j.queue_id DESC, j.id DESC LIMIT :max_rows
+    ) WHERE run_at > :now_ms
 ) FROM (SELECT :queue_id AS queue_id FROM rows) AS q;

@@ -25,7 +25,7 @@ WHERE prune_at IS NOT NULL AND pinned = 0 AND prune_at <= :now_ms ORDER BY prune
 DELETE FROM jobs WHERE id IN (SELECT :id FROM rows) AND state + 0 >= COMPLETED;
 
 -- name: pin_children
--- Remove expired jobs from the retention indexes while a parent still needs them.
+-- Remove expired jobs from the retention indexes while a parent or a halted group still needs them.
 -- each: id int
 UPDATE jobs SET pinned = 1 WHERE id IN (SELECT :id FROM rows) RETURNING queue_id, state, prune_at;
 
@@ -37,7 +37,7 @@ WHERE id IN (SELECT e.child_id FROM rows CROSS JOIN edges AS e ON e.parent_id = 
 RETURNING queue_id, state, prune_at;
 
 -- name: unpin_jobs
--- Clear the retention exemption of jobs that are being retried.
+-- Clear the retention exemption of jobs that are being retried or no longer halt their group.
 -- each: id int
 UPDATE jobs SET pinned = 0 WHERE id IN (SELECT :id FROM rows) AND pinned = 1 RETURNING queue_id, state, prune_at;
 

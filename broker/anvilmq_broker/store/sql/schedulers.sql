@@ -109,7 +109,7 @@ ORDER BY c.owner_kind, c.owner_namespace, c.owner_name, c.name LIMIT :page;
 -- name: job_state
 -- Get the columns that determine a job's reported state.
 -- params: id int, created_ms int
-SELECT state, run_at FROM jobs WHERE id = :id AND created_ms = :created_ms;
+SELECT j.state, DUE_AT FROM jobs AS j WHERE j.id = :id AND j.created_ms = :created_ms;
 
 -- name: recent_ticks
 -- List the jobs that a scheduler's latest ticks created.

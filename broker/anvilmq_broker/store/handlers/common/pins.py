@@ -1,4 +1,4 @@
-"""Tracks pinned jobs: finished children that are kept past their retention because a parent still needs them."""
+"""Tracks pinned jobs: those that are kept past their retention for a parent or a halted group."""
 
 from __future__ import annotations
 
@@ -40,5 +40,5 @@ def unpin_children(tx: Transaction, parents: list[int]) -> bool:
 
 
 def unpin(tx: Transaction, numbers: list[int]) -> None:
-    """Clear the retention exemption (`pinned`) of jobs that are about to be retried."""
+    """Clear the retention exemption (`pinned`) of jobs that are being retried or no longer halt their group."""
     count_pinned(tx, tx.db.run_each("unpin_jobs", numbers), -1)

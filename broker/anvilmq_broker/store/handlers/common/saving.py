@@ -58,7 +58,7 @@ def save_all(tx: Transaction, changes: Sequence[Change]) -> list[Effect]:
 
 def save_without_events(tx: Transaction, pairs: list[tuple[Job, Job]]) -> None:
     """Save (before, after) pairs without treating them as transitions. The jobs become ineligible for bulk completion."""
-    saved = tx.db.run_rows("save_jobs", [job_rows.changed_row(before, after) for before, after in pairs])
+    saved = tx.db.run_rows("save_jobs", [job_rows.changed_row(before, after) for before, after in pairs], tx.now_ms)
     if len(saved) != len(pairs):
         raise AssertionError("a job changed between being loaded and being saved")
     tx.staged.ended.update(before.token for before, _ in pairs if before.token is not None)

@@ -107,7 +107,6 @@ def follow_clock(tx: Transaction, queue: Queue, back_ms: int) -> None:
     """Keep a queue's groups running and in order after the clock was set back."""
     tx.db.run("rewind_groups", queue.id, back_ms, tx.now_ms)
     if tx.has_groups(queue.id):
-        tx.db.run("rewind_waiting_members", queue.id, tx.now_ms)
         tx.db.run("rewind_order_keys", queue.id, tx.now_ms)
     refresh(tx)
     _recompute_all(tx, queue)

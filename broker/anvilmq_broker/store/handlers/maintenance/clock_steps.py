@@ -27,6 +27,7 @@ def _follow_one(tx: Transaction, back_ms: int) -> list[Effect]:
     now = tx.now_ms
     for queue in tx.all_queues():
         settings.save(tx, queue, throttling.rewind(tx.controls(queue), back_ms))
+        tx.db.run("rewind_waiting_jobs", queue.id, now)
         for state in (State.DELAYED, State.WAITING_CHILDREN):
             tx.db.run("rewind_delays", queue.id, int(state), back_ms, now)
         gate.follow_clock(tx, queue, back_ms)

@@ -1,7 +1,8 @@
 """Deletes expired rows in bounded passes.
 
-A child is kept until its parent completes or is deleted, because the parent may be retried (rule 1.12). When a pass
-finds such a child, it pins the child, which removes it from the retention indexes.
+A child is kept until its parent completes or is deleted, because the parent may be retried (rule 1.12). A job that halts
+its group is kept until the group is resumed. When a pass finds such a job, it pins the job, which removes it from the
+retention indexes.
 """
 
 from __future__ import annotations

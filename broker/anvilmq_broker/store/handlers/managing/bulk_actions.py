@@ -66,9 +66,12 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
 
 
 def _promote(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
-    jobs = selection.load(tx)
-    effects = edits.promote_all(tx, jobs)
-    return Applied(BulkResult(len(jobs), next=selection.next), effects + administered(command.action, jobs))
+    matches = selection.load(tx)
+    jobs = [job for job in matches if job.run_at_ms > tx.now_ms]
+    held = [rejections.in_ordering_delay(job) for job in matches if job.run_at_ms <= tx.now_ms]
+    reasons = {rejection.reason: rejection.message for rejection in held}
+    result = BulkResult(len(jobs), skipped=len(held), skip_reasons=reasons, next=selection.next)
+    return Applied(result, edits.promote_all(tx, jobs) + administered(command.action, jobs) if jobs else [])
 
 
 def _cancel(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:

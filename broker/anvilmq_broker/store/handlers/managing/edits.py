@@ -37,9 +37,12 @@ def update_job(tx: Transaction, command: UpdateJob) -> Applied:
     if command.content_type is not None:
         db.run("set_content_type", job.number, command.content_type or None)
     effects = [*saving.save_all(tx, [change]), Administered(job.queue, "update", 1)]
+    if command.delay_ms is not None or command.run_at_ms is not None:
+        db.run("set_delay_start", job.number, 0 if command.delay_ms is None else tx.now_ms)
     body, attempts = records.body_of(db, job), records.attempts_of(db, job)
-    rules = tx.get_or_create_queue(job.queue).rules
-    record = view.full_record(change.job, body, attempts, rules, node=records.node_of(db, job))
+    queue = tx.get_or_create_queue(job.queue)
+    reported = view.with_ordering_delay(change.job, tx.controls(queue).settings)
+    record = view.full_record(reported, body, attempts, queue.rules, node=records.node_of(db, job))
     return Applied(EditedJob(record), effects)
 
 
@@ -50,6 +53,9 @@ def promote_job(tx: Transaction, command: PromoteJob) -> Applied:
         return Applied(rejections.job_not_found(command.ref), [])
     state = view.effective_state(job.state, job.run_at_ms, tx.now_ms)
     if state is not State.DELAYED:
+        reported = view.with_ordering_delay(job, tx.controls(tx.get_or_create_queue(job.queue)).settings)
+        if view.reported_state(reported, tx.now_ms) is State.DELAYED:
+            return Applied(rejections.in_ordering_delay(job), [])
         return Applied(rejections.job_state(replace(job, state=state), "delayed jobs"), [])
     return Applied(Done(), [*promote_all(tx, [job]), Administered(job.queue, "promote", 1)])
 

@@ -25,9 +25,8 @@ def assign(tx: Transaction, heads: list[DeliveryRow], slots: Sequence[Slot]) -> 
     Return how many jobs from the start of `heads` can run, and the slots reordered to match those jobs.
     """
     stalled = {head.number for head in heads if head.stalled}
-    workers: dict[int, str | None] = dict(
-        tx.db.run_each("suspects_among", sorted(stalled | tx.cache.suspects | tx.started_suspects))
-    )
+    rows = tx.db.run_each("suspects_among", sorted(stalled | tx.cache.suspects | tx.started_suspects))
+    workers: dict[int, str | None] = {number: worker_id for number, _, worker_id in rows}
     tx.finished_suspects |= {number for number in tx.cache.suspects if workers.get(number) is None}
     busy, ordered = set(workers.values()), list(slots)
     for index, head in enumerate(heads):

@@ -9,6 +9,7 @@ from anvilmq_broker.domain import events
 from anvilmq_broker.domain.messages import groups as messages
 from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.domain.queues.groups import Group
+from anvilmq_broker.store.handlers.common import pins
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.protocol import Applied
 from anvilmq_broker.store.queries import group_queries
@@ -29,6 +30,10 @@ def resume(tx: Transaction, command: messages.ResumeGroup) -> Applied:
     """Resume a paused or halted group. Any other group is left unchanged."""
     if tx.find_queue(command.queue) is not None:
         with _edit(tx, command.queue, command.group_id) as group:
+            if group.halted_at is not None:
+                queue = tx.get_or_create_queue(command.queue)
+                ((halted_by, _),) = tx.db.run("group_halted_by", queue.id, command.group_id)
+                pins.unpin(tx, [halted_by])
             if group.paused_at is not None or group.halted_at is not None:
                 group.paused_at = group.halted_at = None
                 tx.log.add_control(events.Kind.GROUP_RESUMED, command.queue, command.group_id)
