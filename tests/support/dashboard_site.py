@@ -10,7 +10,8 @@ import httpx
 from anvilmq._transport.channel import Channel
 from anvilmq._transport.settings import Settings
 from anvilmq.admin import Admin
-from anvilmq_broker.gateway.auth.tokens import SCOPES, Caller, Tokens
+from anvilmq_broker.gateway.auth.tokens import Caller, Tokens
+from anvilmq_common.tokens_file import SCOPES
 from anvilmq_dashboard import server
 from anvilmq_proto.v1.job_service_pb2 import GetJobRequest
 from anvilmq_proto.v1.queue_service_pb2 import GetQueueRequest

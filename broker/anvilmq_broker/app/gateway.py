@@ -19,10 +19,10 @@ def _run(start: Start, channel: ControlChannel) -> int:
     from anvilmq_broker.domain.errors import StartupError
     from anvilmq_broker.gateway import main
     from anvilmq_broker.gateway.auth.tls import TlsInvalid
-    from anvilmq_broker.gateway.auth.tokens import TokensInvalid
     from anvilmq_broker.gateway.context import Identity
     from anvilmq_broker.gateway.limits import Limits
     from anvilmq_broker.gateway.server import BindFailed, Binding
+    from anvilmq_common.tokens_file import TokensInvalid
 
     settings = start.settings
     config = main.Config(

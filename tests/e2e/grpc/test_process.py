@@ -10,12 +10,12 @@ import grpc
 import pytest
 
 from anvilmq_broker.clock import SystemClock
-from anvilmq_broker.gateway.auth.tokens import TokensInvalid
 from anvilmq_broker.gateway.context import Identity
 from anvilmq_broker.gateway.main import Config, Process
 from anvilmq_broker.gateway.server import Binding
 from anvilmq_broker.ipc.reporting import Handler
 from anvilmq_broker.store.memory import MemoryStore
+from anvilmq_common.tokens_file import TokensInvalid
 from anvilmq_proto.v1 import job_service_pb2, types_pb2
 from tests.e2e.grpc.serving import call, reason_of
 from tests.support.broker_process import free_ports

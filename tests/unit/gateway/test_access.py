@@ -16,9 +16,10 @@ from anvilmq_broker.domain.messages.schedulers import ListSchedulers
 from anvilmq_broker.domain.messages.workers import ListWorkers
 from anvilmq_broker.gateway.auth import access
 from anvilmq_broker.gateway.auth.access import RULES, QueueCheck, Rule
-from anvilmq_broker.gateway.auth.tokens import SCOPES, Caller, Tokens
+from anvilmq_broker.gateway.auth.tokens import Caller, Tokens
 from anvilmq_broker.gateway.methods import METHODS
 from anvilmq_broker.gateway.rpc import HANDLERS, STREAMS
+from anvilmq_common.tokens_file import SCOPES
 from anvilmq_proto.v1 import (
     flow_service_pb2,
     flow_template_service_pb2,

@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 
 from anvilmq_broker.domain.queues import queue_scope
-from anvilmq_broker.gateway.auth.tokens import Caller, Open, Tokens, TokensFile, TokensInvalid, parse_tokens
+from anvilmq_broker.gateway.auth.tokens import Caller, Open, Tokens, TokensFile, parse_tokens
 from anvilmq_broker.gateway.errors import Rejected
+from anvilmq_common.tokens_file import TokensInvalid
 
 FILE = f"""
 - name: shop

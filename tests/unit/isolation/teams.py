@@ -3,7 +3,8 @@
 import hashlib
 import json
 
-from anvilmq_broker.gateway.auth.tokens import SCOPES, Caller, Tokens
+from anvilmq_broker.gateway.auth.tokens import Caller, Tokens
+from anvilmq_common.tokens_file import SCOPES
 
 HOUR_MS = 3_600_000
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.gateway.auth.tokens import SCOPES, Caller
+from anvilmq_broker.gateway.auth.tokens import Caller
 from anvilmq_broker.gateway.errors import scope_missing
+from anvilmq_common.tokens_file import SCOPES
 
 
 def for_caller(rejection: Rejection, caller: Caller, scopes: tuple[str, ...]) -> Rejection:

@@ -6,28 +6,21 @@ import hashlib
 import re
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
-import msgspec
 import structlog
-import yaml
 
 from anvilmq_broker.domain.client_ids import identity_tag
 from anvilmq_broker.gateway.errors import scope_missing, token_invalid, token_missing
 from anvilmq_broker.gateway.limits import MAX_NAME_BYTES
+from anvilmq_common import tokens_file
+from anvilmq_common.tokens_file import SCOPES, TokensInvalid
 
 log: Final = structlog.get_logger()
 
-SCOPES: Final = ("produce", "work", "read", "operate", "admin")
-_PATTERN: Final = re.compile(r"[A-Za-z0-9_.:*-]{1,128}")
-_SHA256: Final = re.compile(r"[0-9a-fA-F]{64}")
 _MAX_CACHED: Final = 4_096
 _ROTATED_SUFFIX: Final = "-previous"
 """During a rotation, the operator keeps the old token under its entry's name plus this suffix."""
-
-
-class TokensInvalid(Exception):
-    """The tokens file is unreadable or invalid."""
 
 
 class Caller:
@@ -158,18 +151,6 @@ class TokensFile:
         return stat.st_mtime_ns, stat.st_size, stat.st_ino
 
 
-class _Grant(msgspec.Struct, forbid_unknown_fields=True):
-    scope: str
-    queues: tuple[str, ...] = ("*",)
-
-
-class _Entry(msgspec.Struct, forbid_unknown_fields=True):
-    name: str
-    scopes: list[_Grant]
-    token: str = ""
-    token_sha256: str = ""
-
-
 def read_tokens(path: Path) -> dict[bytes, Caller]:
     """Read a tokens file and return its callers by token digest, or raise TokensInvalid."""
     try:
@@ -182,50 +163,14 @@ def read_tokens(path: Path) -> dict[bytes, Caller]:
 
 def parse_tokens(text: str) -> dict[bytes, Caller]:
     """Parse the YAML of a tokens file and return its callers by token digest, or raise TokensInvalid."""
-    try:
-        raw = _load(text)
-        entries = msgspec.convert(raw, list[_Entry])
-    except yaml.YAMLError as error:
-        # The parser's message quotes the offending line, which may contain a token.
-        mark = getattr(error, "problem_mark", None)
-        where = f" at line {mark.line + 1}" if mark else ""
-        raise TokensInvalid(f"invalid YAML{where}") from None
-    except msgspec.ValidationError as error:
-        raise TokensInvalid(
-            f"{error}; each entry must have the form {{name, token or token_sha256, scopes: [{{scope, queues}}]}}"
-        ) from None
-    callers: dict[bytes, Caller] = {}
-    for entry in entries:
-        caller = _caller(entry)
-        if caller.digest in callers:
-            raise TokensInvalid(f"entries {callers[caller.digest].name!r} and {entry.name!r} have the same token")
-        callers[caller.digest] = caller
-    return callers
+    return {entry.digest: _caller(entry) for entry in tokens_file.parse(text)}
 
 
-def _load(text: str) -> Any:
-    try:
-        return yaml.safe_load(text)
-    except (ValueError, LookupError, AttributeError, TypeError, ArithmeticError, RecursionError):
-        # PyYAML does not wrap errors from constructing values, such as an invalid date, an empty !!int or deep nesting.
-        raise TokensInvalid("invalid YAML value, such as a nonexistent date; put string values in quotes") from None
-
-
-def _caller(entry: _Entry) -> Caller:
-    if bool(entry.token) == bool(entry.token_sha256):
-        raise TokensInvalid(f"entry {entry.name!r} must set exactly one of token and token_sha256")
-    if entry.token_sha256 and not _SHA256.fullmatch(entry.token_sha256):
-        raise TokensInvalid(f"token_sha256 of entry {entry.name!r} must be 64 hexadecimal digits")
-    digest = bytes.fromhex(entry.token_sha256) if entry.token_sha256 else hashlib.sha256(entry.token.encode()).digest()
+def _caller(entry: tokens_file.Entry) -> Caller:
     grants: dict[str, list[str]] = {}
     for grant in entry.scopes:
-        if grant.scope not in SCOPES:
-            raise TokensInvalid(f"entry {entry.name!r}: unknown scope {grant.scope!r}; use one of {', '.join(SCOPES)}")
-        for pattern in grant.queues:
-            if not _PATTERN.fullmatch(pattern):
-                raise TokensInvalid(f"entry {entry.name!r}: {pattern!r} is not a valid queue name or * pattern")
         grants.setdefault(grant.scope, []).extend(grant.queues)
-    return Caller(entry.name, digest, grants)
+    return Caller(entry.name, entry.digest, grants)
 
 
 def _compile(patterns: Sequence[str]) -> re.Pattern[str]:
