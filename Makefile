@@ -36,7 +36,7 @@ run: $(STAMP) ## Start a broker and run sample jobs until Ctrl-C
 	@PYTHONSAFEPATH= exec $(BIN)/python -m examples.hello
 
 test: lint ## Run static checks, unit tests and real-process tests (needs no root or container engine)
-	@$(PYTEST) tests --ignore=tests/e2e/kubernetes --ignore=tests/e2e/images --ignore=tests/e2e/argocd --ignore=tests/e2e/dashboard --ignore=tests/e2e/postgres --ignore=tests/e2e/failover --ignore=tests/e2e/disk --ignore=tests/e2e/node --ignore=tests/e2e/s3 --ignore=tests/e2e/monitoring $(ARGS)
+	@$(PYTEST) tests --ignore=tests/e2e/kubernetes --ignore=tests/e2e/images --ignore=tests/e2e/dashboard --ignore=tests/e2e/postgres --ignore=tests/e2e/failover --ignore=tests/e2e/disk --ignore=tests/e2e/node --ignore=tests/e2e/s3 --ignore=tests/e2e/monitoring $(ARGS)
 
 unit: $(STAMP) ## Run the unit tests (ARGS="-k receipt")
 	@$(PYTEST) tests/unit $(ARGS)
@@ -115,8 +115,8 @@ e2e-images: $(STAMP) ## Build, run and push the images (needs a container engine
 	@$(BIN)/pytest tests/e2e/images $(ARGS)
 
 .PHONY: e2e-argocd
-e2e-argocd: $(STAMP) ## Test with Argo CD on a kind cluster (needs Go; not part of make e2e)
-	@PYTHONSAFEPATH= exec $(BIN)/python -m tests.e2e.argocd $(ARGS)
+e2e-argocd: $(STAMP) ## Run only the Argo CD tests of e2e-cluster
+	@$(MAKE) e2e-cluster ARGS="tests/e2e/kubernetes/argocd $(ARGS)"
 
 images: $(STAMP) ## Build the operator, broker and worker images (ARGS=--help)
 	@$(CLUSTER) images $(ARGS)

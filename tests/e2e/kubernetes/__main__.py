@@ -10,6 +10,7 @@ import sys
 from pytest import ExitCode  # noqa: PT013
 
 from tests.e2e.kubernetes import release
+from tests.e2e.kubernetes.argocd import servers
 from tools.cluster import chart, lifecycle
 from tools.cluster.commands import CommandError, progress
 
@@ -18,7 +19,8 @@ from tools.cluster.commands import CommandError, progress
 STAGES = {
     "not deployed and exclusive": [],
     "deployed and exclusive": [],
-    "deployed and not exclusive": ["--numprocesses=4", "--dist=loadfile"],
+    "deployed and not exclusive and not argocd": ["--numprocesses=4", "--dist=loadfile"],
+    "argocd": [],
     "not deployed and not exclusive": ["--numprocesses=4", "--dist=worksteal"],
 }
 PYTEST = [sys.executable, "-m", "pytest", "--override-ini=testpaths=tests/e2e/kubernetes", "--durations=5"]
@@ -28,7 +30,9 @@ def main(args):
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # Clean up as for Ctrl-C.
     codes = {}
     with lifecycle.locked() as engine:
+        # Download first, because the cluster's network may have no external route.
         release.build_images(engine)
+        servers.install()
     with lifecycle.running():
         for markers, flags in STAGES.items():
             progress(f"Running the tests that are {markers}")

@@ -17,6 +17,7 @@ def pytest_configure(config):
         "markers", "deployed: the module runs with the chart's operator, which is otherwise stopped"
     )
     config.addinivalue_line("markers", "exclusive: the test affects the whole cluster and must run alone")
+    config.addinivalue_line("markers", "argocd: the test shares one instance of Argo CD with the others")
 
 
 def pytest_collection_modifyitems(items):

@@ -6,7 +6,6 @@ import socket
 import subprocess
 from contextlib import ExitStack, contextmanager
 
-from tests.e2e.argocd import build
 from tests.e2e.kubernetes.waiting import wait_until
 from tests.support.argocd_guide import add_health_checks
 from tests.support.broker_process import free_ports
@@ -14,14 +13,12 @@ from tools.cluster import settings
 from tools.cluster.commands import run
 from tools.cluster.packages import install_from_conda
 
-REDIS_PREFIX = settings.CACHE / "redis"
+PREFIX = settings.CACHE / "argocd"
 HOST = "127.0.0.1"
 
 
 def install():
-    if not shutil.which("redis-server"):
-        install_from_conda(REDIS_PREFIX, "redis-server=7.2")
-    build.build()
+    install_from_conda(PREFIX, "argocd-cli=3.4.3", "redis-server=7.2")
 
 
 def configure(kubectl):
@@ -53,8 +50,8 @@ def configure(kubectl):
 def running(directory, namespace):
     """Start the servers. Each one writes its log to NAME.log in the directory."""
     redis_port, repo_port, repo_metrics_port, controller_port = free_ports(4)
-    redis = [shutil.which("redis-server") or REDIS_PREFIX / "bin/redis-server", "--bind", HOST, "--save", ""]
-    argocd = [build.PROGRAM, f"--redis={HOST}:{redis_port}", "--logformat=text"]
+    redis = [PREFIX / "bin/redis-server", "--bind", HOST, "--save", ""]
+    argocd = [PREFIX / "bin/argocd", f"--redis={HOST}:{redis_port}", "--logformat=text"]
     repo_server = [
         *argocd,
         f"--address={HOST}",
@@ -80,7 +77,7 @@ def running(directory, namespace):
         def start(name, command, port):
             log = directory / f"{name}.log"
             with log.open("wb") as output:
-                env = environment | {"COMPONENT": name}
+                env = environment | {"ARGOCD_BINARY_NAME": f"argocd-{name}"}
                 process = subprocess.Popen(command, cwd=directory, env=env, stdout=output, stderr=output)
             stack.enter_context(process)
             stack.callback(process.kill)
@@ -89,7 +86,7 @@ def running(directory, namespace):
 
         start("redis", [*redis, "--port", str(redis_port)], redis_port)
         start("repo-server", repo_server, repo_port)
-        start("controller", controller, controller_port)
+        start("application-controller", controller, controller_port)
         yield
 
 

@@ -5,14 +5,14 @@ import copy
 import pytest
 import yaml
 
-from tests.e2e.argocd.application import EXAMPLES, Application
 from tests.e2e.kubernetes import resources
+from tests.e2e.kubernetes.argocd.application import EXAMPLES, Application
 from tests.e2e.kubernetes.example_flow import CODE, blocked_thumbnails, completed_jobs, wait_for_progress
 from tests.e2e.kubernetes.resources import reference
 from tests.e2e.kubernetes.waiting import wait_until
 from tools.cluster import examples
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [pytest.mark.argocd, pytest.mark.deployed]
 
 WAVES = {"Broker": 1, "ConfigMap": 2, "Deployment": 2, "Queue": 2, "FlowTemplate": 2, "JobScheduler": 3, "FlowRun": 4}
 BASE = [

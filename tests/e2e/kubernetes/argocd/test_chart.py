@@ -9,10 +9,10 @@ import shutil
 
 import pytest
 
-from tests.e2e.argocd.application import Application
+from tests.e2e.kubernetes.argocd.application import Application
 from tools.cluster import chart, images
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [pytest.mark.argocd, pytest.mark.deployed]
 
 GROUP = "copy.anvilmq.io"
 CRDS = [f"customresourcedefinition/{path.stem}.{GROUP}" for path in (chart.DIRECTORY / "templates/crds").iterdir()]

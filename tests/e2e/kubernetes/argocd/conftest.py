@@ -4,36 +4,34 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.argocd import build, servers
+from tests.e2e.kubernetes.argocd import servers
 from tests.e2e.kubernetes.conftest import ACTIVE_NAMESPACES, temporary_namespace
-from tools.cluster import chart, lifecycle
 
 LOG_DIRECTORY = pytest.StashKey[Path]()
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item):
-    """Add the Applications, their resources and the end of each server's log to a failure report."""
+    """Add the Applications and the end of each server's log to a failure report."""
     report = yield
     if report.failed and LOG_DIRECTORY in item.config.stash:
         for kubectl in item.config.stash.get(ACTIVE_NAMESPACES, []):
             applications = kubectl.run("get", "applications.argoproj.io", "-o", "yaml").stdout
-            report.sections.append((f"namespace {kubectl.namespace}", applications + kubectl.diagnostics()))
+            report.sections.append((f"Applications in {kubectl.namespace}", applications))
         for log in item.config.stash[LOG_DIRECTORY].glob("*.log"):
             report.sections.append((str(log), log.read_text()[-5000:]))
     return report
 
 
 @pytest.fixture(scope="package")
-def argocd(pytestconfig, tmp_path_factory):
+def argocd(cluster, pytestconfig, tmp_path_factory):
     """Run Argo CD and provide the namespace that holds its Applications."""
-    assert build.PROGRAM.exists(), "Argo CD is not built; run `make e2e-argocd`"
+    assert servers.PREFIX.exists(), "Argo CD is not installed; run `make e2e-argocd`"
     directory = pytestconfig.stash[LOG_DIRECTORY] = tmp_path_factory.mktemp("argocd")
-    crds = [f"--filename={path}" for path in build.CRDS]
-    with lifecycle.connected(), temporary_namespace(pytestconfig) as kubectl:
+    crds = [f"--filename={Path(__file__).with_name('crds.yaml')}"]
+    with temporary_namespace(pytestconfig) as kubectl:
         try:
             kubectl("apply", "--server-side", *crds)
-            chart.start_operator()
             kubectl.wait("--for=condition=Established", *crds)
             servers.configure(kubectl)
             with servers.running(directory, kubectl.namespace):

@@ -1,0 +1,1 @@
+"""Tests with Argo CD's application controller and repo server."""
