@@ -63,6 +63,9 @@ nav:
       - howto/postgres-on-kubernetes.md
       - howto/scale-workers.md
       - howto/argocd.md
+      - howto/flux.md
+      - howto/kustomize-and-helm.md
+      - howto/back-up-a-cluster.md
       - howto/restricted-clusters.md
       - howto/migrate-cronjobs.md
   - Broker and storage:

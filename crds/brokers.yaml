@@ -27,28 +27,41 @@ spec:
       type: string
       jsonPath: .status.conditions[?(@.type=="Ready")].status
       description: Whether the broker is accepting and delivering jobs.
+    - name: Reason
+      type: string
+      jsonPath: .status.reason
+      description: The most important problem, or Available if there is none.
+    - name: Store
+      type: string
+      jsonPath: .status.store
+      description: Store that holds the jobs.
     - name: Version
       type: string
       jsonPath: .status.version
       description: Version of the running broker.
     - name: Size
       type: string
+      priority: 1
       jsonPath: .status.storage.capacity
       description: Capacity of the volume.
     - name: Replicas
       type: integer
+      priority: 1
       jsonPath: .status.readyReplicas
       description: Number of ready replicas on PostgreSQL.
     - name: Leader
       type: string
+      priority: 1
       jsonPath: .status.leader
       description: Pod that writes to PostgreSQL.
     - name: Epoch
       type: integer
+      priority: 1
       jsonPath: .status.epoch
       description: Number that increases with each leader election.
     - name: Database
       type: string
+      priority: 1
       jsonPath: .status.conditions[?(@.type=="DatabaseAvailable")].reason
       description: State of the connection to PostgreSQL.
     - name: Migration
@@ -70,10 +83,12 @@ spec:
         description: >-
           Broker runs the job broker for a namespace. It consists of one pod with a volume, or of replicas that share a
           PostgreSQL database, and the Services and Secrets that clients need. It must be named "default". Deleting it
-          keeps the database, and keeps the volume unless spec.storage.deletionPolicy is Delete.
+          keeps the database, and keeps the volume and the tokens unless spec.storage.deletionPolicy is Delete.
         x-kubernetes-validations:
         - rule: self.metadata.name == 'default'
-          message: only one Broker is allowed per namespace; set metadata.name to default
+          message: >-
+            only one Broker is allowed per namespace; set metadata.name to default, and exempt it from a Kustomize
+            namePrefix with the transformer in deploy/kustomize/broker-name
         # The status has no capacity until the claim is bound. Until then, the operator can replace the claim.
         - rule: >-
             !has(self.spec.storage) || !has(oldSelf.spec.storage) ||
@@ -276,12 +291,22 @@ spec:
                 x-kubernetes-validations:
                 - rule: has(self.s3) != has(self.claimName)
                   message: set exactly one of s3 and claimName
+                - rule: "!has(self.restoreSource) || has(self.restoreFrom)"
+                  fieldPath: .restoreFrom
+                  message: restoreSource has no effect without restoreFrom; set it to latest or to a file name
+                - rule: "!self.?restoreSource.?url.hasValue() || has(self.s3)"
+                  fieldPath: .restoreSource.url
+                  message: the source uses the endpoint and credentials of s3; set s3 too
+                - rule: "!has(self.claimName) || self.?restoreSource.?claimName.orValue('') != self.claimName"
+                  fieldPath: .restoreSource.claimName
+                  message: this is the Broker's own backup location; remove restoreSource
                 properties:
                   s3:
                     type: object
                     description: >-
                       S3-compatible storage for the backups. Credentials are read at startup from the keys
                       AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY of a Secret named anvilmq-backup in this namespace.
+                      Without that Secret, the broker uses the cloud role of its ServiceAccount.
                     required: [url]
                     properties:
                       url:
@@ -299,6 +324,18 @@ spec:
                         description: Region of the bucket, such as eu-west-1.
                         maxLength: 63
                         pattern: ^[A-Za-z0-9-]+$
+                      caSecretRef:
+                        type: object
+                        description: >-
+                          Secret whose ca.crt key contains the CA certificates to trust for S3, instead of the public
+                          ones.
+                        required: [name]
+                        properties:
+                          name:
+                            type: string
+                            description: Name of the Secret. It must start with anvilmq-backup.
+                            maxLength: 253
+                            pattern: ^anvilmq-backup[a-z0-9.-]*$
                   claimName:
                     type: string
                     description: >-
@@ -322,10 +359,29 @@ spec:
                     type: string
                     description: >-
                       Backup to restore at startup if the volume has no database: either "latest" or the name of a .db
-                      file in the backup location. Existing data is never replaced. If the backup is missing or damaged,
-                      the broker does not start.
+                      file in the backup location or in restoreSource. Existing data is never replaced. If the backup is
+                      missing or damaged, the broker does not start.
                     maxLength: 255
                     pattern: ^(latest|[A-Za-z0-9._-]+\.db)$
+                  restoreSource:
+                    type: object
+                    description: >-
+                      Location that restoreFrom reads instead of the Broker's own, such as another broker's backups.
+                      The broker never writes to it.
+                    x-kubernetes-validations:
+                    - rule: has(self.url) != has(self.claimName)
+                      message: set exactly one of url and claimName
+                    properties:
+                      url:
+                        type: string
+                        description: Bucket and prefix. It uses the endpoint, region, CA and credentials of s3.
+                        maxLength: 512
+                        pattern: ^s3://[A-Za-z0-9._-]+(/[^$]*)?$
+                      claimName:
+                        type: string
+                        description: Existing PersistentVolumeClaim. Its name must start with anvilmq-backup.
+                        maxLength: 253
+                        pattern: ^anvilmq-backup[a-z0-9.-]*$
               durability:
                 type: string
                 description: >-
@@ -643,7 +699,7 @@ spec:
                                 maxLength: 49
                   metricsFrom:
                     type: array
-                    description: Peers that can connect to the HTTP port, which serves metrics and health checks.
+                    description: Peers that can connect to the HTTP port, such as Prometheus and KEDA.
                     maxItems: 32
                     x-kubernetes-list-type: atomic
                     items:
@@ -763,6 +819,29 @@ spec:
                       type: string
                       description: Value of the annotation.
                       maxLength: 4096
+              serviceAccount:
+                type: object
+                description: Settings for the anvilmq ServiceAccount. Changing them restarts the broker.
+                properties:
+                  annotations:
+                    type: object
+                    description: Annotations of the ServiceAccount, such as eks.amazonaws.com/role-arn.
+                    maxProperties: 64
+                    additionalProperties:
+                      type: string
+                      description: Value of the annotation.
+                      maxLength: 4096
+              commonLabels:
+                type: object
+                description: >-
+                  Labels for every object that the operator creates for this Broker, in addition to those in
+                  brokerDefaults in the Helm chart. They cannot override the labels that the operator sets. Changing them
+                  restarts the broker, and does not affect an existing volume claim.
+                maxProperties: 64
+                additionalProperties:
+                  type: string
+                  description: Value of the label.
+                  maxLength: 63
               dashboard:
                 type: object
                 description: Web dashboard for this broker. Users sign in with a broker token.
@@ -822,12 +901,20 @@ spec:
           status:
             type: object
             description: Most recently observed state. Populated by the operator.
+            # Helm and Flux consider a resource without an observedGeneration to be ready.
+            default: {observedGeneration: -1}
             properties:
               observedGeneration:
                 type: integer
                 format: int64
-                description: Most recent metadata.generation that the operator has observed.
-                minimum: 0
+                description: Most recent metadata.generation that the operator has observed, or -1 if there is none.
+                minimum: -1
+              reason:
+                type: string
+                description: >-
+                  Reason of the condition that most needs attention. If there is none, it is BackupFailed after a failed
+                  backup, and otherwise Available.
+                maxLength: 128
               endpoint:
                 type: string
                 description: In-cluster address of the broker, as host:port.
@@ -931,7 +1018,8 @@ spec:
                     maxLength: 2048
               conditions:
                 type: array
-                description: The Ready, Reconciling, Stalled and Suspended conditions, and DatabaseAvailable on PostgreSQL.
+                description: >-
+                  The Ready, Reconciling, Stalled, Suspended and Reachable conditions, and DatabaseAvailable on PostgreSQL.
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]

@@ -29,6 +29,10 @@ spec:
       type: string
       jsonPath: .status.conditions[?(@.type=="Ready")].status
       description: Whether the latest spec has been applied to the broker.
+    - name: Reason
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Ready")].reason
+      description: Why the resource is ready or not.
     - name: Age
       type: date
       jsonPath: .metadata.creationTimestamp
@@ -288,12 +292,14 @@ spec:
           status:
             type: object
             description: Most recently observed state. Populated by the operator.
+            # Helm and Flux consider a resource without an observedGeneration to be ready.
+            default: {observedGeneration: -1}
             properties:
               observedGeneration:
                 type: integer
                 format: int64
-                description: Most recent metadata.generation that the operator has observed.
-                minimum: 0
+                description: Most recent metadata.generation that the operator has observed, or -1 if there is none.
+                minimum: -1
               appliedHash:
                 type: string
                 description: Hash of the name and spec that are stored in the broker.

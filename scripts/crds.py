@@ -31,6 +31,11 @@ BROKER_DEFAULTS: Final[Mapping[str, tuple[str, ...]]] = {
     "storage": ("size", "storageClassName", "accessMode"),
     "resources": (),
     "podTemplate": (),
+    "commonLabels": (),
+    "tls": (),
+    "networkPolicy": (),
+    "serviceAccount": (),
+    "backup": ("s3", "schedule", "keep"),
 }
 """Broker spec fields allowed in brokerDefaults, with their allowed subfields. An empty tuple allows all subfields."""
 _METADATA: Final = "metadata:\n  annotations:\n"

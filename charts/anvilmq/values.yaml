@@ -30,8 +30,15 @@ brokerImage:
 # Role in each listed namespace. The namespaces must already exist.
 watchNamespaces: []
 
-# Defaults for fields that a Broker leaves unset. Accepts image, imagePullPolicy, imagePullSecrets, storage, resources
-# and podTemplate, in the format of a Broker's spec. A change restarts the operator, which then updates every Broker.
+# Create a default Broker in each namespace that needs one. If false, resources wait until someone creates a Broker.
+implicitBrokers: true
+
+# Additional labels for the objects that the chart creates, except the CRDs. They cannot override the chart's labels.
+commonLabels: {}
+
+# Defaults for fields that a Broker leaves unset. Accepts image, imagePullPolicy, imagePullSecrets, storage, resources,
+# podTemplate, commonLabels, tls, networkPolicy, serviceAccount and backup, in the format of a Broker's spec. Each
+# namespace's name is appended to backup.s3.url. A change restarts the operator, which then updates every Broker.
 brokerDefaults:
   storage:
     # Volume size. Increasing it expands existing volumes if their storage class supports expansion.

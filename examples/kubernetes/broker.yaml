@@ -34,8 +34,9 @@ spec:
   networkPolicy:
     enabled: true
     from:                                   # Pods in this namespace and the operator are always allowed.
+    - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: storefront}}
+    metricsFrom:                            # KEDA and Prometheus use the HTTP port.
     - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: keda}}
-    metricsFrom:
     - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
 ---
 # Requires cert-manager. Alternatively, create a kubernetes.io/tls Secret with tls.crt, tls.key and ca.crt.

@@ -4,6 +4,7 @@ kind: Queue
 metadata:
   name: mail
 spec:
+  queueName: mail                  # Defaults to metadata.name, which a Kustomize namePrefix would change.
   maxActive: 20                    # Running jobs across all workers.
   rateLimit:
     max: 100

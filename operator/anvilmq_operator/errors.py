@@ -47,6 +47,17 @@ class KubeError(OperatorError):
         return self.code == 403
 
     @property
+    def is_denied(self) -> bool:
+        """Whether the request will keep failing until someone changes a permission, quota, policy or webhook."""
+        # The API server also responds with 403 while it discovers a new CRD or calculates a new quota.
+        is_warming_up = "cannot find RESTMapping" in self.message or "status unknown for quota" in self.message
+        if is_warming_up or self.is_namespace_terminating:
+            return False
+        # Admission policies and webhooks choose their own status codes.
+        by_admission = ("denied request", "denied the request", "failed calling webhook")
+        return self.is_forbidden or any(text in self.message for text in by_admission)
+
+    @property
     def is_namespace_terminating(self) -> bool:
         """Whether the request was denied because the namespace is terminating."""
         return "NamespaceTerminating" in self.causes

@@ -40,6 +40,10 @@ ROTATE: Final = f"{GROUP}/rotate-token"
 ROTATED: Final = f"{GROUP}/rotated"
 IMPLICIT: Final = f"{GROUP}/implicit"
 """Label that marks a Broker that the operator created automatically."""
+CONFIGURED: Final = f"{GROUP}/configured"
+"""Annotation on the admin Secret that records whether its Broker had a spec. The Secret outlives the Broker."""
+RUN_RECORD: Final = f"{GROUP}/run"
+"""Annotation that repeats the essentials of a FlowRun's status, because cluster restores drop the status."""
 
 T = TypeVar("T")
 
@@ -160,6 +164,11 @@ class Storage(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
         return Store.VOLUME if self.postgres is None or self.postgres.migrate_to_volume else Store.POSTGRES
 
     @property
+    def outlives_broker(self) -> bool:
+        """Whether the data remains after the Broker is deleted."""
+        return self.store is Store.POSTGRES or self.deletion_policy != "Delete"
+
+    @property
     def allows_migration(self) -> bool:
         """Whether the user has asked for existing data to be moved to `store`."""
         return self.postgres is not None and (self.postgres.migrate_from_volume or self.postgres.migrate_to_volume)
@@ -205,18 +214,26 @@ class NetworkPolicy(msgspec.Struct, frozen=True, rename="camel"):
     metrics_from: list[dict[str, Any]] = msgspec.field(default_factory=list)
 
 
-class ServiceOptions(msgspec.Struct, frozen=True):
-    """Settings for the `anvilmq` Service."""
+class ObjectOptions(msgspec.Struct, frozen=True):
+    """Settings for the `anvilmq` Service or ServiceAccount."""
 
     annotations: dict[str, str] = msgspec.field(default_factory=dict)
 
 
-class S3(msgspec.Struct, frozen=True):
+class S3(msgspec.Struct, frozen=True, rename="camel"):
     """A prefix in S3-compatible storage."""
 
     url: str
     endpoint: str = ""
     region: str = ""
+    ca_secret_ref: SecretName | None = None
+
+
+class RestoreSource(msgspec.Struct, frozen=True, rename="camel"):
+    """A location to restore from instead of the Broker's own. Exactly one field is set."""
+
+    url: str = ""
+    claim_name: str = ""
 
 
 class Backup(msgspec.Struct, frozen=True, rename="camel"):
@@ -227,6 +244,7 @@ class Backup(msgspec.Struct, frozen=True, rename="camel"):
     schedule: str = ""
     keep: int | None = None
     restore_from: str = ""
+    restore_source: RestoreSource | None = None
 
 
 class Dashboard(msgspec.Struct, frozen=True, rename="camel"):
@@ -255,7 +273,9 @@ class BrokerSpec(msgspec.Struct, frozen=True, rename="camel"):
     env: list[EnvVar] = msgspec.field(default_factory=list)
     pod_template: PodTemplate = PodTemplate()
     network_policy: NetworkPolicy = msgspec.field(default_factory=NetworkPolicy)
-    service: ServiceOptions = msgspec.field(default_factory=ServiceOptions)
+    service: ObjectOptions = msgspec.field(default_factory=ObjectOptions)
+    service_account: ObjectOptions = msgspec.field(default_factory=ObjectOptions)
+    common_labels: dict[str, str] = msgspec.field(default_factory=dict)
     dashboard: Dashboard = Dashboard()
 
 
@@ -268,6 +288,32 @@ class BrokerDefaults(msgspec.Struct, frozen=True, rename="camel", forbid_unknown
     storage: Storage = Storage()
     resources: dict[str, Any] | None = None
     pod_template: PodTemplate = PodTemplate()
+    common_labels: dict[str, str] = msgspec.field(default_factory=dict)
+    tls: dict[str, Any] = msgspec.field(default_factory=dict)
+    network_policy: dict[str, Any] = msgspec.field(default_factory=dict)
+    service_account: dict[str, Any] = msgspec.field(default_factory=dict)
+    backup: dict[str, Any] = msgspec.field(default_factory=dict)
+
+
+def broker_spec(spec: Mapping[str, Any], defaults: BrokerDefaults, namespace: str) -> BrokerSpec:
+    """Parse a Broker's spec after adding the defaults that `effective` does not apply. Raises Malformed."""
+    sections = {
+        "commonLabels": defaults.common_labels,
+        "tls": defaults.tls,
+        "networkPolicy": defaults.network_policy,
+        "serviceAccount": defaults.service_account,
+    }
+    parsed = parse(
+        {**spec, **{name: {**values, **spec.get(name, {})} for name, values in sections.items()}}, BrokerSpec
+    )
+    if parsed.backup is not None or not defaults.backup or parsed.storage.store is Store.POSTGRES:
+        return parsed
+    backup = parse(defaults.backup, Backup)
+    if backup.s3 is not None:
+        # Brokers must not share a prefix, because `restoreFrom: latest` could pick another broker's backup.
+        s3 = msgspec.structs.replace(backup.s3, url=f"{backup.s3.url.rstrip('/')}/{namespace}")
+        backup = msgspec.structs.replace(backup, s3=s3)
+    return msgspec.structs.replace(parsed, backup=backup)
 
 
 DEFAULT_SIZE: Final = "10Gi"

@@ -17,6 +17,7 @@ class Condition(StrEnum):
     SUSPENDED = "Suspended"
     RUNS_HEALTHY = "RunsHealthy"
     DATABASE_AVAILABLE = "DatabaseAvailable"
+    REACHABLE = "Reachable"
 
 
 class Status(StrEnum):
@@ -41,10 +42,15 @@ class Reason(StrEnum):
     NOT_CONNECTED = "NotConnected"
     SECRET_MISSING = "SecretMissing"
     DATABASE_UNREACHABLE = "DatabaseUnreachable"
+    # Broker: Reachable
+    RESPONDING = "Responding"
+    UNREACHABLE = "Unreachable"
+    NOT_SERVING = "NotServing"
     # JobScheduler, FlowTemplate and Queue: Ready
     APPLIED = "Applied"
     COMPLETED = "Completed"
     BROKER_MISSING = "BrokerMissing"
+    BROKER_REQUIRED = "BrokerRequired"
     BROKER_NOT_READY = "BrokerNotReady"
     BROKER_SUSPENDED = "BrokerSuspended"
     BROKER_DENIED = "BrokerDenied"
@@ -64,6 +70,8 @@ class Reason(StrEnum):
     RUN_FAILED = "RunFailed"
     RUN_CANCELLED = "RunCancelled"
     NO_WORKER = "NoWorker"
+    NO_HANDLER = "NoHandler"
+    RUN_BLOCKED = "RunBlocked"
     NO_RESULT = "NoResult"
     # Reconciling
     PROGRESSING = "Progressing"
@@ -91,6 +99,8 @@ class Reason(StrEnum):
     DATABASE_UNUSABLE = "DatabaseUnusable"
     MIGRATION_REQUIRED = "MigrationRequired"
     MIGRATION_FAILED = "MigrationFailed"
+    REQUEST_DENIED = "RequestDenied"
+    TOKENS_INVALID = "TokensInvalid"
     OK = "OK"
     # Suspended
     SPEC_SUSPENDED = "SpecSuspended"
@@ -115,6 +125,8 @@ STALLED: Final = frozenset(
         Reason.DATABASE_UNUSABLE,
         Reason.MIGRATION_REQUIRED,
         Reason.MIGRATION_FAILED,
+        Reason.REQUEST_DENIED,
+        Reason.TOKENS_INVALID,
     }
 )
 """Reasons for Stalled=True. Retrying does not help until the user fixes the problem."""
@@ -122,6 +134,7 @@ STALLED: Final = frozenset(
 WAITING: Final = frozenset(
     {
         Reason.BROKER_MISSING,
+        Reason.BROKER_REQUIRED,
         Reason.BROKER_NOT_READY,
         Reason.BROKER_SUSPENDED,
         Reason.BROKER_DENIED,
@@ -134,6 +147,11 @@ DATABASE_PROBLEMS: Final = frozenset(
     {Reason.SECRET_MISSING, Reason.DATABASE_UNREACHABLE, Reason.DATABASE_AUTH_FAILED, Reason.DATABASE_UNUSABLE}
 )
 """Reasons for DatabaseAvailable=False."""
+
+UNSUCCESSFUL: Final = frozenset(
+    {Reason.FAILED, Reason.CANCELLED, Reason.INVALID_PARAMETERS, Reason.FLOW_NOT_FOUND, Reason.SUBMISSION_UNKNOWN}
+)
+"""Reasons of a FlowRun that finished without succeeding."""
 
 _COMMON: Final[Mapping[tuple[Condition, Status], frozenset[Reason]]] = {
     (Condition.RECONCILING, Status.TRUE): frozenset(
@@ -159,6 +177,10 @@ TABLE: Final[Mapping[str, Mapping[tuple[Condition, Status], frozenset[Reason]]]]
             {Reason.PROVISIONING, Reason.POD_NOT_READY, Reason.SUSPENDED, Reason.MIGRATING}
         )
         | STALLED,
+        (Condition.STALLED, Status.TRUE): STALLED | {Reason.DEADLINE_EXCEEDED},
+        (Condition.REACHABLE, Status.TRUE): frozenset({Reason.RESPONDING}),
+        (Condition.REACHABLE, Status.FALSE): frozenset({Reason.UNREACHABLE}),
+        (Condition.REACHABLE, Status.UNKNOWN): frozenset({Reason.NOT_SERVING}),
         (Condition.DATABASE_AVAILABLE, Status.TRUE): frozenset({Reason.CONNECTED}),
         (Condition.DATABASE_AVAILABLE, Status.FALSE): DATABASE_PROBLEMS,
         (Condition.DATABASE_AVAILABLE, Status.UNKNOWN): frozenset({Reason.NOT_CONNECTED}),
@@ -166,25 +188,20 @@ TABLE: Final[Mapping[str, Mapping[tuple[Condition, Status], frozenset[Reason]]]]
     "JobScheduler": {
         **_DEFINITION,
         (Condition.RUNS_HEALTHY, Status.TRUE): frozenset({Reason.RUN_SUCCEEDED}),
-        (Condition.RUNS_HEALTHY, Status.FALSE): frozenset({Reason.RUN_FAILED, Reason.RUN_CANCELLED, Reason.NO_WORKER}),
+        (Condition.RUNS_HEALTHY, Status.FALSE): frozenset(
+            {Reason.RUN_FAILED, Reason.RUN_CANCELLED, Reason.NO_WORKER, Reason.NO_HANDLER, Reason.RUN_BLOCKED}
+        ),
         (Condition.RUNS_HEALTHY, Status.UNKNOWN): frozenset({Reason.NO_RESULT}),
     },
     "FlowTemplate": _DEFINITION,
     "Queue": _DEFINITION,
     "FlowRun": {
         (Condition.SUCCEEDED, Status.TRUE): frozenset({Reason.SUCCEEDED}),
-        (Condition.SUCCEEDED, Status.FALSE): frozenset(
-            {
-                Reason.FAILED,
-                Reason.CANCELLED,
-                Reason.INVALID_PARAMETERS,
-                Reason.FLOW_NOT_FOUND,
-                Reason.SUBMISSION_UNKNOWN,
-            }
-        ),
+        (Condition.SUCCEEDED, Status.FALSE): UNSUCCESSFUL,
         (Condition.SUCCEEDED, Status.UNKNOWN): WAITING | {Reason.PENDING, Reason.RUNNING},
         (Condition.RECONCILING, Status.TRUE): _COMMON[Condition.RECONCILING, Status.TRUE],
-        (Condition.RECONCILING, Status.FALSE): frozenset({Reason.DONE, Reason.PAUSED}),
+        (Condition.RECONCILING, Status.FALSE): frozenset({Reason.DONE, Reason.PAUSED, Reason.REQUEST_DENIED}),
+        (Condition.STALLED, Status.TRUE): UNSUCCESSFUL,
         (Condition.STALLED, Status.FALSE): frozenset({Reason.OK}),
     },
 }

@@ -12,7 +12,16 @@ from typing import Final
 import msgspec
 import yaml
 
-from anvilmq_common.settings import LOG_LEVEL, Setting, SettingsInvalid, ValueType, build_parser, one_of, resolve
+from anvilmq_common.settings import (
+    BOOLEAN,
+    LOG_LEVEL,
+    Setting,
+    SettingsInvalid,
+    ValueType,
+    build_parser,
+    one_of,
+    resolve,
+)
 from anvilmq_operator import model
 from anvilmq_operator.plan import drift
 
@@ -50,6 +59,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     watch_timeout_seconds: float = 70.0
     poll_seconds: float = 5.0
     implicit_broker_seconds: float = 5.0
+    implicit_brokers: bool = True
 
     @property
     def is_clusterwide(self) -> bool:
@@ -105,6 +115,7 @@ def _parse_defaults(text: str) -> model.BrokerDefaults:
     try:
         values = yaml.safe_load(Path(text).read_text(encoding="utf-8")) or {}
         defaults = msgspec.convert(values, model.BrokerDefaults)
+        model.broker_spec({}, defaults, "default")
         if defaults.storage.size is not None:
             drift.quantity(defaults.storage.size)
     except (OSError, yaml.YAMLError, msgspec.ValidationError, ValueError) as error:
@@ -169,6 +180,7 @@ TABLE: Final = (
     _setting(
         "poll_seconds", _SECONDS, "5", "Initial interval for polling running flows and brokers that are not ready."
     ),
+    _setting("implicit_brokers", BOOLEAN, "1", "Set to 0 to never create a default Broker."),
     _setting(
         "implicit_broker_seconds",
         _SECONDS,

@@ -4,6 +4,10 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 
 {{- define "anvilmq.labels" -}}
+{{ merge (include "anvilmq.chartLabels" . | fromYaml) (.Values.commonLabels | default dict) | toYaml }}
+{{- end }}
+
+{{- define "anvilmq.chartLabels" -}}
 {{ include "anvilmq.selectorLabels" . }}
 app.kubernetes.io/component: operator
 app.kubernetes.io/part-of: anvilmq

@@ -16,16 +16,15 @@ spec:
   template:
     metadata:
       labels:
-        {{- with omit .Values.podTemplate.labels "app.kubernetes.io/name" "app.kubernetes.io/instance" "app.kubernetes.io/component" "app.kubernetes.io/part-of" }}
+        {{- with omit (merge (dict) .Values.podTemplate.labels (.Values.commonLabels | default dict)) "app.kubernetes.io/name" "app.kubernetes.io/instance" "app.kubernetes.io/component" "app.kubernetes.io/part-of" }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
         {{- include "anvilmq.selectorLabels" . | nindent 8 }}
         app.kubernetes.io/component: operator
         app.kubernetes.io/part-of: anvilmq
       annotations:
-        {{- with omit .Values.podTemplate.annotations "anvilmq.io/broker-defaults" }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+        {{- $evictable := dict "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "tmp" }}
+        {{- mergeOverwrite $evictable (omit .Values.podTemplate.annotations "anvilmq.io/broker-defaults") | toYaml | nindent 8 }}
         anvilmq.io/broker-defaults: {{ toYaml .Values.brokerDefaults | sha256sum }}
     spec:
       serviceAccountName: anvilmq-operator
@@ -79,6 +78,9 @@ spec:
         - --http-address=[::]:8080
         - --log-level={{ .Values.log.level }}
         - --log-format={{ .Values.log.format }}
+        {{- if eq (toString .Values.implicitBrokers) "false" }}
+        - --implicit-brokers=0
+        {{- end }}
         {{- range $name, $seconds := .Values.timers }}
         - --{{ kebabcase $name }}={{ $seconds }}
         {{- end }}

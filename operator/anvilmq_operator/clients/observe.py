@@ -61,7 +61,8 @@ async def broker(kube: Kube, resource: model.Resource, spec: model.BrokerSpec) -
     migration_pod = objects.get(MIGRATION_POD)
     warning = await _pending_warning(kube, migration_pod) or warning
     tls = await kube.find("Secret", namespace, n.TLS) if spec.tls.enabled else None
-    return Observed(resource, objects, claim, pod, tls, warning, replicas, await _migration_log(kube, migration_pod))
+    log = await _migration_log(kube, migration_pod)
+    return Observed(resource, objects, claim, pod, tls, warning, replicas, log, spec.common_labels)
 
 
 async def _objects(kube: Kube, resource: model.Resource, spec: model.BrokerSpec) -> dict[Ref, Manifest]:

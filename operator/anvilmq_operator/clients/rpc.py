@@ -8,7 +8,7 @@ import tempfile
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Final, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
 
@@ -19,6 +19,7 @@ from anvilmq_operator.telemetry import Telemetry
 from anvilmq_proto.v1 import system_service_pb2
 
 DEADLINE_S: Final = 5.0
+PAGE: Final = 1_000
 T = TypeVar("T")
 
 
@@ -71,6 +72,17 @@ class Brokers:
             raise
         self._count(method, "ok")
         return response
+
+    async def definitions(self, namespace: str, **filters: Any) -> list[system_service_pb2.Definition]:
+        """List the owned definitions in the namespace's broker. `filters` are fields of ListDefinitionsRequest."""
+        request = system_service_pb2.ListDefinitionsRequest(page_size=PAGE, **filters)
+        definitions: list[system_service_pb2.Definition] = []
+        while True:
+            page = await self.call(namespace, "ListDefinitions", lambda admin: admin.list_definitions(request))
+            definitions += page.definitions
+            if not page.next_page_token:
+                return definitions
+            request.page_token = page.next_page_token
 
     async def accepts(self, namespace: str, token: str, replica: str = "") -> bool:
         """Return whether the namespace's broker accepts the token. `replica` is the address of one pod to ask."""

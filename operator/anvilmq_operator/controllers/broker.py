@@ -9,14 +9,15 @@ from typing import Any, Final
 import msgspec
 
 from anvilmq import errors
+from anvilmq_common.tokens_file import TokensInvalid
 from anvilmq_operator import certificates, conditions, model
 from anvilmq_operator.clients import kube, observe, replicas
 from anvilmq_operator.controllers import broker_events
-from anvilmq_operator.controllers.context import Context, broker_key
+from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.plan import broker as plan
-from anvilmq_operator.plan import broker_status, definition, migration, pods, view
+from anvilmq_operator.plan import broker_status, definition, drift, migration, pods, view
 from anvilmq_operator.plan.broker_status import Outcome
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.plan.view import BrokerState
@@ -33,6 +34,8 @@ DELETION_RECHECK_S: Final = 2.0
 MIGRATION_POLL_S: Final = 2.0
 """Polling interval while the broker is stopped for a migration."""
 _RETRIED_AT: Final = f"{model.GROUP}/retried-at"
+_RETRIED_STALLS: Final = (Reason.MIGRATION_FAILED, Reason.REQUEST_DENIED, Reason.TOKENS_INVALID)
+"""Problems that are fixed outside the Broker, in objects that the operator does not watch."""
 _EXPANSION_UNSUPPORTED: Final = (
     "the storage class does not allow volume expansion; enable it, then edit the Broker or wait up to an hour"
 )
@@ -52,7 +55,7 @@ async def reconcile(ctx: Context, key: model.Key) -> None:
             await _write(ctx, resource, view.paused_status(resource, ctx.clock.wall_ms()))
             return
         try:
-            spec = model.parse(resource.spec, model.BrokerSpec)
+            spec = model.broker_spec(resource.spec, ctx.settings.broker_defaults, key.namespace)
         except model.Malformed as error:
             verdict = Verdict(Reason.INVALID_SPEC, str(error))
             await _write(ctx, resource, broker_status.stalled(resource, verdict, ctx.clock.wall_ms()))
@@ -61,7 +64,13 @@ async def reconcile(ctx: Context, key: model.Key) -> None:
         broker = model.effective(
             spec, settings.broker_defaults, settings.broker_image, settings.manager.partition("/")[0]
         )
-        await _Reconciliation(ctx, resource, broker).run()
+        try:
+            await _Reconciliation(ctx, resource, broker).run()
+        except KubeError as error:
+            if error.is_denied:
+                verdict = Verdict(Reason.REQUEST_DENIED, error.message)
+                await _write(ctx, resource, broker_status.stalled(resource, verdict, ctx.clock.wall_ms()))
+            raise
 
 
 async def handle_deleted(ctx: Context, namespace: str) -> None:
@@ -74,35 +83,8 @@ async def handle_deleted(ctx: Context, namespace: str) -> None:
         ctx.needs_broker(namespace)
 
 
-async def ensure(ctx: Context, namespace: str) -> None:
-    """Create a default Broker if the namespace still needs one. Raises KubeError."""
-    if not ctx.registry.wants_broker(namespace):
-        return
-    with kube.broker_lane():
-        if not await observe.namespace_is_active(ctx.kube, namespace):
-            return
-        resource = await observe.resource(ctx.kube, broker_key(namespace))
-        if resource is not None:
-            ctx.remember(resource)
-            return
-        try:
-            # Create it without a spec, so that a user's later server-side apply has no field conflicts.
-            await ctx.kube.create(model.BROKER, _implicit(namespace))
-        except KubeError as error:
-            if not error.is_conflict:
-                raise
-    ctx.log.info("broker_made", namespace=namespace)
-
-
-def _implicit(namespace: str) -> dict[str, Any]:
-    return {
-        "apiVersion": model.API_VERSION,
-        "kind": model.BROKER,
-        "metadata": {"name": model.BROKER_NAME, "namespace": namespace, "labels": {model.IMPLICIT: "true"}},
-    }
-
-
 async def _write(ctx: Context, resource: model.Resource, status: dict[str, Any]) -> None:
+    status = broker_status.with_reason(status)
     if not definition.same(status, resource.status, times=True):
         await ctx.write_status(resource, status)
 
@@ -169,7 +151,7 @@ class _Reconciliation:
 
         Each patch triggers a retry. The StatefulSet controller would otherwise back off for up to 16 minutes.
         """
-        if observed.pod is None and observed.warning and observed.stateful_set is not None:
+        if observed.pod is None and observed.warning and observed.stateful_set is not None and not self._stalled:
             minute = conditions.rfc3339(self._ctx.clock.wall_ms() // 60_000 * 60_000)
             if (observed.stateful_set["metadata"].get("annotations") or {}).get(_RETRIED_AT) != minute:
                 patch = {"metadata": {"annotations": {_RETRIED_AT: minute}}}
@@ -177,17 +159,24 @@ class _Reconciliation:
 
     async def _act(self, observed: plan.Observed) -> bool:
         """Execute the planned actions and return whether another pass is needed."""
-        tokens = await self._tokens(observed)
+        try:
+            tokens = await self._tokens(observed)
+        except TokensInvalid as error:
+            # Hold back every change, because a new pod could not start with this file.
+            message = f"{t.FILE} in Secret {n.ADMIN}: {error}; changes to the Broker wait until the file is corrected"
+            self._stalled = Verdict(Reason.TOKENS_INVALID, message)
+            return False
         before = self._ctx.expansion_rejected.get(self._namespace)
         now = self._ctx.clock.monotonic_ms()
         rejected = before is not None and before.is_active(self._resource, now)
         actions = plan.unlabel(observed.broker) + self._plan(observed, tokens, expansion_rejected=rejected)
         if rejected:
             self._stalled = Verdict(Reason.EXPANSION_REFUSED, _EXPANSION_UNSUPPORTED)
+        changed = False
         for action in actions:
             self._ctx.log.info("broker_action", namespace=self._namespace, action=_describe(action))
             try:
-                await self._execute(action)
+                changed |= await self._execute(action, observed)
             except KubeError as error:
                 verdict = _verdict(action, error)
                 if verdict is None:
@@ -198,7 +187,7 @@ class _Reconciliation:
                     self._ctx.expansion_rejected[self._namespace] = again
                     return True
                 return False
-        return bool(actions)
+        return changed
 
     def _plan(self, observed: plan.Observed, tokens: t.Tokens, *, expansion_rejected: bool) -> list[plan.Action]:
         if migration.is_needed(observed, self._broker):
@@ -209,11 +198,14 @@ class _Reconciliation:
         files = {name: t.decoded(secret, name) for name in certificates.FILES}
         return plan.on_postgres(observed, self._broker, tokens, certificates.ensure(files, self._ctx.clock.wall_ms()))
 
-    async def _execute(self, action: plan.Action) -> None:
+    async def _execute(self, action: plan.Action, observed: plan.Observed) -> bool:
+        """Execute the action and return whether it changed anything."""
         api = self._ctx.kube
         match action:
             case plan.Apply(manifest):
-                await api.apply(manifest)
+                before = observed.objects.get((manifest["kind"], manifest["metadata"]["name"]))
+                after = await api.apply(manifest)
+                return before is None or not drift.is_unchanged(before, after)
             case plan.Delete(kind, name, uid, orphan):
                 await api.delete(kind, self._namespace, name, uid, orphan=orphan)
             case plan.PatchClaim(patch):
@@ -223,6 +215,7 @@ class _Reconciliation:
                 await api.patch(model.BROKER, self._namespace, model.BROKER_NAME, patch)
                 labels = {name: value for name, value in self._resource.labels.items() if name != label}
                 self._resource = msgspec.structs.replace(self._resource, labels=labels)
+        return True
 
     async def _tokens(self, observed: plan.Observed) -> t.Tokens:
         """Compute the desired tokens, completing a rotation once the broker accepts the new ones."""
@@ -230,6 +223,7 @@ class _Reconciliation:
         binding = observed.objects.get(("Secret", n.BINDING))
         rotation = self._resource.annotations.get(model.ROTATE, "")
         tokens = t.decide(admin, binding, rotation, self._fresh)
+        tokens = msgspec.structs.replace(tokens, configured=bool(self._resource.spec))
         if (
             tokens.is_rotating
             and observed.serves
@@ -309,9 +303,9 @@ class _Reconciliation:
         if conditions.reason_of(status, Condition.READY) == Reason.MIGRATING:
             self._ctx.queue.add(self._resource.key, MIGRATION_POLL_S)
         has_no_leader = observed.serves and outcome.reports and "leader" not in status
-        is_retrying = conditions.reason_of(status, Condition.STALLED) == Reason.MIGRATION_FAILED
+        is_retrying = conditions.reason_of(status, Condition.STALLED) in _RETRIED_STALLS
         if outcome.acted or (observed.serves and not outcome.version) or has_no_leader or is_retrying:
-            # Back off, because a mutating admission webhook could otherwise cause a constant stream of writes.
+            # Back off, because another controller that undoes our changes could cause a constant stream of writes.
             self._requeue_with_backoff(self._ctx.settings.poll_seconds)
             return
         self._ctx.broker_backoff.forget(self._namespace)
@@ -327,15 +321,16 @@ class _Reconciliation:
 
 
 def _verdict(action: plan.Action, error: KubeError) -> Verdict | None:
-    """Return the failure to report if the Broker's spec caused the API error, or None to retry the action."""
-    if isinstance(action, plan.PatchClaim) and action.grows and error.is_forbidden:
-        reason = plan.expansion_failure_reason(error.message)
-        return Verdict(reason, error.message) if reason is not None else None
+    """Return the failure to report, or None if the API error is temporary."""
+    is_expansion = isinstance(action, plan.PatchClaim) and action.grows
+    if is_expansion and error.is_forbidden and (reason := plan.expansion_failure_reason(error.message)):
+        return Verdict(reason, error.message)
+    if error.is_denied:
+        migrates = isinstance(action, plan.Apply) and action.manifest["metadata"]["name"] in (n.MIGRATION, n.CLAIM)
+        reason = Reason.MIGRATION_FAILED if migrates else Reason.REQUEST_DENIED
+        return Verdict(reason, f"cannot {_describe(action)}: {error.message}")
     if isinstance(action, plan.Apply | plan.PatchClaim) and error.is_invalid:
         return Verdict(Reason.INVALID_SPEC, error.message)
-    if isinstance(action, plan.Apply) and action.manifest["metadata"]["name"] in (n.MIGRATION, n.CLAIM):
-        # No other controller reports it when a quota or an admission policy denies these objects.
-        return Verdict(Reason.MIGRATION_FAILED, error.message) if error.is_forbidden else None
     return None
 
 

@@ -1,4 +1,4 @@
-"""Posts Events for changes to a Broker's volume, leader, database connection and store."""
+"""Posts Events for changes to a Broker's volume, connections, leader and store."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from anvilmq_operator import conditions, model
 from anvilmq_operator.clients.events import Events
 from anvilmq_operator.plan import drift
 from anvilmq_operator.plan.migration import Phase
-from anvilmq_operator.reasons import Condition, Status
+from anvilmq_operator.reasons import Condition, Reason, Status
 
 
 async def post_changes(events: Events, broker: model.Resource, status: Mapping[str, Any]) -> None:
@@ -18,6 +18,11 @@ async def post_changes(events: Events, broker: model.Resource, status: Mapping[s
     old_size, size = (item.get("storage", {}).get("capacity") for item in (previous, status))
     if old_size and size and drift.quantity(size) > drift.quantity(old_size):
         await events.post(broker, "Resized", f"the volume was expanded to {size}")
+
+    if conditions.is_true(previous, Condition.REACHABLE):
+        reachable = conditions.find(status, Condition.REACHABLE)
+        if reachable["status"] == Status.FALSE:
+            await events.post(broker, Reason.UNREACHABLE, reachable["message"], warning=True)
 
     if "leader" in status and status["epoch"] != previous.get("epoch"):
         await events.post(broker, "LeaderElected", f"{status['leader']} is the leader in epoch {status['epoch']}")

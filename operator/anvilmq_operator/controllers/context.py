@@ -132,6 +132,9 @@ class Context:
         except KubeError as error:
             if error.is_not_found or error.is_conflict:
                 return False
+            if error.is_denied:
+                message = f"cannot update the status: {error.message}"
+                await self.events.post(resource, Reason.REQUEST_DENIED, message, warning=True)
             raise
         await self._report_transition(resource, status)
         await self._report_runs(resource, status)
@@ -158,9 +161,12 @@ class Context:
         self.log.info(
             "status_changed", kind=key.kind, namespace=key.namespace, name=key.name, uid=resource.uid, reason=after
         )
-        if stalled in STALLED and stalled != was_stalled:
+        if conditions.is_true(status, Condition.STALLED) and stalled != was_stalled:
             detail = str(conditions.find(status, Condition.STALLED).get("message", ""))
-            await self.events.post(resource, "Invalid", f"{stalled}: {detail}", warning=True)
+            is_invalid = stalled in STALLED and stalled != Reason.REQUEST_DENIED
+            await self.events.post(resource, "Invalid" if is_invalid else stalled, f"{stalled}: {detail}", warning=True)
+        elif after == Reason.BROKER_REQUIRED:
+            await self.events.post(resource, after, conditions.find(status, main)["message"], warning=True)
         elif after == Reason.APPLIED and before != Reason.COMPLETED:
             await self.events.post(resource, "Applied", "the broker has stored the current generation")
         elif (

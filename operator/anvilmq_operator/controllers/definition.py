@@ -112,6 +112,8 @@ async def _send(ctx: Context, resource: model.Resource, broker: BrokerView) -> d
     """Send the definition and return the new status, or None to leave the status unchanged."""
     now = ctx.clock.wall_ms()
     try:
+        if resource.adopts:
+            await _release_from_other_namespace(ctx, resource)
         stored = await _upsert(ctx, resource)
     except model.Malformed as error:
         return plan.failed(resource, Verdict(Reason.INVALID_SPEC, str(error)), now)
@@ -122,6 +124,17 @@ async def _send(ctx: Context, resource: model.Resource, broker: BrokerView) -> d
         return None
     ctx.registry.rejected.pop(resource.key, None)
     return plan.applied(resource, stored, ctx.clock.wall_ms())
+
+
+async def _release_from_other_namespace(ctx: Context, resource: model.Resource) -> None:
+    """Let the resource adopt a definition whose owner is in the namespace that the data was restored from."""
+    key, name = resource.key, definitions.stored_name(resource)
+    if "appliedHash" in resource.status:
+        return
+    for stored in await ctx.brokers.definitions(key.namespace, owner_kind=key.kind):
+        if stored.name == name and stored.owner.namespace != key.namespace:
+            stored.owner.retain = True
+            await delete_or_release(ctx, key, name, stored.owner)
 
 
 def _verdict(resource: model.Resource, error: errors.AnvilError) -> Verdict:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final
 
 from anvilmq import errors
 from anvilmq_operator import model
+from anvilmq_operator.clients import runs
 from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.controllers.registry import Entry, PollResult
 from anvilmq_operator.errors import KubeError
@@ -21,6 +23,8 @@ RECENT_FLOW_MS: Final = 60_000
 """Flows younger than this are checked on every poll. Older flows are checked less often."""
 SLOW_POLL_INTERVAL_MS: Final = 30_000
 BATCH: Final = 500
+MAX_INSPECTIONS: Final = 100
+"""Number of a namespace's flows that one poll checks for blockers, which takes a few calls for each."""
 
 
 class FlowPoller:
@@ -30,6 +34,7 @@ class FlowPoller:
         self._ctx = ctx
         self._checked_ms: dict[model.Key, float] = {}
         self._reported_ms: dict[model.Key, float] = {}
+        self._inspected_ms: dict[model.Key, float] = {}
 
     async def run(self) -> None:
         """Poll periodically until cancelled."""
@@ -40,10 +45,10 @@ class FlowPoller:
     async def poll(self) -> None:
         """Check every flow that is due."""
         due: dict[str, list[Entry]] = defaultdict(list)
-        runs = [entry for entry in self._ctx.registry.entries.values() if _is_open(entry)]
-        self._forget(runs)
+        open_runs = [entry for entry in self._ctx.registry.entries.values() if _is_open(entry)]
+        self._forget(open_runs)
         now = self._ctx.clock.monotonic_ms()
-        for entry in runs:
+        for entry in open_runs:
             if self._is_due(entry, now):
                 due[entry.key.namespace].append(entry)
         for namespace, entries in due.items():
@@ -56,10 +61,17 @@ class FlowPoller:
                 await self._poll_namespace(namespace, entries, now)
 
     async def _poll_namespace(self, namespace: str, entries: list[Entry], now: float) -> None:
+        entries.sort(key=lambda entry: self._inspected_ms.get(entry.key, -math.inf))
+        inspected = {entry.key for entry in entries[:MAX_INSPECTIONS]}
         for start in range(0, len(entries), BATCH):
             batch = entries[start : start + BATCH]
             try:
                 summaries = await self._fetch_flows(namespace, [entry.flow_id for entry in batch])
+                blockers = {
+                    entry.key: await self._blocker(entry, summaries.get(entry.flow_id), now)
+                    for entry in batch
+                    if entry.key in inspected
+                }
             except (errors.AnvilError, KubeError) as error:
                 # KubeError is possible because an uncached endpoint is read from the API server.
                 self._ctx.log.info("follow_failed", namespace=namespace, error=str(error))
@@ -68,7 +80,27 @@ class FlowPoller:
                 return
             for entry in batch:
                 self._checked_ms[entry.key] = now
-                self._queue_if_changed(entry, summaries.get(entry.flow_id), now)
+                blocker = blockers.get(entry.key, _reported_blocker(entry))
+                self._queue_if_changed(entry, summaries.get(entry.flow_id), blocker, now)
+
+    async def _blocker(self, entry: Entry, summary: flow_service_pb2.FlowSummary | None, now: float) -> str:
+        """Describe what blocks an unfinished flow. It is looked up twice per resync, and when a blocked flow progresses."""
+        if summary is None or run.is_terminal(summary.state):
+            return ""
+        reported = _reported_blocker(entry)
+        is_recent = now - self._inspected_ms.get(entry.key, -math.inf) < self._ctx.settings.resync_seconds * 500
+        if is_recent and not (reported and run.progress(summary.counts) != entry.progress):
+            return reported
+        self._inspected_ms[entry.key] = now
+        try:
+            _, blocker = await runs.inspect_flow(self._ctx.brokers, entry.key.namespace, entry.flow_id)
+        except (errors.Unavailable, errors.DeadlineExceeded):
+            raise
+        except errors.AnvilError as error:
+            # One flow that cannot be inspected must not hide the progress of the others.
+            self._ctx.log.info("follow_failed", namespace=entry.key.namespace, error=str(error))
+            return reported
+        return blocker.message if blocker else ""
 
     def _report_outage(self, entries: list[Entry], verdict: Verdict) -> None:
         for entry in entries:
@@ -84,15 +116,17 @@ class FlowPoller:
         )
         return {flow.flow_id: flow for flow in response.flows}
 
-    def _queue_if_changed(self, entry: Entry, summary: flow_service_pb2.FlowSummary | None, now: float) -> None:
+    def _queue_if_changed(
+        self, entry: Entry, summary: flow_service_pb2.FlowSummary | None, blocker: str, now: float
+    ) -> None:
         finished = summary is None or run.is_terminal(summary.state)
-        if not finished and summary is not None and entry.reason not in WAITING:
+        if not finished and summary is not None and entry.reason not in WAITING and blocker == entry.message:
             reported = self._reported_ms.get(entry.key)
             throttled = reported is not None and now - reported < run.PROGRESS_EVERY_MS
             if throttled or run.progress(summary.counts) == entry.progress:
                 return
         self._reported_ms[entry.key] = now
-        self._ctx.registry.flows[entry.key] = PollResult(entry.flow_id, summary)
+        self._ctx.registry.flows[entry.key] = PollResult(entry.flow_id, summary, blocker=blocker)
         self._ctx.queue.add(entry.key)
 
     def _is_due(self, entry: Entry, now: float) -> bool:
@@ -100,11 +134,15 @@ class FlowPoller:
         checked_ms = self._checked_ms.get(entry.key)
         return checked_ms is None or age < RECENT_FLOW_MS or now - checked_ms >= SLOW_POLL_INTERVAL_MS
 
-    def _forget(self, runs: Iterable[Entry]) -> None:
-        open_keys = {entry.key for entry in runs}
-        for timestamps in (self._checked_ms, self._reported_ms):
+    def _forget(self, open_runs: Iterable[Entry]) -> None:
+        open_keys = {entry.key for entry in open_runs}
+        for timestamps in (self._checked_ms, self._reported_ms, self._inspected_ms):
             for key in timestamps.keys() - open_keys:
                 del timestamps[key]
+
+
+def _reported_blocker(entry: Entry) -> str:
+    return entry.message if entry.reason == Reason.RUNNING else ""
 
 
 def _is_open(entry: Entry) -> bool:

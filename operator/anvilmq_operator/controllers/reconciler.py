@@ -9,7 +9,7 @@ from weakref import WeakValueDictionary
 from anvilmq import errors
 from anvilmq_operator import model
 from anvilmq_operator.controllers import broker as broker_controller
-from anvilmq_operator.controllers import context
+from anvilmq_operator.controllers import context, default_broker
 from anvilmq_operator.controllers import definition as definition_controller
 from anvilmq_operator.controllers import run as run_controller
 from anvilmq_operator.controllers.context import Context, broker_key
@@ -124,7 +124,7 @@ class Reconciler:
             case model.FLOW_RUN:
                 await run_controller.reconcile(ctx, key, resource)
             case context.CREATE_BROKER:
-                await broker_controller.ensure(ctx, key.namespace)
+                await default_broker.ensure(ctx, key.namespace)
             case context.RESYNC:
                 await self.resync.sync_namespace(key.namespace)
             case context.REMOVAL:

@@ -23,6 +23,7 @@ class Entry(msgspec.Struct, frozen=True):
     Attributes:
         synced: Whether the broker has stored the current generation.
         reason: Reason of the Ready or Succeeded condition.
+        message: Message of the Succeeded condition.
         times: Values of the status fields that change with each scheduled run.
     """
 
@@ -40,6 +41,7 @@ class Entry(msgspec.Struct, frozen=True):
     health_reason: str = ""
     flow_id: str = ""
     progress: str = ""
+    message: str = ""
     submitted_ms: int = 0
     is_open: bool = False
     """True for a FlowRun that has not finished."""
@@ -56,6 +58,7 @@ class PollResult(msgspec.Struct, frozen=True):
     id: str
     summary: flow_service_pb2.FlowSummary | None
     error: verdicts.Verdict | None = None
+    blocker: str = ""
 
 
 class Removal(msgspec.Struct, frozen=True):
@@ -77,6 +80,8 @@ class Registry:
         self.stored: dict[model.Key, Stored | None] = {}
         """The broker's copy of each resource, as fetched by a resync. None means that the broker has no copy."""
         self.flows: dict[model.Key, PollResult] = {}
+        self.finished_runs: dict[model.Key, str] = {}
+        """The ID of each scheduler's latest run, if it is known to have finished."""
         self.removals: dict[model.Key, Removal] = {}
         self.from_watch: dict[model.Key, model.Resource] = {}
         """New resources from watch events, kept until they are reconciled to save a GET request."""
@@ -109,13 +114,23 @@ class Registry:
         self.rejected.pop(key, None)
         self.stored.pop(key, None)
         self.flows.pop(key, None)
+        self.finished_runs.pop(key, None)
         if key.kind == model.FLOW_TEMPLATE:
             self.templates.pop((key.namespace, key.name), None)
 
     def forget_broker(self, namespace: str) -> None:
         """Mark the namespace's Broker as missing."""
-        self.brokers[namespace] = BrokerView(BrokerState.MISSING)
+        before = self.brokers.get(namespace)
+        self.brokers[namespace] = BrokerView(BrokerState.MISSING, refusal=before.refusal if before else "")
         self.features.pop(namespace, None)
+
+    def refuse_broker(self, namespace: str, refusal: str) -> bool:
+        """Record why the namespace gets no default Broker, and return whether that is news."""
+        before = self.brokers.get(namespace, BrokerView(BrokerState.MISSING))
+        if before.state is not BrokerState.MISSING or before.refusal == refusal:
+            return False
+        self.brokers[namespace] = BrokerView(BrokerState.MISSING, refusal=refusal)
+        return True
 
     def is_rejected(self, entry: Entry) -> bool:
         """Return whether the current broker version permanently rejected this generation and the status shows it."""
@@ -187,6 +202,7 @@ def entry_of(resource: model.Resource) -> Entry:
         health_reason=conditions.reason_of(resource.status, Condition.RUNS_HEALTHY),
         flow_id=run.flow_id(resource),
         progress=str(resource.status.get("progress", "")),
+        message=conditions.find(resource.status, Condition.SUCCEEDED).get("message", ""),
         submitted_ms=conditions.parse_ms(resource.status.get("submitTime")) or 0,
         is_open=resource.key.kind == model.FLOW_RUN and not run.is_finished(resource),
     )
@@ -217,7 +233,7 @@ def needs_work(entry: Entry, stored: Stored | None, *, rejected: bool, undeclare
 def _has_new_runs(entry: Entry, stored: Stored, undeclared: Collection[str]) -> bool:
     if entry.key.kind != model.JOB_SCHEDULER or stored.uid != entry.uid:
         return False
-    if stored.health is not None and run_health.condition(stored.health).reason != entry.health_reason:
+    if stored.health is not None and run_health.condition(stored.health, stored.blocker).reason != entry.health_reason:
         return True
     fields = zip(definition.SCHEDULE_FIELDS, definition.times_of(stored), entry.times, strict=True)
     return any(str(value) != reported for name, value, reported in fields if name not in undeclared)

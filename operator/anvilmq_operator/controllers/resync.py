@@ -12,9 +12,11 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
+import msgspec
+
 from anvilmq import errors
 from anvilmq_operator import conditions, model
-from anvilmq_operator.clients import kube, observe
+from anvilmq_operator.clients import kube, observe, runs
 from anvilmq_operator.controllers import definition as definition_controller
 from anvilmq_operator.controllers import run as run_controller
 from anvilmq_operator.controllers.context import CREATE_BROKER, RESYNC, Context, broker_key
@@ -33,7 +35,6 @@ OVERDUE_MS: Final = run_controller.FINALIZE_TIMEOUT_MS + 120_000
 """The audit removes a FlowRun's finalizer if it remains this long after deletion."""
 WRITE_EVERY_S: Final = 0.1
 """Minimum interval between status writes that only update schedule times."""
-PAGE: Final = 1_000
 KINDS: Final = {number: kind for kind, number in TYPES.items()}
 
 
@@ -105,12 +106,19 @@ class Resync:
         except errors.AnvilError as error:
             ctx.log.info("round_failed", namespace=namespace, error=str(error))
             return
+        can_inspect = True
         for key, entry in before.items():
             # If a Queue is recreated with another queueName, the broker has two entries for it. The older one must be
             # cleaned up.
             owned = listed.get(key, [])
             owned.sort(key=lambda definition: definition.owner.uid == entry.uid)
             stored = stored_of(owned.pop()) if owned else None
+            if stored is not None and can_inspect:
+                try:
+                    stored = await self._with_blocker(key, stored)
+                except errors.AnvilError as error:
+                    ctx.log.info("broker_silent", namespace=namespace, error=str(error))
+                    can_inspect = False
             now = ctx.registry.entries.get(key)
             if now is not entry:
                 # The entry changed during the call, so the list may be stale. Requeue it only if it is waiting.
@@ -123,6 +131,17 @@ class Resync:
         for key, orphans in listed.items():
             for orphan in orphans:
                 await self._sweep(namespace, key, orphan)
+
+    async def _with_blocker(self, key: model.Key, stored: Stored) -> Stored:
+        """Look up what blocks a scheduler's latest run, unless that run has finished. Raises AnvilError."""
+        run_id, finished = stored.last_flow_id or stored.last_job_id, self._ctx.registry.finished_runs
+        if not run_id or finished.get(key) == run_id or stored.health is None or stored.health.unserved_queue:
+            return stored
+        inspect = runs.inspect_flow if stored.last_flow_id else runs.inspect_job
+        is_finished, blocker = await inspect(self._ctx.brokers, key.namespace, run_id)
+        if is_finished:
+            finished[key] = run_id
+        return msgspec.structs.replace(stored, blocker=blocker)
 
     def _work(self, entry: Entry, stored: Stored | None) -> None:
         registry, queue = self._ctx.registry, self._ctx.queue
@@ -146,21 +165,12 @@ class Resync:
             self._ctx.queue.add(entry.key)
 
     async def _list(self, namespace: str) -> dict[model.Key, list[system_service_pb2.Definition]]:
-        """List the broker's definitions that this operator installation manages. Raises AnvilError."""
+        """List the broker's definitions that an operator manages, under any release name. Raises AnvilError."""
         stored: dict[model.Key, list[system_service_pb2.Definition]] = {}
-        request = system_service_pb2.ListDefinitionsRequest(
-            owner_namespace=namespace, owner_manager=self._ctx.settings.manager, page_size=PAGE
-        )
-        while True:
-            page = await self._ctx.brokers.call(
-                namespace, "ListDefinitions", lambda admin: admin.list_definitions(request)
-            )
-            for item in page.definitions:
-                if (kind := KINDS.get(item.type)) is not None:
-                    stored.setdefault(model.Key(kind, namespace, item.owner.name), []).append(item)
-            if not page.next_page_token:
-                return stored
-            request.page_token = page.next_page_token
+        for item in await self._ctx.brokers.definitions(namespace, owner_namespace=namespace):
+            if item.owner.manager and (kind := KINDS.get(item.type)) is not None:
+                stored.setdefault(model.Key(kind, namespace, item.owner.name), []).append(item)
+        return stored
 
     async def _sweep(self, namespace: str, key: model.Key, stored: system_service_pb2.Definition) -> None:
         """Clean up the broker's copy of a resource after confirming that the resource no longer exists."""

@@ -16,7 +16,7 @@ from anvilmq_operator.plan import definition, verdicts
 from anvilmq_operator.plan import run as plan
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.plan.view import BrokerState
-from anvilmq_operator.reasons import Reason
+from anvilmq_operator.reasons import Condition, Reason
 
 FINALIZE_TIMEOUT_MS: Final = 600_000
 """Maximum time that deletion waits for an unresponsive broker."""
@@ -37,7 +37,10 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
         return
     if polled is not None and polled.id == plan.flow_id(current) and not plan.is_finished(current):
         now = ctx.clock.wall_ms()
-        status = plan.waiting(current, polled.error, now) if polled.error else plan.polled(current, polled.summary, now)
+        if polled.error:
+            status = plan.waiting(current, polled.error, now)
+        else:
+            status = plan.polled(current, polled.summary, polled.blocker, now)
         await _write(ctx, current, status)
         return
     broker = await ctx.broker(key.namespace)
@@ -52,8 +55,8 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
             return
     if step.submit:
         await _submit(ctx, current)
-    elif step.expires_ms is not None:
-        await _expire(ctx, current, step.expires_ms)
+    elif not current.is_paused or step.expires_ms is not None:
+        await _record_and_expire(ctx, current, step.expires_ms)
 
 
 async def finalize(ctx: Context, resource: model.Resource) -> None:
@@ -155,24 +158,53 @@ async def _run(ctx: Context, resource: model.Resource) -> str:
     return str(response.flow_id)
 
 
-async def _expire(ctx: Context, resource: model.Resource, expires_ms: int) -> None:
+async def _record_and_expire(ctx: Context, resource: model.Resource, expires_ms: int | None) -> None:
+    """Update the annotation that survives a cluster restore, and apply the TTL. Report it if either is denied."""
+    key = resource.key
+    try:
+        if expires_ms is not None and await _expire(ctx, resource, expires_ms):
+            return
+        if record := plan.record(resource):
+            # The UID keeps the annotation off a new FlowRun with the same name, which would then never run.
+            patch = {"metadata": {"uid": resource.uid, "annotations": {model.RUN_RECORD: record}}}
+            await ctx.kube.patch(key.kind, key.namespace, key.name, patch)
+    except KubeError as error:
+        if error.is_not_found:
+            return
+        if error.is_denied and conditions.reason_of(resource.status, Condition.RECONCILING) != Reason.REQUEST_DENIED:
+            message = f"cannot annotate or delete the FlowRun: {error.message}"
+            await ctx.events.post(resource, Reason.REQUEST_DENIED, message, warning=True)
+            if plan.is_finished(resource):
+                await ctx.write_status(resource, plan.denied(resource, message, ctx.clock.wall_ms()))
+        raise
+    if conditions.reason_of(resource.status, Condition.RECONCILING) == Reason.REQUEST_DENIED:
+        await ctx.write_status(resource, plan.recovered(resource, ctx.clock.wall_ms()))
+
+
+async def _expire(ctx: Context, resource: model.Resource, expires_ms: int) -> bool:
+    """Delete the FlowRun if its TTL has passed, and return whether it was deleted."""
     left_ms = expires_ms - ctx.clock.wall_ms()
     if left_ms > 0:
         ctx.queue.add(resource.key, left_ms / 1_000)
-    elif plan.is_kept_in_git(resource):
-        message = (
-            "the FlowRun is kept because Argo CD would recreate it and run it again; remove it from Git to delete it"
-        )
-        await ctx.events.post(resource, "TTLIgnored", message)
-    else:
-        await ctx.kube.delete(resource.key.kind, resource.key.namespace, resource.key.name, resource.uid)
+        return False
+    if tool := plan.recreated_by(resource):
+        if plan.record(resource) is None:  # Otherwise, the new annotation causes another reconciliation.
+            message = (
+                f"the FlowRun is kept because {tool} would recreate it and run it again; remove its manifest instead"
+            )
+            await ctx.events.post(resource, "TTLIgnored", message)
+        return False
+    await ctx.kube.delete(resource.key.kind, resource.key.namespace, resource.key.name, resource.uid)
+    return True
 
 
 async def _write(ctx: Context, resource: model.Resource, status: dict[str, Any]) -> bool:
     if definition.same(status, resource.status, times=True):
         return True
     written = await ctx.write_status(resource, status)
-    if written and plan.is_finished(msgspec.structs.replace(resource, status=status)):
-        # Status writes do not trigger reconciliation, so requeue the run to start its TTL timer.
+    updated = msgspec.structs.replace(resource, status=status)
+    has_started = plan.flow_id(updated) != plan.flow_id(resource)
+    if written and (has_started or plan.is_finished(updated)):
+        # Status writes do not trigger reconciliation, so requeue the run to record it and to start its TTL timer.
         ctx.queue.add(resource.key)
     return written

@@ -8,6 +8,7 @@ from anvilmq import errors
 from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.plan import definition as plan
+from anvilmq_operator.plan import view
 from anvilmq_operator.reasons import Condition, Reason
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 
@@ -69,4 +70,6 @@ async def _sync_previous(ctx: Context, resource: model.Resource, status: dict[st
         else item
         for item in status["conditions"]
     ]
-    return plan.with_runs(resource, status | {"conditions": annotated}, plan.stored_of(stored), ctx.clock.wall_ms())
+    now = ctx.clock.wall_ms()
+    status = plan.with_condition(resource, status | {"conditions": annotated}, view.suspended(resource), now)
+    return plan.with_runs(resource, status, plan.stored_of(stored), now)

@@ -53,6 +53,7 @@ class Observed(msgspec.Struct, frozen=True):
     replicas: tuple[Manifest, ...] = ()
     """The broker pods that have not exited. They are listed only if `spec.storage.postgres` is set."""
     migration_log: str = ""
+    common_labels: dict[str, str] = msgspec.field(default_factory=dict)
 
     @property
     def stateful_set(self) -> Manifest | None:
@@ -72,7 +73,7 @@ class Observed(msgspec.Struct, frozen=True):
     @property
     def names(self) -> n.Names:
         """The builder for the names and metadata of the Broker's objects."""
-        return n.Names(self.broker.key.namespace, self.broker.uid)
+        return n.Names(self.broker.key.namespace, self.broker.uid, self.common_labels)
 
     @property
     def ca(self) -> str | None:
@@ -219,18 +220,31 @@ def on_postgres(observed: Observed, broker: EffectiveBroker, tokens: t.Tokens, l
 
 def apply_changed(manifests: list[Manifest], observed: Observed) -> list[Action]:
     """Apply the manifests that are missing or differ from their live objects."""
-    return [Apply(manifest) for manifest in manifests if _changed(manifest, observed)]
+    return [Apply(_guarded(manifest, observed)) for manifest in manifests if _changed(manifest, observed)]
+
+
+def _guarded(manifest: Manifest, observed: Observed) -> Manifest:
+    """Make a write to the admin Secret fail if a user has edited its tokens since they were read."""
+    live = observed.objects.get(("Secret", n.ADMIN))
+    if live is None or manifest["metadata"]["name"] != n.ADMIN:
+        return manifest
+    return manifest | {"metadata": manifest["metadata"] | {"resourceVersion": live["metadata"]["resourceVersion"]}}
 
 
 def is_unbound(claim: Manifest) -> bool:
-    """Return whether the claim has never had a volume, and therefore holds no data."""
+    """Return whether the claim has never had a volume."""
     return (claim.get("status") or {}).get("phase") == "Pending" and not claim["spec"].get("volumeName")
+
+
+def is_empty(claim: Manifest) -> bool:
+    """Return whether the claim holds no data, and is not about to get any from a snapshot or an existing volume."""
+    return is_unbound(claim) and not claim["spec"].keys() & {"dataSource", "dataSourceRef", "selector"}
 
 
 def replace_unbound_claim(observed: Observed, broker: EffectiveBroker) -> list[Action]:
     """Delete an unbound claim and its StatefulSet if the user has corrected the storage class or access mode."""
     claim, template = observed.claim, _live_template(observed)
-    if claim is None or not is_unbound(claim) or not is_managed(claim):
+    if claim is None or not is_empty(claim) or not is_managed(claim):
         return []
     # The API server fills in the default class on the claim, so only the template shows whether a class was named.
     named_in = claim if broker.storage_class_name else template
@@ -248,13 +262,15 @@ def volume_of(observed: Observed, broker: EffectiveBroker, *, expansion_rejected
     if observed.claim is not None:
         current_size = requested(observed.claim)
         size = current_size if expansion_rejected or drift.quantity(current_size) >= drift.quantity(size) else size
+    # A claim template is immutable, so it keeps the labels that it was created with.
+    labels = live["metadata"].get("labels", {}) if live else broker.spec.common_labels
     if live is not None:
         kept = live["spec"]
     elif observed.claim is not None:
         kept = observed.claim["spec"]
     else:
-        return Volume(size, broker.access_mode, broker.storage_class_name)
-    return Volume(size, kept["accessModes"][0], kept.get("storageClassName"))
+        return Volume(size, broker.access_mode, broker.storage_class_name, labels)
+    return Volume(size, kept["accessModes"][0], kept.get("storageClassName"), labels)
 
 
 def mismatch(observed: Observed, broker: EffectiveBroker) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
@@ -51,7 +52,8 @@ def status(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, n
     """Build the status of a reconciled Broker."""
     ready = _ready(observed, broker, outcome, now_ms)
     desired = [ready, *_progress(observed, broker, outcome, ready, now_ms)]
-    desired.append(view.suspended(observed.broker))
+    desired.append(conditions.suspended(Reason.SPEC_SUSPENDED if _is_suspended(observed, broker) else Reason.ACTIVE))
+    desired.append(_reachable(outcome))
     on_postgres = migration.current_store(observed, broker) is model.Store.POSTGRES
     if on_postgres:
         desired.append(database.condition(observed, outcome.reports))
@@ -70,18 +72,49 @@ def status(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, n
 def stalled(broker: model.Resource, verdict: Verdict, now_ms: int) -> dict[str, Any]:
     """Build the status of a Broker that cannot be reconciled until the user fixes a problem."""
     desired = conditions.stalled(Condition.READY, verdict.reason, verdict.message)
-    return view.with_conditions(broker, (*desired, view.suspended(broker)), now_ms)
+    return view.with_conditions(broker, (*desired, view.still_suspended(broker)), now_ms)
 
 
 def provisioning(broker: model.Resource, message: str, now_ms: int) -> dict[str, Any]:
     """Build the status of a Broker that is waiting for objects to be created or deleted."""
     ready = DesiredCondition(Condition.READY, Status.FALSE, Reason.PROVISIONING, message)
     waiting = conditions.waiting(ready, Reason.PROGRESSING)
-    return view.with_conditions(broker, (*waiting, view.suspended(broker)), now_ms)
+    return view.with_conditions(broker, (*waiting, view.still_suspended(broker)), now_ms)
+
+
+def with_reason(status: dict[str, Any]) -> dict[str, Any]:
+    """Add `status.reason`, which gives `kubectl get` the most important of the conditions' reasons."""
+    by_priority = (
+        (Condition.STALLED, Status.TRUE),
+        (Condition.REACHABLE, Status.FALSE),
+        (Condition.DATABASE_AVAILABLE, Status.FALSE),
+        (Condition.READY, Status.FALSE),
+    )
+    reasons = [
+        item["reason"] for name, value in by_priority if (item := conditions.find(status, name)).get("status") == value
+    ]
+    if (progress := conditions.reason_of(status, Condition.RECONCILING)) != Reason.DONE:
+        reasons.insert(0 if progress == Reason.PAUSED else len(reasons), progress)
+    if "error" in status.get("backup", ()):
+        reasons.append("BackupFailed")
+    return status | {"reason": str(next(iter(reasons), Reason.AVAILABLE))}
+
+
+def _is_suspended(observed: plan.Observed, broker: EffectiveBroker) -> bool:
+    """Return whether `spec.suspend` has reached the workload. A denied write can leave the broker running."""
+    return broker.spec.suspend and not (observed.workload and observed.workload["spec"].get("replicas"))
+
+
+def _reachable(outcome: Outcome) -> DesiredCondition:
+    if outcome.connection_error:
+        return DesiredCondition(Condition.REACHABLE, Status.FALSE, Reason.UNREACHABLE, outcome.connection_error)
+    if outcome.version:
+        return DesiredCondition(Condition.REACHABLE, Status.TRUE, Reason.RESPONDING)
+    return DesiredCondition(Condition.REACHABLE, Status.UNKNOWN, Reason.NOT_SERVING)
 
 
 def _ready(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, now_ms: int) -> DesiredCondition:
-    if broker.spec.suspend:
+    if _is_suspended(observed, broker):
         return DesiredCondition(
             Condition.READY, Status.FALSE, Reason.SUSPENDED, "spec.suspend is true; the data is kept"
         )
@@ -165,7 +198,10 @@ def _progress(
     if outcome.stalled is not None:
         message = DesiredCondition(Condition.STALLED, Status.TRUE, outcome.stalled.reason, outcome.stalled.message)
         return conditions.reconciling(active=False, reason=Reason.DONE), message
-    return _reconciling(observed, broker, outcome, ready, now_ms), conditions.not_stalled()
+    progress = _reconciling(observed, broker, outcome, ready, now_ms)
+    if progress.reason is Reason.DEADLINE_EXCEEDED:
+        return progress, DesiredCondition(Condition.STALLED, Status.TRUE, progress.reason, progress.message)
+    return progress, conditions.not_stalled()
 
 
 def _reconciling(
@@ -174,11 +210,9 @@ def _reconciling(
     if state := migration.progress(observed, broker):
         return conditions.reconciling(active=True, reason=Reason.MIGRATING, message=state.message)
     if ready.status is Status.FALSE and not broker.spec.suspend:
-        # The time that a migration took does not count against the new workload.
-        since = max(_unready_since(observed.broker, now_ms), _created_ms(observed))
-        if now_ms - since > DEADLINE_MS:
-            return conditions.reconciling(active=False, reason=Reason.DEADLINE_EXCEEDED, message=ready.message)
-        return conditions.reconciling(active=True, reason=Reason.PROGRESSING, message=ready.message)
+        return _until_deadline(observed, Condition.READY, Reason.PROGRESSING, ready.message, now_ms)
+    if outcome.connection_error:
+        return _until_deadline(observed, Condition.REACHABLE, Reason.RETRYING, outcome.connection_error, now_ms)
     if observed.deployment and (
         update := rollout.progress(observed.deployment, _unready_message(observed, broker, outcome))
     ):
@@ -191,14 +225,40 @@ def _reconciling(
         return conditions.reconciling(
             active=True, reason=Reason.PROGRESSING, message="the broker has not read the new token yet"
         )
+    dashboard = observed.objects.get(("Deployment", n.DASHBOARD))
+    if dashboard and (update := rollout.progress(dashboard, rollout.creation_error(dashboard))):
+        return msgspec.structs.replace(update, message=f"the dashboard has {update.message}")
     return conditions.reconciling(active=False, reason=Reason.DONE)
 
 
-def _unready_since(broker: model.Resource, now_ms: int) -> int:
-    ready = conditions.find(broker.status, Condition.READY)
-    if ready.get("status") != Status.FALSE:
+def _until_deadline(
+    observed: plan.Observed, awaited: Condition, reason: Reason, message: str, now_ms: int
+) -> DesiredCondition:
+    """Build the Reconciling condition while another condition is False."""
+    status = observed.broker.status
+    before = conditions.find(status, Condition.RECONCILING)
+    is_overdue = (before.get("reason"), before.get("observedGeneration")) == (
+        Reason.DEADLINE_EXCEEDED,
+        observed.broker.generation,
+    )
+    # The deadline starts again after a suspension, a migration, or an edit that may fix an overdue Broker.
+    starts = (
+        _since(status, awaited, Status.FALSE, now_ms),
+        0 if is_overdue else _since(status, Condition.RECONCILING, Status.TRUE, now_ms),
+        now_ms if before.get("reason") == Reason.MIGRATING else 0,
+        _created_ms(observed),
+    )
+    if now_ms - max(starts) > DEADLINE_MS:
+        return conditions.reconciling(active=False, reason=Reason.DEADLINE_EXCEEDED, message=message)
+    return conditions.reconciling(active=True, reason=reason, message=message)
+
+
+def _since(status: Mapping[str, Any], type: Condition, value: Status, now_ms: int) -> int:
+    """Return when the condition got this value, or now if it has another one."""
+    condition = conditions.find(status, type)
+    if condition.get("status") != value:
         return now_ms
-    return conditions.parse_ms(ready.get("lastTransitionTime")) or now_ms
+    return conditions.parse_ms(condition.get("lastTransitionTime")) or now_ms
 
 
 def _backup(info: GetStorageInfoResponse) -> dict[str, Any]:

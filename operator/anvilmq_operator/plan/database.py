@@ -16,6 +16,7 @@ from anvilmq_operator.reasons import DATABASE_PROBLEMS, Condition, Reason, Statu
 from anvilmq_operator.render import names as n
 from anvilmq_operator.render.postgres import CA_VOLUME
 
+_BLOCKS_LEADER: Final = ("DatabaseReplicationStalled", "DatabaseLocked")
 _MISSING_URL: Final = re.compile(r"""secret "anvilmq-postgres.*" not found|couldn't find key \S+ in Secret \S+""")
 _MISSING_CA: Final = re.compile(rf'"{CA_VOLUME}" : (secret .* not found|references non-existent secret key.*)')
 
@@ -48,8 +49,9 @@ def condition(observed: Observed, reports: Sequence[ReplicaReport]) -> DesiredCo
     # If the operator cannot reach the pods directly, a ready replica still shows that the database works.
     is_connected = any(report.database.available for report in reports) if reports else observed.serves
     # An engine that is blocked in its first commit still reports a connection. Only the other replicas see the cause.
-    if is_connected and not any(report.database.reason == "DatabaseReplicationStalled" for report in reports):
-        return DesiredCondition(Condition.DATABASE_AVAILABLE, Status.TRUE, Reason.CONNECTED)
+    if is_connected and not any(report.database.reason in _BLOCKS_LEADER for report in reports):
+        warning = max((report.database.message for report in reports if report.database.available), default="")
+        return DesiredCondition(Condition.DATABASE_AVAILABLE, Status.TRUE, Reason.CONNECTED, warning)
     if failure := problem(observed, reports):
         return DesiredCondition(Condition.DATABASE_AVAILABLE, Status.FALSE, failure.reason, failure.message)
     return DesiredCondition(

@@ -35,6 +35,8 @@ class Stored(msgspec.Struct, frozen=True):
     problem_message: str = ""
     health: types_pb2.RunHealth | None = None
     """None unless this is a scheduler and the broker is new enough to report results."""
+    blocker: verdicts.Verdict | None = None
+    """What keeps the scheduler's latest run from progressing. Only a resync looks this up."""
 
 
 def stored_of(definition: scheduler_service_pb2.Scheduler | system_service_pb2.Definition) -> Stored:
@@ -109,7 +111,8 @@ def decide(
         return Step()
     if resource.is_paused:
         return Step(status=view.paused_status(resource, now_ms))
-    synced = is_applied(resource)
+    # Without a Broker, no other status would show that the definition has stopped working.
+    synced = is_applied(resource) and not broker.refusal
     if synced and not drifted:
         return Step(status=_synced_status(resource, stored, now_ms))
     obstacle = _obstacle(resource, broker, template)
@@ -143,7 +146,8 @@ def applied(resource: model.Resource, stored: Stored, now_ms: int) -> dict[str, 
     """Build the status of a definition that the broker has stored."""
     problem = verdicts.from_problem(stored.problem_reason, stored.problem_message)
     if problem is not None:
-        return _with_hash(resource, failed(resource, problem, now_ms), stored, now_ms)
+        status = with_condition(resource, failed(resource, problem, now_ms), view.suspended(resource), now_ms)
+        return _with_hash(resource, status, stored, now_ms)
     finished = not stored.next_tick_ms and _can_complete(resource.spec)
     return _with_hash(resource, _ready(resource, now_ms, finished=finished), stored, now_ms)
 
@@ -152,14 +156,14 @@ def failed(resource: model.Resource, verdict: verdicts.Verdict, now_ms: int) -> 
     """Build the status of a definition that the broker rejected or cannot run."""
     if verdict.is_final:
         desired = conditions.stalled(Condition.READY, verdict.reason, verdict.message)
-        return view.with_conditions(resource, (*desired, view.suspended(resource)), now_ms)
+        return view.with_conditions(resource, (*desired, view.still_suspended(resource)), now_ms)
     return waiting(resource, verdict.reason, verdict.message, now_ms)
 
 
 def waiting(resource: model.Resource, reason: Reason, message: str, now_ms: int) -> dict[str, Any]:
     """Build the status of a definition that is waiting for its broker or template."""
     ready = DesiredCondition(Condition.READY, Status.FALSE, reason, message)
-    suspended = view.suspended(resource)
+    suspended = view.still_suspended(resource)
     if reason is Reason.BROKER_SUSPENDED and suspended.status is Status.FALSE:
         suspended = conditions.suspended(Reason.BROKER_SUSPENDED)
     return view.with_conditions(resource, (*conditions.waiting(ready), suspended), now_ms)
@@ -228,11 +232,18 @@ def _with_hash(resource: model.Resource, status: dict[str, Any], stored: Stored,
 def with_runs(resource: model.Resource, status: dict[str, Any], stored: Stored, now_ms: int) -> dict[str, Any]:
     """Return the status with the times and results of the scheduler's runs."""
     if stored.health is not None:
-        health = [run_health.condition(stored.health)]
-        updated, *others = conditions.merge(status["conditions"], health, resource.generation, now_ms)
-        status = status | {"conditions": [*others, updated]}
+        status = with_condition(resource, status, run_health.condition(stored.health, stored.blocker), now_ms)
     times = zip(SCHEDULE_FIELDS, times_of(stored), strict=True)
     return {k: v for k, v in status.items() if k not in SCHEDULE_FIELDS} | {k: v for k, v in times if v != ""}
+
+
+def with_condition(
+    resource: model.Resource, status: dict[str, Any], desired: DesiredCondition, now_ms: int
+) -> dict[str, Any]:
+    """Return a new status of the resource with one condition replaced or appended."""
+    updated, *_ = conditions.merge(resource.status.get("conditions") or (), [desired], resource.generation, now_ms)
+    by_type = {item["type"]: item for item in (*status["conditions"], updated)}
+    return status | {"conditions": list(by_type.values())}
 
 
 def _shape(resource: model.Resource) -> dict[str, Any]:

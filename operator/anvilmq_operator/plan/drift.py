@@ -26,6 +26,16 @@ def differs(desired: Mapping[str, Any], live: Mapping[str, Any]) -> bool:
     return _mismatches(desired, live) or _has_obsolete_fields(desired, live)
 
 
+def is_unchanged(before: Mapping[str, Any], after: Mapping[str, Any]) -> bool:
+    """Return whether a write had no effect, which happens when a mutating webhook overrides the same fields again."""
+
+    def content(live: Mapping[str, Any]) -> list[Any]:
+        metadata = [live["metadata"].get(name) for name in ("labels", "annotations", "ownerReferences")]
+        return [metadata, {name: value for name, value in live.items() if name not in ("metadata", "status")}]
+
+    return content(before) == content(after)
+
+
 def quantity(text: str) -> Decimal:
     """Parse a Kubernetes quantity such as 10Gi or 500m. Raises ValueError if it is invalid."""
     match = _QUANTITY.fullmatch(text)

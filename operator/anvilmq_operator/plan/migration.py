@@ -64,7 +64,7 @@ def current_store(observed: Observed, broker: EffectiveBroker) -> Store:
     if claim is not None and not pods.is_deleting(claim):
         if _points_to_postgres(claim):
             return Store.POSTGRES
-        if not plan.is_unbound(claim):
+        if not plan.is_empty(claim):
             return Store.VOLUME
     return Store.POSTGRES if broker.spec.storage.postgres else Store.VOLUME
 

@@ -10,7 +10,7 @@ from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.plan import pods
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.reasons import Reason
-from anvilmq_operator.render.deployment import GENERATION
+from anvilmq_operator.render.deployment import GENERATION, IMAGE
 
 
 def image_generation(deployment: Live | None, image: str) -> int:
@@ -18,10 +18,13 @@ def image_generation(deployment: Live | None, image: str) -> int:
 
     The Broker's own generation would restart the pods on every edit, and would miss an upgrade of the default image.
     """
-    for container in deployment["spec"]["template"]["spec"]["containers"] if deployment else ():
+    if deployment is None:
+        return 1
+    requested = (deployment["metadata"].get("annotations") or {}).get(IMAGE)
+    for container in deployment["spec"]["template"]["spec"]["containers"]:
         for variable in container.get("env") or ():
             if variable["name"] == GENERATION and variable.get("value", "").isdecimal():
-                return int(variable["value"]) + int(container["image"] != image)
+                return int(variable["value"]) + int((requested or container["image"]) != image)
     return 1
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 import msgspec
 
@@ -10,8 +10,8 @@ from anvilmq_operator import conditions, model
 from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.plan import view
 from anvilmq_operator.plan.verdicts import Verdict
-from anvilmq_operator.plan.view import BrokerView, TemplateView
-from anvilmq_operator.reasons import WAITING, Condition, Reason, Status
+from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
+from anvilmq_operator.reasons import UNSUCCESSFUL, WAITING, Condition, Reason, Status
 from anvilmq_proto.v1 import flow_service_pb2, types_pb2
 
 RECEIPT_MS: Final = 24 * 3_600_000
@@ -37,14 +37,26 @@ class Step(msgspec.Struct, frozen=True):
     expires_ms: int | None = None
 
 
+class Record(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
+    """Contents of the RUN_RECORD annotation. It includes the FlowRun's name, so that a renamed copy runs again."""
+
+    name: str
+    flow_id: Annotated[str, msgspec.Meta(max_length=128)] = ""
+    outcome: Reason | None = None
+    message: str = ""
+    completion_time: str = ""
+
+
 def decide(resource: model.Resource, broker: BrokerView, template: TemplateView, now_ms: int) -> Step:
     """Choose the next action for a FlowRun that is not being deleted."""
     if is_finished(resource):
-        return Step(expires_ms=_expires_ms(resource))
+        return Step(status=_with_stalled(resource, now_ms), expires_ms=_expires_ms(resource))
     if resource.is_paused:
         return Step(status=view.paused_status(resource, now_ms))
     if flow_id(resource):
         return Step()
+    if (status := _restored(resource, now_ms)) is not None:
+        return Step(status=status)
     submitted = conditions.parse_ms(resource.status.get("submitTime"))
     if submitted is not None and now_ms - submitted > RECEIPT_MS:
         message = "submission was not confirmed within 24 hours; check whether the flow ran, then create a new FlowRun"
@@ -54,7 +66,7 @@ def decide(resource: model.Resource, broker: BrokerView, template: TemplateView,
         # Check the template only before the first submission. After that, the flow may already exist.
         obstacle = view.template_obstacle(template)
     if obstacle is not None:
-        missing = obstacle[0] is Reason.BROKER_MISSING
+        missing = broker.state is BrokerState.MISSING
         return Step(status=waiting(resource, Verdict(*obstacle), now_ms), needs_broker=missing)
     if submitted is not None:
         return Step(submit=True)
@@ -76,15 +88,16 @@ def needs_cancellation(resource: model.Resource) -> bool:
     return not resource.retains and not is_finished(resource)
 
 
-def is_kept_in_git(resource: model.Resource) -> bool:
-    """Return whether Argo CD would recreate the FlowRun after its deletion.
-
-    Argo CD's self-healing does not recreate resources that are marked as sync hooks.
-    """
+def recreated_by(resource: model.Resource) -> str:
+    """Return the name of the tool that would recreate the FlowRun after its deletion, or an empty string."""
     if resource.annotations.keys() & {"argocd.argoproj.io/hook", "helm.sh/hook"}:
-        return False
+        return ""  # A hook is meant to run again.
     # Argo CD can also track resources by a label that other tools set too, so check its field manager instead.
-    return "argocd.argoproj.io/tracking-id" in resource.annotations or "argocd-controller" in resource.managers
+    if "argocd.argoproj.io/tracking-id" in resource.annotations or "argocd-controller" in resource.managers:
+        return "Argo CD"
+    if resource.labels.keys() & {"kustomize.toolkit.fluxcd.io/name", "helm.toolkit.fluxcd.io/name"}:
+        return "Flux"
+    return "Helm" if "meta.helm.sh/release-name" in resource.annotations else ""
 
 
 def submitting(resource: model.Resource, template_hash: str, now_ms: int) -> dict[str, Any]:
@@ -120,13 +133,40 @@ def deleting(resource: model.Resource, message: str, now_ms: int) -> dict[str, A
     return view.with_conditions(resource, (note,), now_ms)
 
 
-def polled(resource: model.Resource, summary: flow_service_pb2.FlowSummary | None, now_ms: int) -> dict[str, Any]:
+def denied(resource: model.Resource, message: str, now_ms: int) -> dict[str, Any]:
+    """Build the status of a finished FlowRun that the operator is not allowed to annotate or delete."""
+    note = conditions.reconciling(active=False, reason=Reason.REQUEST_DENIED, message=message)
+    return view.with_conditions(resource, (note,), now_ms)
+
+
+def recovered(resource: model.Resource, now_ms: int) -> dict[str, Any]:
+    """Build the status that clears `denied`."""
+    return view.with_conditions(resource, (conditions.reconciling(active=False, reason=Reason.DONE),), now_ms)
+
+
+def record(resource: model.Resource) -> str | None:
+    """Return a new value for the RUN_RECORD annotation, or None if it needs no update."""
+    if is_finished(resource):
+        main = conditions.find(resource.status, Condition.SUCCEEDED)
+        completed = resource.status.get("completionTime", "")
+        current = Record(resource.key.name, flow_id(resource), Reason(main["reason"]), main["message"], completed)
+    elif flow_id(resource):
+        current = Record(resource.key.name, flow_id(resource))
+    else:
+        return None
+    text = msgspec.json.encode(current).decode()
+    return None if text == resource.annotations.get(model.RUN_RECORD) else text
+
+
+def polled(
+    resource: model.Resource, summary: flow_service_pb2.FlowSummary | None, blocker: str, now_ms: int
+) -> dict[str, Any]:
     """Build the status from a poll result. `summary` is None if the flow does not exist in the broker."""
     if summary is None:
         return finished(resource, Reason.FLOW_NOT_FOUND, "the flow no longer exists in the broker", now_ms)
     fields = _status_fields(summary)
     if (reason := _TERMINAL_REASONS.get(summary.state)) is None:
-        return _open(resource, Reason.RUNNING, "", now_ms) | fields
+        return _open(resource, Reason.RUNNING, blocker, now_ms) | fields
     message = summary.finish_message or types_pb2.FinishReason.Name(summary.finish_reason).removeprefix(
         "FINISH_REASON_"
     )
@@ -138,10 +178,14 @@ def finished(
     resource: model.Resource, reason: Reason, message: str, now_ms: int, finished_ms: int | None = None
 ) -> dict[str, Any]:
     """Build a terminal status."""
-    status = Status.TRUE if reason is Reason.SUCCEEDED else Status.FALSE
-    main = DesiredCondition(Condition.SUCCEEDED, status, reason, message)
-    result = view.with_conditions(resource, conditions.settled(main), now_ms)
-    return result | {"completionTime": conditions.rfc3339(finished_ms or now_ms)}
+    if reason is Reason.SUCCEEDED:
+        desired = conditions.settled(DesiredCondition(Condition.SUCCEEDED, Status.TRUE, reason, message))
+    else:
+        # Helm and Flux ignore the Succeeded condition. Only Stalled makes them report a failure.
+        desired = conditions.stalled(Condition.SUCCEEDED, reason, message)
+    return view.with_conditions(resource, desired, now_ms) | {
+        "completionTime": conditions.rfc3339(finished_ms or now_ms)
+    }
 
 
 def progress(counts: types_pb2.JobCounts) -> str:
@@ -160,6 +204,31 @@ _TERMINAL_REASONS: Final = {
 def is_terminal(state: int) -> bool:
     """Return whether the root job's state means that the flow has finished."""
     return state in _TERMINAL_REASONS
+
+
+def _restored(resource: model.Resource, now_ms: int) -> dict[str, Any] | None:
+    """Rebuild the status of a FlowRun that was restored from a backup. Return None for a new FlowRun."""
+    try:
+        earlier = msgspec.json.decode(resource.annotations.get(model.RUN_RECORD, ""), type=Record)
+    except msgspec.DecodeError:
+        return None
+    if earlier.name != resource.key.name:
+        return None
+    if earlier.outcome is not None and earlier.outcome in {Reason.SUCCEEDED, *UNSUCCESSFUL}:
+        status = finished(
+            resource, earlier.outcome, earlier.message, now_ms, conditions.parse_ms(earlier.completion_time)
+        )
+        return status | ({"flowId": earlier.flow_id} if earlier.flow_id else {})
+    return submitted(resource, earlier.flow_id, now_ms) if earlier.flow_id else None
+
+
+def _with_stalled(resource: model.Resource, now_ms: int) -> dict[str, Any] | None:
+    """Update the status of a run that failed under version 0.1, which did not set Stalled."""
+    main = conditions.find(resource.status, Condition.SUCCEEDED)
+    if main["reason"] not in UNSUCCESSFUL or conditions.is_true(resource.status, Condition.STALLED):
+        return None
+    desired = conditions.stalled(Condition.SUCCEEDED, Reason(main["reason"]), main["message"])
+    return view.with_conditions(resource, desired, now_ms)
 
 
 def _open(resource: model.Resource, reason: Reason, message: str, now_ms: int) -> dict[str, Any]:

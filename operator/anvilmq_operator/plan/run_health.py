@@ -6,6 +6,8 @@ from typing import Any, Final
 
 from anvilmq_operator import conditions
 from anvilmq_operator.conditions import DesiredCondition
+from anvilmq_operator.plan import blockers
+from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import Condition, Reason, Status
 from anvilmq_proto.v1 import types_pb2
 
@@ -25,12 +27,13 @@ def values(health: types_pb2.RunHealth | None) -> tuple[Any, ...]:
     return _RESULTS.get(health.last_result, ""), succeeded, health.consecutive_failures
 
 
-def condition(health: types_pb2.RunHealth) -> DesiredCondition:
+def condition(health: types_pb2.RunHealth, blocker: Verdict | None) -> DesiredCondition:
     """Build the RunsHealthy condition."""
     detail = f": {health.last_message}" if health.last_message else ""
     if health.unserved_queue:
-        message = f"no worker serves queue {health.unserved_queue}; start one or correct the queue name"
-        outcome = Status.FALSE, Reason.NO_WORKER, message
+        blocker = blockers.no_worker(health.unserved_queue)
+    if blocker is not None:
+        outcome = Status.FALSE, blocker.reason, blocker.message
     elif health.last_result == types_pb2.JOB_STATE_FAILED:
         outcome = Status.FALSE, Reason.RUN_FAILED, f"the last run failed{detail}"
     elif health.last_result == types_pb2.JOB_STATE_CANCELLED:

@@ -28,6 +28,8 @@ class BrokerView(msgspec.Struct, frozen=True):
     uid: str = ""
     version: str = ""
     features: frozenset[str] | None = None
+    refusal: str = ""
+    """Why a missing Broker cannot be created automatically, if that is known."""
 
     def lacks(self, feature: str) -> bool:
         """Return whether the broker is known not to support the feature."""
@@ -47,13 +49,18 @@ def broker_view(broker: model.Resource, features: frozenset[str] | None) -> Brok
     version = str(broker.status.get("version", ""))
     if broker.deleting:
         state = BrokerState.MISSING
-    elif broker.spec.get("suspend"):
+    elif broker.spec.get("suspend") and not _failed_to_suspend(broker):
         state = BrokerState.SUSPENDED
     elif conditions.is_true(broker.status, Condition.READY):
         state = BrokerState.READY
     else:
         state = BrokerState.NOT_READY
     return BrokerView(state, broker.uid, version, features)
+
+
+def _failed_to_suspend(broker: model.Resource) -> bool:
+    condition = conditions.find(broker.status, Condition.SUSPENDED)
+    return (condition.get("status"), condition.get("observedGeneration")) == (Status.FALSE, broker.generation)
 
 
 def template_view(template: model.Resource) -> TemplateView:
@@ -67,6 +74,8 @@ def template_view(template: model.Resource) -> TemplateView:
 def broker_obstacle(view: BrokerView) -> tuple[Reason, str] | None:
     """Return the reason and message if the broker is unavailable, or None."""
     match view.state:
+        case BrokerState.MISSING if view.refusal:
+            return Reason.BROKER_REQUIRED, view.refusal
         case BrokerState.MISSING:
             return (
                 Reason.BROKER_MISSING,
@@ -89,9 +98,15 @@ def template_obstacle(view: TemplateView) -> tuple[Reason, str] | None:
 
 
 def suspended(resource: model.Resource) -> DesiredCondition:
-    """Build the Suspended condition from spec.suspend, or spec.paused for a Queue."""
+    """Build the Suspended condition of a resource whose spec is in effect. A Queue uses spec.paused."""
     is_suspended = resource.spec.get("suspend") or resource.spec.get("paused")
     return conditions.suspended(Reason.SPEC_SUSPENDED if is_suspended else Reason.ACTIVE)
+
+
+def still_suspended(resource: model.Resource) -> DesiredCondition:
+    """Build the Suspended condition of a resource whose latest spec has not taken effect."""
+    was_suspended = conditions.reason_of(resource.status, Condition.SUSPENDED) == Reason.SPEC_SUSPENDED
+    return conditions.suspended(Reason.SPEC_SUSPENDED if was_suspended else Reason.ACTIVE)
 
 
 def paused_status(resource: model.Resource, now_ms: int) -> dict[str, Any]:

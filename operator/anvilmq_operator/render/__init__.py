@@ -15,8 +15,8 @@ Manifest = dict[str, Any]
 def common(names: Names, broker: EffectiveBroker, tokens: t.Tokens, ca: str | None) -> list[Manifest]:
     """Render the manifests that a Broker needs on any store. `ca` is the PEM certificate for clients."""
     manifests = [
-        network.account(names),
-        t.admin(names, tokens),
+        network.account(names, broker),
+        t.admin(names, broker, tokens),
         t.binding(names, broker, tokens, ca),
         network.service(names, broker),
         network.headless(names, broker),

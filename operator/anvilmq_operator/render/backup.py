@@ -1,6 +1,6 @@
 """Renders the parts of the broker's pod that `spec.backup` controls.
 
-The Secret and the claim have reserved names. Otherwise, permission to edit a Broker, which includes choosing its image,
+The Secrets and the claims have reserved names. Otherwise, permission to edit a Broker, which includes choosing its image,
 would give access to every Secret and volume in the namespace.
 """
 
@@ -9,9 +9,12 @@ from __future__ import annotations
 from typing import Any, Final
 
 from anvilmq_operator.model import Backup
+from anvilmq_operator.render import pod
 
 SECRET: Final = "anvilmq-backup"
 _PATH: Final = "/backups"
+_SOURCE_PATH: Final = "/restore"
+_CA_VOLUME: Final = "backup-ca"
 
 
 def settings(backup: Backup | None) -> dict[str, str]:
@@ -25,11 +28,16 @@ def settings(backup: Backup | None) -> dict[str, str]:
         "ANVILMQ_BACKUP_KEEP": str(backup.keep or ""),
     }
     if backup.restore_from:
-        values["ANVILMQ_RESTORE_FROM"] = f"{location}/{'' if backup.restore_from == 'latest' else backup.restore_from}"
+        source = location
+        if backup.restore_source:
+            source = backup.restore_source.url.rstrip("/") or _SOURCE_PATH
+        values["ANVILMQ_RESTORE_FROM"] = f"{source}/{'' if backup.restore_from == 'latest' else backup.restore_from}"
     if backup.s3:
         values |= {"AWS_ENDPOINT_URL": backup.s3.endpoint, "AWS_DEFAULT_REGION": backup.s3.region}
         # Never fall back to the node's credentials.
         values["AWS_EC2_METADATA_DISABLED"] = "true"
+        if backup.s3.ca_secret_ref:
+            values["AWS_CA_BUNDLE"] = f"{pod.secret_path(_CA_VOLUME)}/ca.crt"
     return {name: value for name, value in values.items() if value}
 
 
@@ -43,13 +51,27 @@ def credentials(backup: Backup | None) -> list[dict[str, Any]]:
     ]
 
 
+def secret_volumes(backup: Backup | None) -> list[dict[str, Any]]:
+    """Return the volume for the S3 server's CA certificate, if there is one. It is optional, like the keys."""
+    if backup is None or backup.s3 is None or backup.s3.ca_secret_ref is None:
+        return []
+    volume = pod.secret_volume(_CA_VOLUME, backup.s3.ca_secret_ref.name, "ca.crt")
+    volume["secret"]["optional"] = True
+    return [volume]
+
+
 def mounts(backup: Backup | None) -> list[dict[str, Any]]:
-    """Return the mount for the backup volume, if there is one."""
-    return [{"name": volume["name"], "mountPath": _PATH} for volume in volumes(backup)]
+    """Return a mount for each of the `volumes`."""
+    options: dict[str, dict[str, Any]] = {
+        "backups": {"mountPath": _PATH},
+        "restore": {"mountPath": _SOURCE_PATH, "readOnly": True},
+    }
+    return [{"name": volume["name"], **options[volume["name"]]} for volume in volumes(backup)]
 
 
 def volumes(backup: Backup | None) -> list[dict[str, Any]]:
-    """Return the backup volume, if there is one."""
-    if backup is None or not backup.claim_name:
+    """Return the volumes to back up to and to restore from, if there are any."""
+    if backup is None:
         return []
-    return [{"name": "backups", "persistentVolumeClaim": {"claimName": backup.claim_name}}]
+    claims = {"backups": backup.claim_name, "restore": backup.restore_source and backup.restore_source.claim_name}
+    return [{"name": name, "persistentVolumeClaim": {"claimName": claim}} for name, claim in claims.items() if claim]

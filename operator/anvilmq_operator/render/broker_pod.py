@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from anvilmq_operator import model
 from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.render import backup, pod
 from anvilmq_operator.render import names as n
@@ -19,7 +20,7 @@ _TLS_PATH: Final = pod.secret_path("tls")
 
 def template(names: n.Names, broker: EffectiveBroker, *extra_secrets: dict[str, Any]) -> dict[str, Any]:
     """Render the pod template. `extra_secrets` are additional Secret volumes to mount."""
-    secrets = [*_secret_volumes(broker), *extra_secrets]
+    secrets = [*_secret_volumes(broker), *backup.secret_volumes(broker.spec.backup), *extra_secrets]
     mounts = [
         *([] if broker.uses_postgres else [DATA_MOUNT]),
         TMP_MOUNT,
@@ -48,7 +49,11 @@ def template(names: n.Names, broker: EffectiveBroker, *extra_secrets: dict[str, 
         # Give proxies time to remove the endpoint before the port closes.
         lifecycle={"preStop": {"sleep": {"seconds": 5}}},
     )
-    return {"metadata": pod.metadata(broker, "broker"), "spec": pod.spec(broker, container, volumes)}
+    metadata = pod.metadata(broker, "broker")
+    if annotations := broker.spec.service_account.annotations:
+        # Webhooks read these annotations only when a pod is created.
+        pod.annotate(metadata, f"{model.GROUP}/service-account-hash", pod.fingerprint(annotations))
+    return {"metadata": metadata, "spec": pod.spec(broker, container, volumes)}
 
 
 def settings(names: n.Names, broker: EffectiveBroker) -> dict[str, str]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from typing import Any, Final
 
 from anvilmq_operator import model
@@ -51,7 +50,10 @@ def _template(names: n.Names, broker: EffectiveBroker, ca: str | None) -> dict[s
         volumes.append(pod.secret_volume("ca", n.BINDING, "ca.crt"))
         settings["ANVILMQ_CA_FILE"] = f"{pod.secret_path('ca')}/ca.crt"
         # Replace the pod when the CA changes, because open channels do not reload it.
-        metadata.setdefault("annotations", {})[_CA_HASH] = hashlib.sha256(ca.encode()).hexdigest()[:16]
+        pod.annotate(metadata, _CA_HASH, pod.fingerprint(ca))
+    if broker.spec.backup and broker.spec.backup.s3:
+        # The dashboard shares the broker's ServiceAccount, but must not get its credentials for the backups.
+        pod.annotate(metadata, "eks.amazonaws.com/skip-containers", _COMPONENT)
     service = names.dashboard_host
     hosts = (n.DASHBOARD, service.removesuffix(".svc"), service, f"{service}.cluster.local", *options.allowed_hosts)
     container = pod.container(

@@ -5,12 +5,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from anvilmq_operator import model
 from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.render import broker_pod, pod, postgres, tokens
 from anvilmq_operator.render import names as n
 
 GENERATION: Final = "ANVILMQ_GENERATION"
 """Setting that tells replicas with incompatible builds which of them is newer."""
+IMAGE: Final = f"{model.GROUP}/image"
+"""Annotation on the Deployment that records the requested image, which a webhook may rewrite in the pod template."""
+_EVICTABLE_VOLUMES: Final = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
 _LINK_FILES: Final = {
     "ANVILMQ_LINK_CERT_FILE": "tls.crt",
     "ANVILMQ_LINK_KEY_FILE": "tls.key",
@@ -38,7 +42,7 @@ def _deployment(names: n.Names, broker: EffectiveBroker, generation: int) -> dic
     return {
         "apiVersion": "apps/v1",
         "kind": "Deployment",
-        "metadata": names.metadata(n.NAME),
+        "metadata": names.metadata(n.NAME, annotations={IMAGE: broker.image}),
         "spec": {
             "replicas": 0 if broker.spec.suspend else broker.spec.replicas,
             "strategy": {"type": "RollingUpdate", "rollingUpdate": update},
@@ -54,6 +58,9 @@ def _template(names: n.Names, broker: EffectiveBroker, generation: int) -> dict[
     assert database is not None
     link = pod.secret_volume("link", n.LINK, *_LINK_FILES.values())
     template = broker_pod.template(names, broker, link, *postgres.volumes(database))
+    # The Cluster Autoscaler keeps a node that has a pod with an emptyDir volume, unless the pod lists that volume.
+    scratch = [volume["name"] for volume in template["spec"]["volumes"] if "emptyDir" in volume]
+    pod.annotate(template["metadata"], _EVICTABLE_VOLUMES, ",".join(scratch))
     (container,) = template["spec"]["containers"]
     container["env"] += [*postgres.env(database), *_replica_env(generation)]
     container["ports"].append({"name": "link", "containerPort": n.LINK_PORT, "protocol": "TCP"})

@@ -6,8 +6,6 @@ access to the log of any other pod.
 
 from __future__ import annotations
 
-import hashlib
-import json
 from typing import Any, Final
 
 from anvilmq_operator import model
@@ -40,6 +38,5 @@ def migration_pod(names: n.Names, broker: EffectiveBroker, *, check: bool) -> di
         "terminationGracePeriodSeconds": 5,
     }
     metadata = pod.metadata(broker, "migration")
-    revision = hashlib.sha256(json.dumps(spec, sort_keys=True).encode()).hexdigest()[:16]
-    metadata.setdefault("annotations", {})[REVISION] = revision
+    metadata.setdefault("annotations", {})[REVISION] = pod.fingerprint(spec)
     return {"apiVersion": "v1", "kind": "Pod", "metadata": names.metadata(n.MIGRATION, **metadata), "spec": spec}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
@@ -36,10 +37,11 @@ LABELS: Final = {**SELECTOR, "app.kubernetes.io/part-of": "anvilmq", MANAGED_BY:
 
 
 class Names(msgspec.Struct, frozen=True):
-    """Builds names and metadata from a Broker's namespace and UID."""
+    """Builds names and metadata from a Broker's namespace, UID and `spec.commonLabels`."""
 
     namespace: str
     uid: str
+    common_labels: dict[str, str] = msgspec.field(default_factory=dict)
 
     @property
     def host(self) -> str:
@@ -55,12 +57,12 @@ class Names(msgspec.Struct, frozen=True):
         """Return the URL that clients connect to."""
         return f"{'anvilmqs' if tls else 'anvilmq'}://{self.host}:{GRPC_PORT}"
 
-    def metadata(self, name: str, **more: Any) -> dict[str, Any]:
+    def metadata(self, name: str, labels: Mapping[str, str] = LABELS, **more: Any) -> dict[str, Any]:
         """Build the metadata for an object that the Broker owns. The Broker's own labels are not copied."""
         return {
             "name": name,
             "namespace": self.namespace,
-            "labels": dict(LABELS),
+            "labels": {**self.common_labels, **labels},
             "ownerReferences": [self.owner()],
             **{key: value for key, value in more.items() if value},
         }

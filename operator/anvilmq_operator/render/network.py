@@ -8,12 +8,12 @@ from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.render import names as n
 
 
-def account(names: n.Names) -> dict[str, Any]:
+def account(names: n.Names, broker: EffectiveBroker) -> dict[str, Any]:
     """Render the pod's ServiceAccount, which has no permissions."""
     return {
         "apiVersion": "v1",
         "kind": "ServiceAccount",
-        "metadata": names.metadata(n.NAME),
+        "metadata": names.metadata(n.NAME, annotations=dict(broker.spec.service_account.annotations)),
         "automountServiceAccountToken": False,
     }
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+import json
 from typing import Any, Final
 
 from anvilmq_operator.model import EffectiveBroker
@@ -12,7 +14,8 @@ _DEFAULT_IDS: Final = dict.fromkeys(("runAsUser", "runAsGroup", "fsGroup"), 6553
 
 def metadata(broker: EffectiveBroker, component: str) -> dict[str, Any]:
     """Render a pod's labels and annotations."""
-    result: dict[str, Any] = {"labels": {**(broker.pod.labels or {}), **n.LABELS, n.COMPONENT: component}}
+    labels = broker.spec.common_labels | (broker.pod.labels or {})
+    result: dict[str, Any] = {"labels": {**labels, **n.LABELS, n.COMPONENT: component}}
     if broker.pod.annotations:
         result["annotations"] = dict(broker.pod.annotations)
     return result
@@ -73,6 +76,17 @@ def container(broker: EffectiveBroker, name: str, mounts: list[dict[str, Any]], 
         "volumeMounts": mounts,
         **{key: value for key, value in optional.items() if value},
     }
+
+
+def annotate(metadata: dict[str, Any], name: str, value: str) -> None:
+    """Add an annotation to a pod's metadata unless the user has set it."""
+    metadata.setdefault("annotations", {}).setdefault(name, value)
+
+
+def fingerprint(value: object) -> str:
+    """Return a short hash for an annotation that replaces the pod when the value changes."""
+    text = value if isinstance(value, str) else json.dumps(value, sort_keys=True)
+    return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
 def probe(path: str, *, period: int, failures: int) -> dict[str, Any]:

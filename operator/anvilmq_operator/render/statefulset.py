@@ -17,6 +17,7 @@ class Volume(msgspec.Struct, frozen=True):
     size: str
     access_mode: str
     storage_class_name: str | None = None
+    labels: dict[str, str] = msgspec.field(default_factory=dict)
 
 
 def stateful_set(names: n.Names, broker: EffectiveBroker, volume: Volume) -> dict[str, Any]:
@@ -51,6 +52,6 @@ def claim_template(volume: Volume) -> dict[str, Any]:
     return {
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",
-        "metadata": {"name": "data", "labels": dict(n.LABELS)},
+        "metadata": {"name": "data", "labels": volume.labels | n.LABELS},
         "spec": spec,
     }

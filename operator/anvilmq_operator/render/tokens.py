@@ -1,7 +1,7 @@
 """Renders a Broker's Secrets and rotates their tokens.
 
 The broker reads `tokens.yaml` from the `anvilmq-admin` Secret. A new token is added to that file first, and is
-published to clients only after the broker accepts it. Entries that users add to the file are preserved.
+published to clients only after the broker accepts it. The operator changes only its own tokens in the file.
 """
 
 from __future__ import annotations
@@ -11,8 +11,9 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
-import yaml
 
+from anvilmq_common import tokens_file
+from anvilmq_common.tokens_file import Entry, Grant, TokensInvalid
 from anvilmq_operator import model
 from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.render import names as n
@@ -42,6 +43,7 @@ class Tokens(msgspec.Struct, frozen=True):
         admin: Published token for the operator and administrators.
         binding: Published token for applications.
         rotated: Value of the most recently applied rotation annotation.
+        configured: Whether the Broker has a spec, which a default Broker must not replace.
         next_admin: Admin token that is in the file but not yet published, if any.
         next_binding: Application token that is in the file but not yet published, if any.
     """
@@ -52,6 +54,7 @@ class Tokens(msgspec.Struct, frozen=True):
     rotated: str = ""
     next_admin: str = ""
     next_binding: str = ""
+    configured: bool = False
 
     @property
     def is_rotating(self) -> bool:
@@ -75,8 +78,12 @@ def decide(
 
     `rotation` is the value of the Broker's rotate-token annotation. A new value adds new tokens. The previous tokens
     remain valid until the next rotation.
+
+    Raises:
+        TokensInvalid: The existing file is invalid, and replacing it would discard the user's entries.
     """
-    user_entries, managed = _read(decoded(admin_secret, FILE))
+    entries = _read(admin_secret)
+    managed = {name: entry.token for name, entry in _managed(entries).items()}
     published_admin, published_binding = decoded(admin_secret, "token"), decoded(binding_secret, "token")
     admin = managed.get(_ADMIN) or published_admin or fresh.admin
     binding = managed.get(_BINDING) or published_binding or fresh.binding
@@ -86,23 +93,35 @@ def decide(
         previous = {_ADMIN + _PREVIOUS: admin, _BINDING + _PREVIOUS: binding}
         admin, binding = fresh.admin, fresh.binding
     rotated = rotation or last
-    file = _write(user_entries, {_ADMIN: admin, _BINDING: binding, **previous})
+    desired = {_ADMIN: admin, _BINDING: binding, **previous}
+    # Writing the file would remove its comments, so do it only when a token changes.
+    file = decoded(admin_secret, FILE) if desired == managed else _write(entries, desired)
     # If the `anvilmq-binding` Secret is missing, no client can be locked out, so publish the new token immediately.
     if published_binding and (binding != published_binding or admin != published_admin):
         return Tokens(file, published_admin or admin, published_binding, rotated, admin, binding)
     return Tokens(file, admin, binding, rotated)
 
 
-def admin(names: n.Names, tokens: Tokens) -> dict[str, Any]:
-    """Render the Secret that contains the admin token and the broker's token file."""
+def admin(names: n.Names, broker: EffectiveBroker, tokens: Tokens) -> dict[str, Any]:
+    """Render the Secret that contains the admin token and the broker's token file. It is kept as long as the data."""
     rotated = {model.ROTATED: tokens.rotated} if tokens.rotated else {}
+    metadata = names.metadata(n.ADMIN, annotations={model.CONFIGURED: str(tokens.configured).lower(), **rotated})
+    if broker.spec.storage.outlives_broker:
+        del metadata["ownerReferences"]
     return {
         "apiVersion": "v1",
         "kind": "Secret",
-        "metadata": names.metadata(n.ADMIN, annotations=rotated),
+        "metadata": metadata,
         "type": "Opaque",
         "data": encoded({"token": tokens.admin, FILE: tokens.file}),
     }
+
+
+def is_from_configured_broker(admin_secret: Mapping[str, Any] | None) -> bool:
+    """Return whether the Secret was kept from a Broker that had a spec."""
+    metadata = (admin_secret or {}).get("metadata") or {}
+    is_kept = not metadata.get("ownerReferences")
+    return is_kept and (metadata.get("annotations") or {}).get(model.CONFIGURED) == "true"
 
 
 def binding(names: n.Names, broker: EffectiveBroker, tokens: Tokens, ca: str | None) -> dict[str, Any]:
@@ -143,27 +162,29 @@ def encoded(values: Mapping[str, str]) -> dict[str, str]:
     return {key: base64.b64encode(value.encode()).decode() for key, value in values.items()}
 
 
-def _read(text: str) -> tuple[list[dict[str, Any]], dict[str, str]]:
-    """Split the token file into user entries and operator-managed tokens. Treat an invalid file as empty."""
-    try:
-        entries = yaml.safe_load(text) or []
-    except yaml.YAMLError:
-        entries = []
-    entries = [item for item in entries if isinstance(item, dict)] if isinstance(entries, list) else []
-    managed_names = {name + suffix for name in _SCOPES for suffix in ("", _PREVIOUS)}
-    user_entries = [item for item in entries if item.get("name") not in managed_names]
-    return user_entries, {
-        item["name"]: str(item.get("token", "")) for item in entries if item.get("name") in managed_names
-    }
+def _read(admin_secret: Mapping[str, Any] | None) -> list[Entry]:
+    text = decoded(admin_secret, FILE)
+    if not text and ((admin_secret or {}).get("data") or {}).get(FILE):
+        raise TokensInvalid("it is not valid UTF-8")
+    return tokens_file.parse(text)
 
 
-def _write(user_entries: list[dict[str, Any]], managed: Mapping[str, str]) -> str:
-    entries = [
-        {
-            "name": name,
-            "token": token,
-            "scopes": [{"scope": scope, "queues": ["*"]} for scope in _SCOPES[name.removesuffix(_PREVIOUS)]],
-        }
-        for name, token in managed.items()
-    ]
-    return yaml.safe_dump(entries + user_entries, sort_keys=False)
+def _managed(entries: list[Entry]) -> dict[str, Entry]:
+    """Return the operator's entries by name. Later entries with the same name belong to the user."""
+    names = {name + suffix for name in _SCOPES for suffix in ("", _PREVIOUS)}
+    return {entry.name: entry for entry in reversed(entries) if entry.name in names and entry.token}
+
+
+def _write(entries: list[Entry], tokens: Mapping[str, str]) -> str:
+    managed = _managed(entries)
+    updated = []
+    for name, token in tokens.items():
+        role = name.removesuffix(_PREVIOUS)
+        # Keep the scopes that the user has narrowed, also for the previous token.
+        default = [Grant(scope) for scope in _SCOPES[role]]
+        scopes = next((entry.scopes for entry in entries if entry.name == role), default)
+        updated.append(Entry(name=name, token=token, scopes=scopes))
+    # A user may have replaced one of these tokens with its hash, and the broker rejects duplicates.
+    digests = {entry.digest for entry in updated}
+    added = [entry for entry in entries if entry is not managed.get(entry.name) and entry.digest not in digests]
+    return tokens_file.dump(updated + added)

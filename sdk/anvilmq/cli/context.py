@@ -27,6 +27,8 @@ class Environment(msgspec.Struct, frozen=True):
     open_admin: OpenAdmin
     create_clock: Callable[[], Clock]
     resolve_connection: Callable[[Connection], Connection] | None = None
+    operator_problem: Callable[[], str | None] | None = None
+    """Set by the kubectl plugin. Returns an empty string if the operator is running, and None if that is unknown."""
 
 
 class Cli:
@@ -37,6 +39,7 @@ class Cli:
         self.connection = connection
         self.terminal = environment.terminal
         self.printer = printer
+        self.operator_problem = environment.operator_problem
 
     @cached_property
     def clock(self) -> Clock:

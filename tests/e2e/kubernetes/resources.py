@@ -9,6 +9,7 @@ STATEFULSET = "statefulset/anvilmq"
 POD = "pod/anvilmq-0"
 CLAIM = "pvc/data-anvilmq-0"
 BINDING = "secret/anvilmq-binding"
+ADMIN = "secret/anvilmq-admin"
 JOB = {"queue": "reports", "name": "build"}
 
 

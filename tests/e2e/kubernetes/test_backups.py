@@ -60,7 +60,9 @@ def test_work_finishes_after_the_volume_is_lost(kubectl):
     kubectl.apply(broker(auth=OPEN, backup=LOCATION | {"restoreFrom": "truncated.db"}))
     wait_until(lambda: "is truncated" in json.dumps(status(kubectl)), "the restore is rejected")
     # This restore would be skipped if the rejected one had left a database behind.
-    kubectl.apply(broker(auth=OPEN, backup=LOCATION | {"restoreFrom": "latest"}), *worker)
+    new_claim = BACKUP_CLAIM | {"metadata": {"name": "anvilmq-backups-new"}}
+    backup = {"claimName": "anvilmq-backups-new", "restoreFrom": "latest", "restoreSource": LOCATION}
+    kubectl.apply(new_claim, broker(auth=OPEN, backup=backup), *worker)
     kubectl.wait("--for=condition=Ready", BROKER)
     assert kubectl.get(CLAIM)["spec"]["volumeName"] != old_volume
     assert run(kubectl, "anvilmq", "job", "list", "--state", "waiting", "-o", "name")

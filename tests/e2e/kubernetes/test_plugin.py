@@ -40,13 +40,15 @@ def anvilmq(kubectl, arguments):
 def test_plugin_manages_jobs_across_a_broker_restart(kubectl, tmp_path):
     assert "no broker is deployed" in run(kubectl, "job list", code=5)
     kubectl.apply(tls_secret(kubectl.namespace), broker(tls={"enabled": True}))
-    kubectl.wait("--for=condition=Ready", BROKER)
+    kubectl.wait_for_reason(BROKER, "Done", type="Reconciling")
     status = run(kubectl, "status")
     assert all(word in status for word in ("True", "Running", "Bound"))
+    assert "0/1 nodes are available" not in status
 
     job_id = run(kubectl, "add demo fail --max-attempts 1")
     checks = {finding["check"]: finding["status"] for finding in json.loads(run(kubectl, "doctor -o json"))["checks"]}
     assert (checks["connection"], checks["workers"]) == ("ok", "warning")
+    assert checks["operator"] == "ok"
     demand = kubectl(
         "get", "--raw", f"/api/v1/namespaces/{kubectl.namespace}/services/anvilmq-headless:http/proxy/demand?queue=demo"
     )

@@ -57,8 +57,8 @@ def test_no_job_is_lost_across_migration_failover_upgrade_and_migration_back(kub
         anvilmq(kubectl, "queue resume reports")
 
         before = change(kubectl, replicas=3)
-        columns = kubectl("get", BROKER, "--no-headers").split()
-        assert columns[-5:-1] == ["3", before["leader"], str(before["epoch"]), "Connected"]
+        columns = kubectl("get", BROKER, "--no-headers", "--output=wide").split()
+        assert columns[-7:-3] == ["3", before["leader"], str(before["epoch"]), "Connected"]
         kubectl.wait("--for=jsonpath={.status.disruptionsAllowed}=1", "pdb/anvilmq")
         for pod in (item["metadata"]["name"] for item in kubectl.list("pods", PODS)):
             assert json.loads(get_from_pod(kubectl, pod, "/demand?queue=idle"))["demand"] == 1

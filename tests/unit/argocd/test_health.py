@@ -83,3 +83,10 @@ def test_ready_broker_is_not_healthy_until_its_change_completes(reason: str, sta
 def test_the_kinds_with_a_ready_condition_share_one_script() -> None:
     scripts = {(DIRECTORY / kind / "health.lua").resolve() for kind in KINDS if kind != "FlowRun"}
     assert len(scripts) == 1
+
+
+@pytest.mark.parametrize("other", ["Ready", "Suspended"])
+def test_resource_that_the_operator_cannot_apply_is_not_healthy(other: str) -> None:
+    conditions = [{"type": other, "status": "True"}, {"type": "Reconciling", "status": "True", "reason": "Retrying"}]
+    resource = {"metadata": {"generation": 1}, "status": {"observedGeneration": 1, "conditions": conditions}}
+    assert health("Broker", resource)["status"] == "Progressing"

@@ -101,3 +101,19 @@ def test_every_kind_is_namespaced_has_a_status_and_belongs_to_the_category(kind:
 @pytest.mark.parametrize("kind", KINDS)
 def test_argo_cd_never_prunes_or_deletes_a_crd(kind: str) -> None:
     assert KINDS[kind]["metadata"]["annotations"]["argocd.argoproj.io/sync-options"] == "Prune=false,Delete=false"
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_new_resource_has_an_unobserved_generation(kind: str) -> None:
+    assert schema(kind)["properties"]["status"]["default"] == {"observedGeneration": -1}
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_kubectl_get_shows_a_reason_and_no_postgres_columns(kind: str) -> None:
+    (version,) = KINDS[kind]["spec"]["versions"]
+    paths = {column["jsonPath"] for column in version["additionalPrinterColumns"] if not column.get("priority")}
+    assert paths & {
+        ".status.reason",
+        *(f'.status.conditions[?(@.type=="{name}")].reason' for name in ("Ready", "Succeeded")),
+    }
+    assert not paths & {".status.leader", ".status.epoch", ".status.readyReplicas"}

@@ -8,7 +8,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
 import pytest
+
+from anvilmq_operator.model import BrokerDefaults
 
 ROOT: Final = Path(__file__).resolve().parents[3]
 SCHEMAS: Final = {
@@ -73,9 +76,10 @@ def test_nullable_field_accepts_the_null_type() -> None:
 def test_chart_broker_defaults_match_the_broker_schema() -> None:
     spec = SCHEMAS["broker_v1alpha1"]["properties"]["spec"]["properties"]
     defaults = VALUES["properties"]["brokerDefaults"]["properties"]
-    assert set(defaults) == {"image", "imagePullPolicy", "imagePullSecrets", "storage", "resources", "podTemplate"}
+    assert set(defaults) == {field.encode_name for field in msgspec.structs.fields(BrokerDefaults)}
+    assert set(defaults["backup"]["properties"]) == {"s3", "schedule", "keep"}
     assert set(defaults["storage"]["properties"]) == {"size", "storageClassName", "accessMode"}
-    for name in defaults.keys() - {"storage"}:
+    for name in defaults.keys() - {"storage", "backup"}:
         assert defaults[name] == spec[name]
     for name, field in defaults["storage"]["properties"].items():
         assert field == spec["storage"]["properties"][name]

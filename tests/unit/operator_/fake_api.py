@@ -97,6 +97,8 @@ class FakeApi:
         """Status fields that the CRDs lack. They are rejected, or dropped if `prunes` is true."""
         self.prunes = False
         self.pod_log = ""
+        self.mutate: Callable[[Object], None] = lambda _: None
+        """A mutating admission webhook for applied objects."""
         self._is_closing = False
         self._change = asyncio.Event()
         self._faults: list[Fault] = []
@@ -141,6 +143,10 @@ class FakeApi:
             return all(getattr(call, key) == value for key, value in match.items())
 
         self._faults.append(Fault(matches, code, message, cause, times))
+
+    def stop_failing(self) -> None:
+        """Remove the remaining faults."""
+        self._faults.clear()
 
     def writes(self) -> list[str]:
         """Return the write requests since the last call to `forget`, excluding Events."""
@@ -254,12 +260,15 @@ class FakeApi:
     def _apply(self, place: tuple[str, str, str], body: Object, subresource: str) -> Response:
         live = self.objects.get(place)
         wanted_uid = body["metadata"].get("uid")
+        self.mutate(body)
         if live is None:
             if subresource or wanted_uid:
                 return _status(404, f"{place[0]} {place[2]} not found")
             return _ok(self.put(place[0], copy.deepcopy(body), place[1]))
         if wanted_uid and wanted_uid != live["metadata"]["uid"]:
             return _status(409, "the UID precondition failed")
+        if body["metadata"].get("resourceVersion") not in (None, live["metadata"]["resourceVersion"]):
+            return _status(409, "the object has been modified")
         if subresource == "status":
             for name in self.undeclared & body["status"].keys():
                 if not self.prunes:

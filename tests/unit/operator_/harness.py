@@ -264,7 +264,7 @@ def check_statuses(api: FakeApi) -> None:
             assert item["observedGeneration"]
         types = {str(place[0]) for place in TABLE[kind]}
         if result["Reconciling"]["reason"] not in ("Paused", "Deleting"):
-            assert set(result) >= types - {"RunsHealthy", "DatabaseAvailable"}, f"{kind}: {sorted(result)}"
+            assert set(result) >= types - {"RunsHealthy", "DatabaseAvailable", "Reachable"}, f"{kind}: {sorted(result)}"
         both = {name for name in ("Stalled", "Reconciling") if result.get(name, {}).get("status") == "True"}
         assert len(both) < 2, f"{kind}: {result}"
 

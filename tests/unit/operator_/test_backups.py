@@ -46,6 +46,7 @@ async def test_status_shows_the_last_backup_even_while_the_broker_does_not_respo
     await harness.broker_ready()
     success = {"lastSuccessTime": "1970-01-02T00:00:00Z", "lastBackup": "a.db"}
     assert harness.status("Broker", "default")["backup"] == success | {"error": "denied"}
+    assert harness.status("Broker", "default")["reason"] == "BackupFailed"
     info.last_backup_error = ""
     for failures in ([], [errors.Unavailable("restarting")]):
         harness.link.failures["GetStorageInfo"] = failures
@@ -63,3 +64,39 @@ async def test_invalid_schedule_is_reported_without_restarting_the_broker(harnes
         assert harness.reason("Broker", "default", "Stalled") == reason
         assert harness.reason("Broker", "default") == "Available"
         assert ("PATCH StatefulSet/anvilmq" in harness.api.writes()) == (reason == "OK")
+
+
+def test_private_ca_is_mounted_without_blocking_startup():
+    pod, env, _ = render(s3={"url": "s3://backups/shop", "caSecretRef": {"name": "anvilmq-backup-ca"}})
+    (volume,) = [item for item in pod["volumes"] if item.get("secret", {}).get("secretName") == "anvilmq-backup-ca"]
+    (mount,) = [item for item in pod["containers"][0]["volumeMounts"] if item["name"] == volume["name"]]
+    assert env["AWS_CA_BUNDLE"] == f"{mount['mountPath']}/ca.crt"
+    assert volume["secret"]["optional"]
+
+
+def test_broker_restores_from_one_prefix_and_backs_up_to_another():
+    _, _, settings = render(s3={"url": "s3://b/drill"}, restoreFrom="a.db", restoreSource={"url": "s3://b/shop/"})
+    assert (settings.backup_location, settings.restore_from) == ("s3://b/drill", "s3://b/shop/a.db")
+
+
+def test_claim_to_restore_from_is_mounted_read_only():
+    source = {"claimName": "anvilmq-backups-old"}
+    pod, _, settings = render(claimName="anvilmq-backups", restoreFrom="latest", restoreSource=source)
+    assert {"name": "restore", "persistentVolumeClaim": source} in pod["volumes"]
+    mount = {"name": "restore", "mountPath": settings.restore_from.rstrip("/"), "readOnly": True}
+    assert mount in pod["containers"][0]["volumeMounts"]
+    assert settings.backup_location != mount["mountPath"]
+
+
+async def test_changing_the_cloud_role_replaces_the_pod_and_excludes_the_dashboard(harness):
+    templates = []
+    for role in ("first", "second"):
+        annotations = {"eks.amazonaws.com/role-arn": role}
+        spec = {"backup": {"s3": {"url": "s3://backups"}}, "dashboard": {"enabled": True}}
+        await harness.set_broker(serviceAccount={"annotations": annotations}, **spec)
+        assert harness.api.get("ServiceAccount", "anvilmq")["metadata"]["annotations"] == annotations
+        templates.append(harness.api.get("StatefulSet", "anvilmq")["spec"]["template"])
+    assert templates[0] != templates[1]
+    dashboard = harness.api.get("Deployment", "anvilmq-dashboard")["spec"]["template"]
+    skipped = dashboard["metadata"]["annotations"]["eks.amazonaws.com/skip-containers"]
+    assert skipped == dashboard["spec"]["containers"][0]["name"]

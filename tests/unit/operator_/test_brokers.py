@@ -58,6 +58,7 @@ async def test_objects_are_applied_in_order_before_the_status(harness: Harness) 
     ]
     assert harness.conditions("Broker", "default") == {
         "Ready": "False/PodNotReady",
+        "Reachable": "Unknown/NotServing",
         "Reconciling": "True/Progressing",
         "Stalled": "False/OK",
         "Suspended": "False/Active",
@@ -72,6 +73,7 @@ async def test_ready_broker_reports_its_version_and_endpoint(harness: Harness) -
     assert status["version"]
     assert harness.conditions("Broker", "default") == {
         "Ready": "True/Available",
+        "Reachable": "True/Responding",
         "Reconciling": "False/Done",
         "Stalled": "False/OK",
         "Suspended": "False/Active",
@@ -190,6 +192,7 @@ async def test_a_suspended_broker_has_no_pod_and_is_not_ready(harness: Harness) 
     await harness.converge("StatefulSet", "anvilmq")
     assert harness.conditions("Broker", "default") == {
         "Ready": "False/Suspended",
+        "Reachable": "Unknown/NotServing",
         "Reconciling": "False/Done",
         "Stalled": "False/OK",
         "Suspended": "True/SpecSuspended",
@@ -298,6 +301,18 @@ async def test_broker_exceeds_its_deadline_after_ten_unready_minutes(harness: Ha
     harness.clock.advance(601_000)
     await harness.converge("StatefulSet", "anvilmq")
     assert harness.conditions("Broker", "default")["Reconciling"] == "False/DeadlineExceeded"
+    assert (await harness.broker_status())["Stalled"].startswith("True/DeadlineExceeded")
+    await harness.set_broker(image="registry.test/broker:fixed")
+    assert (await harness.broker_status())["Stalled"] == "False/OK: "
+
+
+async def test_time_spent_suspended_does_not_count_against_the_deadline(harness: Harness) -> None:
+    await harness.set_broker(suspend=True)
+    harness.pod_ready()
+    await harness.broker_status()
+    harness.clock.advance(3_600_000)
+    await harness.set_broker()
+    assert (await harness.broker_status())["Reconciling"].startswith("True/Progressing")
 
 
 async def test_new_broker_is_ready_only_after_it_responds(harness: Harness) -> None:
@@ -318,7 +333,13 @@ async def test_failed_call_does_not_make_a_ready_broker_unready(harness: Harness
     harness.api.forget()
     await harness.converge("Broker", "default")
     assert harness.conditions("Broker", "default")["Ready"] == "True/Available"
-    assert "cannot reach" in message(harness, "Ready")
+    assert "cannot reach" in message(harness, "Reachable")
+    conditions = harness.conditions("Broker", "default")
+    assert (conditions["Reachable"], conditions["Reconciling"]) == ("False/Unreachable", "True/Retrying")
+    assert harness.status("Broker", "default")["reason"] == "Unreachable"
+    assert harness.api.events() == ["Unreachable"]
+    harness.link.is_down = False
+    assert (await harness.broker_status())["reason"] == "Available"
 
 
 # -------------------------------------------------------------------------------------------- the volume
@@ -330,7 +351,7 @@ async def test_expansion_patches_the_claim_and_recreates_the_stateful_set(harnes
     harness.api.put("Broker", make_broker(storage={"size": "20Gi"}))
     harness.api.forget()
     await harness.deliver("Broker", "default")
-    assert harness.api.writes()[:2] == ["PATCH PersistentVolumeClaim/data-anvilmq-0", "DELETE StatefulSet/anvilmq"]
+    assert harness.api.writes()[1:3] == ["PATCH PersistentVolumeClaim/data-anvilmq-0", "DELETE StatefulSet/anvilmq"]
     deletion = next(
         body for call, body in zip(harness.api.calls, harness.api.bodies, strict=True) if call.method == "DELETE"
     )
@@ -355,7 +376,7 @@ async def test_interrupted_expansion_resumes(harness: Harness) -> None:
     harness.api.put("PersistentVolumeClaim", make_claim("20Gi"))
     harness.api.forget()
     await harness.converge("Broker", "default")
-    assert harness.api.writes()[0] == "DELETE StatefulSet/anvilmq"
+    assert harness.api.writes()[:2] == ["PATCH Secret/anvilmq-admin", "DELETE StatefulSet/anvilmq"]
 
 
 async def test_rbac_denial_during_expansion_is_retried(harness: Harness) -> None:

@@ -59,3 +59,9 @@ async def test_broker_example_configures_the_stateful_set_and_network_policy(har
     assert {"name": "ANVILMQ_MAX_FLOW_NODES", "value": "2000"} in container["env"]
     assert (pod["priorityClassName"], pod["terminationGracePeriodSeconds"]) == ("production-high", 90)
     assert harness.api.get("NetworkPolicy", "anvilmq")["spec"]
+
+
+async def test_broker_example_lets_keda_reach_the_http_port(harness: Harness) -> None:
+    await apply(harness, "broker.yaml")
+    rules = harness.api.get("NetworkPolicy", "anvilmq")["spec"]["ingress"]
+    assert [rule["ports"][0]["port"] for rule in rules if "keda" in str(rule["from"])] == ["http"]

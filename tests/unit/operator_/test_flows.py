@@ -280,7 +280,7 @@ async def test_invalid_parameters_fail_the_run(flows: Harness) -> None:
     assert flows.conditions("FlowRun", "run-1") == {
         "Succeeded": "False/InvalidParameters",
         "Reconciling": "False/Done",
-        "Stalled": "False/OK",
+        "Stalled": "True/InvalidParameters",
     }
     flows.link.calls.clear()
     await flows.converge("FlowRun", "run-1")
@@ -368,6 +368,7 @@ async def test_running_flows_are_polled_in_one_batch(flows: Harness) -> None:
         body["metadata"]["name"] = f"run-{number}"
         flows.api.put("FlowRun", body)
         await flows.converge("FlowRun", f"run-{number}")
+    await flows.reconciler.poller.poll()  # The first poll also looks for blockers.
     flows.link.calls.clear()
     await flows.reconciler.poller.poll()
     assert flows.link.calls == ["BatchGetFlows"]
@@ -536,9 +537,12 @@ async def test_running_flow_reports_an_outage_once_and_recovers(flows: Harness) 
         ({"managedFields": [{"manager": "argocd-controller"}]}, True),
         ({"annotations": {"argocd.argoproj.io/tracking-id": "shop", "argocd.argoproj.io/hook": "PostSync"}}, False),
         ({"labels": {"app.kubernetes.io/instance": "shop"}}, False),
+        ({"labels": {"kustomize.toolkit.fluxcd.io/name": "shop"}}, True),
+        ({"annotations": {"meta.helm.sh/release-name": "shop"}}, True),
+        ({"annotations": {"helm.sh/hook": "post-install"}, "labels": {"helm.toolkit.fluxcd.io/name": "shop"}}, False),
     ],
 )
-async def test_ttl_does_not_delete_a_run_that_argo_cd_would_recreate(flows: Harness, metadata, kept) -> None:
+async def test_ttl_does_not_delete_a_run_that_a_deployment_tool_would_recreate(flows: Harness, metadata, kept) -> None:
     await started(flows, ttlSecondsAfterFinished=5)
     flows.api.get("FlowRun", "run-1")["metadata"] |= metadata
     await poll(flows, make_flow(types_pb2.JOB_STATE_COMPLETED))

@@ -332,7 +332,7 @@ async def test_deletion_during_an_outage_is_cleaned_up_by_resync(harness: Harnes
     assert await harness.definitions() == []
 
 
-async def test_cleanup_skips_live_resources_and_other_installations(harness: Harness) -> None:
+async def test_cleanup_includes_earlier_releases_but_skips_live_resources(harness: Harness) -> None:
     await harness.broker_ready()
     admin = Admin(harness.link._loopback)
     ours = harness.api.put("JobScheduler", make_scheduler("unseen"))
@@ -342,7 +342,7 @@ async def test_cleanup_skips_live_resources_and_other_installations(harness: Har
     await admin.upsert_scheduler(definitions.scheduler_request(model.resource("JobScheduler", theirs), "other/anvilmq"))
     harness.reconciler.resync.is_listed = True
     await harness.reconciler.resync.sync_namespace("shop")
-    assert {item.name for item in await harness.definitions()} == {"unseen", "theirs"}
+    assert {item.name for item in await harness.definitions()} == {"unseen"}
 
 
 async def test_resync_restores_a_missing_definition(harness: Harness) -> None:

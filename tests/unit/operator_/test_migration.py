@@ -80,7 +80,9 @@ async def test_failed_check_leaves_the_broker_running(on_volume, code, phase):
 async def test_quota_error_is_reported(on_volume):
     on_volume.api.fail(403, "exceeded quota", method="PATCH", kind="Pod", times=100)
     await on_volume.set_broker(storage=TO_POSTGRES)
-    assert (await on_volume.broker_status())["Stalled"] == "True/MigrationFailed: exceeded quota"
+    assert (await on_volume.broker_status())[
+        "Stalled"
+    ] == "True/MigrationFailed: cannot apply Pod anvilmq-migrate: exceeded quota"
 
 
 async def test_evicted_pod_is_replaced(on_volume):
@@ -131,4 +133,4 @@ async def test_migration_to_a_new_volume_removes_the_postgres_objects_and_status
     assert not harness.api.has("PodDisruptionBudget", "anvilmq")
     harness.api.forget()
     await harness.set_broker()
-    assert harness.api.writes() == ["PATCH Broker/default/status"]
+    assert harness.api.writes() == ["PATCH Secret/anvilmq-admin", "PATCH Broker/default/status"]

@@ -42,7 +42,9 @@ FULL = {
 
 def rendered(spec: dict[str, Any], defaults: dict[str, Any] | None = None, ca: str | None = None) -> list[Any]:
     fallback = msgspec.convert(defaults or {}, model.BrokerDefaults)
-    broker = model.effective(model.parse(spec, model.BrokerSpec), fallback, "registry.test/broker:1", "anvilmq-system")
+    broker = model.effective(
+        model.broker_spec(spec, fallback, "shop"), fallback, "registry.test/broker:1", "anvilmq-system"
+    )
     volume = Volume(broker.size, broker.access_mode, broker.storage_class_name)
     names = Names("shop", "uid-1")
     return [*render.common(names, broker, TOKENS, ca), stateful_set(names, broker, volume)]
@@ -104,10 +106,10 @@ def test_repr_hides_tokens() -> None:
     assert "admin-token" not in repr(TOKENS)
 
 
-def test_invalid_token_file_is_rebuilt_from_the_published_tokens() -> None:
-    broken = {"metadata": {}, "data": t.encoded({"token": "old-admin", "tokens.yaml": "{]"})}
+def test_empty_token_file_is_rebuilt_from_the_published_tokens() -> None:
+    empty = {"metadata": {}, "data": t.encoded({"token": "old-admin", "tokens.yaml": ""})}
     binding = {"metadata": {}, "data": t.encoded({"token": "old-binding"})}
-    actual = t.decide(broken, binding, "", t.NewTokens("a", "b"))
+    actual = t.decide(empty, binding, "", t.NewTokens("a", "b"))
     assert (actual.admin, actual.binding, actual.is_rotating) == ("old-admin", "old-binding", False)
     assert {item["name"] for item in yaml.safe_load(actual.file)} == {"admin", "binding"}
 

@@ -121,12 +121,13 @@ async def test_status_and_events_follow_the_leader_and_a_database_outage(harness
     assert harness.api.events() == [*recovery, "BrokerUnavailable", "DatabaseUnavailable", *recovery]
 
 
-async def test_stalled_replication_is_reported_although_the_blocked_engine_is_connected(harness, report):
+@pytest.mark.parametrize("reason", ["DatabaseReplicationStalled", "DatabaseLocked"])
+async def test_blocked_leader_is_reported_although_another_replica_is_connected(harness, report, reason):
     await harness.set_broker(storage=STORAGE, replicas=2)
     add_pod(harness, "a", RUNNING)
     add_pod(harness, "b", RUNNING)
     roll_out(harness, readyReplicas=0)
-    stalled = {"available": False, "reason": "DatabaseReplicationStalled", "message": "no standby"}
+    stalled = {"available": False, "reason": reason, "message": "no standby"}
     report["database"] = itertools.cycle([report["database"], stalled])
     assert (await harness.broker_status())["DatabaseAvailable"] == "False/DatabaseUnreachable: no standby"
 

@@ -73,6 +73,7 @@ async def test_suspension_applies_while_the_spec_is_invalid(harness):
         status = await apply(harness, schedule="0 24 * * *", suspend=suspend)
         stored = await harness.scheduler("nightly")
         assert (stored.spec.suspended, stored.spec.schedule.cron) == (suspend, "30 2 * * *")
+        assert conditions.is_true(status, "Suspended") == suspend
         assert conditions.find(status, "Stalled")["message"].endswith(f"(generation 1 is {state})")
 
 
@@ -91,3 +92,14 @@ async def test_warnings_are_kept_if_they_cannot_be_refreshed(harness):
     before = await apply(harness, schedule="*/90 * * * *")
     harness.link.is_down = True
     assert await apply(harness, schedule="*/90 * * * *") == before
+
+
+@pytest.mark.parametrize(("before", "condition"), [(False, "False/Active"), (True, "True/SpecSuspended")])
+async def test_suspended_changes_only_when_the_broker_has_stored_it(harness, before, condition):
+    await apply(harness, suspend=before)
+    harness.link.is_down = True
+    await apply(harness, suspend=not before)
+    assert harness.conditions(*NIGHTLY)["Suspended"] == condition
+    harness.link.is_down = False
+    await resync(harness)
+    assert conditions.is_true(harness.status(*NIGHTLY), "Suspended") != before

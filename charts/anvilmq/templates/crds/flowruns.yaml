@@ -39,6 +39,10 @@ spec:
     - name: Age
       type: date
       jsonPath: .metadata.creationTimestamp
+    - name: Message
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Succeeded")].message
+      description: Why the run is blocked or did not succeed.
     schema:
       openAPIV3Schema:
         type: object
@@ -80,8 +84,8 @@ spec:
                 format: int64
                 description: >-
                   Number of seconds to keep this FlowRun after it finishes. Use 0 to delete it immediately. If unset, it
-                  is kept indefinitely. It is ignored if Argo CD manages the FlowRun, unless the FlowRun is an Argo CD
-                  hook.
+                  is kept indefinitely. It is ignored if Argo CD, Flux or Helm manages the FlowRun, unless the FlowRun
+                  is a hook.
                 minimum: 0
                 maximum: 315360000
               deletionPolicy:
@@ -94,12 +98,14 @@ spec:
           status:
             type: object
             description: Most recently observed state. Populated by the operator.
+            # Helm and Flux consider a resource without an observedGeneration to be ready.
+            default: {observedGeneration: -1}
             properties:
               observedGeneration:
                 type: integer
                 format: int64
-                description: Most recent metadata.generation that the operator has observed.
-                minimum: 0
+                description: Most recent metadata.generation that the operator has observed, or -1 if there is none.
+                minimum: -1
               submitTime:
                 type: string
                 format: date-time

@@ -40,6 +40,10 @@ spec:
       type: string
       jsonPath: .status.conditions[?(@.type=="Ready")].status
       description: Whether the latest spec has been applied to the broker.
+    - name: Reason
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Ready")].reason
+      description: Why the resource is ready or not.
     - name: Age
       type: date
       jsonPath: .metadata.creationTimestamp
@@ -53,13 +57,16 @@ spec:
         x-kubernetes-validations:
         - rule: size(self.metadata.name) <= 63
           message: the name is longer than 63 characters; shorten metadata.name
+        - rule: >-
+            has(self.spec.queueName) && has(oldSelf.spec.queueName) ? self.spec.queueName == oldSelf.spec.queueName :
+            (!has(self.spec.queueName) || self.spec.queueName == self.metadata.name) &&
+            (!has(oldSelf.spec.queueName) || oldSelf.spec.queueName == self.metadata.name)
+          fieldPath: .spec.queueName
+          message: queueName cannot be changed; create another Queue instead
         properties:
           spec:
             type: object
             description: Settings of the queue. Unset fields use their defaults.
-            x-kubernetes-validations:
-            - rule: has(self.queueName) == has(oldSelf.queueName) && (!has(self.queueName) || self.queueName == oldSelf.queueName)
-              message: queueName cannot be changed; create another Queue instead
             properties:
               queueName:
                 type: string
@@ -272,12 +279,14 @@ spec:
           status:
             type: object
             description: Most recently observed state. Populated by the operator.
+            # Helm and Flux consider a resource without an observedGeneration to be ready.
+            default: {observedGeneration: -1}
             properties:
               observedGeneration:
                 type: integer
                 format: int64
-                description: Most recent metadata.generation that the operator has observed.
-                minimum: 0
+                description: Most recent metadata.generation that the operator has observed, or -1 if there is none.
+                minimum: -1
               appliedHash:
                 type: string
                 description: Hash of the name and spec that are stored in the broker.

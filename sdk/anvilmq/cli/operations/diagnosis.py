@@ -43,6 +43,8 @@ class Finding(msgspec.Struct, frozen=True):
 async def run_checks(cli: Cli) -> AsyncIterator[Finding]:
     """Yield each result as it becomes known. If the broker cannot be reached, the last result gives the cause."""
     try:
+        if cli.operator_problem is not None:
+            yield _check_operator(cli.operator_problem())
         settings = cli.resolve_connection().read_settings()
         async for finding in _check_network(settings):
             yield finding
@@ -63,6 +65,13 @@ async def run_checks(cli: Cli) -> AsyncIterator[Finding]:
     except errors.CallError as error:
         remedy = _NOT_READY_REMEDY if error.reason == "NOT_READY" else ""
         yield Finding("connection", "failed", describe_error(error), remedy)
+
+
+def _check_operator(problem: str | None) -> Finding:
+    if problem is None:
+        return Finding("operator", "skipped", "this check needs permission to list Deployments in all namespaces")
+    # Jobs and schedules keep running without the operator, so this is not a failure.
+    return Finding("operator", "warning" if problem else "ok", problem or "running")
 
 
 async def _check_network(settings: Settings) -> AsyncIterator[Finding]:

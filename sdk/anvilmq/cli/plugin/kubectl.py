@@ -35,17 +35,22 @@ class Kubectl:
             raise exits.CommandExit(exits.UNREACHABLE, f"error: kubectl cannot read {resource}: {detail}")
         return dict(json.loads(result.stdout or "{}"))
 
+    def can(self, verb: str, resource: str, *flags: str) -> bool:
+        """Return whether the user has a permission."""
+        command = self._command("auth", "can-i", verb, resource, *flags)
+        return subprocess.run(command, capture_output=True, encoding="utf-8", check=False).stdout.startswith("yes")
+
     def secret(self, name: str, *, optional: bool = False) -> dict[str, str]:
         """Return the decoded values of a Secret."""
         data = self.get(f"secret/{name}", optional=optional).get("data", {})
         return {key: base64.b64decode(value).decode(errors="replace") for key, value in data.items()}
 
-    def no_broker(self) -> exits.CommandExit:
+    def no_broker(self, cause: str | None = None) -> exits.CommandExit:
         """Build the error for a namespace that has no broker."""
         names = self.options.get("--namespace")
         where = f"namespace {names[-1]!r}" if names else "the current namespace"
         remedy = "list brokers with `kubectl get brokers.anvilmq.io -A` and select a namespace with -n"
-        return exits.CommandExit(exits.UNREACHABLE, f"error: no broker is deployed in {where}; {remedy}")
+        return exits.CommandExit(exits.UNREACHABLE, f"error: no broker is deployed in {where}; {cause or remedy}")
 
     @contextmanager
     def port_forward(self, target: str, port: str) -> Iterator[str]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from contextlib import ExitStack
-from functools import cache
+from functools import cache, partial
 from inspect import Parameter
 from typing import Annotated, Any, Final, NoReturn
 
@@ -16,6 +16,7 @@ from anvilmq.cli.input.options import option
 from anvilmq.cli.main import build_app, run, system_clock
 from anvilmq.cli.output.terminal import Terminal
 from anvilmq.cli.plugin.kubectl import Kubectl
+from anvilmq.cli.plugin.operator_check import operator_problem
 from anvilmq.cli.plugin.status import print_status
 from anvilmq.cli.plugin.tunnel import open_tunnel
 from anvilmq.cli.registration import register, with_signature
@@ -38,7 +39,7 @@ def main() -> NoReturn:
         def resolve(options: Connection) -> Connection:
             return stack.enter_context(open_tunnel(kubectl, terminal, options))
 
-        environment = Environment(terminal, open_admin, system_clock, resolve)
+        environment = Environment(terminal, open_admin, system_clock, resolve, partial(operator_problem, kubectl))
         sys.exit(run(sys.argv[1:], environment, build_command(kubectl), "kubectl anvilmq"))
 
 
@@ -48,7 +49,8 @@ def build_command(kubectl: Kubectl) -> Any:
     def status(cli: Cli) -> int:
         """Show the Broker's conditions, pod, volume and recent warnings.
 
-        This works while the broker is down. The exit code is 1 if the Broker is not ready.
+        This works while the broker is down. The exit code is 1 if the Broker is not ready, stalled or unreachable, or
+        if the operator is not running.
         """
         return print_status(cli, kubectl)
 

@@ -8,26 +8,33 @@ from anvilmq.cli import exits
 from anvilmq.cli.context import Cli
 from anvilmq.cli.output import tables
 from anvilmq.cli.plugin.kubectl import Kubectl
+from anvilmq.cli.plugin.operator_check import operator_problem
 from anvilmq.cli.plugin.tunnel import POD
 
 _CLAIM: Final = "persistentvolumeclaim/data-anvilmq-0"
 _EVENT_SUBJECTS: Final = {"broker/default", "statefulset/anvilmq", "deployment/anvilmq", POD, _CLAIM}
 _PODS: Final = "--selector=app.kubernetes.io/name=anvilmq,anvilmq.io/broker=default"
 _MAX_EVENTS: Final = 10
+_STARTUP_WARNINGS: Final = {"Unhealthy", "FailedScheduling", "FailedMount", "FailedAttachVolume"}
+"""These occur during a normal startup, so they are obsolete once the pod is ready."""
+_UNKNOWN: Final = "unknown, because you cannot list Deployments in all namespaces"
 
 
 def print_status(cli: Cli, kubectl: Kubectl) -> int:
     """Print the state of the Broker and its objects, and return the exit code."""
     broker = kubectl.get("brokers.anvilmq.io/default")
+    problem = operator_problem(kubectl)
     if not broker:
-        raise kubectl.no_broker()
+        raise kubectl.no_broker(problem)
     status = broker.get("status", {})
     conditions = status.get("conditions", [])
     pods = _find_pods(kubectl)
     fields = [
         ("Namespace", broker["metadata"]["namespace"]),
+        ("Operator", _UNKNOWN if problem is None else problem or "running"),
         *((condition["type"], _describe_condition(condition)) for condition in conditions),
         ("Conditions", "" if conditions else "none; check that the operator is running and watches this namespace"),
+        ("Backup", status.get("backup", {}).get("error", "")),
         ("Store", status.get("store", "")),
         ("Leader", f"{status['leader']} (epoch {status['epoch']})" if "leader" in status else ""),
         *(("Pod", _describe_pod(pod)) for pod in pods),
@@ -35,8 +42,11 @@ def print_status(cli: Cli, kubectl: Kubectl) -> int:
         ("Warnings", _recent_warnings(kubectl, pods)),
     ]
     tables.print_details(cli.terminal, fields)
-    ready = any(condition["type"] == "Ready" and condition["status"] == "True" for condition in conditions)
-    return exits.SUCCESS if ready else exits.FAILED
+    states = {condition["type"]: condition["status"] for condition in conditions}
+    is_healthy = (
+        states.get("Ready") == "True" and states.get("Stalled") != "True" and states.get("Reachable") != "False"
+    )
+    return exits.SUCCESS if is_healthy and not problem else exits.FAILED
 
 
 def _find_pods(kubectl: Kubectl) -> list[dict[str, Any]]:
@@ -78,7 +88,7 @@ def _recent_warnings(kubectl: Kubectl, pods: list[dict[str, Any]]) -> str:
         target = event["involvedObject"]
         if (subject := f"{target.get('kind')}/{target.get('name')}".lower()) in subjects:
             time = event.get("lastTimestamp") or event["metadata"]["creationTimestamp"]
-            if event.get("reason") == "Unhealthy" and time <= ready_since.get(subject, ""):
-                continue  # Probes fail during a normal startup, and the pod has passed them since.
+            if event.get("reason") in _STARTUP_WARNINGS and time <= ready_since.get(subject, ""):
+                continue
             lines.append(f"{time} {subject}: {event.get('message', '')}")
     return "\n".join(sorted(lines)[-_MAX_EVENTS:])

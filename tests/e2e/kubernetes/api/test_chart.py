@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 from typing import Any, Final
 
@@ -9,7 +10,7 @@ import pytest
 import yaml
 
 from tools.cluster import chart
-from tools.cluster.commands import CommandError
+from tools.cluster.commands import CommandError, run
 from tools.cluster.kubectl import Kubectl
 
 VALUES: Final = sorted((chart.DIRECTORY / "ci").glob("*-values.yaml"))
@@ -169,3 +170,30 @@ def test_empty_security_context_leaves_the_ids_to_the_cluster() -> None:
 )
 def test_unpublished_operator_image_is_never_pulled(value, policy):
     assert f"imagePullPolicy: {policy}\n" in chart.render(f"--set=image.{value}")
+
+
+def test_chart_works_as_a_conditional_dependency_of_an_umbrella_chart(tmp_path):
+    dependency = {"name": "anvilmq", "version": "*", "alias": "jobs", "condition": "jobs.enabled"}
+    metadata = {"apiVersion": "v2", "name": "platform", "version": "1.0.0", "dependencies": [dependency]}
+    (tmp_path / "Chart.yaml").write_text(yaml.safe_dump(metadata))
+    shutil.copytree(chart.DIRECTORY, tmp_path / "charts/anvilmq")
+    values = "--set=global.region=eu,jobs.enabled=true,jobs.implicitBrokers=false"
+    assert "--implicit-brokers=0" in run("helm", "template", "platform", tmp_path, values)
+
+
+def test_common_labels_reach_every_object_without_changing_the_selector():
+    labels = '--set-json=commonLabels={"team": "platform", "app.kubernetes.io/name": "other"}'
+    rendered = objects(
+        chart.render(f"--values={chart.DIRECTORY / 'ci/all-on-values.yaml'}", labels, "--set=extraObjects=null")
+    )
+    (pod,) = [manifest["spec"]["template"] for manifest in rendered if manifest["kind"] == "Deployment"]
+    for manifest in (pod, *(item for item in rendered if item["kind"] != "CustomResourceDefinition")):
+        assert {"team": "platform", "app.kubernetes.io/name": "anvilmq-operator"}.items() <= manifest["metadata"][
+            "labels"
+        ].items()
+
+
+def test_operator_lets_the_autoscaler_remove_its_node():
+    (pod,) = [manifest["spec"]["template"] for manifest in objects(chart.render()) if manifest["kind"] == "Deployment"]
+    evictable = pod["metadata"]["annotations"]["cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"]
+    assert evictable.split(",") == [volume["name"] for volume in pod["spec"]["volumes"] if "emptyDir" in volume]

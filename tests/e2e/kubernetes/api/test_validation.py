@@ -19,6 +19,7 @@ from tools.cluster.kubectl import Kubectl, Object
 
 ROOT = {"name": "root"}
 FLOW = {"templateRef": {"name": "example"}}
+S3, CLAIM, RESTORE = {"url": "s3://b/shop"}, {"claimName": "anvilmq-backups"}, {"restoreFrom": "latest"}
 LONGEST_NAME = "n" * 63
 
 ON_POSTGRES, ON_VOLUME = ({"status": {"store": store}} for store in ("Postgres", "Volume"))
@@ -32,6 +33,8 @@ VALID: dict[str, Object] = {
     "an empty Broker": broker(),
     "a Broker's size": broker(storage={"size": "10Gi"}),
     "a Broker's setting": broker(env=[{"name": "ANVILMQ_MAX_FLOW_NODES", "value": "2000"}]),
+    "a restore from another prefix": broker(backup=RESTORE | {"s3": S3, "restoreSource": {"url": "s3://b/old"}}),
+    "a private CA for S3": broker(backup={"s3": S3 | {"caSecretRef": {"name": "anvilmq-backup-ca"}}}),
     "backups to S3": broker(backup={"s3": {"url": "s3://backups/shop"}, "schedule": "0 3 * * MON-FRI"}),
     "a grace period of 30 s": broker(podTemplate={"terminationGracePeriodSeconds": 30}),
     "replicas on PostgreSQL": broker(replicas=3, storage=postgres(schema="shop")),
@@ -68,6 +71,14 @@ VALID: dict[str, Object] = {
 INVALID: dict[str, tuple[Object, str]] = {
     "a Broker not named default": (broker("main"), "set metadata.name to default"),
     "backups without a location": (broker(backup={"schedule": "@daily"}), "exactly one of s3 and claimName"),
+    "an unrelated Secret as the S3 CA": (broker(backup={"s3": S3 | {"caSecretRef": {"name": "tls"}}}), "caSecretRef"),
+    "a source without restoreFrom": (broker(backup={"s3": S3, "restoreSource": S3}), "without restoreFrom"),
+    "an empty source": (broker(backup=RESTORE | {"s3": S3, "restoreSource": {}}), "exactly one of url and claimName"),
+    "an S3 source without s3": (broker(backup=RESTORE | CLAIM | {"restoreSource": S3}), "set s3 too"),
+    "the backup claim as the source": (
+        broker(backup=RESTORE | CLAIM | {"restoreSource": CLAIM}),
+        "own backup location",
+    ),
     "backups on an unrelated claim": (broker(backup={"claimName": "orders"}), "spec.backup.claimName"),
     "a size without unit": (broker(storage={"size": "10"}), "spec.storage.size"),
     "a size with a fraction": (broker(storage={"size": "1.5Gi"}), "spec.storage.size"),
@@ -181,6 +192,7 @@ UPDATES: dict[str, tuple[Object, Object, str]] = {
     ),
     "a queue's limit is changed": (queue(queueName="a"), queue(queueName="a", maxActive=2), ""),
     "a queueName is changed": (queue(queueName="a"), queue(queueName="b"), "create another Queue"),
+    "the current queueName is added": (queue(), queue(queueName="example"), ""),
     "a queueName is added": (queue(), queue(queueName="b"), "create another Queue"),
     "a schedule is changed": (scheduler(), scheduler(schedule="@hourly"), ""),
     "a run is applied again": (

@@ -49,8 +49,8 @@ class OperatorProcess:
         self._process: subprocess.Popen[bytes] | None = None
         defaults = credentials.directory / "broker-defaults.yaml"
         defaults.write_text("podTemplate: {nodeSelector: {anvilmq.io/no-such: node}}\n")
+        options.setdefault("manager", f"{chart.NAMESPACE}/{chart.RELEASE}")
         options |= {
-            "manager": f"{chart.NAMESPACE}/{chart.RELEASE}",
             "broker_image": "e2e.local/broker:1",
             "broker_defaults": defaults,
             "http_address": f"127.0.0.1:{self._http_port}",

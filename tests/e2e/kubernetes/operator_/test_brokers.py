@@ -1,9 +1,10 @@
 """Reconciliation of a Broker's StatefulSet, Service, Secrets and volume."""
 
+import base64
 from contextlib import contextmanager
 
 from tests.e2e.kubernetes.operator_.process import mark_broker_ready
-from tests.e2e.kubernetes.resources import BINDING, BROKER, CLAIM, POD, STATEFULSET, broker, reference, scheduler
+from tests.e2e.kubernetes.resources import ADMIN, BINDING, BROKER, CLAIM, POD, STATEFULSET, broker, reference, scheduler
 from tests.e2e.kubernetes.waiting import wait_until
 
 
@@ -127,6 +128,36 @@ def test_deleted_broker_is_recreated_on_its_volume_while_schedulers_remain(kubec
     owner = ("get", STATEFULSET, "-o", "jsonpath={.metadata.ownerReferences[0].uid}")
     wait_until(lambda: kubectl(*owner) == uid(kubectl, BROKER), "the new Broker owns the StatefulSet")
     assert uid(kubectl, CLAIM) == claim
+
+
+def test_tokens_survive_a_syntax_error_and_the_deletion_of_a_configured_broker(kubectl, operator):
+    def read():
+        return base64.b64decode(kubectl.get(ADMIN)["data"]["tokens.yaml"]).decode()
+
+    protected = broker(networkPolicy={"enabled": True})
+    kubectl.apply(protected, scheduler())
+    mark_broker_ready(kubectl)
+    valid = read() + "- {name: importer, token: s3cret, scopes: [{scope: read}]}\n"
+    invalid = valid + "- {name: typo, token: other, scopes: [{scope: read, queues: [*]}]}\n"
+    for text, reason in ((invalid, "TokensInvalid"), (valid, "OK")):
+        kubectl.patch(ADMIN, {"stringData": {"tokens.yaml": text}})
+        kubectl.wait_for_reason(BROKER, reason, type="Stalled")
+        assert read() == text
+
+    kubectl("delete", BROKER, "--cascade=foreground")
+    kubectl.wait_for_reason("jobscheduler/example", "BrokerRequired")
+    assert not kubectl.exists(BROKER)
+    kubectl.apply(protected)
+    mark_broker_ready(kubectl)
+    kubectl.wait_for_reason("jobscheduler/example", "Applied")
+    assert read() == valid
+
+
+def test_tokens_follow_a_change_of_the_deletion_policy(kubectl, operator):
+    kubectl.apply(broker(storage={"deletionPolicy": "Delete"}))
+    wait_until(lambda: "ownerReferences" in kubectl.get(ADMIN)["metadata"], "the Broker owns the Secret")
+    kubectl.apply(broker(storage={"deletionPolicy": "Retain"}))
+    wait_until(lambda: "ownerReferences" not in kubectl.get(ADMIN)["metadata"], "the Secret has no owner")
 
 
 def test_delete_policy_deletes_the_claim_with_the_broker(kubectl, operator):

@@ -1,12 +1,16 @@
 """Statuses report the real state, and recover when the cause is fixed."""
 
 import json
+import subprocess
+import sys
 
 import pytest
 
+from tests.e2e.kubernetes import test_plugin
+from tests.e2e.kubernetes.example_flow import CODE
 from tests.e2e.kubernetes.operator_ import rpc
 from tests.e2e.kubernetes.operator_.process import mark_broker_ready
-from tests.e2e.kubernetes.resources import BROKER, CLAIM, JOB, POD, broker, scheduler
+from tests.e2e.kubernetes.resources import BROKER, CLAIM, JOB, POD, broker, run, scheduler, template
 from tests.e2e.kubernetes.waiting import wait_until
 
 SCHEDULER = "jobscheduler/example"
@@ -26,12 +30,52 @@ def test_run_health_follows_a_misspelled_queue_a_failure_and_a_success(kubectl, 
     wait_until(lambda: rpc.process_jobs(broker, fail=True), "a run has failed")
     kubectl.wait_for_reason(SCHEDULER, "RunFailed", type="RunsHealthy")
     row = " ".join(kubectl("get", SCHEDULER, "--no-headers").split())
-    assert "True RunFailed 1" in row
+    assert "True Applied RunFailed 1" in row
     assert row.endswith("Every second")
     kubectl.apply(scheduler(**spec, limit=3))
     wait_until(lambda: rpc.process_jobs(broker), "a run has succeeded")
     kubectl.wait_for_reason(SCHEDULER, "RunSucceeded", type="RunsHealthy")
     assert kubectl.get(SCHEDULER)["status"]["lastSuccessfulTime"]
+
+
+def test_unserved_queue_and_missing_handler_are_named(kubectl, operator, broker):
+    misspelled = {"queue": "catalogue", "name": "pubilsh"}
+    schedule = scheduler(schedule=None, everySeconds=1, concurrencyPolicy="Forbid", jobTemplate=misspelled)
+    kubectl.apply(schedule, template({"name": "root", "job": misspelled}), run())
+    mark_broker_ready(kubectl)
+    wait_until(lambda: "no worker serves queue catalogue" in kubectl("get", "flowruns"), "the queue is named")
+    command = [sys.executable, "-m", "anvilmq.cli", "worker", "run", f"{CODE.stem}:app", f"--url={broker.url}"]
+    with subprocess.Popen(command, cwd=CODE.parent) as worker:
+        try:
+            kubectl.wait_for_reason(SCHEDULER, "NoHandler", type="RunsHealthy")
+            wait_until(lambda: "no handler for job pubilsh" in kubectl("get", "flowruns"), "the job is named")
+        finally:
+            worker.kill()
+
+
+def test_unreachable_broker_is_reported_and_delays_a_suspension(kubectl, operator, broker):
+    kubectl.apply(scheduler())
+    mark_broker_ready(kubectl)
+    kubectl.wait_for_reason(SCHEDULER, "Applied")
+    broker.kill_all()
+    kubectl.apply(scheduler(suspend=True))
+    wait_until(lambda: "BrokerNotReady" in kubectl("get", SCHEDULER), "the scheduler reports the outage")
+    assert kubectl.condition(SCHEDULER, "Suspended")["status"] == "False"
+    wait_until(lambda: "Unreachable" in kubectl("get", BROKER), "the Broker reports the outage")
+    broker.start()
+    kubectl.wait("--for=condition=Suspended", SCHEDULER)
+    assert rpc.schedulers(broker)["example"].spec.suspended
+    kubectl.wait("--for=condition=Reachable", BROKER)
+
+
+def test_plugin_reports_that_the_operator_is_not_running(kubectl):
+    kubectl.apply(scheduler())
+    assert "anvilmq-system/anvilmq-operator has no ready pod" in test_plugin.run(kubectl, "status", code=5)
+    kubectl.apply(broker())
+    for command in ("status", "doctor"):
+        with test_plugin.start(kubectl, command) as process:
+            assert "has no ready pod" in process.communicate()[0]
+        assert process.returncode == 1
 
 
 def test_quota_error_is_reported_until_the_quota_is_removed(kubectl, operator):

@@ -29,13 +29,8 @@ metadata:
     anvilmq.io/broker: default
     app.kubernetes.io/part-of: anvilmq
     app.kubernetes.io/managed-by: anvilmq-operator
-  ownerReferences:
-  - apiVersion: anvilmq.io/v1alpha1
-    kind: Broker
-    name: default
-    uid: uid-1
-    controller: true
-    blockOwnerDeletion: true
+  annotations:
+    anvilmq.io/configured: 'false'
 type: Opaque
 data:
   token: YWRtaW4tdG9rZW4=

@@ -14,12 +14,12 @@ end
 if holds("Stalled", "True") then
   return { status = "Degraded", message = conditions.Stalled.message }
 end
-if holds("Suspended", "True") then
+if holds("Suspended", "True") and (conditions.Suspended.reason == "BrokerSuspended" or not holds("Reconciling", "True")) then
   return { status = "Healthy", message = "suspended" }
 end
--- A Broker stays ready during a rolling update, and while it prepares a migration.
+-- A Broker can be ready while a change is pending. A volume expansion can take hours, so it does not block a sync.
 local progress = conditions.Reconciling or {}
-if progress.reason == "RollingOut" or progress.reason == "Migrating" then
+if holds("Reconciling", "True") and progress.reason ~= "Resizing" then
   return { status = "Progressing", message = progress.message }
 end
 if progress.reason == "DeadlineExceeded" then

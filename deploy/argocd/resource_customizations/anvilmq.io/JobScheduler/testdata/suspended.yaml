@@ -21,16 +21,16 @@ spec:
 status:
   conditions:
   - lastTransitionTime: '2026-12-01T01:29:24Z'
-    message: the namespace has no Broker; the operator will create one unless the namespace is terminating
+    message: ''
     observedGeneration: 1
-    reason: BrokerMissing
-    status: 'False'
+    reason: Applied
+    status: 'True'
     type: Ready
   - lastTransitionTime: '2026-12-01T01:29:24Z'
-    message: the namespace has no Broker; the operator will create one unless the namespace is terminating
+    message: ''
     observedGeneration: 1
-    reason: Retrying
-    status: 'True'
+    reason: Done
+    status: 'False'
     type: Reconciling
   - lastTransitionTime: '2026-12-01T01:29:24Z'
     message: ''

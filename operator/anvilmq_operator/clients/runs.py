@@ -1,0 +1,46 @@
+"""Looks up whether a run is blocked."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from anvilmq import errors
+from anvilmq_operator.clients.rpc import Brokers
+from anvilmq_operator.plan import blockers
+from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_proto.v1 import flow_service_pb2, job_service_pb2, types_pb2
+
+MAX_SUSPECTS: Final = 10
+"""Number of a flow's jobs to look up."""
+
+
+class Inspection(NamedTuple):
+    """The state of a run. A run that no longer exists counts as finished."""
+
+    is_finished: bool
+    blocker: Verdict | None = None
+
+
+async def inspect_job(brokers: Brokers, namespace: str, job_id: str) -> Inspection:
+    """Inspect a single job. Raises AnvilError."""
+    request = job_service_pb2.GetJobRequest(job_id=job_id, view=types_pb2.JOB_VIEW_FULL)
+    try:
+        job = (await brokers.call(namespace, "GetJob", lambda admin: admin.get_job(request))).job
+    except errors.NotFound:
+        return Inspection(is_finished=True)
+    return Inspection(bool(job.finished_at_ms), blockers.of(job))
+
+
+async def inspect_flow(brokers: Brokers, namespace: str, flow_id: str) -> Inspection:
+    """Inspect a flow, and return its first blocker. Raises AnvilError."""
+    request = flow_service_pb2.GetFlowRequest(job_id=flow_id)
+    try:
+        root = (await brokers.call(namespace, "GetFlow", lambda admin: admin.get_flow(request))).root
+    except errors.NotFound:
+        return Inspection(is_finished=True)
+    if root.job.finished_at_ms:
+        return Inspection(is_finished=True)
+    for job_id in blockers.suspects(root)[:MAX_SUSPECTS]:
+        if (inspection := await inspect_job(brokers, namespace, job_id)).blocker:
+            return inspection
+    return Inspection(is_finished=False)

@@ -1,0 +1,62 @@
+"""Creates a Broker in a namespace that needs one, unless that would replace a user's configuration."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from anvilmq_operator import model
+from anvilmq_operator.clients import kube, observe
+from anvilmq_operator.controllers.context import Context, broker_key
+from anvilmq_operator.errors import KubeError
+from anvilmq_operator.render import names as n
+from anvilmq_operator.render import tokens
+
+_DISABLED: Final = "the namespace has no Broker, and default Brokers are turned off; create a Broker named default"
+_WAS_CONFIGURED: Final = (
+    "the namespace's Broker was deleted, and a default Broker would not have its settings; apply the Broker again, "
+    "or apply one with an empty spec to accept the defaults"
+)
+
+
+async def ensure(ctx: Context, namespace: str) -> None:
+    """Create a default Broker if the namespace still needs one, or report why it gets none. Raises KubeError."""
+    if not ctx.registry.wants_broker(namespace):
+        return
+    with kube.broker_lane():
+        if not await observe.namespace_is_active(ctx.kube, namespace):
+            return
+        resource = await observe.resource(ctx.kube, broker_key(namespace))
+        if resource is not None:
+            ctx.remember(resource)
+            return
+        refusal = await _create(ctx, namespace)
+    if refusal and ctx.registry.refuse_broker(namespace, refusal):
+        for entry in ctx.registry.of(namespace):
+            ctx.queue.add(entry.key)
+
+
+async def _create(ctx: Context, namespace: str) -> str:
+    """Return the reason if the Broker cannot be created."""
+    if not ctx.settings.implicit_brokers:
+        return _DISABLED
+    # It has no spec, so that a user's later server-side apply has no field conflicts.
+    manifest = {
+        "apiVersion": model.API_VERSION,
+        "kind": model.BROKER,
+        "metadata": {
+            "name": model.BROKER_NAME,
+            "namespace": namespace,
+            "labels": {**ctx.settings.broker_defaults.common_labels, model.IMPLICIT: "true"},
+        },
+    }
+    try:
+        if tokens.is_from_configured_broker(await ctx.kube.find("Secret", namespace, n.ADMIN)):
+            return _WAS_CONFIGURED
+        await ctx.kube.create(model.BROKER, manifest)
+    except KubeError as error:
+        if error.is_denied:
+            return f"cannot create a default Broker: {error.message}"
+        if not error.is_conflict:
+            raise
+    ctx.log.info("broker_made", namespace=namespace)
+    return ""

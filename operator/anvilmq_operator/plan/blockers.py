@@ -1,0 +1,57 @@
+"""Explains why a run cannot progress until someone acts. Ordinary delays and backlogs do not count."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_operator.reasons import Reason
+from anvilmq_proto.v1 import flow_service_pb2
+from anvilmq_proto.v1 import types_pb2 as types
+
+_QUEUED: Final = (types.JOB_STATE_WAITING, types.JOB_STATE_DELAYED)
+_UNSUCCESSFUL: Final = (types.JOB_STATE_FAILED, types.JOB_STATE_CANCELLED)
+
+
+def suspects(root: flow_service_pb2.FlowTree) -> list[str]:
+    """Return the IDs of the jobs that may block the flow, with one job for each queue and name."""
+    jobs: dict[tuple[str, str], str] = {}
+    for node in _walk(root):
+        job = node.job
+        has_failed_child = any(child.job.state in _UNSUCCESSFUL for child in node.children)
+        if job.state in _QUEUED or (job.state == types.JOB_STATE_WAITING_CHILDREN and has_failed_child):
+            jobs.setdefault((job.queue, job.name), job.job_id)
+    return list(jobs.values())
+
+
+def of(job: types.Job) -> Verdict | None:
+    """Return what blocks a job that was fetched with GetJob. Messages contain no times, so the status stays stable."""
+    wait = job.wait
+    if wait.reason == types.WAIT_REASON_NO_WORKER:
+        return no_worker(job.queue)
+    if wait.reason == types.WAIT_REASON_QUEUE_PAUSED:
+        return Verdict(Reason.RUN_BLOCKED, f"queue {job.queue} is paused; resume it")
+    if wait.reason == types.WAIT_REASON_GROUP_PAUSED:
+        return Verdict(Reason.RUN_BLOCKED, f"group {job.group_id} of queue {job.queue} is paused or halted; resume it")
+    if wait.reason == types.WAIT_REASON_CHILDREN and wait.holder_state:
+        message = (
+            f"job {job.name} waits for child {wait.holder_job_id}, which did not succeed; retry or remove the child"
+        )
+        return Verdict(Reason.RUN_BLOCKED, message)
+    last = job.attempts[-1] if job.attempts else types.Attempt()
+    if job.state in _QUEUED and last.outcome == types.ATTEMPT_OUTCOME_RELEASED and "no handler" in last.error.message:
+        message = f"a worker of queue {job.queue} has no handler for job {job.name}; add one or correct the job name"
+        return Verdict(Reason.NO_HANDLER, message)
+    return None
+
+
+def no_worker(queue: str) -> Verdict:
+    """Describe a queue that has a ready job but no worker."""
+    return Verdict(Reason.NO_WORKER, f"no worker serves queue {queue}; start one or correct the queue name")
+
+
+def _walk(node: flow_service_pb2.FlowTree) -> Iterator[flow_service_pb2.FlowTree]:
+    yield node
+    for child in node.children:
+        yield from _walk(child)

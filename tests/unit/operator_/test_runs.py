@@ -1,0 +1,156 @@
+"""Blocked, failed and restored runs on a real broker."""
+
+import copy
+
+import pytest
+
+from anvilmq.admin import Admin
+from anvilmq_operator import conditions, definitions, model
+from anvilmq_proto.v1 import flow_service_pb2, queue_service_pb2, scheduler_service_pb2, worker_service_pb2
+from tests.unit.operator_.harness import MANAGER, make_scheduler
+from tests.unit.operator_.test_flows import make_run, make_template
+
+RUN = ("FlowRun", "run-1")
+NIGHTLY = ("JobScheduler", "nightly")
+COMPLETE = {"outcome": "SETTLE_OUTCOME_COMPLETE"}
+FAIL = {"outcome": "SETTLE_OUTCOME_FAIL", "non_retryable": True}
+NO_HANDLER = {
+    "outcome": "SETTLE_OUTCOME_RELEASE",
+    "delay_ms": 60_000,
+    "reason": "the worker has no handler for this job",
+}
+ROOT = {"name": "publish", "job": {"queue": "reports", "name": "publish"}}
+CHILD = {"name": "load", "parent": "publish", "job": {"queue": "reports", "name": "load"}}
+
+
+@pytest.fixture(autouse=True)
+async def admin(harness):
+    await harness.broker_ready()
+    await apply(harness, "FlowTemplate", make_template(nodes=[ROOT, CHILD | {"onFailure": "BlockParent"}]))
+    return Admin(harness.link._loopback)
+
+
+async def apply(harness, kind, body):
+    harness.api.put(kind, body)
+    await harness.converge(kind, body["metadata"]["name"])
+
+
+async def work(admin, settlement):
+    """Claim the next job and settle it."""
+    claim = worker_service_pb2.ClaimJobsRequest(worker={"worker_id": "w"}, queues=["reports"], max_jobs=1)
+    (delivery,) = (await admin.claim_jobs(claim)).deliveries
+    settlements = [{"job_id": delivery.job_id, "lease_token": delivery.lease_token, **settlement}]
+    await admin.settle_jobs(worker_service_pb2.SettleJobsRequest(settlements=settlements))
+
+
+async def poll(harness):
+    harness.clock.advance(30_000)
+    await harness.reconciler.poller.poll()
+    await harness.settle()
+    return conditions.find(harness.status(*RUN), "Succeeded")
+
+
+async def resync(harness):
+    await harness.reconciler.resync.sync_namespace("shop")
+    await harness.settle(within_s=2)
+
+
+async def restore(harness, kind, name, new_name=None):
+    """Recreate a resource without its UID and status, as a backup tool does."""
+    live = harness.api.drop(kind, name)
+    harness.ctx.registry.forget(model.Key(kind, "shop", name))
+    metadata = {"name": new_name or name, "annotations": live["metadata"].get("annotations", {})}
+    await apply(harness, kind, {"metadata": metadata, "spec": copy.deepcopy(live["spec"])})
+
+
+async def count_flows(admin):
+    return len((await admin.list_flows(flow_service_pb2.ListFlowsRequest(queue="reports"))).roots)
+
+
+async def test_run_names_whatever_blocks_it(harness, admin):
+    await apply(harness, "FlowRun", make_run())
+    assert (await poll(harness))["message"].startswith("no worker serves queue reports")
+    await admin.pause_queue(queue_service_pb2.PauseQueueRequest(queue="reports"))
+    assert (await poll(harness))["message"].startswith("queue reports is paused")
+    await admin.resume_queue(queue_service_pb2.ResumeQueueRequest(queue="reports"))
+    await work(admin, COMPLETE)
+    await work(admin, NO_HANDLER)
+    condition = await poll(harness)
+    assert (condition["reason"], "no handler for job publish" in condition["message"]) == ("Running", True)
+    harness.api.forget()
+    await poll(harness)
+    assert harness.api.writes() == []
+
+
+async def test_run_names_the_failed_child_that_blocks_it(harness, admin):
+    await apply(harness, "FlowRun", make_run())
+    await work(admin, FAIL)
+    assert (await poll(harness))["message"].startswith("job publish waits for child")
+
+
+@pytest.mark.parametrize(
+    ("target", "name"),
+    [({"jobTemplate": ROOT["job"]}, "publish"), ({"flow": {"templateRef": {"name": "import"}}}, "load")],
+)
+async def test_scheduler_names_the_missing_handler_within_one_resync(harness, admin, target, name):
+    await apply(harness, "JobScheduler", {"metadata": {"name": "nightly"}, "spec": {"schedule": "@manual", **target}})
+    await admin.trigger_scheduler(scheduler_service_pb2.TriggerSchedulerRequest(name="nightly"))
+    await work(admin, NO_HANDLER)
+    await resync(harness)
+    health = conditions.find(harness.status(*NIGHTLY), "RunsHealthy")
+    assert (health["status"], health["reason"]) == ("False", "NoHandler")
+    assert f"no handler for job {name}" in health["message"]
+
+
+async def test_finished_run_of_a_scheduler_is_looked_up_once(harness, admin):
+    await apply(harness, "JobScheduler", make_scheduler())
+    await admin.trigger_scheduler(scheduler_service_pb2.TriggerSchedulerRequest(name="nightly"))
+    await work(admin, COMPLETE)
+    for _ in range(3):
+        await resync(harness)
+    assert harness.link.calls.count("GetJob") == 1
+
+
+async def test_failed_run_is_stalled_even_if_it_finished_before_the_upgrade(harness, admin):
+    await apply(harness, "FlowRun", make_run())
+    await work(admin, COMPLETE)
+    await work(admin, FAIL)
+    await poll(harness)
+    assert harness.conditions(*RUN)["Stalled"] == "True/Failed"
+    conditions.find(harness.status(*RUN), "Stalled").update(status="False", reason="OK")
+    await harness.converge(*RUN)
+    assert harness.conditions(*RUN)["Stalled"] == "True/Failed"
+
+
+@pytest.mark.parametrize(
+    "settlements", [[], [COMPLETE, COMPLETE], [COMPLETE, FAIL]], ids=["running", "succeeded", "failed"]
+)
+async def test_restored_run_is_not_repeated(harness, admin, settlements):
+    await apply(harness, "FlowRun", make_run())
+    for settlement in settlements:
+        await work(admin, settlement)
+    await poll(harness)
+    before, states = copy.deepcopy(harness.status(*RUN)), harness.conditions(*RUN)
+    harness.clock.advance(3_600_000)
+    await restore(harness, *RUN)
+    assert await count_flows(admin) == 1
+    assert harness.conditions(*RUN) == states
+    assert all(harness.status(*RUN).get(name) == before.get(name) for name in ("flowId", "completionTime"))
+
+
+async def test_renamed_copy_of_a_run_starts_a_new_flow(harness, admin):
+    await apply(harness, "FlowRun", make_run())
+    await restore(harness, *RUN, new_name="run-2")
+    assert await count_flows(admin) == 2
+
+
+async def test_definition_from_another_namespace_is_taken_over_only_on_request(harness, admin):
+    original = make_scheduler()
+    original["metadata"] |= {"namespace": "production", "uid": "other"}
+    await admin.upsert_scheduler(definitions.scheduler_request(model.resource("JobScheduler", original), MANAGER))
+    await apply(harness, "JobScheduler", make_scheduler())
+    assert harness.reason(*NIGHTLY) == "NameConflict"
+    harness.api.get(*NIGHTLY)["metadata"]["annotations"] = {"anvilmq.io/adopt": "true"}
+    await harness.converge(*NIGHTLY)
+    assert harness.reason(*NIGHTLY) == "Applied"
+    assert (await harness.scheduler("nightly")).owner.namespace == "shop"

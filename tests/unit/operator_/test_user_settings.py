@@ -1,0 +1,173 @@
+"""The operator never discards or weakens what a user has configured."""
+
+import base64
+
+import msgspec
+import pytest
+import yaml
+
+from tests.unit.operator_.harness import make_scheduler, running
+from tests.unit.operator_.test_brokers import make_claim, secret
+from tests.unit.operator_.test_replicas import STORAGE
+
+ADMIN = ("Secret", "anvilmq-admin")
+NIGHTLY = ("JobScheduler", "nightly")
+ENTRY = "- {name: importer, token: s3cret, scopes: [{scope: read}]}\n"
+
+
+def write_file(harness, content):
+    live = harness.api.get(*ADMIN)
+    live["data"]["tokens.yaml"] = base64.b64encode(content if isinstance(content, bytes) else content.encode()).decode()
+    harness.api.put("Secret", live)
+
+
+def read_file(harness):
+    return secret(harness, "anvilmq-admin", "tokens.yaml")
+
+
+async def rotate(harness):
+    harness.api.get("Broker", "default")["metadata"]["annotations"] = {"anvilmq.io/rotate-token": "1"}
+    return await harness.broker_status()
+
+
+async def delete_broker(harness):
+    """Delete the Broker and the objects that it owns, and give the operator time to create a default one."""
+    for (kind, _, name), live in list(harness.api.objects.items()):
+        if live["metadata"].get("ownerReferences"):
+            harness.api.drop(kind, name)
+    await harness.delete("Broker", "default")
+    await harness.settle()
+    await harness.settle(within_s=6)
+
+
+@pytest.mark.parametrize(
+    "mistake",
+    [
+        b"- {name: b, token: s3cret-2, scopes: [{scope: read, queues: [*]}]}",
+        b"- {name: b, token: s3cret-2, scopes: [{scope: raed}]}",
+        b"- {name: b, token: s3cret, scopes: []}",
+        b"- {name: [b], token: s3cret-2}",
+        b"- {name: 2026-02-30}",
+        b"- s3cret-2",
+        b"# \xff",
+    ],
+)
+async def test_invalid_token_file_is_reported_and_left_alone(harness, mistake):
+    await harness.broker_ready()
+    valid = read_file(harness) + ENTRY
+    write_file(harness, valid.encode() + mistake)
+    harness.api.forget()
+    await harness.set_broker(durability="Relaxed")
+    status = await rotate(harness)
+    assert set(harness.api.writes()) == {"PATCH Broker/default/status"}
+    assert status["Stalled"].startswith("True/TokensInvalid: tokens.yaml in Secret anvilmq-admin")
+    assert "s3cret" not in str(status)
+    assert "Invalid" in harness.api.events()
+
+    write_file(harness, valid)
+    await harness.settle(within_s=61)
+    assert harness.reason("Broker", "default", "Stalled") == "OK"
+    assert "importer" in read_file(harness)
+
+
+async def test_edits_to_the_token_file_survive_resyncs_and_rotation(harness):
+    await harness.broker_ready()
+    admin, binding = yaml.safe_load(read_file(harness))
+    narrowed = binding["scopes"] = [{"scope": "produce", "queues": ["mail"]}]
+    namesake = {"name": "binding", "token": "second", "scopes": []}
+    text = f"# Owned by the shop team.\n{yaml.safe_dump([admin, binding, namesake])}"
+    write_file(harness, text)
+    await harness.broker_status()
+    assert read_file(harness) == text
+
+    await rotate(harness)
+    _, current, _, previous, added = yaml.safe_load(read_file(harness))
+    assert current["token"] != previous["token"] == binding["token"]
+    assert (current["scopes"], previous["scopes"], added) == (narrowed, narrowed, namesake)
+
+
+async def test_token_that_is_added_during_a_rotation_is_kept(harness):
+    await harness.broker_ready()
+
+    def edit_concurrently(body):
+        if body["metadata"]["name"] == "anvilmq-admin":
+            harness.api.mutate = lambda _: None
+            write_file(harness, read_file(harness) + ENTRY)
+
+    harness.api.mutate = edit_concurrently
+    await rotate(harness)
+    await harness.settle(within_s=6)
+    assert all(name in read_file(harness) for name in ("importer", "binding-previous"))
+
+
+@pytest.mark.parametrize(
+    "spec", [{"networkPolicy": {"enabled": True}}, {"storage": STORAGE}], ids=["volume", "postgres"]
+)
+async def test_configured_broker_is_not_replaced_with_a_default_one(harness, spec):
+    await harness.set_broker(**spec)
+    write_file(harness, tokens := read_file(harness) + ENTRY)
+    harness.api.put("JobScheduler", make_scheduler())
+    await harness.converge(*NIGHTLY)
+    await delete_broker(harness)
+    assert not harness.api.has("Broker", "default")
+    assert harness.conditions(*NIGHTLY)["Ready"] == "False/BrokerRequired"
+    assert harness.api.events().count("BrokerRequired") == 1
+
+    await harness.broker_ready()
+    assert harness.reason(*NIGHTLY) == "Applied"
+    assert read_file(harness) == tokens
+
+
+async def test_applied_scheduler_is_not_ready_after_its_broker_is_deleted(harness):
+    await harness.set_broker(durability="Relaxed")
+    await harness.broker_ready()
+    harness.api.put("JobScheduler", make_scheduler())
+    await harness.converge(*NIGHTLY)
+    await delete_broker(harness)
+    assert harness.conditions(*NIGHTLY)["Ready"] == "False/BrokerRequired"
+
+
+async def test_default_broker_is_recreated_with_its_tokens(harness):
+    await harness.broker_ready()
+    write_file(harness, tokens := read_file(harness) + ENTRY)
+    harness.api.put("JobScheduler", make_scheduler())
+    await harness.converge(*NIGHTLY)
+    await delete_broker(harness)
+    assert harness.api.has("StatefulSet", "anvilmq")
+    assert read_file(harness) == tokens
+
+
+async def test_tokens_are_deleted_together_with_the_data(harness):
+    await harness.set_broker(storage={"deletionPolicy": "Delete"})
+    await delete_broker(harness)
+    assert not harness.api.has(*ADMIN)
+
+
+async def test_default_brokers_can_be_turned_off(harness):
+    harness.ctx.settings = msgspec.structs.replace(harness.ctx.settings, implicit_brokers=False)
+    harness.api.put("JobScheduler", make_scheduler())
+    await harness.converge(*NIGHTLY)
+    await harness.settle(within_s=6)
+    assert not harness.api.has("Broker", "default")
+    assert harness.reason(*NIGHTLY) == "BrokerRequired"
+
+
+async def test_chart_defaults_protect_a_broker_unless_it_overrides_them(tmp_path):
+    enabled = {"enabled": True}
+    async with running(tmp_path, tls=enabled, networkPolicy=enabled, backup={"s3": {"url": "s3://b/"}}) as harness:
+        await harness.set_broker(networkPolicy={"from": [{"namespaceSelector": {}}]})
+        assert harness.api.has("NetworkPolicy", "anvilmq")
+        assert secret(harness, "anvilmq-binding", "uri").startswith("anvilmqs:")
+        (container,) = harness.api.get("StatefulSet", "anvilmq")["spec"]["template"]["spec"]["containers"]
+        assert {"name": "ANVILMQ_BACKUP_LOCATION", "value": "s3://b/shop"} in container["env"]
+        await harness.set_broker(networkPolicy={"enabled": False})
+        assert not harness.api.has("NetworkPolicy", "anvilmq")
+
+
+async def test_claim_that_is_being_restored_from_a_snapshot_is_not_replaced(harness):
+    claim = make_claim(dataSource={"kind": "VolumeSnapshot", "name": "nightly"}) | {"status": {"phase": "Pending"}}
+    claim["metadata"]["labels"] = {"app.kubernetes.io/managed-by": "anvilmq-operator"}
+    harness.api.put("PersistentVolumeClaim", claim)
+    await harness.set_broker(storage={"storageClassName": "other"})
+    assert harness.api.has("PersistentVolumeClaim", "data-anvilmq-0")
+    assert harness.reason("Broker", "default", "Stalled") == "StorageClassMismatch"
