@@ -14,7 +14,7 @@ _PATTERN: Final = re.compile(r"[A-Za-z0-9_.:*-]{1,128}")
 _SHA256: Final = re.compile(r"[0-9a-fA-F]{64}")
 
 
-class TokensInvalid(Exception):
+class TokensInvalid(ValueError):
     """The tokens file is unreadable or invalid. The message never contains a token."""
 
 

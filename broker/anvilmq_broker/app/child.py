@@ -12,10 +12,12 @@ from itertools import count
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from anvilmq_broker.app import control
 from anvilmq_broker.domain.leadership import ElectionStatus
 from anvilmq_broker.domain.messages.demand import Demand
+from anvilmq_broker.ipc.reloaded_files import Contents
 from anvilmq_broker.metrics import Snapshot
 
 _LINE_BYTES: Final = 64 << 20
@@ -40,6 +42,7 @@ class Child:
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
         changed: Callable[[], None],
+        valid_files: dict[str, Contents],
     ) -> None:
         self.name = start.process
         self.ready = False
@@ -54,17 +57,19 @@ class Child:
         self._reader = reader
         self._writer = writer
         self._changed = changed
+        self._valid_files = valid_files
         self._pings: dict[int, asyncio.Future[control.Pong]] = {}
         self._numbers = count(1)
         self._heartbeat: tuple[int, float] | None = None
         self._encoder = msgspec.json.Encoder()
         self._decoder = msgspec.json.Decoder(control.FromChild)
-        self._send(start)
+        self._send(replace(start, valid_files=valid_files) if start.role == "gateway" else start)
 
     @classmethod
-    async def spawn(cls, start: control.Start, changed: Callable[[], None]) -> Child:
+    async def spawn(cls, start: control.Start, changed: Callable[[], None], valid_files: dict[str, Contents]) -> Child:
         """Start a new interpreter for the child. `changed` is called whenever it reports its readiness or role.
 
+        `valid_files` holds the last valid version of each reloaded file. A gateway receives it and updates it.
         The settings can contain secrets, so they are sent over a socket rather than on the command line.
         """
         parent_socket, child_socket = socket.socketpair()
@@ -84,7 +89,7 @@ class Child:
         finally:
             child_socket.close()
         reader, writer = await asyncio.open_connection(sock=parent_socket, limit=_LINE_BYTES)
-        return cls(start, process, reader, writer, changed)
+        return cls(start, process, reader, writer, changed, valid_files)
 
     @property
     def pid(self) -> int:
@@ -182,6 +187,8 @@ class Child:
                 self._changed()
             case control.LinkFailed():
                 self.link_error = message.message
+            case control.FilesLoaded():
+                self._valid_files.update(message.files)
             case control.Stopping():
                 self.serving = False
             case control.Fatal():

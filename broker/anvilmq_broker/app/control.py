@@ -15,6 +15,7 @@ import msgspec
 from anvilmq_broker.app.settings import Settings
 from anvilmq_broker.domain.leadership import ElectionStatus
 from anvilmq_broker.domain.messages.demand import Demand
+from anvilmq_broker.ipc.reloaded_files import Contents
 from anvilmq_broker.ipc.remote import Credentials
 from anvilmq_broker.ipc.reporting import DemandSource, Follower, Handler
 from anvilmq_broker.metrics import Snapshot
@@ -32,6 +33,7 @@ class Start(msgspec.Struct, frozen=True, tag="start"):
         engine_socket: The path of the engine's Unix socket.
         grpc_port: The port that the gateways share with SO_REUSEPORT. It is never 0.
         link_port: The port on which the supervisor accepts other replicas, or 0 if there are none.
+        valid_files: The last valid version of each reloaded file, for use if it is now invalid.
     """
 
     role: str
@@ -41,6 +43,7 @@ class Start(msgspec.Struct, frozen=True, tag="start"):
     grpc_host: str
     grpc_port: int
     link_port: int = 0
+    valid_files: dict[str, Contents] = {}
 
     @property
     def process(self) -> str:
@@ -83,6 +86,12 @@ class LinkFailed(msgspec.Struct, frozen=True, tag="link_failed"):
     message: str
 
 
+class FilesLoaded(msgspec.Struct, frozen=True, tag="files_loaded"):
+    """Reports new valid versions of the files that a gateway reloads."""
+
+    files: dict[str, Contents]
+
+
 class Stopping(msgspec.Struct, frozen=True, tag="stopping"):
     """Reports that the child is shutting down cleanly."""
 
@@ -95,7 +104,7 @@ class Fatal(msgspec.Struct, frozen=True, tag="fatal"):
 
 
 ToChild = Start | Ping | Stop | ElectionStatus
-FromChild = Ready | Pong | LinkFailed | Stopping | Fatal | ElectionStatus
+FromChild = Ready | Pong | LinkFailed | FilesLoaded | Stopping | Fatal | ElectionStatus
 
 
 def camel_case(reason: str) -> str:
@@ -188,6 +197,9 @@ class ControlChannel:
 
     def link_failed(self, message: str) -> None:
         self._send(LinkFailed(message))
+
+    def files_loaded(self, files: dict[str, Contents]) -> None:
+        self._send(FilesLoaded(files))
 
     def stopping(self) -> None:
         self._send(Stopping())

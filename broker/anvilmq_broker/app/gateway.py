@@ -37,6 +37,7 @@ def _run(start: Start, channel: ControlChannel) -> int:
         grace_ms=settings.grace,
         link_credentials=link_credentials(settings),
         memory_bytes=settings.gateway_memory,
+        valid_files=start.valid_files,
     )
     try:
         return main.run(config, channel)

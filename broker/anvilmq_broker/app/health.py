@@ -62,7 +62,7 @@ class Health:
         """Return whether the broker can serve clients."""
         if self.stopping or len(self._children) != 1 + self._settings.gateways:
             return False
-        # Ignore gateways that cannot restart, for example because the tokens file is now invalid. One is enough.
+        # Ignore gateways that cannot restart, for example because the port is unavailable. One is enough.
         gateways = [child for name, child in self._children.items() if name not in ("engine", *self._failed_to_start)]
         engine = self._children["engine"]
         forwards = self._replica.credentials is not None and not engine.ready

@@ -29,6 +29,7 @@ from anvilmq_broker.app.probes import Probes
 from anvilmq_broker.app.replica import Replica
 from anvilmq_broker.app.runtime_dir import runtime_dir
 from anvilmq_broker.app.settings import Address, Settings
+from anvilmq_broker.ipc.reloaded_files import Contents, ReloadedFiles
 from anvilmq_broker.ipc.reporting import EXIT_RESTART
 
 RESTART_DELAYS_S: Final = (0.0, 0.2, 1.0, 5.0)
@@ -56,6 +57,7 @@ class Supervisor:
         self._log = structlog.get_logger("anvilmq.app")
         self._children: dict[str, Child] = {}
         self._failed_to_start: dict[str, Fatal] = {}
+        self._valid_files: dict[str, Contents] = {}
         self._replica = Replica(settings, self._children, self._failed_to_start)
         self._health = Health(settings, self._replica, self._children, self._failed_to_start)
         self._tasks: set[asyncio.Task[None]] = set()
@@ -105,7 +107,7 @@ class Supervisor:
         """Listen for other replicas and return the port, or return 0 if the broker runs alone."""
         if (credentials := self._replica.credentials) is None:
             return 0
-        credentials.check()
+        credentials.load(ReloadedFiles())
         server = LinkServer(credentials, engine_socket, self._replica.demand_if_leader)
         try:
             port = await server.start(self._settings.link_address)
@@ -133,7 +135,9 @@ class Supervisor:
         deaths: deque[float] = deque()
         startup_errors = 0
         while not self._health.stopping:
-            child = self._children[start.process] = await Child.spawn(start, self._on_readiness_change)
+            child = self._children[start.process] = await Child.spawn(
+                start, self._on_readiness_change, self._valid_files
+            )
             if self._health.stopping:
                 child.kill()
             self._replica.route_gateways()

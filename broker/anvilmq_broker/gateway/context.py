@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from importlib import metadata
 from typing import Any, Final, Protocol, TypeVar
 from weakref import WeakValueDictionary
@@ -16,8 +16,8 @@ from anvilmq_broker.domain.commands import Command, Query
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.workers import DrainWorker
-from anvilmq_broker.gateway.auth.tokens import Caller
-from anvilmq_broker.gateway.errors import Rejected, draining, not_ready
+from anvilmq_broker.gateway.auth.tokens import Authenticator, Caller
+from anvilmq_broker.gateway.errors import Rejected, draining, not_ready, token_invalid
 from anvilmq_broker.gateway.limits import Limits
 from anvilmq_broker.gateway.overload.usage import Usage
 from anvilmq_broker.gateway.paging import Pages
@@ -93,7 +93,7 @@ class Context:
         self._pages: Pages | None = None
         self._sessions = 0
         self._expensive_calls: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
-        self._polls: set[asyncio.Future[Any]] = set()
+        self._polls: dict[asyncio.Future[Any], Callable[[], None]] = {}
 
     def connected(self, broker: Broker) -> None:
         """Start sending requests to this engine connection."""
@@ -150,23 +150,46 @@ class Context:
             raise not_ready() from None
         return unwrap(outcome, result_type)
 
-    async def long_poll(self, poll: Coroutine[Any, Any, T]) -> T:
-        """Await a long poll. If the broker shuts down first, cancel it and raise Rejected."""
+    async def long_poll(self, poll: Coroutine[Any, Any, T], authorize: Callable[[], None] = lambda: None) -> T:
+        """Await a long poll.
+
+        Args:
+            poll: The call to the engine.
+            authorize: Raises Rejected if the caller may no longer wait. It is called now and whenever the tokens
+                change. The caller must call it again before it uses the result.
+
+        Raises:
+            Rejected: The poll was cancelled because the broker is shutting down, or because `authorize` raised.
+        """
         task = asyncio.ensure_future(poll)
-        self._polls.add(task)
+        self._polls[task] = authorize
         try:
+            self._reauthorize(task)
             return await task
         except asyncio.CancelledError:
             if task in self._polls:
                 raise
+            authorize()
             raise draining() from None
         finally:
-            self._polls.discard(task)
+            self._polls.pop(task, None)
 
     def cancel_long_polls(self) -> None:
         """Cancel all long polls because the broker is shutting down."""
-        polls, self._polls = self._polls, set()
+        polls, self._polls = self._polls, {}
         for poll in polls:
+            poll.cancel()
+
+    def reauthorize_long_polls(self) -> None:
+        """Cancel the long polls whose callers have lost their permission."""
+        for poll in list(self._polls):
+            self._reauthorize(poll)
+
+    def _reauthorize(self, poll: asyncio.Future[Any]) -> None:
+        try:
+            self._polls[poll]()
+        except Rejected:
+            del self._polls[poll]
             poll.cancel()
 
     async def query(self, query: Query, result_type: type[T]) -> T:
@@ -190,17 +213,23 @@ class Call:
     """An RPC in progress.
 
     Attributes:
-        caller: The authenticated client. On a stream, it is replaced when the tokens file changes.
+        caller: The authenticated client. If the call waits, this is replaced when the tokens file changes.
         scopes: The scopes that can authorize this call.
         deadline_ms: Deadline on the monotonic clock, or None if there is none.
         source: The client connection, or an empty string for an in-process call.
     """
 
-    __slots__ = ("caller", "deadline_ms", "scopes", "source")
+    __slots__ = ("_authenticator", "caller", "deadline_ms", "scopes", "source")
 
     def __init__(
-        self, caller: Caller, scopes: tuple[str, ...] = (), deadline_ms: float | None = None, source: str = ""
+        self,
+        caller: Caller,
+        scopes: tuple[str, ...] = (),
+        deadline_ms: float | None = None,
+        source: str = "",
+        authenticator: Authenticator | None = None,
     ) -> None:
+        self._authenticator = authenticator
         self.caller = caller
         self.scopes = scopes
         self.deadline_ms = deadline_ms
@@ -210,6 +239,15 @@ class Call:
     def allowed(self) -> list[str] | None:
         """The queue patterns that authorize this call, or None if it is authorized for every queue."""
         return self.caller.patterns(self.scopes)
+
+    def reauthorize(self, queues: Iterable[str] = ()) -> None:
+        """Apply the token's current permissions. Raises Rejected if it was revoked or does not cover the queues."""
+        if self._authenticator is not None:
+            if (caller := self._authenticator.current(self.caller)) is None:
+                raise token_invalid()
+            self.caller = caller
+        for queue in queues:
+            self.caller.require(self.scopes, queue)
 
     def wait_ms(self, requested_ms: int, now_ms: float) -> int:
         """Shorten the requested wait so that the response can be sent before the call's deadline."""

@@ -25,6 +25,7 @@ from anvilmq_broker.gateway.server import Binding, Server
 from anvilmq_broker.gateway.telemetry import Telemetry
 from anvilmq_broker.ipc.client import SocketBroker
 from anvilmq_broker.ipc.connector import Connector
+from anvilmq_broker.ipc.reloaded_files import Contents, ReloadedFiles
 from anvilmq_broker.ipc.remote import Credentials
 from anvilmq_broker.ipc.reporting import EXIT_RESTART, Reporter
 from anvilmq_broker.metrics import Snapshot
@@ -33,7 +34,7 @@ log: Final = structlog.get_logger()
 
 CLEANUP_S: Final = 0.5
 MONITOR_INTERVAL_S: Final = 1.0
-"""Interval between checks of the tokens file and measurements of event loop lag."""
+"""Interval between checks of the reloaded files and measurements of event loop lag."""
 MAX_DISCONNECTED_S: Final = 10.0
 """A replica's gateway restarts after this long without a leader, so that its clients move to another replica.
 
@@ -59,6 +60,7 @@ class Config(msgspec.Struct, frozen=True):
     grace_ms: int = 25_000
     link_credentials: Credentials | None = None
     memory_bytes: int = DEFAULT_MEMORY_BYTES
+    valid_files: dict[str, Contents] = {}
 
 
 def run(config: Config, reporter: Reporter) -> int:
@@ -93,9 +95,14 @@ class Process:
             limits=config.limits,
             usage=Usage(config.memory_bytes + config.limits.extra_flow_bytes),
         )
-        self._authenticator = _authenticator(config)
+        self._files = ReloadedFiles(config.valid_files)
+        if config.link_credentials is not None:
+            config.link_credentials.load(self._files)
+        self._authenticator: Authenticator = (
+            TokensFile(config.tokens_file, self._files) if config.tokens_file else Open()
+        )
         self._gateway = Gateway(self._context, self._authenticator, self._telemetry)
-        self._server = Server(self._gateway, config.binding)
+        self._server = Server(self._gateway, config.binding, self._files)
         self._stop_ms: asyncio.Future[int] | None = None
         self._writing = False
         self._connector = Connector(config.engine_socket, config.link_credentials, self._report_link_error)
@@ -103,7 +110,7 @@ class Process:
 
     def snapshot(self) -> Snapshot:
         """Return the current metrics."""
-        return self._telemetry.snapshot()
+        return self._telemetry.snapshot() + self._files.snapshot(self._telemetry.process)
 
     def stop(self, grace_ms: int) -> None:
         """Begin shutting down. The grace period is 0 if the supervisor has exited."""
@@ -125,6 +132,7 @@ class Process:
         loop.add_signal_handler(signal.SIGINT, lambda: None)
         watchdog = Watchdog(self._context.usage, await self._server.start())
         watchdog.start()
+        self._reload_files()
         tasks = [asyncio.create_task(self._keep_connected()), asyncio.create_task(self._monitor())]
         try:
             waits: list[asyncio.Future[Any]] = [self._stop_ms, *tasks]
@@ -181,14 +189,20 @@ class Process:
         self._report_readiness(serving=False)
 
     async def _monitor(self) -> None:
-        """Periodically measure event loop lag, release free memory and reload the tokens file."""
+        """Periodically measure event loop lag, release free memory and reload changed files."""
         while True:
             due_ms = self._clock.monotonic_ms() + MONITOR_INTERVAL_S * 1_000
             await asyncio.sleep(MONITOR_INTERVAL_S)
             self._telemetry.lagged(max(0.0, self._clock.monotonic_ms() - due_ms) / 1_000)
             heap.trim()
-            if isinstance(self._authenticator, TokensFile):
-                self._authenticator.reload_if_changed(self._gateway.reauthorize)
+            self._reload_files()
+
+    def _reload_files(self) -> None:
+        if changes := self._files.take_changes():
+            self._reporter.files_loaded(changes)
+            self._watch_unsent()
+        if isinstance(self._authenticator, TokensFile):
+            self._authenticator.reload_if_changed(self._gateway.reauthorize)
 
     def _report_readiness(self, *, serving: bool) -> None:
         self._reporter.ready(serving=serving)
@@ -215,7 +229,3 @@ class Process:
     def _flush(self) -> None:
         self._reporter.flush()
         self._watch_unsent()
-
-
-def _authenticator(config: Config) -> Authenticator:
-    return Open() if config.tokens_file is None else TokensFile(config.tokens_file)

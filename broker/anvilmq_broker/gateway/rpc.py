@@ -17,7 +17,7 @@ from anvilmq_broker.gateway import status, validate
 from anvilmq_broker.gateway.auth import access, disclosure
 from anvilmq_broker.gateway.auth.tokens import Authenticator, Caller
 from anvilmq_broker.gateway.context import Call, Context
-from anvilmq_broker.gateway.errors import Rejected, draining, malformed, token_invalid
+from anvilmq_broker.gateway.errors import Rejected, draining, malformed
 from anvilmq_broker.gateway.methods import METHODS, Method
 from anvilmq_broker.gateway.overload.budget import RequestBudget
 from anvilmq_broker.gateway.services import (
@@ -193,6 +193,8 @@ class Gateway:
             caller = self._admit(metadata)
             if not isinstance(data, bytes):
                 data = await data()
+                # The client decides when to send its request, so its token may have changed in the meantime.
+                caller = self._authenticator.current(caller) or self._admit(metadata)
             size = self._budget.take(method, data, source)
             try:
                 request = _parse(method, data)
@@ -201,7 +203,7 @@ class Gateway:
                 access.check(rule, caller, request)
                 if path not in _CHECKED_BY_ITEM:
                     validate.message(request)
-                call = Call(caller, access.scopes_of(rule, request), deadline_ms, source)
+                call = Call(caller, access.scopes_of(rule, request), deadline_ms, source, self._authenticator)
                 return (await self._handle(HANDLERS[path], call, request)).SerializeToString()
             finally:
                 self._budget.release(method, size, source)
@@ -218,7 +220,7 @@ class Gateway:
             caller = self._admit(metadata)
             rule = access.RULES[path]
             access.check(rule, caller, None)
-            call = Call(caller, rule.scopes, source=source)
+            call = Call(caller, rule.scopes, source=source, authenticator=self._authenticator)
             await self._run(path, call, wire)
 
     def require_token(self, metadata: Mapping[str, str]) -> None:
@@ -226,13 +228,14 @@ class Gateway:
         self._admit(metadata)
 
     def reauthorize(self) -> None:
-        """Apply reloaded tokens to open streams, and end the streams whose token was revoked."""
+        """Apply reloaded tokens to open streams and long polls, and end those that are no longer authorized."""
+        self.context.reauthorize_long_polls()
         for stream in list(self._streams):
-            caller = self._authenticator.current(stream.call.caller)
-            if caller is None:
-                self._end(stream, token_invalid())
+            try:
+                stream.call.reauthorize()
+            except Rejected as error:
+                self._end(stream, error)
                 continue
-            stream.call.caller = caller
             if isinstance(stream.handler, Session):
                 stream.handler.reauthorize()
 

@@ -22,6 +22,7 @@ from anvilmq_broker.gateway.overload.usage import Usage
 from anvilmq_broker.gateway.rpc import Gateway
 from anvilmq_broker.gateway.status import Failure
 from anvilmq_broker.gateway.streams.wire import Broken
+from anvilmq_broker.ipc.reloaded_files import ReloadedFiles
 
 DETAILS_KEY: Final = "grpc-status-details-bin"
 STREAMS_END_MS: Final = 1_000
@@ -103,8 +104,9 @@ class BindFailed(Exception):
 class Server:
     """Serves a gateway over gRPC."""
 
-    def __init__(self, gateway: Gateway, binding: Binding) -> None:
+    def __init__(self, gateway: Gateway, binding: Binding, reloaded: ReloadedFiles | None = None) -> None:
         self._gateway = gateway
+        self._reloaded = reloaded
         self._binding = binding
         self._health = health.aio.HealthServicer()
         self._server: grpc.aio.Server | None = None
@@ -149,7 +151,7 @@ class Server:
         try:
             if files is None:
                 return server.add_insecure_port(address)
-            return server.add_secure_port(address, tls.credentials(files))
+            return server.add_secure_port(address, tls.credentials(files, self._reloaded))
         except RuntimeError as error:
             raise BindFailed(f"cannot listen on {address}: {error}") from error
 

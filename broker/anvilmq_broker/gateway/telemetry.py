@@ -12,7 +12,7 @@ class Telemetry:
     """Records the metrics of one gateway. `process` is the value of their `process` label."""
 
     def __init__(self, process: str) -> None:
-        self._process: Final = process
+        self.process: Final = process
         self._requests = Counter(
             "anvilmq_rpc_requests_total", "Finished RPCs, by gRPC status code.", "method", "code", "process"
         )
@@ -40,26 +40,26 @@ class Telemetry:
 
     def ended(self, method: str, code: int, seconds: float | None) -> None:
         """Record a finished call. `seconds` is None for a stream."""
-        self._requests.add((method, NAMES.get(code, str(code)), self._process))
+        self._requests.add((method, NAMES.get(code, str(code)), self.process))
         if seconds is not None:
-            self._seconds.observe(seconds, (method, self._process))
+            self._seconds.observe(seconds, (method, self.process))
 
     def stream_opened(self, method: str) -> None:
         """Record that a stream was opened."""
-        self._streams.add((method, self._process))
+        self._streams.add((method, self.process))
 
     def stream_closed(self, method: str) -> None:
         """Record that a stream was closed."""
-        self._streams.add((method, self._process), -1.0)
+        self._streams.add((method, self.process), -1.0)
 
     def report_dropped(self) -> None:
         """Record that an invalid progress or log report was dropped."""
-        self._dropped.add((self._process,))
+        self._dropped.add((self.process,))
 
     def events_sent(self, count: int, *, gap: bool) -> None:
         """Record a response to an event watcher."""
-        self._events.add((self._process,), count)
-        self._gaps.add((self._process,), int(gap))
+        self._events.add((self.process,), count)
+        self._gaps.add((self.process,), int(gap))
 
     def flow_rejected(self, reason: str) -> None:
         """Record that a request to add flows was rejected."""
@@ -67,7 +67,7 @@ class Telemetry:
 
     def lagged(self, seconds: float) -> None:
         """Record a measurement of event loop lag."""
-        self._lag.observe(seconds, (self._process,))
+        self._lag.observe(seconds, (self.process,))
 
     def snapshot(self) -> Snapshot:
         """Return the current metrics."""

@@ -6,6 +6,7 @@ from typing import Final, Protocol, runtime_checkable
 
 from anvilmq_broker.domain.leadership import ElectionStatus
 from anvilmq_broker.domain.messages.demand import Demand
+from anvilmq_broker.ipc.reloaded_files import Contents
 from anvilmq_broker.metrics import Snapshot
 
 EXIT_RESTART: Final = 75
@@ -72,6 +73,9 @@ class Reporter(Protocol):
 
     def link_failed(self, message: str) -> None:
         """Report why a gateway cannot connect to the leader. The next call to `ready` clears the error."""
+
+    def files_loaded(self, files: dict[str, Contents]) -> None:
+        """Give the supervisor new valid versions of reloaded files."""
 
     def stopping(self) -> None:
         """Report that the process is shutting down cleanly."""

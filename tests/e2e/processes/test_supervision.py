@@ -46,23 +46,6 @@ def test_broker_is_unready_but_live_while_the_engine_is_frozen(tmp_path: Path) -
         _wait(broker.ready)
 
 
-@pytest.mark.parametrize("gateways", [1, 2])
-def test_gateway_restart_is_retried_until_the_tokens_file_is_valid(tmp_path: Path, gateways: int) -> None:
-    tokens = tmp_path / "tokens.yaml"
-    tokens.write_text(TOKENS)
-    settings = {"ANVILMQ_STORE": "memory", "ANVILMQ_AUTH": "token", "ANVILMQ_TOKENS_FILE": str(tokens)}
-    with BrokerProcess(tmp_path, gateways=gateways, settings=settings) as broker:
-        tokens.write_text("tokens: 7\n")
-        broker.kill("gateway")
-        _wait(lambda: broker.tail().count("child_start_refused") >= 2)
-        assert "tokens_invalid" in broker.tail()
-        assert broker.process.poll() is None
-        # The broker stays ready as long as at least one gateway is serving.
-        assert broker.ready() is (gateways > 1)
-        tokens.write_text(TOKENS)
-        _wait(lambda: list(broker.children().values()).count("gateway") == gateways and broker.ready())
-
-
 def test_invalid_tokens_file_prevents_startup(tmp_path: Path) -> None:
     tokens = tmp_path / "tokens.yaml"
     tokens.write_text("tokens: 7\n")

@@ -5,6 +5,7 @@ import ssl
 import tempfile
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -15,7 +16,8 @@ from anvilmq_broker.domain.errors import StartupError
 from anvilmq_broker.domain.leadership import Candidate
 from anvilmq_broker.ipc import link
 from anvilmq_broker.ipc.client import SocketBroker
-from anvilmq_broker.ipc.remote import REPLICA_DNS_NAME, Credentials
+from anvilmq_broker.ipc.reloaded_files import ReloadedFiles
+from anvilmq_broker.ipc.remote import REPLICA_DNS_NAME, Credentials, create_context
 from anvilmq_common.settings import SettingsInvalid
 from tests.support.certificates import self_signed
 
@@ -30,9 +32,19 @@ def issue(tmp_path):
         if trusted:
             with ca.open("ab") as bundle:
                 bundle.write(pair.certificate)
-        return Credentials(str(pem), str(pem), str(ca))
+        return pem, pem, ca
 
     return issue
+
+
+def loaded(paths):
+    credentials = Credentials(*paths)
+    credentials.load(ReloadedFiles())
+    return credentials
+
+
+def unchecked(*paths):
+    return SimpleNamespace(context=lambda: create_context([path.read_bytes() for path in paths]))
 
 
 @pytest.fixture
@@ -45,36 +57,45 @@ async def leader(issue):
     with tempfile.TemporaryDirectory(prefix="anvilmq-") as directory:
         path = Path(directory) / "engine"
         async with await asyncio.start_unix_server(greet, path):
-            server = LinkServer(issue("leader"), path, None)
+            server = LinkServer(loaded(issue("leader")), path, None)
             port = await server.start(settings.Address("127.0.0.1", 0))
             yield Candidate("leader", HELLO.instance_id, HELLO.schema_hash, 0, "127.0.0.1", port)
             await server.stop()
 
 
 async def test_certificate_that_was_trusted_after_startup_is_accepted(leader, issue):
-    broker = await SocketBroker.connect_remote(leader, issue("standby"))
+    broker = await SocketBroker.connect_remote(leader, loaded(issue("standby")))
+    await broker.close()
+    assert broker.hello == HELLO
+
+
+async def test_replicas_still_connect_after_their_files_became_invalid(leader, tmp_path):
+    credentials = loaded([tmp_path / name for name in ("leader.pem", "leader.pem", "ca.pem")])
+    await (await SocketBroker.connect_remote(leader, credentials)).close()
+    (tmp_path / "leader.pem").write_text("invalid")
+    broker = await SocketBroker.connect_remote(leader, credentials)
     await broker.close()
     assert broker.hello == HELLO
 
 
 @pytest.mark.parametrize("options", [{"trusted": False}, {"dns_name": "worker"}])
 async def test_wrong_certificate_is_rejected_by_the_leader_and_at_startup(leader, issue, options):
-    credentials = issue("other", **options)
+    paths = issue("other", **options)
     with pytest.raises((link.EngineLost, OSError)):
-        await SocketBroker.connect_remote(leader, credentials)
+        await SocketBroker.connect_remote(leader, unchecked(*paths))
     with pytest.raises(StartupError, match="ANVILMQ_LINK_CERT_FILE"):
-        credentials.check()
+        loaded(paths)
 
 
 async def test_gateway_rejects_an_untrusted_leader(leader, issue):
-    credentials = issue("standby")
+    pem, _, _ = issue("standby")
     with pytest.raises(ssl.SSLCertVerificationError):
-        await SocketBroker.connect_remote(leader, replace(credentials, ca_file=credentials.cert_file))
+        await SocketBroker.connect_remote(leader, unchecked(pem, pem, pem))
 
 
 async def test_gateway_rejects_another_engine_at_the_leaders_address(leader, issue):
     with pytest.raises(link.EngineLost, match="a different engine"):
-        await SocketBroker.connect_remote(replace(leader, instance_id="earlier"), issue("standby"))
+        await SocketBroker.connect_remote(replace(leader, instance_id="earlier"), loaded(issue("standby")))
 
 
 @pytest.mark.parametrize(

@@ -63,7 +63,7 @@ _TABLE: Final[Mapping[str, Mapping[str, Rule]]] = {
         "WaitJob": Rule(FIND, QueueCheck.STORED),
         "ListJobs": Rule(READ, QueueCheck.LIST, "filter.queue"),
         "ListJobLogs": Rule(READ, QueueCheck.STORED),
-        "CancelJob": Rule(ADD, QueueCheck.STORED),
+        "CancelJob": Rule(("produce", "admin"), QueueCheck.STORED),
         "UpdateJob": Rule(ADMIN, QueueCheck.STORED, override=("lease_token", WORK)),
         "RetryJob": Rule(ADMIN, QueueCheck.STORED),
         "PromoteJob": Rule(ADMIN, QueueCheck.STORED),

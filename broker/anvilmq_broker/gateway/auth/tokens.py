@@ -8,16 +8,15 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, Protocol
 
-import structlog
 
 from anvilmq_broker.domain.client_ids import identity_tag
 from anvilmq_broker.gateway.errors import scope_missing, token_invalid, token_missing
 from anvilmq_broker.gateway.limits import MAX_NAME_BYTES
+from anvilmq_broker.ipc.reloaded_files import Contents, Kind, ReloadedFiles
 from anvilmq_common import tokens_file
 from anvilmq_common.tokens_file import SCOPES, TokensInvalid
 
-log: Final = structlog.get_logger()
-
+_FILE: Final = Kind("tokens", "tokens_file_reloaded", "tokens_file_unusable")
 _MAX_CACHED: Final = 4_096
 _ROTATED_SUFFIX: Final = "-previous"
 """During a rotation, the operator keeps the old token under its entry's name plus this suffix."""
@@ -117,11 +116,15 @@ class Tokens:
 class TokensFile:
     """Authenticates against a reloadable file. If the file becomes invalid, the previous tokens stay in effect."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, files: ReloadedFiles | None = None) -> None:
         """Load the file, or raise TokensInvalid."""
-        self._path = path
-        self._seen = self._state()
-        self._tokens = Tokens(read_tokens(path))
+        try:
+            self._file = (files or ReloadedFiles()).watch(_FILE, [path], _parse_file)
+        except (OSError, UnicodeDecodeError) as error:
+            raise TokensInvalid(f"cannot read {path}: {error}; check ANVILMQ_TOKENS_FILE") from error
+        except TokensInvalid as error:
+            raise TokensInvalid(f"{path}: {error}") from error
+        self._tokens = self._file.current()
 
     def authenticate(self, metadata: Mapping[str, str]) -> Caller:
         return self._tokens.authenticate(metadata)
@@ -131,34 +134,13 @@ class TokensFile:
 
     def reload_if_changed(self, on_reload: Callable[[], None]) -> None:
         """Reload the file if it has changed, and call `on_reload` once the new tokens are in effect."""
-        if (state := self._state()) == self._seen:
-            return
-        self._seen = state
-        try:
-            self._tokens = Tokens(read_tokens(self._path))
-        except TokensInvalid as error:
-            log.warning("tokens_file_unusable", path=str(self._path), error=str(error))
-            return
-        log.info("tokens_file_reloaded", path=str(self._path))
-        on_reload()
-
-    def _state(self) -> tuple[int, int, int] | None:
-        # Kubernetes updates a mounted Secret by swapping a symlink. The inode changes even if the timestamp does not.
-        try:
-            stat = self._path.stat()
-        except OSError:
-            return None
-        return stat.st_mtime_ns, stat.st_size, stat.st_ino
+        if (tokens := self._file.current()) is not self._tokens:
+            self._tokens = tokens
+            on_reload()
 
 
-def read_tokens(path: Path) -> dict[bytes, Caller]:
-    """Read a tokens file and return its callers by token digest, or raise TokensInvalid."""
-    try:
-        return parse_tokens(path.read_text(encoding="utf-8"))
-    except (OSError, UnicodeDecodeError) as error:
-        raise TokensInvalid(f"cannot read {path}: {error}; check ANVILMQ_TOKENS_FILE") from error
-    except TokensInvalid as error:
-        raise TokensInvalid(f"{path}: {error}") from error
+def _parse_file(contents: Contents) -> Tokens:
+    return Tokens(parse_tokens(contents[0].decode()))
 
 
 def parse_tokens(text: str) -> dict[bytes, Caller]:

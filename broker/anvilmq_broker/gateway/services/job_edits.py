@@ -7,6 +7,7 @@ from typing import Final
 from anvilmq_broker.domain.messages.admin import EditedJob, PromoteJob, UpdateJob
 from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.gateway import limits, validate
+from anvilmq_broker.gateway.auth import access
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import JSON
 from anvilmq_broker.gateway.convert.jobs import job_message
@@ -29,7 +30,11 @@ async def update_job(context: Context, call: Call, request: pb.UpdateJobRequest)
     ref = await find_ref(context, call, request.job_id)
     command = UpdateJob(ref, lifo=request.lifo, if_revision=request.if_revision, token=request.lease_token, **fields)
     result = await context.submit(command, EditedJob, call.source)
-    return pb.UpdateJobResponse(job=job_message(result.job, context.clock.wall_ms(), full=True))
+    job = job_message(result.job, context.clock.wall_ms(), full=True)
+    if not (request.lease_token or call.caller.allows(access.FIND, job.queue)):
+        for name in ("data", "headers", "progress_json", "attempts"):
+            job.ClearField(name)
+    return pb.UpdateJobResponse(job=job)
 
 
 async def promote_job(context: Context, call: Call, request: pb.PromoteJobRequest) -> pb.PromoteJobResponse:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -196,7 +197,9 @@ async def wait_job(context: Context, call: Call, request: pb.WaitJobRequest) -> 
         wait_ms = call.wait_ms(requested_ms, context.clock.monotonic_ms())
         ref = JobRef(record.number, record.created_ms)
         wait = WaitJob(ref, wait_ms, full)
-        record = (await context.long_poll(context.query(wait, JobFound))).job
+        authorize = partial(call.reauthorize, [record.queue])
+        record = (await context.long_poll(context.query(wait, JobFound), authorize)).job
+        authorize()
     finished = record.state >= State.COMPLETED
     return pb.WaitJobResponse(job=job_message(record, context.clock.wall_ms(), full=full), finished=finished)
 

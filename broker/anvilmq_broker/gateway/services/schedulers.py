@@ -20,6 +20,7 @@ from anvilmq_broker.domain.messages.schedulers import (
 )
 from anvilmq_broker.domain.schedules import describe
 from anvilmq_broker.gateway import limits, validate
+from anvilmq_broker.gateway.auth import access
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum
 from anvilmq_broker.gateway.convert.jobs import job_message
@@ -98,7 +99,17 @@ async def set_scheduler_suspended(
     """Suspend or resume a scheduler. Runs that fall due while it is suspended are skipped."""
     name = parse_scheduler_name(request.name)
     result = await context.submit(SuspendScheduler(name, request.suspended, call.allowed), SchedulerFound)
-    return pb.SetSchedulerSuspendedResponse(scheduler=scheduler_message(result.scheduler))
+    scheduler = scheduler_message(result.scheduler)
+    spec = scheduler.spec
+    # A flow's queues are not known here, so it requires `read` wherever the token has `admin`.
+    queues = [spec.job.queue] if spec.HasField("job") else call.allowed or ["*"]
+    if not all(call.caller.allows(access.READ, queue) for queue in queues):
+        if spec.HasField("job"):
+            spec.job.ClearField("data")
+            spec.job.ClearField("headers")
+        else:
+            spec.flow.ClearField("parameters_json")
+    return pb.SetSchedulerSuspendedResponse(scheduler=scheduler)
 
 
 async def trigger_scheduler(

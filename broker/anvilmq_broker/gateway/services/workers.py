@@ -99,11 +99,15 @@ async def claim_jobs(context: Context, call: Call, request: pb.ClaimJobsRequest)
     wait_ms = call.wait_ms(requested_ms, context.clock.monotonic_ms())
     claim = Claim(worker, queues, max_jobs, wait_ms, claim_id)
     # If a claim without an ID is cancelled, the IPC client returns its jobs without using up an attempt.
-    claimed = await context.long_poll(context.submit(claim, Claimed))
-    # Authorize the queues again. A repeated claim ID returns the original jobs, which may have been claimed with
-    # another token of the same name, or before this token lost access to a queue.
-    for queue in {delivery.queue for delivery in claimed.deliveries}:
-        call.caller.require(call.scopes, queue)
+    claimed = await context.long_poll(context.submit(claim, Claimed), lambda: call.reauthorize(queues))
+    try:
+        # A repeated claim ID returns the original jobs, which may be from other queues.
+        call.reauthorize({delivery.queue for delivery in claimed.deliveries})
+    except Rejected:
+        # The jobs of a claim with an ID stay leased, because a retry with a rotated token may have received them.
+        if not claim_id:
+            _undeliver(context, claimed.deliveries)
+        raise
     count = count_fitting(claimed.deliveries, limits.MAX_FRAME_BYTES, limits.MAX_CLAIM_JOBS)
     _undeliver(context, claimed.deliveries[count:])
     response = pb.ClaimJobsResponse()
