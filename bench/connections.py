@@ -12,6 +12,7 @@ import resource
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
+from pathlib import Path
 
 import grpc
 
@@ -19,6 +20,7 @@ from anvilmq import Anvil
 from anvilmq_proto.v1 import worker_service_pb2 as pb
 from bench import harness, report
 from bench.broker import Broker
+from tests.support.certificates import self_signed
 
 NAME = "connections"
 ABOUT = "5,000 idle workers on one gateway: memory and CPU"
@@ -31,6 +33,7 @@ _COLUMNS = [
 ]
 _QUEUE = "idle"
 _PING_EVERY_S = 10.0
+_OWN_CONNECTION = [("grpc.use_local_subchannel_pool", 1)]
 _CONNECTING = 50
 """Number of workers that connect at the same time."""
 
@@ -38,26 +41,39 @@ _CONNECTING = 50
 def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--workers", type=int, default=5_000)
     parser.add_argument("--seconds", type=float, default=30, help="how long the workers stay idle (default 30)")
+    parser.add_argument("--tls", action="store_true", help="connect with TLS")
     parser.set_defaults(runs=1)
 
 
 def run(options: argparse.Namespace) -> report.Result:
     runs = []
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     for _ in range(options.runs):
-        with harness.temporary_directory(options.directory) as directory, Broker(directory) as broker:
-            # Raise the limit only now, so that the broker starts with the one that a user's shell would give it.
-            resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-            runs.append(asyncio.run(_measure(options, broker)))
+        with harness.temporary_directory(options.directory) as directory:
+            broker, pem = Broker(directory), directory / "tls.pem" if options.tls else None
+            credentials = None
+            if pem:
+                pem.write_bytes(contents := b"".join(self_signed("broker", "localhost")))
+                credentials = grpc.ssl_channel_credentials(contents)
+                broker.settings |= {"ANVILMQ_TLS_CERT_FILE": str(pem), "ANVILMQ_TLS_KEY_FILE": str(pem)}
+            with broker:
+                runs.append(asyncio.run(_measure(options, broker, pem, credentials)))
     return report.Result(NAME, "Idle workers", _COLUMNS, [report.Case(f"{options.workers} workers", runs)])
 
 
-async def _measure(options: argparse.Namespace, broker: Broker) -> dict[str, float]:
+async def _measure(
+    options: argparse.Namespace, broker: Broker, pem: Path | None, credentials: grpc.ChannelCredentials | None
+) -> dict[str, float]:
+    address = broker.url.replace("127.0.0.1", "localhost") if pem else broker.url
     connecting = asyncio.Semaphore(_CONNECTING)
     opened = asyncio.Barrier(options.workers + 1)
     async with AsyncExitStack() as stack, asyncio.TaskGroup() as workers:
         for number in range(options.workers):
-            # Without this option, the channels would share one connection.
-            channel = grpc.aio.insecure_channel(broker.url, [("grpc.use_local_subchannel_pool", 1)])
+            channel = (
+                grpc.aio.secure_channel(address, credentials, _OWN_CONNECTION)
+                if credentials
+                else grpc.aio.insecure_channel(address, _OWN_CONNECTION)
+            )
             workers.create_task(_work(await stack.enter_async_context(channel), f"worker-{number}", connecting, opened))
         await opened.wait()
         cpu_s = sum(broker.cpu_s().values())
@@ -65,7 +81,7 @@ async def _measure(options: argparse.Namespace, broker: Broker) -> dict[str, flo
         rss = broker.rss_mib()
         core = (sum(broker.cpu_s().values()) - cpu_s) / options.seconds * 100
         began = time.monotonic()
-        async with Anvil(broker.url) as app:
+        async with Anvil(f"anvilmqs://{address}", ca_file=pem) if pem else Anvil(address) as app:
             await asyncio.gather(*(app.ref(_QUEUE, "noop").add(None) for _ in range(options.workers)))
     assert broker.completed(_QUEUE) == options.workers
     return {

@@ -37,6 +37,7 @@ def _run(start: Start, channel: ControlChannel) -> int:
         grace_ms=settings.grace,
         link_credentials=link_credentials(settings),
         memory_bytes=settings.gateway_memory,
+        memory_grows=settings.gateway_memory_grows,
         valid_files=start.valid_files,
     )
     try:

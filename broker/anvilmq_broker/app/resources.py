@@ -44,6 +44,11 @@ def default_gateway_memory(gateways: int, root: Path = Path("/")) -> int:
     return min(MAX_GATEWAY_BYTES, max(GATEWAY_BYTES, share))
 
 
+def has_memory_limit(root: Path = Path("/")) -> bool:
+    """Return whether the broker runs under a cgroup memory limit."""
+    return _memory_limit(root) > 0
+
+
 def _memory_limit(root: Path) -> int:
     """Return the tightest cgroup memory limit, or 0 if there is none."""
     limits: list[int] = []

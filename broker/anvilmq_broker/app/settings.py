@@ -113,6 +113,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     restore_from: str
     log_level: str
     log_format: str
+    gateway_memory_grows: bool = False
+    """Whether `gateway_memory` excludes the memory for connections. This is derived from the other settings."""
 
     @property
     def replica(self) -> str:
@@ -288,7 +290,8 @@ TABLE: Final = (
         size(128 << 20, resources.MAX_GATEWAY_BYTES),
         lambda: f"{resources.GATEWAY_BYTES >> 20}MiB",
         "Memory limit of each gateway process. Raise it to allow more connections and open calls. The default is "
-        f"{resources.GATEWAY_BYTES >> 20}MiB, or a share of the container's memory limit if that is larger.",
+        f"{resources.GATEWAY_BYTES >> 20}MiB, or a share of the container's memory limit if that is larger. "
+        "Without a container limit, the default also grows with the number of connections.",
     ),
     _setting("lock_wait", DURATION_MS, "0", "How long to wait at startup for another broker to release the database."),
     _setting(
@@ -386,6 +389,7 @@ def read(arguments: Sequence[str] | None = None, environ: Mapping[str, str] | No
     if not problems:
         if not (flags.get("gateway_memory") or environ.get(f"{PREFIX}GATEWAY_MEMORY")):
             values["gateway_memory"] = resources.default_gateway_memory(values["gateways"])
+            values["gateway_memory_grows"] = not resources.has_memory_limit()
         settings = Settings(**values)
         problems = _check_combinations(settings) + _check_replication(settings)
         if not problems:

@@ -18,6 +18,7 @@ from anvilmq_broker.domain.leadership import ElectionStatus
 from anvilmq_broker.gateway.auth.tokens import Authenticator, Open, TokensFile
 from anvilmq_broker.gateway.context import Context, Identity, LoopTimers
 from anvilmq_broker.gateway.limits import Limits
+from anvilmq_broker.gateway.overload.connections import Connections
 from anvilmq_broker.gateway.overload.usage import DEFAULT_MEMORY_BYTES, Usage
 from anvilmq_broker.gateway.overload.watchdog import Watchdog
 from anvilmq_broker.gateway.rpc import Gateway
@@ -60,6 +61,7 @@ class Config(msgspec.Struct, frozen=True):
     grace_ms: int = 25_000
     link_credentials: Credentials | None = None
     memory_bytes: int = DEFAULT_MEMORY_BYTES
+    memory_grows: bool = False
     valid_files: dict[str, Contents] = {}
 
 
@@ -93,8 +95,13 @@ class Process:
             timers=LoopTimers(),
             identity=config.identity,
             limits=config.limits,
-            usage=Usage(config.memory_bytes + config.limits.extra_flow_bytes),
+            usage=Usage(
+                config.memory_bytes + config.limits.extra_flow_bytes,
+                grows=config.memory_grows,
+                tls=config.binding.files is not None,
+            ),
         )
+        self._connections = Connections(self._context.usage, config.binding.port)
         self._files = ReloadedFiles(config.valid_files)
         if config.link_credentials is not None:
             config.link_credentials.load(self._files)
@@ -110,7 +117,8 @@ class Process:
 
     def snapshot(self) -> Snapshot:
         """Return the current metrics."""
-        return self._telemetry.snapshot() + self._files.snapshot(self._telemetry.process)
+        process = self._telemetry.process
+        return self._telemetry.snapshot() + self._files.snapshot(process) + self._connections.snapshot(process)
 
     def stop(self, grace_ms: int) -> None:
         """Begin shutting down. The grace period is 0 if the supervisor has exited."""
@@ -179,6 +187,7 @@ class Process:
             self.stop(1_000)
 
     async def _serve_with(self, broker: SocketBroker) -> None:
+        self._connections.check(self._clock.monotonic_ms())
         self._context.connected(broker)
         await self._server.serving(True)
         self._report_readiness(serving=True)
@@ -189,11 +198,12 @@ class Process:
         self._report_readiness(serving=False)
 
     async def _monitor(self) -> None:
-        """Periodically measure event loop lag, release free memory and reload changed files."""
+        """Periodically measure event loop lag, count connections, release free memory and reload changed files."""
         while True:
             due_ms = self._clock.monotonic_ms() + MONITOR_INTERVAL_S * 1_000
             await asyncio.sleep(MONITOR_INTERVAL_S)
             self._telemetry.lagged(max(0.0, self._clock.monotonic_ms() - due_ms) / 1_000)
+            self._connections.check(self._clock.monotonic_ms())
             heap.trim()
             self._reload_files()
 

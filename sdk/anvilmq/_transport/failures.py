@@ -48,6 +48,7 @@ def _describe_tls_error(details: str, cause: str) -> str:
     if cause == SOCKET_CLOSED or "CERTIFICATE_REQUIRED" in details:
         return (
             "the server closed the connection. If it requires TLS, use anvilmqs://. "
-            "If it requires a client certificate, set ANVILMQ_CLIENT_CERT_FILE"
+            "If it requires a client certificate, set ANVILMQ_CLIENT_CERT_FILE. "
+            "It may also be at its connection limit, in which case it logs connection_limit_reached"
         )
     return ""

@@ -82,7 +82,7 @@ async def test_long_polls_are_limited_and_leave_capacity_for_other_calls(usage):
         job_id = (await call(channel, "JobService/AddJob", REQUEST)).job_id
         wait = pb.WaitJobRequest(job_id=job_id, wait_ms=60_000)
         polls = [asyncio.create_task(call(channel, "JobService/WaitJob", wait)) for _ in range(40)]
-        await _until(lambda: sum(poll.done() for poll in polls) >= 16)
+        await _until(lambda: sum(poll.done() for poll in polls) >= 15)
         assert {reason_of(poll.exception()) for poll in polls if poll.done()} == {"OVERLOADED"}
         waiting = [poll for poll in polls if not poll.done()]
         await call(channel, "JobService/CancelJob", pb.CancelJobRequest(job_id=job_id))

@@ -175,3 +175,20 @@ async def test_large_malformed_request_is_reported_like_a_small_one(harness, dat
             await harness.gateway.unary(PATHS["AddFlowBulk"], request, {}, None)
         reasons.add(ErrorDetails.of(caught.value).reason)
     assert len(reasons) == 1
+
+
+def test_idle_workers_use_neither_the_shared_calls_nor_the_memory_for_requests():
+    usage = Usage(grows=True)
+    assert usage.max_connections >= 5_000
+    assert all(usage.open_call(f"worker-{number}", long_lived=False) for number in range(5_000))
+    assert all(usage.open_call("producer", long_lived=True) for _ in range(1_000))
+    usage.peak_connections = 5_000
+    assert usage.request_bytes == usage.memory_bytes
+
+
+def test_connections_fit_within_a_fixed_memory_limit():
+    usage = Usage(512 * MIB)
+    usage.peak_connections = usage.max_connections
+    assert usage.max_connections >= 5_000
+    assert usage.request_bytes >= 128 * MIB
+    assert usage.request_bytes + usage.connections_bytes == 512 * MIB

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import os
 import socket
 import struct
 from collections.abc import Collection, Iterator
@@ -22,6 +23,19 @@ def bytes_received(port: int) -> dict[str, int]:
             info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BYTES_RECEIVED.size)  # type: ignore[attr-defined,unused-ignore]
             (totals[source],) = _BYTES_RECEIVED.unpack(info)
     return totals
+
+
+def count_descriptors() -> int:
+    """Return the number of open file descriptors, or 0 if it is unavailable."""
+    try:
+        return sum(1 for _ in os.scandir("/proc/self/fd"))
+    except OSError:
+        return 0
+
+
+def count_connections(port: int) -> int:
+    """Return the number of connections to a local port."""
+    return sum(1 for _ in _connections(port))
 
 
 def disconnect(port: int, sources: Collection[str]) -> None:

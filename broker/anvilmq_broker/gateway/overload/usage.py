@@ -10,6 +10,12 @@ from typing import Final
 from anvilmq_broker.gateway.limits import KIB, MIB
 
 DEFAULT_MEMORY_BYTES: Final = 256 * MIB
+CONNECTION_BYTES: Final = 56 * KIB
+"""The memory that an idle worker needs in the gateway, as measured by `make bench ARGS=connections`."""
+TLS_CONNECTION_BYTES: Final = 112 * KIB
+MAX_GROWING_CONNECTIONS: Final = 16_384
+MIN_REQUEST_BYTES: Final = 128 * MIB
+"""The part of a fixed memory limit that connections cannot take."""
 SMALL_RESPONSE_BYTES: Final = 16 * KIB
 """Responses up to this size are not counted. The limit on open calls covers them."""
 GUARANTEED_CALLS: Final = 4
@@ -20,7 +26,10 @@ STALLED_S: Final = 10.0
 class Usage:
     """The resources that clients hold in one gateway. Its limits are proportional to `memory_bytes`.
 
+    If `grows` is set, the memory for connections is added to `memory_bytes`. Otherwise it is taken out of it.
+
     Attributes:
+        peak_connections: The most connections that have been open at once. Their memory may not have been returned.
         memory_is_high: Whether the gateway should buffer as little as possible. The watchdog sets this.
         consumed: Bytes read from each connection since the watchdog last reset the count.
         disconnected: The connections that the watchdog has closed since then.
@@ -28,9 +37,13 @@ class Usage:
         disconnect: Closes client connections. It does nothing unless a watchdog is running.
     """
 
-    def __init__(self, memory_bytes: int = DEFAULT_MEMORY_BYTES) -> None:
+    def __init__(self, memory_bytes: int = DEFAULT_MEMORY_BYTES, *, grows: bool = False, tls: bool = False) -> None:
         self.memory_bytes = memory_bytes
-        self.max_connections = memory_bytes // (256 * KIB)
+        self._grows = grows
+        self._connection_bytes = TLS_CONNECTION_BYTES if tls else CONNECTION_BYTES
+        fitting = max(memory_bytes // (256 * KIB), (memory_bytes - MIN_REQUEST_BYTES) // self._connection_bytes)
+        self.max_connections = max(fitting, MAX_GROWING_CONNECTIONS) if grows else fitting
+        self.peak_connections = 0
         self.max_calls = memory_bytes // (128 * KIB)
         self.max_unread_bytes = memory_bytes // 12
         self.memory_is_high = False
@@ -42,6 +55,17 @@ class Usage:
         self._total_calls = 0
         self._last_progress_s: dict[str, float] = {}
 
+    @property
+    def connections_bytes(self) -> int:
+        """The memory that is set aside for connections."""
+        needed = self.peak_connections * self._connection_bytes
+        return needed if self._grows else min(needed, max(0, self.memory_bytes - MIN_REQUEST_BYTES))
+
+    @property
+    def request_bytes(self) -> int:
+        """The limit on all the other memory of the process."""
+        return self.memory_bytes if self._grows else self.memory_bytes - self.connections_bytes
+
     def open_call(self, source: str, *, long_lived: bool) -> bool:
         """Count a new call, or return False if there is no capacity for it.
 
@@ -52,7 +76,8 @@ class Usage:
             # A new connection can have the same address as a closed one.
             self.disconnected.discard(source)
         limit = self.max_calls * 3 // 4 if long_lived else self.max_calls
-        if self._total_calls >= limit and count >= GUARANTEED_CALLS:
+        # A connection's first call is part of the memory that is set aside for it.
+        if self._total_calls - len(self._calls) >= limit and count >= GUARANTEED_CALLS:
             return False
         self._calls[source] = count + 1
         self._total_calls += 1

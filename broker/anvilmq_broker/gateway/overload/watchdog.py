@@ -59,21 +59,22 @@ class Watchdog:
     def _on_timer(self, *_: object) -> None:
         # This can interrupt any Python code. The timer is restarted last, so that checks cannot interrupt each other.
         try:
-            resident = heap.resident_bytes()
-            if resident > self._usage.memory_bytes:
+            set_aside, limit = self._usage.connections_bytes, self._usage.request_bytes
+            resident = heap.resident_bytes() - set_aside
+            if resident > limit:
                 heap.trim()
-                if heap.resident_bytes() > self._usage.memory_bytes:
+                if heap.resident_bytes() - set_aside > limit:
                     os._exit(heap.EXIT_MEMORY_EXCEEDED)
-            if resident > self._usage.memory_bytes * HIGH:
+            if resident > limit * HIGH:
                 _deprioritize_transport()
             self.check(resident)
         finally:
             signal.setitimer(signal.ITIMER_PROF, INTERVAL_CPU_S)
 
     def check(self, resident: int) -> None:
-        """Respond to a measurement of resident memory."""
+        """Respond to a measurement of resident memory, excluding what is set aside for connections."""
         usage = self._usage
-        high = resident > usage.memory_bytes * HIGH - (_HYSTERESIS_BYTES if usage.memory_is_high else 0)
+        high = resident > usage.request_bytes * HIGH - (_HYSTERESIS_BYTES if usage.memory_is_high else 0)
         usage.memory_is_high = high
         self._checks += 1
         # Restart the count from time to time, to discard protocol overhead and the entries of closed connections.
@@ -83,7 +84,7 @@ class Watchdog:
         self._lowest_since_shed = min(resident, self._lowest_since_shed)
         if high and resident > self._lowest_since_shed + _HYSTERESIS_BYTES:
             self._lowest_since_shed = resident
-            self._shed(critical=resident > usage.memory_bytes * CRITICAL)
+            self._shed(critical=resident > usage.request_bytes * CRITICAL)
 
     def _shed(self, *, critical: bool) -> None:
         """If too many bytes are buffered, close the connections that have the most."""
@@ -92,7 +93,7 @@ class Watchdog:
         buffered = received - self._baseline - usage.consumed
         if critical:
             buffered.update({source: usage.unread[source] for source in received})
-        elif buffered.total() <= usage.memory_bytes * MAX_BUFFERED:
+        elif buffered.total() <= usage.request_bytes * MAX_BUFFERED:
             return
         excess, sources = buffered.total() - KEPT_BYTES, set()
         for source, size in buffered.most_common():
