@@ -139,13 +139,16 @@ class BrokerProcess:
             self._process = None
 
     @contextlib.contextmanager
-    def frozen(self) -> Iterator[None]:
-        """Suspend all of the broker's processes for the duration of the block."""
-        os.killpg(self.process.pid, signal.SIGSTOP)
+    def frozen(self, part: str | None = None) -> Iterator[None]:
+        """Suspend all of the broker's processes, or its "engine" or "gateway", for the duration of the block."""
+        pids = [pid for pid, name in self.children().items() if name == part] if part else [-self.process.pid]
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
         try:
             yield
         finally:
-            os.killpg(self.process.pid, signal.SIGCONT)
+            for pid in pids:
+                os.kill(pid, signal.SIGCONT)
 
     def kill_all(self) -> None:
         """Send SIGKILL to all of the broker's processes at once."""

@@ -91,6 +91,7 @@ class Inbox:
             Claim: self._claim,
             link.Forget: self._forget,
             link.Backlog: self._backlog,
+            link.Probe: self._probe,
             **dict.fromkeys(_QUERIES, self._query),
         }
 
@@ -236,6 +237,10 @@ class Inbox:
 
     def _backlog(self, peer: Peer, call: int, message: link.Backlog, iteration: Iteration) -> None:
         self._memory.sessions.backlog(peer, message.session, full=message.full)
+
+    def _probe(self, peer: Peer, call: int, message: link.Probe, iteration: Iteration) -> None:
+        if (probes := self._memory.probes) is not None:
+            probes.answered(peer, self._clock.monotonic_ms())
 
     def _drain_worker(self, peer: Peer, call: int, message: DrainWorker, iteration: Iteration) -> None:
         connected = self._memory.sessions.request_drain(message, iteration.notices)

@@ -27,6 +27,7 @@ from anvilmq_broker.domain.messages.schedulers import Reanchored
 from anvilmq_broker.domain.messages.storage import StorageQuery
 from anvilmq_broker.domain.state import WaitReason
 from anvilmq_broker.engine import admission, claim_responses, event_polls, long_calls, scheduler_metrics
+from anvilmq_broker.engine.gateway_probes import GatewayProbes
 from anvilmq_broker.engine.inbox import MAX_BYTES, Inbox
 from anvilmq_broker.engine.iteration import Item, Iteration
 from anvilmq_broker.engine.memory import Memory
@@ -61,7 +62,8 @@ class Engine:
 
     The caller starts the store. `durability` is the level reported to clients (1 for full, 2 for relaxed). See `Inbox`
     for `linger_ms`. Without a `renderer`, templates are rendered in the loop. After a batch that leaves no work pending,
-    the next one starts no sooner than `commit_interval_ms` after it began.
+    the next one starts no sooner than `commit_interval_ms` after it began. Without `probes`, the gateways are assumed
+    never to freeze.
     """
 
     def __init__(
@@ -75,13 +77,14 @@ class Engine:
         file_tasks: FileTasks | None = None,
         renderer: Renderer | None = None,
         commit_interval_ms: int = 0,
+        probes: GatewayProbes | None = None,
     ) -> None:
         self._store = store
         self._hub = hub
         self._clock = clock
         self._telemetry = telemetry
         self._time = BrokerTime(clock)
-        self.memory = Memory(clock, telemetry)
+        self.memory = Memory(clock, telemetry, probes)
         self._inbox = Inbox(hub, self.memory, clock, telemetry, store.limits_concurrency, linger_ms)
         self._reader = Reader(store, self.memory.leases, self.memory.sessions, telemetry, durability, self._stopped)
         self._long_calls = long_calls.LongCalls(store, clock, telemetry, renderer)

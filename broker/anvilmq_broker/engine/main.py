@@ -17,6 +17,7 @@ from anvilmq_broker.domain.leadership import Candidate
 from anvilmq_broker.domain.messages.demand import Demand
 from anvilmq_broker.domain.queues.limits import Limits
 from anvilmq_broker.domain.schedules import localtime
+from anvilmq_broker.engine.gateway_probes import GatewayProbes
 from anvilmq_broker.engine.inbox import LINGER_MS
 from anvilmq_broker.engine.loop import Engine
 from anvilmq_broker.engine.random_source import SystemRandomSource
@@ -109,6 +110,7 @@ def run_engine(config: Config, reporter: Reporter, warn: Callable[[str], None], 
         linger_ms=LINGER_MS,
         file_tasks=file_tasks,
         renderer=Renderer(render_thread),
+        probes=GatewayProbes(hub),
         commit_interval_ms=config.commit_interval_ms,
     )
     control = _Control(engine)

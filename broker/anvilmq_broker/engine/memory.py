@@ -19,6 +19,7 @@ from anvilmq_broker.domain.state import AttemptOutcome, InterruptCause
 from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.engine.dispatch import Dispatcher
 from anvilmq_broker.engine.event_polls import EventPolls
+from anvilmq_broker.engine.gateway_probes import GatewayProbes
 from anvilmq_broker.engine.iteration import Iteration, split_deliveries
 from anvilmq_broker.engine.leases import Lease, Leases
 from anvilmq_broker.engine.scheduler import Scheduler
@@ -66,7 +67,8 @@ class _Outgoing:
 class Memory:
     """Holds the engine's leases, credit, sessions, waiting calls and timers."""
 
-    def __init__(self, clock: Clock, telemetry: Telemetry) -> None:
+    def __init__(self, clock: Clock, telemetry: Telemetry, probes: GatewayProbes | None = None) -> None:
+        self.probes = probes
         self._clock = clock
         self._telemetry = telemetry
         self.leases = Leases(clock)
@@ -125,7 +127,7 @@ class Memory:
     def next_monotonic_ms(self) -> float | None:
         """Return the earliest deadline on the monotonic clock."""
         moments = (
-            self.leases.next_ms(),
+            self.probes.next_ms(self.leases.next_ms()) if self.probes else self.leases.next_ms(),
             self.claims.next_ms(),
             self.watches.next_ms(),
             self.event_polls.next_ms(),
@@ -138,6 +140,8 @@ class Memory:
         undelivered, self._undelivered = self._undelivered, []
         # The engine may have been frozen since it last read from the gateways, so ignore the time since then.
         mono = iteration.started_ms
+        if self.probes is not None:
+            mono = self.probes.confirmed_ms(self.leases.next_ms(), mono)
         expired, timed_out = self.leases.pop_expired(mono, MAX_REAPED), self.leases.pop_timed_out(mono, MAX_REAPED)
         if not (expired or timed_out or undelivered or self._expiries.deadlines or self._parked.deadlines):
             return None

@@ -189,6 +189,8 @@ class FramedBroker:
             self._on_response(number, reply)
         elif isinstance(reply, link.Hello):
             self._on_hello(reply)
+        elif isinstance(reply, link.Probe):
+            self._write(link.encode(0, reply))
         else:
             notice = cast("Notice", reply)
             session = notice.session

@@ -56,6 +56,10 @@ class Backlog(msgspec.Struct, frozen=True, array_like=True, tag=91):
     full: bool
 
 
+class Probe(msgspec.Struct, frozen=True, array_like=True, tag=92):
+    """Asks a gateway to show that it is running. It sends the same message back."""
+
+
 SessionMessage = commands.SessionMessage | Backlog
 
 
@@ -95,8 +99,8 @@ class Broker(Protocol):
         """
 
 
-Message = Command | Query | SessionMessage | DrainWorker | Forget
-Reply = Outcome | QueryResult | Notice | Hello
+Message = Command | Query | SessionMessage | DrainWorker | Forget | Probe
+Reply = Outcome | QueryResult | Notice | Hello | Probe
 
 MAX_FRAME_BYTES: Final = 20 * 1024 * 1024
 MAX_IN_FLIGHT_BYTES: Final = 8 * 1024 * 1024

@@ -134,6 +134,10 @@ class Hub:
         """Whether at least one gateway is connected."""
         return self._open_peers > 0
 
+    def peers(self) -> list[Peer]:
+        """Return the connected gateways."""
+        return [peer for peer in self._peers if not peer.closed]
+
     def pending(self) -> bool:
         """Return whether any peer has a complete frame that can be processed."""
         return any(peer.frames and not peer.saturated for peer in self._peers)

@@ -111,8 +111,9 @@ async def test_jobs_that_finish_in_time_during_an_outage_are_completed(broker: B
             await load.finish_timed_job()
             await asyncio.to_thread(broker.start)
             await load.drained()
-        await load.start_timed_job()
-        with broker.frozen():
-            await load.finish_timed_job()
-        await load.drained()
+        for part in (None, "engine", "gateway"):
+            await load.start_timed_job()
+            with broker.frozen(part):
+                await load.finish_timed_job()
+            await load.drained()
     assert load.history.violations() == []

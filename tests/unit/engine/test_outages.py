@@ -4,6 +4,8 @@ import pytest
 
 from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.state import FinishReason, State
+from anvilmq_broker.engine.gateway_probes import MAX_SILENCE_MS, GatewayProbes
+from anvilmq_broker.ipc import link
 from anvilmq_broker.store.memory import MemoryStore
 from tests.support import bundles
 from tests.support.clock import START_MS
@@ -120,3 +122,23 @@ async def test_attempt_that_never_reports_still_times_out_after_a_restart(renews
                 await rig.renew(worker.deliveries[0])
         job = await rig.job(ref)
         assert (job.finish_reason, job.stalled) == (FinishReason.ATTEMPT_TIMEOUT, 0)
+
+
+@rule("1.5")
+@pytest.mark.parametrize(("answers_after_ms", "expires_after_ms"), [(0, 0), (2_000, 4_000), (None, MAX_SILENCE_MS)])
+def test_timeout_waits_for_a_frozen_gateway_for_a_limited_time(answers_after_ms, expires_after_ms):
+    harness = Harness()
+    harness.engine.memory.probes = GatewayProbes(harness.hub)
+    harness.worker(1)
+    harness.send(AddJobs([bundles.new_job(policy=bundles.policy(attempt_timeout_ms=6_000, max_attempts=1))]), 1)
+    harness.engine.step()
+    harness.clock.advance(6_000)
+    for elapsed_ms in range(0, expires_after_ms + 1, 1_000):
+        assert harness.store.counts() == {(bundles.QUEUE, State.ACTIVE): 1}
+        harness.engine.step()
+        if elapsed_ms == answers_after_ms:
+            harness.send(link.Probe(), 0)
+            harness.engine.step()
+        assert elapsed_ms == expires_after_ms or harness.engine.wait_ms() > 0
+        harness.clock.advance(1_000)
+    assert harness.store.counts() == {(bundles.QUEUE, State.FAILED): 1}
