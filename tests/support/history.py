@@ -13,6 +13,9 @@ import math
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 
+_IN_TIME = 0.8
+"""The part of a timeout that is certainly available, because it begins before the job reaches its handler."""
+
 
 class AddOutcome(enum.Enum):
     """The outcome of an add as seen by its caller."""
@@ -179,7 +182,7 @@ class History:
         began = {(start.job_id, start.starts): start.at_s for start in self.starts}
         for end in self.ends:
             final = finals.get(end.job_id)
-            if final and end.completed and end.at_s - began[end.job_id, end.starts] < final.timeout_s:
+            if final and end.completed and end.at_s - began[end.job_id, end.starts] < final.timeout_s * _IN_TIME:
                 overran = sum(job_id == end.job_id and starts < end.starts for job_id, starts in began)
                 ran_again = any(job_id == end.job_id and starts > end.starts for job_id, starts in began)
                 if ran_again or final.timeouts > overran:
