@@ -13,6 +13,7 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from pathlib import Path
+from typing import Any
 
 import grpc
 
@@ -110,7 +111,7 @@ async def _work(channel: grpc.aio.Channel, name: str, connecting: asyncio.Semaph
         "/anvilmq.v1.WorkerService/Work", pb.WorkRequest.SerializeToString, pb.WorkResponse.FromString
     )
     async with connecting:
-        call = work(requests())
+        call: Any = work(requests())
         await call.read()
     await opened.wait()
     while not (response := await call.read()).settled:

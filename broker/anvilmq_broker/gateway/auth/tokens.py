@@ -8,7 +8,6 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, Protocol
 
-
 from anvilmq_broker.domain.client_ids import identity_tag
 from anvilmq_broker.gateway.errors import scope_missing, token_invalid, token_missing
 from anvilmq_broker.gateway.limits import MAX_NAME_BYTES
