@@ -286,7 +286,7 @@ class Engine:
         """
         if self._postponed is not None:
             yield self._resume(iteration, self._postponed)
-        elif (prune := self._pruner.due(iteration.now_ms, self._taken)) is not None:
+        elif prune := self._pruner.due(iteration.now_ms, self._taken, free_space=self._store.should_free_space()):
             pruning = [Item(None, 0, prune)]
             iteration.items += pruning
             began = self._clock.monotonic_ms()
@@ -361,6 +361,7 @@ class Engine:
                     iteration.responses.append((item.peer, item.call, outcome))
             elif isinstance(outcome, Pruned):
                 self._pruner.pruned(outcome)
+                self._telemetry.pruned_early(outcome.early, iteration.started_ms)
             elif isinstance(outcome, Reanchored):
                 memory.scheduler.reanchored(outcome)
         memory.dispatcher.release_unused()

@@ -48,13 +48,17 @@ class Pruner:
         """The Unix time in milliseconds at which the next row expires, if known."""
         return self._next_expiry_ms
 
-    def due(self, now_ms: int, taken: int) -> Prune | None:
+    def due(self, now_ms: int, taken: int, *, free_space: bool = False) -> Prune | None:
         """Return a Prune command if a pass is due. Report its outcome with `pruned`.
 
         Args:
             now_ms: The current broker time.
             taken: The number of jobs and settlements in the previous batch.
+            free_space: Whether history must be deleted now, before the batch's adds are checked against free space.
         """
+        limit = min(max(taken, MIN_ROWS), self._row_limit)
+        if free_space:
+            return Prune(limit, free_space=True)
         if self._next_expiry_ms is not None and self._next_expiry_ms <= now_ms:
             self._next_expiry_ms = None
             self._wait(0)
@@ -67,11 +71,12 @@ class Pruner:
                 return None
         self._more = False
         self._wait(EMPTY_PASS_DELAY_MS)
-        return Prune(min(max(taken, MIN_ROWS), self._row_limit))
+        return Prune(limit)
 
     def pruned(self, outcome: Pruned) -> None:
         """Record the outcome of a pass and schedule the next one."""
-        self._more, self._removed = outcome.more, outcome.rows
+        # The time of a pass that freed space says little about the cost of a row.
+        self._more, self._removed = outcome.more, 0 if outcome.early else outcome.rows
         if outcome.rows or outcome.more:
             # A queue at its count limit always has a few rows to delete. Let them accumulate, because a pass runs a
             # dozen statements however little it finds.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final
@@ -83,6 +84,12 @@ class Telemetry:
         self._merge_nodes = Counter(
             "anvilmq_flow_merge_nodes_total", "Child jobs added to existing jobs by AddFlowMerge calls."
         )
+        self._pruned_early = Counter(
+            "anvilmq_jobs_pruned_early_total",
+            "Completed jobs that were deleted before their default retention ended, because disk space was low.",
+        )
+        self._pruned_early.add((), 0)
+        self._next_low_space_log_ms = -math.inf
         self._commit = Histogram("anvilmq_store_commit_seconds", "Duration of database commits.")
         self._batch = Histogram(
             "anvilmq_store_batch_commands", "Number of commands per database transaction.", bounds=metrics.COUNTS
@@ -213,6 +220,14 @@ class Telemetry:
         """Log that the database rejected a flow of a bulk add that had passed validation."""
         self._log.error("bulk_incomplete", err_message=message)
 
+    def pruned_early(self, jobs: int, monotonic_ms: float) -> None:
+        """Count the jobs that were deleted to free space, and warn about it at most once a minute."""
+        self._pruned_early.add((), jobs)
+        if jobs and monotonic_ms >= self._next_low_space_log_ms:
+            self._next_low_space_log_ms = monotonic_ms + 60_000
+            text = "disk space is low, so the oldest completed jobs are being deleted early; expand the volume"
+            self._log.warning("history_pruned_early", text=text)
+
     def storage_full(self) -> None:
         """Log that a batch failed because the volume is full."""
         self._log.error("storage_full")
@@ -277,6 +292,7 @@ class Telemetry:
             self._parent_failures,
             self._merges,
             self._merge_nodes,
+            self._pruned_early,
             self._commit,
             self._batch,
             *(_volume_gauges(sizes) if sizes is not None else ()),

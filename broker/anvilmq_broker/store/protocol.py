@@ -415,6 +415,9 @@ class Store(Protocol):
     def maintain(self, idle: bool) -> bool:
         """Do a bounded amount of maintenance between batches. Return True to be called again soon."""
 
+    def should_free_space(self) -> bool:
+        """Return whether space is low and there are completed jobs that a Prune with `free_space` could delete."""
+
     def accepts_adds(self) -> bool:
         """Return whether there is enough free space. If not, the engine rejects new jobs with STORAGE_FULL."""
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from anvilmq_broker.domain.queues import retention
-from anvilmq_broker.domain.state import TERMINAL
+from anvilmq_broker.domain.state import TERMINAL, State
 from anvilmq_broker.store import schema
 from anvilmq_broker.store.cache import Cache, Staged
 from anvilmq_broker.store.db.protocol import Database
@@ -66,6 +66,17 @@ def prunable_count(source: Cache | Transaction, key: int) -> int:
         - jobs_in(count_key(queue_id, schema.own_counter(state)))
         - jobs_in(count_key(queue_id, schema.pinned_counter(state)))
     )
+
+
+def expendable_keys(cache: Cache, counts: Cache | Transaction) -> list[int]:
+    """Return the (queue, state) keys that have completed jobs for which nobody has chosen a retention."""
+    return [
+        key
+        for queue in cache.queues.values()
+        if queue.controls.settings.defaults.retain_completed_ms is None
+        and queue.controls.settings.max_completed == retention.DEFAULT.max_completed
+        and prunable_count(counts, key := count_key(queue.id, State.COMPLETED)) > 0
+    ]
 
 
 def excess(prunable: int, rules: retention.QueueRules, key: int) -> int:

@@ -113,6 +113,9 @@ class SqlStore:
     def prune_at_ms(self) -> int | None:
         return retention_timers.next_due(self.cache, self._require_open(), self.limits.max_events)
 
+    def should_free_space(self) -> bool:
+        return bool(self._require_open().bytes_to_free() and retention_timers.expendable_keys(self.cache, self.cache))
+
     def accepts_adds(self) -> bool:
         return self._require_open().has_capacity()
 

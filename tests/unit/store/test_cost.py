@@ -32,7 +32,7 @@ from anvilmq_broker.domain.messages.flows import (
 )
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, GetJob, JobFilter, ListJobLogs, ListJobs, RetryJob
 from anvilmq_broker.domain.messages.long_calls import RunStep
-from anvilmq_broker.domain.messages.maintenance import FollowClock
+from anvilmq_broker.domain.messages.maintenance import FollowClock, Prune
 from anvilmq_broker.domain.messages.owners import ListDefinitions, Owner, ReleaseDefinition
 from anvilmq_broker.domain.messages.queues import GetQueue, ListQueues, QueueSettings, UpdateQueue
 from anvilmq_broker.domain.messages.receipts import DeleteReceipt, GetReceipt, ListReceipts
@@ -282,6 +282,11 @@ def admin_workload(store: StoreDriver) -> Iterator[str]:
     assert run_bulk(store, "retry", "admin", states=[7]).changed == 1
     assert run_bulk(store, "obliterate", "admin").changed == 3
     yield "retry by filter, obliterate"
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(store.store.database, "bytes_to_free", lambda **_: 1)
+        patch.setattr("anvilmq_broker.store.handlers.maintenance.pruning.MAX_FREED_JOBS", 60)
+        assert store.send(Prune(1, free_space=True)).early
+    yield "free space"
     yield from group_workload(store)
 
 

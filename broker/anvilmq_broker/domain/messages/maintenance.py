@@ -30,18 +30,24 @@ class Reap(msgspec.Struct, frozen=True, array_like=True, tag=6):
 class Prune(msgspec.Struct, frozen=True, array_like=True, tag=7):
     """Delete rows that are past their retention (rule 1.12). Returns Pruned.
 
-    `limit` applies separately to each kind of row, so that a backlog of one kind does not delay the others.
+    `limit` applies separately to each kind of row, so that a backlog of one kind does not delay the others. With
+    `free_space`, the oldest completed jobs that have only the default retention are also deleted if space is low.
     """
 
     limit: int = 500
+    free_space: bool = False
 
 
 class Pruned(msgspec.Struct, frozen=True, array_like=True, tag=107):
-    """The number of jobs and of rows that were deleted. `more` is true if another Prune has work to do."""
+    """The number of jobs and of rows that were deleted. `more` is true if another Prune has work to do.
+
+    `early` is the number of additional jobs that were deleted to free space.
+    """
 
     jobs: int
     rows: int
     more: bool
+    early: int = 0
 
 
 class FollowClock(msgspec.Struct, frozen=True, array_like=True, tag=27):

@@ -127,6 +127,10 @@ class Database(ABC):
         """Return whether there is enough free space to accept new jobs."""
         return True
 
+    def bytes_to_free(self, *, refresh: bool = False) -> int:
+        """Return how much data to delete to stay clear of rejecting jobs. `refresh` takes recent deletions into account."""
+        return 0
+
     def metrics(self) -> Snapshot:
         """Return the metrics that are specific to this kind of database."""
         return []

@@ -19,10 +19,9 @@ WHERE queue_id = :queue_id AND state = :state AND run_at > :now_ms AND CASE
     WHEN delayed_at IS NOT NULL THEN delayed_at > :now_ms
     WHEN starts = 0 AND traits & (FLAG_DATED | FLAG_RELATIVE_DELAY) = FLAG_DATED THEN false
     WHEN starts = 0 AND created_ms > :now_ms THEN true
-    ELSE EXISTS (
-        SELECT 1 FROM attempts
-        WHERE attempts.job_id = jobs.id AND attempts.start = jobs.starts AND attempts.ended_at > :now_ms
-    ) OR EXISTS (
+    ELSE (
+        SELECT ended_at FROM attempts WHERE attempts.job_id = jobs.id AND attempts.start = jobs.starts
+    ) > :now_ms OR EXISTS (
         SELECT 1 FROM edges AS e CROSS JOIN jobs AS c ON c.id = e.child_id
         WHERE e.parent_id = jobs.id AND c.finished_at > :now_ms
     )
@@ -45,7 +44,7 @@ AND traits & (FLAG_DATED | FLAG_RELATIVE_EXPIRY) <> FLAG_DATED AND (
 -- params: back_ms int, now_ms int
 UPDATE receipts SET expires_at = expires_at - :back_ms
 WHERE expires_at > :now_ms AND (
-    created_ms > :now_ms OR EXISTS (SELECT 1 FROM jobs WHERE jobs.id = receipts.job_id AND jobs.finished_at > :now_ms)
+    created_ms > :now_ms OR (SELECT finished_at FROM jobs WHERE jobs.id = receipts.job_id) > :now_ms
 );
 
 -- name: rewind_finish_times

@@ -13,6 +13,15 @@ SELECT PRUNING_COLUMNS FROM jobs
 WHERE queue_id = :queue_id AND state = :state AND finished_at IS NOT NULL AND pinned = 0 AND prune_at IS NULL
 ORDER BY finished_at, id LIMIT :page;
 
+-- name: oldest_completed_sizes
+-- List a queue's oldest completed jobs, each after its finish time and the size of its payload and result.
+-- params: queue_id small, page small
+SELECT finished_at, (SELECT length(data) FROM job_bodies WHERE job_id = jobs.id)
+    + coalesce((SELECT length(data) FROM results WHERE job_id = jobs.id), 0), PRUNING_COLUMNS
+FROM jobs
+WHERE queue_id = :queue_id AND state = COMPLETED AND finished_at IS NOT NULL AND pinned = 0 AND prune_at IS NULL
+ORDER BY finished_at, id LIMIT :page;
+
 -- name: past_own_retention
 -- List the finished jobs whose own retention has expired.
 -- params: now_ms int, page small

@@ -167,6 +167,9 @@ class FileDatabase(SqliteDatabase):
     def has_capacity(self) -> bool:
         return self._maintenance.accepts_adds(self.connection)
 
+    def bytes_to_free(self, *, refresh: bool = False) -> int:
+        return self._maintenance.bytes_to_free(self.connection, refresh)
+
     def sizes(self) -> Sizes:
         return Sizes(volume.sizes(self.data_dir), *self._free_space(self.data_dir))
 

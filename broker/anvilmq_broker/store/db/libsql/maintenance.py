@@ -20,6 +20,8 @@ TRUNCATE_AT: Final = 64 << 20
 IDLE_BEFORE_TRUNCATE_S: Final = 1.0
 SPACE_EVERY_S: Final = 1.0
 SPACE_EVERY_BYTES: Final = 16 << 20
+HEADROOM_BYTES: Final = 2 * SPACE_EVERY_BYTES
+"""History is deleted when free space comes this close to the minimum, so that adds do not reach it between checks."""
 _BYTES_PER_COMMIT: Final = 12 * 4096
 """Estimated fixed cost of a commit, in addition to its rows."""
 
@@ -49,6 +51,7 @@ class Maintenance:
         self._last_write = monotonic()
         self._last_space_check = self._last_write
         self._has_space = True
+        self._bytes_to_free = 0
 
     def wrote(self, estimate: int) -> None:
         """Record a commit that added about `estimate` bytes to the WAL."""
@@ -71,16 +74,26 @@ class Maintenance:
 
     def accepts_adds(self, connection: Connection) -> bool:
         """Return whether free space is above the minimum. The result is refreshed every second and every 16 MiB."""
+        self._check_space(connection)
+        return self._has_space
+
+    def bytes_to_free(self, connection: Connection, refresh: bool) -> int:
+        """Return how far free space is below the minimum plus headroom, or 0 if deleting jobs could not help."""
+        self._check_space(connection, refresh)
+        return self._bytes_to_free
+
+    def _check_space(self, connection: Connection, force: bool = False) -> None:
         now = self._monotonic()
-        if now - self._last_space_check >= SPACE_EVERY_S or self._since_space_check >= SPACE_EVERY_BYTES:
+        if force or now - self._last_space_check >= SPACE_EVERY_S or self._since_space_check >= SPACE_EVERY_BYTES:
             self._last_space_check, self._since_space_check = now, 0
             free, total = self._free_space(self._directory)
             floor = volume.floor_bytes(total)
-            _, reusable = page_usage(connection)
+            used, reusable = page_usage(connection)
             self._has_space = free + reusable >= floor
+            can_help = free + reusable + used >= floor
+            self._bytes_to_free = max(0, floor + HEADROOM_BYTES - free - reusable) if can_help else 0
             if free >= floor + volume.MIN_FREE_FOR_BALLAST:
                 self._ballast.create()
-        return self._has_space
 
     def recover_from_full_disk(self, connection: Connection) -> None:
         """Delete the reserve file on a full volume, so that completions and deletions can still be written."""

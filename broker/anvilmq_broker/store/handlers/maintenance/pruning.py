@@ -7,7 +7,12 @@ retention indexes.
 
 from __future__ import annotations
 
+import heapq
+import math
+from operator import itemgetter
 from typing import Final
+
+from msgspec.structs import replace
 
 from anvilmq_broker.domain.messages.maintenance import Prune, Pruned
 from anvilmq_broker.domain.queues import retention
@@ -20,31 +25,32 @@ from anvilmq_broker.store.transaction import Transaction
 
 MAX_KEYS_PER_PASS: Final = 50
 """Maximum number of (queue, state) pairs examined in one pass."""
+MAX_FREED_JOBS: Final = 1_000
+MAX_FREED_BYTES: Final = 16 << 20
+"""Limits the deletions that one pass makes to free space. It exceeds what a batch normally adds."""
+_ROW_BYTES: Final = 512
 
 
 def prune(tx: Transaction, group: list[Prune]) -> list[Applied]:
     """Delete up to `limit` expired rows of each kind per command."""
-    return [Applied(_prune_one(tx, command.limit), []) for command in group]
+    results = []
+    for command in group:
+        pruned = _prune_one(tx, command.limit)
+        if command.free_space:
+            early, unpinned = _delete_or_pin(tx, _expendable_jobs(tx))
+            # Measure again, so that the adds in this batch can use the space.
+            is_low = tx.db.bytes_to_free(refresh=True) > 0
+            pruned = replace(pruned, early=early, more=pruned.more or unpinned or is_low)
+        results.append(Applied(pruned, []))
+    return results
 
 
 def _prune_one(tx: Transaction, limit: int) -> Pruned:
     # Fetch one extra row to find out whether another pass is needed.
     own = tx.db.run("past_own_retention", tx.now_ms, limit + 1)
     others, scanned, more = _past_retention(tx, limit)
-    deleted, needed = list[int](), list[int]()
-    for number, is_needed, queue_id, state, prune_at in own[:limit] + others:
-        if is_needed:
-            needed.append(number)
-        else:
-            deleted.append(number)
-            pins.uncount(tx, queue_id, state, prune_at, 0)
-    removed = jobs = len(deleted)
-    if needed:
-        pins.count_pinned(tx, tx.db.run_each("pin_children", needed), 1)
-    if deleted:
-        more |= pins.unpin_children(tx, deleted)
-        tx.db.run_each("delete_jobs", deleted, expect=len(deleted))
-        tx.mark_deleted()
+    jobs, unpinned = _delete_or_pin(tx, own[:limit] + others)
+    removed, more = jobs, more or unpinned
     next_due = retention_timers.due_times(tx.db, scanned, tx)
     tx.staged.retained |= next_due
     now, first_kept = tx.now_ms, tx.staged.next_event - tx.limits.max_events
@@ -67,6 +73,44 @@ def _prune_one(tx: Transaction, limit: int) -> Pruned:
             if delete == "delete_producers":
                 tx.staged.producers |= dict.fromkeys(producer_id for (producer_id,) in old)
     return Pruned(jobs, removed, more)
+
+
+def _delete_or_pin(tx: Transaction, rows: list[Row]) -> tuple[int, bool]:
+    """Delete the jobs that nothing needs. Return their number, and whether that released any pinned children."""
+    deleted, needed = list[int](), list[int]()
+    for number, is_needed, queue_id, state, prune_at in rows:
+        if is_needed:
+            needed.append(number)
+        else:
+            deleted.append(number)
+            pins.uncount(tx, queue_id, state, prune_at, 0)
+    if needed:
+        pins.count_pinned(tx, tx.db.run_each("pin_children", needed), 1)
+    if not deleted:
+        return 0, False
+    unpinned = pins.unpin_children(tx, deleted)
+    tx.db.run_each("delete_jobs", deleted, expect=len(deleted))
+    tx.mark_deleted()
+    return len(deleted), unpinned
+
+
+def _expendable_jobs(tx: Transaction) -> list[Row]:
+    """Return the oldest completed jobs with the default retention, across queues, until they free enough space."""
+    wanted = min(tx.db.bytes_to_free(refresh=True), MAX_FREED_BYTES)
+    keys = retention_timers.expendable_keys(tx.cache, tx) if wanted else []
+    firsts = tx.db.run_each("first_finished", keys) if keys else []
+    oldest = sorted((at_ms, key) for key, at_ms in firsts if at_ms is not None)
+    page = MAX_FREED_JOBS // max(1, min(len(oldest), MAX_KEYS_PER_PASS))
+    pages = [tx.db.run("oldest_completed_sizes", queue_of(key), page) for _, key in oldest[:MAX_KEYS_PER_PASS]]
+    # After this time, a job that was not read could be older than one that was.
+    unread = [rows[-1][0] for rows in pages if len(rows) == page] + [at_ms for at_ms, _ in oldest[len(pages) :]]
+    horizon_ms, selected = min(unread, default=math.inf), list[Row]()
+    for finished_ms, size, *row in heapq.merge(*pages, key=itemgetter(0)):
+        if wanted <= 0 or finished_ms > horizon_ms:
+            break
+        wanted -= size + _ROW_BYTES
+        selected.append(tuple(row))
+    return selected
 
 
 def _past_retention(tx: Transaction, limit: int) -> tuple[list[Row], list[int], bool]:

@@ -1,0 +1,92 @@
+"""History with the default retention gives way to new jobs when the volume fills up."""
+
+import pytest
+from structlog.testing import capture_logs
+
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.adding import AddJobs, PolicyPatch
+from anvilmq_broker.domain.messages.attempts import Claim
+from anvilmq_broker.domain.messages.flows import AddFlows
+from anvilmq_broker.domain.messages.jobs import GetJob
+from anvilmq_broker.store.db.libsql import volume
+from tests.support import bundles
+from tests.support.rng import SeededRandom
+from tests.support.rules import rule
+from tests.support.store_driver import file_store, refs
+from tests.support.trees import flat, node
+from tests.unit.engine.rig import Rig
+
+MIB = 1 << 20
+PAYLOAD = bytes(MIB)
+
+
+class SmallVolume(Rig):
+    """An engine whose volume has 64 MiB more than the minimum free space."""
+
+    def __init__(self, directory):
+        def space(_):
+            total = volume.floor_bytes(0) + 64 * MIB
+            return total - sum(volume.sizes(directory).values()) - self.other_files, total
+
+        self.other_files = self.seconds = 0
+        options = {"durability": "relaxed", "free_space": space, "monotonic": lambda: self.seconds}
+        super().__init__(file_store(directory, rng=SeededRandom(), **options))
+
+    async def finish(self, queue, outcome=bundles.complete):
+        (delivery,) = (await self.send(Claim(bundles.identity(), [queue], 1))).deliveries
+        await self.settle(outcome(delivery))
+        self.clock.advance(1)
+        return bundles.ref(delivery)
+
+    async def run(self, queue=bundles.QUEUE, outcome=bundles.complete, **fields):
+        """Add and finish a large job. Return its reference, or the rejection."""
+        added = await self.broker.submit(AddJobs([bundles.new_job(queue, data=PAYLOAD, **fields)]))
+        if isinstance(added, Rejection):
+            return added
+        await self.finish(queue, outcome)
+        return refs(added, 1)[0]
+
+    async def exists(self, job):
+        return not isinstance(await self.broker.query(GetJob(job, full=False)), Rejection)
+
+
+@rule("1.12")
+async def test_oldest_default_history_is_deleted_instead_of_rejecting_adds(tmp_path):
+    async with SmallVolume(tmp_path) as rig:
+        await rig.send(bundles.configure("by-count", max_completed=50_000))
+        await rig.send(bundles.configure("by-age", defaults=PolicyPatch(retain_completed_ms=86_400_000)))
+        await rig.send(AddFlows([flat(node("parent", node("child", queue="children"), queue="parents"))]))
+        protected = [
+            await rig.finish("children"),
+            await rig.run("by-count"),
+            await rig.run("by-age"),
+            await rig.run(policy=bundles.policy(retain_completed_ms=86_400_000)),
+            await rig.run(outcome=lambda delivery: bundles.fail(delivery, non_retryable=True)),
+        ]
+        with capture_logs() as logs:
+            jobs = [await rig.run(f"queue-{n % 3}") for n in range(100)]
+        assert not [job for job in jobs if isinstance(job, Rejection)]
+        kept = [await rig.exists(job) for job in jobs]
+        assert kept == sorted(kept)
+        assert 15 < sum(kept) < 64
+        assert all([await rig.exists(job) for job in protected])
+        assert rig.metric("anvilmq_jobs_pruned_early_total") == kept.count(False)
+        assert [entry["event"] for entry in logs] == ["history_pruned_early"]
+        assert rig.store.violations() == []
+
+
+@pytest.mark.parametrize(("other_mib", "helps"), [(48, True), (100, False)])
+async def test_history_is_deleted_for_other_files_only_if_that_can_help(tmp_path, other_mib, helps):
+    async with SmallVolume(tmp_path) as rig:
+        first, *_ = [await rig.run() for _ in range(20)]
+        rig.other_files = other_mib * MIB
+        rig.seconds += 1
+        assert isinstance(await rig.run(), Rejection) != helps
+        assert await rig.exists(first) != helps
+
+
+async def test_adds_are_rejected_when_only_chosen_retention_remains(tmp_path):
+    async with SmallVolume(tmp_path) as rig:
+        jobs = [await rig.run(policy=bundles.policy(retain_completed_ms=60_000)) for _ in range(85)]
+        assert jobs[-1].reason == "STORAGE_FULL"
+        assert await rig.exists(jobs[0])
