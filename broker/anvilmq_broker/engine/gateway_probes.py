@@ -22,7 +22,7 @@ class GatewayProbes:
 
     def __init__(self, hub: Hub) -> None:
         self._hub = hub
-        self._unanswered: dict[Peer, float] = {}
+        self._pending: dict[Peer, float] = {}
         self._round_began_ms: float | None = None
         self._caught_up_ms = self._confirmed_ms = -math.inf
 
@@ -30,18 +30,18 @@ class GatewayProbes:
         """Return the latest time at which every gateway was running. Start a round if `due_ms` is later but has passed."""
         if self._round_began_ms is None and due_ms is not None and self._confirmed_ms < due_ms <= now_ms:
             self._round_began_ms = now_ms
-            self._unanswered = {peer: at_ms for peer, at_ms in self._unanswered.items() if not peer.closed}
+            self._pending = {peer: at_ms for peer, at_ms in self._pending.items() if not peer.closed}
             for peer in self._hub.peers():
-                if peer not in self._unanswered:
-                    self._unanswered[peer] = now_ms
+                if peer not in self._pending:
+                    self._pending[peer] = now_ms
                     peer.send(_PROBE)
         if self._round_began_ms is not None and now_ms >= self._round_ends_ms():
             self._confirmed_ms, self._round_began_ms = self._round_began_ms, None
         return self._confirmed_ms
 
-    def answered(self, peer: Peer, now_ms: float) -> None:
-        """Record an answer. A gateway that was slow gets as much time again to forward its workers' messages."""
-        waited_ms = now_ms - self._unanswered.pop(peer, now_ms)
+    def responded(self, peer: Peer, now_ms: float) -> None:
+        """Record a response. A gateway that was slow gets as much time again to forward its workers' messages."""
+        waited_ms = now_ms - self._pending.pop(peer, now_ms)
         self._caught_up_ms = max(self._caught_up_ms, now_ms + min(waited_ms, REPORT_MS))
 
     def next_ms(self, due_ms: float | None) -> float | None:
@@ -49,5 +49,5 @@ class GatewayProbes:
         return due_ms if self._round_began_ms is None else self._round_ends_ms()
 
     def _round_ends_ms(self) -> float:
-        silent = (at_ms + MAX_SILENCE_MS for peer, at_ms in self._unanswered.items() if not peer.closed)
+        silent = (at_ms + MAX_SILENCE_MS for peer, at_ms in self._pending.items() if not peer.closed)
         return max((self._caught_up_ms, *silent))

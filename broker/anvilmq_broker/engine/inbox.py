@@ -240,7 +240,7 @@ class Inbox:
 
     def _probe(self, peer: Peer, call: int, message: link.Probe, iteration: Iteration) -> None:
         if (probes := self._memory.probes) is not None:
-            probes.answered(peer, self._clock.monotonic_ms())
+            probes.responded(peer, self._clock.monotonic_ms())
 
     def _drain_worker(self, peer: Peer, call: int, message: DrainWorker, iteration: Iteration) -> None:
         connected = self._memory.sessions.request_drain(message, iteration.notices)

@@ -25,7 +25,8 @@ def many_descriptors():
 
 
 def metric(broker, name):
-    return next(float(line.split()[-1]) for line in broker.get("/metrics").splitlines() if line.startswith(f"{name}{{"))
+    (sample,) = [line for line in broker.get("/metrics").splitlines() if line.startswith(f"{name}{{")]
+    return float(sample.split()[-1])
 
 
 async def connect(stack, broker, count):

@@ -125,8 +125,8 @@ async def test_attempt_that_never_reports_still_times_out_after_a_restart(renews
 
 
 @rule("1.5")
-@pytest.mark.parametrize(("answers_after_ms", "expires_after_ms"), [(0, 0), (2_000, 4_000), (None, MAX_SILENCE_MS)])
-def test_timeout_waits_for_a_frozen_gateway_for_a_limited_time(answers_after_ms, expires_after_ms):
+@pytest.mark.parametrize(("responds_after_ms", "expires_after_ms"), [(0, 0), (2_000, 4_000), (None, MAX_SILENCE_MS)])
+def test_timeout_waits_for_a_frozen_gateway_for_a_limited_time(responds_after_ms, expires_after_ms):
     harness = Harness()
     harness.engine.memory.probes = GatewayProbes(harness.hub)
     harness.worker(1)
@@ -136,7 +136,7 @@ def test_timeout_waits_for_a_frozen_gateway_for_a_limited_time(answers_after_ms,
     for elapsed_ms in range(0, expires_after_ms + 1, 1_000):
         assert harness.store.counts() == {(bundles.QUEUE, State.ACTIVE): 1}
         harness.engine.step()
-        if elapsed_ms == answers_after_ms:
+        if elapsed_ms == responds_after_ms:
             harness.send(link.Probe(), 0)
             harness.engine.step()
         assert elapsed_ms == expires_after_ms or harness.engine.wait_ms() > 0
