@@ -37,13 +37,10 @@
   resources: [networkpolicies]
   verbs: [get, create, patch, delete]
 # Secrets are accessed only by name. resourceNames also works for create, because the operator uses server-side apply.
+# OwnerReferencesPermissionEnforcement requires the delete permission to change a Secret's owner.
 - apiGroups: [""]
   resources: [secrets]
-  resourceNames: [anvilmq-binding, anvilmq-admin]
-  verbs: [get, create, patch]
-- apiGroups: [""]
-  resources: [secrets]
-  resourceNames: [anvilmq-link]
+  resourceNames: [anvilmq-binding, anvilmq-admin, anvilmq-link]
   verbs: [get, create, patch, delete]
 - apiGroups: [""]
   resources: [secrets]

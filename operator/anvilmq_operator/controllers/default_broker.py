@@ -29,8 +29,8 @@ async def ensure(ctx: Context, namespace: str) -> None:
         if resource is not None:
             ctx.remember(resource)
             return
-        refusal = await _create(ctx, namespace)
-    if refusal and ctx.registry.refuse_broker(namespace, refusal):
+        missing_cause = await _create(ctx, namespace)
+    if missing_cause and ctx.registry.require_broker(namespace, missing_cause):
         for entry in ctx.registry.of(namespace):
             ctx.queue.add(entry.key)
 

@@ -121,15 +121,15 @@ class Registry:
     def forget_broker(self, namespace: str) -> None:
         """Mark the namespace's Broker as missing."""
         before = self.brokers.get(namespace)
-        self.brokers[namespace] = BrokerView(BrokerState.MISSING, refusal=before.refusal if before else "")
+        self.brokers[namespace] = BrokerView(BrokerState.MISSING, missing_cause=before.missing_cause if before else "")
         self.features.pop(namespace, None)
 
-    def refuse_broker(self, namespace: str, refusal: str) -> bool:
+    def require_broker(self, namespace: str, missing_cause: str) -> bool:
         """Record why the namespace gets no default Broker, and return whether that is news."""
         before = self.brokers.get(namespace, BrokerView(BrokerState.MISSING))
-        if before.state is not BrokerState.MISSING or before.refusal == refusal:
+        if before.state is not BrokerState.MISSING or before.missing_cause == missing_cause:
             return False
-        self.brokers[namespace] = BrokerView(BrokerState.MISSING, refusal=refusal)
+        self.brokers[namespace] = BrokerView(BrokerState.MISSING, missing_cause=missing_cause)
         return True
 
     def is_rejected(self, entry: Entry) -> bool:

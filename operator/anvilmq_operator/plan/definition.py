@@ -36,7 +36,7 @@ class Stored(msgspec.Struct, frozen=True):
     health: types_pb2.RunHealth | None = None
     """None unless this is a scheduler and the broker is new enough to report results."""
     blocker: verdicts.Verdict | None = None
-    """What keeps the scheduler's latest run from progressing. Only a resync looks this up."""
+    """The cause that blocks the scheduler's latest run. Only a resync looks this up."""
 
 
 def stored_of(definition: scheduler_service_pb2.Scheduler | system_service_pb2.Definition) -> Stored:
@@ -112,7 +112,7 @@ def decide(
     if resource.is_paused:
         return Step(status=view.paused_status(resource, now_ms))
     # Without a Broker, no other status would show that the definition has stopped working.
-    synced = is_applied(resource) and not broker.refusal
+    synced = is_applied(resource) and not broker.missing_cause
     if synced and not drifted:
         return Step(status=_synced_status(resource, stored, now_ms))
     obstacle = _obstacle(resource, broker, template)

@@ -28,7 +28,7 @@ class BrokerView(msgspec.Struct, frozen=True):
     uid: str = ""
     version: str = ""
     features: frozenset[str] | None = None
-    refusal: str = ""
+    missing_cause: str = ""
     """Why a missing Broker cannot be created automatically, if that is known."""
 
     def lacks(self, feature: str) -> bool:
@@ -74,8 +74,8 @@ def template_view(template: model.Resource) -> TemplateView:
 def broker_obstacle(view: BrokerView) -> tuple[Reason, str] | None:
     """Return the reason and message if the broker is unavailable, or None."""
     match view.state:
-        case BrokerState.MISSING if view.refusal:
-            return Reason.BROKER_REQUIRED, view.refusal
+        case BrokerState.MISSING if view.missing_cause:
+            return Reason.BROKER_REQUIRED, view.missing_cause
         case BrokerState.MISSING:
             return (
                 Reason.BROKER_MISSING,
