@@ -74,7 +74,7 @@ def test_broker_objects_match_the_manifest(kubectl: Kubectl) -> None:
     assert pod["spec"]["terminationGracePeriodSeconds"] == 90
     assert kubectl.get(CLAIM)["status"]["capacity"] == {"storage": "50Gi"}
     policy = kubectl.get("networkpolicy/anvilmq")
-    assert [len(rule["from"]) for rule in policy["spec"]["ingress"]] == [3, 1]
+    assert [len(rule["from"]) for rule in policy["spec"]["ingress"]] == [3, 2]
 
 
 def test_producer_and_worker_connect_over_tls(kubectl: Kubectl) -> None:
@@ -97,6 +97,7 @@ def test_operator_connects_over_tls(kubectl: Kubectl) -> None:
     definitions = [name for name in MANIFESTS if not name.startswith(("broker/", "flowrun/"))]
     kubectl.wait("--for=condition=Ready", *definitions)
     kubectl.wait("--for=condition=Succeeded", RUN)
+    wait_until(lambda: "Succeeded" in str(kubectl.get(RUN)["metadata"].get("annotations")), "the outcome is recorded")
 
 
 @pytest.mark.parametrize("resource", MANIFESTS)

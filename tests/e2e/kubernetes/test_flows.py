@@ -65,7 +65,7 @@ def test_worker_pod_completes_each_run_of_the_applied_template_once(kubectl: Kub
         first, second = (kubectl("create", "-f", file, "-o", "name").strip() for _ in range(2))
         wait_for_progress(kubectl, first, "3/5")
         header, row = (line.split() for line in kubectl("get", first).splitlines())
-        assert header == ["NAME", "TEMPLATE", "STATE", "PROGRESS", "AGE"]
+        assert header == ["NAME", "TEMPLATE", "STATE", "PROGRESS", "AGE", "MESSAGE"]
         assert row[1:4] == ["import-catalogue", "Running", "3/5"]
     for run in (first, second):
         status = wait_for_state(kubectl, run, "Succeeded")

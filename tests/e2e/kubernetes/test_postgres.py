@@ -76,6 +76,7 @@ def test_no_job_is_lost_across_migration_failover_upgrade_and_migration_back(kub
         assert change(kubectl, image=image)["readyReplicas"] == 3
         wait_until(lambda: len(kubectl.list("pods", PODS)) == 3, "the old pods have exited")
         traffic.wait_for_adds(ADDS)
+        kubectl.wait("--for=condition=Reachable", BROKER)
         assert run(kubectl, "status").count(f"0 restarts, image {image}") == 3
         assert kubectl.condition(BROKER)["lastTransitionTime"] == ready_since
         assert kubectl.get(BINDING)["data"]["token"] != token

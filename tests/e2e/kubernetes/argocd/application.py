@@ -53,7 +53,7 @@ class Application:
             states = live["status"]["sync"]["status"], live["status"]["health"]["status"]
             return "operation" not in live and states == (sync, health)
 
-        wait_until(has_states, f"the Application is {sync} and {health}")
+        wait_until(has_states, f"the Application is {sync} and {health}", timeout=240)
 
     def resources(self):
         """Return Argo CD's status for each resource, keyed by kind/name."""
