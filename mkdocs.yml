@@ -43,15 +43,22 @@ nav:
       - howto/manage-jobs.md
       - howto/events.md
   - Python:
+      - howto/migrate-from-celery.md
+      - howto/job-options.md
+      - howto/run-workers.md
+      - howto/bulk-adds.md
+      - howto/outbox.md
       - howto/payloads.md
       - howto/test-your-handlers.md
       - howto/middleware.md
       - howto/isolate-jobs.md
       - howto/shutdown.md
       - howto/django.md
+      - howto/flask.md
       - howto/fastapi.md
       - howto/web-servers.md
       - howto/tracing.md
+      - howto/sentry.md
   - Node.js:
       - howto/node.md
       - howto/migrate-from-bullmq.md
@@ -79,6 +86,7 @@ nav:
       - howto/disk-space.md
   - Monitoring and diagnosis:
       - howto/dashboard.md
+      - howto/investigate-failures.md
       - howto/monitoring.md
       - howto/troubleshooting.md
       - howto/doctor.md

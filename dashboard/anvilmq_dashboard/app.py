@@ -11,15 +11,16 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp
 
 from anvilmq.errors import AnvilError
-from anvilmq_dashboard.actions import bulk, single
-from anvilmq_dashboard.pages import flows, groups, jobs, overview, queues, schedulers, workers
+from anvilmq_dashboard.actions import bulk, edits, selection, single
+from anvilmq_dashboard.pages import errors, flows, groups, jobs, overview, queues, schedulers, workers
 from anvilmq_dashboard.web import error_pages, sign_in
+from anvilmq_dashboard.web.base_path import BasePathMiddleware
 from anvilmq_dashboard.web.context import route
 from anvilmq_dashboard.web.security import SecurityMiddleware
 from anvilmq_dashboard.web.sessions import Sessions
 
 
-def create_app(sessions: Sessions, allowed_hosts: Sequence[str] = ()) -> ASGIApp:
+def create_app(sessions: Sessions, allowed_hosts: Sequence[str] = (), base_path: str = "") -> ASGIApp:
     """Build the ASGI application. Every handler that is registered with `route` requires a session."""
     app = Starlette(
         routes=[
@@ -29,6 +30,7 @@ def create_app(sessions: Sessions, allowed_hosts: Sequence[str] = ()) -> ASGIApp
             route("/jobs", jobs.index),
             route("/jobs/{id}", jobs.show),
             route("/jobs/{id}/{part}", jobs.download),
+            route("/errors", errors.index),
             route("/flows", flows.index),
             route("/flows/{id}", flows.show),
             route("/schedulers", schedulers.index),
@@ -36,6 +38,9 @@ def create_app(sessions: Sessions, allowed_hosts: Sequence[str] = ()) -> ASGIApp
             route("/groups", groups.index),
             route("/workers", workers.index),
             route("/actions/{action}", single.perform, "POST"),
+            route("/edit/{subject}", edits.show_form, "POST"),
+            route("/save/{subject}", edits.save, "POST"),
+            route("/selection/{verb}", selection.perform, "POST"),
             route("/bulk/{subject}/{verb}", bulk.start, "POST"),
             route("/operations/{id}", bulk.advance, "POST"),
             Route("/login", sign_in.show_form),
@@ -46,4 +51,4 @@ def create_app(sessions: Sessions, allowed_hosts: Sequence[str] = ()) -> ASGIApp
         exception_handlers={AnvilError: error_pages.show, HTTPException: error_pages.show},
     )
     app.state.sessions = sessions
-    return SecurityMiddleware(app, allowed_hosts)
+    return BasePathMiddleware(SecurityMiddleware(app, allowed_hosts), base_path)

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from anvilmq.tooling.connection import Settings, Transport, create_transport
 from anvilmq_dashboard.app import create_app
+from anvilmq_dashboard.web.proxy import TrustedProxy
 from anvilmq_dashboard.web.sessions import Sessions
 
 DEFAULT_PORT: Final = 8780
@@ -41,6 +42,8 @@ async def serve(
     allowed_hosts: Sequence[str] = (),
     allow_anonymous: bool = False,
     timeout_s: float | None = None,
+    base_path: str = "",
+    proxy: TrustedProxy | None = None,
 ) -> AsyncIterator[str]:
     """Serve the dashboard until the context exits, and yield its URL.
 
@@ -55,25 +58,29 @@ async def serve(
         # Report an unreadable token or certificate at startup, rather than on the first page.
         await connect(None if local else "").close()
         # Allowed hosts mean that a proxy forwards requests from other machines.
-        private = local and not allowed_hosts
-        sessions = Sessions(connect, allow_anonymous=allow_anonymous or private, timeout_s=timeout_s)
+        private = local and not allowed_hosts and proxy is None
+        sessions = Sessions(connect, allow_anonymous=allow_anonymous or private, timeout_s=timeout_s, proxy=proxy)
         path = f"login?key={sessions.create_link_key()}" if local and (broker.token or broker.token_file) else ""
-        async with serve_sessions(listener, sessions, allowed_hosts) as url:
+        async with serve_sessions(listener, sessions, allowed_hosts, base_path) as url:
             yield url + path
 
 
 @asynccontextmanager
 async def serve_sessions(
-    listener: socket.socket, sessions: Sessions, allowed_hosts: Sequence[str] = ()
+    listener: socket.socket, sessions: Sessions, allowed_hosts: Sequence[str] = (), base_path: str = ""
 ) -> AsyncIterator[str]:
     """Serve the dashboard with the given broker connections, and yield its base URL."""
     config = uvicorn.Config(
-        create_app(sessions, allowed_hosts),
+        create_app(sessions, allowed_hosts, base_path),
         log_config=None,
         access_log=False,
         server_header=False,
         lifespan="off",
         ws="none",
+        # Trust in a proxy depends on the connection's address, which X-Forwarded-For must not replace.
+        proxy_headers=False,
+        # Load balancers commonly reuse a connection for 60 seconds, and respond with 502 if it has been closed.
+        timeout_keep_alive=75,
         timeout_graceful_shutdown=10,
     )
     server = _EmbeddedServer(config)
@@ -82,7 +89,7 @@ async def serve_sessions(
         host = "localhost"
     serving = asyncio.create_task(server.serve([listener]))
     try:
-        yield f"http://[{host}]:{port}/" if ":" in host else f"http://{host}:{port}/"
+        yield f"http://[{host}]:{port}{base_path}/" if ":" in host else f"http://{host}:{port}{base_path}/"
     finally:
         server.should_exit = True
         await serving

@@ -11,7 +11,7 @@ from typing import Final
 
 from google.protobuf.message import Message
 
-from anvilmq._transport import Resp, Transport, method, method_returning
+from anvilmq._transport import Resp, Transport, features, method, method_returning
 from anvilmq_proto.v1 import event_service_pb2 as event
 from anvilmq_proto.v1 import flow_service_pb2 as flow
 from anvilmq_proto.v1 import flow_template_service_pb2 as template
@@ -52,7 +52,9 @@ class Admin:
     ) -> Resp:
         rpc = method_returning(response_type)
         chosen = timeout_s if timeout_s is not None else self._timeout_s
-        return await self._transport.unary(rpc, request, timeout_s=default_s if chosen is None else chosen)
+        limit_s = default_s if chosen is None else chosen
+        await features.check_filter(self._transport, request, limit_s)
+        return await self._transport.unary(rpc, request, timeout_s=limit_s)
 
     # Deduplication
 

@@ -191,7 +191,7 @@ class Handle(Generic[R]):
         return self._ref.app.client.run(self._retry, reset_attempts).result()
 
     async def update(self, **changes: Unpack[JobChanges]) -> State:
-        """Change a job that is waiting to run.
+        """Change a job that is waiting to run, or the payload of a failed or cancelled job before you retry it.
 
         Args:
             **changes: The fields to change. See `JobChanges`.
@@ -201,7 +201,7 @@ class Handle(Generic[R]):
 
         Raises:
             JobNotFound: The job does not exist.
-            JobStateConflict: The job is running or has finished.
+            JobStateConflict: The job is running, or has finished and cannot take these changes.
         """
         return await self._ref.app.client.run(_update, self._update_request(changes))
 

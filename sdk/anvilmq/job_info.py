@@ -13,11 +13,13 @@ from anvilmq import _codec
 from anvilmq._codec import option_values
 from anvilmq._producer.client import Client
 from anvilmq._producer.protocols import JobType
-from anvilmq.tooling import proto_values
+from anvilmq._transport import features
+from anvilmq.admin import CALL_S, Admin
+from anvilmq.tooling import error_groups, proto_values
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.job_service_pb2 import JobFilter, ListJobsRequest, ListJobsResponse
 
-__all__ = ["AttemptInfo", "ErrorInfo", "JobConditions", "JobInfo", "ListOptions"]
+__all__ = ["AttemptInfo", "ErrorGroup", "ErrorInfo", "JobConditions", "JobInfo", "ListOptions"]
 
 A = TypeVar("A")
 R = TypeVar("R")
@@ -50,6 +52,25 @@ class AttemptInfo(msgspec.Struct, frozen=True):
     ended_at: datetime | None
     outcome: str | None
     error: ErrorInfo | None
+
+
+class ErrorGroup(msgspec.Struct, frozen=True):
+    """Failed and retrying jobs whose errors differ only in identifiers, numbers and quoted text.
+
+    Attributes:
+        pattern: The error, with * in place of the parts that vary. Pass it as the `error_group` condition.
+        failed: The number of jobs that have failed permanently.
+        retrying: The number of jobs that are waiting for another attempt.
+        last_error: The most recent error, which belongs to the job `last_job_id`.
+    """
+
+    pattern: str
+    failed: int
+    retrying: int
+    first_at: datetime | None
+    last_at: datetime | None
+    last_error: str
+    last_job_id: str
 
 
 class JobInfo(Generic[A, R]):
@@ -149,7 +170,12 @@ class JobConditions(TypedDict, total=False):
         finish_reason: Match jobs that finished for this reason, such as "attempts_exhausted".
         created_after: Match jobs that were added after this time.
         created_before: Match jobs that were added before this time.
+        finished_after: Match jobs that finished after this time.
         finished_before: Match jobs that finished before this time.
+        error: Match failed and retrying jobs whose last error contains this text.
+        error_group: Match the jobs of one `ErrorGroup`, by its pattern.
+        retrying: If true, match only jobs that are waiting for another attempt after an error.
+        worker_id: Match jobs whose most recent attempt ran on this worker.
     """
 
     states: Sequence[State]
@@ -161,7 +187,12 @@ class JobConditions(TypedDict, total=False):
     finish_reason: str
     created_after: datetime
     created_before: datetime
+    finished_after: datetime
     finished_before: datetime
+    error: str
+    error_group: str
+    retrying: Literal[True]
+    worker_id: str
 
 
 class ListOptions(JobConditions, total=False):
@@ -170,10 +201,15 @@ class ListOptions(JobConditions, total=False):
     Attributes:
         limit: The maximum number of jobs to return, or None for all of them. Defaults to 100.
         oldest_first: Start with the job that was added first instead of last.
+        by_finish_time: Order by finish time instead. `states` must then list only finished states.
+        search: Match jobs whose ID, name, idempotency key, last error or payload contains this text. Payloads over
+            8 KiB are not searched.
     """
 
     limit: int | None
     oldest_first: bool
+    by_finish_time: bool
+    search: str
 
 
 async def list_jobs(
@@ -192,7 +228,11 @@ async def list_jobs(
         view=types_pb2.JOB_VIEW_FULL,
         page_size=min(limit or _PAGE_SIZE, _PAGE_SIZE),
         skip_total=True,
+        by_finish_time=options.get("by_finish_time", False),
     )
+    if search := options.get("search"):
+        request.filter.search, request.filter.search_contents = search, True
+    await features.check_filter(client.transport(), request, CALL_S)
     jobs: list[JobInfo[Any, Any]] = []
     while True:
         page = await client.call(ListJobsResponse, request)
@@ -200,6 +240,22 @@ async def list_jobs(
         if not page.next_page_token or (limit is not None and len(jobs) >= limit):
             return jobs[:limit]
         request.page_token = page.next_page_token
+
+
+async def list_error_groups(client: Client, queue: str, conditions: Mapping[str, Any]) -> list[ErrorGroup]:
+    check_options(conditions, JobConditions)
+    return [
+        ErrorGroup(
+            group.pattern,
+            group.failed_count,
+            group.retrying_count,
+            proto_values.to_datetime(group.first_at_ms),
+            proto_values.to_datetime(group.last_at_ms),
+            group.last_error,
+            group.last_job_id,
+        )
+        for group in await error_groups.fetch_all(Admin(client.transport()), job_filter(queue, conditions))
+    ]
 
 
 def state_of(state: int) -> State:
@@ -250,9 +306,10 @@ _FILTER_FIELDS: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
     "states": ("states", _states),
     "labels": ("labels", option_values.string_map),
     "finish_reason": ("finish_reason", option_values.one_of(types_pb2.FinishReason)),
-    **{name: (name, option_values.text) for name in ("name", "group_id", "scheduler", "flow_id")},
+    **{name: (name, option_values.text) for name in ("name", "group_id", "scheduler", "flow_id", "error", "error_group", "worker_id")},
+    "retrying": ("retrying", option_values.flag),
     **{
         name: (f"{name}_at_ms", option_values.instant_ms)
-        for name in ("created_after", "created_before", "finished_before")
+        for name in ("created_after", "created_before", "finished_after", "finished_before")
     },
 }

@@ -17,7 +17,7 @@ from anvilmq.bulk_actions import BulkActions
 from anvilmq.deduplication import DeduplicationInfo
 from anvilmq.durations import Duration
 from anvilmq.groups import Group, GroupInfo, list_groups
-from anvilmq.job_info import JobInfo, ListOptions, list_jobs
+from anvilmq.job_info import ErrorGroup, JobConditions, list_error_groups, JobInfo, ListOptions, list_jobs
 from anvilmq.queue_settings import QueueSettings
 from anvilmq.schedules import Owner
 from anvilmq.tooling import proto_values
@@ -53,7 +53,12 @@ class QueueInfo(msgspec.Struct, frozen=True):
 
 
 class MetricPoint(msgspec.Struct, frozen=True):
-    """A queue's activity during the interval that begins at `at`. The 95th percentiles are estimates."""
+    """A queue's activity during the interval that begins at `at`. The 95th percentiles are within 20%.
+
+    Attributes:
+        failed_attempts: The number of attempts that failed, timed out or stalled, whether or not they were retried.
+        backlog: The number of waiting and delayed jobs at the end of the interval.
+    """
 
     at: datetime
     added: int
@@ -61,6 +66,8 @@ class MetricPoint(msgspec.Struct, frozen=True):
     failed: int
     wait_p95: timedelta
     run_p95: timedelta
+    failed_attempts: int = 0
+    backlog: int = 0
 
 
 class Queue(BulkActions):
@@ -98,6 +105,19 @@ class Queue(BulkActions):
         """Blocking version of `jobs`, for code that is not running in an event loop."""
         forbid_on_loop("jobs")
         return self._app.client.run(self._jobs, options).result()
+
+    async def error_groups(self, **conditions: Unpack[JobConditions]) -> list[ErrorGroup]:
+        """Group all failed and retrying jobs by their error, largest group first.
+
+        Args:
+            **conditions: Conditions that the jobs must meet. See `JobConditions`.
+        """
+        return await self._app.client.run(list_error_groups, self.name, conditions)
+
+    def error_groups_sync(self, **conditions: Unpack[JobConditions]) -> list[ErrorGroup]:
+        """Blocking version of `error_groups`, for code that is not running in an event loop."""
+        forbid_on_loop("error_groups")
+        return self._app.client.run(list_error_groups, self.name, conditions).result()
 
     async def update(self, *, if_revision: int = 0, **settings: Unpack[QueueSettings]) -> QueueInfo:
         """Change the given settings and keep the others. Running jobs are not interrupted.
@@ -296,6 +316,8 @@ class Queue(BulkActions):
                 point.failed,
                 timedelta(milliseconds=point.wait_p95_ms),
                 timedelta(milliseconds=point.run_p95_ms),
+                point.failed_attempts,
+                point.backlog,
             )
             for point in (await client.call(pb.GetQueueMetricsResponse, request)).points
         ]

@@ -8,6 +8,7 @@ import contextvars
 import logging
 import os
 import platform
+import re
 import threading
 import uuid
 from collections.abc import Iterable, Mapping, Sequence
@@ -131,7 +132,7 @@ class Worker:
             self._recycling = Recycling(max_jobs, None if max_memory is None else parse_memory(max_memory))
         except ValueError as error:
             raise option_error("max_memory", error) from error
-        self.id = uuid.uuid4().hex
+        self.id = _new_worker_id()
         self.pools = _pools(queues or ([] if pools else [job.queue for job in app.registry]), concurrency, pools)
         self._app = app
         self._prefetch = prefetch
@@ -369,6 +370,11 @@ def find_strange_queues(jobs: Registry, asked: Iterable[str], app: str = "the ap
     return len(unknown) == len(
         asked
     ), f"{app} has no handlers for queue {', '.join(unknown)}. Known queues: {', '.join(known)}"
+
+
+def _new_worker_id() -> str:
+    """Start the ID with the host or pod name, because attempts keep only the ID after their worker has gone."""
+    return f"{re.sub(r'[^A-Za-z0-9.-]', '', platform.node())[:100].strip('.-') or 'worker'}-{uuid.uuid4().hex[:12]}"
 
 
 def _identity(worker_id: str, name: str) -> wire.WorkerIdentity:

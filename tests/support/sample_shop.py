@@ -46,20 +46,27 @@ class Shop:
         request = worker_api.ClaimJobsRequest(worker=worker, queues=[queue], max_jobs=count)
         return list((await self.admin.claim_jobs(request)).deliveries)
 
-    async def work(self, queue: str, count: int = 1, error: str = "", result: bytes = b'{"ok":true}') -> None:
-        """Complete the next jobs, or fail them permanently with an error such as "Timeout: no response"."""
+    async def work(
+        self,
+        queue: str,
+        count: int = 1,
+        error: str = "",
+        result: bytes = b'{"ok":true}',
+        retry_after_ms: int | None = None,
+    ) -> None:
+        """Complete the next jobs, or fail them with an error such as "Timeout: no response", by default permanently."""
         for first in range(0, count, 100):
             settlements = []
             for job in await self.claim(queue, min(100, count - first)):
                 outcome = (
-                    await self._fail(job, error)
+                    await self._fail(job, error, retry_after_ms)
                     if error
                     else {"outcome": worker_api.SETTLE_OUTCOME_COMPLETE, "result": result}
                 )
                 settlements.append(worker_api.Settlement(job_id=job.job_id, lease_token=job.lease_token, **outcome))
             assert not (await self.admin.settle_jobs(worker_api.SettleJobsRequest(settlements=settlements))).errors
 
-    async def _fail(self, job: worker_api.Delivery, error: str) -> dict[str, Any]:
+    async def _fail(self, job: worker_api.Delivery, error: str, retry_after_ms: int | None) -> dict[str, Any]:
         lease: dict[str, Any] = {"job_id": job.job_id, "lease_token": job.lease_token}
         lines = [
             types.JobLogLine(at_ms=job.created_at_ms, level="info", line="Loaded order 48213"),
@@ -69,7 +76,8 @@ class Shop:
         await self.admin.report_progress(worker_api.ReportProgressRequest(progress_json="60", **lease))
         kind, _, message = error.partition(": ")
         failure = types.JobError(type=kind, message=message, stack=_STACK.format(name=job.name, error=error))
-        return {"outcome": worker_api.SETTLE_OUTCOME_FAIL, "error": failure, "non_retryable": True}
+        retry = {"non_retryable": True} if retry_after_ms is None else {"retry_after_ms": retry_after_ms}
+        return {"outcome": worker_api.SETTLE_OUTCOME_FAIL, "error": failure, **retry}
 
     async def add_failed(
         self, queue: str, name: str = "task", error: str = "Timeout: no response", **fields: Any
@@ -121,6 +129,8 @@ class Shop:
         await self.claim("billing", 2)
         waiting = await self.add("thumbnails", "resize", 60)
         await self.add("mail", "send_reminder", 37, delay_ms=7_200_000)
+        await self.add("webhooks", "deliver", 24)
+        await self.work("webhooks", 24, "ConnectionError: 10.2.0.7 refused the connection", retry_after_ms=3_600_000)
         await self.schedule("nightly-report", "mail", "30 2 * * 1-5", owned=True)
         return {
             "overview": "/",
@@ -130,6 +140,8 @@ class Shop:
             "failed-jobs": "/jobs?state=failed",
             "failed-job": f"/jobs/{failed}",
             "waiting-job": f"/jobs/{waiting}",
+            "errors": "/errors",
+            "retrying-jobs": "/jobs?retrying=1",
             "flows": "/flows",
             "small-flow": f"/flows/{small_flow}",
             "large-flow": f"/flows/{large_flow}",

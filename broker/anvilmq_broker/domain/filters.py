@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from anvilmq_broker.domain import ids
+from anvilmq_broker.domain.client_ids import unscoped
+from anvilmq_broker.domain.jobs.error_patterns import pattern_of
 from anvilmq_broker.domain.jobs.view import (
     Listed,
     effective_state,
@@ -22,6 +24,17 @@ from anvilmq_broker.domain.state import State
 
 MAX_SCANNED_ROWS: Final = 10_000
 """Maximum number of rows scanned to fill one page or to count the matches."""
+
+
+class Details(NamedTuple):
+    """What a listing knows about a job beyond its row. `payload` is loaded only if the query needs it."""
+
+    last_error: str = ""
+    worker_id: str = ""
+    payload: bytes = b""
+
+
+_NO_DETAILS: Final = Details()
 
 
 class Root(Protocol):
@@ -45,7 +58,9 @@ def flow_matches(query: ListFlows, job: Root, template: str, now_ms: int) -> boo
     )
 
 
-def matches(query: JobFilter, job: Listed, labels: dict[str, str] | None, now_ms: int) -> bool:
+def matches(
+    query: JobFilter, job: Listed, labels: dict[str, str] | None, now_ms: int, details: Details = _NO_DETAILS
+) -> bool:
     """Return whether a job meets every condition of the filter. Time bounds are exclusive."""
     return (
         query.queue in ("", job.queue)
@@ -57,7 +72,9 @@ def matches(query: JobFilter, job: Listed, labels: dict[str, str] | None, now_ms
         and _in_time_range(query, job)
         and (not query.labels or query.labels.items() <= (labels or {}).items())
         and query.group_id in ("", job.group_id)
-        and (not query.search or _matches_search(query.search, job))
+        and (not query.search or _matches_search(query, job, details))
+        and (not query.worker_id or query.worker_id == unscoped(details.worker_id))
+        and _matches_error(query, job, details.last_error)
         and queue_scope.allowed(job.queue, query.allowed)
     )
 
@@ -97,8 +114,20 @@ def _in_time_range(query: JobFilter, job: Listed) -> bool:
         (not query.created_after_ms or job.created_ms > query.created_after_ms)
         and (not query.created_before_ms or job.created_ms < query.created_before_ms)
         and (not query.finished_before_ms or (job.terminal and job.finished_at_ms < query.finished_before_ms))
+        and (not query.finished_after_ms or (job.terminal and job.finished_at_ms > query.finished_after_ms))
     )
 
 
-def _matches_search(text: str, job: Listed) -> bool:
+def _matches_search(query: JobFilter, job: Listed, details: Details) -> bool:
+    text = query.search
+    if query.search_contents and (text in details.last_error or text.encode() in details.payload):
+        return True
     return text in job.name or text in job.key or text in ids.encode(job.created_ms, job.number)
+
+
+def _matches_error(query: JobFilter, job: Listed, error: str) -> bool:
+    return (
+        query.error in error
+        and (not query.retrying or (bool(error) and not job.terminal))
+        and (not query.error_group or (bool(error) and pattern_of(error) == query.error_group))
+    )

@@ -103,6 +103,7 @@ class Engine:
     def start(self, opening: protocol.Opening) -> None:
         """Rebuild the in-memory state from the store. Call this before the first `step`."""
         self._time = BrokerTime(self._clock, opening.now_ms)
+        self._telemetry.read_counts = self._store.counts
         self.memory.restore(opening, self._time.now_ms())
         self._maintenance_ms = self._clock.monotonic_ms() + IDLE_MS
         self._telemetry.serving(self._store.driver, self._store.schema_version, len(opening.leases))
@@ -375,6 +376,7 @@ class Engine:
         self.memory.dispatcher.apply_handler_limits(batch, iteration.effects)
         if self.memory.claims:
             claim_responses.gather(self.memory, batch, iteration)
+        self._telemetry.history.advance(self._clock.wall_ms())
         began = self._clock.monotonic_ms()
         batch.commit()
         if self.memory.event_polls.waiting:

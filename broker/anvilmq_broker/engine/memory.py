@@ -201,7 +201,6 @@ class Memory:
     def apply_commit(self, iteration: Iteration, now_ms: int) -> None:
         """Apply a committed batch's effects to leases, timers, watches and metrics, and queue the session notices."""
         mono, out = self._clock.monotonic_ms(), _Outgoing()
-        self._telemetry.history.advance(now_ms)
         starts: list[protocol.Started] = []
         for effect in iteration.effects:
             kind = type(effect)

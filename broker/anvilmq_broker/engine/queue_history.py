@@ -1,30 +1,36 @@
 """Keeps 24 hours of activity per queue in memory, for GetQueueMetrics.
 
-The history samples the Prometheus counters before the first commit of each minute. It therefore adds no work per job
+The history samples cumulative counters before the first commit of each minute. It therefore adds no work per job
 and needs no timer.
 """
 
 from __future__ import annotations
 
+import math
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Sequence
+from itertools import accumulate, islice
 from operator import add, sub
 from typing import Final
 
 import msgspec
 
-from anvilmq_broker import metrics
 from anvilmq_broker.domain.messages.queues import GetQueueMetrics, QueueMetricPoint
 
+BOUNDS_S: Final = tuple(0.001 * 1.4**step for step in range(72))
+"""Bucket bounds from 1 ms to 275 days. The middle of a bucket is within 20% of every duration in it."""
 _MINUTE_MS: Final = 60_000
 _DEFAULT_RANGE_MS: Final = 60 * _MINUTE_MS
 _KEPT_MINUTES: Final = 24 * 60
-_BUCKETS: Final = len(metrics.SECONDS) + 1
+_RECENT_MINUTES: Final = 5
+_BUCKETS: Final = len(BOUNDS_S) + 1
+_BACKLOG: Final = 4
 
 Activity = list[int]
-"""The number of added, completed and failed jobs, followed by the wait time buckets and the run time buckets."""
+"""The numbers of added, completed and failed jobs, failed attempts and queued jobs, then the wait and run time buckets."""
 
-_IDLE: Final[Activity] = [0] * (3 + 2 * _BUCKETS)
+_IDLE: Final[Activity] = [0] * (5 + 2 * _BUCKETS)
 _decode_minute = msgspec.msgpack.Decoder(tuple[int, Activity]).decode
 
 
@@ -40,7 +46,7 @@ class QueueHistory:
         self._minute_ms = -1
 
     def advance(self, now_ms: int) -> None:
-        """Store the current minute if it has ended. Call this at startup and before updating the counters."""
+        """Store the current minute if it has ended. Call this at startup and before each commit."""
         minute_ms = now_ms - now_ms % _MINUTE_MS
         if minute_ms == self._minute_ms:
             return
@@ -61,26 +67,39 @@ class QueueHistory:
         if start_ms >= end_ms:
             return []
         steps = dict.fromkeys(range(start_ms - start_ms % step_ms, end_ms, step_ms), _IDLE)
-        current = (self._minute_ms, self._since_sample(query.queue, self._read_totals().get(query.queue, _IDLE)))
-        for minute_ms, activity in (*map(_decode_minute, self._minutes.get(query.queue, ())), current):
+        total = self._read_totals().get(query.queue, _IDLE)
+        minutes = [*map(_decode_minute, self._minutes.get(query.queue, ())), self._current(query.queue, total)]
+        # Work back from the current backlog to the one before the first step.
+        backlog = total[_BACKLOG] - sum(activity[_BACKLOG] for at_ms, activity in minutes if at_ms >= min(steps))
+        for minute_ms, activity in minutes:
             if (at_ms := minute_ms - minute_ms % step_ms) in steps:
                 steps[at_ms] = list(map(add, steps[at_ms], activity))
-        return [
-            QueueMetricPoint(at_ms, added, completed, failed, _p95_ms(buckets[:_BUCKETS]), _p95_ms(buckets[_BUCKETS:]))
-            for at_ms, (added, completed, failed, *buckets) in steps.items()
-        ]
+        return [_point(at_ms, activity, backlog := backlog + activity[_BACKLOG]) for at_ms, activity in steps.items()]
+
+    def recent(self, queue: str, total: Activity, now_ms: int) -> QueueMetricPoint:
+        """Return the activity of the last few minutes, given the queue's cumulative activity."""
+        start_ms, combined = now_ms - now_ms % _MINUTE_MS - _RECENT_MINUTES * _MINUTE_MS, _IDLE
+        stored = map(_decode_minute, islice(reversed(self._minutes.get(queue, ())), _RECENT_MINUTES + 1))
+        for minute_ms, activity in (*stored, self._current(queue, total)):
+            if minute_ms >= start_ms:
+                combined = list(map(add, combined, activity))
+        return _point(start_ms, combined, total[_BACKLOG])
+
+    def _current(self, queue: str, total: Activity) -> tuple[int, Activity]:
+        return self._minute_ms, self._since_sample(queue, total)
 
     def _since_sample(self, queue: str, total: Activity) -> Activity:
         return list(map(sub, total, self._sampled.get(queue, _IDLE)))
 
 
+def _point(at_ms: int, activity: Activity, backlog: int) -> QueueMetricPoint:
+    added, completed, failed, failed_attempts, _, *buckets = activity
+    wait_ms, run_ms = _p95_ms(buckets[:_BUCKETS]), _p95_ms(buckets[_BUCKETS:])
+    return QueueMetricPoint(at_ms, added, completed, failed, wait_ms, run_ms, failed_attempts, backlog)
+
+
 def _p95_ms(buckets: Sequence[int]) -> int:
-    """Estimate the 95th percentile by interpolating within its bucket."""
-    rank, lower = 0.95 * sum(buckets), 0.0
-    if not rank:
+    """Estimate the 95th percentile as the geometric middle of its bucket."""
+    if not (rank := 0.95 * sum(buckets)):
         return 0
-    for count, upper in zip(buckets, metrics.SECONDS, strict=False):
-        if count >= rank:
-            return round(1_000 * (lower + (upper - lower) * rank / count))
-        rank, lower = rank - count, upper
-    return round(1_000 * lower)
+    return round(math.pow(1.4, bisect_left(list(accumulate(buckets)), rank) - 0.5))

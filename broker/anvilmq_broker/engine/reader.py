@@ -61,7 +61,7 @@ class Reader:
             case GetInfo():
                 return Info(now_ms, self._store.schema_version, self._durability)
             case GetQueue() | ListQueues():
-                return self._annotate_queues(self._store.query(query, now_ms))
+                return self._annotate_queues(self._store.query(query, now_ms), now_ms)
             case GetQueueMetrics():
                 return self._queue_metrics(query, now_ms)
             case WaitJob():
@@ -107,9 +107,10 @@ class Reader:
         jobs, after = _truncate(response.jobs, response.next)
         if any(job.state == State.ACTIVE for job in jobs):
             jobs = [self._with_lease(job) if job.state == State.ACTIVE else job for job in jobs]
-        return msgspec.structs.replace(response, jobs=jobs, next=after)
+        finished_ms = response.next_finished_ms if len(jobs) == len(response.jobs) else jobs[-1].finished_at_ms
+        return msgspec.structs.replace(response, jobs=jobs, next=after, next_finished_ms=finished_ms)
 
-    def _annotate_queues(self, response: QueryResult) -> QueryResult:
+    def _annotate_queues(self, response: QueryResult, now_ms: int) -> QueryResult:
         if not isinstance(response, QueuePage):
             return response
         workers, activity = self._sessions.worker_counts(), self._telemetry.queue_totals()
@@ -117,7 +118,9 @@ class Reader:
         for queue in response.queues:
             added, completed, failed, *_ = activity.get(queue.name, [0, 0, 0])
             totals = (added, completed, failed) if self._telemetry.tracks(queue.name) else None
-            queues.append(msgspec.structs.replace(queue, workers=workers[queue.name], totals=totals))
+            total = activity.get(queue.name)
+            recent = self._telemetry.history.recent(queue.name, total, now_ms) if total else None
+            queues.append(msgspec.structs.replace(queue, workers=workers[queue.name], totals=totals, recent=recent))
         return QueuePage(queues, response.next)
 
     def _annotate_schedulers(self, response: QueryResult) -> QueryResult:

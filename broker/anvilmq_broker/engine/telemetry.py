@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 import structlog
@@ -17,7 +17,7 @@ from anvilmq_broker.domain.queues import throttling
 from anvilmq_broker.domain.queues.groups import GroupState
 from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, State
 from anvilmq_broker.engine.leases import Lease
-from anvilmq_broker.engine.queue_history import Activity, QueueHistory
+from anvilmq_broker.engine.queue_history import BOUNDS_S, Activity, QueueHistory
 from anvilmq_broker.engine.sessions import Sessions
 from anvilmq_broker.metrics import Counter, Gauge, Histogram, Labels
 from anvilmq_broker.store import protocol
@@ -35,6 +35,11 @@ class Telemetry:
         self._log = structlog.get_logger("anvilmq.engine")
         self._queues = metrics.QueueNames()
         self.history = QueueHistory(self.queue_totals)
+        self.read_counts: Callable[[], dict[tuple[str, int], int]] = dict
+        """Returns the committed number of jobs by queue and state. The engine sets it when it opens the store."""
+        self._charted: set[str] = set()
+        # The history needs finer buckets than are worth exporting.
+        self._fine_wait, self._fine_run = (Histogram("", "", "queue", bounds=BOUNDS_S) for _ in range(2))
         self._added = Counter("anvilmq_jobs_added_total", "Jobs added.", "queue", "source")
         self._existing = Counter(
             "anvilmq_jobs_existing_total",
@@ -148,6 +153,7 @@ class Telemetry:
         for (queue, since_ms, delayed), count in waits.items():
             labels, waited = self._labels_of(queue), max(0.0, (now_ms - since_ms) / 1000)
             self._wait.observe(waited, labels, count)
+            self._fine_wait.observe(waited, labels, count)
             if delayed:
                 self._due_lag.observe(waited, labels, count)
 
@@ -161,14 +167,19 @@ class Telemetry:
             runs[started_at_ms] = runs.get(started_at_ms, 0) + 1
         labels = self._labels_of(queue)
         for started_at_ms, times in runs.items():
-            self._run.observe(max(0.0, (now_ms - started_at_ms) / 1000), labels, times)
+            self._ran(now_ms - started_at_ms, labels, times)
 
     def freed(self, effect: protocol.Freed, now_ms: int) -> None:
         """Count a finished attempt, unless it was never delivered to a worker."""
         if not effect.outcome:
             return
         self._attempts.add(self._outcome_of(effect.queue, effect.outcome))
-        self._run.observe(max(0.0, (now_ms - effect.started_at_ms) / 1000), self._labels_of(effect.queue))
+        self._ran(now_ms - effect.started_at_ms, self._labels_of(effect.queue), 1)
+
+    def _ran(self, elapsed_ms: int, labels: Labels, times: int) -> None:
+        seconds = max(0.0, elapsed_ms / 1000)
+        self._run.observe(seconds, labels, times)
+        self._fine_run.observe(seconds, labels, times)
 
     def ended(self, effect: protocol.Ended) -> None:
         """Count a job that reached a terminal state."""
@@ -322,13 +333,20 @@ class Telemetry:
             jobs[queue, "added"] += int(count)
         for (queue, state, _), count in self._finished.values.items():
             jobs[queue, state] += int(count)
+        for (queue, outcome), count in self._attempts.values.items():
+            jobs[queue, "failed_attempts"] += int(count) if outcome in ("failed", "timed_out", "stalled") else 0
+        for (queue, job_state), number in self.read_counts().items():
+            if job_state in (State.WAITING, State.DELAYED) and self._queues(queue) == queue:
+                jobs[queue, "backlog"] += number
+        # A queue whose backlog has gone must stay in the totals, so that the history records the decrease.
+        self._charted.update(labels[0] for labels in (*jobs, *self._wait.samples, *self._run.samples))
         return {
             queue: [
-                *(jobs[queue, change] for change in ("added", "completed", "failed")),
-                *self._wait.counts((queue,)),
-                *self._run.counts((queue,)),
+                *(jobs[queue, change] for change in ("added", "completed", "failed", "failed_attempts", "backlog")),
+                *self._fine_wait.counts((queue,)),
+                *self._fine_run.counts((queue,)),
             ]
-            for queue in {labels[0] for labels in (*jobs, *self._wait.samples, *self._run.samples)}
+            for queue in self._charted
         }
 
     def queue_limits(self, queues: dict[str, QueueControls], now_ms: int) -> metrics.Snapshot:

@@ -15,5 +15,6 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "admin",
     "groups",
     "queues",
+    "failure_filters",
 )
 """Features that are advertised by GetServerInfo and at the start of a worker session."""

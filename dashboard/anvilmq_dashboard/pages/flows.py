@@ -44,6 +44,7 @@ async def show(context: Context) -> Response:
         "flow.html",
         graph=flow_graph.lay_out(flow.root),
         counts=flow.counts,
+        timeline=flow_graph.timeline(flow.root, context.info.now_at_ms),
         causes=[job for job in failed if job.finish_reason != types.FINISH_REASON_CHILD_FAILED],
         truncated=any(node.truncated for node in nodes),
     )

@@ -29,6 +29,8 @@ async def index(context: Context) -> Response:
         filter=job_filter,
         oldest_first=context.choice("order", {"newest": False, "oldest": True}, "newest"),
         skip_total=True,
+        include_previews=True,
+        by_finish_time=context.param("state") in ("completed", "failed", "cancelled") and not job_filter.flow_id,
         scan_limit=_LATER_SCAN if context.param("page") else _FIRST_SCAN,
         **filters.paging(context),
     )

@@ -16,6 +16,7 @@ from anvilmq_proto.v1 import queue_service_pb2 as queue_api
 from anvilmq_proto.v1 import types_pb2 as types
 
 MAX_QUEUES: Final = 1_000
+ERROR_SCAN: Final = 1_000
 _MAX_CHARTED_QUEUES: Final = 20
 
 
@@ -34,6 +35,7 @@ class QueueReport(NamedTuple):
     queue: queue_api.Queue
     latest_failure: types.Job | None
     halting_job: types.Job | None
+    retrying_error: str
 
 
 async def list_queues(context: Context) -> queue_api.ListQueuesResponse:
@@ -52,13 +54,24 @@ async def report_on(context: Context, queue: queue_api.Queue) -> QueueReport:
     latest_failure = halting_job = None
     if queue.counts.failed:
         failed = job_api.JobFilter(queue=queue.queue, states=[types.JOB_STATE_FAILED])
-        page = await context.admin.list_jobs(job_api.ListJobsRequest(filter=failed, page_size=1, skip_total=True))
+        page = await context.admin.list_jobs(job_api.ListJobsRequest(filter=failed, page_size=1, skip_total=True, by_finish_time=True))
         latest_failure = next(iter(page.jobs), None)
     if queue.halted_group_count:
         request = queue_api.ListGroupsRequest(queue=queue.queue, halted_only=True, page_size=1)
         if groups := (await context.admin.list_groups(request)).groups:
             halting_job = await find_job(context, groups[0].halted_by_job_id)
-    return QueueReport(queue, latest_failure, halting_job)
+    retrying_error = ""
+    if queue.retrying_count:
+        page = await group_errors(context, job_api.JobFilter(queue=queue.queue, retrying=True), scan_limit=200)
+        retrying_error = max(page.error_groups, key=lambda group: group.last_at_ms, default=job_api.ErrorGroup()).last_error
+    return QueueReport(queue, latest_failure, halting_job, retrying_error)
+
+
+async def group_errors(context: Context, job_filter: job_api.JobFilter, scan_limit: int = ERROR_SCAN) -> job_api.ListJobsResponse:
+    request = job_api.ListJobsRequest(
+        filter=job_filter, group_errors=True, scan_limit=scan_limit, page_token=context.param("page")
+    )
+    return await context.admin.list_jobs(request)
 
 
 async def load_activity(context: Context, queues: Sequence[queue_api.Queue]) -> Activity:
@@ -78,4 +91,4 @@ async def load_activity(context: Context, queues: Sequence[queue_api.Queue]) -> 
 
 
 def _traffic(queue: queue_api.Queue) -> int:
-    return queue.totals.added + queue.totals.completed + queue.totals.failed
+    return queue.totals.added + queue.totals.completed + queue.totals.failed + queue.recent.backlog

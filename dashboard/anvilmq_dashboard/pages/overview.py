@@ -25,6 +25,12 @@ async def show(context: Context) -> Response:
     )
     queues = sorted(page.queues, key=health.urgency)[:_SHOWN_QUEUES]
     troubled = [queue for queue in queues if health.queue_problems(queue) or queue.counts.failed]
+    reports = await asyncio.gather(*(lookups.report_on(context, queue) for queue in troubled))
+    old = [
+        report
+        for report in reports
+        if not health.queue_problems(report.queue) and not health.is_recent(report.latest_failure, context.info.now_at_ms)
+    ]
     return context.render(
         "overview.html",
         page=page,
@@ -32,6 +38,7 @@ async def show(context: Context) -> Response:
         workers=workers,
         schedulers=schedulers,
         failing_schedulers=[item for item in schedulers.schedulers if health.of_scheduler(item).tone == "danger"],
-        reports=await asyncio.gather(*(lookups.report_on(context, queue) for queue in troubled)),
+        reports=[report for report in reports if report not in old],
+        old_failures=[report.queue for report in old],
         activity=await lookups.load_activity(context, page.queues),
     )

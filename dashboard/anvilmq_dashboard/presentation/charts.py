@@ -44,13 +44,14 @@ def build(points: Iterable[QueueMetricPoint], times: range) -> list[Chart]:
     for point in points:
         by_time[point.at_ms].append(point)
     completed = {at: sum(point.completed for point in by_time[at]) for at in times}
-    failed = {at: sum(point.failed for point in by_time[at]) for at in times}
+    failed = {at: sum(point.failed_attempts for point in by_time[at]) for at in times}
+    backlog = {at: sum(point.backlog for point in by_time[at]) for at in times}
     # Percentiles cannot be added, so each bar shows the slowest queue.
     waits = {at: max((point.wait_p95_ms for point in by_time[at]), default=0) for at in times}
-    successes, failures = sum(completed.values()), sum(failed.values())
-    share = f"{failures / (successes + failures):.1%} of finished jobs" if failures else "failed"
+    permanent = sum(point.failed for points in by_time.values() for point in points)
     return [
-        Chart("Throughput", "completed", successes, "completed", completed),
-        Chart("Failures", "failed", failures, share, failed),
+        Chart("Throughput", "completed", sum(completed.values()), "completed", completed),
+        Chart("Failed attempts", "failed", sum(failed.values()), f"and {formats.plural(permanent, 'failed job')}", failed),
+        Chart("Backlog", "waiting", backlog[times[-1]], "waiting or delayed", backlog),
         Chart("Wait time", "active", max(waits.values()), "highest p95", waits, formats.duration),
     ]

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from anvilmq_proto.v1.flow_service_pb2 import FlowTree
-from anvilmq_proto.v1.types_pb2 import JOB_STATE_FAILED, Job
+from anvilmq_proto.v1.types_pb2 import JOB_STATE_ACTIVE, JOB_STATE_FAILED, Job
 
 _SMALL_FLOW: Final = 30
 _MAX_SIBLING_CARDS: Final = 10
@@ -29,11 +29,30 @@ class Card:
     squares: list[Job] = field(default_factory=list)
 
 
+class Span(NamedTuple):
+    """A job's last attempt. `start_ms` is measured from when the flow was added."""
+
+    job: Job
+    start_ms: int
+    length_ms: int
+
+
 def walk(tree: FlowTree) -> Iterator[FlowTree]:
     """Yield a node and its descendants, parents first."""
     yield tree
     for child in tree.children:
         yield from walk(child)
+
+
+def timeline(root: FlowTree, now_ms: int) -> list[Span]:
+    """Return the last attempts of the jobs that ran longest, in the order in which they started."""
+    started = [node.job for node in walk(root) if node.job.started_at_ms]
+    spans = [
+        Span(job, job.started_at_ms - root.job.created_at_ms, max(0, (job.finished_at_ms or now_ms) - job.started_at_ms))
+        for job in started
+        if job.finished_at_ms or job.state == JOB_STATE_ACTIVE
+    ]
+    return sorted(sorted(spans, key=lambda span: -span.length_ms)[:_SMALL_FLOW], key=lambda span: span.start_ms)
 
 
 def lay_out(root: FlowTree) -> Card:

@@ -67,7 +67,18 @@ def outcome(job: types.Job) -> str:
     message = strip_colours(job.finish_message) or label(enum_field(job, "finish_reason"))
     if job.finish_reason == types.FINISH_REASON_CHILD_FAILED:
         message = _FAILED_CHILDREN.sub("A child job failed: ", message)
-    return message if len(message) <= _OUTCOME_LENGTH else f"{message[:_OUTCOME_LENGTH]}…"
+    return shorten(message)
+
+
+def shorten(text: str) -> str:
+    text = strip_colours(text)
+    return text if len(text) <= _OUTCOME_LENGTH else f"{text[:_OUTCOME_LENGTH]}…"
+
+
+def payload_start(data: bytes) -> str:
+    """Return the start of a payload as one line, or an empty string if it is binary or null."""
+    text = " ".join(data.decode(errors="ignore").split())
+    return text if text.isprintable() and text != "null" else ""
 
 
 def enum_field(message: Any, field: str) -> str:
@@ -121,7 +132,9 @@ FILTERS: Final[dict[str, Callable[..., Any]]] = {
     "label": label,
     "number": "{:,}".format,
     "outcome": outcome,
+    "payload_start": payload_start,
     "percent": percent,
+    "shorten": shorten,
     "plural": plural,
     "preview": preview,
     "relative": relative,

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from typing import Final, Literal, NamedTuple
 
+from anvilmq.tooling import job_reasons
 from anvilmq_dashboard.presentation.formats import plural
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.queue_service_pb2 import Group, Queue
 from anvilmq_proto.v1.scheduler_service_pb2 import Scheduler
 
 SLOW_WAIT_MS: Final = 5 * 60_000
+_RECENT_FAILURE_MS: Final = 24 * 3_600_000
 
 
 class Status(NamedTuple):
@@ -23,6 +25,10 @@ class Status(NamedTuple):
 def queue_problems(queue: Queue) -> list[Status]:
     """Return the reasons why a queue's jobs are not running."""
     problems = []
+    if job_reasons.is_failing(queue):
+        problems.append(Status("failing", "danger"))
+    elif queue.retrying_count:
+        problems.append(Status("retrying", "warning"))
     if queue.halted_group_count:
         problems.append(Status("group_halted", "danger"))
     if queue.config.paused:
@@ -33,6 +39,10 @@ def queue_problems(queue: Queue) -> list[Status]:
     elif queue.oldest_waiting_age_ms >= SLOW_WAIT_MS:
         problems.append(Status("backlog", "warning", _backlog_cause(queue)))
     return problems
+
+
+def is_recent(failure: types.Job | None, now_ms: int) -> bool:
+    return failure is not None and now_ms - failure.finished_at_ms < _RECENT_FAILURE_MS
 
 
 def _backlog_cause(queue: Queue) -> str:

@@ -1,6 +1,6 @@
 // Submits actions without leaving the page. The server responds with either a dialog or a short message.
 
-import { fetchPage, patch } from "./dom.js";
+import { fetchPage, patch, resolve } from "./dom.js";
 import { refresh } from "./live.js";
 
 const TOAST_MS = 6_000;
@@ -16,12 +16,13 @@ function notify(message) {
   toastTimer = setTimeout(() => toast.replaceChildren(), TOAST_MS);
 }
 
-async function submit(form) {
+async function submit(form, button) {
   if (pending.has(form)) return;
   pending.add(form);
   form.ariaBusy = "true";
   const fromDialog = dialog.contains(form);
-  const { page } = await fetchPage(form.action, "POST").catch(() => ({}));
+  const action = button?.hasAttribute("formaction") ? button.formAction : form.action;
+  const { status, page } = await fetchPage(action, "POST", new URLSearchParams(new FormData(form))).catch(() => ({}));
   pending.delete(form);
   form.ariaBusy = null;
   const prompt = page?.querySelector("[data-dialog]");
@@ -30,11 +31,19 @@ async function submit(form) {
     if (!dismissed) showDialog(prompt);
     return;
   }
+  const problem = form.querySelector("[data-problem]");
+  if (problem && status >= 400) {
+    // Keep the form open, so that the user does not lose the input.
+    problem.textContent = page.querySelector("#failure p")?.textContent ?? "The request failed.";
+    problem.hidden = false;
+    return;
+  }
+  if (page) document.querySelector("#selection")?.reset();
   const message = page?.querySelector("[data-toast]").textContent;
   const destination = new URL(form.action).searchParams.get("then");
   if (message && destination) {
     sessionStorage.setItem("toast", message);
-    location.assign(destination);
+    location.assign(resolve(destination));
     return;
   }
   notify(message ?? "The request failed. Check whether the action was applied before you repeat it.");
@@ -58,11 +67,11 @@ export function handleActions() {
   document.addEventListener("submit", (event) => {
     if (!event.target.matches("[data-action]")) return;
     event.preventDefault();
-    submit(event.target);
+    submit(event.target, event.submitter);
   });
   // The first click of a double click may finish before the second, which would then repeat or undo the action.
   document.addEventListener("click", (event) => {
-    if (event.detail > 1 && event.target.closest("[data-action]")) event.preventDefault();
+    if (event.detail > 1 && event.target.closest("[data-action] button")) event.preventDefault();
   });
   dialog.addEventListener("click", (event) => {
     if (!event.target.matches("[data-close]")) return;

@@ -3,8 +3,8 @@
 const TIMEOUT_MS = 40_000;
 
 /** Return the status and parsed document of a URL. If the session has ended, go to the sign-in form instead. */
-export async function fetchPage(url, method = "GET") {
-  const response = await fetch(url, { method, signal: AbortSignal.timeout(TIMEOUT_MS) });
+export async function fetchPage(url, method = "GET", body = undefined) {
+  const response = await fetch(url, { method, body, signal: AbortSignal.timeout(TIMEOUT_MS) });
   if (response.redirected) {
     location.assign(response.url);
     return new Promise(() => {});
@@ -12,6 +12,11 @@ export async function fetchPage(url, method = "GET") {
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
   if (!page.querySelector("#main")) throw new Error(`Unexpected response with status ${response.status}`);
   return { status: response.status, page };
+}
+
+/** Return the URL of a path, which starts at the dashboard's root, under any base path. */
+export function resolve(path) {
+  return document.querySelector("a.brand").href + path.slice(1);
 }
 
 /** Make `current` match `next` while keeping focus, scroll positions, typed filters and expanded sections. */

@@ -1,15 +1,16 @@
 // Starts live updates and actions, and handles keyboard shortcuts and filter forms.
 
 import { handleActions } from "./actions.js";
+import { resolve } from "./dom.js";
 import { startLiveUpdates } from "./live.js";
 
 function handleShortcut(event) {
-  if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input, select, dialog")) return;
+  if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input, select, textarea, dialog")) return;
   if (event.key === "/") {
     event.preventDefault();
     const search = document.querySelector("[type=search]");
     if (search) search.focus();
-    else location.assign("/jobs");
+    else location.assign(resolve("/jobs"));
   } else if (event.key === "j" || event.key === "k") {
     const links = [...document.querySelectorAll(".problems a, td.name > a, .node")];
     links[links.indexOf(document.activeElement) + (event.key === "j" ? 1 : -1)]?.focus();
@@ -18,7 +19,8 @@ function handleShortcut(event) {
   }
 }
 
-function omitEmptyFields({ formData }) {
+function omitEmptyFields({ formData, target }) {
+  if (target.method !== "get") return;
   for (const [name, value] of [...formData]) if (!value) formData.delete(name);
 }
 

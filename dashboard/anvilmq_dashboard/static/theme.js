@@ -8,3 +8,12 @@ document.addEventListener("click", ({ target }) => {
   dataset.theme = dark ? "light" : "dark";
   localStorage.setItem("theme", dataset.theme);
 });
+
+document.documentElement.dataset.times = localStorage.getItem("times") ?? "";
+
+document.addEventListener("click", ({ target }) => {
+  if (!target.closest("#times")) return;
+  const { dataset } = document.documentElement;
+  dataset.times = dataset.times ? "" : "absolute";
+  localStorage.setItem("times", dataset.times);
+});

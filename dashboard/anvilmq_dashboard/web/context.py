@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from fnmatch import fnmatchcase
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
+from urllib.parse import parse_qsl
 
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
@@ -17,6 +18,8 @@ from anvilmq_dashboard.web.sessions import Session
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse
 
 T = TypeVar("T")
+
+_MAX_FORM_BYTES: Final = 1 << 20
 
 
 class Context:
@@ -31,6 +34,15 @@ class Context:
     def param(self, name: str) -> str:
         """Return a path or query parameter, or an empty string."""
         return str(self.request.path_params.get(name) or self.request.query_params.get(name, ""))
+
+    async def form(self) -> list[tuple[str, str]]:
+        """Return the fields of a submitted form."""
+        body = bytearray()
+        async for chunk in self.request.stream():
+            body += chunk
+            if len(body) > _MAX_FORM_BYTES:
+                raise HTTPException(413, "The form is too large. Use the command line instead.")
+        return parse_qsl(body.decode(errors="replace"), keep_blank_values=True)
 
     def choice(self, name: str, choices: Mapping[str, T], default: str = "") -> T:
         """Return the choice that a parameter selects, or reject the request."""
@@ -57,7 +69,8 @@ def route(path: str, handler: Callable[[Context], Awaitable[Response]], method: 
 
     async def endpoint(request: Request) -> Response:
         sessions = sign_in.sessions_of(request)
-        session = await sessions.find(sign_in.session_id(request))
+        token = sessions.proxy.token_of(request)
+        session = await (sessions.find_by_token(token) if token else sessions.find(sign_in.session_id(request)))
         return await handler(Context(request, session, await sessions.authenticate(session)))
 
     return Route(path, endpoint, methods=[method])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from typing import Any, Final
 
 from starlette.exceptions import HTTPException
@@ -13,7 +14,7 @@ from anvilmq_proto.v1.queue_service_pb2 import ListGroupsRequest, ListQueuesRequ
 
 PAGE_SIZE: Final = 50
 _NAMES: Final = {
-    "job": ("state", "queue", "name", "group", "scheduler", "flow", "label"),
+    "job": ("state", "queue", "name", "group", "scheduler", "flow", "label", "worker", "error", "retrying", "after", "before"),
     "queue": ("prefix",),
     "group": ("queue", "prefix", "status"),
 }
@@ -46,7 +47,24 @@ def jobs(context: Context) -> JobFilter:
         flow_id=context.param("flow"),
         labels={key: value} if separator else {},
         search=context.param("search").strip(),
+        search_contents=bool(context.param("search").strip()),
+        worker_id=context.param("worker"),
+        error_group=context.param("error"),
+        retrying=bool(context.param("retrying")),
+        finished_after_at_ms=_instant_ms(context, "after"),
+        finished_before_at_ms=_instant_ms(context, "before"),
     )
+
+
+def _instant_ms(context: Context, name: str) -> int:
+    """Parse a time from a datetime-local field, which the page labels as UTC."""
+    if not (text := context.param(name)):
+        return 0
+    try:
+        moment = datetime.fromisoformat(text)
+    except ValueError:
+        raise HTTPException(400, f"The time {name!r} must be written as 2030-01-31T09:30, got {text!r}.") from None
+    return max(1, round(moment.replace(tzinfo=moment.tzinfo or UTC).timestamp() * 1_000))
 
 
 def queues(context: Context) -> ListQueuesRequest:

@@ -9,6 +9,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse
 
 from anvilmq_dashboard.presentation import charts, formats, health
+from anvilmq_dashboard.web.base_path import prefix_links
 
 _TEMPLATES: Final = jinja2.Environment(
     loader=jinja2.PackageLoader("anvilmq_dashboard"),
@@ -28,4 +29,5 @@ def render(request: Request, template: str, status: int = 200, **values: Any) ->
         return formats.url(request.url.path, **{**request.query_params, "page": "", **changes})
 
     defaults = {"request": request, "query": request.query_params, "current_url": current_url, "info": None}
-    return HTMLResponse(_TEMPLATES.get_template(template).render(defaults | values), status)
+    html = _TEMPLATES.get_template(template).render(defaults | values)
+    return HTMLResponse(prefix_links(html, request.scope["base_path"]), status)

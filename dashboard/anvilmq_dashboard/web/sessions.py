@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hmac
 import secrets
 import time
 from collections import Counter
@@ -13,6 +14,7 @@ from starlette.exceptions import HTTPException
 from anvilmq import errors
 from anvilmq.admin import Admin
 from anvilmq.tooling.connection import Transport
+from anvilmq_dashboard.web.proxy import TrustedProxy
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest, GetServerInfoResponse
 
 LIFETIME_S: Final = 12 * 3_600
@@ -37,11 +39,14 @@ class Sessions:
         connect: Creates a connection that sends a token. None selects the token that the dashboard was started with.
         allow_anonymous: Whether to serve a broker that does not require tokens.
         timeout_s: Time limit for each call to the broker, or None for the SDK's defaults.
+        proxy: The proxy whose requests carry their user's token, if any.
     """
 
     def __init__(
-        self, connect: Callable[[str | None], Transport], *, allow_anonymous: bool, timeout_s: float | None = None
+        self, connect: Callable[[str | None], Transport], *, allow_anonymous: bool, timeout_s: float | None = None, proxy: TrustedProxy | None = None,
     ) -> None:
+        self.proxy = proxy or TrustedProxy()
+        self._proxy_key = secrets.token_bytes(32)
         self._connect = connect
         self._allow_anonymous = allow_anonymous
         self._timeout_s = timeout_s
@@ -63,6 +68,16 @@ class Sessions:
             await self.sign_out(session_id)
         return self._sessions.get(session_id, self._anonymous)
 
+    async def find_by_token(self, token: str) -> Session:
+        """Return the session for a token from the proxy, and create it if necessary."""
+        session_id = hmac.new(self._proxy_key, token.encode(), "sha256").hexdigest()
+        if await self.find(session_id) is self._anonymous:
+            try:
+                await self.sign_in(token, session_id)
+            except errors.Unauthenticated as error:
+                raise HTTPException(403, "The broker rejected the token that the proxy sent.") from error
+        return await self.find(session_id)
+
     async def authenticate(self, session: Session) -> GetServerInfoResponse:
         """Ask the broker for the session's current scopes. Raises Unauthenticated if it rejects the token."""
         info = await session.admin.get_server_info(GetServerInfoRequest(include_caller=True))
@@ -76,7 +91,7 @@ class Sessions:
             )
         return info
 
-    async def sign_in(self, token: str | None) -> str:
+    async def sign_in(self, token: str | None, session_id: str = "") -> str:
         """Verify a token and return the ID of a new session."""
         session = Session(self._connect(token), self._timeout_s)
         try:
@@ -87,8 +102,9 @@ class Sessions:
             await session.transport.close()
             raise
         session.token_name = caller.name
-        session_id = secrets.token_urlsafe(32)
-        self._sessions[session_id] = session
+        session_id = session_id or secrets.token_urlsafe(32)
+        if self._sessions.setdefault(session_id, session) is not session:  # A concurrent request has signed in.
+            await session.transport.close()
         if len(self._sessions) > MAX_SESSIONS:
             await self._evict()
         return session_id

@@ -53,7 +53,7 @@ async def submit(request: Request) -> Response:
 async def sign_out(request: Request) -> Response:
     await sessions_of(request).sign_out(session_id(request))
     response = RedirectResponse("/login", 303)
-    response.delete_cookie(_cookie_name(request))
+    response.delete_cookie(_cookie_name(request), request.scope["base_path"] or "/")
     return response
 
 
@@ -69,7 +69,8 @@ async def _sign_in(request: Request, token: str | None) -> Response:
     response = RedirectResponse(destination if _LOCAL_PATH.fullmatch(destination) else "/", 303)
     # The origin shows whether the browser uses HTTPS, even if a proxy terminates it.
     secure = request.headers.get("origin", "").startswith("https:")
-    response.set_cookie(_cookie_name(request), new_id, httponly=True, samesite="lax", secure=secure)
+    path = request.scope["base_path"] or "/"
+    response.set_cookie(_cookie_name(request), new_id, path=path, httponly=True, samesite="lax", secure=secure)
     return response
 
 

@@ -112,7 +112,7 @@ class GetJobResponse(_message.Message):
     def __init__(self, job: _Optional[_Union[_types_pb2.Job, _Mapping]] = ...) -> None: ...
 
 class JobFilter(_message.Message):
-    __slots__ = ("queue", "states", "name", "group_id", "scheduler", "flow_id", "labels", "created_after_at_ms", "created_before_at_ms", "finished_before_at_ms", "finish_reason", "search")
+    __slots__ = ("queue", "states", "name", "group_id", "scheduler", "flow_id", "labels", "created_after_at_ms", "created_before_at_ms", "finished_before_at_ms", "finish_reason", "search", "search_contents", "error", "error_group", "retrying", "finished_after_at_ms", "worker_id")
     class LabelsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -132,6 +132,12 @@ class JobFilter(_message.Message):
     FINISHED_BEFORE_AT_MS_FIELD_NUMBER: _ClassVar[int]
     FINISH_REASON_FIELD_NUMBER: _ClassVar[int]
     SEARCH_FIELD_NUMBER: _ClassVar[int]
+    SEARCH_CONTENTS_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    ERROR_GROUP_FIELD_NUMBER: _ClassVar[int]
+    RETRYING_FIELD_NUMBER: _ClassVar[int]
+    FINISHED_AFTER_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    WORKER_ID_FIELD_NUMBER: _ClassVar[int]
     queue: str
     states: _containers.RepeatedScalarFieldContainer[_types_pb2.JobState]
     name: str
@@ -144,10 +150,16 @@ class JobFilter(_message.Message):
     finished_before_at_ms: int
     finish_reason: _types_pb2.FinishReason
     search: str
-    def __init__(self, queue: _Optional[str] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., name: _Optional[str] = ..., group_id: _Optional[str] = ..., scheduler: _Optional[str] = ..., flow_id: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., created_after_at_ms: _Optional[int] = ..., created_before_at_ms: _Optional[int] = ..., finished_before_at_ms: _Optional[int] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., search: _Optional[str] = ...) -> None: ...
+    search_contents: bool
+    error: str
+    error_group: str
+    retrying: bool
+    finished_after_at_ms: int
+    worker_id: str
+    def __init__(self, queue: _Optional[str] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., name: _Optional[str] = ..., group_id: _Optional[str] = ..., scheduler: _Optional[str] = ..., flow_id: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., created_after_at_ms: _Optional[int] = ..., created_before_at_ms: _Optional[int] = ..., finished_before_at_ms: _Optional[int] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., search: _Optional[str] = ..., search_contents: bool = ..., error: _Optional[str] = ..., error_group: _Optional[str] = ..., retrying: bool = ..., finished_after_at_ms: _Optional[int] = ..., worker_id: _Optional[str] = ...) -> None: ...
 
 class ListJobsRequest(_message.Message):
-    __slots__ = ("filter", "oldest_first", "view", "page_size", "page_token", "skip_total", "scan_limit")
+    __slots__ = ("filter", "oldest_first", "view", "page_size", "page_token", "skip_total", "scan_limit", "by_finish_time", "include_previews", "group_errors")
     FILTER_FIELD_NUMBER: _ClassVar[int]
     OLDEST_FIRST_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
@@ -155,6 +167,9 @@ class ListJobsRequest(_message.Message):
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     SKIP_TOTAL_FIELD_NUMBER: _ClassVar[int]
     SCAN_LIMIT_FIELD_NUMBER: _ClassVar[int]
+    BY_FINISH_TIME_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_PREVIEWS_FIELD_NUMBER: _ClassVar[int]
+    GROUP_ERRORS_FIELD_NUMBER: _ClassVar[int]
     filter: JobFilter
     oldest_first: bool
     view: _types_pb2.JobView
@@ -162,19 +177,42 @@ class ListJobsRequest(_message.Message):
     page_token: str
     skip_total: bool
     scan_limit: int
-    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., oldest_first: bool = ..., view: _Optional[_Union[_types_pb2.JobView, str]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., skip_total: bool = ..., scan_limit: _Optional[int] = ...) -> None: ...
+    by_finish_time: bool
+    include_previews: bool
+    group_errors: bool
+    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., oldest_first: bool = ..., view: _Optional[_Union[_types_pb2.JobView, str]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., skip_total: bool = ..., scan_limit: _Optional[int] = ..., by_finish_time: bool = ..., include_previews: bool = ..., group_errors: bool = ...) -> None: ...
+
+class ErrorGroup(_message.Message):
+    __slots__ = ("pattern", "failed_count", "retrying_count", "first_at_ms", "last_at_ms", "last_error", "last_job_id")
+    PATTERN_FIELD_NUMBER: _ClassVar[int]
+    FAILED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    RETRYING_COUNT_FIELD_NUMBER: _ClassVar[int]
+    FIRST_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    LAST_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    LAST_ERROR_FIELD_NUMBER: _ClassVar[int]
+    LAST_JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    pattern: str
+    failed_count: int
+    retrying_count: int
+    first_at_ms: int
+    last_at_ms: int
+    last_error: str
+    last_job_id: str
+    def __init__(self, pattern: _Optional[str] = ..., failed_count: _Optional[int] = ..., retrying_count: _Optional[int] = ..., first_at_ms: _Optional[int] = ..., last_at_ms: _Optional[int] = ..., last_error: _Optional[str] = ..., last_job_id: _Optional[str] = ...) -> None: ...
 
 class ListJobsResponse(_message.Message):
-    __slots__ = ("jobs", "next_page_token", "total", "total_is_capped")
+    __slots__ = ("jobs", "next_page_token", "total", "total_is_capped", "error_groups")
     JOBS_FIELD_NUMBER: _ClassVar[int]
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     TOTAL_FIELD_NUMBER: _ClassVar[int]
     TOTAL_IS_CAPPED_FIELD_NUMBER: _ClassVar[int]
+    ERROR_GROUPS_FIELD_NUMBER: _ClassVar[int]
     jobs: _containers.RepeatedCompositeFieldContainer[_types_pb2.Job]
     next_page_token: str
     total: int
     total_is_capped: bool
-    def __init__(self, jobs: _Optional[_Iterable[_Union[_types_pb2.Job, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., total: _Optional[int] = ..., total_is_capped: bool = ...) -> None: ...
+    error_groups: _containers.RepeatedCompositeFieldContainer[ErrorGroup]
+    def __init__(self, jobs: _Optional[_Iterable[_Union[_types_pb2.Job, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., total: _Optional[int] = ..., total_is_capped: bool = ..., error_groups: _Optional[_Iterable[_Union[ErrorGroup, _Mapping]]] = ...) -> None: ...
 
 class WaitJobRequest(_message.Message):
     __slots__ = ("job_id", "wait_ms", "view")

@@ -44,7 +44,7 @@ class QueueConfig(_message.Message):
     def __init__(self, max_active: _Optional[int] = ..., rate_limit: _Optional[_Union[_types_pb2.RateLimit, _Mapping]] = ..., group_concurrency: _Optional[int] = ..., group_rate_limit: _Optional[_Union[_types_pb2.RateLimit, _Mapping]] = ..., on_group_failure: _Optional[_Union[GroupFailurePolicy, str]] = ..., ordering_delay_ms: _Optional[int] = ..., defaults: _Optional[_Union[_types_pb2.JobPolicy, _Mapping]] = ..., max_completed: _Optional[int] = ..., max_failed: _Optional[int] = ..., max_jobs: _Optional[int] = ..., paused: bool = ...) -> None: ...
 
 class Queue(_message.Message):
-    __slots__ = ("queue", "config", "counts", "pause_reason", "oldest_waiting_age_ms", "connected_workers", "group_count", "blocked_group_count", "rate_limited_until_at_ms", "revision", "owner", "totals", "halted_group_count")
+    __slots__ = ("queue", "config", "counts", "pause_reason", "oldest_waiting_age_ms", "connected_workers", "group_count", "blocked_group_count", "rate_limited_until_at_ms", "revision", "owner", "totals", "halted_group_count", "retrying_count", "retrying_count_is_capped", "recent")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     CONFIG_FIELD_NUMBER: _ClassVar[int]
     COUNTS_FIELD_NUMBER: _ClassVar[int]
@@ -58,6 +58,9 @@ class Queue(_message.Message):
     OWNER_FIELD_NUMBER: _ClassVar[int]
     TOTALS_FIELD_NUMBER: _ClassVar[int]
     HALTED_GROUP_COUNT_FIELD_NUMBER: _ClassVar[int]
+    RETRYING_COUNT_FIELD_NUMBER: _ClassVar[int]
+    RETRYING_COUNT_IS_CAPPED_FIELD_NUMBER: _ClassVar[int]
+    RECENT_FIELD_NUMBER: _ClassVar[int]
     queue: str
     config: QueueConfig
     counts: _types_pb2.JobCounts
@@ -71,7 +74,10 @@ class Queue(_message.Message):
     owner: _types_pb2.Owner
     totals: QueueTotals
     halted_group_count: int
-    def __init__(self, queue: _Optional[str] = ..., config: _Optional[_Union[QueueConfig, _Mapping]] = ..., counts: _Optional[_Union[_types_pb2.JobCounts, _Mapping]] = ..., pause_reason: _Optional[str] = ..., oldest_waiting_age_ms: _Optional[int] = ..., connected_workers: _Optional[int] = ..., group_count: _Optional[int] = ..., blocked_group_count: _Optional[int] = ..., rate_limited_until_at_ms: _Optional[int] = ..., revision: _Optional[int] = ..., owner: _Optional[_Union[_types_pb2.Owner, _Mapping]] = ..., totals: _Optional[_Union[QueueTotals, _Mapping]] = ..., halted_group_count: _Optional[int] = ...) -> None: ...
+    retrying_count: int
+    retrying_count_is_capped: bool
+    recent: QueueMetricPoint
+    def __init__(self, queue: _Optional[str] = ..., config: _Optional[_Union[QueueConfig, _Mapping]] = ..., counts: _Optional[_Union[_types_pb2.JobCounts, _Mapping]] = ..., pause_reason: _Optional[str] = ..., oldest_waiting_age_ms: _Optional[int] = ..., connected_workers: _Optional[int] = ..., group_count: _Optional[int] = ..., blocked_group_count: _Optional[int] = ..., rate_limited_until_at_ms: _Optional[int] = ..., revision: _Optional[int] = ..., owner: _Optional[_Union[_types_pb2.Owner, _Mapping]] = ..., totals: _Optional[_Union[QueueTotals, _Mapping]] = ..., halted_group_count: _Optional[int] = ..., retrying_count: _Optional[int] = ..., retrying_count_is_capped: bool = ..., recent: _Optional[_Union[QueueMetricPoint, _Mapping]] = ...) -> None: ...
 
 class QueueTotals(_message.Message):
     __slots__ = ("added", "completed", "failed")
@@ -322,20 +328,24 @@ class GetQueueMetricsRequest(_message.Message):
     def __init__(self, queue: _Optional[str] = ..., start_at_ms: _Optional[int] = ..., end_at_ms: _Optional[int] = ..., step_ms: _Optional[int] = ...) -> None: ...
 
 class QueueMetricPoint(_message.Message):
-    __slots__ = ("at_ms", "added", "completed", "failed", "wait_p95_ms", "run_p95_ms")
+    __slots__ = ("at_ms", "added", "completed", "failed", "wait_p95_ms", "run_p95_ms", "failed_attempts", "backlog")
     AT_MS_FIELD_NUMBER: _ClassVar[int]
     ADDED_FIELD_NUMBER: _ClassVar[int]
     COMPLETED_FIELD_NUMBER: _ClassVar[int]
     FAILED_FIELD_NUMBER: _ClassVar[int]
     WAIT_P95_MS_FIELD_NUMBER: _ClassVar[int]
     RUN_P95_MS_FIELD_NUMBER: _ClassVar[int]
+    FAILED_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+    BACKLOG_FIELD_NUMBER: _ClassVar[int]
     at_ms: int
     added: int
     completed: int
     failed: int
     wait_p95_ms: int
     run_p95_ms: int
-    def __init__(self, at_ms: _Optional[int] = ..., added: _Optional[int] = ..., completed: _Optional[int] = ..., failed: _Optional[int] = ..., wait_p95_ms: _Optional[int] = ..., run_p95_ms: _Optional[int] = ...) -> None: ...
+    failed_attempts: int
+    backlog: int
+    def __init__(self, at_ms: _Optional[int] = ..., added: _Optional[int] = ..., completed: _Optional[int] = ..., failed: _Optional[int] = ..., wait_p95_ms: _Optional[int] = ..., run_p95_ms: _Optional[int] = ..., failed_attempts: _Optional[int] = ..., backlog: _Optional[int] = ...) -> None: ...
 
 class GetQueueMetricsResponse(_message.Message):
     __slots__ = ("points",)

@@ -97,6 +97,7 @@ def build_app() -> typer.Typer:
 def _jobs() -> typer.Typer:
     group = _group("Inspect, edit, cancel, retry and delete jobs.")
     register(group, "list", jobs.list_jobs)
+    register(group, "errors", jobs.errors)
     register(group, "get", jobs.get_job)
     register(group, "why", jobs.why)
     register(group, "logs", jobs.logs)

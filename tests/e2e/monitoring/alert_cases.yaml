@@ -30,6 +30,25 @@ tests:
     exp_samples:
     - {labels: '{alertname="AnvilMQOldBacklog", namespace="shop"}', value: 1}
 
+- name: failing attempts alert before any job has failed, and occasional ones do not
+  interval: 1m
+  input_series:
+  - {series: 'anvilmq_attempts_total{namespace="outage", queue="q", outcome="failed"}', values: 0+20x30}
+  - {series: 'anvilmq_attempts_total{namespace="outage", queue="q", outcome="completed"}', values: 9+0x30}
+  - {series: 'anvilmq_attempts_total{namespace="flaky", queue="q", outcome="timed_out"}', values: 0+20x30}
+  - {series: 'anvilmq_attempts_total{namespace="flaky", queue="q", outcome="completed"}', values: 0+900x30}
+  - {series: 'anvilmq_jobs_finished_total{namespace="flaky", queue="q", state="failed"}', values: 0+0x9 1+0x20}
+  promql_expr_test:
+  - eval_time: 5m
+    expr: *firing
+    exp_samples:
+    - {labels: '{alertname="AnvilMQAttemptsFailing", namespace="outage"}', value: 1}
+  - eval_time: 12m
+    expr: *firing
+    exp_samples:
+    - {labels: '{alertname="AnvilMQAttemptsFailing", namespace="outage"}', value: 1}
+    - {labels: '{alertname="AnvilMQJobsFailed", namespace="flaky"}', value: 1}
+
 - name: a broker is down if the scrape fails or the engine is missing
   interval: 1m
   input_series:

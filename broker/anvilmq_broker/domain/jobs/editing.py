@@ -23,8 +23,8 @@ def check(job: Job, command: UpdateJob, now_ms: int) -> Rejection | None:
     if command.token:
         if command.token != job.token:
             return rejections.lease_lost(LeaseRef(job.number, job.created_ms, command.token), job)
-    elif job.terminal or job.state is State.ACTIVE:
-        return rejections.job_state(job, "jobs that are waiting to run")
+    elif job.state in (State.ACTIVE, State.COMPLETED) or (job.terminal and not _changes_only_payload(command)):
+        return rejections.job_state(job, "jobs that are waiting to run, or the payloads of failed and cancelled jobs")
     if command.if_revision not in (0, job.revision):
         message = f"the job is at revision {job.revision}, not {command.if_revision}; fetch it again and retry"
         return Rejection("REVISION_MISMATCH", message, "if_revision", {"revision": str(job.revision)})
@@ -44,6 +44,8 @@ def update(job: Job, command: UpdateJob, context: Context, next_position: NextPo
     after = replace(job, priority=priority, revision=job.revision + 1)
     if due_ms is not None:
         after = replace(after, run_at_ms=due_ms)
+    if job.terminal:
+        return Change(job, after, events.Kind.UPDATED)
     if job.state is State.WAITING_CHILDREN:
         gate = job.gate or Gate()
         lifo = (gate.lifo or command.lifo) and not _is_delayed(job, command, now)
@@ -63,6 +65,10 @@ def promote(job: Job, now_ms: int, next_position: NextPosition) -> Change:
     """Queue a delayed job behind the ready jobs that have the same priority."""
     after = transition(job, State.WAITING, run_at_ms=now_ms, ready_at_ms=now_ms, ready_seq=next_position())
     return Change(job, after, events.Kind.PROMOTED)
+
+
+def _changes_only_payload(command: UpdateJob) -> bool:
+    return command.priority is None and command.delay_ms is None and command.run_at_ms is None and not command.lifo
 
 
 def _new_due_time(command: UpdateJob, now_ms: int) -> int | None:

@@ -185,6 +185,8 @@ class JobRecord(Value, frozen=True):
     node: Node | None = None
     pending_children: int = 0
     deduplication_id: str = ""
+    last_error: str = ""
+    data_preview: bytes = b""
 
 
 class GetJob(msgspec.Struct, frozen=True, array_like=True, tag=50):
@@ -236,10 +238,21 @@ class JobFilter(Value, frozen=True):
     allowed: list[str] | None = None
     scheduler: str = ""
     flow: JobRef | None = None
+    search_contents: bool = False
+    error: str = ""
+    error_group: str = ""
+    retrying: bool = False
+    finished_after_ms: int = 0
+    worker_id: str = ""
 
 
 class ListJobs(msgspec.Struct, frozen=True, array_like=True, tag=52):
-    """List up to `limit` jobs by number, scanning at most `scan_limit` rows, or 10,000. Returns JobPage."""
+    """List up to `limit` jobs by number, scanning at most `scan_limit` rows, or 10,000. Returns JobPage.
+
+    Attributes:
+        after_finished_ms: When the job numbered `after` finished, or 0 if it had not. Orders by finish time use it.
+        group_errors: Summarize retrying and failed jobs instead of listing jobs.
+    """
 
     filter: JobFilter
     limit: int = 100
@@ -248,6 +261,22 @@ class ListJobs(msgspec.Struct, frozen=True, array_like=True, tag=52):
     full: bool = False
     skip_total: bool = False
     scan_limit: int = 0
+    by_finish_time: bool = False
+    after_finished_ms: int = 0
+    previews: bool = False
+    group_errors: bool = False
+
+
+class ErrorGroup(msgspec.Struct, array_like=True):
+    """The failed and retrying jobs whose errors have the same pattern."""
+
+    pattern: str
+    first_at_ms: int
+    last_at_ms: int
+    last_error: str
+    last_job: JobRef
+    failed: int = 0
+    retrying: int = 0
 
 
 class JobPage(msgspec.Struct, frozen=True, array_like=True, tag=152):
@@ -257,6 +286,8 @@ class JobPage(msgspec.Struct, frozen=True, array_like=True, tag=152):
     next: int | None
     total: int = 0
     total_is_capped: bool = False
+    next_finished_ms: int = 0
+    error_groups: list[ErrorGroup] = []
 
 
 class ListJobLogs(msgspec.Struct, frozen=True, array_like=True, tag=53):

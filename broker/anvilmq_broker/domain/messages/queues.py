@@ -56,6 +56,19 @@ class QueueControls(Value, frozen=True):
         return self.paused_at_ms is not None or self.declared_pause_at_ms is not None
 
 
+class QueueMetricPoint(Value, frozen=True):
+    """A queue's activity during the step that begins at `at_ms`."""
+
+    at_ms: int
+    added: int
+    completed: int
+    failed: int
+    wait_p95_ms: int
+    run_p95_ms: int
+    failed_attempts: int = 0
+    backlog: int = 0
+
+
 class QueueRecord(Value, frozen=True):
     """A queue's controls and current activity.
 
@@ -74,6 +87,9 @@ class QueueRecord(Value, frozen=True):
     halted_groups: int = 0
     workers: int = 0
     totals: tuple[int, int, int] | None = None
+    retrying: int = 0
+    retrying_is_capped: bool = False
+    recent: QueueMetricPoint | None = None
 
 
 class UpdateQueue(msgspec.Struct, frozen=True, array_like=True, tag=800):
@@ -151,17 +167,6 @@ class GetQueueMetrics(msgspec.Struct, frozen=True, array_like=True, tag=808):
     start_at_ms: int = 0
     end_at_ms: int = 0
     step_ms: int = 60_000
-
-
-class QueueMetricPoint(Value, frozen=True):
-    """A queue's activity during the step that begins at `at_ms`."""
-
-    at_ms: int
-    added: int
-    completed: int
-    failed: int
-    wait_p95_ms: int
-    run_p95_ms: int
 
 
 class QueueMetrics(msgspec.Struct, frozen=True, array_like=True, tag=809):

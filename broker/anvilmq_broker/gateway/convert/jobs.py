@@ -9,7 +9,7 @@ from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.messages.attempts import ErrorInfo
 from anvilmq_broker.domain.messages.common import JobRef, Node
 from anvilmq_broker.domain.messages.flows import Child
-from anvilmq_broker.domain.messages.jobs import AttemptRecord, JobFilter, JobRecord, Wait
+from anvilmq_broker.domain.messages.jobs import AttemptRecord, ErrorGroup, JobFilter, JobRecord, Wait
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import JSON, enum_or_default, format_job_id, proto_enum
@@ -30,7 +30,7 @@ def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | No
     for index, state in enumerate(message.states):
         if int(state) not in _STATES:
             raise invalid(f"filter.states[{index}]", "must be a valid job state")
-    for field in ("created_after_at_ms", "created_before_at_ms", "finished_before_at_ms"):
+    for field in ("created_after_at_ms", "created_before_at_ms", "finished_before_at_ms", "finished_after_at_ms"):
         validate.instant(getattr(message, field), f"filter.{field}")
     return JobFilter(
         queue=message.queue,
@@ -46,6 +46,24 @@ def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | No
         allowed=allowed,
         scheduler=validate.queue(message.scheduler, "filter.scheduler") if message.scheduler else "",
         flow=_parse_flow_id(message.flow_id, "filter.flow_id") if message.flow_id else None,
+        search_contents=message.search_contents,
+        error=validate.text(message.error, "filter.error", limits.MAX_REASON_BYTES),
+        error_group=validate.text(message.error_group, "filter.error_group", limits.MAX_REASON_BYTES),
+        retrying=message.retrying,
+        finished_after_ms=message.finished_after_at_ms,
+        worker_id=validate.name(message.worker_id, "filter.worker_id") if message.worker_id else "",
+    )
+
+
+def error_group_message(group: ErrorGroup) -> job_service_pb2.ErrorGroup:
+    return job_service_pb2.ErrorGroup(
+        pattern=group.pattern,
+        failed_count=group.failed,
+        retrying_count=group.retrying,
+        first_at_ms=group.first_at_ms,
+        last_at_ms=group.last_at_ms,
+        last_error=group.last_error,
+        last_job_id=format_job_id(group.last_job),
     )
 
 
@@ -91,6 +109,8 @@ def job_message(record: JobRecord, now_ms: int, *, full: bool) -> types_pb2.Job:
         scheduler=record.scheduler,
         tick_at_ms=record.tick_at_ms,
         caused_by_job_id=format_job_id(record.caused_by),
+        last_error=record.last_error,
+        data_preview=record.data_preview,
     )
     if record.node is not None:
         _set_flow_fields(message, record.node)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from anvilmq_broker.domain.messages.adding import PolicyPatch
 from anvilmq_broker.domain.messages.queues import QueueRecord, QueueSettings
@@ -81,4 +81,7 @@ def queue_message(record: QueueRecord) -> pb.Queue:
     )
     if record.totals is not None:
         message.totals.added, message.totals.completed, message.totals.failed = record.totals
+    if record.recent is not None:
+        message.recent.CopyFrom(pb.QueueMetricPoint(**asdict(record.recent)))
+    message.retrying_count, message.retrying_count_is_capped = record.retrying, record.retrying_is_capped
     return message

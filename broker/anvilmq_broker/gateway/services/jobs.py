@@ -29,12 +29,12 @@ from anvilmq_broker.domain.messages.jobs import (
     RetryJob,
     WaitJob,
 )
-from anvilmq_broker.domain.state import State
+from anvilmq_broker.domain.state import TERMINAL, State
 from anvilmq_broker.gateway import limits, status, validate
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum
 from anvilmq_broker.gateway.convert.job_specs import parse_job_spec
-from anvilmq_broker.gateway.convert.jobs import job_message, parse_job_filter
+from anvilmq_broker.gateway.convert.jobs import error_group_message, job_message, parse_job_filter
 from anvilmq_broker.gateway.convert.reports import log_line_message
 from anvilmq_broker.gateway.errors import Rejected, batch_too_large, invalid, with_index, with_prefix
 from anvilmq_proto.v1 import job_service_pb2 as pb
@@ -208,20 +208,32 @@ async def list_jobs(context: Context, call: Call, request: pb.ListJobsRequest) -
     """Return a page of the jobs that match a filter."""
     allowed = None if request.filter.queue else call.allowed
     full = request.view == types_pb2.JOB_VIEW_FULL
+    if request.by_finish_time and not (request.filter.states and set(request.filter.states) <= TERMINAL):
+        raise invalid("filter.states", "must list only completed, failed and cancelled when by_finish_time is set")
+    # The other orders keep the token format of earlier releases.
+    has_time = request.by_finish_time or request.group_errors
+    position = context.pages.position(request, tuple[int, int] if has_time else int)
+    after, after_finished_ms = position if has_time and position else (position, 0)
     query = ListJobs(
         parse_job_filter(request.filter, allowed),
         validate.page_size(request.page_size),
-        context.pages.position(request, int),
+        after,
         request.oldest_first,
         full,
         request.skip_total,
         validate.number(request.scan_limit, "scan_limit", 0, MAX_SCANNED_ROWS),
+        by_finish_time=request.by_finish_time,
+        after_finished_ms=after_finished_ms,
+        previews=request.include_previews,
+        group_errors=request.group_errors,
     )
     page = await context.query(query, JobPage)
     now_ms = context.clock.wall_ms()
+    position = (page.next, page.next_finished_ms) if has_time and page.next else page.next
     return pb.ListJobsResponse(
         jobs=[job_message(record, now_ms, full=full) for record in page.jobs],
-        next_page_token=context.pages.token(request, page.next),
+        error_groups=map(error_group_message, page.error_groups),
+        next_page_token=context.pages.token(request, position),
         total=page.total,
         total_is_capped=page.total_is_capped,
     )

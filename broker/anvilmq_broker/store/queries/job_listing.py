@@ -2,84 +2,125 @@
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Iterator
+from itertools import chain, islice
 from typing import Final
 
-import msgspec
+from msgspec.structs import replace
 
 from anvilmq_broker.domain import filters
 from anvilmq_broker.domain.jobs import view
+from anvilmq_broker.domain.jobs.error_patterns import pattern_of
 from anvilmq_broker.domain.messages.common import JobRef
-from anvilmq_broker.domain.messages.jobs import JobFilter, JobPage, JobRecord, ListJobs
-from anvilmq_broker.domain.queues import queue_scope
+from anvilmq_broker.domain.messages.jobs import ErrorGroup, JobFilter, JobPage, JobRecord, ListJobs
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store import schema
-from anvilmq_broker.store.cache import Cache, Queue
-from anvilmq_broker.store.db.protocol import Database, Row
+from anvilmq_broker.store.cache import Cache
+from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries import records
-from anvilmq_broker.store.rows import job_rows
+from anvilmq_broker.store.queries.job_scans import QUEUED, ROWS, Candidate, scan
 
 PAGE_BYTES: Final = 4 << 20
 """A page ends once it reaches this size. It always has room for one job."""
-_ROWS: Final = 500
 _RECORDS_PER_LOAD: Final = 100
-_MAX_MERGED_SCANS: Final = 500
-
-
-class Candidate(msgspec.Struct, gc=False):
-    """The fields of a job that list filters need."""
-
-    number: int
-    created_ms: int
-    queue: str
-    name: str
-    state: State
-    run_at_ms: int
-    finished_at_ms: int
-    finish_reason: int
-    key: str
-    labels: dict[str, str] | None
-    scheduler: str = ""
-    flow: JobRef | None = None
-    group_id: str = ""
-    starts: int = 0
-
-    @property
-    def terminal(self) -> bool:
-        return self.state >= State.COMPLETED
+_MAX_SEARCHED_PAYLOAD_BYTES: Final = 8 << 10
+_PREVIEW_BYTES: Final = 120
+_MAX_ERROR_GROUPS: Final = 1_000
 
 
 def list_jobs(cache: Cache, db: Database, query: ListJobs, now_ms: int) -> JobPage:
     """Return one page. The first page includes a total, so it scans further unless the cached counts provide one."""
+    if query.group_errors:
+        return _group_errors(cache, db, query, now_ms)
     counting = query.after is None and not query.skip_total
     known = _known_total(cache, query.filter) if counting else 0
-    numbers: list[int] = []
-    total, last = 0, query.after
+    selected: list[Candidate] = []
+    total, last = 0, None
     more = capped = False
-    for scanned, job in enumerate(scan(cache, db, query, skip_empty=True)):
+    for scanned, job in enumerate(_with_payloads(db, query.filter, scan(cache, db, query, skip_empty=True))):
         if scanned == (query.scan_limit or filters.MAX_SCANNED_ROWS):
             more = capped = True
             break
-        full = len(numbers) == query.limit
+        full = len(selected) == query.limit
         if full:
             more = True
             if known is not None:
                 break
         else:
-            last = job.number
-        if filters.matches(query.filter, job, job.labels, now_ms):
+            last = job
+        if filters.matches(query.filter, job, job.labels, now_ms, job.details):
             total += 1
             if not full:
-                numbers.append(job.number)
-    page = _load_page(cache, db, numbers, full=query.full)
-    if len(page) < len(numbers):
-        more, last = True, page[-1].number
+                selected.append(job)
+    page = _annotate(db, query, selected, _load_page(cache, db, [job.number for job in selected], full=query.full))
+    if len(page) < len(selected):
+        more, last = True, selected[len(page) - 1]
     if not counting:
         total, capped = 0, False
     elif known is not None:
         total, capped = min(known, filters.MAX_SCANNED_ROWS), known > filters.MAX_SCANNED_ROWS
-    return JobPage(page, last if more else None, total, capped)
+    if more and last is not None:
+        return JobPage(page, last.number, total, capped, last.finished_at_ms)
+    return JobPage(page, None, total, capped)
+
+
+def _group_errors(cache: Cache, db: Database, query: ListJobs, now_ms: int) -> JobPage:
+    retrying = replace(query, filter=replace(query.filter, retrying=True), oldest_first=False, limit=ROWS)
+    failed = replace(retrying, filter=replace(query.filter, states=[State.FAILED]), by_finish_time=True)
+    states = set(query.filter.states or State)
+    scans = []
+    if not query.after_finished_ms and states & set(QUEUED):
+        scans.append(scan(cache, db, replace(retrying, by_finish_time=False), skip_empty=True))
+    if State.FAILED in states and not query.filter.retrying:
+        scans.append(
+            scan(cache, db, failed if query.after_finished_ms else replace(failed, after=None), skip_empty=True)
+        )
+    candidates = _with_payloads(db, query.filter, chain(*scans))
+    groups: dict[str, ErrorGroup] = {}
+    for job in islice(candidates, query.scan_limit or filters.MAX_SCANNED_ROWS):
+        last = job
+        if (error := job.details.last_error) and filters.matches(query.filter, job, job.labels, now_ms, job.details):
+            at_ms, ref, pattern = (
+                job.finished_at_ms or job.started_at_ms,
+                JobRef(job.number, job.created_ms),
+                pattern_of(error),
+            )
+            group = groups.setdefault(pattern, ErrorGroup(pattern, at_ms, at_ms, error, ref))
+            group.failed += job.terminal
+            group.retrying += not job.terminal
+            group.first_at_ms = min(group.first_at_ms, at_ms)
+            if at_ms > group.last_at_ms:
+                group.last_at_ms, group.last_error, group.last_job = at_ms, error, ref
+    ordered = sorted(groups.values(), key=lambda group: -group.failed - group.retrying)
+    page = JobPage([], None, len(ordered), error_groups=ordered[:_MAX_ERROR_GROUPS])
+    return (
+        page
+        if next(candidates, None) is None
+        else replace(page, next=last.number, next_finished_ms=last.finished_at_ms)
+    )
+
+
+def _with_payloads(db: Database, job_filter: JobFilter, jobs: Iterator[Candidate]) -> Iterator[Candidate]:
+    """Add the payloads to the candidates if the filter searches them."""
+    if not (job_filter.search and job_filter.search_contents):
+        yield from jobs
+        return
+    while chunk := list(islice(jobs, _RECORDS_PER_LOAD)):
+        payloads = _small_payloads(db, chunk)
+        for job in chunk:
+            job.details = job.details._replace(payload=payloads.get(job.number, b""))
+            yield job
+
+
+def _small_payloads(db: Database, jobs: list[Candidate]) -> dict[int, bytes]:
+    return dict(db.run_each("get_small_payloads", [job.number for job in jobs], _MAX_SEARCHED_PAYLOAD_BYTES))
+
+
+def _annotate(db: Database, query: ListJobs, jobs: list[Candidate], page: list[JobRecord]) -> list[JobRecord]:
+    payloads = _small_payloads(db, jobs) if query.previews and jobs else {}
+    return [
+        replace(record, last_error=job.details.last_error, data_preview=payloads.get(job.number, b"")[:_PREVIEW_BYTES])
+        for job, record in zip(jobs, page, strict=False)
+    ]
 
 
 def _load_page(cache: Cache, db: Database, numbers: list[int], *, full: bool) -> list[JobRecord]:
@@ -108,97 +149,3 @@ def _known_total(cache: Cache, job_filter: JobFilter) -> int | None:
         for (queue, state), jobs in cache.job_counts().items()
         if job_filter.queue in ("", queue) and (not job_filter.states or state in job_filter.states)
     )
-
-
-def scan(cache: Cache, db: Database, query: ListJobs, *, skip_empty: bool = False) -> Iterator[Candidate]:
-    """Yield candidates in page order, using the narrowest index that the filter allows.
-
-    `skip_empty` relies on the committed job counts, so it must not be set inside a transaction.
-    """
-    job_filter = query.filter
-    if job_filter.flow is not None:
-        name = "oldest_jobs_of_flow" if query.oldest_first else "newest_jobs_of_flow"
-        yield from _pages(cache, db, name, (job_filter.flow.number,), query)
-        return
-    if job_filter.states and not job_filter.queue:
-        scopes = [
-            (queue.id, state)
-            for name, queue in cache.queues.items()
-            for state in _stored_states(job_filter.states, queue)
-            if (not skip_empty or cache.jobs_in(schema.count_key(queue.id, state)))
-            and queue_scope.allowed(name, job_filter.allowed)
-        ]
-        if len(scopes) <= _MAX_MERGED_SCANS:
-            # Each scan starts with its share of the page.
-            share = msgspec.structs.replace(query, limit=query.limit // max(len(scopes), 1) + 1)
-            yield from _merge_states(cache, db, scopes, share, growth=2)
-            return
-    if not job_filter.queue:
-        yield from _pages(cache, db, "oldest_jobs" if query.oldest_first else "newest_jobs", (), query)
-        return
-    queue = cache.queues.get(job_filter.queue)
-    if queue is None:
-        return
-    yield from _merge_states(
-        cache, db, [(queue.id, state) for state in _stored_states(job_filter.states, queue)], query
-    )
-
-
-def _merge_states(
-    cache: Cache, db: Database, scopes: list[tuple[int, int]], query: ListJobs, growth: int = _ROWS
-) -> Iterator[Candidate]:
-    name = "oldest_jobs_in_state" if query.oldest_first else "newest_jobs_in_state"
-    scans = [_pages(cache, db, name, scope, query, growth) for scope in scopes]
-    yield from heapq.merge(*scans, key=_number, reverse=not query.oldest_first)
-
-
-def _number(job: Candidate) -> int:
-    return job.number
-
-
-def _stored_states(reported: list[State], queue: Queue) -> list[int]:
-    if not reported:
-        return [int(state) for state in State]
-    stored = set(reported)
-    # A delayed job that is due is reported as waiting, and a waiting job in an ordering delay as delayed.
-    if State.WAITING in reported or (State.DELAYED in reported and queue.controls.settings.ordering_delay_ms):
-        stored |= {State.WAITING, State.DELAYED}
-    return sorted(map(int, stored))
-
-
-def _pages(
-    cache: Cache, db: Database, name: str, scope: tuple[int, ...], query: ListJobs, growth: int = _ROWS
-) -> Iterator[Candidate]:
-    after = query.after if query.after is not None else 0 if query.oldest_first else schema.MAX_JOB_NUMBER
-    # Start with just enough rows for an unfiltered page.
-    page = min(query.limit + 1, _ROWS)
-    while rows := db.run(name, *scope, after, page):
-        for row in rows:
-            job = _to_candidate(cache, row)
-            yield job
-        if len(rows) < page:
-            return
-        after, page = job.number, min(page * growth, _ROWS)
-
-
-def load_candidates(cache: Cache, db: Database, numbers: list[int]) -> list[Candidate]:
-    """Load the fields that filters need for the given jobs."""
-    return [_to_candidate(cache, row) for row in db.run_each("get_candidates", numbers)] if numbers else []
-
-
-def _to_candidate(cache: Cache, row: Row) -> Candidate:
-    (
-        number, created, queue_id, name, state, run_at, finished, reason, key, labels, scheduler, flow_id,
-        flow_created_ms, group_id, starts,
-    ) = row  # fmt: skip
-    # A bulk action can see, but never selects, a job whose queue was created by the open transaction.
-    queue = cache.queue_names.get(queue_id, "")
-    flow = None if flow_id is None else JobRef(flow_id, flow_created_ms)
-    return Candidate(
-        number, created, queue, name, _STATES[state], run_at, finished or 0, reason or 0, key or "",
-        job_rows.unpack_strings(labels), scheduler or "", flow, group_id or "", starts,
-    )  # fmt: skip
-
-
-_STATES: Final = (State.WAITING, *State)
-"""States indexed by their stored number. Index 0 is unused."""

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import heapq
+from collections import Counter
 from collections.abc import Callable
 from typing import Final
+
+from msgspec.structs import replace
 
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
@@ -15,11 +18,12 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import ready_queue
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
-from anvilmq_broker.store.queries import group_queries
+from anvilmq_broker.store.queries import group_queries, job_scans
 from anvilmq_broker.store.schema import count_key
 
 MAX_CHECKED_DELAYS: Final = 5_000
 """Maximum number of delayed jobs that one query reads, so that its cost does not grow with the backlog."""
+_MAX_CHECKED_RETRIES: Final = 5_000
 
 
 def is_visible(queue_id: int, controls: QueueControls, jobs_in: Callable[[int], int]) -> bool:
@@ -33,7 +37,7 @@ def get_queue(cache: Cache, db: Database, query: GetQueue, now_ms: int) -> Queue
         return rejections.queue_not_found(query.queue)
     records = _records(cache, db, [query.queue], now_ms)
     _adjust_counts(cache, db, records, now_ms, count_due=query.count_due_as_waiting)
-    return QueuePage(records)
+    return QueuePage(_with_retrying(cache, db, records) if query.count_due_as_waiting else records)
 
 
 def list_queues(cache: Cache, db: Database, query: ListQueues, now_ms: int) -> QueuePage:
@@ -49,6 +53,8 @@ def list_queues(cache: Cache, db: Database, query: ListQueues, now_ms: int) -> Q
     page = names[: query.limit]
     records = _records(cache, db, page, now_ms)
     _adjust_counts(cache, db, records, now_ms, count_due=query.count_due_as_waiting)
+    if query.count_due_as_waiting:
+        records = _with_retrying(cache, db, records)
     return QueuePage(records, page[-1] if len(names) > len(page) else "")
 
 
@@ -86,6 +92,26 @@ def _adjust_counts(cache: Cache, db: Database, records: list[QueueRecord], now_m
             for queue_id, jobs in db.run_each(statement, list(counts), limit, now_ms):
                 counts[queue_id][stored] -= jobs
                 counts[queue_id][reported] += jobs
+
+
+def _with_retrying(cache: Cache, db: Database, records: list[QueueRecord]) -> list[QueueRecord]:
+    """Count the retrying jobs. Every queue gets some checks, so that no outage can go unnoticed."""
+    ids = [cache.queues[record.name].id for record in records]
+    scopes = [(queue_id, int(state)) for queue_id in ids for state in job_scans.QUEUED if cache.jobs_in(count_key(queue_id, state))]
+    if not scopes:
+        return records
+    limit = max(_MAX_CHECKED_RETRIES // len(scopes), 5)
+    retrying: Counter[int] = Counter()
+    capped = set()
+    for queue_id, packed in db.run_rows("count_retrying_jobs", scopes, limit):
+        checked, failing = divmod(packed, 65_536)
+        retrying[queue_id] += failing
+        if checked == limit:
+            capped.add(queue_id)
+    return [
+        replace(record, retrying=retrying[queue_id], retrying_is_capped=queue_id in capped)
+        for queue_id, record in zip(ids, records, strict=True)
+    ]
 
 
 def _limit_per_queue(sizes: list[int]) -> int:

@@ -1,7 +1,27 @@
 -- define: LISTING_COLUMNS
 -- The columns that job list filters need.
 j.id, j.created_ms, j.queue_id, j.name, j.state, DUE_AT, j.finished_at, j.finish_reason, b.idempotency_key, b.labels,
-    j.scheduler, j.flow_id, j.flow_created_ms, j.group_id, j.starts
+    j.scheduler, j.flow_id, j.flow_created_ms, j.group_id, j.starts, j.worker_id, CASE
+        WHEN j.state = FAILED THEN j.finish_message
+        WHEN j.state IN (WAITING, DELAYED) AND j.starts > 0 THEN (
+            SELECT LAST_ERROR FROM attempts AS a WHERE a.job_id = j.id ORDER BY a.start DESC LIMIT 1
+        )
+    END, j.started_at
+
+-- define: LAST_ERROR
+-- Why an attempt did not succeed, or NULL if its handler chose to continue later. 2 to 5 are attempt outcomes.
+CASE
+    WHEN a.outcome = 2 OR (a.outcome = 5 AND a.error_message LIKE '%no handler%') THEN substr(
+        coalesce(a.error_type, '') || CASE WHEN a.error_type <> '' AND a.error_message <> '' THEN ': ' ELSE '' END
+        || coalesce(a.error_message, ''), 1, 1000
+    )
+    WHEN a.outcome = 3 THEN 'the attempt timed out'
+    WHEN a.outcome = 4 THEN 'the worker stopped responding'
+END
+
+-- define: IN_FINISH_INDEX
+-- The condition of the jobs_by_finish index. SQLite uses a partial index only if a query repeats its condition.
+((j.state IN (1, 2) AND j.starts > 0) OR j.state > 5 OR (j.state = 5 AND (j.pinned = 1 OR j.prune_at IS NOT NULL)))
 
 -- define: SCHEDULER_COLUMNS
 -- The columns that scheduler_rows.to_stored reads.

@@ -52,6 +52,21 @@ spec:
       annotations:
         summary: Jobs in queue {{ $queue }} in {{ $namespace }} are waiting too long.
         description: Add workers, or check the limits with `kubectl anvilmq -n {{ $namespace }} queue get {{ $queue }}`.
+    - alert: AnvilMQAttemptsFailing
+      expr: |
+        sum by (namespace, queue) (increase(anvilmq_attempts_total{outcome=~"failed|timed_out|stalled"}[10m])) >= 5
+        > sum by (namespace, queue) (increase(anvilmq_attempts_total{outcome="completed"}[10m]))
+      for: 2m
+      labels: {severity: warning}
+      annotations:
+        summary: Most attempts in queue {{ $queue }} in {{ $namespace }} are failing.
+        description: Run `kubectl anvilmq -n {{ $namespace }} job errors --queue {{ $queue }}` to see the errors.
+    - alert: AnvilMQJobsFailed
+      expr: sum by (namespace, queue) (increase(anvilmq_jobs_finished_total{state="failed"}[15m])) > 0
+      labels: {severity: warning}
+      annotations:
+        summary: Jobs in queue {{ $queue }} in {{ $namespace }} have failed permanently.
+        description: Run `kubectl anvilmq -n {{ $namespace }} job errors --queue {{ $queue }}` to see the errors.
     - alert: AnvilMQScheduleFailing
       expr: anvilmq_scheduler_consecutive_failures >= {{ int $alerts.scheduleFailures }}
       for: 5m

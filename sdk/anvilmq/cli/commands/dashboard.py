@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 import re
 import signal
 from typing import Annotated
@@ -30,6 +31,19 @@ async def dashboard(
     allow_anonymous: Annotated[
         bool, option("--allow-anonymous", "Serve other machines even if the broker does not require tokens.")
     ] = False,
+    base_path: Annotated[
+        str, option("--base-path PATH", "Path prefix under which a proxy serves the dashboard, such as /anvilmq.")
+    ] = "",
+    trusted_proxies: Annotated[
+        list[str] | None,
+        option(
+            "--trusted-proxy CIDR",
+            "Address or network of an authenticating proxy that sends each user's broker token. Can be repeated.",
+        ),
+    ] = None,
+    token_header: Annotated[
+        str, option("--token-header NAME", "Header in which a trusted proxy sends the token.")
+    ] = "Authorization",
 ) -> None:
     """Serve the web dashboard until Ctrl-C.
 
@@ -45,8 +59,18 @@ async def dashboard(
             raise exits.UsageError("--allowed-host", f"must be a host name without a scheme or port, got {name!r}")
     try:
         from anvilmq_dashboard import server
+        from anvilmq_dashboard.web.base_path import PATTERN
+        from anvilmq_dashboard.web.proxy import TrustedProxy
     except ModuleNotFoundError as error:
         raise exits.CommandExit(exits.FAILED, f"error: {missing_dependency(error, 'dashboard')}") from error
+    if not PATTERN.fullmatch(base_path := base_path.rstrip("/")):
+        raise exits.UsageError("--base-path", f"must be a path such as /anvilmq, got {base_path!r}")
+    try:
+        networks = [ipaddress.ip_network(text, strict=False) for text in trusted_proxies or ()]
+    except ValueError as error:
+        raise exits.UsageError("--trusted-proxy", f"{error}; use a form such as 10.0.0.0/16") from error
+    if not re.fullmatch(r"[A-Za-z0-9-]+", token_header) or (token_header != "Authorization" and not networks):
+        raise exits.UsageError("--token-header", "must be a header name, and requires --trusted-proxy")
     broker = cli.resolve_connection().read_settings()
     try:
         listener = server.listen(host, port)
@@ -59,6 +83,8 @@ async def dashboard(
         allowed_hosts=allowed_hosts or (),
         allow_anonymous=allow_anonymous,
         timeout_s=cli.connection.timeout_s,
+        base_path=base_path,
+        proxy=TrustedProxy(networks, token_header) if networks else None,
     ) as url:
         for number in (signal.SIGINT, signal.SIGTERM):
             asyncio.get_running_loop().add_signal_handler(number, stopped.set)

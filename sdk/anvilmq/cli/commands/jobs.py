@@ -32,6 +32,10 @@ async def list_jobs(
     search: Annotated[
         str | None, option("--search TEXT", "Match jobs whose ID, name or idempotency key contains this text.")
     ] = None,
+    in_contents: Annotated[
+        bool, option("--in-contents", "Make --search also match errors, and payloads of up to 8 KiB.")
+    ] = False,
+    by_finish_time: Annotated[bool, option("--by-finish-time", "Order finished jobs by when they finished.")] = False,
     oldest_first: Annotated[bool, option("--oldest-first", "List the oldest jobs first.")] = False,
     full: Annotated[
         bool, option("--full", "Include the payload, result, attempts and policy in JSON and YAML output.")
@@ -54,10 +58,38 @@ async def list_jobs(
         oldest_first=oldest_first,
         view=types_pb2.JOB_VIEW_FULL if full else types_pb2.JOB_VIEW_BASIC,
     )
-    request.filter.search = search or ""
+    request.filter.search, request.filter.search_contents = search or "", in_contents
+    if by_finish_time:
+        job_filters.require_terminal(flags)
+        request.by_finish_time = True
+        request.filter.states[:] = request.filter.states or [
+            types_pb2.JOB_STATE_COMPLETED,
+            types_pb2.JOB_STATE_FAILED,
+            types_pb2.JOB_STATE_CANCELLED,
+        ]
     async with cli.admin() as admin:
         listing = cli.printer.listing(job_views.view(now))
         await paging.print_pages(listing, flags, admin.list_jobs, request, lambda page: page.jobs)
+
+
+async def errors(cli: Cli, **flags: Unpack[FilterFlags]) -> None:
+    """Group failed and retrying jobs by their error, largest group first.
+
+    \b
+    anvilmq job errors --queue mail
+    anvilmq job retry --queue mail --error-group 'ConnectionError: refused by *'
+    """
+    from anvilmq.cli.output import job_views
+    from anvilmq.cli.output.progress import Progress
+    from anvilmq.tooling import error_groups
+
+    now = cli.now_ms()
+    async with cli.admin() as admin:
+        with Progress(cli.terminal, cli.clock, "group", unit="jobs", total=None) as progress:
+            groups = await error_groups.fetch_all(admin, job_filters.from_flags(flags, now), progress.add)
+    listing = cli.printer.listing(job_views.error_group_view(now))
+    listing.add(groups)
+    listing.end("")
 
 
 async def get_job(cli: Cli, job_id: JobId) -> None:

@@ -36,6 +36,15 @@ class FilterFlags(TypedDict):
         str | None,
         option("--finish-reason REASON", "Match jobs that finished for this reason, such as attempts_exhausted."),
     ]
+    finished_after: Annotated[
+        str | None,
+        option("--finished-after TIME", "Match jobs that finished after this time, such as 2030-01-31T09:30Z or 2h (ago)."),
+    ]
+    finished_before: Annotated[str | None, option("--finished-before TIME", "Match jobs that finished before this time.")]
+    error: Annotated[str | None, option("--error TEXT", "Match jobs whose last error contains this text.")]
+    error_group: Annotated[str | None, option("--error-group PATTERN", "Match the jobs of one group from `job errors`.")]
+    retrying: Annotated[bool | None, option("--retrying", "Match jobs that are waiting for a retry after an error.")]
+    worker: Annotated[str | None, option("--worker ID", "Match jobs whose last attempt ran on this worker.")]
 
 
 def from_flags(flags: FilterFlags, now_ms: int) -> JobFilter:
@@ -45,6 +54,9 @@ def from_flags(flags: FilterFlags, now_ms: int) -> JobFilter:
 
     def ago_ms(flag: str, text: str | None) -> int:
         return now_ms - times.duration_ms(flag, text) if text else 0
+
+    def instant_ms(flag: str, text: str | None) -> int:
+        return times.timestamp_ms(flag, text) if text and text[4:5] == "-" else ago_ms(flag, text)
 
     reason = flags["finish_reason"]
     return JobFilter(
@@ -57,6 +69,12 @@ def from_flags(flags: FilterFlags, now_ms: int) -> JobFilter:
         created_after_at_ms=ago_ms("--since", flags["since"]),
         created_before_at_ms=ago_ms("--before", flags["before"]),
         finish_reason=values.enum_name("--finish-reason", types_pb2.FinishReason, reason) if reason else None,
+        finished_after_at_ms=instant_ms("--finished-after", flags["finished_after"]),
+        finished_before_at_ms=instant_ms("--finished-before", flags["finished_before"]),
+        error=flags["error"],
+        error_group=flags["error_group"],
+        retrying=bool(flags["retrying"]),
+        worker_id=flags["worker"],
     )
 
 

@@ -18,7 +18,7 @@ from anvilmq.cli import exits
 from anvilmq.cli.context import Cli
 from anvilmq.cli.operations.paging import pages
 from anvilmq.cli.output.messages import describe_error
-from anvilmq.tooling import time_text
+from anvilmq.tooling import job_reasons, time_text
 from anvilmq_proto.v1 import system_service_pb2 as system
 from anvilmq_proto.v1.queue_service_pb2 import ListQueuesRequest
 from anvilmq_proto.v1.scheduler_service_pb2 import ListSchedulersRequest
@@ -103,7 +103,12 @@ async def _check_broker(cli: Cli, admin: Admin) -> AsyncIterator[Finding]:
         yield Finding("clock", "ok", "in sync with the broker")
     for finding in _check_configuration(info):
         yield finding
-    for name, check in (("storage", _check_storage), ("workers", _check_workers), ("schedules", _check_schedules)):
+    for name, check in (
+        ("storage", _check_storage),
+        ("workers", _check_workers),
+        ("attempts", _check_failures),
+        ("schedules", _check_schedules),
+    ):
         try:
             async for finding in check(admin):
                 yield finding
@@ -158,6 +163,21 @@ async def _check_workers(admin: Admin) -> AsyncIterator[Finding]:
         yield Finding("workers", "warning", f"ready jobs but no worker: {_list_names(unserved)}", remedy)
     else:
         yield Finding("workers", "ok", "no queue is missing a worker")
+
+
+async def _check_failures(admin: Admin) -> AsyncIterator[Finding]:
+    request = ListQueuesRequest(count_due_as_waiting=True)
+    failing = [
+        queue.queue
+        async for page in pages(admin.list_queues, request, lambda page: page.queues, None)
+        for queue in page.queues
+        if job_reasons.is_failing(queue)
+    ]
+    if failing:
+        remedy = "Run `anvilmq job errors` to see the errors."
+        yield Finding("attempts", "warning", f"most attempts are failing: {_list_names(failing)}", remedy)
+    else:
+        yield Finding("attempts", "ok", "no queue is failing")
 
 
 async def _check_schedules(admin: Admin) -> AsyncIterator[Finding]:

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from anvilmq_proto.v1.flow_service_pb2 import FlowSummary
+    from anvilmq_proto.v1.job_service_pb2 import ErrorGroup
 
 _STACK_LINES: Final = 12
 
@@ -48,9 +49,25 @@ def view(now_ms: int) -> View[types.Job]:
             Column("KEY", lambda job: job.idempotency_key, wide=True),
             Column("SCHEDULE", lambda job: job.scheduler, wide=True),
             Column("LABELS", lambda job: _pairs(job.labels), wide=True),
+            Column("ERROR", lambda job: job.last_error.partition("\n")[0], wide=True),
         ),
         details=lambda job: details(job, now_ms),
         name=lambda job: job.job_id,
+    )
+
+
+def error_group_view(now_ms: int) -> View[ErrorGroup]:
+    return View(
+        columns=(
+            Column("FAILED", lambda group: str(group.failed_count)),
+            Column("RETRYING", lambda group: str(group.retrying_count)),
+            Column("FIRST", lambda group: time_text.age(group.first_at_ms, now_ms)),
+            Column("LAST", lambda group: time_text.age(group.last_at_ms, now_ms)),
+            Column("LAST JOB", lambda group: group.last_job_id, wide=True),
+            Column("PATTERN", lambda group: group.pattern),
+        ),
+        details=lambda _: (),
+        name=lambda group: group.pattern,
     )
 
 

@@ -14,7 +14,7 @@ from anvilmq_broker.store.handlers.common.subtrees import Subtrees
 from anvilmq_broker.store.handlers.managing import bulk_selection, cancellations, edits, obliteration, retries
 from anvilmq_broker.store.handlers.managing.bulk_selection import MAX_JOBS, Selection
 from anvilmq_broker.store.protocol import BLOCKED, Applied, administered
-from anvilmq_broker.store.queries import job_listing, queue_queries
+from anvilmq_broker.store.queries import job_scans, queue_queries
 from anvilmq_broker.store.transaction import Transaction
 
 _QUEUE_ACTIONS: Final = frozenset({BulkAction.DRAIN, BulkAction.CLEAN, BulkAction.OBLITERATE})
@@ -53,7 +53,7 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
     # Matching descendants join their parent's batch. Otherwise the parent could run before they were retried.
     trees, cursor = selection.load_subtrees(tx)
     matching = {job.number for job in trees.tops}
-    for child in job_listing.load_candidates(tx.cache, tx.db, sorted(trees.parents.keys() - matching)):
+    for child in job_scans.load_candidates(tx.cache, tx.db, sorted(trees.parents.keys() - matching)):
         if bulk_selection.matches(command, child, selection.start, tx.now_ms):
             matching.add(child.number)
     jobs = [job for job in trees.jobs if job.number in matching]

@@ -11,8 +11,8 @@ from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, BulkCursor
 from anvilmq_broker.domain.messages.jobs import ListJobs
 from anvilmq_broker.store.handlers.common import subtrees
-from anvilmq_broker.store.queries import job_listing
-from anvilmq_broker.store.queries.job_listing import Candidate
+from anvilmq_broker.store.queries import job_scans
+from anvilmq_broker.store.queries.job_scans import Candidate
 from anvilmq_broker.store.transaction import Transaction
 
 MAX_JOBS: Final = 250
@@ -44,7 +44,7 @@ def select(tx: Transaction, command: BulkBatch, limit: int) -> Selection:
     start = command.cursor or BulkCursor(0, tx.cache.next_number - 1, tx.now_ms)
     query = ListJobs(command.filter, limit, start.after, oldest_first=True)
     selected: list[Candidate] = []
-    for scanned, job in enumerate(job_listing.scan(tx.cache, tx.db, query)):
+    for scanned, job in enumerate(job_scans.scan(tx.cache, tx.db, query)):
         if job.number > start.last:
             break
         is_match = matches(command, job, start, tx.now_ms)
@@ -57,7 +57,7 @@ def select(tx: Transaction, command: BulkBatch, limit: int) -> Selection:
 
 def matches(command: BulkBatch, job: Candidate, cursor: BulkCursor, now_ms: int) -> bool:
     """Return whether the action applies to the job."""
-    if job.number > cursor.last or not filters.matches(command.filter, job, job.labels, now_ms):
+    if job.number > cursor.last or not filters.matches(command.filter, job, job.labels, now_ms, job.details):
         return False
     match command.action:
         case BulkAction.RETRY:

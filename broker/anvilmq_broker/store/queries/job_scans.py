@@ -1,0 +1,202 @@
+"""Scans jobs in the order of a listing, through the narrowest index that its filter allows."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterator, Sequence
+from itertools import takewhile
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from anvilmq_broker.domain import filters
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.jobs import JobFilter, ListJobs
+from anvilmq_broker.domain.queues import queue_scope
+from anvilmq_broker.domain.state import FinishReason, State
+from anvilmq_broker.store import schema
+from anvilmq_broker.store.cache import Cache, Queue
+from anvilmq_broker.store.db.protocol import Database, Row
+from anvilmq_broker.store.rows import job_rows
+
+ROWS: Final = 500
+QUEUED: Final = (State.WAITING, State.DELAYED)
+_MAX_MERGED_SCANS: Final = 500
+_END_OF_TIME_MS: Final = 2**53 - 1
+
+
+class Candidate(msgspec.Struct, gc=False):
+    """The fields of a job that list filters need."""
+
+    number: int
+    created_ms: int
+    queue: str
+    name: str
+    state: State
+    run_at_ms: int
+    finished_at_ms: int
+    finish_reason: int
+    key: str
+    labels: dict[str, str] | None
+    scheduler: str = ""
+    flow: JobRef | None = None
+    group_id: str = ""
+    starts: int = 0
+    details: filters.Details = filters.Details()
+    started_at_ms: int = 0
+
+    @property
+    def terminal(self) -> bool:
+        return self.state >= State.COMPLETED
+
+
+def scan(cache: Cache, db: Database, query: ListJobs, *, skip_empty: bool = False) -> Iterator[Candidate]:
+    """Yield candidates in page order, using the narrowest index that the filter allows.
+
+    `skip_empty` relies on the committed job counts, so it must not be set inside a transaction.
+    """
+    job_filter = query.filter
+    if query.by_finish_time:
+        yield from _by_finish_time(cache, db, query, _scopes(cache, job_filter, job_filter.states))
+        return
+    if job_filter.retrying and not query.oldest_first:
+        scopes = _scopes(cache, job_filter, QUEUED)
+        share = replace(query, limit=query.limit // max(len(scopes), 1) + 1)
+        scans = [_pages(cache, db, "newest_restarted_jobs", scope, share, growth=2) for scope in scopes]
+        yield from heapq.merge(*scans, key=_number, reverse=True)
+        return
+    if job_filter.flow is not None:
+        name = "oldest_jobs_of_flow" if query.oldest_first else "newest_jobs_of_flow"
+        yield from _pages(cache, db, name, (job_filter.flow.number,), query)
+        return
+    if job_filter.states and not job_filter.queue:
+        scopes = [
+            (queue.id, state)
+            for name, queue in cache.queues.items()
+            for state in _stored_states(job_filter.states, queue)
+            if (not skip_empty or cache.jobs_in(schema.count_key(queue.id, state)))
+            and queue_scope.allowed(name, job_filter.allowed)
+        ]
+        if len(scopes) <= _MAX_MERGED_SCANS:
+            # Each scan starts with its share of the page.
+            share = replace(query, limit=query.limit // max(len(scopes), 1) + 1)
+            yield from _merge_states(cache, db, scopes, share, growth=2)
+            return
+    if not job_filter.queue:
+        yield from _pages(cache, db, "oldest_jobs" if query.oldest_first else "newest_jobs", (), query)
+        return
+    queue = cache.queues.get(job_filter.queue)
+    if queue is None:
+        return
+    yield from _merge_states(
+        cache, db, [(queue.id, state) for state in _stored_states(job_filter.states, queue)], query
+    )
+
+
+def _scopes(cache: Cache, job_filter: JobFilter, states: Sequence[State]) -> list[tuple[int, int]]:
+    """Return each queue and state that has committed jobs and that the filter can match."""
+    return [
+        (queue.id, int(state))
+        for name, queue in cache.queues.items()
+        if job_filter.queue in ("", name) and queue_scope.allowed(name, job_filter.allowed)
+        for state in dict.fromkeys(states)
+        if cache.jobs_in(schema.count_key(queue.id, state))
+    ]
+
+
+def _by_finish_time(cache: Cache, db: Database, query: ListJobs, scopes: list[tuple[int, int]]) -> Iterator[Candidate]:
+    job_filter, end = query.filter, "first" if query.oldest_first else "last"
+    if query.after is not None:
+        start = (query.after_finished_ms, query.after)
+    elif query.oldest_first:
+        start = (job_filter.finished_after_ms, 0)
+    else:
+        start = (job_filter.finished_before_ms or _END_OF_TIME_MS, schema.MAX_JOB_NUMBER)
+
+    def pages(name: str, scope: tuple[int, int]) -> Iterator[Candidate]:
+        after, size = start, min(query.limit // len(scopes) + 2, ROWS)
+        while rows := db.run(name, *scope, *after, size):
+            jobs = [_to_candidate(cache, row) for row in rows]
+            yield from jobs
+            if len(rows) < size:
+                return
+            after, size = _finish_order(jobs[-1]), min(2 * size, ROWS)
+
+    scans = [pages(f"{end}_finished_jobs", scope) for scope in scopes]
+    scans += [pages(f"{end}_completed_jobs", scope) for scope in scopes if scope[1] == State.COMPLETED]
+    after_ms, before_ms = job_filter.finished_after_ms, job_filter.finished_before_ms or _END_OF_TIME_MS
+    merged = heapq.merge(*scans, key=_finish_order, reverse=not query.oldest_first)
+    return takewhile(lambda job: after_ms <= job.finished_at_ms <= before_ms, merged)
+
+
+def _finish_order(job: Candidate) -> tuple[int, int]:
+    return job.finished_at_ms, job.number
+
+
+def _merge_states(
+    cache: Cache, db: Database, scopes: list[tuple[int, int]], query: ListJobs, growth: int = ROWS
+) -> Iterator[Candidate]:
+    name = "oldest_jobs_in_state" if query.oldest_first else "newest_jobs_in_state"
+    scans = [_pages(cache, db, name, scope, query, growth) for scope in scopes]
+    yield from heapq.merge(*scans, key=_number, reverse=not query.oldest_first)
+
+
+def _number(job: Candidate) -> int:
+    return job.number
+
+
+def _stored_states(reported: list[State], queue: Queue) -> list[int]:
+    if not reported:
+        return [int(state) for state in State]
+    stored = set(reported)
+    # A delayed job that is due is reported as waiting, and a waiting job in an ordering delay as delayed.
+    if State.WAITING in reported or (State.DELAYED in reported and queue.controls.settings.ordering_delay_ms):
+        stored |= {State.WAITING, State.DELAYED}
+    return sorted(map(int, stored))
+
+
+def _pages(
+    cache: Cache, db: Database, name: str, scope: tuple[int, ...], query: ListJobs, growth: int = ROWS
+) -> Iterator[Candidate]:
+    after = query.after if query.after is not None else 0 if query.oldest_first else schema.MAX_JOB_NUMBER
+    # Start with just enough rows for an unfiltered page.
+    page = min(query.limit + 1, ROWS)
+    while rows := db.run(name, *scope, after, page):
+        for row in rows:
+            job = _to_candidate(cache, row)
+            yield job
+        if len(rows) < page:
+            return
+        after, page = job.number, min(page * growth, ROWS)
+
+
+def load_candidates(cache: Cache, db: Database, numbers: list[int]) -> list[Candidate]:
+    """Load the fields that filters need for the given jobs."""
+    return [_to_candidate(cache, row) for row in db.run_each("get_candidates", numbers)] if numbers else []
+
+
+def _to_candidate(cache: Cache, row: Row) -> Candidate:
+    (
+        number, created, queue_id, name, state, run_at, finished, reason, key, labels, scheduler, flow_id,
+        flow_created_ms, group_id, starts, worker_id, error, started_at,
+    ) = row  # fmt: skip
+    # A bulk action can see, but never selects, a job whose queue was created by the open transaction.
+    queue = cache.queue_names.get(queue_id, "")
+    flow = None if flow_id is None else JobRef(flow_id, flow_created_ms)
+    if state == State.FAILED and not error:
+        error = _FAILURES.get(reason, "the attempt failed")
+    return Candidate(
+        number, created, queue, name, _STATES[state], run_at, finished or 0, reason or 0, key or "",
+        job_rows.unpack_strings(labels), scheduler or "", flow, group_id or "", starts,
+        filters.Details("the attempt failed" if error == "" else error or "", worker_id or ""), started_at or 0,
+    )  # fmt: skip
+
+
+_STATES: Final = (State.WAITING, *State)
+"""States indexed by their stored number. Index 0 is unused."""
+_FAILURES: Final[dict[int, str]] = {
+    FinishReason.ATTEMPT_TIMEOUT: "the attempt timed out",
+    FinishReason.STALLED: "the worker stopped responding",
+}
+"""The errors of failed jobs that have no message. They match LAST_ERROR, so retrying jobs fall in the same group."""

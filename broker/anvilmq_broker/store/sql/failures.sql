@@ -1,0 +1,63 @@
+-- name: last_finished_jobs
+-- Get a page of the jobs in one queue and terminal state, latest finish first, except for ordinary completed jobs.
+-- params: queue_id small, state small, at_ms int, after int, page small
+SELECT LISTING_COLUMNS
+FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
+WHERE j.queue_id IN (:queue_id) AND j.state = :state AND IN_FINISH_INDEX
+    AND j.finished_at <= :at_ms AND (j.finished_at < :at_ms OR j.id < :after)
+ORDER BY j.queue_id DESC, j.finished_at DESC, j.id DESC LIMIT :page;
+
+-- name: first_finished_jobs
+-- Like last_finished_jobs, in the opposite order.
+-- params: queue_id small, state small, at_ms int, after int, page small
+SELECT LISTING_COLUMNS
+FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
+WHERE j.queue_id IN (:queue_id) AND j.state = :state AND IN_FINISH_INDEX
+    AND j.finished_at >= :at_ms AND (j.finished_at > :at_ms OR j.id > :after)
+ORDER BY j.queue_id, j.finished_at, j.id LIMIT :page;
+
+-- name: last_completed_jobs
+-- Get a page of the completed jobs that last_finished_jobs leaves out.
+-- params: queue_id small, state small, at_ms int, after int, page small
+SELECT LISTING_COLUMNS
+FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
+WHERE j.queue_id IN (:queue_id) AND j.state = :state AND j.finished_at IS NOT NULL AND j.pinned = 0 AND j.prune_at IS NULL
+    AND j.finished_at <= :at_ms AND (j.finished_at < :at_ms OR j.id < :after)
+ORDER BY j.queue_id DESC, j.finished_at DESC, j.id DESC LIMIT :page;
+
+-- name: first_completed_jobs
+-- Like last_completed_jobs, in the opposite order.
+-- params: queue_id small, state small, at_ms int, after int, page small
+SELECT LISTING_COLUMNS
+FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
+WHERE j.queue_id IN (:queue_id) AND j.state = :state AND j.finished_at IS NOT NULL AND j.pinned = 0 AND j.prune_at IS NULL
+    AND j.finished_at >= :at_ms AND (j.finished_at > :at_ms OR j.id > :after)
+ORDER BY j.queue_id, j.finished_at, j.id LIMIT :page;
+
+-- name: newest_restarted_jobs
+-- Get a page of the waiting or delayed jobs in one queue that have started before, newest first.
+-- params: queue_id small, state small, before int, page small
+SELECT LISTING_COLUMNS
+FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
+WHERE j.queue_id IN (:queue_id) AND j.state = :state AND IN_FINISH_INDEX AND j.finished_at IS NULL AND j.id < :before
+ORDER BY j.queue_id DESC, j.finished_at DESC, j.id DESC LIMIT :page;
+
+-- name: count_retrying_jobs
+-- For each queue and state, count the checked jobs that have started before, and those whose last attempt has an error.
+-- The first count is multiplied by 65,536, because a subquery returns one value.
+-- params: max_rows small
+-- rows: queue_id small, state small
+SELECT q.queue_id, (
+    SELECT count(*) * 65536 + count((
+        SELECT LAST_ERROR FROM attempts AS a WHERE a.job_id = checked.id ORDER BY a.start DESC LIMIT 1
+    )) FROM (
+        SELECT j.id FROM jobs AS j WHERE j.queue_id IN (q.queue_id) AND j.state = q.state AND IN_FINISH_INDEX
+        ORDER BY j.queue_id DESC, j.finished_at DESC, j.id DESC LIMIT :max_rows
+    ) AS checked
+) FROM (SELECT :queue_id AS queue_id, :state AS state FROM rows) AS q;
+
+-- name: get_small_payloads
+-- Get the payloads that are no larger than a limit.
+-- params: max_bytes int
+-- each: job_id int
+SELECT b.job_id, b.data FROM rows CROSS JOIN job_bodies AS b ON b.job_id = :job_id WHERE length(b.data) <= :max_bytes;

@@ -1,0 +1,77 @@
+"""Forms that change a queue's limits or a job's payload."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+from starlette.exceptions import HTTPException
+from starlette.responses import Response
+
+from anvilmq import durations
+from anvilmq_dashboard.web.context import Context
+from anvilmq_proto.v1 import job_service_pb2 as job_api
+from anvilmq_proto.v1 import queue_service_pb2 as queue_api
+from anvilmq_proto.v1 import types_pb2 as types
+
+MAX_EDITABLE_BYTES: Final = 256 << 10
+_LIMITS: Final = {
+    "max_active": "Active jobs",
+    "max_jobs": "Unfinished jobs",
+    "group_concurrency": "Active jobs per group",
+    "rate": "Starts per interval",
+}
+
+
+async def show_form(context: Context) -> Response:
+    if context.choice("subject", {"queue": True, "job": False}):
+        queue = (await context.admin.get_queue(queue_api.GetQueueRequest(queue=context.param("id")))).queue
+        return context.render("edit_queue.html", queue=queue, limits=_LIMITS)
+    job = (await context.admin.get_job(job_api.GetJobRequest(job_id=context.param("id")))).job
+    if job.content_type != "application/json" or len(job.data) > MAX_EDITABLE_BYTES:
+        raise HTTPException(409, "Only JSON payloads of up to 256 KiB can be edited here. Use `anvilmq job edit`.")
+    return context.render("edit_job.html", job=job, payload=job.data.decode(errors="replace"))
+
+
+async def save(context: Context) -> Response:
+    apply = context.choice("subject", {"queue": _save_limits, "job": _save_payload})
+    return context.render("done.html", message=await apply(context, dict(await context.form())))
+
+
+async def _save_limits(context: Context, form: Mapping[str, str]) -> str:
+    numbers = {name: _whole_number(form, name, label) for name, label in _LIMITS.items()}
+    try:
+        window_ms = durations.parse_ms(form.get("window", ""))
+    except ValueError as error:
+        raise HTTPException(400, f"Interval: {error}.") from None
+    config = queue_api.QueueConfig(
+        max_active=numbers["max_active"],
+        max_jobs=numbers["max_jobs"],
+        group_concurrency=numbers["group_concurrency"],
+        rate_limit=types.RateLimit(max=numbers["rate"], window_ms=window_ms if numbers["rate"] else 0),
+    )
+    revision = _whole_number(form, "revision", "The revision")
+    await context.admin.update_queue(queue_api.UpdateQueueRequest(queue=context.param("id"), config=config, if_revision=revision))
+    return f"Saved the limits of {context.param('id')}."
+
+
+async def _save_payload(context: Context, form: Mapping[str, str]) -> str:
+    job_id, data = context.param("id"), form.get("payload", "").encode()
+    try:
+        msgspec.json.decode(data, type=msgspec.Raw)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise HTTPException(400, f"The payload is not valid JSON: {error}.") from None
+    revision = _whole_number(form, "revision", "The revision")
+    job = (await context.admin.update_job(job_api.UpdateJobRequest(job_id=job_id, data=data, if_revision=revision))).job
+    if not job.finished_at_ms:
+        return "Saved the payload."
+    await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id))
+    return "Saved the payload. The job will run again."
+
+
+def _whole_number(form: Mapping[str, str], name: str, label: str) -> int:
+    text = form.get(name, "").strip()
+    if not (text.isascii() and text.isdecimal() and len(text) <= 9):
+        raise HTTPException(400, f"{label} must be a whole number of up to 9 digits, got {text!r}.")
+    return int(text)

@@ -1,0 +1,36 @@
+"""Collects a filter's error groups over all pages."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from anvilmq.admin import Admin
+from anvilmq_proto.v1.job_service_pb2 import ErrorGroup, JobFilter, ListJobsRequest
+
+
+async def fetch_all(admin: Admin, job_filter: JobFilter, on_page: Callable[[int], object] = int) -> list[ErrorGroup]:
+    """Return the groups of all matching jobs, largest first. `on_page` receives the number of jobs in each page."""
+    request = ListJobsRequest(filter=job_filter, group_errors=True, scan_limit=1_000)
+    groups: dict[str, ErrorGroup] = {}
+    while True:
+        page = await admin.list_jobs(request)
+        on_page(sum(map(size_of, page.error_groups)))
+        for group in page.error_groups:
+            groups[group.pattern] = _merge(groups.get(group.pattern), group)
+        if not page.next_page_token:
+            return sorted(groups.values(), key=size_of, reverse=True)
+        request.page_token = page.next_page_token
+
+
+def size_of(group: ErrorGroup) -> int:
+    return group.failed_count + group.retrying_count
+
+
+def _merge(first: ErrorGroup | None, second: ErrorGroup) -> ErrorGroup:
+    if first is None:
+        return second
+    earlier, later = sorted((first, second), key=lambda group: group.last_at_ms)
+    later.failed_count += earlier.failed_count
+    later.retrying_count += earlier.retrying_count
+    later.first_at_ms = min(later.first_at_ms, earlier.first_at_ms)
+    return later
