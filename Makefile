@@ -98,6 +98,7 @@ e2e-monitoring: $(STAMP) ## Test the alerts and the Grafana queries on Prometheu
 .PHONY: e2e-dashboard screenshots
 e2e-dashboard: $(STAMP) ## Test the dashboard in Chromium (installed from Debian if there is none)
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.chromium
+	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.nginx
 	@$(BIN)/pytest tests/e2e/dashboard $(ARGS)
 
 screenshots: $(STAMP) ## Save every dashboard page to build/screenshots, and update docs/images/dashboard.png

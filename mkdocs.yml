@@ -36,6 +36,7 @@ nav:
   - Jobs and queues:
       - howto/schedule-jobs.md
       - howto/retries.md
+      - howto/dead-letters.md
       - howto/groups.md
       - howto/queues.md
       - howto/idempotency.md

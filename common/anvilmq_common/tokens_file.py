@@ -48,7 +48,8 @@ def parse(text: str) -> list[Entry]:
         # The parser's message quotes the offending line, which may contain a token.
         mark = getattr(error, "problem_mark", None)
         where = f" at line {mark.line + 1}" if mark else ""
-        raise TokensInvalid(f"invalid YAML{where}") from None
+        remedy = "; replace the tab with spaces" if mark and text[mark.index : mark.index + 1] == "\t" else ""
+        raise TokensInvalid(f"invalid YAML{where}{remedy}") from None
     except msgspec.ValidationError as error:
         raise TokensInvalid(
             f"{error}; each entry must have the form {{name, token or token_sha256, scopes: [{{scope, queues}}]}}"

@@ -53,7 +53,7 @@ class Admin:
         rpc = method_returning(response_type)
         chosen = timeout_s if timeout_s is not None else self._timeout_s
         limit_s = default_s if chosen is None else chosen
-        await features.check_filter(self._transport, request, limit_s)
+        await features.check(self._transport, request, limit_s)
         return await self._transport.unary(rpc, request, timeout_s=limit_s)
 
     # Deduplication

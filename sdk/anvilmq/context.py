@@ -45,6 +45,24 @@ class Interrupted(asyncio.CancelledError):
         self.cause = cause
 
 
+class Failure(msgspec.Struct, frozen=True):
+    """The permanent failure for which a queue added a follow-up job.
+
+    Attributes:
+        id: The ID of the failed job.
+        queue: Its queue.
+        name: Its name.
+        reason: Its finish reason, such as "attempts_exhausted" or "stalled".
+        message: Its error, shortened to 1,000 characters.
+    """
+
+    id: str
+    queue: str
+    name: str
+    reason: str
+    message: str
+
+
 class Job:
     """The running job, passed to a handler as its first argument.
 
@@ -135,6 +153,13 @@ class Job:
     def headers(self) -> Mapping[str, str]:
         """The headers that the job was added with, including any trace context."""
         return self._attempt.delivery.headers
+
+    @property
+    def failure(self) -> Failure | None:
+        """The failure that this job follows up, if a queue's dead-letter settings added it."""
+        if "anvilmq-failed-id" not in self.headers:
+            return None
+        return Failure(*(self.headers.get(f"anvilmq-failed-{field}", "") for field in Failure.__struct_fields__))
 
     @property
     def created_at(self) -> datetime:

@@ -232,7 +232,7 @@ async def list_jobs(
     )
     if search := options.get("search"):
         request.filter.search, request.filter.search_contents = search, True
-    await features.check_filter(client.transport(), request, CALL_S)
+    await features.check(client.transport(), request, CALL_S)
     jobs: list[JobInfo[Any, Any]] = []
     while True:
         page = await client.call(ListJobsResponse, request)
@@ -306,7 +306,10 @@ _FILTER_FIELDS: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
     "states": ("states", _states),
     "labels": ("labels", option_values.string_map),
     "finish_reason": ("finish_reason", option_values.one_of(types_pb2.FinishReason)),
-    **{name: (name, option_values.text) for name in ("name", "group_id", "scheduler", "flow_id", "error", "error_group", "worker_id")},
+    **{
+        name: (name, option_values.text)
+        for name in ("name", "group_id", "scheduler", "flow_id", "error", "error_group", "worker_id")
+    },
     "retrying": ("retrying", option_values.flag),
     **{
         name: (f"{name}_at_ms", option_values.instant_ms)

@@ -31,6 +31,10 @@ class QueueSettings(TypedDict, total=False):
         on_group_failure: Whether a group continues (the default) or halts after one of its jobs fails permanently.
         ordering_delay: How long a grouped job waits after the time in its `order_key`, so that late arrivals can go
             first.
+        dead_letter_queue: Queue that receives a follow-up job whenever a job fails permanently. The follow-up job has
+            the same payload, and `Job.failure` describes the failure.
+        dead_letter_job: Name of the follow-up job. Each of these two settings defaults to the failed job's value. Set
+            both to an empty string, the default, to add no follow-up jobs.
     """
 
     max_active: int
@@ -43,6 +47,8 @@ class QueueSettings(TypedDict, total=False):
     group_rate_limit: RateLimit | str | None
     on_group_failure: Literal["continue", "halt"]
     ordering_delay: Duration
+    dead_letter_queue: str
+    dead_letter_job: str
 
 
 _CONVERTERS: Final[dict[str, Callable[[Any], Any]]] = {
@@ -56,6 +62,8 @@ _CONVERTERS: Final[dict[str, Callable[[Any], Any]]] = {
     "group_rate_limit": rate_limits.to_message,
     "on_group_failure": option_values.one_of(pb.GroupFailurePolicy),
     "ordering_delay": durations.parse_ms,
+    "dead_letter_queue": option_values.text,
+    "dead_letter_job": option_values.text,
 }
 
 
@@ -75,7 +83,7 @@ def to_message(settings: Mapping[str, Any]) -> pb.QueueConfig:
 
 def from_message(config: pb.QueueConfig) -> QueueSettings:
     """Convert settings from protobuf."""
-    return QueueSettings(
+    settings = QueueSettings(
         max_active=config.max_active,
         rate_limit=rate_limits.from_message(config.rate_limit),
         max_jobs=config.max_jobs,
@@ -87,3 +95,6 @@ def from_message(config: pb.QueueConfig) -> QueueSettings:
         on_group_failure=cast("Any", proto_values.enum_name(pb.GroupFailurePolicy, config.on_group_failure)),
         ordering_delay=timedelta(milliseconds=config.ordering_delay_ms),
     )
+    if config.dead_letter_queue or config.dead_letter_job:
+        settings["dead_letter_queue"], settings["dead_letter_job"] = config.dead_letter_queue, config.dead_letter_job
+    return settings

@@ -11,13 +11,14 @@ from anvilmq import durations, errors, queue_settings
 from anvilmq._codec import option_values
 from anvilmq._producer.client import Client
 from anvilmq._producer.protocols import App
+from anvilmq._transport import features
 from anvilmq._transport.iothread import forbid_on_loop
-from anvilmq.admin import Admin
+from anvilmq.admin import CALL_S, Admin
 from anvilmq.bulk_actions import BulkActions
 from anvilmq.deduplication import DeduplicationInfo
 from anvilmq.durations import Duration
 from anvilmq.groups import Group, GroupInfo, list_groups
-from anvilmq.job_info import ErrorGroup, JobConditions, list_error_groups, JobInfo, ListOptions, list_jobs
+from anvilmq.job_info import ErrorGroup, JobConditions, JobInfo, ListOptions, list_error_groups, list_jobs
 from anvilmq.queue_settings import QueueSettings
 from anvilmq.schedules import Owner
 from anvilmq.tooling import proto_values
@@ -297,6 +298,7 @@ class Queue(BulkActions):
     async def _update(self, client: Client, settings: QueueSettings, if_revision: int) -> QueueInfo:
         config = queue_settings.to_message(settings)
         request = pb.UpdateQueueRequest(queue=self.name, config=config, if_revision=if_revision)
+        await features.check(client.transport(), request, CALL_S)
         return _to_info((await client.call(pb.UpdateQueueResponse, request)).queue)
 
     async def _rate_limit_for(self, client: Client, duration: Duration) -> datetime | None:

@@ -16,5 +16,6 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "groups",
     "queues",
     "failure_filters",
+    "dead_letters",
 )
 """Features that are advertised by GetServerInfo and at the start of a worker session."""

@@ -41,6 +41,7 @@ from anvilmq_broker.domain.messages.templates import DeleteTemplate, RunTemplate
 from anvilmq_broker.domain.messages.workers import HandlerLimits
 from anvilmq_broker.store import protocol, retention_timers
 from anvilmq_broker.store.handlers.adding import deduplicated_adds
+from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
 from anvilmq_broker.store.handlers.common import receipts, removals, reservations
 from anvilmq_broker.store.handlers.flows import flows, merges, steps, templates
 from anvilmq_broker.store.handlers.groups import gate
@@ -182,6 +183,8 @@ class SqlBatch(Transaction):
         results = handler(self, group)
         if self.staged.ended_deduplicated:
             results[-1].effects.extend(reservations.release_ended(self))
+        if self.staged.follow_ups:
+            results[-1].effects.extend(JobWriter(self).add_follow_ups())
         return results
 
     def _replay(self, handler: Handler, group: list[Command]) -> list[Applied]:

@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from anvilmq_broker.domain.jobs.job import Job
-from anvilmq_broker.domain.messages.adding import AddedJobs, PolicyPatch
+from anvilmq_broker.domain.messages.adding import AddedJobs, NewJob, PolicyPatch
 from anvilmq_broker.domain.messages.queues import QueueControls
 from anvilmq_broker.domain.queues import controls as queue_controls
 from anvilmq_broker.domain.queues import retention
@@ -70,6 +70,7 @@ class Staged(msgspec.Struct):
         started: New attempts that are eligible for bulk completion, by lease token.
         ended: Lease tokens that are no longer eligible.
         ended_deduplicated: Jobs that finished or were deleted, whose deduplication IDs have yet to be updated.
+        follow_ups: Jobs that have yet to be added for jobs that failed permanently.
         producers: Latest response per producer. None evicts the producer from the cache.
         retained: Next retention deadline per (queue, state) key. None removes the timer.
         bytes: Estimate of how much the commit adds to the write-ahead log.
@@ -92,6 +93,7 @@ class Staged(msgspec.Struct):
     started: dict[str, Running] = {}
     ended: set[str] = set()
     ended_deduplicated: list[Job] = []
+    follow_ups: list[NewJob] = []
     producers: dict[str, LastResponse | None] = {}
     retained: dict[int, int | None] = {}
     bytes: int = 0
@@ -115,6 +117,7 @@ class Staged(msgspec.Struct):
             started=dict(self.started),
             ended=set(self.ended),
             ended_deduplicated=list(self.ended_deduplicated),
+            follow_ups=list(self.follow_ups),
             producers=dict(self.producers),
             retained=dict(self.retained),
         )

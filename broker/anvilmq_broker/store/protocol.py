@@ -147,7 +147,7 @@ class Queued(msgspec.Struct, frozen=True):
 
 
 class Added(msgspec.Struct, frozen=True):
-    """Counts added jobs for metrics. `existing` counts repeated idempotency keys. `source` is "api" or "scheduler"."""
+    """Counts added jobs for metrics. `existing` counts repeated idempotency keys. `source` is the metric's label."""
 
     queue: str
     count: int

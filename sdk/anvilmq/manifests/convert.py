@@ -91,6 +91,8 @@ def queue(name: str, spec: specs.QueueSpec) -> queue_service_pb2.ApplyQueueReque
         ),
         max_completed=spec.retention.max_completed,
         max_failed=spec.retention.max_failed,
+        dead_letter_queue=spec.dead_letter.queue,
+        dead_letter_job=spec.dead_letter.job,
     )
     return queue_service_pb2.ApplyQueueRequest(queue=spec.queue_name or name, config=config)
 

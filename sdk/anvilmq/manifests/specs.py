@@ -154,6 +154,13 @@ class Retention(_Spec, frozen=True):
     max_failed: Count | None = None
 
 
+class DeadLetter(_Spec, frozen=True):
+    """The follow-up job that a queue adds when a job fails permanently."""
+
+    queue: str | None = None
+    job: str | None = None
+
+
 class QueueSpec(_Spec, frozen=True):
     """The spec of a Queue."""
 
@@ -165,4 +172,5 @@ class QueueSpec(_Spec, frozen=True):
     groups: GroupSettings = GroupSettings()
     job_defaults: JobDefaults = JobDefaults()
     retention: Retention = Retention()
+    dead_letter: DeadLetter = DeadLetter()
     deletion_policy: Literal["Delete", "Retain"] = "Delete"

@@ -89,7 +89,7 @@ def test_rejected_edits_change_nothing(store):
         (UpdateJob(active, b"x"), "JOB_STATE"),
         (UpdateJob(active, b"x", token="stale"), "LEASE_LOST"),
         (UpdateJob(delayed, b"x", token="stale"), "LEASE_LOST"),
-        (UpdateJob(finished, b"x"), "JOB_STATE"),
+        (UpdateJob(finished, b"x", priority=1), "JOB_STATE"),
         (UpdateJob(delayed, b"x", if_revision=1), "REVISION_MISMATCH"),
         (UpdateJob(delayed, priority=0, lifo=True), "INVALID_FIELD"),
         (UpdateJob(grouped, priority=0, lifo=True), "INVALID_FIELD"),

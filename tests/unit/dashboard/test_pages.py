@@ -37,7 +37,7 @@ async def test_overview_explains_each_problem(site):
     assert "mail has 1 failed job Timeout: no response" in text
     assert "Paused in the dashboard by admin" in text
     assert "Throughput 2 completed" in text
-    assert "Failures 2 50.0%" in text
+    assert "Failed attempts 2 and 2 failed jobs" in text
 
 
 async def test_job_page_explains_the_wait(site):
@@ -96,7 +96,7 @@ async def test_scheduler_lists_scheduled_and_manual_runs(site):
 @pytest.mark.parametrize(("branches", "leaves"), [(2, 2), (1, 200), (100, 2)])
 async def test_graph_draws_each_job_once_and_marks_the_failed_path(site, branches, leaves):
     html = (await site.http.get(f"/flows/{await site.add_failed_flow(branches, leaves)}")).text
-    drawn = re.findall(r'href="/jobs/(\w+)"', html.partition('class="graph"')[2])
+    drawn = re.findall(r'href="/jobs/(\w+)"', html.partition('class="graph"')[2].partition("</svg>")[0])
     assert len(drawn) == len(set(drawn)) == 1 + branches * (1 + leaves)
     path = re.findall(r'id="node-(\w+)" class="failed-path"', html)
     assert [(await site.job(job_id)).state for job_id in path] == [types.JOB_STATE_FAILED] * 3

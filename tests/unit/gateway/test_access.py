@@ -19,6 +19,7 @@ from anvilmq_broker.gateway.auth.access import RULES, QueueCheck, Rule
 from anvilmq_broker.gateway.auth.tokens import Caller, Tokens
 from anvilmq_broker.gateway.methods import METHODS
 from anvilmq_broker.gateway.rpc import HANDLERS, STREAMS
+from anvilmq_broker.gateway.status import Failure
 from anvilmq_common.tokens_file import SCOPES
 from anvilmq_proto.v1 import (
     flow_service_pb2,
@@ -514,3 +515,19 @@ async def test_call_cancelled_during_authorization_sends_no_command(with_scopes)
     with pytest.raises(asyncio.CancelledError):
         await call
     assert not harness.link.of(CancelJob)
+
+
+@pytest.mark.parametrize("method", ["UpdateQueue", "ApplyQueue"])
+@pytest.mark.parametrize(
+    ("grants", "allowed"),
+    [({"produce": ["dead"], "read": ["q"]}, True), ({"produce": ["dead"]}, False), ({"read": ["*"]}, False)],
+)
+async def test_dead_letter_queue_needs_access_to_both_queues(with_scopes, method, grants, allowed) -> None:
+    harness = await with_scopes(admin=["q"], **grants)
+    request = getattr(queue_service_pb2, f"{method}Request")(queue="q", config={"dead_letter_queue": "dead"})
+    call = harness.call(f"QueueService/{method}", request, metadata=BEARER)
+    if allowed:
+        assert (await call).queue.config.dead_letter_queue == "dead"
+    else:
+        with pytest.raises(Failure, match="lacks the"):
+            await call

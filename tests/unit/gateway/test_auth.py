@@ -93,6 +93,7 @@ def test_disabled_authentication_grants_every_scope() -> None:
     ("text", "expected"),
     [
         ("{", "invalid YAML at line"),
+        ("- name: a\n\ttoken: b", "invalid YAML at line 2; replace the tab with spaces"),
         ("- {name: 2026-13-45}", "invalid YAML value"),
         ("- {name: !!int ''}", "invalid YAML value"),
         ("[" * 5_000, "invalid YAML value"),

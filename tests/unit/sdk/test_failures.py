@@ -1,5 +1,7 @@
 """Error groups, failure filters and queue health, from the SDK to the store."""
 
+import asyncio
+
 import pytest
 
 from anvilmq import Anvil, Fail, Release, errors, fixed, testing
@@ -103,6 +105,8 @@ async def test_older_broker_is_not_sent_a_filter_that_it_would_ignore(monkeypatc
         for action in (queue.retry_jobs, queue.jobs, queue.error_groups):
             with pytest.raises(errors.Unimplemented, match="error needs a newer broker"):
                 await action(error="other")
+        with pytest.raises(errors.Unimplemented, match="dead_letter_queue needs a newer broker"):
+            await queue.update(dead_letter_queue="dead")
 
 
 @pytest.mark.parametrize("seconds", [0.03, 2.6, 61, 301, 5_000, 80_000])
@@ -133,3 +137,24 @@ async def test_history_shows_failed_attempts_and_the_backlog_while_idle():
             (0, 0),
             (0, 0),
         ]
+
+
+async def test_follow_up_job_reports_timeouts_and_failed_children():
+    shop, failures = Anvil(), []
+
+    @shop.job(queue="orders", max_attempts=1, attempt_timeout="1m")
+    async def hang(job, args):
+        assert job.failure is None
+        await asyncio.Event().wait()
+
+    @shop.job(queue="orders")
+    async def report(job, args):
+        failures.append((args, job.failure.name, job.failure.reason))
+
+    async with testing.env(shop) as env:
+        updated = await shop.queue("orders").update(dead_letter_job="report")
+        assert updated.settings["dead_letter_job"] == "report"
+        await shop.add_flow(hang.spec("parent", children={"a": hang.spec("child", on_failure="fail_parent")}))
+        await env.advance("5m")
+        assert sorted(failures) == [("child", "hang", "attempt_timeout"), ("parent", "hang", "child_failed")]
+        assert "dead_letter_job" not in (await shop.queue("orders").update(dead_letter_job="")).settings

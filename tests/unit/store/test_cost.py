@@ -485,6 +485,9 @@ def queries(job: JobRef) -> Iterator[Query]:
     for oldest_first, after in ((True, 0), (False, 1 << 50)):
         for wanted in (JobFilter(), JobFilter(queue="mail", states=[5])):
             yield ListJobs(wanted, 5, after, oldest_first)
+        finished = JobFilter(queue="mail", states=[State.COMPLETED, State.FAILED])
+        yield ListJobs(finished, 5, None, oldest_first, skip_total=True, by_finish_time=True, previews=True)
+    yield ListJobs(JobFilter(queue="mail"), group_errors=True, scan_limit=5)
 
 
 @pytest.fixture(scope="module")

@@ -25,6 +25,8 @@ class QueueSettings(Value, frozen=True):
     max_completed: int = retention.DEFAULT.max_completed
     max_failed: int = retention.DEFAULT.max_failed
     max_jobs: int = 0
+    dead_letter_queue: str = ""
+    dead_letter_job: str = ""
 
 
 class QueueControls(Value, frozen=True):

@@ -10,7 +10,7 @@ from anvilmq_broker.domain import ownership, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.adding import PolicyPatch
 from anvilmq_broker.domain.messages.queues import ApplyQueue, QueueControls, QueueSettings, ResetQueue, UpdateQueue
-from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.domain.queues import dead_letters, retention
 
 DEFAULT: Final = QueueControls()
 
@@ -24,6 +24,8 @@ def update(current: QueueControls, command: UpdateQueue, now_ms: int) -> QueueCo
         return rejections.owned_by_crd(command.queue, current.owner, "edit", "queue")
     changes = {field: getattr(command.settings, field) for field in command.fields}
     updated = _with_settings(current, replace(current.settings, **changes))
+    if rejection := dead_letters.check(command.queue, updated.settings):
+        return rejection
     if command.paused is None:
         return updated
     if command.paused:
@@ -38,6 +40,8 @@ def pause(current: QueueControls, reason: str, now_ms: int) -> QueueControls:
 
 def apply(current: QueueControls, command: ApplyQueue, now_ms: int) -> QueueControls | Rejection:
     """Replace everything that a manifest declares. Manual pauses and temporary limits stay in effect."""
+    if rejection := dead_letters.check(command.queue, command.settings):
+        return rejection
     # Adding a job creates its queue, so an existing queue needs `adopt` only if its settings would be lost.
     adopt = command.adopt or current.settings in (DEFAULT.settings, command.settings)
     if command.owner and not current.owner and not adopt:

@@ -43,6 +43,9 @@ def parse_settings(config: pb.QueueConfig) -> tuple[QueueSettings, list[str]]:
         values["on_group_failure"] = policy
     if config.HasField("defaults"):
         values["defaults"] = _parse_defaults(config.defaults)
+    for name, check in (("dead_letter_queue", validate.queue), ("dead_letter_job", validate.name)):
+        if config.HasField(name):
+            values[name] = (text := getattr(config, name)) and check(text, f"config.{name}")
     return QueueSettings(**values), list(values)
 
 
@@ -66,6 +69,8 @@ def queue_message(record: QueueRecord) -> pb.Queue:
             on_group_failure=proto_enum(settings.on_group_failure),
             defaults=policy_message(settings.defaults),
             paused=controls.paused,
+            dead_letter_queue=settings.dead_letter_queue or None,
+            dead_letter_job=settings.dead_letter_job or None,
             **{name: getattr(settings, name) for name in _RANGES},
         ),
         counts=counts_message(record.counts),

@@ -23,6 +23,7 @@ from anvilmq_broker.domain.messages.queues import (
 from anvilmq_broker.domain.queues.token_bucket import MAX_WINDOW_MS
 from anvilmq_broker.domain.state import UpsertOutcome
 from anvilmq_broker.gateway import limits, validate
+from anvilmq_broker.gateway.auth import access
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import proto_enum
 from anvilmq_broker.gateway.convert.owners import parse_owner
@@ -55,7 +56,7 @@ async def get_queue(context: Context, _call: Call, request: pb.GetQueueRequest) 
     return pb.GetQueueResponse(queue=queue_message(record))
 
 
-async def update_queue(context: Context, _call: Call, request: pb.UpdateQueueRequest) -> pb.UpdateQueueResponse:
+async def update_queue(context: Context, call: Call, request: pb.UpdateQueueRequest) -> pb.UpdateQueueResponse:
     """Change the settings that the request sets."""
     command = UpdateQueue(
         validate.queue(request.queue),
@@ -63,16 +64,18 @@ async def update_queue(context: Context, _call: Call, request: pb.UpdateQueueReq
         paused=request.config.paused if request.config.HasField("paused") else None,
         if_revision=validate.number(request.if_revision, "if_revision", 0, limits.MAX_INTEGER),
     )
+    _authorize_dead_letters(call, command)
     result = await context.submit(command, QueueChanged)
     return pb.UpdateQueueResponse(queue=await _changed_queue(context, command.queue, result))
 
 
-async def apply_queue(context: Context, _call: Call, request: pb.ApplyQueueRequest) -> pb.ApplyQueueResponse:
+async def apply_queue(context: Context, call: Call, request: pb.ApplyQueueRequest) -> pb.ApplyQueueResponse:
     """Replace all of a queue's settings."""
     name = validate.queue(request.queue)
     settings, _ = parse_settings(request.config)
     owner = parse_owner(request.owner, "owner") if request.HasField("owner") else None
     command = ApplyQueue(name, settings, request.config.paused, owner, request.adopt, request.dry_run)
+    _authorize_dead_letters(call, command)
     result = await context.submit(command, QueueChanged)
     return pb.ApplyQueueResponse(queue=await _changed_queue(context, name, result), outcome=proto_enum(result.outcome))
 
@@ -130,6 +133,13 @@ async def get_queue_metrics(
 
 async def _find(context: Context, name: str, *, count_due_as_waiting: bool = False) -> QueueRecord:
     return (await context.query(GetQueue(name, count_due_as_waiting), QueuePage)).queues[0]
+
+
+def _authorize_dead_letters(call: Call, command: UpdateQueue | ApplyQueue) -> None:
+    """Require the right to add jobs to a dead-letter queue, and to see the payloads that it will receive."""
+    if (target := command.settings.dead_letter_queue) not in ("", command.queue):
+        call.caller.require(access.ADD + access.ADMIN, target)
+        call.caller.require(access.READ + access.WORK, command.queue)
 
 
 async def _changed_queue(context: Context, name: str, result: QueueChanged) -> pb.Queue:

@@ -33,7 +33,12 @@ def _as_reported(cache: Cache, job: Job) -> Job:
 
 def body_of(db: Database, job: Job) -> view.Body:
     """Return the job's payload, metadata, result and progress."""
-    return _to_body(db.run_each("get_bodies", [job.number])[0])
+    return bodies_of(db, [job.number])[job.number]
+
+
+def bodies_of(db: Database, numbers: list[int]) -> dict[int, view.Body]:
+    """Like `body_of`, for several jobs with one statement."""
+    return {row[0]: _to_body(row) for row in db.run_each("get_bodies", numbers)}
 
 
 def _to_body(row: Row) -> view.Body:
@@ -79,7 +84,7 @@ def full_records(cache: Cache, db: Database, numbers: list[int], max_bytes: int)
     sizes: dict[int, int] = dict(db.run_each("get_body_sizes", numbers))
     totals = list(accumulate(sizes[number] for number in numbers))
     numbers = numbers[: bisect_left(totals, max_bytes) + 1]
-    bodies = {row[0]: _to_body(row) for row in db.run_each("get_bodies", numbers)}
+    bodies = bodies_of(db, numbers)
     attempts = _load_attempts(db, numbers)
     by_number = {
         job.number: view.full_record(

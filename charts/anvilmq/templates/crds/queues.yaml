@@ -94,6 +94,23 @@ spec:
                   default, 0, means no limit.
                 minimum: 0
                 maximum: 1000000000000
+              deadLetter:
+                type: object
+                description: >-
+                  Adds a follow-up job with the same payload whenever a job fails permanently. Set at least one of its
+                  fields.
+                minProperties: 1
+                properties:
+                  queue:
+                    type: string
+                    description: Queue of the follow-up job. Defaults to this queue.
+                    maxLength: 128
+                    pattern: ^[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}$
+                  job:
+                    type: string
+                    description: Name of the follow-up job. Defaults to the failed job's name.
+                    minLength: 1
+                    maxLength: 128
               rateLimit:
                 type: object
                 description: Maximum rate at which jobs start across all workers. Defaults to no limit.

@@ -62,6 +62,20 @@ class _SettingFlags(TypedDict):
             "measured from the job's order key, a timestamp that defaults to its arrival time.",
         ),
     ]
+    dead_letter_queue: Annotated[
+        str | None,
+        option(
+            "--dead-letter-queue QUEUE",
+            "Add a follow-up job to this queue whenever a job fails permanently. Use an empty value to unset it.",
+        ),
+    ]
+    dead_letter_job: Annotated[
+        str | None,
+        option(
+            "--dead-letter-job NAME",
+            "Add a follow-up job with this name whenever a job fails permanently. Use an empty value to unset it.",
+        ),
+    ]
 
 
 class QueueFlags(_SettingFlags, PolicyFlags):

@@ -80,6 +80,15 @@ class JobWriter:
         self._create([new], effects, origin)
         return JobRef(number, self._tx.now_ms)
 
+    def add_follow_ups(self) -> list[Effect]:
+        """Write the staged follow-up jobs. Size limits do not apply, because a failure cannot be rejected."""
+        jobs, self._tx.staged.follow_ups = self._tx.staged.follow_ups, []
+        effects: list[Effect] = [protocol.Added(new.queue, 1, source="dead_letter") for new in jobs]
+        self._take_slot = protocol.no_slot
+        self._create(jobs, effects)
+        self.flush()
+        return effects
+
     def prefetch_receipts(self, new_jobs: list[NewJob]) -> None:
         """Load the receipts for these jobs and the jobs that hold them, with one statement each."""
         queue_names = {

@@ -10,13 +10,14 @@ from anvilmq_broker.domain.jobs import lifecycle
 from anvilmq_broker.domain.jobs.job import Change, Job
 from anvilmq_broker.domain.messages.attempts import Settlement
 from anvilmq_broker.domain.messages.common import JobRef, LeaseRef
-from anvilmq_broker.domain.queues import deduplication, retention
+from anvilmq_broker.domain.queues import dead_letters, deduplication, retention
 from anvilmq_broker.domain.state import ChildFailure, State
 from anvilmq_broker.store import protocol, schema
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.handlers.common import pins, receipts
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.protocol import Effect
+from anvilmq_broker.store.queries import records
 from anvilmq_broker.store.ready_queue import UNKNOWN
 from anvilmq_broker.store.rows import job_rows, scheduler_results
 from anvilmq_broker.store.transaction import Transaction
@@ -51,8 +52,10 @@ def save_all(tx: Transaction, changes: Sequence[Change]) -> list[Effect]:
     for change in changes:
         _update_derived_state(tx, change)
         effects += protocol.effects_of(change)
-    if failed := [one.job for one in changes if one.job.group_id and one.ended and one.job.state is State.FAILED]:
-        gate.record_failures(tx, failed)
+    if failed := [job for job in finished if job.state is State.FAILED]:
+        if grouped := [job for job in failed if job.group_id]:
+            gate.record_failures(tx, grouped)
+        _stage_follow_ups(tx, failed)
     return effects
 
 
@@ -68,6 +71,15 @@ def save_without_events(tx: Transaction, pairs: list[tuple[Job, Job]]) -> None:
             queue = tx.get_or_create_queue(after.queue)
             tx.mark_dequeued(queue, before)
             tx.touch_group(queue.id, after.group_id, 0 if after.terminal else 1)
+
+
+def _stage_follow_ups(tx: Transaction, failed: list[Job]) -> None:
+    """Prepare follow-up jobs. They are added after the handler, which may be numbering new jobs of its own."""
+    settings = {job.queue: tx.controls(tx.get_or_create_queue(job.queue)).settings for job in failed}
+    if followed := [job for job in failed if dead_letters.enabled(settings[job.queue])]:
+        bodies = records.bodies_of(tx.db, [job.number for job in followed])
+        new_jobs = (dead_letters.follow_up(job, bodies[job.number], settings[job.queue]) for job in followed)
+        tx.staged.follow_ups += filter(None, new_jobs)
 
 
 def _update_derived_state(tx: Transaction, change: Change) -> None:
