@@ -52,7 +52,9 @@ async def _save_limits(context: Context, form: Mapping[str, str]) -> str:
         rate_limit=types.RateLimit(max=numbers["rate"], window_ms=window_ms if numbers["rate"] else 0),
     )
     revision = _whole_number(form, "revision", "The revision")
-    await context.admin.update_queue(queue_api.UpdateQueueRequest(queue=context.param("id"), config=config, if_revision=revision))
+    await context.admin.update_queue(
+        queue_api.UpdateQueueRequest(queue=context.param("id"), config=config, if_revision=revision)
+    )
     return f"Saved the limits of {context.param('id')}."
 
 

@@ -54,7 +54,9 @@ async def report_on(context: Context, queue: queue_api.Queue) -> QueueReport:
     latest_failure = halting_job = None
     if queue.counts.failed:
         failed = job_api.JobFilter(queue=queue.queue, states=[types.JOB_STATE_FAILED])
-        page = await context.admin.list_jobs(job_api.ListJobsRequest(filter=failed, page_size=1, skip_total=True, by_finish_time=True))
+        page = await context.admin.list_jobs(
+            job_api.ListJobsRequest(filter=failed, page_size=1, skip_total=True, by_finish_time=True)
+        )
         latest_failure = next(iter(page.jobs), None)
     if queue.halted_group_count:
         request = queue_api.ListGroupsRequest(queue=queue.queue, halted_only=True, page_size=1)
@@ -63,11 +65,15 @@ async def report_on(context: Context, queue: queue_api.Queue) -> QueueReport:
     retrying_error = ""
     if queue.retrying_count:
         page = await group_errors(context, job_api.JobFilter(queue=queue.queue, retrying=True), scan_limit=200)
-        retrying_error = max(page.error_groups, key=lambda group: group.last_at_ms, default=job_api.ErrorGroup()).last_error
+        retrying_error = max(
+            page.error_groups, key=lambda group: group.last_at_ms, default=job_api.ErrorGroup()
+        ).last_error
     return QueueReport(queue, latest_failure, halting_job, retrying_error)
 
 
-async def group_errors(context: Context, job_filter: job_api.JobFilter, scan_limit: int = ERROR_SCAN) -> job_api.ListJobsResponse:
+async def group_errors(
+    context: Context, job_filter: job_api.JobFilter, scan_limit: int = ERROR_SCAN
+) -> job_api.ListJobsResponse:
     request = job_api.ListJobsRequest(
         filter=job_filter, group_errors=True, scan_limit=scan_limit, page_token=context.param("page")
     )

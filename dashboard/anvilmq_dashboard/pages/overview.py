@@ -29,7 +29,8 @@ async def show(context: Context) -> Response:
     old = [
         report
         for report in reports
-        if not health.queue_problems(report.queue) and not health.is_recent(report.latest_failure, context.info.now_at_ms)
+        if not health.queue_problems(report.queue)
+        and not health.is_recent(report.latest_failure, context.info.now_at_ms)
     ]
     return context.render(
         "overview.html",

@@ -48,7 +48,9 @@ def timeline(root: FlowTree, now_ms: int) -> list[Span]:
     """Return the last attempts of the jobs that ran longest, in the order in which they started."""
     started = [node.job for node in walk(root) if node.job.started_at_ms]
     spans = [
-        Span(job, job.started_at_ms - root.job.created_at_ms, max(0, (job.finished_at_ms or now_ms) - job.started_at_ms))
+        Span(
+            job, job.started_at_ms - root.job.created_at_ms, max(0, (job.finished_at_ms or now_ms) - job.started_at_ms)
+        )
         for job in started
         if job.finished_at_ms or job.state == JOB_STATE_ACTIVE
     ]

@@ -14,7 +14,20 @@ from anvilmq_proto.v1.queue_service_pb2 import ListGroupsRequest, ListQueuesRequ
 
 PAGE_SIZE: Final = 50
 _NAMES: Final = {
-    "job": ("state", "queue", "name", "group", "scheduler", "flow", "label", "worker", "error", "retrying", "after", "before"),
+    "job": (
+        "state",
+        "queue",
+        "name",
+        "group",
+        "scheduler",
+        "flow",
+        "label",
+        "worker",
+        "error",
+        "retrying",
+        "after",
+        "before",
+    ),
     "queue": ("prefix",),
     "group": ("queue", "prefix", "status"),
 }

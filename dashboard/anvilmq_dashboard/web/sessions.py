@@ -43,7 +43,12 @@ class Sessions:
     """
 
     def __init__(
-        self, connect: Callable[[str | None], Transport], *, allow_anonymous: bool, timeout_s: float | None = None, proxy: TrustedProxy | None = None,
+        self,
+        connect: Callable[[str | None], Transport],
+        *,
+        allow_anonymous: bool,
+        timeout_s: float | None = None,
+        proxy: TrustedProxy | None = None,
     ) -> None:
         self.proxy = proxy or TrustedProxy()
         self._proxy_key = secrets.token_bytes(32)

@@ -96,7 +96,7 @@ async def test_scheduler_lists_scheduled_and_manual_runs(site):
 @pytest.mark.parametrize(("branches", "leaves"), [(2, 2), (1, 200), (100, 2)])
 async def test_graph_draws_each_job_once_and_marks_the_failed_path(site, branches, leaves):
     html = (await site.http.get(f"/flows/{await site.add_failed_flow(branches, leaves)}")).text
-    drawn = re.findall(r'href="/jobs/(\w+)"', html.partition('class="graph"')[2].partition("</svg>")[0])
+    drawn = re.findall(r'href="/jobs/(\w+)"', html.partition('class="graph"')[2].partition('id="timeline"')[0])
     assert len(drawn) == len(set(drawn)) == 1 + branches * (1 + leaves)
     path = re.findall(r'id="node-(\w+)" class="failed-path"', html)
     assert [(await site.job(job_id)).state for job_id in path] == [types.JOB_STATE_FAILED] * 3

@@ -97,7 +97,12 @@ def _adjust_counts(cache: Cache, db: Database, records: list[QueueRecord], now_m
 def _with_retrying(cache: Cache, db: Database, records: list[QueueRecord]) -> list[QueueRecord]:
     """Count the retrying jobs. Every queue gets some checks, so that no outage can go unnoticed."""
     ids = [cache.queues[record.name].id for record in records]
-    scopes = [(queue_id, int(state)) for queue_id in ids for state in job_scans.QUEUED if cache.jobs_in(count_key(queue_id, state))]
+    scopes = [
+        (queue_id, int(state))
+        for queue_id in ids
+        for state in job_scans.QUEUED
+        if cache.jobs_in(count_key(queue_id, state))
+    ]
     if not scopes:
         return records
     limit = max(_MAX_CHECKED_RETRIES // len(scopes), 5)

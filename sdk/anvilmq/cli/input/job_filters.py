@@ -38,11 +38,17 @@ class FilterFlags(TypedDict):
     ]
     finished_after: Annotated[
         str | None,
-        option("--finished-after TIME", "Match jobs that finished after this time, such as 2030-01-31T09:30Z or 2h (ago)."),
+        option(
+            "--finished-after TIME", "Match jobs that finished after this time, such as 2030-01-31T09:30Z or 2h (ago)."
+        ),
     ]
-    finished_before: Annotated[str | None, option("--finished-before TIME", "Match jobs that finished before this time.")]
+    finished_before: Annotated[
+        str | None, option("--finished-before TIME", "Match jobs that finished before this time.")
+    ]
     error: Annotated[str | None, option("--error TEXT", "Match jobs whose last error contains this text.")]
-    error_group: Annotated[str | None, option("--error-group PATTERN", "Match the jobs of one group from `job errors`.")]
+    error_group: Annotated[
+        str | None, option("--error-group PATTERN", "Match the jobs of one group from `job errors`.")
+    ]
     retrying: Annotated[bool | None, option("--retrying", "Match jobs that are waiting for a retry after an error.")]
     worker: Annotated[str | None, option("--worker ID", "Match jobs whose last attempt ran on this worker.")]
 
