@@ -25,17 +25,17 @@ async function submit(form, button) {
   const { status, page } = await fetchPage(action, "POST", new URLSearchParams(new FormData(form))).catch(() => ({}));
   pending.delete(form);
   form.ariaBusy = null;
-  const prompt = page?.querySelector("[data-dialog]");
-  if (prompt) {
-    const dismissed = fromDialog && !(dialog.open && form.isConnected);
-    if (!dismissed) showDialog(prompt);
-    return;
-  }
   const problem = form.querySelector("[data-problem]");
   if (problem && status >= 400) {
     // Keep the form open, so that the user does not lose the input.
     problem.textContent = page.querySelector("#failure p")?.textContent ?? "The request failed.";
     problem.hidden = false;
+    return;
+  }
+  const prompt = page?.querySelector("[data-dialog]");
+  if (prompt) {
+    const dismissed = fromDialog && !(dialog.open && form.isConnected);
+    if (!dismissed) showDialog(prompt);
     return;
   }
   if (page) document.querySelector("#selection")?.reset();

@@ -68,9 +68,13 @@ def test_each_committed_row_becomes_one_job_in_group_order(engine, url, broker):
                 connection.execute(outbox.insert(ship, number, group_id=f"{producer}-{number % 3}"))
                 connection.rollback() if number // PRODUCERS % 2 else connection.commit()
 
+    def waiting_rows():
+        with engine.connect() as connection:
+            return connection.scalar(sa.select(sa.func.count()).select_from(outbox.table))
+
     def kill_relays(seed):
         rng, kills = random.Random(seed), 0
-        while kills < 3 or not all(producer.done() for producer in producers):
+        while kills < 3 or not all(producer.done() for producer in producers) or waiting_rows() == TRANSACTIONS // 2:
             with relay_process(broker, url):
                 time.sleep(rng.uniform(0, 1))
             kills += 1
