@@ -109,7 +109,8 @@ def under_load(kubectl: Kubectl, label: str) -> Iterator[Load]:
         traffic.wait_for_adds(ADDS)
         history = traffic.history()
     print(f"{label}: {len(history.adds)} adds, the slowest took {traffic.longest_s:.1f} s")
-    assert history.violations() == []
+    violations = history.violations()
+    assert not violations, violations
     assert all(add.outcome is AddOutcome.ACKNOWLEDGED for add in history.adds), "the outage exceeded the add timeout"
 
 

@@ -27,7 +27,8 @@ TERMINAL_STATES = ("completed", "failed", "cancelled")
 app = Anvil()
 
 
-@app.job(queue="reports", name="note", max_attempts=5)
+# On a slow machine, a test adds more jobs than a queue keeps by default, and the oldest would look lost.
+@app.job(queue="reports", name="note", max_attempts=5, retain_completed="1h")
 async def note(job: Job, args: str) -> None:
     """Sleep briefly, so that a disruption always interrupts some running jobs."""
     print("started", args, job.id, job.starts, job.attempt, time.monotonic(), flush=True)
