@@ -37,6 +37,8 @@ def test_second_apply_changes_nothing(manifest: Object, server_side: bool, share
     resource = reference(manifest)
     try:
         shared(*apply, stdin=json.dumps(manifest))
+        # Write a status as the operator would. Otherwise, the next write would also store the default status.
+        shared.patch(resource, {"status": {"observedGeneration": 1}}, "--subresource=status")
         first = shared.get(resource)["metadata"]
         shared(*apply, stdin=json.dumps(manifest))
         second = shared.get(resource)["metadata"]
