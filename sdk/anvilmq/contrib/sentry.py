@@ -73,6 +73,7 @@ class SentryMiddleware(Middleware):
 def _scope_for(job: Job) -> Iterator[None]:
     with sentry_sdk.isolation_scope() as scope:
         scope.clear_breadcrumbs()
+        scope.set_transaction_name(job.name)
         scope.set_tags({"anvilmq.queue": job.queue, "anvilmq.job": job.name, "anvilmq.job_id": job.id})
         details = ("id", "attempt", "max_attempts", "group_id", "flow_id", "scheduler")
         scope.set_context("anvilmq", {name: value for name in details if (value := getattr(job, name)) is not None})

@@ -126,6 +126,7 @@ async def test_sentry_receives_each_permanent_failure_once_in_its_own_scope(shop
         await shop.run("succeed")
     first, second, logged, timed_out = (record for record in records(shop) if "event_id" in record)
     assert (first["user"], first["tags"]["plan"], first["tags"]["anvilmq.job"]) == ({"id": "ada"}, "gold", "charge")
+    assert first["transaction"] == "charge"
     assert first["contexts"]["anvilmq"]["attempt"] == 2
     assert first["exception"]["values"][-1]["stacktrace"]["frames"][-1]["function"] == "charge"
     assert ("user" in second, "plan" in second["tags"], "ada" in json.dumps(second["breadcrumbs"])) == (False,) * 3
