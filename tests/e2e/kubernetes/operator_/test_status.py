@@ -30,7 +30,7 @@ def test_run_health_follows_a_misspelled_queue_a_failure_and_a_success(kubectl, 
     wait_until(lambda: rpc.process_jobs(broker, fail=True), "a run has failed")
     kubectl.wait_for_reason(SCHEDULER, "RunFailed", type="RunsHealthy")
     row = " ".join(kubectl("get", SCHEDULER, "--no-headers").split())
-    assert "True Applied RunFailed 1" in row
+    assert "True Completed RunFailed 1" in row
     assert row.endswith("Every second")
     kubectl.apply(scheduler(**spec, limit=3))
     wait_until(lambda: rpc.process_jobs(broker), "a run has succeeded")
