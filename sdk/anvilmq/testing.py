@@ -286,7 +286,7 @@ class Env:
                 waits.abandon(attempts)
                 return
             self._ended.clear()
-            # Poll too, because a handler can go on to wait for the test without finishing.
+            # Poll too, because a handler can start waiting for the test instead of finishing.
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._ended.wait(), _POLL_S)
             if self._ended.is_set():

@@ -27,7 +27,7 @@ MAX_SCANNED_ROWS: Final = 10_000
 
 
 class Details(NamedTuple):
-    """What a listing knows about a job beyond its row. `payload` is loaded only if the query needs it."""
+    """The details of a job that are not in its row. `payload` is loaded only if the query needs it."""
 
     last_error: str = ""
     worker_id: str = ""

@@ -69,7 +69,7 @@ def prunable_count(source: Cache | Transaction, key: int) -> int:
 
 
 def expendable_keys(cache: Cache, counts: Cache | Transaction) -> list[int]:
-    """Return the (queue, state) keys that have completed jobs for which nobody has chosen a retention."""
+    """Return the (queue, state) keys that have completed jobs with the default retention."""
     return [
         key
         for queue in cache.queues.values()
