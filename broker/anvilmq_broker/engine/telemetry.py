@@ -40,7 +40,12 @@ class Telemetry:
         self._charted: set[str] = set()
         # The history needs finer buckets than are worth exporting.
         self._fine_wait, self._fine_run = (Histogram("", "", "queue", bounds=BOUNDS_S) for _ in range(2))
-        self._added = Counter("anvilmq_jobs_added_total", "Jobs added.", "queue", "source")
+        self._added = Counter(
+            "anvilmq_jobs_added_total",
+            "Jobs added. The source is `api`, `scheduler` or `dead_letter`.",
+            "queue",
+            "source",
+        )
         self._existing = Counter(
             "anvilmq_jobs_existing_total",
             "Jobs that were not added because they duplicated an existing job.",

@@ -49,6 +49,22 @@ tests:
     - {labels: '{alertname="AnvilMQAttemptsFailing", namespace="outage"}', value: 1}
     - {labels: '{alertname="AnvilMQJobsFailed", namespace="flaky"}', value: 1}
 
+- name: a nearly full gateway and an invalid file alert
+  interval: 1m
+  input_series:
+  - {series: 'anvilmq_connections{namespace="full", process="gateway-0"}', values: 950x10}
+  - {series: 'anvilmq_connection_limit{namespace="full", process="gateway-0"}', values: 1000x10}
+  - {series: 'anvilmq_connections{namespace="stale", process="gateway-0"}', values: 500x10}
+  - {series: 'anvilmq_connection_limit{namespace="stale", process="gateway-0"}', values: 1000x10}
+  - {series: 'anvilmq_file_reload_failed{namespace="full", file="tokens"}', values: 0x10}
+  - {series: 'anvilmq_file_reload_failed{namespace="stale", file="tokens"}', values: 1x10}
+  promql_expr_test:
+  - eval_time: 6m
+    expr: *firing
+    exp_samples:
+    - {labels: '{alertname="AnvilMQConnectionsExhausted", namespace="full"}', value: 1}
+    - {labels: '{alertname="AnvilMQReloadFailed", namespace="stale"}', value: 1}
+
 - name: a broker is down if the scrape fails or the engine is missing
   interval: 1m
   input_series:

@@ -23,6 +23,7 @@ ENABLED = [f"monitoring.{part}.enabled=true" for part in ("podMonitors", "alerts
 RULES, DASHBOARD = "PrometheusRule/anvilmq", "ConfigMap/anvilmq-grafana-dashboard"
 BROKERS, OPERATOR = "PodMonitor/anvilmq-broker", "PodMonitor/anvilmq-operator"
 POSTGRES_ONLY = {"anvilmq_leader", "anvilmq_replica_ready", "anvilmq_database_available"}
+RELOADED_FILES_ONLY = {"anvilmq_file_reload_failed"}
 """The tests in tests/e2e/failover check these metrics."""
 SCHEDULER = """
 apiVersion: anvilmq.io/v1alpha1
@@ -105,7 +106,9 @@ def test_every_dashboard_query_and_alert_input_returns_data(broker, query, manif
             selector, label = re.fullmatch(r"label_values\((.+), (\w+)\)", variable["query"]).groups()
             expressions.append(f"count by ({label}) ({selector}) unless on ({label}) vector(0)")
     for rule in manifests[RULES]["spec"]["groups"][0]["rules"]:
-        expressions += set(re.findall(r"\b(?:up|anvilmq_\w+)(?:\{.*?\})?", rule["expr"])) - POSTGRES_ONLY
+        expressions += (
+            set(re.findall(r"\b(?:up|anvilmq_\w+)(?:\{.*?\})?", rule["expr"])) - POSTGRES_ONLY - RELOADED_FILES_ONLY
+        )
 
     commands = Commands(broker.url, tmp_path)
     (tmp_path / "scheduler.yaml").write_text(SCHEDULER)

@@ -74,6 +74,20 @@ spec:
       annotations:
         summary: Runs of scheduler {{ $scheduler }} in {{ $namespace }} are failing.
         description: Run `kubectl anvilmq -n {{ $namespace }} job list --state failed` to see the errors.
+    - alert: AnvilMQConnectionsExhausted
+      expr: anvilmq_connections >= 0.9 * anvilmq_connection_limit
+      for: 5m
+      labels: {severity: warning}
+      annotations:
+        summary: The broker in {{ $namespace }} is close to its connection limit.
+        description: Raise the Broker's memory limit, or connect fewer clients.
+    - alert: AnvilMQReloadFailed
+      expr: anvilmq_file_reload_failed == 1
+      for: 5m
+      labels: {severity: warning}
+      annotations:
+        summary: The broker in {{ $namespace }} is ignoring an invalid tokens file or certificate.
+        description: The broker's log names the file and the error. The last valid version is still in use.
     - alert: AnvilMQDiskLow
       # Even on a small volume, the broker needs 128 MiB of free space to accept jobs.
       expr: |
