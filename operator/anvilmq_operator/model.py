@@ -253,6 +253,9 @@ class Dashboard(msgspec.Struct, frozen=True, rename="camel"):
     enabled: bool = False
     allow_anonymous: bool = False
     allowed_hosts: tuple[str, ...] = ()
+    base_path: str = ""
+    trusted_proxies: tuple[str, ...] = ()
+    token_header: str = ""
     resources: dict[str, Any] | None = None
 
 

@@ -69,5 +69,10 @@ def _template(names: n.Names, broker: EffectiveBroker, ca: str | None) -> dict[s
     )
     if options.allow_anonymous:
         container["args"].append("--allow-anonymous")
+    if options.base_path:
+        container["args"].append(f"--base-path={options.base_path}")
+    container["args"] += [f"--trusted-proxy={cidr}" for cidr in options.trusted_proxies]
+    if options.token_header:
+        container["args"].append(f"--token-header={options.token_header}")
     container["resources"] = options.resources or _DEFAULT_RESOURCES
     return {"metadata": metadata, "spec": pod.auxiliary_spec(broker, container, volumes)}

@@ -17,7 +17,8 @@ HOST = "jobs.example.com"
 
 def test_dashboard_shows_queues_after_sign_in_and_is_removed_when_disabled(kubectl):
     enabled = {"enabled": True}
-    manifest = broker(tls=enabled, networkPolicy=enabled, dashboard=enabled | {"allowedHosts": [HOST]})
+    proxy = {"basePath": "/q", "trustedProxies": ["127.0.0.0/8", "::1/128"], "tokenHeader": "X-Token"}
+    manifest = broker(tls=enabled, networkPolicy=enabled, dashboard=enabled | proxy | {"allowedHosts": [HOST]})
     kubectl.apply(tls_secret(kubectl.namespace), manifest)
     kubectl.wait("--for=condition=Ready", BROKER)
     kubectl.wait("--for=jsonpath={.status.dashboard.ready}=true", BROKER)
@@ -27,8 +28,10 @@ def test_dashboard_shows_queues_after_sign_in_and_is_removed_when_disabled(kubec
 
     with kubectl.popen("port-forward", "--address=127.0.0.1", "service/anvilmq-dashboard", ":8080") as tunnel:
         url = "http://" + re.search(r"127\.0\.0\.1:\d+", tunnel.stdout.readline())[0]
-        with httpx.Client(base_url=url, headers={"Origin": url}, trust_env=False, timeout=60) as browser:
-            assert browser.get("/").headers["location"].startswith("/login")
+        with httpx.Client(base_url=f"{url}/q", headers={"Origin": url}, trust_env=False, timeout=60) as browser:
+            assert browser.get("/").headers["location"].startswith("/q/login")
+            assert "invoices" in browser.get("/", headers={"X-Token": token}).text
+            browser.cookies.clear()
             assert browser.get("/login", headers={"Host": HOST}).status_code == 200
             assert browser.get("/login", headers={"Host": f"other.{HOST}"}).status_code == 400
             assert browser.post("/login", data={"token": "wrong"}).status_code == 401

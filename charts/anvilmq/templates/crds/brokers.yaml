@@ -848,6 +848,9 @@ spec:
               dashboard:
                 type: object
                 description: Web dashboard for this broker. Users sign in with a broker token.
+                x-kubernetes-validations:
+                - rule: '!has(self.tokenHeader) || has(self.trustedProxies)'
+                  message: tokenHeader requires trustedProxies
                 properties:
                   enabled:
                     type: boolean
@@ -871,6 +874,27 @@ spec:
                       description: A host name without a scheme or port, such as jobs.example.com or *.example.com.
                       maxLength: 253
                       pattern: ^(\*\.)?[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                  basePath:
+                    type: string
+                    description: Path prefix under which an Ingress serves the dashboard, such as /anvilmq.
+                    maxLength: 256
+                    pattern: ^(/[A-Za-z0-9_~-][A-Za-z0-9._~-]*)+$
+                  trustedProxies:
+                    type: array
+                    description: Networks of authenticating proxies that send each user's broker token in a header.
+                    minItems: 1
+                    maxItems: 16
+                    x-kubernetes-list-type: set
+                    items:
+                      type: string
+                      description: A network in CIDR notation, such as 10.0.3.0/24.
+                      maxLength: 49
+                      format: cidr
+                  tokenHeader:
+                    type: string
+                    description: Header in which a trusted proxy sends the token. Defaults to Authorization.
+                    maxLength: 128
+                    pattern: ^[A-Za-z0-9-]+$
                   resources:
                     type: object
                     description: >-

@@ -98,6 +98,8 @@ INVALID: dict[str, tuple[Object, str]] = {
     "both migrations": (broker(storage=postgres(migrateFromVolume=True, migrateToVolume=True)), "set only one"),
     "backups of PostgreSQL": (broker(storage=postgres(), backup={"claimName": "anvilmq-backups"}), "own backups"),
     "a dashboard without tokens": (broker(auth={"mode": "None"}, dashboard={"enabled": True}), "set allowAnonymous"),
+    "a host name as a trusted proxy": (broker(dashboard={"trustedProxies": ["proxy"]}), "trustedProxies[0]"),
+    "a token header without a proxy": (broker(dashboard={"tokenHeader": "X-Token"}), "requires trustedProxies"),
     "a URL as a dashboard host": (broker(dashboard={"allowedHosts": ["https://example.com"]}), "allowedHosts[0]"),
     "a disruption budget": (broker(podDisruptionBudget={"enabled": True}), 'unknown field "spec.podDisruptionBudget"'),
     "neither schedule nor interval": (scheduler(schedule=None), "either schedule or everySeconds"),
