@@ -7,12 +7,14 @@ from anvilmq_broker.domain.messages.attempts import ErrorInfo
 from anvilmq_broker.domain.messages.queues import ApplyQueue, GetQueue, QueueSettings
 from anvilmq_broker.domain.state import State
 from tests.support.bundles import QUEUE, complete, fail, new_job, policy, release
+from tests.support.rules import rule
 
 
 def configure(store, queue=QUEUE, **settings):
     return store.send(ApplyQueue(queue, QueueSettings(**settings)))
 
 
+@rule("1.16")
 @pytest.mark.parametrize(
     ("reason", "options", "end"),
     [

@@ -1,6 +1,7 @@
 """Commands that change many flow nodes run a fixed number of statements. On PostgreSQL, each one is a round trip."""
 
 import pytest
+from msgspec.structs import replace
 
 from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch
 from anvilmq_broker.domain.messages.attempts import Settle
@@ -113,4 +114,6 @@ def test_page_of_jobs_is_loaded_with_a_few_statements(store, statements, full):
     page = store.query(ListJobs(JobFilter(), 100, full=full))
     assert len(statements) <= MAX_STATEMENTS
     assert len(page.jobs) == 100
-    assert page.jobs == [store.query(GetJob(ref(job), full=full)).job for job in page.jobs]
+    assert sum(bool(job.last_error) for job in page.jobs) == 50  # Only listings have this field.
+    listed = [replace(job, last_error="") for job in page.jobs]
+    assert listed == [store.query(GetJob(ref(job), full=full)).job for job in page.jobs]

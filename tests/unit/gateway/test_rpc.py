@@ -55,6 +55,8 @@ async def test_server_info_lists_supported_features(harness) -> None:
         "admin",
         "groups",
         "queues",
+        "failure_filters",
+        "dead_letters",
     ]
 
 

@@ -180,6 +180,7 @@ def test_query_plans_match_the_snapshot(plans: dict[str, list[str]]) -> None:
 def test_no_hot_statement_scans_a_table_or_sorts(connect):
     plans = query_plans.plans(connect)
     own = ("SCAN rows", "SCAN json_each VIRTUAL TABLE", "SCAN (subquery", "SCAN CONSTANT ROW", "SCAN reached")
+    own += ("SCAN checked",)  # This subquery has a limit.
     bad = [
         (name, step)
         for name, steps in plans.items()

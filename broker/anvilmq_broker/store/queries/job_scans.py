@@ -106,7 +106,7 @@ def _scopes(cache: Cache, job_filter: JobFilter, states: Sequence[State]) -> lis
 
 
 def _by_finish_time(cache: Cache, db: Database, query: ListJobs, scopes: list[tuple[int, int]]) -> Iterator[Candidate]:
-    job_filter, end = query.filter, "first" if query.oldest_first else "last"
+    job_filter = query.filter
     if query.after is not None:
         start = (query.after_finished_ms, query.after)
     elif query.oldest_first:
@@ -123,8 +123,10 @@ def _by_finish_time(cache: Cache, db: Database, query: ListJobs, scopes: list[tu
                 return
             after, size = _finish_order(jobs[-1]), min(2 * size, ROWS)
 
-    scans = [pages(f"{end}_finished_jobs", scope) for scope in scopes]
-    scans += [pages(f"{end}_completed_jobs", scope) for scope in scopes if scope[1] == State.COMPLETED]
+    finished = "first_finished_jobs" if query.oldest_first else "last_finished_jobs"
+    completed = "first_completed_jobs" if query.oldest_first else "last_completed_jobs"
+    scans = [pages(finished, scope) for scope in scopes]
+    scans += [pages(completed, scope) for scope in scopes if scope[1] == State.COMPLETED]
     after_ms, before_ms = job_filter.finished_after_ms, job_filter.finished_before_ms or _END_OF_TIME_MS
     merged = heapq.merge(*scans, key=_finish_order, reverse=not query.oldest_first)
     return takewhile(lambda job: after_ms <= job.finished_at_ms <= before_ms, merged)

@@ -27,7 +27,7 @@ def test_list_prints_a_table_newest_first(shell, broker):
     header, _, row = shell.run("job list -o wide").lines
     assert header.endswith("WORKER KEY SCHEDULE LABELS ERROR")
     assert "attempts_exhausted" in row
-    assert row.endswith("tenant=42")
+    assert " tenant=42 " in row
 
 
 def test_table_is_truncated_only_on_a_terminal(shell, broker, monkeypatch):
