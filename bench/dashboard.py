@@ -32,7 +32,6 @@ _BACKLOG_PAGES = {
     "backlog-queue": "/queue?name=backlog",
     "backlog-jobs": "/jobs?queue=backlog&state=waiting&order=oldest",
     "search (first response)": "/jobs?search=missing",
-    "error groups": "/errors",
 }
 
 
