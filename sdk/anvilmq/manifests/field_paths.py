@@ -11,6 +11,7 @@ _PATH: Final = re.compile(r"(?:^|(?<=; ))(?:scheduler\.|template\.|(?=root\b|con
 _SCHEDULE_HINT: Final = re.compile(r"\b(use|set|than) ((?:jitter|start_at|end_at)_ms)\b")
 _RENAMES: Final = (
     (r"^config\.defaults", "jobDefaults"),
+    (r"^config\.dead_letter_", "deadLetter."),
     (r"^spec\.schedule\.cron", "schedule"),
     (r"^spec\.job", "jobTemplate"),
     (r"^spec\.(schedule\.)?|policy\.", ""),

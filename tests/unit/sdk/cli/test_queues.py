@@ -114,3 +114,16 @@ def test_metrics_lists_one_row_per_interval(shell, broker):
     broker.advance(60)
     rows = [line.split()[1:4] for line in shell.run("queue metrics mail").lines[1:]]
     assert rows == [["1", "0", "1"], ["0", "0", "0"]]
+
+
+@pytest.mark.parametrize(
+    ("document", "field"),
+    [
+        ("{name: mail, deadLetter: {queue: mail}}", "deadLetter.queue"),
+        (f"{{name: mail, deadLetter: {{job: {'x' * 200}}}}}", "deadLetter.job"),
+        ("{queue: mail, config: {deadLetterQueue: mail}}", "config.deadLetterQueue"),
+    ],
+    ids=["queue", "job", "protobuf"],
+)
+def test_rejected_dead_letter_setting_is_named_as_in_the_file(shell, document, field):
+    assert f": {field}: " in shell.run("queue apply -", stdin=document).err
