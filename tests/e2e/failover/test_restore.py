@@ -6,6 +6,7 @@ from contextlib import AsyncExitStack, closing
 
 import pytest
 
+from anvilmq.errors import FlowTargetNotFound
 from anvilmq_broker.store.db.postgres.database import PostgresDatabase
 from anvilmq_broker.store.store import SqlStore
 from anvilmq_proto.v1 import queue_service_pb2 as queue_pb
@@ -57,7 +58,8 @@ async def test_work_finishes_with_correct_counts_and_no_repeated_tick(tmp_path):
             async with asyncio.TaskGroup() as producers:
                 for client in clients:
                     producers.create_task(client.produce_group())
-                    producers.create_task(client.produce_flows())
+                    # The restore can remove a flow between its add and the merge into it.
+                    producers.create_task(client.produce_flows(expected_errors=[FlowTargetNotFound]))
                 await workload.progress(replicas)
                 await eventually(lambda: starts)
                 in_dump = acknowledged()

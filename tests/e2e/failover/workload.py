@@ -65,11 +65,12 @@ class Client(Load):
             if self.added % _GROUP_BATCH == 0:
                 await self._pause()
 
-    async def produce_flows(self):
+    async def produce_flows(self, expected_errors=()):
         for number, tree in enumerate(itertools.cycle(TREES)):
             if self.stopping:
                 return
-            await self._flows.add(tree, f"{self._name}-flow-{number}")
+            with suppress(*expected_errors):
+                await self._flows.add(tree, f"{self._name}-flow-{number}")
             await self._pause()
 
     async def _pause(self):
