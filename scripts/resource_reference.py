@@ -12,7 +12,7 @@ import yaml
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 PAGE: Final = ROOT / "docs" / "reference" / "resources.md"
-KINDS: Final = ("brokers", "jobschedulers", "flowtemplates", "flowruns", "queues")
+KINDS: Final = ("brokers", "jobschedulers", "flowtemplates", "flowruns", "queues", "workerpools")
 """File names in crds/, in the order in which they appear on the page."""
 HEAD: Final = """\
 # Custom resources

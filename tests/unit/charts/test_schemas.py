@@ -23,6 +23,11 @@ OPEN: Final = {
     ".spec.jobTemplate.data",
     ".spec.nodes[].job.data",
     ".spec.podTemplate.affinity",
+    ".spec.podTemplate.metadata",
+    ".spec.podTemplate.spec",
+    ".spec.handlers[].pod.metadata",
+    ".spec.handlers[].pod.spec",
+    ".spec.env[].valueFrom",
     ".status.kopf",
 }
 """The only objects that accept arbitrary fields."""
@@ -41,7 +46,7 @@ def nodes(node: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[str,
 
 def test_each_kind_has_a_schema_with_the_conventional_file_name() -> None:
     assert sorted(SCHEMAS) == [
-        f"{kind}_v1alpha1" for kind in ("broker", "flowrun", "flowtemplate", "jobscheduler", "queue")
+        f"{kind}_v1alpha1" for kind in ("broker", "flowrun", "flowtemplate", "jobscheduler", "queue", "workerpool")
     ]
     for name, schema in SCHEMAS.items():
         (kind,) = schema["properties"]["kind"]["enum"]
