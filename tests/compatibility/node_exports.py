@@ -28,14 +28,17 @@ def _types(module, declarations):
     names = re.findall(r"export (?:declare )?(?:class|interface|type) (\w+)", declarations)
     for group in re.findall(r"export (?:type )?\{([^}]*)\}", declarations):
         names += re.findall(r"(\w+)\s*(?:,|$)", group)
+    yield from members({name: f"import('{module}').{name}{_ARGUMENTS.get(name, '')}" for name in names}).items()
+
+
+def members(types):
+    """Map each label in `types` to the public members of its TypeScript type expression."""
     (CLIENT / "build").mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(dir=CLIENT / "build") as directory:
         source = Path(directory, "keys.ts")
-        lines = [
-            f"export const {name} = keys<import('{module}').{name}{_ARGUMENTS.get(name, '')}>();" for name in names
-        ]
-        source.write_text(_HEADER + "\n".join(lines))
+        source.write_text(
+            _HEADER + "\n".join(f"export const {name} = keys<{type_}>();" for name, type_ in types.items())
+        )
         run(CLIENT / "node_modules/.bin/tsc", *_FLAGS, "--skipLibCheck", source)
         emitted = source.with_suffix(".d.ts").read_text()
-    for name, union in re.findall(r"const (\w+): (.*);", emitted):
-        yield name, re.findall(r'"([^"]+)"', union)
+    return {name: re.findall(r'"([^"]+)"', union) for name, union in re.findall(r"const (\w+): (.*);", emitted)}

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support import redis_server
 from tests.support.broker_process import BrokerProcess
 
 
@@ -9,3 +10,9 @@ from tests.support.broker_process import BrokerProcess
 def broker_url(tmp_path_factory):
     with BrokerProcess(tmp_path_factory.mktemp("broker")) as broker:
         yield broker.url
+
+
+@pytest.fixture(scope="package")
+def redis_port(tmp_path_factory):
+    with redis_server.serve(tmp_path_factory.mktemp("redis")) as port:
+        yield port
