@@ -66,7 +66,7 @@ EVENT_KIND_SCHEDULER_SKIPPED: EventKind
 EVENT_KIND_SCHEDULER_CHANGED: EventKind
 
 class Event(_message.Message):
-    __slots__ = ("cursor", "kind", "at_ms", "queue", "job_id", "name", "state", "previous_state", "attempt", "worker_id", "group_id", "flow_id", "scheduler", "tick_at_ms", "finish_reason", "error", "due_at_ms", "matched_by", "progress_json", "result", "result_content_type")
+    __slots__ = ("cursor", "kind", "at_ms", "queue", "job_id", "name", "state", "previous_state", "attempt", "worker_id", "group_id", "flow_id", "scheduler", "tick_at_ms", "finish_reason", "error", "due_at_ms", "matched_by", "progress_json", "result", "result_content_type", "custom_id", "result_unavailable")
     CURSOR_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     AT_MS_FIELD_NUMBER: _ClassVar[int]
@@ -88,6 +88,8 @@ class Event(_message.Message):
     PROGRESS_JSON_FIELD_NUMBER: _ClassVar[int]
     RESULT_FIELD_NUMBER: _ClassVar[int]
     RESULT_CONTENT_TYPE_FIELD_NUMBER: _ClassVar[int]
+    CUSTOM_ID_FIELD_NUMBER: _ClassVar[int]
+    RESULT_UNAVAILABLE_FIELD_NUMBER: _ClassVar[int]
     cursor: str
     kind: EventKind
     at_ms: int
@@ -109,7 +111,9 @@ class Event(_message.Message):
     progress_json: str
     result: bytes
     result_content_type: str
-    def __init__(self, cursor: _Optional[str] = ..., kind: _Optional[_Union[EventKind, str]] = ..., at_ms: _Optional[int] = ..., queue: _Optional[str] = ..., job_id: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., previous_state: _Optional[_Union[_types_pb2.JobState, str]] = ..., attempt: _Optional[int] = ..., worker_id: _Optional[str] = ..., group_id: _Optional[str] = ..., flow_id: _Optional[str] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., error: _Optional[_Union[_types_pb2.JobError, _Mapping]] = ..., due_at_ms: _Optional[int] = ..., matched_by: _Optional[_Union[_types_pb2.MatchedBy, str]] = ..., progress_json: _Optional[str] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ...) -> None: ...
+    custom_id: str
+    result_unavailable: bool
+    def __init__(self, cursor: _Optional[str] = ..., kind: _Optional[_Union[EventKind, str]] = ..., at_ms: _Optional[int] = ..., queue: _Optional[str] = ..., job_id: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., previous_state: _Optional[_Union[_types_pb2.JobState, str]] = ..., attempt: _Optional[int] = ..., worker_id: _Optional[str] = ..., group_id: _Optional[str] = ..., flow_id: _Optional[str] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., error: _Optional[_Union[_types_pb2.JobError, _Mapping]] = ..., due_at_ms: _Optional[int] = ..., matched_by: _Optional[_Union[_types_pb2.MatchedBy, str]] = ..., progress_json: _Optional[str] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., custom_id: _Optional[str] = ..., result_unavailable: bool = ...) -> None: ...
 
 class WatchEventsRequest(_message.Message):
     __slots__ = ("queues", "kinds", "job_id", "flow_id", "scheduler", "cursor", "include_payload")

@@ -157,7 +157,7 @@ class GetChildrenValuesRequest(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ...) -> None: ...
 
 class ChildValue(_message.Message):
-    __slots__ = ("key", "job_id", "queue", "name", "state", "value", "value_content_type", "finish_reason", "error")
+    __slots__ = ("key", "job_id", "queue", "name", "state", "value", "value_content_type", "finish_reason", "error", "custom_id")
     KEY_FIELD_NUMBER: _ClassVar[int]
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
@@ -167,6 +167,7 @@ class ChildValue(_message.Message):
     VALUE_CONTENT_TYPE_FIELD_NUMBER: _ClassVar[int]
     FINISH_REASON_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
+    CUSTOM_ID_FIELD_NUMBER: _ClassVar[int]
     key: str
     job_id: str
     queue: str
@@ -176,7 +177,8 @@ class ChildValue(_message.Message):
     value_content_type: str
     finish_reason: _types_pb2.FinishReason
     error: _types_pb2.JobError
-    def __init__(self, key: _Optional[str] = ..., job_id: _Optional[str] = ..., queue: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., value: _Optional[bytes] = ..., value_content_type: _Optional[str] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., error: _Optional[_Union[_types_pb2.JobError, _Mapping]] = ...) -> None: ...
+    custom_id: str
+    def __init__(self, key: _Optional[str] = ..., job_id: _Optional[str] = ..., queue: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., value: _Optional[bytes] = ..., value_content_type: _Optional[str] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., error: _Optional[_Union[_types_pb2.JobError, _Mapping]] = ..., custom_id: _Optional[str] = ...) -> None: ...
 
 class GetChildrenValuesResponse(_message.Message):
     __slots__ = ("children", "next_page_token")

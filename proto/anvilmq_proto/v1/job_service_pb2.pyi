@@ -98,12 +98,16 @@ class AddJobStreamResponse(_message.Message):
     def __init__(self, job_ids: _Optional[_Iterable[str]] = ..., earlier: _Optional[_Iterable[_Union[EarlierJob, _Mapping]]] = ..., errors: _Optional[_Iterable[_Union[_types_pb2.ItemError, _Mapping]]] = ..., refused: _Optional[_Union[_types_pb2.ItemError, _Mapping]] = ...) -> None: ...
 
 class GetJobRequest(_message.Message):
-    __slots__ = ("job_id", "view")
+    __slots__ = ("job_id", "view", "queue", "custom_id")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    CUSTOM_ID_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     view: _types_pb2.JobView
-    def __init__(self, job_id: _Optional[str] = ..., view: _Optional[_Union[_types_pb2.JobView, str]] = ...) -> None: ...
+    queue: str
+    custom_id: str
+    def __init__(self, job_id: _Optional[str] = ..., view: _Optional[_Union[_types_pb2.JobView, str]] = ..., queue: _Optional[str] = ..., custom_id: _Optional[str] = ...) -> None: ...
 
 class GetJobResponse(_message.Message):
     __slots__ = ("job",)
@@ -112,7 +116,7 @@ class GetJobResponse(_message.Message):
     def __init__(self, job: _Optional[_Union[_types_pb2.Job, _Mapping]] = ...) -> None: ...
 
 class JobFilter(_message.Message):
-    __slots__ = ("queue", "states", "name", "group_id", "scheduler", "flow_id", "labels", "created_after_at_ms", "created_before_at_ms", "finished_before_at_ms", "finish_reason", "search", "search_contents", "error", "error_group", "retrying", "finished_after_at_ms", "worker_id")
+    __slots__ = ("queue", "states", "name", "group_id", "scheduler", "flow_id", "labels", "created_after_at_ms", "created_before_at_ms", "finished_before_at_ms", "finish_reason", "search", "search_contents", "error", "error_group", "retrying", "finished_after_at_ms", "worker_id", "custom_id")
     class LabelsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -138,6 +142,7 @@ class JobFilter(_message.Message):
     RETRYING_FIELD_NUMBER: _ClassVar[int]
     FINISHED_AFTER_AT_MS_FIELD_NUMBER: _ClassVar[int]
     WORKER_ID_FIELD_NUMBER: _ClassVar[int]
+    CUSTOM_ID_FIELD_NUMBER: _ClassVar[int]
     queue: str
     states: _containers.RepeatedScalarFieldContainer[_types_pb2.JobState]
     name: str
@@ -156,7 +161,8 @@ class JobFilter(_message.Message):
     retrying: bool
     finished_after_at_ms: int
     worker_id: str
-    def __init__(self, queue: _Optional[str] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., name: _Optional[str] = ..., group_id: _Optional[str] = ..., scheduler: _Optional[str] = ..., flow_id: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., created_after_at_ms: _Optional[int] = ..., created_before_at_ms: _Optional[int] = ..., finished_before_at_ms: _Optional[int] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., search: _Optional[str] = ..., search_contents: bool = ..., error: _Optional[str] = ..., error_group: _Optional[str] = ..., retrying: bool = ..., finished_after_at_ms: _Optional[int] = ..., worker_id: _Optional[str] = ...) -> None: ...
+    custom_id: str
+    def __init__(self, queue: _Optional[str] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., name: _Optional[str] = ..., group_id: _Optional[str] = ..., scheduler: _Optional[str] = ..., flow_id: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., created_after_at_ms: _Optional[int] = ..., created_before_at_ms: _Optional[int] = ..., finished_before_at_ms: _Optional[int] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., search: _Optional[str] = ..., search_contents: bool = ..., error: _Optional[str] = ..., error_group: _Optional[str] = ..., retrying: bool = ..., finished_after_at_ms: _Optional[int] = ..., worker_id: _Optional[str] = ..., custom_id: _Optional[str] = ...) -> None: ...
 
 class ListJobsRequest(_message.Message):
     __slots__ = ("filter", "oldest_first", "view", "page_size", "page_token", "skip_total", "scan_limit", "by_finish_time", "include_previews", "group_errors")
@@ -299,12 +305,18 @@ class CancelJobResponse(_message.Message):
     def __init__(self, state: _Optional[_Union[_types_pb2.JobState, str]] = ..., signalled: bool = ..., ended_before: bool = ...) -> None: ...
 
 class RetryJobRequest(_message.Message):
-    __slots__ = ("job_id", "reset_attempts")
+    __slots__ = ("job_id", "reset_attempts", "if_state", "keep_attempts", "lifo")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     RESET_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+    IF_STATE_FIELD_NUMBER: _ClassVar[int]
+    KEEP_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+    LIFO_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     reset_attempts: bool
-    def __init__(self, job_id: _Optional[str] = ..., reset_attempts: bool = ...) -> None: ...
+    if_state: _types_pb2.JobState
+    keep_attempts: bool
+    lifo: bool
+    def __init__(self, job_id: _Optional[str] = ..., reset_attempts: bool = ..., if_state: _Optional[_Union[_types_pb2.JobState, str]] = ..., keep_attempts: bool = ..., lifo: bool = ...) -> None: ...
 
 class RetryJobResponse(_message.Message):
     __slots__ = ("state",)
@@ -341,20 +353,22 @@ class DeleteJobResponse(_message.Message):
     def __init__(self, deleted_count: _Optional[int] = ...) -> None: ...
 
 class RetryJobsRequest(_message.Message):
-    __slots__ = ("filter", "reset_attempts", "limit", "dry_run", "page_token", "all_queues")
+    __slots__ = ("filter", "reset_attempts", "limit", "dry_run", "page_token", "all_queues", "keep_attempts")
     FILTER_FIELD_NUMBER: _ClassVar[int]
     RESET_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     ALL_QUEUES_FIELD_NUMBER: _ClassVar[int]
+    KEEP_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     filter: JobFilter
     reset_attempts: bool
     limit: int
     dry_run: bool
     page_token: str
     all_queues: bool
-    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., reset_attempts: bool = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., all_queues: bool = ...) -> None: ...
+    keep_attempts: bool
+    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., reset_attempts: bool = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., all_queues: bool = ..., keep_attempts: bool = ...) -> None: ...
 
 class RetryJobsResponse(_message.Message):
     __slots__ = ("retried_count", "skipped_count", "more", "next_page_token", "skip_reasons")

@@ -202,14 +202,16 @@ class ResumeQueueResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class RateLimitForRequest(_message.Message):
-    __slots__ = ("queue", "group_id", "duration_ms")
+    __slots__ = ("queue", "group_id", "duration_ms", "reset_worker_limits")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     GROUP_ID_FIELD_NUMBER: _ClassVar[int]
     DURATION_MS_FIELD_NUMBER: _ClassVar[int]
+    RESET_WORKER_LIMITS_FIELD_NUMBER: _ClassVar[int]
     queue: str
     group_id: str
     duration_ms: int
-    def __init__(self, queue: _Optional[str] = ..., group_id: _Optional[str] = ..., duration_ms: _Optional[int] = ...) -> None: ...
+    reset_worker_limits: bool
+    def __init__(self, queue: _Optional[str] = ..., group_id: _Optional[str] = ..., duration_ms: _Optional[int] = ..., reset_worker_limits: bool = ...) -> None: ...
 
 class RateLimitForResponse(_message.Message):
     __slots__ = ("until_at_ms",)
@@ -218,18 +220,22 @@ class RateLimitForResponse(_message.Message):
     def __init__(self, until_at_ms: _Optional[int] = ...) -> None: ...
 
 class DrainQueueRequest(_message.Message):
-    __slots__ = ("queue", "include_delayed", "limit", "dry_run", "page_token")
+    __slots__ = ("queue", "include_delayed", "limit", "dry_run", "page_token", "include_started", "remove_parents")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     INCLUDE_DELAYED_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_STARTED_FIELD_NUMBER: _ClassVar[int]
+    REMOVE_PARENTS_FIELD_NUMBER: _ClassVar[int]
     queue: str
     include_delayed: bool
     limit: int
     dry_run: bool
     page_token: str
-    def __init__(self, queue: _Optional[str] = ..., include_delayed: bool = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ...) -> None: ...
+    include_started: bool
+    remove_parents: bool
+    def __init__(self, queue: _Optional[str] = ..., include_delayed: bool = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., include_started: bool = ..., remove_parents: bool = ...) -> None: ...
 
 class DrainQueueResponse(_message.Message):
     __slots__ = ("removed_count", "more", "next_page_token", "skipped_count", "skip_reasons")
@@ -253,7 +259,7 @@ class DrainQueueResponse(_message.Message):
     def __init__(self, removed_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skipped_count: _Optional[int] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class CleanQueueRequest(_message.Message):
-    __slots__ = ("queue", "states", "older_than_ms", "name", "group_id", "limit", "dry_run", "page_token")
+    __slots__ = ("queue", "states", "older_than_ms", "name", "group_id", "limit", "dry_run", "page_token", "include_ids")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     STATES_FIELD_NUMBER: _ClassVar[int]
     OLDER_THAN_MS_FIELD_NUMBER: _ClassVar[int]
@@ -262,6 +268,7 @@ class CleanQueueRequest(_message.Message):
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_IDS_FIELD_NUMBER: _ClassVar[int]
     queue: str
     states: _containers.RepeatedScalarFieldContainer[_types_pb2.JobState]
     older_than_ms: int
@@ -270,10 +277,11 @@ class CleanQueueRequest(_message.Message):
     limit: int
     dry_run: bool
     page_token: str
-    def __init__(self, queue: _Optional[str] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., older_than_ms: _Optional[int] = ..., name: _Optional[str] = ..., group_id: _Optional[str] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ...) -> None: ...
+    include_ids: bool
+    def __init__(self, queue: _Optional[str] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., older_than_ms: _Optional[int] = ..., name: _Optional[str] = ..., group_id: _Optional[str] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., include_ids: bool = ...) -> None: ...
 
 class CleanQueueResponse(_message.Message):
-    __slots__ = ("removed_count", "skipped_count", "more", "next_page_token", "skip_reasons")
+    __slots__ = ("removed_count", "skipped_count", "more", "next_page_token", "skip_reasons", "removed_ids")
     class SkipReasonsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -286,28 +294,32 @@ class CleanQueueResponse(_message.Message):
     MORE_FIELD_NUMBER: _ClassVar[int]
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     SKIP_REASONS_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_IDS_FIELD_NUMBER: _ClassVar[int]
     removed_count: int
     skipped_count: int
     more: bool
     next_page_token: str
     skip_reasons: _containers.ScalarMap[str, str]
-    def __init__(self, removed_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    removed_ids: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, removed_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ..., removed_ids: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ObliterateQueueRequest(_message.Message):
-    __slots__ = ("queue", "confirm", "force", "limit", "page_token", "dry_run")
+    __slots__ = ("queue", "confirm", "force", "limit", "page_token", "dry_run", "remove_schedulers")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     CONFIRM_FIELD_NUMBER: _ClassVar[int]
     FORCE_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    REMOVE_SCHEDULERS_FIELD_NUMBER: _ClassVar[int]
     queue: str
     confirm: str
     force: bool
     limit: int
     page_token: str
     dry_run: bool
-    def __init__(self, queue: _Optional[str] = ..., confirm: _Optional[str] = ..., force: bool = ..., limit: _Optional[int] = ..., page_token: _Optional[str] = ..., dry_run: bool = ...) -> None: ...
+    remove_schedulers: bool
+    def __init__(self, queue: _Optional[str] = ..., confirm: _Optional[str] = ..., force: bool = ..., limit: _Optional[int] = ..., page_token: _Optional[str] = ..., dry_run: bool = ..., remove_schedulers: bool = ...) -> None: ...
 
 class ObliterateQueueResponse(_message.Message):
     __slots__ = ("removed_count", "more", "next_page_token")

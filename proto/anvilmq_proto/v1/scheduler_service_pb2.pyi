@@ -14,6 +14,7 @@ class ConcurrencyPolicy(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     CONCURRENCY_POLICY_ALLOW: _ClassVar[ConcurrencyPolicy]
     CONCURRENCY_POLICY_FORBID: _ClassVar[ConcurrencyPolicy]
     CONCURRENCY_POLICY_REPLACE: _ClassVar[ConcurrencyPolicy]
+    CONCURRENCY_POLICY_COALESCE: _ClassVar[ConcurrencyPolicy]
 
 class CatchUpPolicy(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -25,6 +26,7 @@ CONCURRENCY_POLICY_UNSPECIFIED: ConcurrencyPolicy
 CONCURRENCY_POLICY_ALLOW: ConcurrencyPolicy
 CONCURRENCY_POLICY_FORBID: ConcurrencyPolicy
 CONCURRENCY_POLICY_REPLACE: ConcurrencyPolicy
+CONCURRENCY_POLICY_COALESCE: ConcurrencyPolicy
 CATCH_UP_POLICY_UNSPECIFIED: CatchUpPolicy
 CATCH_UP_POLICY_LATEST: CatchUpPolicy
 CATCH_UP_POLICY_NONE: CatchUpPolicy

@@ -77,6 +77,7 @@ class MatchedBy(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     MATCHED_BY_UNSPECIFIED: _ClassVar[MatchedBy]
     MATCHED_BY_RECEIPT: _ClassVar[MatchedBy]
     MATCHED_BY_DEDUPLICATION: _ClassVar[MatchedBy]
+    MATCHED_BY_CUSTOM_ID: _ClassVar[MatchedBy]
 
 class ChildFailurePolicy(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -160,6 +161,7 @@ DEDUPLICATION_MODE_KEEP_LAST_IF_ACTIVE: DeduplicationMode
 MATCHED_BY_UNSPECIFIED: MatchedBy
 MATCHED_BY_RECEIPT: MatchedBy
 MATCHED_BY_DEDUPLICATION: MatchedBy
+MATCHED_BY_CUSTOM_ID: MatchedBy
 CHILD_FAILURE_POLICY_UNSPECIFIED: ChildFailurePolicy
 CHILD_FAILURE_POLICY_IGNORE: ChildFailurePolicy
 CHILD_FAILURE_POLICY_FAIL_PARENT: ChildFailurePolicy
@@ -217,7 +219,7 @@ class Backoff(_message.Message):
     def __init__(self, kind: _Optional[_Union[BackoffKind, str]] = ..., delay_ms: _Optional[int] = ..., max_delay_ms: _Optional[int] = ..., jitter: _Optional[float] = ...) -> None: ...
 
 class JobPolicy(_message.Message):
-    __slots__ = ("max_attempts", "backoff", "lease_ms", "attempt_timeout_ms", "max_stalled", "max_starts", "retain_completed_ms", "retain_failed_ms", "receipt_ttl_ms", "ignore_handler_limits")
+    __slots__ = ("max_attempts", "backoff", "lease_ms", "attempt_timeout_ms", "max_stalled", "max_starts", "retain_completed_ms", "retain_failed_ms", "receipt_ttl_ms", "ignore_handler_limits", "keep_completed", "keep_failed")
     MAX_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     BACKOFF_FIELD_NUMBER: _ClassVar[int]
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
@@ -228,6 +230,8 @@ class JobPolicy(_message.Message):
     RETAIN_FAILED_MS_FIELD_NUMBER: _ClassVar[int]
     RECEIPT_TTL_MS_FIELD_NUMBER: _ClassVar[int]
     IGNORE_HANDLER_LIMITS_FIELD_NUMBER: _ClassVar[int]
+    KEEP_COMPLETED_FIELD_NUMBER: _ClassVar[int]
+    KEEP_FAILED_FIELD_NUMBER: _ClassVar[int]
     max_attempts: int
     backoff: Backoff
     lease_ms: int
@@ -238,7 +242,9 @@ class JobPolicy(_message.Message):
     retain_failed_ms: int
     receipt_ttl_ms: int
     ignore_handler_limits: bool
-    def __init__(self, max_attempts: _Optional[int] = ..., backoff: _Optional[_Union[Backoff, _Mapping]] = ..., lease_ms: _Optional[int] = ..., attempt_timeout_ms: _Optional[int] = ..., max_stalled: _Optional[int] = ..., max_starts: _Optional[int] = ..., retain_completed_ms: _Optional[int] = ..., retain_failed_ms: _Optional[int] = ..., receipt_ttl_ms: _Optional[int] = ..., ignore_handler_limits: bool = ...) -> None: ...
+    keep_completed: int
+    keep_failed: int
+    def __init__(self, max_attempts: _Optional[int] = ..., backoff: _Optional[_Union[Backoff, _Mapping]] = ..., lease_ms: _Optional[int] = ..., attempt_timeout_ms: _Optional[int] = ..., max_stalled: _Optional[int] = ..., max_starts: _Optional[int] = ..., retain_completed_ms: _Optional[int] = ..., retain_failed_ms: _Optional[int] = ..., receipt_ttl_ms: _Optional[int] = ..., ignore_handler_limits: bool = ..., keep_completed: _Optional[int] = ..., keep_failed: _Optional[int] = ...) -> None: ...
 
 class Deduplication(_message.Message):
     __slots__ = ("id", "mode", "ttl_ms")
@@ -250,8 +256,16 @@ class Deduplication(_message.Message):
     ttl_ms: int
     def __init__(self, id: _Optional[str] = ..., mode: _Optional[_Union[DeduplicationMode, str]] = ..., ttl_ms: _Optional[int] = ...) -> None: ...
 
+class JobHistory(_message.Message):
+    __slots__ = ("attempts", "failure")
+    ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+    FAILURE_FIELD_NUMBER: _ClassVar[int]
+    attempts: int
+    failure: JobError
+    def __init__(self, attempts: _Optional[int] = ..., failure: _Optional[_Union[JobError, _Mapping]] = ...) -> None: ...
+
 class JobSpec(_message.Message):
-    __slots__ = ("queue", "name", "data", "content_type", "headers", "labels", "priority", "delay_ms", "idempotency_key", "idempotency_mode", "group_id", "order_key", "policy", "deduplication", "lifo", "run_at_ms", "expires_at_ms", "expires_after_ms")
+    __slots__ = ("queue", "name", "data", "content_type", "headers", "labels", "priority", "delay_ms", "idempotency_key", "idempotency_mode", "group_id", "order_key", "policy", "deduplication", "lifo", "run_at_ms", "expires_at_ms", "expires_after_ms", "custom_id", "history")
     class HeadersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -284,6 +298,8 @@ class JobSpec(_message.Message):
     RUN_AT_MS_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AT_MS_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
+    CUSTOM_ID_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
     queue: str
     name: str
     data: bytes
@@ -302,7 +318,9 @@ class JobSpec(_message.Message):
     run_at_ms: int
     expires_at_ms: int
     expires_after_ms: int
-    def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., delay_ms: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., group_id: _Optional[str] = ..., order_key: _Optional[int] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., deduplication: _Optional[_Union[Deduplication, _Mapping]] = ..., lifo: bool = ..., run_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., expires_after_ms: _Optional[int] = ...) -> None: ...
+    custom_id: str
+    history: JobHistory
+    def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., delay_ms: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., group_id: _Optional[str] = ..., order_key: _Optional[int] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., deduplication: _Optional[_Union[Deduplication, _Mapping]] = ..., lifo: bool = ..., run_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., expires_after_ms: _Optional[int] = ..., custom_id: _Optional[str] = ..., history: _Optional[_Union[JobHistory, _Mapping]] = ...) -> None: ...
 
 class FlowNode(_message.Message):
     __slots__ = ("job", "children", "key", "on_failure")
@@ -353,7 +371,7 @@ class Attempt(_message.Message):
     def __init__(self, number: _Optional[int] = ..., worker_id: _Optional[str] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., outcome: _Optional[_Union[AttemptOutcome, str]] = ..., error: _Optional[_Union[JobError, _Mapping]] = ...) -> None: ...
 
 class Job(_message.Message):
-    __slots__ = ("job_id", "queue", "name", "state", "data", "content_type", "headers", "labels", "priority", "group_id", "order_key", "policy", "attempt", "starts", "stalled_count", "created_at_ms", "due_at_ms", "started_at_ms", "finished_at_ms", "expires_at_ms", "lease_expires_at_ms", "worker_id", "result", "result_content_type", "progress_json", "finish_reason", "finish_message", "caused_by_job_id", "attempts", "wait", "flow_id", "node_key", "parent_ids", "child_count", "pending_children", "on_failure", "scheduler", "tick_at_ms", "idempotency_key", "idempotency_mode", "deduplication_id", "cancel_requested", "revision", "last_error", "data_preview")
+    __slots__ = ("job_id", "queue", "name", "state", "data", "content_type", "headers", "labels", "priority", "group_id", "order_key", "policy", "attempt", "starts", "stalled_count", "created_at_ms", "due_at_ms", "started_at_ms", "finished_at_ms", "expires_at_ms", "lease_expires_at_ms", "worker_id", "result", "result_content_type", "progress_json", "finish_reason", "finish_message", "caused_by_job_id", "attempts", "wait", "flow_id", "node_key", "parent_ids", "child_count", "pending_children", "on_failure", "scheduler", "tick_at_ms", "idempotency_key", "idempotency_mode", "deduplication_id", "cancel_requested", "revision", "last_error", "data_preview", "custom_id")
     class HeadersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -413,6 +431,7 @@ class Job(_message.Message):
     REVISION_FIELD_NUMBER: _ClassVar[int]
     LAST_ERROR_FIELD_NUMBER: _ClassVar[int]
     DATA_PREVIEW_FIELD_NUMBER: _ClassVar[int]
+    CUSTOM_ID_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     queue: str
     name: str
@@ -458,7 +477,8 @@ class Job(_message.Message):
     revision: int
     last_error: str
     data_preview: bytes
-    def __init__(self, job_id: _Optional[str] = ..., queue: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[JobState, str]] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., group_id: _Optional[str] = ..., order_key: _Optional[int] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., attempt: _Optional[int] = ..., starts: _Optional[int] = ..., stalled_count: _Optional[int] = ..., created_at_ms: _Optional[int] = ..., due_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., lease_expires_at_ms: _Optional[int] = ..., worker_id: _Optional[str] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., progress_json: _Optional[str] = ..., finish_reason: _Optional[_Union[FinishReason, str]] = ..., finish_message: _Optional[str] = ..., caused_by_job_id: _Optional[str] = ..., attempts: _Optional[_Iterable[_Union[Attempt, _Mapping]]] = ..., wait: _Optional[_Union[WaitInfo, _Mapping]] = ..., flow_id: _Optional[str] = ..., node_key: _Optional[str] = ..., parent_ids: _Optional[_Iterable[str]] = ..., child_count: _Optional[int] = ..., pending_children: _Optional[int] = ..., on_failure: _Optional[_Union[ChildFailurePolicy, str]] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., deduplication_id: _Optional[str] = ..., cancel_requested: bool = ..., revision: _Optional[int] = ..., last_error: _Optional[str] = ..., data_preview: _Optional[bytes] = ...) -> None: ...
+    custom_id: str
+    def __init__(self, job_id: _Optional[str] = ..., queue: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[JobState, str]] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., group_id: _Optional[str] = ..., order_key: _Optional[int] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., attempt: _Optional[int] = ..., starts: _Optional[int] = ..., stalled_count: _Optional[int] = ..., created_at_ms: _Optional[int] = ..., due_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., lease_expires_at_ms: _Optional[int] = ..., worker_id: _Optional[str] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., progress_json: _Optional[str] = ..., finish_reason: _Optional[_Union[FinishReason, str]] = ..., finish_message: _Optional[str] = ..., caused_by_job_id: _Optional[str] = ..., attempts: _Optional[_Iterable[_Union[Attempt, _Mapping]]] = ..., wait: _Optional[_Union[WaitInfo, _Mapping]] = ..., flow_id: _Optional[str] = ..., node_key: _Optional[str] = ..., parent_ids: _Optional[_Iterable[str]] = ..., child_count: _Optional[int] = ..., pending_children: _Optional[int] = ..., on_failure: _Optional[_Union[ChildFailurePolicy, str]] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., deduplication_id: _Optional[str] = ..., cancel_requested: bool = ..., revision: _Optional[int] = ..., last_error: _Optional[str] = ..., data_preview: _Optional[bytes] = ..., custom_id: _Optional[str] = ...) -> None: ...
 
 class JobCounts(_message.Message):
     __slots__ = ("waiting", "delayed", "active", "waiting_children", "completed", "failed", "cancelled")
@@ -524,12 +544,14 @@ class Owner(_message.Message):
     def __init__(self, kind: _Optional[str] = ..., namespace: _Optional[str] = ..., name: _Optional[str] = ..., uid: _Optional[str] = ..., generation: _Optional[int] = ..., spec_hash: _Optional[str] = ..., manager: _Optional[str] = ..., retain: bool = ...) -> None: ...
 
 class RateLimit(_message.Message):
-    __slots__ = ("max", "window_ms")
+    __slots__ = ("max", "window_ms", "strict")
     MAX_FIELD_NUMBER: _ClassVar[int]
     WINDOW_MS_FIELD_NUMBER: _ClassVar[int]
+    STRICT_FIELD_NUMBER: _ClassVar[int]
     max: int
     window_ms: int
-    def __init__(self, max: _Optional[int] = ..., window_ms: _Optional[int] = ...) -> None: ...
+    strict: bool
+    def __init__(self, max: _Optional[int] = ..., window_ms: _Optional[int] = ..., strict: bool = ...) -> None: ...
 
 class JobLogLine(_message.Message):
     __slots__ = ("at_ms", "level", "line", "attempt")

@@ -78,7 +78,7 @@ class WorkRequest(_message.Message):
     def __init__(self, open: _Optional[_Union[WorkRequest.Open, _Mapping]] = ..., settle: _Optional[_Union[SettleJobsRequest, _Mapping]] = ..., credits: _Optional[_Iterable[_Union[Credit, _Mapping]]] = ..., renew: _Optional[_Union[RenewLeasesRequest, _Mapping]] = ..., progress: _Optional[_Iterable[_Union[ReportProgressRequest, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[AppendJobLogsRequest, _Mapping]]] = ..., drain: _Optional[_Union[WorkRequest.Drain, _Mapping]] = ..., ping: _Optional[_Union[WorkRequest.Ping, _Mapping]] = ...) -> None: ...
 
 class WorkResponse(_message.Message):
-    __slots__ = ("opened", "settled", "deliveries", "renewed", "interrupts", "drained", "go_away", "pong")
+    __slots__ = ("opened", "settled", "deliveries", "renewed", "interrupts", "drained", "go_away", "pong", "failures", "stalls")
     class Opened(_message.Message):
         __slots__ = ("interrupts", "ping_every_ms", "max_frame_bytes", "broker_version", "features")
         INTERRUPTS_FIELD_NUMBER: _ClassVar[int]
@@ -119,6 +119,8 @@ class WorkResponse(_message.Message):
     DRAINED_FIELD_NUMBER: _ClassVar[int]
     GO_AWAY_FIELD_NUMBER: _ClassVar[int]
     PONG_FIELD_NUMBER: _ClassVar[int]
+    FAILURES_FIELD_NUMBER: _ClassVar[int]
+    STALLS_FIELD_NUMBER: _ClassVar[int]
     opened: WorkResponse.Opened
     settled: _containers.RepeatedCompositeFieldContainer[SettleJobsResponse]
     deliveries: _containers.RepeatedCompositeFieldContainer[Delivery]
@@ -127,7 +129,9 @@ class WorkResponse(_message.Message):
     drained: WorkResponse.Drained
     go_away: WorkResponse.GoAway
     pong: WorkResponse.Pong
-    def __init__(self, opened: _Optional[_Union[WorkResponse.Opened, _Mapping]] = ..., settled: _Optional[_Iterable[_Union[SettleJobsResponse, _Mapping]]] = ..., deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ..., renewed: _Optional[_Union[RenewLeasesResponse, _Mapping]] = ..., interrupts: _Optional[_Iterable[_Union[Interrupt, _Mapping]]] = ..., drained: _Optional[_Union[WorkResponse.Drained, _Mapping]] = ..., go_away: _Optional[_Union[WorkResponse.GoAway, _Mapping]] = ..., pong: _Optional[_Union[WorkResponse.Pong, _Mapping]] = ...) -> None: ...
+    failures: _containers.RepeatedCompositeFieldContainer[_types_pb2.Job]
+    stalls: _containers.RepeatedCompositeFieldContainer[_types_pb2.Job]
+    def __init__(self, opened: _Optional[_Union[WorkResponse.Opened, _Mapping]] = ..., settled: _Optional[_Iterable[_Union[SettleJobsResponse, _Mapping]]] = ..., deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ..., renewed: _Optional[_Union[RenewLeasesResponse, _Mapping]] = ..., interrupts: _Optional[_Iterable[_Union[Interrupt, _Mapping]]] = ..., drained: _Optional[_Union[WorkResponse.Drained, _Mapping]] = ..., go_away: _Optional[_Union[WorkResponse.GoAway, _Mapping]] = ..., pong: _Optional[_Union[WorkResponse.Pong, _Mapping]] = ..., failures: _Optional[_Iterable[_Union[_types_pb2.Job, _Mapping]]] = ..., stalls: _Optional[_Iterable[_Union[_types_pb2.Job, _Mapping]]] = ...) -> None: ...
 
 class WorkerIdentity(_message.Message):
     __slots__ = ("worker_id", "name", "pod", "node", "sdk", "sdk_version")
@@ -146,16 +150,24 @@ class WorkerIdentity(_message.Message):
     def __init__(self, worker_id: _Optional[str] = ..., name: _Optional[str] = ..., pod: _Optional[str] = ..., node: _Optional[str] = ..., sdk: _Optional[str] = ..., sdk_version: _Optional[str] = ...) -> None: ...
 
 class Pool(_message.Message):
-    __slots__ = ("id", "queues", "concurrency", "handlers")
+    __slots__ = ("id", "queues", "concurrency", "handlers", "lease_ms", "max_stalled", "rate_limit", "report_failures")
     ID_FIELD_NUMBER: _ClassVar[int]
     QUEUES_FIELD_NUMBER: _ClassVar[int]
     CONCURRENCY_FIELD_NUMBER: _ClassVar[int]
     HANDLERS_FIELD_NUMBER: _ClassVar[int]
+    LEASE_MS_FIELD_NUMBER: _ClassVar[int]
+    MAX_STALLED_FIELD_NUMBER: _ClassVar[int]
+    RATE_LIMIT_FIELD_NUMBER: _ClassVar[int]
+    REPORT_FAILURES_FIELD_NUMBER: _ClassVar[int]
     id: int
     queues: _containers.RepeatedScalarFieldContainer[str]
     concurrency: int
     handlers: _containers.RepeatedCompositeFieldContainer[HandlerLimits]
-    def __init__(self, id: _Optional[int] = ..., queues: _Optional[_Iterable[str]] = ..., concurrency: _Optional[int] = ..., handlers: _Optional[_Iterable[_Union[HandlerLimits, _Mapping]]] = ...) -> None: ...
+    lease_ms: int
+    max_stalled: int
+    rate_limit: _types_pb2.RateLimit
+    report_failures: bool
+    def __init__(self, id: _Optional[int] = ..., queues: _Optional[_Iterable[str]] = ..., concurrency: _Optional[int] = ..., handlers: _Optional[_Iterable[_Union[HandlerLimits, _Mapping]]] = ..., lease_ms: _Optional[int] = ..., max_stalled: _Optional[int] = ..., rate_limit: _Optional[_Union[_types_pb2.RateLimit, _Mapping]] = ..., report_failures: bool = ...) -> None: ...
 
 class HandlerLimits(_message.Message):
     __slots__ = ("queue", "name", "max_attempts", "attempt_timeout_ms")
@@ -178,7 +190,7 @@ class Credit(_message.Message):
     def __init__(self, pool: _Optional[int] = ..., jobs: _Optional[int] = ...) -> None: ...
 
 class Delivery(_message.Message):
-    __slots__ = ("job_id", "lease_token", "queue", "name", "data", "content_type", "attempt", "max_attempts", "lease_ms", "attempt_timeout_ms", "headers", "created_at_ms", "group_id", "pool", "flow_id", "node_key", "child_count", "failed_children", "priority", "labels", "order_key", "idempotency_key", "scheduler", "tick_at_ms", "starts", "stalled_count", "progress_json")
+    __slots__ = ("job_id", "lease_token", "queue", "name", "data", "content_type", "attempt", "max_attempts", "lease_ms", "attempt_timeout_ms", "headers", "created_at_ms", "group_id", "pool", "flow_id", "node_key", "child_count", "failed_children", "priority", "labels", "order_key", "idempotency_key", "scheduler", "tick_at_ms", "starts", "stalled_count", "progress_json", "custom_id")
     class HeadersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -220,6 +232,7 @@ class Delivery(_message.Message):
     STARTS_FIELD_NUMBER: _ClassVar[int]
     STALLED_COUNT_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_JSON_FIELD_NUMBER: _ClassVar[int]
+    CUSTOM_ID_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     lease_token: str
     queue: str
@@ -247,7 +260,8 @@ class Delivery(_message.Message):
     starts: int
     stalled_count: int
     progress_json: str
-    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., queue: _Optional[str] = ..., name: _Optional[str] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., attempt: _Optional[int] = ..., max_attempts: _Optional[int] = ..., lease_ms: _Optional[int] = ..., attempt_timeout_ms: _Optional[int] = ..., headers: _Optional[_Mapping[str, str]] = ..., created_at_ms: _Optional[int] = ..., group_id: _Optional[str] = ..., pool: _Optional[int] = ..., flow_id: _Optional[str] = ..., node_key: _Optional[str] = ..., child_count: _Optional[int] = ..., failed_children: _Optional[int] = ..., priority: _Optional[int] = ..., labels: _Optional[_Mapping[str, str]] = ..., order_key: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., starts: _Optional[int] = ..., stalled_count: _Optional[int] = ..., progress_json: _Optional[str] = ...) -> None: ...
+    custom_id: str
+    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., queue: _Optional[str] = ..., name: _Optional[str] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., attempt: _Optional[int] = ..., max_attempts: _Optional[int] = ..., lease_ms: _Optional[int] = ..., attempt_timeout_ms: _Optional[int] = ..., headers: _Optional[_Mapping[str, str]] = ..., created_at_ms: _Optional[int] = ..., group_id: _Optional[str] = ..., pool: _Optional[int] = ..., flow_id: _Optional[str] = ..., node_key: _Optional[str] = ..., child_count: _Optional[int] = ..., failed_children: _Optional[int] = ..., priority: _Optional[int] = ..., labels: _Optional[_Mapping[str, str]] = ..., order_key: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., starts: _Optional[int] = ..., stalled_count: _Optional[int] = ..., progress_json: _Optional[str] = ..., custom_id: _Optional[str] = ...) -> None: ...
 
 class Interrupt(_message.Message):
     __slots__ = ("job_id", "lease_token", "cause", "reason")
@@ -262,18 +276,22 @@ class Interrupt(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., cause: _Optional[_Union[InterruptCause, str]] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class ClaimJobsRequest(_message.Message):
-    __slots__ = ("worker", "queues", "max_jobs", "wait_ms", "claim_id")
+    __slots__ = ("worker", "queues", "max_jobs", "wait_ms", "claim_id", "lease_ms", "max_stalled")
     WORKER_FIELD_NUMBER: _ClassVar[int]
     QUEUES_FIELD_NUMBER: _ClassVar[int]
     MAX_JOBS_FIELD_NUMBER: _ClassVar[int]
     WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     CLAIM_ID_FIELD_NUMBER: _ClassVar[int]
+    LEASE_MS_FIELD_NUMBER: _ClassVar[int]
+    MAX_STALLED_FIELD_NUMBER: _ClassVar[int]
     worker: WorkerIdentity
     queues: _containers.RepeatedScalarFieldContainer[str]
     max_jobs: int
     wait_ms: int
     claim_id: str
-    def __init__(self, worker: _Optional[_Union[WorkerIdentity, _Mapping]] = ..., queues: _Optional[_Iterable[str]] = ..., max_jobs: _Optional[int] = ..., wait_ms: _Optional[int] = ..., claim_id: _Optional[str] = ...) -> None: ...
+    lease_ms: int
+    max_stalled: int
+    def __init__(self, worker: _Optional[_Union[WorkerIdentity, _Mapping]] = ..., queues: _Optional[_Iterable[str]] = ..., max_jobs: _Optional[int] = ..., wait_ms: _Optional[int] = ..., claim_id: _Optional[str] = ..., lease_ms: _Optional[int] = ..., max_stalled: _Optional[int] = ...) -> None: ...
 
 class ClaimJobsResponse(_message.Message):
     __slots__ = ("deliveries",)
@@ -282,7 +300,7 @@ class ClaimJobsResponse(_message.Message):
     def __init__(self, deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ...) -> None: ...
 
 class Settlement(_message.Message):
-    __slots__ = ("job_id", "lease_token", "outcome", "result", "result_content_type", "error", "non_retryable", "retry_after_ms", "delay_ms", "reason")
+    __slots__ = ("job_id", "lease_token", "outcome", "result", "result_content_type", "error", "non_retryable", "retry_after_ms", "delay_ms", "reason", "uncounted")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     LEASE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
@@ -293,6 +311,7 @@ class Settlement(_message.Message):
     RETRY_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
     DELAY_MS_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
+    UNCOUNTED_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     lease_token: str
     outcome: SettleOutcome
@@ -303,15 +322,18 @@ class Settlement(_message.Message):
     retry_after_ms: int
     delay_ms: int
     reason: str
-    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., outcome: _Optional[_Union[SettleOutcome, str]] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., error: _Optional[_Union[_types_pb2.JobError, _Mapping]] = ..., non_retryable: bool = ..., retry_after_ms: _Optional[int] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
+    uncounted: bool
+    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., outcome: _Optional[_Union[SettleOutcome, str]] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., error: _Optional[_Union[_types_pb2.JobError, _Mapping]] = ..., non_retryable: bool = ..., retry_after_ms: _Optional[int] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., uncounted: bool = ...) -> None: ...
 
 class SettleJobsRequest(_message.Message):
-    __slots__ = ("seq", "settlements")
+    __slots__ = ("seq", "settlements", "retention")
     SEQ_FIELD_NUMBER: _ClassVar[int]
     SETTLEMENTS_FIELD_NUMBER: _ClassVar[int]
+    RETENTION_FIELD_NUMBER: _ClassVar[int]
     seq: int
     settlements: _containers.RepeatedCompositeFieldContainer[Settlement]
-    def __init__(self, seq: _Optional[int] = ..., settlements: _Optional[_Iterable[_Union[Settlement, _Mapping]]] = ...) -> None: ...
+    retention: _types_pb2.JobPolicy
+    def __init__(self, seq: _Optional[int] = ..., settlements: _Optional[_Iterable[_Union[Settlement, _Mapping]]] = ..., retention: _Optional[_Union[_types_pb2.JobPolicy, _Mapping]] = ...) -> None: ...
 
 class SettleJobsResponse(_message.Message):
     __slots__ = ("seq", "states", "errors")
@@ -340,32 +362,40 @@ class RenewLeasesResponse(_message.Message):
     def __init__(self, seq: _Optional[int] = ..., interrupts: _Optional[_Iterable[_Union[Interrupt, _Mapping]]] = ...) -> None: ...
 
 class ReportProgressRequest(_message.Message):
-    __slots__ = ("job_id", "lease_token", "progress_json")
+    __slots__ = ("job_id", "lease_token", "progress_json", "without_lease")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     LEASE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_JSON_FIELD_NUMBER: _ClassVar[int]
+    WITHOUT_LEASE_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     lease_token: str
     progress_json: str
-    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., progress_json: _Optional[str] = ...) -> None: ...
+    without_lease: bool
+    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., progress_json: _Optional[str] = ..., without_lease: bool = ...) -> None: ...
 
 class ReportProgressResponse(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
 class AppendJobLogsRequest(_message.Message):
-    __slots__ = ("job_id", "lease_token", "lines")
+    __slots__ = ("job_id", "lease_token", "lines", "without_lease", "keep_lines")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     LEASE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     LINES_FIELD_NUMBER: _ClassVar[int]
+    WITHOUT_LEASE_FIELD_NUMBER: _ClassVar[int]
+    KEEP_LINES_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     lease_token: str
     lines: _containers.RepeatedCompositeFieldContainer[_types_pb2.JobLogLine]
-    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., lines: _Optional[_Iterable[_Union[_types_pb2.JobLogLine, _Mapping]]] = ...) -> None: ...
+    without_lease: bool
+    keep_lines: int
+    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., lines: _Optional[_Iterable[_Union[_types_pb2.JobLogLine, _Mapping]]] = ..., without_lease: bool = ..., keep_lines: _Optional[int] = ...) -> None: ...
 
 class AppendJobLogsResponse(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("line_count",)
+    LINE_COUNT_FIELD_NUMBER: _ClassVar[int]
+    line_count: int
+    def __init__(self, line_count: _Optional[int] = ...) -> None: ...
 
 class Worker(_message.Message):
     __slots__ = ("identity", "pools", "running", "open_credit", "connected_at_ms", "last_seen_at_ms", "draining", "session")

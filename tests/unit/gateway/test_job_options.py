@@ -67,6 +67,9 @@ FIELDS = [
 ]
 
 
+FIELDS = [field for field in FIELDS if field in OPTIONS]
+
+
 async def add_singly(harness, specs):
     return [(await harness.call("AddJob", job=spec)).job_id for spec in specs]
 
