@@ -612,6 +612,12 @@ class Admin:
         """Stop the jobs of a queue or group from starting for the requested duration."""
         return await self._call(queue.RateLimitForResponse, request, timeout_s)
 
+    async def get_queue_demand(
+        self, request: queue.GetQueueDemandRequest, *, timeout_s: float | None = None
+    ) -> queue.GetQueueDemandResponse:
+        """Count the jobs in a queue that need a worker now."""
+        return await self._call(queue.GetQueueDemandResponse, request, timeout_s)
+
     async def get_queue_metrics(
         self, request: queue.GetQueueMetricsRequest, *, timeout_s: float | None = None
     ) -> queue.GetQueueMetricsResponse:

@@ -90,6 +90,11 @@ class Job:
         return self._attempt.delivery.queue
 
     @property
+    def content_type(self) -> str:
+        """The content type of the payload, such as "application/json"."""
+        return self._attempt.delivery.content_type
+
+    @property
     def attempt(self) -> int:
         """The attempt number, starting at 1. Expired leases and releases do not increase it."""
         return self._attempt.delivery.attempt

@@ -39,6 +39,21 @@ class Fail(Outcome):
     """Fail the job permanently, even if it has attempts left."""
 
 
+class HandlerFailed(Outcome):
+    """Fail this attempt because another program failed. No Python traceback is recorded.
+
+    Args:
+        reason: What went wrong, such as an exit code or an HTTP status.
+        permanent: Whether to fail the job even if it has attempts left.
+        after_ms: The delay to use instead of the job's backoff.
+    """
+
+    def __init__(self, reason: str, *, permanent: bool = False, after_ms: int | None = None) -> None:
+        super().__init__(reason)
+        self.permanent = permanent
+        self.after_ms = after_ms
+
+
 class Release(Outcome):
     """Return the job to its queue without using an attempt.
 

@@ -87,6 +87,7 @@ HANDLERS: Final[Mapping[str, Handler]] = {
     "/anvilmq.v1.QueueService/ResumeQueue": queues.resume_queue,
     "/anvilmq.v1.QueueService/RateLimitFor": queues.rate_limit_for,
     "/anvilmq.v1.QueueService/GetQueueMetrics": queues.get_queue_metrics,
+    "/anvilmq.v1.QueueService/GetQueueDemand": queues.get_queue_demand,
     "/anvilmq.v1.WorkerService/ClaimJobs": workers.claim_jobs,
     "/anvilmq.v1.WorkerService/SettleJobs": workers.settle_jobs,
     "/anvilmq.v1.WorkerService/RenewLeases": workers.renew_leases,

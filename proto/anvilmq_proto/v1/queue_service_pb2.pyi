@@ -331,6 +331,20 @@ class ObliterateQueueResponse(_message.Message):
     next_page_token: str
     def __init__(self, removed_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
+class GetQueueDemandRequest(_message.Message):
+    __slots__ = ("queue",)
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    def __init__(self, queue: _Optional[str] = ...) -> None: ...
+
+class GetQueueDemandResponse(_message.Message):
+    __slots__ = ("runnable", "active")
+    RUNNABLE_FIELD_NUMBER: _ClassVar[int]
+    ACTIVE_FIELD_NUMBER: _ClassVar[int]
+    runnable: int
+    active: int
+    def __init__(self, runnable: _Optional[int] = ..., active: _Optional[int] = ...) -> None: ...
+
 class GetQueueMetricsRequest(_message.Message):
     __slots__ = ("queue", "start_at_ms", "end_at_ms", "step_ms")
     QUEUE_FIELD_NUMBER: _ClassVar[int]

@@ -371,7 +371,7 @@ class Attempt(_message.Message):
     def __init__(self, number: _Optional[int] = ..., worker_id: _Optional[str] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., outcome: _Optional[_Union[AttemptOutcome, str]] = ..., error: _Optional[_Union[JobError, _Mapping]] = ...) -> None: ...
 
 class Job(_message.Message):
-    __slots__ = ("job_id", "queue", "name", "state", "data", "content_type", "headers", "labels", "priority", "group_id", "order_key", "policy", "attempt", "starts", "stalled_count", "created_at_ms", "due_at_ms", "started_at_ms", "finished_at_ms", "expires_at_ms", "lease_expires_at_ms", "worker_id", "result", "result_content_type", "progress_json", "finish_reason", "finish_message", "caused_by_job_id", "attempts", "wait", "flow_id", "node_key", "parent_ids", "child_count", "pending_children", "on_failure", "scheduler", "tick_at_ms", "idempotency_key", "idempotency_mode", "deduplication_id", "cancel_requested", "revision", "last_error", "data_preview", "custom_id")
+    __slots__ = ("job_id", "queue", "name", "state", "data", "content_type", "headers", "labels", "priority", "group_id", "order_key", "policy", "attempt", "starts", "stalled_count", "starts_before_retry", "created_at_ms", "due_at_ms", "started_at_ms", "finished_at_ms", "expires_at_ms", "lease_expires_at_ms", "worker_id", "result", "result_content_type", "progress_json", "finish_reason", "finish_message", "caused_by_job_id", "attempts", "wait", "flow_id", "node_key", "parent_ids", "child_count", "pending_children", "on_failure", "scheduler", "tick_at_ms", "idempotency_key", "idempotency_mode", "deduplication_id", "cancel_requested", "revision", "last_error", "data_preview", "custom_id")
     class HeadersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -401,6 +401,7 @@ class Job(_message.Message):
     ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     STARTS_FIELD_NUMBER: _ClassVar[int]
     STALLED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    STARTS_BEFORE_RETRY_FIELD_NUMBER: _ClassVar[int]
     CREATED_AT_MS_FIELD_NUMBER: _ClassVar[int]
     DUE_AT_MS_FIELD_NUMBER: _ClassVar[int]
     STARTED_AT_MS_FIELD_NUMBER: _ClassVar[int]
@@ -447,6 +448,7 @@ class Job(_message.Message):
     attempt: int
     starts: int
     stalled_count: int
+    starts_before_retry: int
     created_at_ms: int
     due_at_ms: int
     started_at_ms: int
@@ -478,7 +480,7 @@ class Job(_message.Message):
     last_error: str
     data_preview: bytes
     custom_id: str
-    def __init__(self, job_id: _Optional[str] = ..., queue: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[JobState, str]] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., group_id: _Optional[str] = ..., order_key: _Optional[int] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., attempt: _Optional[int] = ..., starts: _Optional[int] = ..., stalled_count: _Optional[int] = ..., created_at_ms: _Optional[int] = ..., due_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., lease_expires_at_ms: _Optional[int] = ..., worker_id: _Optional[str] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., progress_json: _Optional[str] = ..., finish_reason: _Optional[_Union[FinishReason, str]] = ..., finish_message: _Optional[str] = ..., caused_by_job_id: _Optional[str] = ..., attempts: _Optional[_Iterable[_Union[Attempt, _Mapping]]] = ..., wait: _Optional[_Union[WaitInfo, _Mapping]] = ..., flow_id: _Optional[str] = ..., node_key: _Optional[str] = ..., parent_ids: _Optional[_Iterable[str]] = ..., child_count: _Optional[int] = ..., pending_children: _Optional[int] = ..., on_failure: _Optional[_Union[ChildFailurePolicy, str]] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., deduplication_id: _Optional[str] = ..., cancel_requested: bool = ..., revision: _Optional[int] = ..., last_error: _Optional[str] = ..., data_preview: _Optional[bytes] = ..., custom_id: _Optional[str] = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., queue: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[JobState, str]] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., group_id: _Optional[str] = ..., order_key: _Optional[int] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., attempt: _Optional[int] = ..., starts: _Optional[int] = ..., stalled_count: _Optional[int] = ..., starts_before_retry: _Optional[int] = ..., created_at_ms: _Optional[int] = ..., due_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., lease_expires_at_ms: _Optional[int] = ..., worker_id: _Optional[str] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., progress_json: _Optional[str] = ..., finish_reason: _Optional[_Union[FinishReason, str]] = ..., finish_message: _Optional[str] = ..., caused_by_job_id: _Optional[str] = ..., attempts: _Optional[_Iterable[_Union[Attempt, _Mapping]]] = ..., wait: _Optional[_Union[WaitInfo, _Mapping]] = ..., flow_id: _Optional[str] = ..., node_key: _Optional[str] = ..., parent_ids: _Optional[_Iterable[str]] = ..., child_count: _Optional[int] = ..., pending_children: _Optional[int] = ..., on_failure: _Optional[_Union[ChildFailurePolicy, str]] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., deduplication_id: _Optional[str] = ..., cancel_requested: bool = ..., revision: _Optional[int] = ..., last_error: _Optional[str] = ..., data_preview: _Optional[bytes] = ..., custom_id: _Optional[str] = ...) -> None: ...
 
 class JobCounts(_message.Message):
     __slots__ = ("waiting", "delayed", "active", "waiting_children", "completed", "failed", "cancelled")

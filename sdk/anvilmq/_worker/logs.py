@@ -6,6 +6,7 @@ import logging
 
 from anvilmq import context
 from anvilmq._jobs.attempts import DONE, Attempt, AttemptResult, Cause
+from anvilmq.outcomes import HandlerFailed
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
@@ -54,7 +55,7 @@ def log_failure(
         error.message,
         # An exception in a child process reaches the worker only as text.
         f"\n{error.stack}" if ending.is_final and ending.error is None else "",
-        exc_info=ending.error if ending.is_final else None,
+        exc_info=ending.error if ending.is_final and not isinstance(ending.error, HandlerFailed) else None,
         extra=attempt_fields(attempt) | {"err_type": error.type, "_seen_by_middleware": seen_by_middleware},
     )
 

@@ -35,6 +35,8 @@ def from_exception(attempt: Attempt, error: BaseException) -> AttemptResult:
             return interrupted(attempt, error)
         if isinstance(error, outcomes.Retry):
             return fail(attempt, error, retry_after_ms=error.after_ms)
+        if isinstance(error, outcomes.HandlerFailed):
+            return fail(attempt, error, non_retryable=error.permanent, retry_after_ms=error.after_ms)
         if isinstance(error, outcomes.Release):
             return release(attempt, str(error.reason), delay_ms=error.delay_ms, error=error)
         if isinstance(error, outcomes.AwaitChildren):
@@ -119,6 +121,8 @@ def describe(error: BaseException) -> types.JobError:
     name = _try_format(_type_name, error) or "Exception"
     message = _try_format(_message, error)
     stack = _try_format(_full_stack, error) or _try_format(_frames_only, error) or ""
+    if isinstance(error, outcomes.HandlerFailed):
+        stack = ""
     return types.JobError(
         type=storable_text(name, MAX_TYPE_BYTES),
         message="<exception str() failed>" if message is None else storable_text(message, MAX_MESSAGE_BYTES),

@@ -95,6 +95,7 @@ IN_QUEUE_Q: dict[str, Message] = {
     "QueueService/ResumeQueue": queue_service_pb2.ResumeQueueRequest(queue="q"),
     "QueueService/RateLimitFor": queue_service_pb2.RateLimitForRequest(queue="q"),
     "QueueService/GetQueueMetrics": queue_service_pb2.GetQueueMetricsRequest(queue="q"),
+    "QueueService/GetQueueDemand": queue_service_pb2.GetQueueDemandRequest(queue="q"),
     "WorkerService/ClaimJobs": worker_service_pb2.ClaimJobsRequest(worker=WORKER, queues=["q"], max_jobs=1),
     "WorkerService/ListWorkers": worker_service_pb2.ListWorkersRequest(queue="q"),
     "WorkerService/DrainWorker": worker_service_pb2.DrainWorkerRequest(worker_id="w"),

@@ -98,6 +98,7 @@ def record(job: Job, body: Body, node: Node | None = None) -> JobRecord:
         attempt=job.attempt,
         starts=job.starts,
         stalled=job.stalled,
+        past_starts=job.past_starts,
         due_at_ms=job.due_at_ms,
         started_at_ms=job.started_at_ms,
         finished_at_ms=job.finished_at_ms,

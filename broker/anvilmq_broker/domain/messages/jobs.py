@@ -187,6 +187,7 @@ class JobRecord(Value, frozen=True):
     deduplication_id: str = ""
     last_error: str = ""
     data_preview: bytes = b""
+    past_starts: int = 0
 
 
 class GetJob(msgspec.Struct, frozen=True, array_like=True, tag=50):

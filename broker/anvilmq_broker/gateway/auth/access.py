@@ -111,6 +111,7 @@ _TABLE: Final[Mapping[str, Mapping[str, Rule]]] = {
         "CleanQueue": Rule(ADMIN, QueueCheck.QUEUE),
         "ObliterateQueue": Rule(ADMIN, QueueCheck.QUEUE),
         "GetQueueMetrics": Rule(READ, QueueCheck.QUEUE),
+        "GetQueueDemand": Rule(READ, QueueCheck.QUEUE),
         "GetDeduplication": Rule(READ, QueueCheck.QUEUE),
         "ReleaseDeduplication": Rule(ADMIN, QueueCheck.QUEUE),
         "ListGroups": Rule(READ, QueueCheck.QUEUE),

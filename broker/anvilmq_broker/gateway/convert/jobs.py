@@ -92,6 +92,7 @@ def job_message(record: JobRecord, now_ms: int, *, full: bool) -> types_pb2.Job:
         attempt=record.attempt,
         starts=record.starts,
         stalled_count=record.stalled,
+        starts_before_retry=record.past_starts,
         created_at_ms=record.created_ms,
         due_at_ms=record.due_at_ms,
         started_at_ms=record.started_at_ms,

@@ -7,6 +7,7 @@ from typing import Final
 
 from msgspec.structs import asdict, replace
 
+from anvilmq_broker.domain.messages.demand import Demand, GetDemand
 from anvilmq_broker.domain.messages.queues import (
     ApplyQueue,
     GetQueue,
@@ -111,6 +112,14 @@ async def rate_limit_for(context: Context, call: Call, request: pb.RateLimitForR
     )
     result = await context.submit(command, QueueChanged)
     return pb.RateLimitForResponse(until_at_ms=result.controls.limited_until_ms)
+
+
+async def get_queue_demand(
+    context: Context, _call: Call, request: pb.GetQueueDemandRequest
+) -> pb.GetQueueDemandResponse:
+    """Count the jobs in a queue that need a worker now."""
+    demand = await context.query(GetDemand(validate.queue(request.queue)), Demand)
+    return pb.GetQueueDemandResponse(runnable=demand.runnable, active=demand.active)
 
 
 async def get_queue_metrics(
