@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable, Collection, Mapping
-from datetime import UTC, datetime, timedelta
+from datetime import date, datetime, timedelta
+from functools import partial
 from typing import Any, Final, Literal, TypedDict, cast
 
 import msgspec
@@ -15,18 +16,24 @@ from anvilmq._codec import option_values
 from anvilmq._jobs import scheduled_flows
 from anvilmq._jobs.specs import Spec, not_a_spec_error
 from anvilmq._producer.client import Client
+from anvilmq._transport import features
+from anvilmq.admin import BULK_S, CALL_S
 from anvilmq.durations import Duration
 from anvilmq.handles import get_job
 from anvilmq.options import check_run_key
-from anvilmq.tooling import proto_values
+from anvilmq.tooling import backfilling, proto_values
+from anvilmq.tooling.backfilling import BackfillRun as BackfillRun  # noqa: PLC0414
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
+from anvilmq_proto.v1.job_service_pb2 import WaitJobRequest, WaitJobResponse
 
 ConcurrencyPolicy = Literal["allow", "forbid", "replace"]
 CatchUp = Literal["latest", "none", "all"]
 UpsertOutcome = Literal["created", "updated", "unchanged", "stale_generation", "unspecified"]
 
 _PAGE_SIZE: Final = 1_000
+_OUTAGE_S: Final = 60.0
+"""How long a backfill keeps retrying a request."""
 
 
 class TimingOptions(TypedDict, total=False):
@@ -90,6 +97,22 @@ class PreviewOptions(TimingOptions, total=False):
 
     after: datetime | None
     count: int | None
+
+
+class BackfillOptions(TypedDict, total=False):
+    """Options for `Anvil.backfill`.
+
+    Attributes:
+        parallel: The number of runs to have in progress at a time, from 1 to 100. Defaults to 1.
+        run_key: A key of up to 80 bytes. Use a new one to repeat runs that were backfilled in the last 24 hours.
+        on_finish: Called with each run when it finishes. It runs on the I/O thread, so it must not block.
+        dry_run: Return the planned runs without starting them.
+    """
+
+    parallel: int
+    run_key: str | None
+    on_finish: Callable[[BackfillRun], object] | None
+    dry_run: bool
 
 
 class Owner(msgspec.Struct, frozen=True):
@@ -243,13 +266,45 @@ async def trigger(client: Client, name: str, run_key: str | None) -> tuple[types
     return await get_job(client, response.job_id or response.flow_id), response.existing and run_key is not None
 
 
+async def backfill(
+    client: Client, name: str, start: date, end: date | None, options: BackfillOptions
+) -> list[BackfillRun]:
+    """Run a scheduler for each of its ticks in a past range, and wait for the runs."""
+    _check_known(options, BackfillOptions)
+    check_run_key(options.get("run_key"))
+    for option, bound in (("start", start), ("end", start if end is None else end)):
+        if not isinstance(bound, date):
+            raise TypeError(f"{option} must be a date or a datetime, got {bound!r}")
+    try:
+        parallel = option_values.integer(options.get("parallel", 1))
+    except (TypeError, ValueError) as error:
+        raise option_values.option_error("parallel", error) from error
+    runner = backfilling.Backfill(name, parallel, options.get("run_key") or "")
+    scheduler = (await client.call(pb.GetSchedulerResponse, pb.GetSchedulerRequest(name=name))).scheduler
+    fetch_preview = partial(client.call, pb.PreviewScheduleResponse)
+    planned = await backfilling.plan(fetch_preview, scheduler.spec.schedule, start, end, client.clock.now_ms())
+    if options.get("dry_run"):
+        return planned
+    await features.check(client.transport(), pb.TriggerSchedulerRequest(tick_at_ms=client.clock.now_ms()), CALL_S)
+    start_run = partial(client.send, pb.TriggerSchedulerResponse, timeout_s=_OUTAGE_S)
+    return await runner.run(planned, start_run, partial(_wait, client), options.get("on_finish") or (lambda _: None))
+
+
+async def _wait(client: Client, job_id: str) -> types_pb2.Job:
+    request = WaitJobRequest(job_id=job_id, wait_ms=round(BULK_S * 1_000))
+    while True:
+        response = await client.send(WaitJobResponse, request, BULK_S + _OUTAGE_S)
+        if response.finished:
+            return response.job
+
+
 async def preview(client: Client, options: PreviewOptions) -> SchedulePreview:
     """Fetch a schedule's next fire times."""
     _check_known(options, PreviewOptions)
     request = pb.PreviewScheduleRequest(schedule=build_schedule(options))
     _write(request, options, _PREVIEW_FIELDS)
     response = await client.call(pb.PreviewScheduleResponse, request)
-    ticks = [_local(tick) for tick in response.ticks]
+    ticks = [backfilling.local_time(tick) for tick in response.ticks]
     return SchedulePreview(ticks, response.description, list(response.warnings))
 
 
@@ -328,11 +383,6 @@ def read(message: pb.Scheduler, outcome: UpsertOutcome | None = None) -> Schedul
         template=spec.flow.template,
         last_flow_id=message.last_flow_id or None,
     )
-
-
-def _local(tick: pb.SchedulePreviewTick) -> datetime:
-    zone = datetime.fromisoformat(tick.local).tzinfo or UTC
-    return datetime.fromtimestamp(tick.at_ms / 1_000, zone)
 
 
 def _check_known(options: Mapping[str, Any], kind: Any) -> None:

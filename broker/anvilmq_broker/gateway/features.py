@@ -17,5 +17,6 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "queues",
     "failure_filters",
     "dead_letters",
+    "backfill",
 )
 """Features that are advertised by GetServerInfo and at the start of a worker session."""

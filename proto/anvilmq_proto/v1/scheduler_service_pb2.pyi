@@ -209,12 +209,14 @@ class SetSchedulerSuspendedResponse(_message.Message):
     def __init__(self, scheduler: _Optional[_Union[Scheduler, _Mapping]] = ...) -> None: ...
 
 class TriggerSchedulerRequest(_message.Message):
-    __slots__ = ("name", "run_key")
+    __slots__ = ("name", "run_key", "tick_at_ms")
     NAME_FIELD_NUMBER: _ClassVar[int]
     RUN_KEY_FIELD_NUMBER: _ClassVar[int]
+    TICK_AT_MS_FIELD_NUMBER: _ClassVar[int]
     name: str
     run_key: str
-    def __init__(self, name: _Optional[str] = ..., run_key: _Optional[str] = ...) -> None: ...
+    tick_at_ms: int
+    def __init__(self, name: _Optional[str] = ..., run_key: _Optional[str] = ..., tick_at_ms: _Optional[int] = ...) -> None: ...
 
 class TriggerSchedulerResponse(_message.Message):
     __slots__ = ("job_id", "flow_id", "existing")

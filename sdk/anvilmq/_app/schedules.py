@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from datetime import date
 from typing import Any, Unpack
 
 from anvilmq import schedules
@@ -10,7 +11,7 @@ from anvilmq._app.connection import AppConnection
 from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq.handles import Handle
 from anvilmq.jobs import Spec
-from anvilmq.schedules import PreviewOptions, ScheduleOptions, SchedulePreview, Scheduler
+from anvilmq.schedules import BackfillOptions, BackfillRun, PreviewOptions, ScheduleOptions, SchedulePreview, Scheduler
 from anvilmq_proto.v1 import types_pb2
 
 
@@ -123,6 +124,37 @@ class ScheduleCalls(AppConnection):
         """Blocking version of `trigger`, for code that is not running in an event loop."""
         forbid_on_loop("trigger")
         return self._handle_of(*self.client.run(schedules.trigger, name, run_key).result())
+
+    async def backfill(
+        self, name: str, start: date, end: date | None = None, **options: Unpack[BackfillOptions]
+    ) -> list[BackfillRun]:
+        """Run a scheduler for each of its scheduled times in a past range, and wait for the runs to finish.
+
+        Runs start oldest first, with their original `tick_at` and `$(run.date)`. A failed run does not stop the others.
+        Cancelling the call stops new runs from starting, and repeating it within 24 hours resumes the backfill.
+
+        Args:
+            name: The scheduler name.
+            start: The start of the range. A date or a naive datetime is in the schedule's time zone.
+            end: The end of the range, which is excluded. Defaults to now.
+            **options: How to run the backfill, such as `parallel=2`. See `BackfillOptions`.
+
+        Returns:
+            The runs and their final states, oldest first.
+
+        Raises:
+            SchedulerNotFound: The scheduler does not exist.
+            Unimplemented: The broker is too old to backfill.
+            ValueError: An option is invalid, or the range has more than 10,000 runs.
+        """
+        return await self.client.run(schedules.backfill, name, start, end, options)
+
+    def backfill_sync(
+        self, name: str, start: date, end: date | None = None, **options: Unpack[BackfillOptions]
+    ) -> list[BackfillRun]:
+        """Blocking version of `backfill`, for code that is not running in an event loop."""
+        forbid_on_loop("backfill")
+        return self.client.run(schedules.backfill, name, start, end, options).result()
 
     async def preview(self, **options: Unpack[PreviewOptions]) -> SchedulePreview:
         """Compute the next fire times of a schedule without storing it.

@@ -10,6 +10,7 @@ from anvilmq import errors
 from anvilmq._transport import Transport, method_returning
 from anvilmq_proto.v1.job_service_pb2 import JobFilter
 from anvilmq_proto.v1.queue_service_pb2 import QueueConfig
+from anvilmq_proto.v1.scheduler_service_pb2 import TriggerSchedulerRequest
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest, GetServerInfoResponse
 
 _FILTER_FIELDS: Final = (
@@ -32,6 +33,8 @@ async def check(transport: Transport, request: Message, timeout_s: float) -> Non
         for field, value in (*request.ListFields(), *part.ListFields())
         if value and field.name in features
     }
+    if isinstance(request, TriggerSchedulerRequest) and request.tick_at_ms:
+        needed["backfill"] = "backfill"
     if needed:
         method = method_returning(GetServerInfoResponse)
         info = await transport.unary(method, GetServerInfoRequest(), timeout_s=timeout_s)

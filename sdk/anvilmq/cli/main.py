@@ -13,6 +13,7 @@ import typer
 from anvilmq.cli import exits
 from anvilmq.cli.commands import (
     add,
+    backfill,
     dashboard,
     deduplication,
     dev,
@@ -178,6 +179,7 @@ def _schedules() -> typer.Typer:
     register(group, "get", schedules.get_schedule)
     register(group, "preview", schedules.preview)
     register(group, "run", schedules.run)
+    register(group, "backfill", backfill.backfill)
     register(group, "suspend", schedules.suspend)
     register(group, "resume", schedules.resume)
     register(group, "rm", schedules.remove)

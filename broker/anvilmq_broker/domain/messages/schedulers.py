@@ -141,11 +141,15 @@ class TriggerScheduler(msgspec.Struct, frozen=True, array_like=True, tag=14):
 
     Repeating a `run_key` within 24 hours returns the same run. Returns TriggeredScheduler, or rejects with
     SCHEDULER_NOT_FOUND or an error from adding the job, such as QUEUE_FULL.
+
+    Attributes:
+        tick_at_ms: The past time to backfill (rule 6.11), or 0 for an ordinary manual run.
     """
 
     name: str
     run_key: str = ""
     allowed: list[str] | None = None
+    tick_at_ms: int = 0
 
 
 class TriggeredScheduler(msgspec.Struct, frozen=True, array_like=True, tag=112):

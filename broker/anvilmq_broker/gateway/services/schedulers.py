@@ -31,7 +31,7 @@ from anvilmq_broker.gateway.convert.schedulers import (
     parse_scheduler_spec,
     scheduler_message,
 )
-from anvilmq_broker.gateway.errors import required
+from anvilmq_broker.gateway.errors import invalid, required
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 
 DEFAULT_PREVIEW: Final = 5
@@ -118,7 +118,11 @@ async def trigger_scheduler(
     """Start one run immediately."""
     name = parse_scheduler_name(request.name)
     run_key = validate.plain_text(request.run_key, "run_key", limits.MAX_RUN_KEY_BYTES)
-    result = await context.submit(TriggerScheduler(name, run_key, call.allowed), TriggeredScheduler, call.source)
+    tick_at_ms = validate.instant(request.tick_at_ms, "tick_at_ms")
+    if tick_at_ms > (now_ms := context.clock.wall_ms()):
+        raise invalid("tick_at_ms", f"must not be in the future, got {tick_at_ms} when the broker's time is {now_ms}")
+    command = TriggerScheduler(name, run_key, call.allowed, tick_at_ms)
+    result = await context.submit(command, TriggeredScheduler, call.source)
     run = format_job_id(result.run)
     if result.is_flow:
         return pb.TriggerSchedulerResponse(flow_id=run, existing=result.existing)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import datetime
+from datetime import date, datetime
 
 from anvilmq import durations
 from anvilmq.cli.exits import UsageError
@@ -14,6 +14,16 @@ def duration_ms(flag: str, text: str) -> int:
         return durations.parse_ms(text)
     except ValueError as error:
         raise UsageError(flag, str(error)) from error
+
+
+def date_or_time(flag: str, text: str) -> date:
+    """Parse an ISO 8601 date, or a time with or without a UTC offset. Raises UsageError if it is invalid."""
+    try:
+        return datetime.fromisoformat(text) if len(text) > len("YYYY-MM-DD") else date.fromisoformat(text)
+    except ValueError as error:
+        raise UsageError(
+            flag, f"expected a date such as 2026-03-01 or a time such as 2026-03-01T09:30, got {text!r}"
+        ) from error
 
 
 def timestamp_ms(flag: str, text: str) -> int:

@@ -29,7 +29,7 @@ def test_command_list():
         "group list", "group get", "group set", "group pause", "group resume", "group limit-for",
         "worker run", "worker list", "worker drain",
         "schedule list", "schedule get", "schedule preview", "schedule run", "schedule suspend", "schedule resume",
-        "schedule rm", "schedule apply", "schedule lint",
+        "schedule rm", "schedule apply", "schedule lint", "schedule backfill",
         "receipt list", "receipt get", "receipt release", "receipt rm",
         "flow add", "flow run", "flow list", "flow get", "flow tree", "flow watch", "flow retry", "flow cancel",
         "flow template list", "flow template get", "flow template apply", "flow template rm", "flow template lint",

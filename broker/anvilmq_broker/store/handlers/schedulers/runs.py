@@ -26,6 +26,8 @@ from anvilmq_broker.store.transaction import Transaction
 
 MAX_PASSES: Final = 100
 """Limits the round trips of a command. It needs several passes only to catch up, or if a replacement is rejected."""
+_NO_SCHEDULER: Final = 0
+"""A row ID that no scheduler has. Results and open runs are matched by row ID, whereas listings use the name."""
 
 Outcome = JobRef | Rejection
 
@@ -37,6 +39,7 @@ class Run(NamedTuple):
         number: The number of the root job. It is chosen in advance, because a template can contain the run's ID.
         nodes: The jobs to create. A job target is a single node.
         replaces: The unfinished runs to cancel.
+        is_backfill: Whether the run is excluded from the scheduler's results and overlap checks (rule 6.11).
     """
 
     scheduler: Stored
@@ -44,6 +47,7 @@ class Run(NamedTuple):
     number: int
     nodes: list[NewNode]
     replaces: Sequence[JobRef] = ()
+    is_backfill: bool = False
 
 
 class RunStarter:
@@ -120,7 +124,7 @@ class RunStarter:
         tx, definition = self._tx, run.scheduler.definition
         if unused := run.number - tx.staged.next_number:
             tx.skip_numbers(unused)
-        origin = Origin(run.scheduler.number, definition.name, run.tick)
+        origin = Origin(_NO_SCHEDULER if run.is_backfill else run.scheduler.number, definition.name, run.tick)
         if definition.spec.flow is None:
             return writer.add_run(run.nodes[0].job, origin, effects)
         effects.append(protocol.FlowsAdded(1, len(run.nodes)))

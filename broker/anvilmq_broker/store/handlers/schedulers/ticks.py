@@ -234,18 +234,21 @@ def trigger(tx: Transaction, command: TriggerScheduler) -> Applied:
             previous = JobRef(number, created_ms)
             return Applied(TriggeredScheduler(previous, existing=True, is_flow=bool(was_flow)), [])
     starter, is_flow = RunStarter(tx, [stored.definition]), stored.definition.spec.flow is not None
-    nodes = starter.render(stored.definition, tx.now_ms, tx.staged.next_number)
+    tick, is_backfill = command.tick_at_ms or tx.now_ms, bool(command.tick_at_ms)
+    nodes = starter.render(stored.definition, tick, tx.staged.next_number)
     if isinstance(nodes, Rejection):
         return rendering.to_applied(nodes)
-    (run,) = starter.start([Run(stored, tx.now_ms, tx.staged.next_number, nodes)]).values()
+    (run,) = starter.start([Run(stored, tick, tx.staged.next_number, nodes, is_backfill=is_backfill)]).values()
     if isinstance(run, Rejection):
         return Applied(run, [])
     if command.run_key:
         key = (stored.number, command.run_key)
         tx.db.run("put_trigger", *key, run.number, run.created_ms, tx.now_ms, int(is_flow))
-    after = replace(stored.definition, last_run=run, last_is_flow=is_flow)
-    scheduler_rows.save(tx.db, stored, after)
-    effects = [*starter.effects, *flows.added_effects(nodes, "scheduler"), protocol.ticks_of(after)]
+    effects = [*starter.effects, *flows.added_effects(nodes, "scheduler")]
+    if not is_backfill:
+        after = replace(stored.definition, last_run=run, last_is_flow=is_flow)
+        scheduler_rows.save(tx.db, stored, after)
+        effects.append(protocol.ticks_of(after))
     return Applied(TriggeredScheduler(run, is_flow=is_flow), effects)
 
 

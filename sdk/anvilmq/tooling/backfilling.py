@@ -1,0 +1,194 @@
+"""Lists the past ticks of a scheduler and runs them, for `Anvil.backfill` and `anvilmq schedule backfill`.
+
+The broker keeps no record of a backfill. Each run key is derived from its tick, so repeating a backfill finds the runs
+that already exist.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from datetime import UTC, date, datetime, time, timedelta, tzinfo
+from typing import Final
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+import msgspec
+
+from anvilmq import errors
+from anvilmq.tooling import proto_values, time_text
+from anvilmq_proto.v1 import scheduler_service_pb2 as pb
+from anvilmq_proto.v1 import types_pb2
+
+MAX_RUNS: Final = 10_000
+MAX_PARALLEL: Final = 100
+MAX_RUN_KEY_BYTES: Final = 80
+"""Leaves room for the tick within the broker's limit on run keys."""
+_PREVIEW_PAGE_SIZE: Final = 100
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+Preview = Callable[[pb.PreviewScheduleRequest], Awaitable[pb.PreviewScheduleResponse]]
+Trigger = Callable[[pb.TriggerSchedulerRequest], Awaitable[pb.TriggerSchedulerResponse]]
+Wait = Callable[[str], Awaitable[types_pb2.Job]]
+
+
+class InvalidOption(ValueError):
+    """The argument of `Anvil.backfill` that is named by `option` is invalid."""
+
+    def __init__(self, option: str, problem: str) -> None:
+        super().__init__(f"{option}: {problem}")
+        self.option = option
+        self.problem = problem
+
+
+class BackfillRun(msgspec.Struct, frozen=True):
+    """One run of a backfill.
+
+    Attributes:
+        tick_at: The scheduled time, with the UTC offset of the schedule's time zone.
+        id: The ID of the job or flow. It is empty in a dry run.
+        state: "completed", "failed" or "cancelled". It is "removed" if the job was deleted before its result could be
+            read, and "planned" in a dry run.
+        existing: Whether an earlier backfill had already started this run.
+        message: Why the run failed or was cancelled.
+    """
+
+    tick_at: datetime
+    id: str = ""
+    state: str = "planned"
+    existing: bool = False
+    message: str = ""
+
+
+async def plan(
+    preview: Preview, schedule: pb.Schedule, start: date, end: date | None, now_ms: int
+) -> list[BackfillRun]:
+    """Return a planned run for each tick from `start` up to but excluding `end`. Future ticks are omitted.
+
+    Raises:
+        InvalidOption: The range is invalid or contains too many ticks.
+    """
+    start_ms = _to_ms("start", start, schedule.time_zone)
+    end_ms = now_ms if end is None else _to_ms("end", end, schedule.time_zone)
+    if start_ms >= now_ms:
+        raise InvalidOption("start", f"must be in the past, got {start.isoformat()}")
+    if end is not None and end_ms <= start_ms:
+        raise InvalidOption("end", f"is exclusive and must be later than {start.isoformat()}, got {end.isoformat()}")
+    # The broker reads 0 as the current time.
+    request = pb.PreviewScheduleRequest(schedule=schedule, after_at_ms=max(start_ms - 1, 1), count=_PREVIEW_PAGE_SIZE)
+    # Backfilled runs do not count toward the run limit.
+    request.schedule.ClearField("limit")
+    runs: list[BackfillRun] = []
+    while True:
+        ticks = [tick for tick in (await preview(request)).ticks if tick.at_ms < min(end_ms, now_ms)]
+        runs += [BackfillRun(local_time(tick)) for tick in ticks]
+        if len(runs) > MAX_RUNS:
+            raise InvalidOption(
+                "end",
+                f"the range has more than {MAX_RUNS} runs; "
+                f"end it at {runs[MAX_RUNS].tick_at.isoformat()} and backfill the rest separately",
+            )
+        if len(ticks) < _PREVIEW_PAGE_SIZE:
+            return runs
+        request.after_at_ms = ticks[-1].at_ms
+
+
+def local_time(tick: pb.SchedulePreviewTick) -> datetime:
+    """Return the time of a tick with the UTC offset of its schedule."""
+    return datetime.fromtimestamp(tick.at_ms / 1_000, datetime.fromisoformat(tick.local).tzinfo or UTC)
+
+
+class Backfill:
+    """Starts planned runs in order, with at most `parallel` of them unfinished at a time.
+
+    Args:
+        run_key: Distinguishes these runs from those of an earlier backfill of the same ticks.
+
+    Attributes:
+        started: The number of runs that the broker has acknowledged.
+    """
+
+    def __init__(self, scheduler: str, parallel: int, run_key: str) -> None:
+        if not 1 <= parallel <= MAX_PARALLEL:
+            raise InvalidOption("parallel", f"must be 1 to {MAX_PARALLEL}, got {parallel}")
+        if (size := len(run_key.encode(errors="replace"))) > MAX_RUN_KEY_BYTES:
+            raise InvalidOption("run_key", f"must be at most {MAX_RUN_KEY_BYTES} bytes, got {size}")
+        self._scheduler = scheduler
+        self._parallel = parallel
+        self._run_key = run_key
+        self.started = 0
+
+    async def run(
+        self, planned: Sequence[BackfillRun], trigger: Trigger, wait: Wait, on_finish: Callable[[BackfillRun], object]
+    ) -> list[BackfillRun]:
+        """Return the finished runs, oldest first. A failed run does not stop the others, but a failed call does."""
+        finished: list[BackfillRun] = []
+        waits: set[asyncio.Task[BackfillRun]] = set()
+
+        async def wait_until_at_most(count: int) -> None:
+            while len(waits) > count:
+                done, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+                for task in done:
+                    waits.remove(task)
+                    finished.append(task.result())
+                    on_finish(finished[-1])
+
+        try:
+            for run in planned:
+                await wait_until_at_most(self._parallel - 1)
+                response = await trigger(self._request(run))
+                self.started += 1
+                started = BackfillRun(run.tick_at, response.job_id or response.flow_id, existing=response.existing)
+                waits.add(asyncio.create_task(_finish(started, wait)))
+            await wait_until_at_most(0)
+        finally:
+            for task in waits:
+                task.cancel()
+            await asyncio.gather(*waits, return_exceptions=True)
+        return sorted(finished, key=lambda run: run.tick_at)
+
+    def _request(self, run: BackfillRun) -> pb.TriggerSchedulerRequest:
+        tick_ms = _unix_ms(run.tick_at)
+        # The broker finds recent manual runs by sorting their keys, so the time comes first.
+        key = f"{time_text.iso(tick_ms)}/backfill/{self._run_key}"
+        return pb.TriggerSchedulerRequest(name=self._scheduler, run_key=key, tick_at_ms=tick_ms)
+
+
+async def _finish(run: BackfillRun, wait: Wait) -> BackfillRun:
+    try:
+        job = await wait(run.id)
+    except errors.JobNotFound:
+        return msgspec.structs.replace(run, state="removed")
+    state = proto_values.enum_name(types_pb2.JobState, job.state)
+    return msgspec.structs.replace(run, state=state, message=job.finish_message)
+
+
+def _to_ms(option: str, bound: date, zone_name: str) -> int:
+    """Convert one end of a range. A date or a time without an offset is in the schedule's time zone."""
+    if not isinstance(bound, datetime):
+        # If a clock change skips or repeats midnight, this still resolves to the first moment of the day.
+        return _unix_ms(datetime.combine(bound, time.min, _zone(option, zone_name)))
+    if bound.tzinfo is not None:
+        return _unix_ms(bound)
+    local = bound.replace(tzinfo=_zone(option, zone_name))
+    if local.replace(fold=0).utcoffset() != local.replace(fold=1).utcoffset():
+        raise InvalidOption(
+            option,
+            f"a clock change in {zone_name} skips or repeats {bound.isoformat()}; "
+            f"add a UTC offset, as in {local.isoformat()}",
+        )
+    return _unix_ms(local)
+
+
+def _zone(option: str, name: str) -> tzinfo:
+    if name in {"", "UTC", "Etc/UTC"}:
+        return UTC
+    try:
+        return ZoneInfo(name)
+    except ZoneInfoNotFoundError as error:
+        raise InvalidOption(
+            option, f"this machine has no data for {name}; run `pip install tzdata` or give a time with a UTC offset"
+        ) from error
+
+
+def _unix_ms(moment: datetime) -> int:
+    return round((moment - _EPOCH) / timedelta(milliseconds=1))

@@ -1,0 +1,113 @@
+"""The `schedule backfill` command."""
+
+import signal
+
+import pytest
+
+from anvilmq_broker.gateway import features
+from anvilmq_proto.v1.types_pb2 import JOB_STATE_WAITING
+from tests.support.rules import rule
+
+COMMAND = "schedule backfill nightly --from 2025-03-29 --to 2025-04-01"
+TICKS = ["2025-03-29T02:30:00+01:00", "2025-03-30T03:00:00+02:00", "2025-03-31T02:30:00+02:00"]
+SCOPE = f"3 runs of nightly from {TICKS[0]} to {TICKS[2]}"
+JOB = {"queue": "q", "name": "report", "policy": {"max_attempts": 1}}
+
+
+@pytest.fixture(autouse=True)
+def nightly(broker):
+    spec = {"schedule": {"cron": "30 2 * * *", "time_zone": "Europe/Berlin"}, "job": JOB}
+    broker.call("UpsertScheduler", scheduler={"name": "nightly", "spec": spec})
+
+
+@pytest.fixture
+def complete(broker):
+    return lambda: broker.complete(broker.claim("q"))
+
+
+def test_dry_run_lists_the_scheduled_times(shell, broker):
+    result = shell.run(f"{COMMAND} --dry-run")
+    assert result.lines == ["SCHEDULED RUN STATE", *(f"{tick} - planned" for tick in TICKS)]
+    assert (result.code, result.err) == (0, f"would start {SCOPE}\n")
+    assert shell.run(f"{COMMAND} --dry-run -o name").lines == TICKS
+    assert broker.jobs() == []
+
+
+def test_count_is_shown_and_confirmed_before_any_run_starts(shell, broker):
+    unattended = shell.run(COMMAND)
+    assert unattended.code == 2
+    assert f"Start {SCOPE}?" in unattended.err
+    assert "--yes" in unattended.err
+    assert shell.run(COMMAND, stdin="n\n", tty=True).code == 1
+    assert broker.jobs() == []
+
+
+@rule("6.11")
+def test_failed_run_is_reported_and_does_not_stop_the_backfill(shell, broker, complete):
+    broker.before("WaitJob", complete, lambda: broker.fail(broker.claim("q")), complete)
+    result = shell.run(f"{COMMAND} --yes -o json")
+    jobs = broker.jobs()
+    assert [(run["tickAt"], run["id"], run["state"]) for run in result.json["items"]] == [
+        (TICKS[0], jobs[0].job_id, "completed"),
+        (TICKS[1], jobs[1].job_id, "failed"),
+        (TICKS[2], jobs[2].job_id, "completed"),
+    ]
+    assert [job.tick_at_ms for job in jobs] == [1_743_211_800_000, 1_743_296_400_000, 1_743_381_000_000]
+    assert result.code == 1
+    assert f"run {jobs[1].job_id} for {TICKS[1]} failed" in result.err
+    assert result.err.endswith("3 runs: 2 completed, 1 failed\n")
+
+
+@pytest.mark.parametrize("parallel", [1, 2])
+def test_no_more_than_the_allowed_number_of_runs_are_unfinished(shell, broker, parallel):
+    result = shell.run(f"{COMMAND} --yes --parallel {parallel} --timeout 10s")
+    assert result.code == 5
+    assert [job.state for job in broker.jobs()] == [JOB_STATE_WAITING] * parallel
+    assert f"stopped after starting {parallel} of 3 runs" in result.err
+    assert f"--from {TICKS[parallel]}" in result.err
+
+
+def test_interrupted_backfill_resumes_without_duplicates(shell, broker, complete):
+    broker.before("WaitJob", complete, lambda: signal.raise_signal(signal.SIGINT))
+    interrupted = shell.run(f"{COMMAND} --yes")
+    assert (interrupted.code, len(broker.jobs())) == (130, 2)
+    assert "Run the same command within 24 hours to resume" in interrupted.err
+    broker.before("WaitJob", None, complete, complete)
+    resumed = shell.run(f"{COMMAND} --yes -o name")
+    assert (resumed.code, len(resumed.lines)) == (0, 3)
+    assert resumed.lines == [job.job_id for job in broker.jobs()]
+    assert "an earlier backfill had started 2 of them" in resumed.err
+
+
+def test_deleted_run_is_not_started_again(shell, broker, complete):
+    broker.before("WaitJob", complete, complete, complete)
+    first, *_ = shell.run(f"{COMMAND} --yes -o name").lines
+    broker.call("DeleteJob", job_id=first)
+    result = shell.run(f"{COMMAND} --yes")
+    assert (result.code, result.lines[1]) == (0, f"{TICKS[0]} {first} removed")
+    assert len(broker.jobs()) == 2
+
+
+@pytest.mark.parametrize(
+    ("options", "code", "message"),
+    [
+        ("--from 03/01/2025", 2, "--from: expected a date such as"),
+        ("--from 2025-02-01 --to 2025-02-30", 2, "--to: expected a date such as"),
+        ("--from 2099-01-01", 2, "--from: must be in the past"),
+        ("--from 2025-03-01 --to 2025-03-01", 2, "--to: is exclusive"),
+        ("--from 2025-03-30T02:30", 2, "add a UTC offset, as in 2025-03-30T02:30:00+01:00"),
+        ("--from 1990-01-01", 2, "--to: the range has more than 10000 runs; end it at 2017-05-19T02:30:00+02:00"),
+        ("--from 2025-03-01T03:00 --to 2025-03-02", 1, "nightly has no scheduled times in this range"),
+    ],
+)
+def test_invalid_range_starts_nothing(shell, broker, options, code, message):
+    result = shell.run(f"schedule backfill nightly --yes {options}")
+    assert (result.code, broker.jobs()) == (code, [])
+    assert message in result.err
+
+
+def test_older_broker_is_not_sent_a_tick_that_it_would_ignore(shell, broker, monkeypatch):
+    monkeypatch.setattr(features, "SUPPORTED", ("schedulers", "admin"))
+    result = shell.run(f"{COMMAND} --yes")
+    assert (result.code, broker.jobs()) == (4, [])
+    assert "backfill needs a newer broker" in result.err
