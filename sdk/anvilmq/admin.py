@@ -186,6 +186,12 @@ class Admin:
         """Make a delayed job due now."""
         return await self._call(job.PromoteJobResponse, request, timeout_s)
 
+    async def signal_job(
+        self, request: job.SignalJobRequest, *, timeout_s: float | None = None
+    ) -> job.SignalJobResponse:
+        """Send a signal to a job or a flow. The call is safe to retry."""
+        return await self._call(job.SignalJobResponse, request, timeout_s)
+
     async def retry_jobs(
         self, request: job.RetryJobsRequest, *, timeout_s: float | None = None
     ) -> job.RetryJobsResponse:
@@ -241,6 +247,12 @@ class Admin:
     ) -> worker.SettleJobsResponse:
         """Report the outcomes of attempts. Rejected items are listed in `errors`. The call is safe to retry."""
         return await self._call(worker.SettleJobsResponse, request, timeout_s, BULK_S)
+
+    async def save_steps(
+        self, request: worker.SaveStepsRequest, *, timeout_s: float | None = None
+    ) -> worker.SaveStepsResponse:
+        """Save the results of steps. Rejected items are listed in `errors`. The call is safe to retry."""
+        return await self._call(worker.SaveStepsResponse, request, timeout_s, BULK_S)
 
     async def renew_leases(
         self, request: worker.RenewLeasesRequest, *, timeout_s: float | None = None

@@ -299,6 +299,12 @@ class FlowChildExists(AlreadyExists):
     reason = "FLOW_CHILD_EXISTS"
 
 
+class SignalExists(AlreadyExists):
+    """The job has already received this signal with another value."""
+
+    reason = "SIGNAL_EXISTS"
+
+
 class NameConflict(AlreadyExists):
     """A definition with this name belongs to a different owner."""
 
@@ -333,6 +339,12 @@ class OwnedByCrd(FailedPrecondition):
     """A Kubernetes resource manages this definition. Edit that resource instead."""
 
     reason = "OWNED_BY_CRD"
+
+
+class CheckpointLimit(FailedPrecondition):
+    """The job would have too many or too large checkpoints or signals. `metadata["limit"]` is the limit."""
+
+    reason = "CHECKPOINT_LIMIT"
 
 
 class ChildrenPending(FailedPrecondition):

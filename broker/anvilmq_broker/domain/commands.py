@@ -7,6 +7,7 @@ from anvilmq_broker.domain.messages import (
     adding,
     admin,
     attempts,
+    checkpoints,
     common,
     deduplication,
     demand,
@@ -56,6 +57,8 @@ Command = (
     | attempts.Settle
     | attempts.Renew
     | attempts.Report
+    | checkpoints.SaveSteps
+    | checkpoints.SendSignal
     | maintenance.Reap
     | maintenance.FollowClock
     | maintenance.Prune
@@ -76,6 +79,8 @@ Outcome = (
     | attempts.Claimed
     | attempts.Settled
     | attempts.Renewed
+    | checkpoints.SavedSteps
+    | checkpoints.SentSignal
     | common.Done
     | maintenance.Pruned
     | long_calls.LongCallOutcome

@@ -59,6 +59,22 @@ def job_state(job: Job, wanted: str) -> Rejection:
     )
 
 
+def not_sleeping(job: Job) -> Rejection:
+    """Reject the promotion of a suspended job that has no sleep to end."""
+    text = "is waiting for a signal or a called job; run `anvilmq job why` to see which"
+    return _wrong_state("JOB_STATE", job, text, "job_id")
+
+
+def suspended(job: Job) -> Rejection:
+    """Reject a new due time for a job whose handler decides when it runs again."""
+    return _wrong_state("JOB_STATE", job, "was suspended by its handler; promote it to end a sleep", "job_id")
+
+
+def signal_exists(job: Job, name: str) -> Rejection:
+    text = f"has already received the signal {name!r} with another value; use a new signal name"
+    return _wrong_state("SIGNAL_EXISTS", job, text, "name")
+
+
 def in_ordering_delay(job: Job) -> Rejection:
     """Reject the promotion of a job that has no delay of its own."""
     text = "is held by its queue's ordering delay; wait for it, or lower the queue's ordering_delay"

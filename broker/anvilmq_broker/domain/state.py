@@ -51,6 +51,7 @@ class WaitReason(IntEnum):
     MAINTENANCE = 14
     STORAGE = 15
     GROUP_UPDATING = 16
+    SUSPENDED = 17
 
 
 class FinishReason(IntEnum):
@@ -75,6 +76,7 @@ class SettleOutcome(IntEnum):
     FAIL = 2
     RELEASE = 3
     AWAIT_CHILDREN = 4
+    SUSPEND = 5
 
 
 class ChildFailure(IntEnum):
@@ -96,6 +98,7 @@ class AttemptOutcome(IntEnum):
     RELEASED = 5
     AWAITS_CHILDREN = 6
     CANCELLED = 7
+    SUSPENDED = 8
 
 
 class InterruptCause(IntEnum):

@@ -12,6 +12,7 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.admin import UpdateJob
 from anvilmq_broker.domain.messages.attempts import Claim, Report, Settle
+from anvilmq_broker.domain.messages.checkpoints import SaveSteps
 from anvilmq_broker.domain.messages.flows import AddFlows, MergeFlow
 from anvilmq_broker.domain.messages.maintenance import FollowClock, Reap
 from anvilmq_broker.domain.messages.schedulers import FireDue, ReanchorSchedulers, TriggerScheduler, UpsertScheduler
@@ -39,6 +40,7 @@ _CREATES_JOBS: Final = (
 _NEEDS_SPACE: Final = (*_CREATES_JOBS, UpsertTemplate, UpsertScheduler, FireDue)
 _MUST_NOT_BE_LOST: Final = (
     Settle,
+    SaveSteps,
     Report,
     Reap,
     FollowClock,

@@ -20,7 +20,7 @@ def respond_or_wait(
     assert peer is not None
     if outcome.deliveries or not claim.wait_ms or peer.closed:
         kept = _truncate(memory, batch, iteration, outcome.deliveries)
-        size = sum(len(delivery.data) for delivery in kept)
+        size = sum(len(delivery.data) + delivery.checkpoint_bytes for delivery in kept)
         iteration.bytes += size
         iteration.claimed_bytes += size
         peer.record_claim(size)

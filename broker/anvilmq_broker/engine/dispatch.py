@@ -217,7 +217,7 @@ class Dispatcher:
                     effects += started
                     jobs += len(started)
                     for item in started:
-                        size += len(item.delivery.data)
+                        size += len(item.delivery.data) + item.delivery.checkpoint_bytes
                     if len(started) < len(slots):
                         self._exhaust(batch, state, _unused(slots, started), now_ms, progressed=bool(started))
             finally:

@@ -18,6 +18,7 @@ from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.commands import Command, Query
 from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.attempts import Claim, Renew, Renewed, Report, Settle
+from anvilmq_broker.domain.messages.checkpoints import SaveSteps
 from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.domain.messages.flows import AddFlows, MergeFlow
 from anvilmq_broker.domain.messages.jobs import WaitJob
@@ -102,9 +103,9 @@ class Inbox:
     def take(self, iteration: Iteration) -> list[Item]:
         """Return the next chunk of commands, or an empty list if there is nothing to write.
 
-        None of the commands has been acknowledged, so they can be reordered by kind. Progress reports go first because
-        a settlement invalidates their lease token. Settlements go next because they free slots and are cheaper to apply
-        together. Commands of one kind from one connection keep their order.
+        None of the commands has been acknowledged, so they can be reordered by kind. Progress reports and step results
+        go first because a settlement invalidates their lease token. Settlements go next because they free slots and are
+        cheaper to apply together. Commands of one kind from one connection keep their order.
         """
         if iteration.bytes < MAX_BYTES and (claim := self._claim_backlog.take(iteration)) is not None:
             iteration.size += 1
@@ -135,6 +136,9 @@ class Inbox:
             elif isinstance(message, Report):
                 reports.append(Item(peer, call, message))
                 size += 1
+            elif isinstance(message, SaveSteps):
+                reports.append(Item(peer, call, message))
+                size += len(message.items)
             else:
                 size += 1
                 handler = handlers.get(type(message))

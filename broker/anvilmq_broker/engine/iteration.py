@@ -81,9 +81,9 @@ def split_deliveries(deliveries: list[Delivery]) -> Iterator[list[Delivery]]:
     """Split deliveries into non-empty groups that each fit in one frame."""
     start = size = 0
     for index, delivery in enumerate(deliveries):
-        size += len(delivery.data)
+        size += len(delivery.data) + delivery.checkpoint_bytes
         if size > MAX_FRAME_BYTES and index > start:
             yield deliveries[start:index]
-            start, size = index, len(delivery.data)
+            start, size = index, len(delivery.data) + delivery.checkpoint_bytes
     if start < len(deliveries):
         yield deliveries[start:]

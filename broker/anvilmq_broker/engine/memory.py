@@ -302,6 +302,8 @@ class Memory:
                 self._ended(number, created_ms)
             case protocol.Administered():
                 self._telemetry.administered(effect)
+            case protocol.StepsSaved():
+                self._telemetry.steps_saved(effect)
             case protocol.FlowsAdded():
                 self._telemetry.flows_added(effect)
             case protocol.Interrupted():

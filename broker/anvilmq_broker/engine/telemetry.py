@@ -78,10 +78,11 @@ class Telemetry:
         )
         self._administered = Counter(
             "anvilmq_admin_jobs_total",
-            "Jobs that were updated, promoted, retried or removed through the API. Promoting a job ends its delay.",
+            "Jobs that were updated, promoted, retried, signalled or removed through the API. Promoting a job ends its delay.",
             "queue",
             "action",
         )
+        self._steps = Counter("anvilmq_steps_saved_total", "Step results that durable handlers saved.", "queue")
         self._flows = Counter("anvilmq_flows_created_total", "Flows added.")
         self._flow_nodes = Counter("anvilmq_flow_nodes_created_total", "Jobs created as part of new flows.")
         self._parent_failures = Counter(
@@ -133,6 +134,10 @@ class Telemetry:
     def administered(self, effect: protocol.Administered) -> None:
         """Count the jobs that an administrative request changed."""
         self._administered.add((self._queues(effect.queue), effect.action), effect.count)
+
+    def steps_saved(self, effect: protocol.StepsSaved) -> None:
+        """Count the step results that handlers saved."""
+        self._steps.add((self._queues(effect.queue),), effect.count)
 
     def ticked(self, effect: protocol.Ticked) -> None:
         """Count scheduled runs and record how late they fired."""

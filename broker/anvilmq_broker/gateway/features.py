@@ -17,6 +17,7 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "queues",
     "failure_filters",
     "dead_letters",
+    "durable_handlers",
     "backfill",
 )
 """Features that are advertised by GetServerInfo and at the start of a worker session."""

@@ -22,6 +22,7 @@ from anvilmq_broker.gateway.methods import METHODS, Method
 from anvilmq_broker.gateway.overload.budget import RequestBudget
 from anvilmq_broker.gateway.services import (
     bulk_actions,
+    checkpoints,
     deduplication,
     flows,
     groups,
@@ -57,6 +58,7 @@ HANDLERS: Final[Mapping[str, Handler]] = {
     "/anvilmq.v1.JobService/DeleteJob": jobs.delete_job,
     "/anvilmq.v1.JobService/UpdateJob": job_edits.update_job,
     "/anvilmq.v1.JobService/PromoteJob": job_edits.promote_job,
+    "/anvilmq.v1.JobService/SignalJob": checkpoints.signal_job,
     "/anvilmq.v1.JobService/RetryJobs": bulk_actions.retry_jobs,
     "/anvilmq.v1.JobService/PromoteJobs": bulk_actions.promote_jobs,
     "/anvilmq.v1.JobService/CancelJobs": bulk_actions.cancel_jobs,
@@ -93,6 +95,7 @@ HANDLERS: Final[Mapping[str, Handler]] = {
     "/anvilmq.v1.WorkerService/RenewLeases": workers.renew_leases,
     "/anvilmq.v1.WorkerService/ReportProgress": workers.report_progress,
     "/anvilmq.v1.WorkerService/AppendJobLogs": workers.append_job_logs,
+    "/anvilmq.v1.WorkerService/SaveSteps": checkpoints.save_steps,
     "/anvilmq.v1.WorkerService/ListWorkers": workers.list_workers,
     "/anvilmq.v1.WorkerService/DrainWorker": workers.drain_worker,
     "/anvilmq.v1.QueueService/ListGroups": groups.list_groups,
@@ -136,6 +139,7 @@ _CHECKED_BY_ITEM: Final = frozenset(
         "/anvilmq.v1.FlowService/AddFlow",
         "/anvilmq.v1.FlowService/AddFlowBulk",
         "/anvilmq.v1.WorkerService/SettleJobs",
+        "/anvilmq.v1.WorkerService/SaveSteps",
         "/anvilmq.v1.WorkerService/RenewLeases",
     }
 )

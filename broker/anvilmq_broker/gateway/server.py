@@ -37,6 +37,7 @@ _LANES: Final = {
     "WorkerService/Work": Lane.SESSION,
     "WorkerService/ClaimJobs": Lane.WORKER,
     "WorkerService/SettleJobs": Lane.WORKER,
+    "WorkerService/SaveSteps": Lane.WORKER,
     "WorkerService/RenewLeases": Lane.WORKER,
 }
 _LARGE_RESPONSES: Final = ("Get", "BatchGet", "List", "RunFlowTemplate")

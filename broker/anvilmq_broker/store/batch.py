@@ -18,6 +18,7 @@ from anvilmq_broker.domain.messages import groups as group_messages
 from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.admin import BulkBatch, PromoteJob, UpdateJob
 from anvilmq_broker.domain.messages.attempts import Claim, Report, Settle
+from anvilmq_broker.domain.messages.checkpoints import SaveSteps, SendSignal
 from anvilmq_broker.domain.messages.deduplication import (
     ReleaseDeduplication,
 )
@@ -43,6 +44,7 @@ from anvilmq_broker.store import protocol, retention_timers
 from anvilmq_broker.store.handlers.adding import deduplicated_adds
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
 from anvilmq_broker.store.handlers.common import receipts, removals, reservations
+from anvilmq_broker.store.handlers.durable import signals, step_results, suspensions
 from anvilmq_broker.store.handlers.flows import flows, merges, steps, templates
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.handlers.maintenance import clock_steps, pruning
@@ -69,6 +71,8 @@ _HANDLERS: dict[type, Handler] = {
     Claim: _each(claims.claim_for_caller),
     Settle: settlements.settle,
     Report: reports.report,
+    SaveSteps: step_results.save,
+    SendSignal: _each(signals.send),
     Reap: timeouts.reap,
     FollowClock: clock_steps.follow,
     CancelJob: _each(cancellations.cancel_job),
@@ -183,6 +187,8 @@ class SqlBatch(Transaction):
         results = handler(self, group)
         if self.staged.ended_deduplicated:
             results[-1].effects.extend(reservations.release_ended(self))
+        if self.staged.ended_calls:
+            results[-1].effects.extend(suspensions.wake_callers(self))
         if self.staged.follow_ups:
             results[-1].effects.extend(JobWriter(self).add_follow_ups())
         return results

@@ -70,6 +70,7 @@ class Staged(msgspec.Struct):
         started: New attempts that are eligible for bulk completion, by lease token.
         ended: Lease tokens that are no longer eligible.
         ended_deduplicated: Jobs that finished or were deleted, whose deduplication IDs have yet to be updated.
+        ended_calls: Called jobs that finished or were deleted, whose callers have yet to be woken.
         follow_ups: Jobs that have yet to be added for jobs that failed permanently.
         producers: Latest response per producer. None evicts the producer from the cache.
         retained: Next retention deadline per (queue, state) key. None removes the timer.
@@ -93,6 +94,7 @@ class Staged(msgspec.Struct):
     started: dict[str, Running] = {}
     ended: set[str] = set()
     ended_deduplicated: list[Job] = []
+    ended_calls: list[int] = []
     follow_ups: list[NewJob] = []
     producers: dict[str, LastResponse | None] = {}
     retained: dict[int, int | None] = {}
@@ -117,6 +119,7 @@ class Staged(msgspec.Struct):
             started=dict(self.started),
             ended=set(self.ended),
             ended_deduplicated=list(self.ended_deduplicated),
+            ended_calls=list(self.ended_calls),
             follow_ups=list(self.follow_ups),
             producers=dict(self.producers),
             retained=dict(self.retained),

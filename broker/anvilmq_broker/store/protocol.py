@@ -172,6 +172,13 @@ class Administered(msgspec.Struct, frozen=True):
     count: int
 
 
+class StepsSaved(msgspec.Struct, frozen=True):
+    """Counts the step results that handlers saved, for metrics."""
+
+    queue: str
+    count: int
+
+
 class FlowsAdded(msgspec.Struct, frozen=True):
     """Counts new flows and merged nodes for metrics."""
 
@@ -215,6 +222,7 @@ Effect = (
     | Added
     | Removed
     | Administered
+    | StepsSaved
     | FlowsAdded
     | Ticks
     | Ticked

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from anvilmq_broker.domain.jobs.checkpoints import NO_DEADLINE_MS
+from anvilmq_broker.domain.messages.checkpoints import Kind, Status
 from anvilmq_broker.domain.state import ChildFailure, FinishReason, SettleOutcome, State
 
 # Bits of the `jobs.traits` column.
@@ -28,6 +30,10 @@ RELATIVE_DELAY: Final = 256
 """The job is DATED because of its expiry time, but its due time is relative."""
 RELATIVE_EXPIRY: Final = 512
 """The job is DATED because of its due time, but its expiry time is relative."""
+CALLED: Final = 1 << 15
+"""The job's parent called it, and must be woken when it finishes."""
+DURABLE: Final = 1 << 20
+"""The job has checkpoints or signals."""
 NO_BULK_COMPLETION: Final = 0xFFFF & ~(
     DATED | RELATIVE_DELAY | RELATIVE_EXPIRY | SINGLETON | NODE | ATTEMPTS_SOURCE | TIMEOUT_SOURCE
 )
@@ -39,10 +45,15 @@ SQL_CONSTANTS: Final[dict[str, int]] = {
     "FAIL_PARENT": ChildFailure.FAIL_PARENT,
     "REASON_COMPLETED": FinishReason.COMPLETED,
     "SETTLE_COMPLETE": SettleOutcome.COMPLETE,
+    "KIND_STEP": Kind.STEP,
+    "KIND_SIGNAL": Kind.SIGNAL,
+    "WAIT_PENDING": Status.PENDING,
+    "NO_DEADLINE": NO_DEADLINE_MS,
     "FLAG_DATED": DATED,
     "FLAG_RELATIVE_DELAY": RELATIVE_DELAY,
     "FLAG_RELATIVE_EXPIRY": RELATIVE_EXPIRY,
     "FLAG_NODE": NODE,
+    "FLAG_DURABLE": DURABLE,
     "FLAG_SUCCESSOR": SUCCESSOR,
     "FLAGS_NO_BULK_COMPLETION": NO_BULK_COMPLETION,
 }

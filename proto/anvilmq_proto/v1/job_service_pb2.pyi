@@ -305,18 +305,20 @@ class CancelJobResponse(_message.Message):
     def __init__(self, state: _Optional[_Union[_types_pb2.JobState, str]] = ..., signalled: bool = ..., ended_before: bool = ...) -> None: ...
 
 class RetryJobRequest(_message.Message):
-    __slots__ = ("job_id", "reset_attempts", "if_state", "keep_attempts", "lifo")
+    __slots__ = ("job_id", "reset_attempts", "if_state", "keep_attempts", "lifo", "restart")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     RESET_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     IF_STATE_FIELD_NUMBER: _ClassVar[int]
     KEEP_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     LIFO_FIELD_NUMBER: _ClassVar[int]
+    RESTART_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     reset_attempts: bool
     if_state: _types_pb2.JobState
     keep_attempts: bool
     lifo: bool
-    def __init__(self, job_id: _Optional[str] = ..., reset_attempts: bool = ..., if_state: _Optional[_Union[_types_pb2.JobState, str]] = ..., keep_attempts: bool = ..., lifo: bool = ...) -> None: ...
+    restart: bool
+    def __init__(self, job_id: _Optional[str] = ..., reset_attempts: bool = ..., if_state: _Optional[_Union[_types_pb2.JobState, str]] = ..., keep_attempts: bool = ..., lifo: bool = ..., restart: bool = ...) -> None: ...
 
 class RetryJobResponse(_message.Message):
     __slots__ = ("state",)
@@ -335,6 +337,41 @@ class PromoteJobResponse(_message.Message):
     STATE_FIELD_NUMBER: _ClassVar[int]
     state: _types_pb2.JobState
     def __init__(self, state: _Optional[_Union[_types_pb2.JobState, str]] = ...) -> None: ...
+
+class SignalJobRequest(_message.Message):
+    __slots__ = ("job_id", "key", "name", "value", "content_type")
+    class KeyTarget(_message.Message):
+        __slots__ = ("queue", "name", "idempotency_key")
+        QUEUE_FIELD_NUMBER: _ClassVar[int]
+        NAME_FIELD_NUMBER: _ClassVar[int]
+        IDEMPOTENCY_KEY_FIELD_NUMBER: _ClassVar[int]
+        queue: str
+        name: str
+        idempotency_key: str
+        def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ..., idempotency_key: _Optional[str] = ...) -> None: ...
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    CONTENT_TYPE_FIELD_NUMBER: _ClassVar[int]
+    job_id: str
+    key: SignalJobRequest.KeyTarget
+    name: str
+    value: bytes
+    content_type: str
+    def __init__(self, job_id: _Optional[str] = ..., key: _Optional[_Union[SignalJobRequest.KeyTarget, _Mapping]] = ..., name: _Optional[str] = ..., value: _Optional[bytes] = ..., content_type: _Optional[str] = ...) -> None: ...
+
+class SignalJobResponse(_message.Message):
+    __slots__ = ("job_id", "state", "existing", "late")
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    EXISTING_FIELD_NUMBER: _ClassVar[int]
+    LATE_FIELD_NUMBER: _ClassVar[int]
+    job_id: str
+    state: _types_pb2.JobState
+    existing: bool
+    late: bool
+    def __init__(self, job_id: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., existing: bool = ..., late: bool = ...) -> None: ...
 
 class DeleteJobRequest(_message.Message):
     __slots__ = ("job_id", "force", "allow_missing")

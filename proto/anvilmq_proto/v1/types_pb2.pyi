@@ -37,6 +37,7 @@ class WaitReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     WAIT_REASON_MAINTENANCE: _ClassVar[WaitReason]
     WAIT_REASON_STORAGE: _ClassVar[WaitReason]
     WAIT_REASON_GROUP_UPDATING: _ClassVar[WaitReason]
+    WAIT_REASON_SUSPENDED: _ClassVar[WaitReason]
 
 class FinishReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -97,6 +98,23 @@ class AttemptOutcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     ATTEMPT_OUTCOME_RELEASED: _ClassVar[AttemptOutcome]
     ATTEMPT_OUTCOME_AWAITS_CHILDREN: _ClassVar[AttemptOutcome]
     ATTEMPT_OUTCOME_CANCELLED: _ClassVar[AttemptOutcome]
+    ATTEMPT_OUTCOME_SUSPENDED: _ClassVar[AttemptOutcome]
+
+class CheckpointKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    CHECKPOINT_KIND_UNSPECIFIED: _ClassVar[CheckpointKind]
+    CHECKPOINT_KIND_STEP: _ClassVar[CheckpointKind]
+    CHECKPOINT_KIND_SLEEP: _ClassVar[CheckpointKind]
+    CHECKPOINT_KIND_SIGNAL_WAIT: _ClassVar[CheckpointKind]
+    CHECKPOINT_KIND_CALL: _ClassVar[CheckpointKind]
+    CHECKPOINT_KIND_SIGNAL: _ClassVar[CheckpointKind]
+
+class CheckpointStatus(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    CHECKPOINT_STATUS_UNSPECIFIED: _ClassVar[CheckpointStatus]
+    CHECKPOINT_STATUS_PENDING: _ClassVar[CheckpointStatus]
+    CHECKPOINT_STATUS_DONE: _ClassVar[CheckpointStatus]
+    CHECKPOINT_STATUS_TIMED_OUT: _ClassVar[CheckpointStatus]
 
 class JobView(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -136,6 +154,7 @@ WAIT_REASON_WORKERS_UNAVAILABLE: WaitReason
 WAIT_REASON_MAINTENANCE: WaitReason
 WAIT_REASON_STORAGE: WaitReason
 WAIT_REASON_GROUP_UPDATING: WaitReason
+WAIT_REASON_SUSPENDED: WaitReason
 FINISH_REASON_UNSPECIFIED: FinishReason
 FINISH_REASON_COMPLETED: FinishReason
 FINISH_REASON_ATTEMPTS_EXHAUSTED: FinishReason
@@ -175,6 +194,17 @@ ATTEMPT_OUTCOME_STALLED: AttemptOutcome
 ATTEMPT_OUTCOME_RELEASED: AttemptOutcome
 ATTEMPT_OUTCOME_AWAITS_CHILDREN: AttemptOutcome
 ATTEMPT_OUTCOME_CANCELLED: AttemptOutcome
+ATTEMPT_OUTCOME_SUSPENDED: AttemptOutcome
+CHECKPOINT_KIND_UNSPECIFIED: CheckpointKind
+CHECKPOINT_KIND_STEP: CheckpointKind
+CHECKPOINT_KIND_SLEEP: CheckpointKind
+CHECKPOINT_KIND_SIGNAL_WAIT: CheckpointKind
+CHECKPOINT_KIND_CALL: CheckpointKind
+CHECKPOINT_KIND_SIGNAL: CheckpointKind
+CHECKPOINT_STATUS_UNSPECIFIED: CheckpointStatus
+CHECKPOINT_STATUS_PENDING: CheckpointStatus
+CHECKPOINT_STATUS_DONE: CheckpointStatus
+CHECKPOINT_STATUS_TIMED_OUT: CheckpointStatus
 JOB_VIEW_UNSPECIFIED: JobView
 JOB_VIEW_BASIC: JobView
 JOB_VIEW_FULL: JobView
@@ -185,7 +215,7 @@ UPSERT_OUTCOME_UNCHANGED: UpsertOutcome
 UPSERT_OUTCOME_STALE_GENERATION: UpsertOutcome
 
 class WaitInfo(_message.Message):
-    __slots__ = ("reason", "holder_job_id", "holder_worker_id", "since_at_ms", "until_at_ms", "jobs_ahead", "pending_children", "by_group", "holder_state")
+    __slots__ = ("reason", "holder_job_id", "holder_worker_id", "since_at_ms", "until_at_ms", "jobs_ahead", "pending_children", "by_group", "holder_state", "checkpoints")
     REASON_FIELD_NUMBER: _ClassVar[int]
     HOLDER_JOB_ID_FIELD_NUMBER: _ClassVar[int]
     HOLDER_WORKER_ID_FIELD_NUMBER: _ClassVar[int]
@@ -195,6 +225,7 @@ class WaitInfo(_message.Message):
     PENDING_CHILDREN_FIELD_NUMBER: _ClassVar[int]
     BY_GROUP_FIELD_NUMBER: _ClassVar[int]
     HOLDER_STATE_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINTS_FIELD_NUMBER: _ClassVar[int]
     reason: WaitReason
     holder_job_id: str
     holder_worker_id: str
@@ -204,7 +235,8 @@ class WaitInfo(_message.Message):
     pending_children: int
     by_group: bool
     holder_state: JobState
-    def __init__(self, reason: _Optional[_Union[WaitReason, str]] = ..., holder_job_id: _Optional[str] = ..., holder_worker_id: _Optional[str] = ..., since_at_ms: _Optional[int] = ..., until_at_ms: _Optional[int] = ..., jobs_ahead: _Optional[int] = ..., pending_children: _Optional[int] = ..., by_group: bool = ..., holder_state: _Optional[_Union[JobState, str]] = ...) -> None: ...
+    checkpoints: _containers.RepeatedCompositeFieldContainer[Checkpoint]
+    def __init__(self, reason: _Optional[_Union[WaitReason, str]] = ..., holder_job_id: _Optional[str] = ..., holder_worker_id: _Optional[str] = ..., since_at_ms: _Optional[int] = ..., until_at_ms: _Optional[int] = ..., jobs_ahead: _Optional[int] = ..., pending_children: _Optional[int] = ..., by_group: bool = ..., holder_state: _Optional[_Union[JobState, str]] = ..., checkpoints: _Optional[_Iterable[_Union[Checkpoint, _Mapping]]] = ...) -> None: ...
 
 class Backoff(_message.Message):
     __slots__ = ("kind", "delay_ms", "max_delay_ms", "jitter")
@@ -370,8 +402,30 @@ class Attempt(_message.Message):
     error: JobError
     def __init__(self, number: _Optional[int] = ..., worker_id: _Optional[str] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., outcome: _Optional[_Union[AttemptOutcome, str]] = ..., error: _Optional[_Union[JobError, _Mapping]] = ...) -> None: ...
 
+class Checkpoint(_message.Message):
+    __slots__ = ("kind", "name", "status", "value", "content_type", "created_at_ms", "due_at_ms", "signal", "child_job_id")
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    STATUS_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    CONTENT_TYPE_FIELD_NUMBER: _ClassVar[int]
+    CREATED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    DUE_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    SIGNAL_FIELD_NUMBER: _ClassVar[int]
+    CHILD_JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    kind: CheckpointKind
+    name: str
+    status: CheckpointStatus
+    value: bytes
+    content_type: str
+    created_at_ms: int
+    due_at_ms: int
+    signal: str
+    child_job_id: str
+    def __init__(self, kind: _Optional[_Union[CheckpointKind, str]] = ..., name: _Optional[str] = ..., status: _Optional[_Union[CheckpointStatus, str]] = ..., value: _Optional[bytes] = ..., content_type: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., due_at_ms: _Optional[int] = ..., signal: _Optional[str] = ..., child_job_id: _Optional[str] = ...) -> None: ...
+
 class Job(_message.Message):
-    __slots__ = ("job_id", "queue", "name", "state", "data", "content_type", "headers", "labels", "priority", "group_id", "order_key", "policy", "attempt", "starts", "stalled_count", "starts_before_retry", "created_at_ms", "due_at_ms", "started_at_ms", "finished_at_ms", "expires_at_ms", "lease_expires_at_ms", "worker_id", "result", "result_content_type", "progress_json", "finish_reason", "finish_message", "caused_by_job_id", "attempts", "wait", "flow_id", "node_key", "parent_ids", "child_count", "pending_children", "on_failure", "scheduler", "tick_at_ms", "idempotency_key", "idempotency_mode", "deduplication_id", "cancel_requested", "revision", "last_error", "data_preview", "custom_id")
+    __slots__ = ("job_id", "queue", "name", "state", "data", "content_type", "headers", "labels", "priority", "group_id", "order_key", "policy", "attempt", "starts", "stalled_count", "starts_before_retry", "created_at_ms", "due_at_ms", "started_at_ms", "finished_at_ms", "expires_at_ms", "lease_expires_at_ms", "worker_id", "result", "result_content_type", "progress_json", "finish_reason", "finish_message", "caused_by_job_id", "attempts", "wait", "flow_id", "node_key", "parent_ids", "child_count", "pending_children", "on_failure", "scheduler", "tick_at_ms", "idempotency_key", "idempotency_mode", "deduplication_id", "cancel_requested", "revision", "last_error", "data_preview", "custom_id", "checkpoints")
     class HeadersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -433,6 +487,7 @@ class Job(_message.Message):
     LAST_ERROR_FIELD_NUMBER: _ClassVar[int]
     DATA_PREVIEW_FIELD_NUMBER: _ClassVar[int]
     CUSTOM_ID_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINTS_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     queue: str
     name: str
@@ -480,7 +535,8 @@ class Job(_message.Message):
     last_error: str
     data_preview: bytes
     custom_id: str
-    def __init__(self, job_id: _Optional[str] = ..., queue: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[JobState, str]] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., group_id: _Optional[str] = ..., order_key: _Optional[int] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., attempt: _Optional[int] = ..., starts: _Optional[int] = ..., stalled_count: _Optional[int] = ..., starts_before_retry: _Optional[int] = ..., created_at_ms: _Optional[int] = ..., due_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., lease_expires_at_ms: _Optional[int] = ..., worker_id: _Optional[str] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., progress_json: _Optional[str] = ..., finish_reason: _Optional[_Union[FinishReason, str]] = ..., finish_message: _Optional[str] = ..., caused_by_job_id: _Optional[str] = ..., attempts: _Optional[_Iterable[_Union[Attempt, _Mapping]]] = ..., wait: _Optional[_Union[WaitInfo, _Mapping]] = ..., flow_id: _Optional[str] = ..., node_key: _Optional[str] = ..., parent_ids: _Optional[_Iterable[str]] = ..., child_count: _Optional[int] = ..., pending_children: _Optional[int] = ..., on_failure: _Optional[_Union[ChildFailurePolicy, str]] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., deduplication_id: _Optional[str] = ..., cancel_requested: bool = ..., revision: _Optional[int] = ..., last_error: _Optional[str] = ..., data_preview: _Optional[bytes] = ..., custom_id: _Optional[str] = ...) -> None: ...
+    checkpoints: _containers.RepeatedCompositeFieldContainer[Checkpoint]
+    def __init__(self, job_id: _Optional[str] = ..., queue: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[JobState, str]] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., group_id: _Optional[str] = ..., order_key: _Optional[int] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., attempt: _Optional[int] = ..., starts: _Optional[int] = ..., stalled_count: _Optional[int] = ..., starts_before_retry: _Optional[int] = ..., created_at_ms: _Optional[int] = ..., due_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., lease_expires_at_ms: _Optional[int] = ..., worker_id: _Optional[str] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., progress_json: _Optional[str] = ..., finish_reason: _Optional[_Union[FinishReason, str]] = ..., finish_message: _Optional[str] = ..., caused_by_job_id: _Optional[str] = ..., attempts: _Optional[_Iterable[_Union[Attempt, _Mapping]]] = ..., wait: _Optional[_Union[WaitInfo, _Mapping]] = ..., flow_id: _Optional[str] = ..., node_key: _Optional[str] = ..., parent_ids: _Optional[_Iterable[str]] = ..., child_count: _Optional[int] = ..., pending_children: _Optional[int] = ..., on_failure: _Optional[_Union[ChildFailurePolicy, str]] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., deduplication_id: _Optional[str] = ..., cancel_requested: bool = ..., revision: _Optional[int] = ..., last_error: _Optional[str] = ..., data_preview: _Optional[bytes] = ..., custom_id: _Optional[str] = ..., checkpoints: _Optional[_Iterable[_Union[Checkpoint, _Mapping]]] = ...) -> None: ...
 
 class JobCounts(_message.Message):
     __slots__ = ("waiting", "delayed", "active", "waiting_children", "completed", "failed", "cancelled")

@@ -24,6 +24,7 @@ class SettleOutcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     SETTLE_OUTCOME_FAIL: _ClassVar[SettleOutcome]
     SETTLE_OUTCOME_RELEASE: _ClassVar[SettleOutcome]
     SETTLE_OUTCOME_AWAIT_CHILDREN: _ClassVar[SettleOutcome]
+    SETTLE_OUTCOME_SUSPEND: _ClassVar[SettleOutcome]
 INTERRUPT_CAUSE_UNSPECIFIED: InterruptCause
 INTERRUPT_CAUSE_CANCEL_REQUESTED: InterruptCause
 INTERRUPT_CAUSE_LEASE_LOST: InterruptCause
@@ -35,9 +36,10 @@ SETTLE_OUTCOME_COMPLETE: SettleOutcome
 SETTLE_OUTCOME_FAIL: SettleOutcome
 SETTLE_OUTCOME_RELEASE: SettleOutcome
 SETTLE_OUTCOME_AWAIT_CHILDREN: SettleOutcome
+SETTLE_OUTCOME_SUSPEND: SettleOutcome
 
 class WorkRequest(_message.Message):
-    __slots__ = ("open", "settle", "credits", "renew", "progress", "logs", "drain", "ping")
+    __slots__ = ("open", "settle", "credits", "renew", "progress", "logs", "drain", "ping", "save")
     class Open(_message.Message):
         __slots__ = ("worker", "pools", "resume", "max_frame_bytes")
         WORKER_FIELD_NUMBER: _ClassVar[int]
@@ -67,6 +69,7 @@ class WorkRequest(_message.Message):
     LOGS_FIELD_NUMBER: _ClassVar[int]
     DRAIN_FIELD_NUMBER: _ClassVar[int]
     PING_FIELD_NUMBER: _ClassVar[int]
+    SAVE_FIELD_NUMBER: _ClassVar[int]
     open: WorkRequest.Open
     settle: SettleJobsRequest
     credits: _containers.RepeatedCompositeFieldContainer[Credit]
@@ -75,10 +78,11 @@ class WorkRequest(_message.Message):
     logs: _containers.RepeatedCompositeFieldContainer[AppendJobLogsRequest]
     drain: WorkRequest.Drain
     ping: WorkRequest.Ping
-    def __init__(self, open: _Optional[_Union[WorkRequest.Open, _Mapping]] = ..., settle: _Optional[_Union[SettleJobsRequest, _Mapping]] = ..., credits: _Optional[_Iterable[_Union[Credit, _Mapping]]] = ..., renew: _Optional[_Union[RenewLeasesRequest, _Mapping]] = ..., progress: _Optional[_Iterable[_Union[ReportProgressRequest, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[AppendJobLogsRequest, _Mapping]]] = ..., drain: _Optional[_Union[WorkRequest.Drain, _Mapping]] = ..., ping: _Optional[_Union[WorkRequest.Ping, _Mapping]] = ...) -> None: ...
+    save: SaveStepsRequest
+    def __init__(self, open: _Optional[_Union[WorkRequest.Open, _Mapping]] = ..., settle: _Optional[_Union[SettleJobsRequest, _Mapping]] = ..., credits: _Optional[_Iterable[_Union[Credit, _Mapping]]] = ..., renew: _Optional[_Union[RenewLeasesRequest, _Mapping]] = ..., progress: _Optional[_Iterable[_Union[ReportProgressRequest, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[AppendJobLogsRequest, _Mapping]]] = ..., drain: _Optional[_Union[WorkRequest.Drain, _Mapping]] = ..., ping: _Optional[_Union[WorkRequest.Ping, _Mapping]] = ..., save: _Optional[_Union[SaveStepsRequest, _Mapping]] = ...) -> None: ...
 
 class WorkResponse(_message.Message):
-    __slots__ = ("opened", "settled", "deliveries", "renewed", "interrupts", "drained", "go_away", "pong", "failures", "stalls")
+    __slots__ = ("opened", "settled", "deliveries", "renewed", "interrupts", "drained", "go_away", "pong", "failures", "stalls", "saved")
     class Opened(_message.Message):
         __slots__ = ("interrupts", "ping_every_ms", "max_frame_bytes", "broker_version", "features")
         INTERRUPTS_FIELD_NUMBER: _ClassVar[int]
@@ -121,6 +125,7 @@ class WorkResponse(_message.Message):
     PONG_FIELD_NUMBER: _ClassVar[int]
     FAILURES_FIELD_NUMBER: _ClassVar[int]
     STALLS_FIELD_NUMBER: _ClassVar[int]
+    SAVED_FIELD_NUMBER: _ClassVar[int]
     opened: WorkResponse.Opened
     settled: _containers.RepeatedCompositeFieldContainer[SettleJobsResponse]
     deliveries: _containers.RepeatedCompositeFieldContainer[Delivery]
@@ -131,7 +136,8 @@ class WorkResponse(_message.Message):
     pong: WorkResponse.Pong
     failures: _containers.RepeatedCompositeFieldContainer[_types_pb2.Job]
     stalls: _containers.RepeatedCompositeFieldContainer[_types_pb2.Job]
-    def __init__(self, opened: _Optional[_Union[WorkResponse.Opened, _Mapping]] = ..., settled: _Optional[_Iterable[_Union[SettleJobsResponse, _Mapping]]] = ..., deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ..., renewed: _Optional[_Union[RenewLeasesResponse, _Mapping]] = ..., interrupts: _Optional[_Iterable[_Union[Interrupt, _Mapping]]] = ..., drained: _Optional[_Union[WorkResponse.Drained, _Mapping]] = ..., go_away: _Optional[_Union[WorkResponse.GoAway, _Mapping]] = ..., pong: _Optional[_Union[WorkResponse.Pong, _Mapping]] = ..., failures: _Optional[_Iterable[_Union[_types_pb2.Job, _Mapping]]] = ..., stalls: _Optional[_Iterable[_Union[_types_pb2.Job, _Mapping]]] = ...) -> None: ...
+    saved: _containers.RepeatedCompositeFieldContainer[SaveStepsResponse]
+    def __init__(self, opened: _Optional[_Union[WorkResponse.Opened, _Mapping]] = ..., settled: _Optional[_Iterable[_Union[SettleJobsResponse, _Mapping]]] = ..., deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ..., renewed: _Optional[_Union[RenewLeasesResponse, _Mapping]] = ..., interrupts: _Optional[_Iterable[_Union[Interrupt, _Mapping]]] = ..., drained: _Optional[_Union[WorkResponse.Drained, _Mapping]] = ..., go_away: _Optional[_Union[WorkResponse.GoAway, _Mapping]] = ..., pong: _Optional[_Union[WorkResponse.Pong, _Mapping]] = ..., failures: _Optional[_Iterable[_Union[_types_pb2.Job, _Mapping]]] = ..., stalls: _Optional[_Iterable[_Union[_types_pb2.Job, _Mapping]]] = ..., saved: _Optional[_Iterable[_Union[SaveStepsResponse, _Mapping]]] = ...) -> None: ...
 
 class WorkerIdentity(_message.Message):
     __slots__ = ("worker_id", "name", "pod", "node", "sdk", "sdk_version")
@@ -190,7 +196,7 @@ class Credit(_message.Message):
     def __init__(self, pool: _Optional[int] = ..., jobs: _Optional[int] = ...) -> None: ...
 
 class Delivery(_message.Message):
-    __slots__ = ("job_id", "lease_token", "queue", "name", "data", "content_type", "attempt", "max_attempts", "lease_ms", "attempt_timeout_ms", "headers", "created_at_ms", "group_id", "pool", "flow_id", "node_key", "child_count", "failed_children", "priority", "labels", "order_key", "idempotency_key", "scheduler", "tick_at_ms", "starts", "stalled_count", "progress_json", "custom_id")
+    __slots__ = ("job_id", "lease_token", "queue", "name", "data", "content_type", "attempt", "max_attempts", "lease_ms", "attempt_timeout_ms", "headers", "created_at_ms", "group_id", "pool", "flow_id", "node_key", "child_count", "failed_children", "priority", "labels", "order_key", "idempotency_key", "scheduler", "tick_at_ms", "starts", "stalled_count", "progress_json", "custom_id", "checkpoints")
     class HeadersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -233,6 +239,7 @@ class Delivery(_message.Message):
     STALLED_COUNT_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_JSON_FIELD_NUMBER: _ClassVar[int]
     CUSTOM_ID_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINTS_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     lease_token: str
     queue: str
@@ -261,7 +268,8 @@ class Delivery(_message.Message):
     stalled_count: int
     progress_json: str
     custom_id: str
-    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., queue: _Optional[str] = ..., name: _Optional[str] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., attempt: _Optional[int] = ..., max_attempts: _Optional[int] = ..., lease_ms: _Optional[int] = ..., attempt_timeout_ms: _Optional[int] = ..., headers: _Optional[_Mapping[str, str]] = ..., created_at_ms: _Optional[int] = ..., group_id: _Optional[str] = ..., pool: _Optional[int] = ..., flow_id: _Optional[str] = ..., node_key: _Optional[str] = ..., child_count: _Optional[int] = ..., failed_children: _Optional[int] = ..., priority: _Optional[int] = ..., labels: _Optional[_Mapping[str, str]] = ..., order_key: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., starts: _Optional[int] = ..., stalled_count: _Optional[int] = ..., progress_json: _Optional[str] = ..., custom_id: _Optional[str] = ...) -> None: ...
+    checkpoints: _containers.RepeatedCompositeFieldContainer[_types_pb2.Checkpoint]
+    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., queue: _Optional[str] = ..., name: _Optional[str] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., attempt: _Optional[int] = ..., max_attempts: _Optional[int] = ..., lease_ms: _Optional[int] = ..., attempt_timeout_ms: _Optional[int] = ..., headers: _Optional[_Mapping[str, str]] = ..., created_at_ms: _Optional[int] = ..., group_id: _Optional[str] = ..., pool: _Optional[int] = ..., flow_id: _Optional[str] = ..., node_key: _Optional[str] = ..., child_count: _Optional[int] = ..., failed_children: _Optional[int] = ..., priority: _Optional[int] = ..., labels: _Optional[_Mapping[str, str]] = ..., order_key: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., starts: _Optional[int] = ..., stalled_count: _Optional[int] = ..., progress_json: _Optional[str] = ..., custom_id: _Optional[str] = ..., checkpoints: _Optional[_Iterable[_Union[_types_pb2.Checkpoint, _Mapping]]] = ...) -> None: ...
 
 class Interrupt(_message.Message):
     __slots__ = ("job_id", "lease_token", "cause", "reason")
@@ -299,8 +307,20 @@ class ClaimJobsResponse(_message.Message):
     deliveries: _containers.RepeatedCompositeFieldContainer[Delivery]
     def __init__(self, deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ...) -> None: ...
 
+class Wait(_message.Message):
+    __slots__ = ("kind", "name", "duration_ms", "signal")
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    DURATION_MS_FIELD_NUMBER: _ClassVar[int]
+    SIGNAL_FIELD_NUMBER: _ClassVar[int]
+    kind: _types_pb2.CheckpointKind
+    name: str
+    duration_ms: int
+    signal: str
+    def __init__(self, kind: _Optional[_Union[_types_pb2.CheckpointKind, str]] = ..., name: _Optional[str] = ..., duration_ms: _Optional[int] = ..., signal: _Optional[str] = ...) -> None: ...
+
 class Settlement(_message.Message):
-    __slots__ = ("job_id", "lease_token", "outcome", "result", "result_content_type", "error", "non_retryable", "retry_after_ms", "delay_ms", "reason", "uncounted")
+    __slots__ = ("job_id", "lease_token", "outcome", "result", "result_content_type", "error", "non_retryable", "retry_after_ms", "delay_ms", "reason", "uncounted", "waits")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     LEASE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
@@ -312,6 +332,7 @@ class Settlement(_message.Message):
     DELAY_MS_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     UNCOUNTED_FIELD_NUMBER: _ClassVar[int]
+    WAITS_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     lease_token: str
     outcome: SettleOutcome
@@ -323,7 +344,8 @@ class Settlement(_message.Message):
     delay_ms: int
     reason: str
     uncounted: bool
-    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., outcome: _Optional[_Union[SettleOutcome, str]] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., error: _Optional[_Union[_types_pb2.JobError, _Mapping]] = ..., non_retryable: bool = ..., retry_after_ms: _Optional[int] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., uncounted: bool = ...) -> None: ...
+    waits: _containers.RepeatedCompositeFieldContainer[Wait]
+    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., outcome: _Optional[_Union[SettleOutcome, str]] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., error: _Optional[_Union[_types_pb2.JobError, _Mapping]] = ..., non_retryable: bool = ..., retry_after_ms: _Optional[int] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., uncounted: bool = ..., waits: _Optional[_Iterable[_Union[Wait, _Mapping]]] = ...) -> None: ...
 
 class SettleJobsRequest(_message.Message):
     __slots__ = ("seq", "settlements", "retention")
@@ -344,6 +366,36 @@ class SettleJobsResponse(_message.Message):
     states: _containers.RepeatedScalarFieldContainer[_types_pb2.JobState]
     errors: _containers.RepeatedCompositeFieldContainer[_types_pb2.ItemError]
     def __init__(self, seq: _Optional[int] = ..., states: _Optional[_Iterable[_Union[_types_pb2.JobState, str]]] = ..., errors: _Optional[_Iterable[_Union[_types_pb2.ItemError, _Mapping]]] = ...) -> None: ...
+
+class StepResult(_message.Message):
+    __slots__ = ("job_id", "lease_token", "name", "value", "content_type")
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    LEASE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    CONTENT_TYPE_FIELD_NUMBER: _ClassVar[int]
+    job_id: str
+    lease_token: str
+    name: str
+    value: bytes
+    content_type: str
+    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., name: _Optional[str] = ..., value: _Optional[bytes] = ..., content_type: _Optional[str] = ...) -> None: ...
+
+class SaveStepsRequest(_message.Message):
+    __slots__ = ("seq", "steps")
+    SEQ_FIELD_NUMBER: _ClassVar[int]
+    STEPS_FIELD_NUMBER: _ClassVar[int]
+    seq: int
+    steps: _containers.RepeatedCompositeFieldContainer[StepResult]
+    def __init__(self, seq: _Optional[int] = ..., steps: _Optional[_Iterable[_Union[StepResult, _Mapping]]] = ...) -> None: ...
+
+class SaveStepsResponse(_message.Message):
+    __slots__ = ("seq", "errors")
+    SEQ_FIELD_NUMBER: _ClassVar[int]
+    ERRORS_FIELD_NUMBER: _ClassVar[int]
+    seq: int
+    errors: _containers.RepeatedCompositeFieldContainer[_types_pb2.ItemError]
+    def __init__(self, seq: _Optional[int] = ..., errors: _Optional[_Iterable[_Union[_types_pb2.ItemError, _Mapping]]] = ...) -> None: ...
 
 class RenewLeasesRequest(_message.Message):
     __slots__ = ("seq", "leases")

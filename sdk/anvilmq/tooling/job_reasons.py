@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 LOOKUP_TIMEOUT_S: Final = 1.0
 """The lookup is brief because the caller's own timeout has already expired."""
 _MIN_FAILED_ATTEMPTS: Final = 5
+_MAX_LISTED_WAITS: Final = 3
 
 
 async def fetch_explanation(admin: Admin, job_id: str, now_ms: int) -> str:
@@ -61,12 +62,30 @@ def explain_wait(job: types.Job, now_ms: int) -> str:
         ahead=_ahead(wait.jobs_ahead),
         stopped=f"halted because job {wait.holder_job_id} failed" if wait.holder_job_id else "paused",
         children=wait.pending_children,
+        waits=_waits(wait),
         suspect="the first job in its group" if wait.by_group else "it",
         whose="its group's" if wait.by_group else "the queue's",
     )
     until = f" until {time_text.relative(wait.until_at_ms, now_ms)}" if wait.until_at_ms else ""
     since = f", since {time_text.relative(wait.since_at_ms, now_ms)}" if wait.since_at_ms else ""
     return f"{message}{until}{since}{_last_release(job)}"
+
+
+def _describe_wait(checkpoint: types.Checkpoint) -> str:
+    match checkpoint.kind:
+        case types.CHECKPOINT_KIND_SLEEP:
+            return f"the end of the sleep {checkpoint.name!r}"
+        case types.CHECKPOINT_KIND_SIGNAL_WAIT:
+            return f"the signal {checkpoint.signal!r}"
+        case types.CHECKPOINT_KIND_CALL:
+            return f"the call {checkpoint.name!r} (job {checkpoint.child_job_id})"
+    return repr(checkpoint.name)
+
+
+def _waits(wait: types.WaitInfo) -> str:
+    listed = ", ".join(map(_describe_wait, wait.checkpoints[:_MAX_LISTED_WAITS]))
+    others = len(wait.checkpoints) - _MAX_LISTED_WAITS
+    return f"{listed} and {others} more" if others > 0 else listed
 
 
 def _blocked(wait: types.WaitInfo) -> str:
@@ -103,6 +122,7 @@ _WAIT_MESSAGES: Final[dict[int, str]] = {
     types.WAIT_REASON_CONCURRENCY: "the queue's concurrency limit has been reached ({ahead} ahead of it)",
     types.WAIT_REASON_DELAY: "not due",
     types.WAIT_REASON_CHILDREN: "{children} of its children have not finished, including {job}",
+    types.WAIT_REASON_SUSPENDED: "waiting for {waits}",
     types.WAIT_REASON_NO_WORKER: "no worker serves this queue (start one for it)",
     types.WAIT_REASON_NEXT: "ready to run when a worker has a free slot ({ahead} ahead of it)",
     types.WAIT_REASON_DEDUPLICATION: "job {job} with the same deduplication ID has not finished",

@@ -55,6 +55,7 @@ IN_QUEUE_Q: dict[str, Message] = {
     "JobService/RetryJob": job_service_pb2.RetryJobRequest(job_id=JOB_ID),
     "JobService/DeleteJob": job_service_pb2.DeleteJobRequest(job_id=JOB_ID),
     "JobService/UpdateJob": job_service_pb2.UpdateJobRequest(job_id=JOB_ID, priority=1),
+    "JobService/SignalJob": job_service_pb2.SignalJobRequest(job_id=JOB_ID, name="go"),
     "JobService/PromoteJob": job_service_pb2.PromoteJobRequest(job_id=JOB_ID),
     "JobService/RetryJobs": job_service_pb2.RetryJobsRequest(filter={"queue": "q"}),
     "JobService/PromoteJobs": job_service_pb2.PromoteJobsRequest(filter={"queue": "q"}),
@@ -119,6 +120,9 @@ BY_LEASE: dict[str, Message] = {
     "WorkerService/RenewLeases": worker_service_pb2.RenewLeasesRequest(leases=[LEASE]),
     "WorkerService/ReportProgress": worker_service_pb2.ReportProgressRequest(
         job_id=JOB_ID, lease_token=TOKEN, progress_json="1"
+    ),
+    "WorkerService/SaveSteps": worker_service_pb2.SaveStepsRequest(
+        steps=[worker_service_pb2.StepResult(job_id=JOB_ID, lease_token=TOKEN, name="a")]
     ),
     "WorkerService/AppendJobLogs": worker_service_pb2.AppendJobLogsRequest(
         job_id=JOB_ID, lease_token=TOKEN, lines=[types_pb2.JobLogLine(line="x")]

@@ -57,6 +57,7 @@ async def test_server_info_lists_supported_features(harness) -> None:
         "queues",
         "failure_filters",
         "dead_letters",
+        "durable_handlers",
         "backfill",
     ]
 

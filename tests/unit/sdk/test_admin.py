@@ -24,9 +24,9 @@ from tests.support.faulty_transport import FaultyTransport
 IMPLEMENTED = {
     job_service_pb2: (
         "AddJob AddJobBulk GetJob ListJobs WaitJob ListJobLogs CancelJob RetryJob DeleteJob UpdateJob PromoteJob "
-        "RetryJobs PromoteJobs CancelJobs DeleteJobs"
+        "RetryJobs PromoteJobs CancelJobs DeleteJobs SignalJob"
     ),
-    worker_service_pb2: "ClaimJobs SettleJobs RenewLeases ReportProgress AppendJobLogs ListWorkers DrainWorker",
+    worker_service_pb2: "ClaimJobs SettleJobs RenewLeases ReportProgress AppendJobLogs SaveSteps ListWorkers DrainWorker",
     queue_service_pb2: (
         "ListGroups GetGroup UpdateGroup PauseGroup ResumeGroup GetDeduplication ReleaseDeduplication "
         "ListQueues GetQueue UpdateQueue ApplyQueue ResetQueue PauseQueue ResumeQueue RateLimitFor GetQueueMetrics "
@@ -48,7 +48,7 @@ IMPLEMENTED = {
 }
 RPCS = [(module, name) for module, names in IMPLEMENTED.items() for name in names.split()]
 LONG_TIMEOUTS = dict.fromkeys(
-    """AddJobBulk ListJobs SettleJobs UpsertFlowTemplate RunFlowTemplate AddFlow AddFlowBulk AddFlowMerge GetFlow
+    """AddJobBulk ListJobs SettleJobs SaveSteps UpsertFlowTemplate RunFlowTemplate AddFlow AddFlowBulk AddFlowMerge GetFlow
     BatchGetFlows ListFlows RetryFlow CancelFlow RetryJobs PromoteJobs CancelJobs DeleteJobs DrainQueue CleanQueue
     ObliterateQueue""".split(),
     30,

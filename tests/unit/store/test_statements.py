@@ -21,8 +21,9 @@ COLD: Final = {
     "all_due",
     "all_queues",
     "parked_jobs",
+    "rewind_waits",
 }
-"""Startup and storage statements, which may scan a table. Invariant checks and exports may also do so."""
+"""Startup, storage and clock step statements, which may scan a table. Invariant checks and exports may also do so."""
 
 
 def parsed(text: str) -> dialect.Rendered:

@@ -25,6 +25,8 @@ def check(job: Job, command: UpdateJob, now_ms: int) -> Rejection | None:
             return rejections.lease_lost(LeaseRef(job.number, job.created_ms, command.token), job)
     elif job.state in (State.ACTIVE, State.COMPLETED) or (job.terminal and not _changes_only_payload(command)):
         return rejections.job_state(job, "jobs that are waiting to run, or the payloads of failed and cancelled jobs")
+    if _new_due_time(command, now_ms) is not None and job.is_suspended(now_ms):
+        return rejections.suspended(job)
     if command.if_revision not in (0, job.revision):
         message = f"the job is at revision {job.revision}, not {command.if_revision}; fetch it again and retry"
         return Rejection("REVISION_MISMATCH", message, "if_revision", {"revision": str(job.revision)})

@@ -57,6 +57,8 @@ def settle(job: Job, item: Settlement, context: Context) -> Change:
             return _fail(job, item, context)
         case SettleOutcome.AWAIT_CHILDREN:
             return _await_children(job, item, context)
+        case SettleOutcome.SUSPEND:
+            return _suspend(job, item, context)
         case _:
             return _release(job, item, context)
 
@@ -179,6 +181,13 @@ def _await_children(job: Job, item: Settlement, context: Context) -> Change:
         after = requeue(refunded, 0, context)
     event = events.Kind.AWAITS_CHILDREN if not after.terminal else events.Kind.FAILED
     return end_attempt(job, after, event, AttemptOutcome.AWAITS_CHILDREN, context, item)
+
+
+def _suspend(job: Job, item: Settlement, context: Context) -> Change:
+    """Delay the job by `item.delay_ms`, which the store derives from its waits (rule 10.2)."""
+    refunded = replace(_record_settlement(job, item), attempt=job.attempt - 1, past_starts=job.starts, stalled=0)
+    after = requeue(refunded, item.delay_ms, context)
+    return end_attempt(job, after, events.Kind.RELEASED, AttemptOutcome.SUSPENDED, context, item)
 
 
 def _settled_as_cancelled(job: Job, item: Settlement, context: Context) -> Change:

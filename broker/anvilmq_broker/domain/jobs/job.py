@@ -16,6 +16,7 @@ from anvilmq_broker.domain.messages.jobs import AttemptRecord, Policy
 from anvilmq_broker.domain.state import (
     AttemptOutcomeOrZero,
     FinishReasonOrZero,
+    SettleOutcome,
     SettleOutcomeOrZero,
     State,
     StateOrZero,
@@ -78,11 +79,13 @@ class Job(msgspec.Struct, frozen=True):
         flow: The root job of the flow that contains this job.
         level: Depth in the flow, where the root is 1.
         pending: Number of children that the job is waiting for.
-        past_starts: Number of starts before the last manual retry.
+        past_starts: Number of starts before the last manual retry or suspension.
         absolute_start: Whether the producer gave the due time as a date. A change of the clock does not move it.
         absolute_expiry: The same for the expiry time.
         successor: Whether the job is waiting for another job with the same deduplication ID to finish (keep-last mode).
             Until then, it stays out of the ready queue and its group.
+        durable: Whether the job has checkpoints or signals.
+        called: Whether the job's parent called it, and must be woken when it finishes.
         group_id: The job's group, if any. The group then decides the job's position in the ready queue, so the store
             ignores any position that a transition sets.
     """
@@ -129,6 +132,8 @@ class Job(msgspec.Struct, frozen=True):
     order_key: int = 0
     deduplication: Deduplication | None = None
     successor: bool = False
+    durable: bool = False
+    called: bool = False
 
     @property
     def scheduler(self) -> str:
@@ -146,6 +151,11 @@ class Job(msgspec.Struct, frozen=True):
     def starts_exhausted(self) -> bool:
         """Whether the job has reached `max_starts` (rule 1.7)."""
         return self.starts - self.past_starts >= self.policy.max_starts
+
+    def is_suspended(self, now_ms: int) -> bool:
+        """Return whether the handler suspended the job in its last run, and nothing has woken it yet (rule 10.2)."""
+        was_suspended = self.last_outcome == SettleOutcome.SUSPEND and self.starts == self.past_starts
+        return was_suspended and not self.terminal and self.run_at_ms > now_ms
 
     @property
     def terminal(self) -> bool:

@@ -16,6 +16,7 @@ from anvilmq_broker.domain.jobs.transitions import (
     cancel_reason,
     end_attempt,
     finish,
+    requeue,
     requeue_at_front,
     transition,
 )
@@ -28,6 +29,11 @@ def unpark(job: Job, context: Context) -> Change | None:
     if job.group_id or job.state is not State.DELAYED or job.ready_at_ms is not None or job.run_at_ms > context.now_ms:
         return None
     return None if job.successor else Change(job, requeue_at_front(job, context), events.Kind.RELEASED)
+
+
+def wake(job: Job, context: Context) -> Change:
+    """Make a suspended job due now (rule 10.3). It still waits for any children that it added without calling them."""
+    return Change(job, requeue(job, 0, context), events.Kind.PROMOTED)
 
 
 def expire(job: Job, now_ms: int) -> Change | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.checkpoints import Checkpoint, NewWait
 from anvilmq_broker.domain.messages.common import LeaseRef, Node, Value
 from anvilmq_broker.domain.state import InterruptCause, SettleOutcome
 
@@ -25,6 +26,7 @@ class Delivery(Value, frozen=True):
 
     Attributes:
         progress_json: The last progress that a previous attempt reported.
+        checkpoint_bytes: An upper bound on the encoded size of `checkpoints`.
         pool: The session pool that receives the job. The engine sets this.
         scheduler: Name of the scheduler that created the job.
         tick_at_ms: The scheduled time before jitter, or the time of a manual trigger.
@@ -54,6 +56,8 @@ class Delivery(Value, frozen=True):
     scheduler: str = ""
     tick_at_ms: int = 0
     node: Node | None = None
+    checkpoints: list[Checkpoint] | None = None
+    checkpoint_bytes: int = 0
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -100,6 +104,7 @@ class Settlement(Value, frozen=True):
     retry_after_ms: int | None = None
     delay_ms: int = 0
     reason: str = ""
+    waits: tuple[NewWait, ...] = ()
 
 
 class Settle(msgspec.Struct, frozen=True, array_like=True, tag=3):

@@ -65,6 +65,7 @@ class MergeFlow(msgspec.Struct, frozen=True, array_like=True, tag=19):
     key: FlowKey | None = None
     lease: LeaseRef | None = None
     allowed: list[str] | None = None
+    call: bool = False
 
 
 class MergedFlow(msgspec.Struct, frozen=True, array_like=True, tag=116):

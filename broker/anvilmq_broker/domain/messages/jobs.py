@@ -9,6 +9,7 @@ from anvilmq_broker.domain.messages.attempts import (
     ErrorInfo,
     LogLine,
 )
+from anvilmq_broker.domain.messages.checkpoints import Checkpoint
 from anvilmq_broker.domain.messages.common import JobRef, Node, Value
 from anvilmq_broker.domain.state import AttemptOutcomeOrZero, FinishReasonOrZero, State, StateOrZero, WaitReason
 
@@ -42,13 +43,15 @@ class RetryJob(msgspec.Struct, frozen=True, array_like=True, tag=21):
     """Run a finished job again, with at least one attempt (rule 1.5).
 
     The job waits for its unfinished children. If its parent is still waiting for children, the parent also waits for
-    this job (rule 5.7).
+    this job (rule 5.7). With `restart`, its checkpoints and called children are deleted first (rule 10.6).
 
     Returns RetriedJob, or rejects with JOB_NOT_FOUND, JOB_STATE or KEY_HELD.
     """
 
     ref: JobRef
     reset_attempts: bool = False
+    restart: bool = False
+    allowed: list[str] | None = None
 
 
 class RetriedJob(msgspec.Struct, frozen=True, array_like=True, tag=118):
@@ -132,6 +135,7 @@ class Wait(Value, frozen=True):
     holder_state: StateOrZero = 0
     running_suspects: dict[str, JobRef] | None = None
     behind_suspect: bool = False
+    checkpoints: list[Checkpoint] = []
 
 
 class JobRecord(Value, frozen=True):
@@ -188,6 +192,7 @@ class JobRecord(Value, frozen=True):
     last_error: str = ""
     data_preview: bytes = b""
     past_starts: int = 0
+    checkpoints: list[Checkpoint] | None = None
 
 
 class GetJob(msgspec.Struct, frozen=True, array_like=True, tag=50):
@@ -195,7 +200,7 @@ class GetJob(msgspec.Struct, frozen=True, array_like=True, tag=50):
 
     Attributes:
         full: Whether to include the payload, result, attempts and policy.
-        wait: Whether to include the reason that the job is not running.
+        wait: Whether to include the reason that the job is not running and, with `full`, its checkpoints.
     """
 
     ref: JobRef

@@ -11,6 +11,7 @@ from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.messages.attempts import Delivery, Interrupt
 from anvilmq_broker.domain.messages.common import LeaseRef
 from anvilmq_broker.gateway import limits
+from anvilmq_broker.gateway.convert.checkpoints import append_checkpoints
 from anvilmq_broker.gateway.convert.common import JSON, format_job_id
 from anvilmq_proto.v1 import worker_service_pb2
 
@@ -59,6 +60,8 @@ def append_deliveries(target: Any, deliveries: Sequence[Delivery]) -> None:
             message.node_key = delivery.node.key
             message.child_count = delivery.node.child_count
             message.failed_children = delivery.node.failed_children
+        if delivery.checkpoints:
+            append_checkpoints(message.checkpoints, delivery.checkpoints)
         if delivery.scheduler:
             message.scheduler = delivery.scheduler
             message.tick_at_ms = delivery.tick_at_ms
@@ -77,7 +80,7 @@ def append_interrupts(target: Any, interrupts: Iterable[Interrupt]) -> None:
 
 def max_encoded_size(delivery: Delivery) -> int:
     """Return an upper bound on the encoded size of a delivery, in bytes."""
-    size = len(delivery.data) + DELIVERY_OVERHEAD_BYTES
+    size = len(delivery.data) + delivery.checkpoint_bytes + DELIVERY_OVERHEAD_BYTES
     if delivery.progress_json:
         size += 4 * len(delivery.progress_json)
     if delivery.headers:

@@ -10,6 +10,7 @@ from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.events import Kind
+from anvilmq_broker.domain.jobs.checkpoints import visible_time
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.events import EventFilter, EventPage, Position, SeekEvents
 from anvilmq_broker.gateway import validate
@@ -86,7 +87,7 @@ def events_message(page: EventPage, *, include_payload: bool) -> pb.WatchEventsR
             scheduler=details.scheduler,
             tick_at_ms=details.tick_ms,
             finish_reason=details.finish_reason,
-            due_at_ms=details.due_at_ms,
+            due_at_ms=visible_time(details.due_at_ms),
             matched_by=details.matched_by,
         )
         if details.error is not None:

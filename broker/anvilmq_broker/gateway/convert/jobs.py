@@ -6,12 +6,14 @@ from typing import Final
 
 from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.client_ids import unscoped
+from anvilmq_broker.domain.jobs.checkpoints import visible_time
 from anvilmq_broker.domain.messages.attempts import ErrorInfo
 from anvilmq_broker.domain.messages.common import JobRef, Node
 from anvilmq_broker.domain.messages.flows import Child
 from anvilmq_broker.domain.messages.jobs import AttemptRecord, ErrorGroup, JobFilter, JobRecord, Wait
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.gateway import limits, validate
+from anvilmq_broker.gateway.convert.checkpoints import append_checkpoints
 from anvilmq_broker.gateway.convert.common import JSON, enum_or_default, format_job_id, proto_enum
 from anvilmq_broker.gateway.convert.job_specs import idempotency_mode_of
 from anvilmq_broker.gateway.convert.policies import policy_message
@@ -94,7 +96,7 @@ def job_message(record: JobRecord, now_ms: int, *, full: bool) -> types_pb2.Job:
         stalled_count=record.stalled,
         starts_before_retry=record.past_starts,
         created_at_ms=record.created_ms,
-        due_at_ms=record.due_at_ms,
+        due_at_ms=visible_time(record.due_at_ms),
         started_at_ms=record.started_at_ms,
         finished_at_ms=record.finished_at_ms,
         expires_at_ms=record.expires_at_ms,
@@ -152,6 +154,7 @@ def _set_full_view_fields(message: types_pb2.Job, record: JobRecord) -> None:
         message.result_content_type = record.result_content_type or JSON
     if record.policy is not None:
         message.policy.CopyFrom(policy_message(record.policy))
+    append_checkpoints(message.checkpoints, record.checkpoints or ())
     message.attempts.extend(_attempt_message(attempt) for attempt in record.attempts)
 
 
@@ -169,14 +172,16 @@ def _attempt_message(record: AttemptRecord) -> types_pb2.Attempt:
 
 
 def wait_message(record: Wait) -> types_pb2.WaitInfo:
-    return types_pb2.WaitInfo(
+    message = types_pb2.WaitInfo(
         reason=proto_enum(record.reason),
         holder_job_id=format_job_id(record.holder),
         holder_worker_id=unscoped(record.holder_worker_id),
         since_at_ms=record.since_at_ms,
-        until_at_ms=record.until_at_ms,
+        until_at_ms=visible_time(record.until_at_ms),
         jobs_ahead=record.jobs_ahead,
         pending_children=record.pending_children,
         by_group=record.by_group,
         holder_state=proto_enum(record.holder_state),
     )
+    append_checkpoints(message.checkpoints, record.checkpoints)
+    return message

@@ -9,6 +9,7 @@ from anvilmq_broker.domain.messages.attempts import ErrorInfo, Settlement
 from anvilmq_broker.domain.messages.common import LeaseRef
 from anvilmq_broker.domain.state import SettleOutcome
 from anvilmq_broker.gateway import limits, validate
+from anvilmq_broker.gateway.convert.checkpoints import parse_waits
 from anvilmq_broker.gateway.convert.common import JSON
 from anvilmq_broker.gateway.errors import invalid, lease_lost, payload_too_large, required
 from anvilmq_proto.v1 import types_pb2, worker_service_pb2
@@ -77,7 +78,9 @@ def _parse_other_outcome(item: worker_service_pb2.Settlement, outcome: int, ref:
         return Settlement(ref.number, ref.created_ms, ref.token, SettleOutcome.RELEASE, delay_ms=delay, reason=reason)
     if outcome == worker_service_pb2.SETTLE_OUTCOME_AWAIT_CHILDREN:
         return Settlement(ref.number, ref.created_ms, ref.token, SettleOutcome.AWAIT_CHILDREN)
-    raise invalid("outcome", "must be COMPLETE, FAIL, RELEASE or AWAIT_CHILDREN")
+    if outcome == worker_service_pb2.SETTLE_OUTCOME_SUSPEND:
+        return Settlement(ref.number, ref.created_ms, ref.token, SettleOutcome.SUSPEND, waits=parse_waits(item.waits))
+    raise invalid("outcome", "must be COMPLETE, FAIL, RELEASE, AWAIT_CHILDREN or SUSPEND")
 
 
 def _check_result(result: bytes, content_type: str) -> str:

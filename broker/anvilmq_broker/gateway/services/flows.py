@@ -130,8 +130,10 @@ async def add_flow_merge(context: Context, call: Call, request: pb.AddFlowMergeR
             raise invalid("key", "is required unless lease is set; one of them must identify the parent job")
     if request.children:
         validate.batch(len(request.children), "children", context.limits.max_flow_nodes)
+    if request.call:
+        _check_call(request)
     nodes = FlowParser(context, call).read_merge(request)
-    result = await context.submit(MergeFlow(nodes, key, lease, call.allowed), MergedFlow, call.source)
+    result = await context.submit(MergeFlow(nodes, key, lease, call.allowed, request.call), MergedFlow, call.source)
     return pb.AddFlowMergeResponse(
         flow_id=format_job_id(result.flow),
         target_job_id=format_job_id(result.target),
@@ -139,6 +141,14 @@ async def add_flow_merge(context: Context, call: Call, request: pb.AddFlowMergeR
         existing=result.existing,
         children=added_nodes(nodes, [format_job_id(ref) for ref in result.nodes]),
     )
+
+
+def _check_call(request: pb.AddFlowMergeRequest) -> None:
+    if not request.HasField("lease"):
+        raise invalid("call", "requires a lease, because only a running job can call another")
+    for index, child in enumerate(request.children):
+        if child.on_failure:
+            raise invalid(f"children[{index}].on_failure", "does not apply to a call; handle the error in the caller")
 
 
 async def get_flow(context: Context, call: Call, request: pb.GetFlowRequest) -> pb.GetFlowResponse:

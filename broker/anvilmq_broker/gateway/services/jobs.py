@@ -264,7 +264,9 @@ async def cancel_job(context: Context, call: Call, request: pb.CancelJobRequest)
 async def retry_job(context: Context, call: Call, request: pb.RetryJobRequest) -> pb.RetryJobResponse:
     """Run a finished job again."""
     ref = await find_ref(context, call, request.job_id)
-    result = await context.submit(RetryJob(ref, request.reset_attempts), RetriedJob)
+    result = await context.submit(
+        RetryJob(ref, request.reset_attempts, restart=request.restart, allowed=call.allowed), RetriedJob
+    )
     return pb.RetryJobResponse(state=proto_enum(result.state))
 
 

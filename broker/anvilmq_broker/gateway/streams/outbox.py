@@ -30,6 +30,7 @@ class Outbox:
         self._is_open = False
         self._opened: pb.WorkResponse.Opened | None = None
         self._settled: deque[pb.SettleJobsResponse] = deque()
+        self._saved: deque[pb.SaveStepsResponse] = deque()
         self._deliveries: deque[Delivery] = deque()
         self.backlog_bytes = 0
         """Approximate size of the buffered deliveries."""
@@ -43,6 +44,7 @@ class Outbox:
         # Nothing may be sent before the `opened` message.
         return self._is_open and bool(
             self._settled
+            or self._saved
             or self._deliveries
             or self._renewed
             or self._interrupts
@@ -60,6 +62,10 @@ class Outbox:
     def settled(self, message: pb.SettleJobsResponse) -> None:
         """Queue the response to a settle request."""
         self._settled.append(message)
+
+    def saved(self, message: pb.SaveStepsResponse) -> None:
+        """Queue the response to a save request."""
+        self._saved.append(message)
 
     def deliveries(self, deliveries: Sequence[Delivery]) -> None:
         """Queue jobs for the worker."""
@@ -101,7 +107,7 @@ class Outbox:
             frame.opened.CopyFrom(self._opened)
             self._opened = None
             return frame.SerializeToString(), []
-        remaining = self._take_settled(frame, self.max_bytes)
+        remaining = self._take_saved(frame, self._take_settled(frame, self.max_bytes))
         sent = self._take_deliveries(remaining, frame)
         if self._renewed:
             frame.renewed.CopyFrom(self._renewed.popleft())
@@ -120,13 +126,20 @@ class Outbox:
             frame.settled.append(response)
         return remaining
 
+    def _take_saved(self, frame: pb.WorkResponse, remaining: int) -> int:
+        while self._saved and remaining > 0:
+            response = self._saved.popleft()
+            remaining -= 32 + _ERROR_BYTES * len(response.errors)
+            frame.saved.append(response)
+        return remaining
+
     def _take_deliveries(self, remaining: int, frame: pb.WorkResponse) -> list[Delivery]:
         waiting = self._deliveries
         sent: list[Delivery] = []
         while waiting and len(sent) < limits.MAX_FRAME_DELIVERIES:
             remaining -= max_encoded_size(waiting[0])
             # A delivery that does not fit waits for the next frame, unless this frame is still empty.
-            if remaining < 0 and (sent or frame.settled):
+            if remaining < 0 and (sent or frame.settled or frame.saved):
                 break
             sent.append(waiting.popleft())
         self.backlog_bytes -= _backlog_size(sent)
@@ -148,4 +161,5 @@ class Outbox:
 
 
 def _backlog_size(deliveries: Sequence[Delivery]) -> int:
-    return sum([len(delivery.data) for delivery in deliveries]) + DELIVERY_OVERHEAD_BYTES * len(deliveries)
+    size = sum([len(delivery.data) + delivery.checkpoint_bytes for delivery in deliveries])
+    return size + DELIVERY_OVERHEAD_BYTES * len(deliveries)

@@ -19,6 +19,7 @@ from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.commands import Command, Notice, Outcome
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.attempts import Delivery, Interrupt, Renewed, Report, Settled, WorkerIdentity
+from anvilmq_broker.domain.messages.checkpoints import SavedSteps
 from anvilmq_broker.domain.messages.workers import (
     AddCredit,
     CloseSession,
@@ -49,7 +50,7 @@ from anvilmq_broker.gateway.errors import (
     too_many_entries,
 )
 from anvilmq_broker.gateway.overload import expansion
-from anvilmq_broker.gateway.services import workers
+from anvilmq_broker.gateway.services import checkpoints, workers
 from anvilmq_broker.gateway.streams.outbox import Outbox
 from anvilmq_broker.gateway.streams.reports import Reports
 from anvilmq_broker.gateway.streams.wire import Wire
@@ -61,7 +62,7 @@ from anvilmq_proto.v1 import worker_service_pb2 as pb
 METHOD: Final = "WorkerService/Work"
 MAX_IDLE_INTERVALS: Final = 3
 MAX_IN_FLIGHT: Final = 64
-"""Reading pauses while this many settle and renew requests are awaiting a result."""
+"""Reading pauses while this many settle, save and renew requests are awaiting a result."""
 MAX_BACKLOG_BYTES: Final = 16 << 20
 """Dispatch to a worker pauses above this many bytes of unsent deliveries, and resumes at half that amount."""
 LOW_MEMORY_BACKLOG_BYTES: Final = 64 << 10
@@ -211,6 +212,8 @@ class Session:
             await self._renew(frame.renew)
         if frame.progress or frame.logs:
             self._report(frame)
+        if frame.HasField("save"):
+            await self._save(frame.save)
         if frame.HasField("settle"):
             await self._settle(frame.settle)
         if frame.credits:
@@ -236,6 +239,17 @@ class Session:
 
     def _settled(self, batch: workers.SettleBatch, outcome: Outcome) -> None:
         self._outbox.settled(batch.response(unwrap(outcome, Settled), self._call))
+
+    async def _save(self, request: pb.SaveStepsRequest) -> None:
+        command, batch = checkpoints.step_batch(request, "save.")
+        if command.items:
+            await self._submit(command, partial(self._saved, batch))
+        else:
+            self._saved(batch, SavedSteps())
+            self._wake_writer.set()
+
+    def _saved(self, batch: checkpoints.StepBatch, outcome: Outcome) -> None:
+        self._outbox.saved(batch.response(unwrap(outcome, SavedSteps)))
 
     async def _renew(self, request: pb.RenewLeasesRequest) -> None:
         batch = workers.renew_batch(request, self._worker.worker_id, "renew.")

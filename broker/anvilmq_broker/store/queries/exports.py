@@ -41,6 +41,7 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
         "jobs": jobs,
         "attempts": attempts,
         "job_logs": logs,
+        "checkpoints": db.run("export_checkpoints"),
         "receipts": sorted(_receipt(cache, *row) for row in db.run("export_receipts")),
         "dedup": db.run("export_reservations"),
         "producers": [

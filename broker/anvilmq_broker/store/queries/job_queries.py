@@ -6,9 +6,10 @@ import msgspec
 
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.jobs import view
+from anvilmq_broker.domain.jobs import checkpoints, view
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.attempts import LogLine
+from anvilmq_broker.domain.messages.checkpoints import Status
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.jobs import AttemptRecord, GetJob, JobFound, ListJobLogs, LogPage, Wait
 from anvilmq_broker.domain.state import WaitReason
@@ -16,7 +17,7 @@ from anvilmq_broker.store import ready_queue
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries import deduplication_queries, flow_queries, group_queries, queue_queries, records
-from anvilmq_broker.store.rows import group_rows
+from anvilmq_broker.store.rows import checkpoint_rows, group_rows
 
 
 def get_job(cache: Cache, db: Database, query: GetJob, now_ms: int) -> JobFound | Rejection:
@@ -27,10 +28,18 @@ def get_job(cache: Cache, db: Database, query: GetJob, now_ms: int) -> JobFound 
     wait = _wait(cache, db, job, attempts, now_ms) if query.wait else None
     if wait is not None:
         wait = queue_queries.explain_wait(cache, job.queue, wait, now_ms)
+    stored = None
+    if job.durable and query.wait:
+        loaded = checkpoint_rows.load(db, [job.number], steps=query.full)[job.number]
+        stored = [checkpoints.as_of(checkpoint, now_ms) for checkpoint in loaded]
+        if wait is not None and wait.reason is WaitReason.DELAY and job.is_suspended(now_ms):
+            pending = [checkpoint for checkpoint in stored if checkpoint.status is Status.PENDING]
+            wait = msgspec.structs.replace(wait, reason=WaitReason.SUSPENDED, checkpoints=pending)
     node = records.node_of(db, job)
     if query.full:
         rules = cache.queues[job.queue].rules
-        return JobFound(view.full_record(job, records.body_of(db, job), attempts, rules, wait, node))
+        record = view.full_record(job, records.body_of(db, job), attempts, rules, wait, node)
+        return JobFound(msgspec.structs.replace(record, checkpoints=stored) if stored else record)
     record = view.record(job, view.Body(labels=records.labels_of(db, job)), node)
     return JobFound(msgspec.structs.replace(record, wait=wait) if wait else record)
 

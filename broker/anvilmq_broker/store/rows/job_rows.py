@@ -77,6 +77,8 @@ def job_flags(job: Job) -> int:
         bits |= schema.ATTEMPTS_SOURCE
     if job.policy.own_attempt_timeout is not None:
         bits |= schema.TIMEOUT_SOURCE
+    if job.durable or job.called:
+        bits |= (schema.DURABLE if job.durable else 0) | (schema.CALLED if job.called else 0)
     return bits if job.flow is None else bits | schema.NODE
 
 
@@ -128,6 +130,8 @@ def to_job(row: Row, queue_name: Callable[[int], str]) -> Job:
         absolute_start=flags & (schema.DATED | schema.RELATIVE_DELAY) == schema.DATED,
         absolute_expiry=flags & (schema.DATED | schema.RELATIVE_EXPIRY) == schema.DATED,
         successor=bool(flags & schema.SUCCESSOR),
+        durable=bool(flags & schema.DURABLE),
+        called=bool(flags & schema.CALLED),
         **fields,
     )
 

@@ -15,7 +15,7 @@ UPDATE jobs SET run_at = :now_ms WHERE queue_id = :queue_id AND state = WAITING 
 -- delay began when the job was added, or it was set by an earlier release when an attempt or a child ended.
 -- params: queue_id small, state small, back_ms int, now_ms int
 UPDATE jobs SET run_at = run_at - :back_ms, ready_at = ready_at - :back_ms, delayed_at = delayed_at - :back_ms
-WHERE queue_id = :queue_id AND state = :state AND run_at > :now_ms AND CASE
+WHERE queue_id = :queue_id AND state = :state AND run_at > :now_ms AND run_at <> NO_DEADLINE AND CASE
     WHEN delayed_at IS NOT NULL THEN delayed_at > :now_ms
     WHEN starts = 0 AND traits & (FLAG_DATED | FLAG_RELATIVE_DELAY) = FLAG_DATED THEN false
     WHEN starts = 0 AND created_ms > :now_ms THEN true

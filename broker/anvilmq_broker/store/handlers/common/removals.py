@@ -73,5 +73,7 @@ def _release_resources(tx: Transaction, job: Job) -> list[Effect]:
     log_removal(job, tx.log)
     if job.deduplication is not None and not job.terminal:
         tx.staged.ended_deduplicated.append(job)
+    if job.called and not job.terminal:
+        tx.staged.ended_calls.append(job.number)
     tx.mark_dequeued(queue, job)
     return effects

@@ -96,6 +96,8 @@ def _update_derived_state(tx: Transaction, change: Change) -> None:
         _count_own(tx, queue, after, 1)
         if after.deduplication is not None:
             tx.staged.ended_deduplicated.append(after)
+        if after.called:
+            tx.staged.ended_calls.append(after.number)
     else:
         if before.terminal:
             _count_own(tx, queue, before, -1)

@@ -15,6 +15,7 @@ from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
 from anvilmq_broker.store.handlers.common import receipts, saving
+from anvilmq_broker.store.handlers.durable import calls
 from anvilmq_broker.store.handlers.flows import flows
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.transaction import Transaction
@@ -38,7 +39,9 @@ def merge(tx: Transaction, command: MergeFlow) -> Applied:
     if rejection is None:
         writer.prefetch_receipts([node.job for node in command.nodes])
         rejection = flows.Validator(tx, writer).check(command.nodes, "children")
-    return Applied(rejection, []) if rejection is not None else _attach(tx, writer, target, command.nodes)
+    if rejection is None and command.call:
+        rejection = calls.check(tx, target, command.nodes)
+    return Applied(rejection, []) if rejection is not None else _attach(tx, writer, target, command)
 
 
 def _find_target(tx: Transaction, command: MergeFlow) -> Job | Rejection:
@@ -76,18 +79,22 @@ def _check_size(tx: Transaction, target: Job, nodes: Nodes) -> Rejection | None:
     return flow.check_size(nodes, tx.limits, target.level or 1, node_count, deepest)
 
 
-def _attach(tx: Transaction, writer: JobWriter, target: Job, nodes: Nodes) -> Applied:
+def _attach(tx: Transaction, writer: JobWriter, target: Job, command: MergeFlow) -> Applied:
     effects: list[Effect] = []
+    nodes = command.nodes
+    tops = {node.key: index for index, node in enumerate(nodes) if node.parent < 0}
     root, level = target.flow or target.ref, target.level or 1
     if target.flow is None:
         writer.put_flow(root.number)
-    gated = lifecycle.close_gate(target, root, level, sum(node.parent < 0 for node in nodes))
+    gated = lifecycle.close_gate(target, root, level, 0 if command.call else len(tops))
     if gated.state is target.state:
         saving.save_without_events(tx, [(target, gated)])
     else:
         effects += saving.save(tx, Change(target, gated, events.Kind.AWAITS_CHILDREN))
     first = writer.add_tree(nodes, flow.positions(nodes, root, level), effects, target.origin, target.ref)
     writer.flush()
+    if command.call:
+        calls.record(tx, target, {key: JobRef(first + index, tx.now_ms) for key, index in tops.items()})
     effects += flows.added_effects(nodes)
     effects.append(protocol.FlowsAdded(merged_nodes=len(nodes)))
     refs: list[JobRef | None] = [JobRef(first + n, tx.now_ms) for n in range(len(nodes))]

@@ -33,6 +33,7 @@ def _follow_one(tx: Transaction, back_ms: int) -> list[Effect]:
         gate.follow_clock(tx, queue, back_ms)
         tx.set_next_ready_at(queue, UNKNOWN)
     tx.db.run("rewind_expiries", back_ms, now)
+    tx.db.run("rewind_waits", back_ms, now)
     tx.db.run("rewind_receipts", back_ms, now)
     tx.db.run("rewind_reservations", back_ms, now)
     # Shift finish times last, because the statements above read them.

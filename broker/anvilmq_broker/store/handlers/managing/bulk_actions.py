@@ -11,6 +11,7 @@ from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, BulkCurs
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.handlers.common import removals, reservations
 from anvilmq_broker.store.handlers.common.subtrees import Subtrees
+from anvilmq_broker.store.handlers.durable import suspensions
 from anvilmq_broker.store.handlers.managing import bulk_selection, cancellations, edits, obliteration, retries
 from anvilmq_broker.store.handlers.managing.bulk_selection import MAX_JOBS, Selection
 from anvilmq_broker.store.protocol import BLOCKED, Applied, administered
@@ -67,8 +68,9 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
 
 def _promote(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
     matches = selection.load(tx)
-    jobs = [job for job in matches if job.run_at_ms > tx.now_ms]
-    held = [rejections.in_ordering_delay(job) for job in matches if job.run_at_ms <= tx.now_ms]
+    waiting = suspensions.end_sleeps(tx, matches)
+    jobs = [job for job in matches if job.run_at_ms > tx.now_ms and job.number not in waiting]
+    held = [*(rejections.in_ordering_delay(job) for job in matches if job.run_at_ms <= tx.now_ms), *waiting.values()]
     reasons = {rejection.reason: rejection.message for rejection in held}
     result = BulkResult(len(jobs), skipped=len(held), skip_reasons=reasons, next=selection.next)
     return Applied(result, edits.promote_all(tx, jobs) + administered(command.action, jobs) if jobs else [])

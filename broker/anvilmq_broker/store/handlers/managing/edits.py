@@ -14,6 +14,7 @@ from anvilmq_broker.domain.messages.admin import EditedJob, PromoteJob, UpdateJo
 from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.handlers.common import saving
+from anvilmq_broker.store.handlers.durable import suspensions
 from anvilmq_broker.store.protocol import Administered, Applied, Effect
 from anvilmq_broker.store.queries import records
 from anvilmq_broker.store.transaction import Transaction
@@ -57,6 +58,8 @@ def promote_job(tx: Transaction, command: PromoteJob) -> Applied:
         if view.reported_state(reported, tx.now_ms) is State.DELAYED:
             return Applied(rejections.in_ordering_delay(job), [])
         return Applied(rejections.job_state(replace(job, state=state), "delayed jobs"), [])
+    if rejection := suspensions.end_sleeps(tx, [job]).get(job.number):
+        return Applied(rejection, [])
     return Applied(Done(), [*promote_all(tx, [job]), Administered(job.queue, "promote", 1)])
 
 

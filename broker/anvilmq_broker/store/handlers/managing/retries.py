@@ -15,6 +15,7 @@ from anvilmq_broker.domain.messages.jobs import RetriedJob, RetryJob
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.handlers.common import pins, receipts, reservations, saving, subtrees
+from anvilmq_broker.store.handlers.durable import calls
 from anvilmq_broker.store.handlers.flows import flows
 from anvilmq_broker.store.protocol import Applied, Effect, administered
 from anvilmq_broker.store.transaction import Transaction
@@ -29,8 +30,11 @@ def retry_job(tx: Transaction, command: RetryJob) -> Applied:
         return Applied(rejections.job_state(job, "finished jobs"), [])
     if (rejection := _check_keys(tx, [job])) is not None:
         return Applied(rejection, [])
+    cleared = calls.clear(tx, job, command.allowed) if command.restart and job.durable else []
+    if isinstance(cleared, Rejection):
+        return Applied(cleared, [])
     (retried,), effects = retry_all(tx, [job], reset_attempts=command.reset_attempts)
-    return Applied(RetriedJob(retried.state), effects)
+    return Applied(RetriedJob(retried.state), cleared + effects)
 
 
 def retry_flow(tx: Transaction, command: RetryFlow) -> Applied:

@@ -15,6 +15,7 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol, ready_queue, schema
 from anvilmq_broker.store.cache import Queue, Running
 from anvilmq_broker.store.db.protocol import Database
+from anvilmq_broker.store.handlers.durable import resumption
 from anvilmq_broker.store.handlers.groups import followers, gate
 from anvilmq_broker.store.handlers.queues import limits
 from anvilmq_broker.store.handlers.running import suspects
@@ -68,6 +69,7 @@ def _claim_ready(tx: Transaction, queue: Queue, slots: Sequence[Slot]) -> list[p
                 # The jobs are spread over several priorities, so read the remaining ones together.
                 heads += ready_queue.load(tx.db, _independent_jobs(tx, queue, above, len(free))[len(heads) :])
                 is_full = len(heads) == len(free)
+            resumption.count_sizes(tx, heads)
             sizes = list(accumulate([head.size for head in heads], initial=size))
             heads = heads[: bisect_left(sizes, MAX_CLAIMED_BYTES)]
             if any(head.stalled for head in heads):
@@ -135,7 +137,7 @@ def claim_for_caller(tx: Transaction, command: Claim) -> Applied:
     slot = Slot(command.worker.worker_id, command.claim_id)
     started: list[protocol.Started] = []
     for name in command.queues:
-        size = sum([len(one.delivery.data) for one in started])
+        size = sum([len(one.delivery.data) + one.delivery.checkpoint_bytes for one in started])
         queue = tx.find_queue(name)
         if queue is not None and len(started) < command.max_jobs and size < MAX_CLAIMED_BYTES:
             started += claim(tx, queue, [slot] * (command.max_jobs - len(started)))
@@ -158,7 +160,9 @@ def _held_by(tx: Transaction, worker_id: str, claim_id: str) -> list[Delivery]:
     rows = tx.db.run("held_by_claim", worker_id, claim_id)
     held = [(token, tx.queue_name(queue_id), DeliveryRow(*columns)) for token, queue_id, *columns in rows]
     nodes = _nodes_of(tx, [row for _, _, row in held])
-    return [row.to_delivery(token, queue, nodes.get(row.number)) for token, queue, row in held]
+    checkpoints = resumption.load(tx, [row for _, _, row in held])
+    deliveries = [row.to_delivery(token, queue, nodes.get(row.number)) for token, queue, row in held]
+    return [resumption.attach(delivery, checkpoints.get(delivery.number)) for delivery in deliveries]
 
 
 def _nodes_of(tx: Transaction, rows: list[DeliveryRow]) -> dict[int, Node]:
@@ -173,13 +177,15 @@ def _start(tx: Transaction, queue: Queue, heads: list[DeliveryRow], slots: Seque
     by_claim_id: dict[str, dict[str, str]] = {}
     started_events: dict[tuple[str, int, str], list[int]] = {}
     started: list[protocol.Started] = []
-    nodes = _nodes_of(tx, heads)
+    nodes, checkpoints = _nodes_of(tx, heads), resumption.load(tx, heads)
     for row, slot in zip(heads, slots, strict=False):
         row.attempt += 1
         row.starts += 1
         number, token, worker_id, timeout = row.number, new_token(), slot.worker_id, row.attempt_timeout_ms
         by_claim_id.setdefault(slot.claim_id, {})[token] = f"{number} {worker_id}"
         delivery = row.to_delivery(token, queue.name, nodes.get(number) if nodes else None)
+        if checkpoints:
+            delivery = resumption.attach(delivery, checkpoints.get(number))
         started.append(protocol.Started(slot, delivery, now + timeout if timeout else 0, row.run_at))
         if not row.flags & schema.NO_BULK_COMPLETION and not row.scheduler:
             running[token] = Running(

@@ -12,6 +12,7 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs import execution
 from anvilmq_broker.domain.messages.attempts import Settle, Settled, Settlement
 from anvilmq_broker.store.handlers.common.saving import ChangeBuffer
+from anvilmq_broker.store.handlers.durable.suspensions import Suspensions
 from anvilmq_broker.store.handlers.running.completions import Completions
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.transaction import Transaction
@@ -28,9 +29,13 @@ def settle(tx: Transaction, group: list[Settle]) -> list[Applied]:
     items = [command.items[index] for command, (_, rest, _) in zip(group, parts, strict=True) for index in rest]
     if items:
         changes = ChangeBuffer(tx, tx.load_many([item.number for item in items]))
-        settle_one = partial(_settle_one, tx, changes, _load_earlier_responses(tx, changes, items))
+        suspending = [item for item in items if item.waits]
+        suspensions = Suspensions(tx, suspending) if suspending else None
+        settle_one = partial(_settle_one, tx, changes, suspensions, _load_earlier_responses(tx, changes, items))
         applied = [_settle_rest(settle_one, command, *part) for command, part in zip(group, parts, strict=True)]
         applied[-1].effects.extend(changes.write())
+        if suspensions is not None:
+            suspensions.write()
     else:
         applied = [Applied(Settled(bytes(states), []), effects) for states, _, effects in parts]
     if opened:
@@ -61,13 +66,19 @@ def _settle_rest(
     return Applied(Settled(bytes(states), rejected), effects)
 
 
-def _settle_one(tx: Transaction, changes: ChangeBuffer, earlier: _Responses, item: Settlement) -> int | Rejection:
+def _settle_one(
+    tx: Transaction, changes: ChangeBuffer, suspensions: Suspensions | None, earlier: _Responses, item: Settlement
+) -> int | Rejection:
     job = changes.find(item)
     if job is None:
         return rejections.lease_lost(item, None)
     if job.token == item.token:
         if execution.must_await(job, item):
             return rejections.children_pending(job)
+        if suspensions is not None and item.waits and not job.cancel_requested:
+            if isinstance(begun := suspensions.begin(item), Rejection):
+                return begun
+            item = begun
         change = execution.settle(job, item, tx.context)
         changes.apply(change)
         return int(change.job.state)

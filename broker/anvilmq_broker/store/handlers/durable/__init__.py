@@ -1,0 +1,1 @@
+"""The checkpoints, signals and waits of durable handlers."""

@@ -1,0 +1,69 @@
+"""Records the children that a handler calls (rule 10.5).
+
+A caller does not wait for these children in `waiting_children`, which would unblock its group. Their edges are therefore
+not held, and `suspensions.wake_callers` wakes the caller instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows import flow
+from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Kind
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.flows import NewNode
+from anvilmq_broker.store.handlers.common import removals, saving, subtrees
+from anvilmq_broker.store.handlers.durable.ledger import Ledger
+from anvilmq_broker.store.protocol import Effect
+from anvilmq_broker.store.rows import checkpoint_rows
+from anvilmq_broker.store.transaction import Transaction
+
+
+def check(tx: Transaction, caller: Job, nodes: Sequence[NewNode]) -> Rejection | None:
+    """Return a rejection if the calls would deadlock, or exceed the caller's limit of checkpoints."""
+    blocked = _blocked_groups(tx, caller) if any(node.job.group_id for node in nodes) else set()
+    for index, node in enumerate(nodes):
+        if (node.job.queue, node.job.group_id) in blocked:
+            message = (
+                f"a call into group {node.job.group_id!r} would never start, because a caller blocks that group while "
+                "it waits; use another group, or run the work in a step"
+            )
+            return flow.with_node_path(Rejection("INVALID_FIELD", message, "group_id"), nodes, index, "children")
+    added = [Checkpoint(Kind.CALL, node.key) for node in nodes if node.parent < 0]
+    return Ledger(tx, [caller.number]).check(caller.number, added)
+
+
+def _blocked_groups(tx: Transaction, caller: Job) -> set[tuple[str, str]]:
+    """Return the groups of the caller, and of the jobs that are waiting for it in calls of their own."""
+    groups = {(caller.queue, caller.group_id)}
+    while caller.level > 1 and (edges := tx.db.run_each("ancestor_edges", [caller.number])):
+        (parent,) = tx.load_many([next(parent for parent, child, *_ in edges if child == caller.number)])
+        if caller.called:
+            groups.add((parent.queue, parent.group_id))
+        caller = parent
+    return {(queue, group_id) for queue, group_id in groups if group_id}
+
+
+def record(tx: Transaction, caller: Job, children: dict[str, JobRef]) -> None:
+    """Turn children that have just been added into calls."""
+    jobs = tx.load_many([child.number for child in children.values()])
+    saving.save_without_events(tx, [(job, replace(job, called=True)) for job in jobs])
+    tx.db.run_rows("set_edges_held", [(caller.number, job.number, 0) for job in jobs])
+    ledger = Ledger(tx, [caller.number])
+    ledger.add(caller.number, [Checkpoint(Kind.CALL, key, child=child) for key, child in children.items()])
+    ledger.write()
+
+
+def clear(tx: Transaction, job: Job, allowed: list[str] | None) -> list[Effect] | Rejection:
+    """Delete a finished job's checkpoints and signals, and the children that it called (rule 10.6)."""
+    stored = checkpoint_rows.load(tx.db, [job.number], steps=False)[job.number]
+    children = tx.load_many([checkpoint.child.number for checkpoint in stored if checkpoint.child])
+    deleted = subtrees.load(tx, children).jobs if children else []
+    if (rejection := removals.check(deleted, allowed, force=False)) is not None:
+        return rejection
+    tx.db.run("delete_checkpoints", job.number)
+    return removals.delete_all(tx, deleted)

@@ -1,0 +1,49 @@
+"""Loads the checkpoints that a claim delivers with their jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from anvilmq_broker.domain.jobs import checkpoints
+from anvilmq_broker.domain.messages.attempts import Delivery
+from anvilmq_broker.domain.messages.checkpoints import Checkpoint
+from anvilmq_broker.store import schema
+from anvilmq_broker.store.rows import checkpoint_rows
+from anvilmq_broker.store.rows.job_rows import DeliveryRow
+from anvilmq_broker.store.transaction import Transaction
+
+_ROW_BYTES: Final = 512
+"""What each checkpoint adds to a batch's payload budget beside its size, which bounds the number of rows to load."""
+
+
+def count_sizes(tx: Transaction, rows: Sequence[DeliveryRow]) -> None:
+    """Include each job's checkpoints in its size."""
+    if durable := {row.number: row for row in rows if row.flags & schema.DURABLE}:
+        for number, count, size in tx.db.run_each("checkpoint_sizes", list(durable)):
+            durable[number].size += size + count * _ROW_BYTES
+
+
+def load(tx: Transaction, rows: Sequence[DeliveryRow]) -> dict[int, list[Checkpoint]]:
+    """Return the checkpoints of the jobs that have any. Due waits end here, so every later run sees the same outcome."""
+    numbers = [row.number for row in rows if row.flags & schema.DURABLE]
+    if not numbers:
+        return {}
+    by_job, ended = checkpoint_rows.load(tx.db, numbers), []
+    for number, stored in by_job.items():
+        for index, checkpoint in enumerate(stored):
+            if (current := checkpoints.as_of(checkpoint, tx.now_ms)) is not checkpoint:
+                stored[index] = current
+                ended.append((number, current))
+    checkpoint_rows.end_waits(tx.db, ended)
+    return dict(by_job)
+
+
+def attach(delivery: Delivery, stored: list[Checkpoint] | None) -> Delivery:
+    """Return the delivery with its job's checkpoints."""
+    if not stored:
+        return delivery
+    size = sum(map(checkpoints.size_of, stored)) + len(stored) * checkpoints.ENCODED_OVERHEAD_BYTES
+    return replace(delivery, checkpoints=stored, checkpoint_bytes=size)

@@ -1,0 +1,320 @@
+"""Checkpoints, suspension, signals and calls."""
+
+import pytest
+
+from anvilmq_broker.domain.messages.admin import PromoteJob, UpdateJob
+from anvilmq_broker.domain.messages.attempts import Claim, Settle
+from anvilmq_broker.domain.messages.checkpoints import Kind, NewStep, SaveSteps, SendSignal, SentSignal, Status
+from anvilmq_broker.domain.messages.flows import MergeFlow
+from anvilmq_broker.domain.messages.jobs import DeleteJob, RetryJob
+from anvilmq_broker.domain.messages.maintenance import FollowClock
+from anvilmq_broker.domain.state import AttemptOutcome, State, WaitReason
+from tests.support import bundles
+from tests.support.bulk_actions import run_bulk
+from tests.support.bundles import complete, fail, lease, new_job, policy, ref
+from tests.support.durable import call, for_call, for_signal, save, sleep, suspend
+from tests.support.rules import rule
+from tests.support.trees import flat, merge, node
+
+pytestmark = pytest.mark.usefixtures("consistent_store")
+DAY = 86_400_000
+
+
+def start_job(store, **fields):
+    store.add_one(**fields)
+    return store.start()
+
+
+def statuses(delivery):
+    return {one.name: one.status for one in delivery.checkpoints if one.kind is not Kind.SIGNAL}
+
+
+@rule("10.1")
+@pytest.mark.parametrize("interruption", ["failure", "stall", "restart", "manual retry"])
+def test_first_value_of_each_step_reaches_later_runs(store, interruption):
+    running = start_job(store)
+    assert running.checkpoints is None
+    assert [save(store, running, name, value) for name, value in [("b", b"1"), ("a", b"2"), ("b", b"3")]] == [None] * 3
+    if interruption == "failure":
+        store.settle(fail(running, retry_after_ms=0))
+    elif interruption == "manual retry":
+        store.settle(complete(running))
+        store.send(RetryJob(ref(running)))
+    else:
+        if interruption == "restart":
+            store.reopen()
+        store.stall(running)
+    assert [(one.name, one.value) for one in store.start().checkpoints] == [("b", b"1"), ("a", b"2")]
+
+
+@rule("10.1")
+def test_step_needs_the_current_lease(store):
+    stale = start_job(store)
+    store.stall(stale)
+    current = store.start()
+    saved = store.send(SaveSteps([NewStep(lease(current), "a", b"new"), NewStep(lease(stale), "b", b"old")]))
+    assert [(error.index, error.reason) for error in saved.rejected] == [(1, "LEASE_LOST")]
+    assert [one.name for one in store.job(ref(current)).checkpoints] == ["a"]
+
+
+@rule("10.1")
+def test_steps_and_waits_are_limited_but_a_repeated_save_still_succeeds(store):
+    running = start_job(store)
+    assert not store.send(SaveSteps([NewStep(lease(running), str(n), b"") for n in range(1_000)])).rejected
+    assert save(store, running, "999") is None
+    assert "1001 checkpoints" in save(store, running, "more").message
+    assert [error.reason for error in store.settle(suspend(running, sleep("nap", 1))).rejected] == ["CHECKPOINT_LIMIT"]
+    assert store.state(ref(running)) is State.ACTIVE
+    assert store.send(SendSignal(ref(running), "still accepted")) == SentSignal(State.ACTIVE)
+
+    large = start_job(store)
+    assert save(store, large, "a", bytes(256 << 10)) is None
+    assert "bytes of checkpoints" in save(store, large, "b", bytes(256 << 10)).message
+
+
+@rule("10.1")
+def test_checkpoints_are_deleted_with_their_job(store):
+    running = start_job(store, policy=policy(retain_completed_ms=0))
+    save(store, running, "a")
+    store.settle(complete(running))
+    store.prune_all()
+    assert store.rows()["checkpoints"] == []
+
+
+def test_checkpoints_count_toward_the_payload_budget_of_a_claim(store):
+    store.add(*[new_job()] * 40)
+    for running in store.claim(40):
+        save(store, running, "a", bytes(250 << 10))
+        save(store, running, "b", bytes(250 << 10))
+        store.settle(suspend(running, sleep("nap", 1)))
+    store.clock.advance(1)
+    assert len(store.claim(40)) == 17
+
+
+def test_repeated_claim_returns_the_checkpoints_again(store):
+    store.send(SendSignal(store.add_one(), "go", b"1"))
+    claim = Claim(bundles.identity(), [bundles.QUEUE], 1, claim_id="c")
+    first = store.send(claim)
+    assert first.deliveries[0].checkpoints
+    assert store.send(claim) == first
+
+
+@rule("10.2")
+def test_suspension_uses_no_attempt_and_resets_the_start_and_stall_counts(store):
+    job = store.add_one(policy=policy(max_attempts=1, max_starts=2, max_stalled=1))
+    for round_number in range(5):
+        store.stall(store.start())
+        running = store.start()
+        assert running.attempt == 1
+        settlement = suspend(running, sleep(f"nap {round_number}", DAY))
+        assert store.settle_one(settlement) is store.settle_one(settlement) is State.DELAYED
+        store.clock.advance(DAY - 1)
+        assert store.claim() == []
+        store.clock.advance(1)
+    assert store.job(job).attempts[-1].outcome == AttemptOutcome.SUSPENDED
+    assert set(statuses(store.start()).values()) == {Status.DONE}
+
+
+@rule("10.2")
+def test_suspended_job_blocks_its_group_and_says_what_it_waits_for(store):
+    first, second = store.add(*[new_job(group_id="g")] * 2)
+    running = store.start()
+    call(store, running, node("child", queue="other"))
+    store.settle(suspend(running, for_call("child"), for_signal("go")))
+    assert store.claim() == []
+    wait = store.job(first).wait
+    assert (wait.reason, [one.name for one in wait.checkpoints]) == (WaitReason.SUSPENDED, ["child", "go"])
+    assert (store.job(second).wait.reason, store.job(second).wait.holder) == (WaitReason.GROUP_BACKOFF, first)
+    store.settle(complete(store.start("other")))
+    assert statuses(store.start()) == {"child": Status.DONE, "go": Status.PENDING}
+
+
+@rule("10.2")
+def test_cancellation_takes_precedence_over_suspension(store):
+    running = start_job(store)
+    store.cancel(ref(running))
+    assert store.settle_one(suspend(running, sleep("nap", DAY))) is State.CANCELLED
+
+
+@rule("10.3")
+def test_wait_keeps_its_first_deadline_when_the_job_suspends_again(store):
+    running, began_ms = start_job(store), store.now_ms
+    store.settle(suspend(running, sleep("short", 10), sleep("long", 100)))
+    store.clock.advance(10)
+    running = store.start()
+    assert statuses(running) == {"short": Status.DONE, "long": Status.PENDING}
+    store.settle(suspend(running, sleep("long", 100)))
+    assert store.job(ref(running)).due_at_ms == began_ms + 100
+
+
+@rule("10.3")
+@pytest.mark.parametrize("in_bulk", [False, True])
+def test_promotion_ends_only_sleeps(store, in_bulk):
+    sleeping, waiting = start_job(store), start_job(store)
+    store.settle(suspend(sleeping, sleep("nap", DAY), for_signal("go", DAY)), suspend(waiting, for_signal("go", DAY)))
+    assert store.send(UpdateJob(ref(sleeping), delay_ms=0)).reason == "JOB_STATE"
+    if in_bulk:
+        result = run_bulk(store, "promote", states=[State.DELAYED])
+        assert (result.changed, result.skipped) == (1, 1)
+    else:
+        store.send(PromoteJob(ref(sleeping)))
+        assert "waiting for a signal" in store.send(PromoteJob(ref(waiting))).message
+    (resumed,) = store.claim(2)
+    assert (ref(resumed), statuses(resumed)) == (ref(sleeping), {"nap": Status.DONE, "go": Status.PENDING})
+
+
+@rule("10.3")
+def test_waits_keep_their_length_when_the_clock_is_set_back(store):
+    sleeping, waiting = start_job(store), start_job(store)
+    store.settle(suspend(sleeping, sleep("nap", 100)), suspend(waiting, for_signal("go")))
+    due_at_ms = store.job(ref(waiting)).due_at_ms
+    store.clock.set_wall(store.now_ms - DAY)
+    store.send(FollowClock(DAY))
+    store.clock.advance(100)
+    assert statuses(store.start()) == {"nap": Status.DONE}
+    assert store.job(ref(waiting)).due_at_ms == due_at_ms
+
+
+@rule("10.4")
+@pytest.mark.parametrize("group_id", ["", "g"])
+@pytest.mark.parametrize("sent", ["while queued", "while running", "just before", "just after", "later"])
+def test_signal_is_never_lost(store, sent, group_id):
+    job = store.add_one(group_id=group_id)
+    signal = SendSignal(job, "go", b"7")
+    if sent == "while queued":
+        store.send(signal)
+    running = store.start()
+    settle = Settle([suspend(running, for_signal("go"))])
+    if sent == "while running":
+        store.send(signal)
+    store.batch(*{"just before": [signal, settle], "just after": [settle, signal]}.get(sent, [settle]))
+    if sent == "later":
+        store.reopen()
+        store.clock.advance(400 * DAY)
+        assert store.claim() == []
+        assert store.send(signal) == SentSignal(State.WAITING)
+    resumed = store.start()
+    assert statuses(resumed) == {"go": Status.DONE}
+    assert [one.value for one in resumed.checkpoints if one.kind is Kind.SIGNAL] == [b"7"]
+
+
+@rule("10.4")
+@pytest.mark.parametrize("claimed_first", [False, True])
+@pytest.mark.parametrize(("after_ms", "status"), [(99, Status.DONE), (100, Status.TIMED_OUT)])
+def test_either_the_signal_or_the_timeout_wins_for_good(store, after_ms, status, claimed_first):
+    running = start_job(store)
+    store.settle(suspend(running, for_signal("go", 100)))
+    store.clock.advance(after_ms)
+    early = store.claim() if claimed_first else []
+    assert store.send(SendSignal(ref(running), "go")).late is (status is Status.TIMED_OUT)
+    (resumed,) = early or store.claim()
+    assert statuses(resumed) == {"go": status}
+    store.stall(resumed)
+    store.clock.set_wall(store.now_ms - 50)
+    assert statuses(store.start()) == {"go": status}
+
+
+@rule("10.4")
+def test_later_wait_receives_a_signal_that_was_too_late_for_an_earlier_one(store):
+    running = start_job(store)
+    store.settle(suspend(running, for_signal("go", 0, name="first")))
+    running = store.start()
+    assert store.send(SendSignal(ref(running), "go")).late
+    assert store.settle_one(suspend(running, for_signal("go", name="second"))) is State.WAITING
+    assert statuses(store.start()) == {"first": Status.TIMED_OUT, "second": Status.DONE}
+
+
+@rule("10.4")
+def test_signal_keeps_its_first_value_and_cannot_pose_as_a_step(store):
+    running = start_job(store)
+    job = ref(running)
+    store.send(SendSignal(job, "a", b"sent"))
+    assert save(store, running, "a", b"saved") is None
+    assert {one.kind: one.value for one in store.job(job).checkpoints} == {Kind.SIGNAL: b"sent", Kind.STEP: b"saved"}
+    store.settle(complete(running))
+    assert store.send(SendSignal(job, "a", b"sent")) == SentSignal(State.COMPLETED, existing=True)
+    assert store.send(SendSignal(job, "a", b"other")).reason == "SIGNAL_EXISTS"
+    assert store.send(SendSignal(job, "b")).reason == "JOB_STATE"
+
+
+@rule("10.4")
+def test_signals_are_limited(store):
+    job = store.add_one()
+    outcomes = store.batch(*(SendSignal(job, str(n)) for n in range(101)))
+    assert [getattr(outcome, "reason", "") for outcome, _ in outcomes[-2:]] == ["", "CHECKPOINT_LIMIT"]
+
+
+@rule("10.4")
+def test_signalled_job_still_waits_for_children_that_it_added(store):
+    running = start_job(store)
+    merge(store, node("child", queue="other"), lease=lease(running))
+    assert store.settle_one(suspend(running, for_signal("go"))) is State.WAITING_CHILDREN
+    store.send(SendSignal(ref(running), "go"))
+    assert store.claim() == []
+    store.settle(complete(store.start("other")))
+    assert statuses(store.start()) == {"go": Status.DONE}
+
+
+@rule("10.5")
+@pytest.mark.parametrize("order", ["before", "same batch before", "same batch after", "after"])
+@pytest.mark.parametrize("ending", ["completes", "fails", "is cancelled", "is deleted"])
+def test_caller_wakes_when_its_child_ends(store, ending, order):
+    running = start_job(store)
+    (child,) = call(store, running, node("child", queue="other", policy=policy(retain_completed_ms=0))).nodes
+    assert call(store, running, node("child", queue="other")).existing
+    if ending == "is deleted":
+        end = DeleteJob(child)
+    else:
+        delivery = store.start("other")
+        if ending == "is cancelled":
+            store.cancel(child)
+        end = Settle([fail(delivery, non_retryable=True) if ending == "fails" else complete(delivery)])
+    commands = [end, Settle([suspend(running, for_call("child"))])][:: 1 if order.endswith("before") else -1]
+    for batch in [commands] if order.startswith("same") else [[command] for command in commands]:
+        store.batch(*batch)
+    store.prune_all()
+    assert statuses(store.start()) == {"child": Status.DONE}
+    assert store.exists(child) is (ending != "is deleted")
+
+
+@rule("10.5")
+def test_child_that_starts_directly_wakes_its_caller(store):
+    running = start_job(store)
+    store.send(MergeFlow(flat(node("child", queue="other")), lease=lease(running), call=True), idle=bundles.slots(1))
+    (started,) = [effect.delivery for effect in store.effects if hasattr(effect, "delivery")]
+    store.settle(suspend(running, for_call("child")))
+    store.settle(complete(started))
+    assert store.state(ref(running)) is State.WAITING
+
+
+@rule("10.5")
+def test_call_into_a_group_that_a_caller_blocks_is_rejected(store):
+    running = start_job(store, group_id="g")
+    direct = call(store, running, node("child", node("leaf", group_id="g")))
+    assert (direct.reason, direct.field) == ("INVALID_FIELD", "children[0].children[0].job.group_id")
+    call(store, running, node("child", queue="other", group_id="g"))
+    assert call(store, store.start("other"), node("grandchild", group_id="g")).reason == "INVALID_FIELD"
+
+
+@rule("10.5")
+def test_waiting_for_an_unknown_call_is_rejected(store):
+    (error,) = store.settle(suspend(start_job(store), for_call("missing"))).rejected
+    assert (error.reason, error.field) == ("INVALID_FIELD", "waits[0].name")
+
+
+@rule("10.6")
+def test_restart_clears_checkpoints_and_called_children_unless_one_is_active(store):
+    running = start_job(store)
+    save(store, running, "a")
+    store.send(SendSignal(ref(running), "go"))
+    (called,) = call(store, running, node("called", queue="other")).nodes
+    (added,) = merge(store, node("added", queue="third"), lease=lease(running)).nodes
+    store.settle(complete(store.start("third")), fail(running, non_retryable=True))
+    child, before = store.start("other"), store.rows()
+    assert store.send(RetryJob(ref(running), restart=True)).reason == "JOB_ACTIVE"
+    assert store.rows() == before
+    store.settle(complete(child))
+    assert store.send(RetryJob(ref(running), restart=True, allowed=[bundles.QUEUE])).reason == "SCOPE_MISSING"
+    assert store.send(RetryJob(ref(running), restart=True)).state is State.WAITING
+    assert (store.exists(called), store.exists(added)) == (False, True)
+    assert store.start().checkpoints is None
