@@ -62,6 +62,7 @@ Command = (
     | maintenance.Reap
     | maintenance.FollowClock
     | maintenance.Prune
+    | maintenance.Trim
     | long_calls.RunStep
     | jobs.CancelJob
     | receipts.ReleaseReceipt
@@ -81,6 +82,7 @@ Outcome = (
     | attempts.Renewed
     | checkpoints.SavedSteps
     | checkpoints.SentSignal
+    | attempts.Reported
     | common.Done
     | maintenance.Pruned
     | long_calls.LongCallOutcome
@@ -159,5 +161,11 @@ SessionMessage = (
     | workers.SessionSeen
 )
 Notice = (
-    workers.Opened | workers.Deliveries | workers.Interrupts | workers.Drained | workers.GoAway | workers.SessionEnded
+    workers.Opened
+    | workers.Deliveries
+    | workers.Interrupts
+    | workers.Setbacks
+    | workers.Drained
+    | workers.GoAway
+    | workers.SessionEnded
 )

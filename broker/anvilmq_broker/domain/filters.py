@@ -72,6 +72,7 @@ def matches(
         and _in_time_range(query, job)
         and (not query.labels or query.labels.items() <= (labels or {}).items())
         and query.group_id in ("", job.group_id)
+        and query.custom_id in ("", job.custom_id)
         and (not query.search or _matches_search(query, job, details))
         and (not query.worker_id or query.worker_id == unscoped(details.worker_id))
         and _matches_error(query, job, details.last_error)
@@ -122,7 +123,7 @@ def _matches_search(query: JobFilter, job: Listed, details: Details) -> bool:
     text = query.search
     if query.search_contents and (text in details.last_error or text.encode() in details.payload):
         return True
-    return text in job.name or text in job.key or text in ids.encode(job.created_ms, job.number)
+    return any(text in field for field in (job.name, job.key, job.custom_id, ids.encode(job.created_ms, job.number)))
 
 
 def _matches_error(query: JobFilter, job: Listed, error: str) -> bool:

@@ -97,6 +97,15 @@ def key_held(job: Job, holder: JobRef) -> Rejection:
     )
 
 
+def custom_id_in_use(new: NewJob, holder: JobRef | None) -> Rejection:
+    """Reject a flow node whose custom ID belongs to an existing job, or to another node if `holder` is None."""
+    job_id = ids.encode(holder.created_ms, holder.number) if holder else ""
+    remedy = f"by job {job_id}; remove that job or choose another ID" if holder else "twice; give each job its own ID"
+    message = f"custom ID {new.custom_id!r} is used in queue {new.queue!r} {remedy}"
+    metadata = {"queue": new.queue, "custom_id": new.custom_id, "job_id": job_id}
+    return Rejection("CUSTOM_ID_IN_USE", message, "custom_id", metadata)
+
+
 def flow_not_found(ref: JobRef) -> Rejection:
     job_id = ids.encode(ref.created_ms, ref.number)
     return Rejection("FLOW_NOT_FOUND", f"{job_id} is not a flow or a job in a flow", "flow_id", {"flow_id": job_id})

@@ -125,6 +125,7 @@ class Concurrency(IntEnum):
     ALLOW = 1
     FORBID = 2
     REPLACE = 3
+    COALESCE = 4
 
 
 class UpsertOutcome(IntEnum):

@@ -270,9 +270,11 @@ class Inbox:
 
 
 def _can_overtake_completions(command: Command) -> bool:
-    # A completion releases its job's singleton key and deduplication ID. An add that overtook it would be discarded as
-    # a duplicate of a job that has already run.
-    return type(command) is AddJobs and not any(job.singleton or job.deduplication for job in command.jobs)
+    # A completion can release its job's singleton key, custom ID and deduplication ID. An add that overtook it would be
+    # discarded as a duplicate of a job that has already run.
+    return type(command) is AddJobs and not any(
+        job.singleton or job.deduplication or job.custom_id for job in command.jobs
+    )
 
 
 def _no_worker(worker_id: str) -> errors.Rejection:

@@ -15,6 +15,8 @@ from typing import Final
 import msgspec
 
 from anvilmq_broker.clock import Clock
+from anvilmq_broker.domain.jobs import policies
+from anvilmq_broker.domain.messages.attempts import LeaseOptions
 from anvilmq_broker.domain.messages.common import LeaseRef
 from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.store import protocol
@@ -35,6 +37,7 @@ class Lease(msgspec.Struct, eq=False, gc=False):
         awaited: Whether other jobs may be waiting for this one to finish.
         cancel: The cancellation reason, if cancellation was requested.
         overdue_ms: When the attempt exceeds its timeout. After an outage, the engine waits longer than this for a result.
+        max_stalled: The stall limit that the worker declared, if any.
     """
 
     token: str
@@ -49,6 +52,14 @@ class Lease(msgspec.Struct, eq=False, gc=False):
     awaited: bool = True
     cancel: str | None = None
     overdue_ms: float = math.inf
+    max_stalled: int | None = None
+
+    def adopt(self, options: LeaseOptions) -> None:
+        """Apply the worker's options (rule 1.19). The store decides whether the stall limit applies."""
+        self.max_stalled = options.max_stalled
+        if options.lease_ms is not None and self.lease_ms == policies.DEFAULT.lease_ms:
+            self.expires_ms += options.lease_ms - self.lease_ms
+            self.lease_ms = options.lease_ms
 
     @property
     def ref(self) -> LeaseRef:
@@ -109,6 +120,11 @@ class Leases:
                 token, delivery.number, delivery.created_ms, delivery.queue, worker_id, slot.claim_id, lease_ms, expires,
                 number, delivery.node is not None or delivery.group_id != "",
             )  # fmt: skip
+            if slot.leases is not None:
+                lease.adopt(slot.leases)
+                number = lease.bucket = -int(-lease.expires_ms // BUCKET_MS)
+                # The delivery has not been sent yet, and nothing else uses it.
+                msgspec.structs.force_setattr(delivery, "lease_ms", lease.lease_ms)
             by_token[token] = by_job[lease.number] = lease
             held = by_worker.get(worker_id)
             if held is None:

@@ -84,7 +84,7 @@ class Engine:
         self._clock = clock
         self._telemetry = telemetry
         self._time = BrokerTime(clock)
-        self.memory = Memory(clock, telemetry, probes)
+        self.memory = Memory(clock, telemetry, store.set_worker_limits, probes)
         self._inbox = Inbox(hub, self.memory, clock, telemetry, store.limits_concurrency, linger_ms)
         self._reader = Reader(store, self.memory.leases, self.memory.sessions, telemetry, durability, self._stopped)
         self._long_calls = long_calls.LongCalls(store, clock, telemetry, renderer)
@@ -293,6 +293,8 @@ class Engine:
             began = self._clock.monotonic_ms()
             yield pruning
             self._pruner.record_duration(self._clock.monotonic_ms() - began)
+        if trims := self.memory.take_trims():
+            yield self._readmit(iteration, [Item(None, 0, trim) for trim in trims])
         began = self._clock.monotonic_ms()
         while iteration.size < MAX_ITEMS and iteration.bytes < MAX_BYTES and self._in_time(began):
             taken = iteration.size
@@ -426,6 +428,9 @@ class Engine:
         """
         memory = self.memory
         memory.expire_watches()
+        if memory.sessions.setbacks.is_due():
+            memory.sessions.setbacks.send(lambda query: self._reader.execute(query, self._time.now_ms()))
+            self._hub.flush()
         if not memory.queries:
             return
         began, now_ms = self._clock.monotonic_ms(), self._time.now_ms()

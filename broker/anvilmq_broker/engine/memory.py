@@ -13,7 +13,7 @@ from anvilmq_broker.domain.commands import Notice, Query
 from anvilmq_broker.domain.messages.attempts import Claimed, Delivery, Interrupt
 from anvilmq_broker.domain.messages.common import JobRef, LeaseRef
 from anvilmq_broker.domain.messages.jobs import GetJob
-from anvilmq_broker.domain.messages.maintenance import Reap
+from anvilmq_broker.domain.messages.maintenance import Reap, Trim
 from anvilmq_broker.domain.messages.workers import Deliveries, Interrupts
 from anvilmq_broker.domain.state import AttemptOutcome, InterruptCause
 from anvilmq_broker.domain.timers import Timers
@@ -26,6 +26,7 @@ from anvilmq_broker.engine.scheduler import Scheduler
 from anvilmq_broker.engine.sessions import Session, Sessions
 from anvilmq_broker.engine.telemetry import Telemetry
 from anvilmq_broker.engine.waits import WaitingClaims, Watch, Watches, is_repeatable
+from anvilmq_broker.engine.worker_settings import SetLimits
 from anvilmq_broker.ipc.server import Peer
 from anvilmq_broker.store import protocol
 
@@ -67,13 +68,15 @@ class _Outgoing:
 class Memory:
     """Holds the engine's leases, credit, sessions, waiting calls and timers."""
 
-    def __init__(self, clock: Clock, telemetry: Telemetry, probes: GatewayProbes | None = None) -> None:
+    def __init__(
+        self, clock: Clock, telemetry: Telemetry, set_limits: SetLimits, probes: GatewayProbes | None = None
+    ) -> None:
         self.probes = probes
         self._clock = clock
         self._telemetry = telemetry
         self.leases = Leases(clock)
         self.dispatcher = Dispatcher()
-        self.sessions = Sessions(self.dispatcher, self.leases, clock)
+        self.sessions = Sessions(self.dispatcher, self.leases, clock, set_limits)
         self.claims = WaitingClaims(self.dispatcher)
         self.watches = Watches()
         self.event_polls = EventPolls()
@@ -83,6 +86,7 @@ class Memory:
         self._expiries: Timers[JobKey] = Timers()
         self._parked: Timers[JobKey] = Timers()
         self._undelivered: list[LeaseRef] = []
+        self._trims: list[Trim] = []
 
     def restore(self, opening: protocol.Opening, now_ms: int) -> None:
         """Load the state found in the store at startup. Every active job gets a full new lease (rule 1.5)."""
@@ -112,7 +116,17 @@ class Memory:
     @property
     def is_due(self) -> bool:
         """Whether there is pending work that no timer will trigger."""
-        return bool(self._undelivered or any(not peer.saturated for peer, _, _ in self.queries))
+        if self._undelivered or self._trims or self.sessions.setbacks.is_due():
+            return True
+        return any(not peer.saturated for peer, _, _ in self.queries)
+
+    def take_trims(self) -> list[Trim]:
+        """Return the commands that enforce retention counts, unless workers still need to be sent the jobs."""
+        if not self._trims or self.sessions.setbacks.is_due():
+            return []
+        trims, self._trims = self._trims, []
+        counts = dict.fromkeys(count for trim in trims for count in trim.counts)
+        return [Trim(list(counts), [number for trim in trims for number in trim.jobs])]
 
     def next_wall_ms(self) -> float | None:
         """Return the earliest deadline on the broker's wall clock (`BrokerTime`)."""
@@ -157,6 +171,7 @@ class Memory:
             expired=[JobRef(*key) for key in self._expiries.pop_due(iteration.now_ms, MAX_REAPED)],
             parked=[JobRef(*key) for key in self._parked.pop_due(iteration.now_ms, MAX_REAPED)],
             undelivered=undelivered,
+            stall_limits={lease.token: lease.max_stalled for lease in expired if lease.max_stalled is not None},
         )
         if reap == _NOTHING:
             return None
@@ -300,6 +315,10 @@ class Memory:
                 self._telemetry.ticked(effect)
             case protocol.Removed(number, created_ms):
                 self._ended(number, created_ms)
+            case protocol.Setback():
+                self.sessions.setbacks.add(effect)
+            case protocol.OverCount(trim):
+                self._trims.append(trim)
             case protocol.Administered():
                 self._telemetry.administered(effect)
             case protocol.StepsSaved():

@@ -16,7 +16,7 @@ import msgspec
 from anvilmq_broker.clock import Clock
 from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.messages import workers as worker_messages
-from anvilmq_broker.domain.messages.attempts import Claim, Interrupt, WorkerIdentity
+from anvilmq_broker.domain.messages.attempts import Claim, Interrupt, LeaseOptions, WorkerIdentity
 from anvilmq_broker.domain.messages.common import LeaseRef
 from anvilmq_broker.domain.messages.maintenance import Reap
 from anvilmq_broker.domain.messages.workers import (
@@ -37,6 +37,7 @@ from anvilmq_broker.domain.state import InterruptCause
 from anvilmq_broker.engine.dispatch import Dispatcher, Pool
 from anvilmq_broker.engine.iteration import PendingNotices
 from anvilmq_broker.engine.leases import Lease, Leases
+from anvilmq_broker.engine.worker_settings import SetbackNotices, SetLimits, WorkerLimits
 from anvilmq_broker.ipc.server import Peer
 from anvilmq_broker.store import protocol
 
@@ -86,7 +87,9 @@ class _Caller(msgspec.Struct):
 class Sessions:
     """The registry of connected workers."""
 
-    def __init__(self, dispatcher: Dispatcher, leases: Leases, clock: Clock) -> None:
+    def __init__(self, dispatcher: Dispatcher, leases: Leases, clock: Clock, set_limits: SetLimits) -> None:
+        self.setbacks = SetbackNotices()
+        self._worker_limits = WorkerLimits(dispatcher, set_limits)
         self._dispatcher = dispatcher
         self._leases = leases
         self._clock = clock
@@ -116,6 +119,11 @@ class Sessions:
             self._open_pool(session, pool)
         self._by_key[peer.id, message.session] = session
         self._by_worker[worker_id] = session
+        # A restart of the engine loses the options that the worker declared for its leases.
+        options = {queue: pool.leases for pool in message.pools if pool.leases for queue in pool.queues}
+        for ref in message.resume if options else ():
+            if (lease := self._leases.find(ref.token)) is not None and lease.queue in options:
+                lease.adopt(options[lease.queue])
         interrupts = [interrupt for ref in message.resume if (interrupt := self.renew(ref, worker_id)) is not None]
         notices.before.append((peer, Opened(message.session, interrupts)))
         listed = {ref.token for ref in message.resume}
@@ -215,9 +223,9 @@ class Sessions:
         first = caller.first_at_ms if caller is not None else now
         self._callers[claim.worker.worker_id] = _Caller(claim.worker, claim.queues, first, now, polled_ms)
 
-    def slot(self, worker_id: str, claim_id: str = "") -> protocol.Slot:
+    def slot(self, worker_id: str, claim_id: str = "", leases: LeaseOptions | None = None) -> protocol.Slot:
         """Create a `Slot` with a unique `handle`, which is used to route started jobs back to the worker."""
-        return protocol.Slot(worker_id, claim_id, next(self._handles))
+        return protocol.Slot(worker_id, claim_id, next(self._handles), leases)
 
     def by_handle(self, handle: int) -> Session | None:
         """Return the open session that has a worker pool with this `Slot.handle`, if any."""
@@ -268,11 +276,14 @@ class Sessions:
         return WorkerPage([records[name] for name in page], page[-1] if len(names) > len(page) else "")
 
     def _open_pool(self, session: Session, pool: worker_messages.Pool) -> None:
-        opened = Pool(pool.id, session.peer, pool.queues, self.slot(session.worker.worker_id))
+        opened = Pool(pool.id, session.peer, pool.queues, self.slot(session.worker.worker_id, leases=pool.leases))
         opened.concurrency = pool.concurrency
         session.pools[pool.id] = opened
         self._by_handle[opened.slot.handle] = session
         self._dispatcher.open(opened, pool.handlers)
+        self._worker_limits.open(opened, pool.rate_limit)
+        if pool.report_failures:
+            self.setbacks.open(opened, session.number)
 
     def _mark_responsive(self, session: Session) -> None:
         if session.unresponsive:
@@ -292,6 +303,8 @@ class Sessions:
         for pool in session.pools.values():
             self._by_handle.pop(pool.slot.handle, None)
             self._dispatcher.close(pool)
+            self._worker_limits.close(pool)
+            self.setbacks.close(pool)
 
     def _recent_callers(self) -> list[_Caller]:
         self._forget_callers()

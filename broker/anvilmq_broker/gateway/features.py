@@ -19,5 +19,11 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "dead_letters",
     "durable_handlers",
     "backfill",
+    "custom_ids",
+    "retention_counts",
+    "worker_settings",
+    "strict_rate_limits",
+    "job_controls",
+    "job_history",
 )
 """Features that are advertised by GetServerInfo and at the start of a worker session."""

@@ -26,7 +26,7 @@ from anvilmq_broker.domain.messages.events import Position
 from anvilmq_broker.domain.messages.flows import AddFlows, CancelFlow, MergeFlow, RetryFlow
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, RetryJob
 from anvilmq_broker.domain.messages.long_calls import RunStep
-from anvilmq_broker.domain.messages.maintenance import FollowClock, Prune, Reap
+from anvilmq_broker.domain.messages.maintenance import FollowClock, Prune, Reap, Trim
 from anvilmq_broker.domain.messages.owners import ReleaseDefinition
 from anvilmq_broker.domain.messages.queues import ApplyQueue, LimitQueue, ResetQueue, UpdateQueue
 from anvilmq_broker.domain.messages.receipts import DeleteReceipt, ReleaseReceipt
@@ -48,10 +48,10 @@ from anvilmq_broker.store.handlers.durable import signals, step_results, suspens
 from anvilmq_broker.store.handlers.flows import flows, merges, steps, templates
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.handlers.maintenance import clock_steps, pruning
-from anvilmq_broker.store.handlers.managing import bulk_actions, cancellations, edits, group_controls, retries
+from anvilmq_broker.store.handlers.managing import cancellations, edits, group_controls, retries
 from anvilmq_broker.store.handlers.queues import limits, settings
 from anvilmq_broker.store.handlers.running import claims, handler_limits, reports, settlements, suspects, timeouts
-from anvilmq_broker.store.handlers.schedulers import definitions, ticks
+from anvilmq_broker.store.handlers.schedulers import definitions, queue_removal, ticks
 from anvilmq_broker.store.protocol import Applied, Slot, TakeSlot
 from anvilmq_broker.store.ready_queue import NEVER
 from anvilmq_broker.store.transaction import SlotPool, Transaction
@@ -80,6 +80,7 @@ _HANDLERS: dict[type, Handler] = {
     DeleteReceipt: receipts.delete_receipt,
     RunStep: _each(steps.run_next),
     Prune: pruning.prune,
+    Trim: _each(pruning.trim),
     RetryJob: _each(retries.retry_job),
     DeleteJob: _each(removals.delete_job),
     group_messages.PauseGroup: _each(group_controls.pause),
@@ -88,7 +89,7 @@ _HANDLERS: dict[type, Handler] = {
     group_messages.LimitGroup: _each(group_controls.limit_for),
     UpdateJob: _each(edits.update_job),
     PromoteJob: _each(edits.promote_job),
-    BulkBatch: _each(bulk_actions.run_batch),
+    BulkBatch: _each(queue_removal.run_batch),
     AddFlows: flows.add,
     MergeFlow: _each(merges.merge),
     CancelFlow: _each(cancellations.cancel_flow),

@@ -11,6 +11,7 @@ from anvilmq_broker.domain.messages.adding import AddedJobs, NewJob, PolicyPatch
 from anvilmq_broker.domain.messages.queues import QueueControls
 from anvilmq_broker.domain.queues import controls as queue_controls
 from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.store.pending_steps import PendingSteps
@@ -150,6 +151,8 @@ class Cache:
         self.queue_names: dict[int, str] = {}
         self.concurrency_limited: set[str] = set()
         self.size_limited: set[str] = set()
+        self.worker_limits: dict[str, tuple[RateLimit, ...]] = {}
+        """By queue name, the rate limits that connected workers declare. They can change during a transaction."""
         self.counts: dict[int, int] = {}
         self.group_counts: dict[int, int] = {}
         self.running: dict[str, Running] = {}
@@ -198,9 +201,25 @@ class Cache:
         self.queues[queue.name] = queue
         self.queue_names[queue.id] = queue.name
         self.next_queue = max(self.next_queue, queue.id + 1)
+        self.set_controls(queue, queue.controls)
+
+    def set_worker_limits(self, name: str, limits: tuple[RateLimit, ...]) -> None:
+        """Replace the rate limits that a queue's workers declare. The queue does not have to exist."""
+        if limits:
+            self.worker_limits[name] = limits
+        else:
+            self.worker_limits.pop(name, None)
+        if (queue := self.queues.get(name)) is not None:
+            self.set_controls(queue, queue.controls)
+
+    def with_worker_limits(self, name: str, controls: QueueControls) -> QueueControls:
+        """Return the controls with the limits that the queue's workers declare now."""
+        limits = self.worker_limits.get(name, ())
+        return controls if limits == controls.worker_limits else msgspec.structs.replace(controls, worker_limits=limits)
 
     def set_controls(self, queue: Queue, controls: QueueControls) -> None:
         """Replace a queue's settings, pauses and owner, and the values that are derived from them."""
+        controls = self.with_worker_limits(queue.name, controls)
         if (settings := controls.settings) != queue.controls.settings:
             queue.defaults = queue_controls.job_defaults(settings)
             queue.rules = queue_controls.retention_rules(settings)

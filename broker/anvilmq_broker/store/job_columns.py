@@ -59,6 +59,7 @@ OF_JOB: Final = (
     Column("pending", "pending", default=0),
     Column("group_id", "group_id", "text"),
     Column("order_key", "order_key"),
+    Column("custom_id", "custom_id", "text"),
 )
 """Fields of `Job` that are stored as they are."""
 
@@ -71,6 +72,8 @@ OF_POLICY: Final = (
     Column("retain_completed_ms", "retain_completed_ms"),
     Column("retain_failed_ms", "retain_failed_ms"),
     Column("receipt_ttl_ms", "receipt_ttl_ms", default=86_400_000),
+    Column("keep_completed", "keep_completed"),
+    Column("keep_failed", "keep_failed"),
 )
 """Fields of `Policy` that are stored as they are."""
 

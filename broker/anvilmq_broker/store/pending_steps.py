@@ -45,11 +45,13 @@ _decode: Final = msgspec.msgpack.Decoder(Step).decode
 
 
 def reserved_names(jobs: Iterable[NewJob]) -> frozenset[str]:
-    """Return a name for each idempotency key and group that the jobs use."""
+    """Return a name for each idempotency key, custom ID and group that the jobs use."""
     names = []
     for job in jobs:
         if job.key:
             names.append(_key_name(job.queue, job.name, job.key))
+        if job.custom_id:
+            names.append(f"id {job.queue} {job.custom_id}")
         if job.group_id:
             names.append(f"group {job.queue} {job.group_id}")
     return frozenset(names)

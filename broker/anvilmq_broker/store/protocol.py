@@ -17,14 +17,17 @@ from anvilmq_broker.domain.commands import Command, Outcome, Query, QueryResult
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.events import Run
 from anvilmq_broker.domain.jobs.job import Change, Job
-from anvilmq_broker.domain.messages.attempts import Delivery
+from anvilmq_broker.domain.messages.attempts import Delivery, LeaseOptions
+from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.events import Position
+from anvilmq_broker.domain.messages.maintenance import Trim
 from anvilmq_broker.domain.messages.queues import QueueControls
 from anvilmq_broker.domain.messages.workers import HandlerLimits
 from anvilmq_broker.domain.queues.groups import GroupState
+from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.domain.schedules import scheduler
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
-from anvilmq_broker.domain.state import FinishReason, InterruptCause, State
+from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, InterruptCause, SettleOutcome, State
 from anvilmq_broker.metrics import Snapshot
 
 T = TypeVar("T")
@@ -58,6 +61,7 @@ class Slot(msgspec.Struct, frozen=True):
     worker_id: str
     claim_id: str = ""
     handle: int = 0
+    leases: LeaseOptions | None = None
 
 
 TakeSlot = Callable[[str], Slot | None]
@@ -164,6 +168,20 @@ class Removed(msgspec.Struct, frozen=True):
     created_ms: int
 
 
+class Setback(msgspec.Struct, frozen=True):
+    """The broker failed a job, or requeued it after a stall. The engine tells one of its queue's workers."""
+
+    queue: str
+    ref: JobRef
+    failed: bool
+
+
+class OverCount(msgspec.Struct, frozen=True):
+    """Retention counts may have been exceeded. The engine sends this command at the start of its next batch."""
+
+    trim: Trim
+
+
 class Administered(msgspec.Struct, frozen=True):
     """Counts the jobs that an administrative request changed, for metrics."""
 
@@ -221,6 +239,8 @@ Effect = (
     | Queued
     | Added
     | Removed
+    | Setback
+    | OverCount
     | Administered
     | StepsSaved
     | FlowsAdded
@@ -265,6 +285,11 @@ def effects_of(change: Change) -> list[Effect]:
         effects.append(Queued(after.queue, after.ready_at_ms))
     elif after.state is State.DELAYED and not after.group_id:
         effects.append(Parked(after.number, after.created_ms, after.run_at_ms))
+    if change.ended and after.state is State.FAILED:
+        if change.attempt_end is None or change.attempt_end.settle_outcome != SettleOutcome.FAIL:
+            effects.append(Setback(after.queue, after.ref, failed=True))
+    elif change.attempt_outcome == AttemptOutcome.STALLED and not change.ended:
+        effects.append(Setback(after.queue, after.ref, failed=False))
     if after.expires_at_ms and not after.starts and (before.starts or not before.expires_at_ms):
         # Restart the expiry timer after an undelivered claim, or start it when a parent stops waiting for children.
         effects.append(Expires(after.number, after.created_ms, after.expires_at_ms))
@@ -397,6 +422,9 @@ class Store(Protocol):
 
     def queue_controls(self) -> dict[str, QueueControls]:
         """Return the committed settings, pauses and owner of every queue, without querying the database."""
+
+    def set_worker_limits(self, queue: str, limits: tuple[RateLimit, ...]) -> None:
+        """Replace the rate limits that a queue's workers declare. They apply from the next claim and are not stored."""
 
     def limits_concurrency(self, queue: str) -> bool:
         """Return whether the queue has a concurrency limit, without querying the database."""

@@ -17,7 +17,7 @@ from anvilmq_broker.store.schema import count_key, counter_of, queue_of
 from anvilmq_broker.store.transaction import Transaction
 
 _KEPT_MS: Final = (
-    0, 0, 0, 0,
+    0, 0, 0, 0, 0,
     retention.PRODUCER_IDLE_MS + 1, retention.EVENTS_MAX_AGE_MS + 1, retention.TICKS_MS + 1, retention.TRIGGERS_MS,
 )  # fmt: skip
 """The retention period to add to each timestamp that `oldest_kept` returns."""

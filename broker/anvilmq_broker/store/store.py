@@ -11,6 +11,7 @@ from anvilmq_broker.domain.messages.maintenance import Reap
 from anvilmq_broker.domain.messages.queues import QueueControls
 from anvilmq_broker.domain.queues.groups import GroupState
 from anvilmq_broker.domain.queues.limits import Limits
+from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.metrics import Snapshot
 from anvilmq_broker.store import invariants, protocol, ready_queue, recovery, retention_timers
 from anvilmq_broker.store.batch import SqlBatch
@@ -103,6 +104,9 @@ class SqlStore:
 
     def queue_controls(self) -> dict[str, QueueControls]:
         return {name: queue.controls for name, queue in self.cache.queues.items()}
+
+    def set_worker_limits(self, queue: str, limits: tuple[RateLimit, ...]) -> None:
+        self.cache.set_worker_limits(queue, limits)
 
     def limits_concurrency(self, queue: str) -> bool:
         return queue in self.cache.concurrency_limited

@@ -98,11 +98,12 @@ class Transaction:
 
     def controls(self, queue: Queue) -> QueueControls:
         """Return the queue's settings, pauses and owner, including this transaction's changes."""
-        return self.staged.controls.get(queue.id, queue.controls)
+        controls = self.staged.controls.get(queue.id, queue.controls)
+        return self.cache.with_worker_limits(queue.name, controls) if self.cache.worker_limits else controls
 
     def is_throttled(self, queue: Queue) -> bool:
         """Return whether the queue is paused or has a concurrency or rate limit."""
-        controls = self.staged.controls.get(queue.id, queue.controls)
+        controls = self.controls(queue)
         return controls is not queue_controls.DEFAULT and throttling.applies(controls, self.now_ms)
 
     def size_limit(self, name: str) -> int:

@@ -15,6 +15,7 @@ from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
 from tests.support.socket_engine import SocketEngine
 from tests.support.store_driver import StoreDriver
+from tests.unit.conformance.api import Api
 from tests.unit.conformance.lab import Lab
 from tests.unit.conformance.scheduling import Schedules
 
@@ -76,3 +77,14 @@ def lab(request, rng) -> Iterator[Lab]:
 @pytest.fixture
 def schedules(store: StoreDriver) -> Schedules:
     return Schedules(store)
+
+
+@pytest.fixture
+async def api(open_store: OpenStore):
+    broker = Api(open_store)
+    await broker.start()
+    yield broker
+    await broker.engine.settle()
+    violations = broker.store.violations()
+    await broker.engine.stop()
+    assert violations == []

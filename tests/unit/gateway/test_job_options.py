@@ -48,6 +48,10 @@ OPTIONS = {
     "run_at_ms": ({"run_at_ms": LATER}, lambda job: job.due_at_ms == LATER),
     "expires_at_ms": stored("expires_at_ms", LATER),
     "expires_after_ms": ({"expires_after_ms": HOUR}, lambda job: job.expires_at_ms == job.created_at_ms + HOUR),
+    "custom_id": stored("custom_id", "c"),
+    "history": ({"history": {"attempts": 2}}, lambda job: job.attempt == 2),
+    "policy.keep_completed": in_policy("keep_completed", 7),
+    "policy.keep_failed": in_policy("keep_failed", 7),
     "policy.max_attempts": in_policy("max_attempts", 7),
     "policy.backoff": in_policy("backoff", BACKOFF),
     "policy.lease_ms": in_policy("lease_ms", HOUR),
@@ -65,9 +69,6 @@ FIELDS = [
     *(field.name for field in types_pb2.JobSpec.DESCRIPTOR.fields if field.name != "policy"),
     *(f"policy.{field.name}" for field in types_pb2.JobPolicy.DESCRIPTOR.fields),
 ]
-
-
-FIELDS = [field for field in FIELDS if field in OPTIONS]
 
 
 async def add_singly(harness, specs):
@@ -98,12 +99,14 @@ async def add_by_schedule(harness, specs):
 REJECTED = {
     add_singly: set(),
     add_in_bulk: set(),
-    add_as_flow: {"deduplication"},
+    add_as_flow: {"deduplication", "history"},
     add_by_schedule: {
         "idempotency_key",
         "idempotency_mode",
         "deduplication",
         "order_key",
+        "custom_id",
+        "history",
         "run_at_ms",
         "expires_at_ms",
     },

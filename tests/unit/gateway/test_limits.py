@@ -70,7 +70,7 @@ POLICIES: list[tuple[str, types_pb2.JobPolicy, types_pb2.JobPolicy]] = [
     ("max_starts", POLICY(max_starts=10_000), POLICY(max_starts=10_001)),
     ("max_starts", POLICY(max_starts=3), POLICY(max_starts=2)),
     ("max_starts", POLICY(max_attempts=9, max_starts=9), POLICY(max_attempts=9, max_starts=8)),
-    ("retain_completed_ms", POLICY(retain_completed_ms=0), POLICY(retain_completed_ms=-1)),
+    ("retain_completed_ms", POLICY(retain_completed_ms=0), POLICY(retain_completed_ms=-2)),
     ("retain_failed_ms", POLICY(retain_failed_ms=YEARS_100), POLICY(retain_failed_ms=YEARS_100 + 1)),
     ("receipt_ttl_ms", POLICY(receipt_ttl_ms=YEARS_100), POLICY(receipt_ttl_ms=YEARS_100 + 1)),
     (

@@ -59,6 +59,12 @@ async def test_server_info_lists_supported_features(harness) -> None:
         "dead_letters",
         "durable_handlers",
         "backfill",
+        "custom_ids",
+        "retention_counts",
+        "worker_settings",
+        "strict_rate_limits",
+        "job_controls",
+        "job_history",
     ]
 
 

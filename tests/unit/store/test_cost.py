@@ -15,7 +15,7 @@ from anvilmq_broker.domain.commands import Query
 from anvilmq_broker.domain.messages import groups
 from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, PromoteJob, UpdateJob
-from anvilmq_broker.domain.messages.attempts import Claim, LogLine, Report
+from anvilmq_broker.domain.messages.attempts import Claim, LogLine, Report, Retention, Settle
 from anvilmq_broker.domain.messages.checkpoints import SendSignal
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.deduplication import Deduplication
@@ -33,7 +33,7 @@ from anvilmq_broker.domain.messages.flows import (
 )
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, GetJob, JobFilter, ListJobLogs, ListJobs, RetryJob
 from anvilmq_broker.domain.messages.long_calls import RunStep
-from anvilmq_broker.domain.messages.maintenance import FollowClock, Prune
+from anvilmq_broker.domain.messages.maintenance import FollowClock, Prune, Trim
 from anvilmq_broker.domain.messages.owners import ListDefinitions, Owner, ReleaseDefinition
 from anvilmq_broker.domain.messages.queues import GetQueue, ListQueues, QueueSettings, UpdateQueue
 from anvilmq_broker.domain.messages.receipts import DeleteReceipt, GetReceipt, ListReceipts
@@ -260,6 +260,7 @@ def workload(store: StoreDriver) -> Iterator[str]:
     yield "count the delayed jobs that are due"
     yield from event_workload(store)
     yield from deduplication_workload(store)
+    yield from custom_id_workload(store)
     yield from scheduler_workload(store)
     yield from flow_workload(store)
     yield from admin_workload(store)
@@ -409,6 +410,26 @@ def event_workload(store: StoreDriver) -> Iterator[str]:
     assert len(store.query(ReadEvents(start, include_payload=True)).events) == 4
     assert store.query(SeekEvents(Position(1 << 40, store.now_ms))).gap
     yield "read events"
+
+
+def custom_id_workload(store: StoreDriver) -> Iterator[str]:
+    start = store.query(SeekEvents()).position
+    for count in (0, 0, 1, 1):
+        job = store.add_one(queue="named", custom_id=f"id{count and store.now_ms}")
+        running = store.start("named")
+        store.send(Report(bundles.lease(running), None, [LogLine(1, "info", "x")], count_lines=True))
+        store.send(Settle([complete(running, bytes(5_000))], retention={State.COMPLETED: Retention(count=count)}))
+        store.clock.advance(1)
+    store.send(Trim([("named", State.COMPLETED, 1)], list(range(job.number - 3, job.number))))
+    store.query(ReadEvents(start, include_payload=True))
+    yield "reuse a custom ID and apply retention counts"
+    store.send(BulkBatch(BulkAction.OBLITERATE, JobFilter("named"), remove_schedulers=True))
+    database = store.store.database
+    database.begin()
+    database.run_rows("delete_removed_results", [(job.number - 1,)])
+    database.run_rows("delete_removed_jobs", [(job.number - 1,)])
+    database.commit()
+    yield "forget removed jobs"
 
 
 def deduplication_workload(store: StoreDriver) -> Iterator[str]:

@@ -15,7 +15,7 @@ from anvilmq_broker.domain.jobs.job import (
     Job,
     Origin,
 )
-from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.adding import History, NewJob
 from anvilmq_broker.domain.messages.jobs import Policy
 from anvilmq_broker.domain.state import State
 
@@ -33,7 +33,7 @@ def create(new: NewJob, number: int, policy: Policy, context: Context, origin: O
     now = context.now_ms
     run_at = max(new.run_at_ms, now + new.delay_ms)
     expires = new.expires_at_ms or (now + new.expires_after_ms if new.expires_after_ms else 0)
-    return Job(
+    job = Job(
         number=number,
         created_ms=now,
         queue=new.queue,
@@ -53,7 +53,18 @@ def create(new: NewJob, number: int, policy: Policy, context: Context, origin: O
         absolute_start=bool(new.run_at_ms),
         absolute_expiry=bool(new.expires_at_ms),
         deduplication=new.deduplication,
+        custom_id=new.custom_id,
     )
+    return job if new.history is None else _with_history(job, new.history)
+
+
+def _with_history(job: Job, history: History) -> Job:
+    """Count the attempts of a copied job (rule 1.21). A failed one stays out of the ready queue until it is failed."""
+    starts = max(history.attempts, history.failure is not None)
+    job = replace(job, attempt=starts, starts=starts, past_starts=starts)
+    if history.failure is None:
+        return job
+    return replace(job, state=State.DELAYED, ready_at_ms=None, ready_seq=None, expires_at_ms=0)
 
 
 def create_node(

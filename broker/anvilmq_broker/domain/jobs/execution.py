@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import backoff, events
+from anvilmq_broker.domain.jobs import policies
 from anvilmq_broker.domain.jobs.job import (
     Change,
     Context,
@@ -75,12 +76,15 @@ def replayed_state(job: Job, item: Settlement) -> int | None:
     return None
 
 
-def stall(job: Job, context: Context) -> Change:
+def stall(job: Job, context: Context, worker_limit: int | None = None) -> Change:
     """Handle an expired lease. Requeue the job without using an attempt, unless it stalled too often (rule 1.5)."""
+    limit = job.policy.max_stalled
+    if worker_limit is not None and limit == policies.DEFAULT.max_stalled:
+        limit = worker_limit
     refunded = replace(job, attempt=job.attempt - 1, stalled=job.stalled + 1)
     if job.cancel_requested:
         after = finish(refunded, State.CANCELLED, cancel_reason(job), context.now_ms)
-    elif refunded.stalled > job.policy.max_stalled:
+    elif refunded.stalled > limit:
         after = finish(refunded, State.FAILED, FinishReason.STALLED, context.now_ms)
     elif job.starts_exhausted:
         after = _fail_max_starts(refunded, "stalled", context)
@@ -102,6 +106,14 @@ def time_out(job: Job, context: Context) -> Change:
         after = requeue(job, _backoff_ms(job, context), context)
     event = events.Kind.RETRYING if not after.terminal else _terminal_event(after)
     return end_attempt(job, after, event, AttemptOutcome.TIMED_OUT, context)
+
+
+def fail_copy(job: Job, error: ErrorInfo, context: Context) -> Change:
+    """Record the failure that a job had in the system that it was copied from (rule 1.21)."""
+    item = Settlement(job.number, job.created_ms, "", SettleOutcome.FAIL, error=error)
+    started = replace(job, started_at_ms=context.now_ms, finish_message=truncate_message(_error_text(item)))
+    after = finish(started, State.FAILED, FinishReason.ATTEMPTS_EXHAUSTED, context.now_ms)
+    return end_attempt(started, after, events.Kind.FAILED, AttemptOutcome.FAILED, context, item)
 
 
 def undeliver(job: Job, context: Context) -> Change:
@@ -162,7 +174,9 @@ def _fail(job: Job, item: Settlement, context: Context) -> Change:
 
 def _release(job: Job, item: Settlement, context: Context) -> Change:
     refunded = replace(_record_settlement(job, item), attempt=job.attempt - 1)
-    if job.starts_exhausted:
+    if item.uncounted:
+        refunded = replace(refunded, past_starts=job.past_starts + 1)
+    if refunded.starts_exhausted:
         reason = _error_text(item)
         after = _fail_max_starts(refunded, f"was released{': ' if reason else ''}{reason}", context)
     elif item.delay_ms:

@@ -134,6 +134,7 @@ class Job(msgspec.Struct, frozen=True):
     successor: bool = False
     durable: bool = False
     called: bool = False
+    custom_id: str = ""
 
     @property
     def scheduler(self) -> str:

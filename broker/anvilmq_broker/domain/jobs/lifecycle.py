@@ -92,19 +92,23 @@ def fail_by_child(job: Job, child: JobRef, message: str, context: Context) -> Ch
     return end_attempt(job, after, events.Kind.FAILED, AttemptOutcome.CANCELLED, context)
 
 
-def retry(job: Job, pending: int, context: Context, *, reset_attempts: bool) -> Change:
+def retry(
+    job: Job, pending: int, context: Context, *, reset_attempts: bool, keep_attempts: bool = False, lifo: bool = False
+) -> Change:
     """Requeue a finished job, or make it wait for `pending` children (rule 1.5).
 
     The expiry time is cleared, because it could otherwise cancel the job again immediately.
     """
+    used = job.attempt if keep_attempts else min(job.attempt, job.policy.max_attempts - 1)
+    lifo = lifo and not pending and not job.group_id
     after = transition(
         job,
         State.WAITING_CHILDREN if pending else State.WAITING,
         # A parent gets no new due time, because a backward clock step could leave that time far in the future.
         run_at_ms=min(job.created_ms, context.now_ms) if pending else context.now_ms,
-        ready_at_ms=None if pending else context.now_ms,
-        ready_seq=None if pending else job.number,
-        attempt=0 if reset_attempts else min(job.attempt, job.policy.max_attempts - 1),
+        ready_at_ms=None if pending else FRONT_READY_AT if lifo else context.now_ms,
+        ready_seq=None if pending else context.front() if lifo else job.number,
+        attempt=0 if reset_attempts else used,
         stalled=0,
         past_starts=job.starts,
         finished_at_ms=0,
@@ -121,6 +125,5 @@ def retry(job: Job, pending: int, context: Context, *, reset_attempts: bool) -> 
 
 def prune_at_ms(job: Job) -> int | None:
     """Return when a finished job's own retention expires, or None if the queue's retention applies (rule 1.12)."""
-    policy = job.policy
-    retain_ms = policy.retain_completed_ms if job.state is State.COMPLETED else policy.retain_failed_ms
+    retain_ms = job.policy.retention(job.state).prune_after_ms
     return None if retain_ms is None else job.finished_at_ms + retain_ms

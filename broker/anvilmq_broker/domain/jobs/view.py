@@ -44,6 +44,8 @@ class Listed(Protocol):
     @property
     def key(self) -> str: ...
     @property
+    def custom_id(self) -> str: ...
+    @property
     def group_id(self) -> str: ...
     @property
     def scheduler(self) -> str: ...
@@ -119,6 +121,7 @@ def record(job: Job, body: Body, node: Node | None = None) -> JobRecord:
         node=node,
         pending_children=job.pending,
         deduplication_id=job.deduplication.id if job.deduplication else "",
+        custom_id=job.custom_id,
     )
 
 
@@ -218,4 +221,5 @@ def delivery(job: Job, body: Body, node: Node | None = None) -> Delivery:
         scheduler=job.scheduler,
         tick_at_ms=job.origin.tick_ms if job.origin else 0,
         node=node,
+        custom_id=job.custom_id,
     )

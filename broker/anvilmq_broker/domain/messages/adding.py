@@ -6,6 +6,7 @@ import msgspec
 
 from anvilmq_broker.domain.backoff import Backoff
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.attempts import ErrorInfo
 from anvilmq_broker.domain.messages.common import JobRef, Value
 from anvilmq_broker.domain.messages.deduplication import Deduplication
 from anvilmq_broker.domain.state import StateOrZero
@@ -23,6 +24,15 @@ class PolicyPatch(Value, frozen=True):
     retain_completed_ms: int | None = None
     retain_failed_ms: int | None = None
     receipt_ttl_ms: int | None = None
+    keep_completed: int | None = None
+    keep_failed: int | None = None
+
+
+class History(Value, frozen=True):
+    """The attempts that a job used in the system that it was copied from, and its error if it failed there."""
+
+    attempts: int = 0
+    failure: ErrorInfo | None = None
 
 
 class NewJob(Value, frozen=True, gc=False):
@@ -58,6 +68,8 @@ class NewJob(Value, frozen=True, gc=False):
     group_id: str = ""
     order_key: int | None = None
     deduplication: Deduplication | None = None
+    custom_id: str = ""
+    history: History | None = None
 
 
 class Earlier(Value, frozen=True):
@@ -65,7 +77,7 @@ class Earlier(Value, frozen=True):
 
     Attributes:
         state: State of the existing job, which is unset if it has been removed.
-        matched_by: 1 for an idempotency receipt, or 2 for deduplication.
+        matched_by: 1 for an idempotency receipt, 2 for deduplication, or 3 for a custom ID.
     """
 
     index: int

@@ -78,6 +78,10 @@ class BulkBatch(msgspec.Struct, frozen=True, array_like=True, tag=402):
         reason: The reason for a cancellation.
         force: Whether active jobs may be deleted.
         older_than_ms: The minimum age for CLEAN.
+        include_started: Whether DRAIN also removes jobs that have started before.
+        remove_parents: Whether DRAIN also removes the parents in the queue that it would otherwise make runnable.
+        remove_schedulers: Whether OBLITERATE also deletes the queue's schedulers.
+        include_ids: Whether to list the removed jobs in the result.
     """
 
     action: BulkAction
@@ -89,6 +93,11 @@ class BulkBatch(msgspec.Struct, frozen=True, array_like=True, tag=402):
     reason: str = ""
     force: bool = False
     older_than_ms: int = 0
+    keep_attempts: bool = False
+    include_started: bool = False
+    remove_parents: bool = False
+    remove_schedulers: bool = False
+    include_ids: bool = False
 
 
 class BulkResult(msgspec.Struct, frozen=True, array_like=True, tag=411):
@@ -100,6 +109,7 @@ class BulkResult(msgspec.Struct, frozen=True, array_like=True, tag=411):
         skipped: Number of matching jobs that were left unchanged.
         skip_reasons: One example message for each error reason that caused a job to be skipped.
         next: The position to continue from, or None if the action is complete.
+        ids: The custom ID, or else the job ID, of each match that was removed, if they were requested.
     """
 
     changed: int = 0
@@ -107,3 +117,4 @@ class BulkResult(msgspec.Struct, frozen=True, array_like=True, tag=411):
     skipped: int = 0
     skip_reasons: dict[str, str] = {}
     next: BulkCursor | None = None
+    ids: list[str] = []

@@ -58,6 +58,14 @@ class Delivery(Value, frozen=True):
     node: Node | None = None
     checkpoints: list[Checkpoint] | None = None
     checkpoint_bytes: int = 0
+    custom_id: str = ""
+
+
+class LeaseOptions(Value, frozen=True):
+    """The lease duration and stall limit that a worker declares for jobs that have the defaults (rule 1.19)."""
+
+    lease_ms: int | None = None
+    max_stalled: int | None = None
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -73,6 +81,7 @@ class Claim(msgspec.Struct, frozen=True, array_like=True, tag=2):
     max_jobs: int
     wait_ms: int = 0
     claim_id: str = ""
+    leases: LeaseOptions | None = None
 
 
 class Claimed(msgspec.Struct, frozen=True, array_like=True, tag=102):
@@ -105,6 +114,19 @@ class Settlement(Value, frozen=True):
     delay_ms: int = 0
     reason: str = ""
     waits: tuple[NewWait, ...] = ()
+    uncounted: bool = False
+
+
+class Retention(Value, frozen=True):
+    """How long to keep a job that has finished, and how many such jobs to keep. None means that there is no rule."""
+
+    age_ms: int | None = None
+    count: int | None = None
+
+    @property
+    def prune_after_ms(self) -> int | None:
+        """The time from the job's end to its deletion, or None if the queue decides."""
+        return 0 if self.count == 0 else self.age_ms
 
 
 class Settle(msgspec.Struct, frozen=True, array_like=True, tag=3):
@@ -114,10 +136,12 @@ class Settle(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
     Attributes:
         patient: Whether the engine can delay the commit briefly to batch it, because the caller is not waiting.
+        retention: By terminal state, the retention for jobs that set none.
     """
 
     items: list[Settlement]
     patient: bool = False
+    retention: dict[int, Retention] | None = None
 
 
 class Settled(msgspec.Struct, frozen=True, array_like=True, tag=103):
@@ -162,9 +186,17 @@ class LogLine(Value, frozen=True):
 class Report(msgspec.Struct, frozen=True, array_like=True, tag=5):
     """Save progress and up to 1,000 log lines for a running attempt. Returns Done, or rejects with LEASE_LOST.
 
-    If `progress_json` is None, the stored progress is unchanged.
+    If `progress_json` is None, the stored progress is unchanged. If the lease has no token, the job can be in any state.
     """
 
     lease: LeaseRef
     progress_json: str | None = None
     lines: list[LogLine] = []
+    keep_lines: int | None = None
+    count_lines: bool = False
+
+
+class Reported(msgspec.Struct, frozen=True, array_like=True, tag=1_100):
+    """The number of a job's stored log lines. It replaces Done if a report about the log sets `count_lines`."""
+
+    line_count: int = 0

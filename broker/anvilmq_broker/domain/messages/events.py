@@ -39,6 +39,7 @@ class EventRecord(msgspec.Struct, array_like=True, gc=False):
     details: Run
     result: bytes | None = None
     result_content_type: str = ""
+    custom_id: str = ""
 
 
 class SeekEvents(msgspec.Struct, frozen=True, array_like=True, tag=700):

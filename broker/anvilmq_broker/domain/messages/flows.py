@@ -188,6 +188,7 @@ class Child(Value, frozen=True):
     finish_reason: FinishReasonOrZero = 0
     finish_message: str = ""
     error: ErrorInfo | None = None
+    custom_id: str = ""
 
 
 class ChildPage(msgspec.Struct, frozen=True, array_like=True, tag=163):

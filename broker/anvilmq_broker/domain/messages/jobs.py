@@ -8,6 +8,7 @@ from anvilmq_broker.domain.backoff import Backoff
 from anvilmq_broker.domain.messages.attempts import (
     ErrorInfo,
     LogLine,
+    Retention,
 )
 from anvilmq_broker.domain.messages.checkpoints import Checkpoint
 from anvilmq_broker.domain.messages.common import JobRef, Node, Value
@@ -52,6 +53,9 @@ class RetryJob(msgspec.Struct, frozen=True, array_like=True, tag=21):
     reset_attempts: bool = False
     restart: bool = False
     allowed: list[str] | None = None
+    if_state: StateOrZero = 0
+    keep_attempts: bool = False
+    lifo: bool = False
 
 
 class RetriedJob(msgspec.Struct, frozen=True, array_like=True, tag=118):
@@ -100,6 +104,14 @@ class Policy(Value, frozen=True):
     receipt_ttl_ms: int = 86_400_000
     own_max_attempts: bool | None = None
     own_attempt_timeout: bool | None = None
+    keep_completed: int | None = None
+    keep_failed: int | None = None
+
+    def retention(self, state: int) -> Retention:
+        """Return the job's own retention for a terminal state."""
+        if state == State.COMPLETED:
+            return Retention(self.retain_completed_ms, self.keep_completed)
+        return Retention(self.retain_failed_ms, self.keep_failed)
 
 
 class AttemptRecord(Value, frozen=True):
@@ -191,6 +203,7 @@ class JobRecord(Value, frozen=True):
     deduplication_id: str = ""
     last_error: str = ""
     data_preview: bytes = b""
+    custom_id: str = ""
     past_starts: int = 0
     checkpoints: list[Checkpoint] | None = None
 
@@ -227,7 +240,7 @@ class JobFilter(Value, frozen=True):
 
     Attributes:
         states: States as reported to clients, so a delayed job that is due counts as waiting.
-        search: A substring of the job's ID, name or idempotency key.
+        search: A substring of the job's ID, custom ID, name or idempotency key.
         scheduler: The exact scheduler name. Jobs from a deleted scheduler with that name also match.
     """
 
@@ -250,6 +263,7 @@ class JobFilter(Value, frozen=True):
     retrying: bool = False
     finished_after_ms: int = 0
     worker_id: str = ""
+    custom_id: str = ""
 
 
 class ListJobs(msgspec.Struct, frozen=True, array_like=True, tag=52):

@@ -17,6 +17,7 @@ class Reap(msgspec.Struct, frozen=True, array_like=True, tag=6):
         parked: Jobs that a worker returned with a delay that has now passed (rule 1.7).
         undelivered: Claims that were never sent to the worker and must be undone.
         abandoned: Leases that a worker did not resume when it reconnected (rule 1.7).
+        stall_limits: By lease token, the stall limits that the workers declared (rule 1.19).
     """
 
     stalled: list[LeaseRef] = []
@@ -25,6 +26,19 @@ class Reap(msgspec.Struct, frozen=True, array_like=True, tag=6):
     parked: list[JobRef] = []
     undelivered: list[LeaseRef] = []
     abandoned: list[LeaseRef] = []
+    stall_limits: dict[str, int] = {}
+
+
+class Trim(msgspec.Struct, frozen=True, array_like=True, tag=1_101):
+    """Apply the retention counts of jobs that have just finished (rule 1.18). Returns Done.
+
+    Attributes:
+        counts: A queue, a terminal state, and how many of its jobs to keep.
+        jobs: The numbers of jobs that have a count of 0.
+    """
+
+    counts: list[tuple[str, int, int]] = []
+    jobs: list[int] = []
 
 
 class Prune(msgspec.Struct, frozen=True, array_like=True, tag=7):

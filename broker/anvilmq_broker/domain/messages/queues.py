@@ -8,6 +8,7 @@ from anvilmq_broker.domain.messages.adding import PolicyPatch
 from anvilmq_broker.domain.messages.common import Value
 from anvilmq_broker.domain.messages.owners import Owner
 from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.domain.queues.sliding_window import Window
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.domain.state import UpsertOutcome
 
@@ -39,6 +40,8 @@ class QueueControls(Value, frozen=True):
         rate_level: The level of the token bucket at `rate_at_ms`.
         limited_until_ms: The end of a temporary limit that was set with RateLimitFor.
         obliterated: Whether the queue is hidden while it has no jobs. Its row is kept, so that its ID is not reused.
+        recent_starts: The starts that count towards strict limits, with one entry for each window length.
+        worker_limits: The rate limits that connected workers declare. They are not stored.
     """
 
     settings: QueueSettings = QueueSettings()
@@ -51,6 +54,8 @@ class QueueControls(Value, frozen=True):
     rate_at_ms: int = 0
     limited_until_ms: int = 0
     obliterated: bool = False
+    recent_starts: tuple[Window, ...] = ()
+    worker_limits: tuple[RateLimit, ...] = ()
 
     @property
     def paused(self) -> bool:
@@ -129,6 +134,7 @@ class LimitQueue(msgspec.Struct, frozen=True, array_like=True, tag=803):
 
     queue: str
     duration_ms: int
+    reset_worker_limits: bool = False
 
 
 class QueueChanged(msgspec.Struct, frozen=True, array_like=True, tag=804):

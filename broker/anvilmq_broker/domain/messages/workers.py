@@ -11,9 +11,12 @@ import msgspec
 from anvilmq_broker.domain.messages.attempts import (
     Delivery,
     Interrupt,
+    LeaseOptions,
     WorkerIdentity,
 )
 from anvilmq_broker.domain.messages.common import LeaseRef, Value
+from anvilmq_broker.domain.messages.jobs import JobRecord
+from anvilmq_broker.domain.queues.token_bucket import RateLimit
 
 
 class ListWorkers(msgspec.Struct, frozen=True, array_like=True, tag=56):
@@ -41,6 +44,9 @@ class Pool(Value, frozen=True):
     queues: list[str]
     concurrency: int = 0
     handlers: list[HandlerLimits] = []
+    leases: LeaseOptions | None = None
+    rate_limit: RateLimit = RateLimit()
+    report_failures: bool = False
 
 
 class WorkerRecord(Value, frozen=True):
@@ -136,6 +142,13 @@ class Interrupts(msgspec.Struct, frozen=True, array_like=True, tag=172):
 
     session: int
     interrupts: list[Interrupt]
+
+
+class Setbacks(msgspec.Struct, frozen=True, array_like=True, tag=1_102):
+    """Jobs that the broker failed, or requeued after a stall, without a report from a worker (rule 1.20)."""
+
+    session: int
+    jobs: list[JobRecord]
 
 
 class Drained(msgspec.Struct, frozen=True, array_like=True, tag=173):

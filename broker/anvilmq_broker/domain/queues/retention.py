@@ -18,6 +18,14 @@ TICKS_MS: Final = 8 * _DAY
 """How long a tick is remembered after both its scheduled and actual time, so that it cannot fire twice (rule 6.2)."""
 TRIGGERS_MS: Final = _DAY
 """How long a manual trigger's `run_key` is remembered."""
+FOREVER_MS: Final = 1 << 52
+"""The retention of a job that is kept indefinitely. Adding a timestamp to it stays below 2^53."""
+MAX_COUNT: Final = 100_000
+"""The largest retention count. Applying a count reads that many index entries."""
+SMALL_RESULT_BYTES: Final = 4 << 10
+"""If a job has a retention count, a result of up to this size is kept as long as the job's events."""
+LARGE_RESULT_MS: Final = _MINUTE
+"""How long a larger result outlives such a job."""
 ATTEMPTS_KEPT: Final = 10
 """Number of recent attempts kept per job."""
 LOG_LINES_KEPT: Final = 1_000

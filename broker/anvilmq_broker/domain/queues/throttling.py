@@ -1,4 +1,4 @@
-"""Decide how many jobs a queue's pause, concurrency limit and rate limits allow to start (rule 4.1)."""
+"""Decide how many jobs a queue's pause, concurrency limit and rate limits allow to start (rules 4.1 and 4.2)."""
 
 from __future__ import annotations
 
@@ -6,13 +6,19 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain.messages.jobs import Wait
 from anvilmq_broker.domain.messages.queues import QueueControls
+from anvilmq_broker.domain.queues.sliding_window import Window
 from anvilmq_broker.domain.state import WaitReason
 
 
 def applies(controls: QueueControls, now_ms: int) -> bool:
     """Return whether the queue has any restriction on starting jobs."""
-    settings = controls.settings
-    return bool(settings.max_active or settings.rate_limit.max or controls.limited_until_ms > now_ms or controls.paused)
+    has_limit = controls.settings.max_active or counts_starts(controls)
+    return bool(has_limit or controls.limited_until_ms > now_ms or controls.paused)
+
+
+def counts_starts(controls: QueueControls) -> bool:
+    """Return whether the queue or one of its workers has a rate limit."""
+    return bool(controls.settings.rate_limit.max or controls.worker_limits)
 
 
 def allowance(controls: QueueControls, active: int, requested: int, now_ms: int) -> int:
@@ -22,8 +28,10 @@ def allowance(controls: QueueControls, active: int, requested: int, now_ms: int)
     settings, allowed = controls.settings, requested
     if settings.max_active:
         allowed = min(allowed, settings.max_active - active)
-    if settings.rate_limit.max:
+    if _has_bucket(controls):
         allowed = min(allowed, settings.rate_limit.tokens(controls.rate_level, controls.rate_at_ms, now_ms))
+    for limit, window in _strict_limits(controls):
+        allowed = min(allowed, max(0, limit - window.count(now_ms)))
     return allowed
 
 
@@ -35,15 +43,29 @@ def is_blocked(controls: QueueControls, active: int) -> bool:
 def rate_limited_until(controls: QueueControls, now_ms: int) -> int:
     """Return when the rate limits will allow the next job to start, or 0 if they allow it now."""
     limit = controls.settings.rate_limit
-    next_token_ms = limit.next_token_at(controls.rate_level, controls.rate_at_ms) if limit.max else 0
-    until_ms = max(controls.limited_until_ms, next_token_ms)
+    next_token_ms = limit.next_token_at(controls.rate_level, controls.rate_at_ms) if _has_bucket(controls) else 0
+    strict_ms = [window.next_start_at(starts) for starts, window in _strict_limits(controls)]
+    until_ms = max(controls.limited_until_ms, next_token_ms, *strict_ms)
     return until_ms if until_ms > now_ms else 0
 
 
 def spend_tokens(controls: QueueControls, starts: int, now_ms: int) -> QueueControls:
-    """Take one token per started job. The queue must have a rate limit."""
+    """Count started jobs against each rate limit."""
+    # Keep the windows that are not in use, because the worker that declared one may be restarting.
+    windows = {window.length_ms: window for window in controls.recent_starts if window.count(now_ms)}
+    windows |= {window.length_ms: window.with_starts(starts, now_ms) for _, window in _strict_limits(controls)}
+    controls = replace(controls, recent_starts=tuple(windows.values()))
+    if not _has_bucket(controls):
+        return controls
     level = controls.settings.rate_limit.level_after(controls.rate_level, controls.rate_at_ms, now_ms, starts)
     return replace(controls, rate_level=level, rate_at_ms=now_ms)
+
+
+def reset_worker_limits(controls: QueueControls) -> QueueControls:
+    """Forget the recent starts, except those that the queue's own limit needs."""
+    own = controls.settings.rate_limit
+    kept = [window for window in controls.recent_starts if own.strict and window.length_ms == own.window_ms]
+    return replace(controls, recent_starts=tuple(kept))
 
 
 def rewind(controls: QueueControls, back_ms: int) -> QueueControls:
@@ -52,6 +74,7 @@ def rewind(controls: QueueControls, back_ms: int) -> QueueControls:
         controls,
         rate_at_ms=max(0, controls.rate_at_ms - back_ms),
         limited_until_ms=max(0, controls.limited_until_ms - back_ms),
+        recent_starts=tuple(window.rewind(back_ms) for window in controls.recent_starts),
     )
 
 
@@ -65,3 +88,17 @@ def explain(wait: Wait, controls: QueueControls, active: int, now_ms: int) -> Wa
     if until_ms := rate_limited_until(controls, now_ms):
         return replace(wait, reason=WaitReason.RATE_LIMITED, until_at_ms=until_ms)
     return replace(wait, reason=WaitReason.CONCURRENCY) if is_blocked(controls, active) else wait
+
+
+def _has_bucket(controls: QueueControls) -> bool:
+    return bool(controls.settings.rate_limit.max) and not controls.settings.rate_limit.strict
+
+
+def _strict_limits(controls: QueueControls) -> list[tuple[int, Window]]:
+    """Return the maximum and the recent starts of each strict limit."""
+    windows = {window.length_ms: window for window in controls.recent_starts}
+    return [
+        (limit.max, windows.get(limit.window_ms) or Window(limit.window_ms))
+        for limit in (controls.settings.rate_limit, *controls.worker_limits)
+        if limit.strict
+    ]

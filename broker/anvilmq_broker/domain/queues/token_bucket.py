@@ -16,10 +16,14 @@ MAX_WINDOW_MS: Final = 86_400_000
 
 
 class RateLimit(msgspec.Struct, frozen=True, array_like=True):
-    """Allows `max` starts per window. A `max` of 0 means no limit, and the methods must not be called then."""
+    """Allows `max` starts per window. A `max` of 0 means no limit, and the methods must not be called then.
+
+    A strict limit uses `sliding_window` instead of these methods.
+    """
 
     max: int = 0
     window_ms: int = 0
+    strict: bool = False
 
     def level_after(self, level: int, at_ms: int, now_ms: int, starts: int) -> int:
         """Return the level at `now_ms`, after `starts` more jobs have started."""

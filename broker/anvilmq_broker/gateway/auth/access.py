@@ -50,6 +50,7 @@ ADMIN: Final = ("admin",)
 OPERATE: Final = ("operate",)
 FIND: Final = ("produce", "read")
 
+_UNLEASED: Final = ("without_lease", ("produce", "work"))
 _OWNED: Final = ("owner", OPERATE)
 _OWN_SCHEDULER: Final = ("scheduler.owner", OPERATE)
 _OWN_TEMPLATE: Final = ("template.owner", OPERATE)
@@ -79,9 +80,9 @@ _TABLE: Final[Mapping[str, Mapping[str, Rule]]] = {
         "ClaimJobs": Rule(WORK, QueueCheck.ITEMS),
         "SettleJobs": Rule(WORK, QueueCheck.ANYWHERE),
         "RenewLeases": Rule(WORK, QueueCheck.ANYWHERE),
-        "ReportProgress": Rule(WORK, QueueCheck.ANYWHERE),
-        "AppendJobLogs": Rule(WORK, QueueCheck.ANYWHERE),
         "SaveSteps": Rule(WORK, QueueCheck.ANYWHERE),
+        "ReportProgress": Rule(WORK, QueueCheck.ANYWHERE, override=_UNLEASED),
+        "AppendJobLogs": Rule(WORK, QueueCheck.ANYWHERE, override=_UNLEASED),
         "ListWorkers": Rule(("read", "work"), QueueCheck.LIST),
         "DrainWorker": Rule(("work", "admin"), QueueCheck.STORED),
     },

@@ -48,6 +48,8 @@ def append_deliveries(target: Any, deliveries: Sequence[Delivery]) -> None:
             message.priority = delivery.priority
         if delivery.key:
             message.idempotency_key = delivery.key
+        if delivery.custom_id:
+            message.custom_id = delivery.custom_id
         if delivery.stalled:
             message.stalled_count = delivery.stalled
         if delivery.progress_json:
@@ -85,6 +87,8 @@ def max_encoded_size(delivery: Delivery) -> int:
         size += 4 * len(delivery.progress_json)
     if delivery.headers:
         size += limits.MAX_HEADER_BYTES + 8 * len(delivery.headers)
+    if delivery.custom_id:
+        size += limits.MAX_KEY_BYTES
     if delivery.labels:
         size += 256 * len(delivery.labels)
     return size

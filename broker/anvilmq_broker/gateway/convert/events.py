@@ -89,11 +89,13 @@ def events_message(page: EventPage, *, include_payload: bool) -> pb.WatchEventsR
             finish_reason=details.finish_reason,
             due_at_ms=visible_time(details.due_at_ms),
             matched_by=details.matched_by,
+            custom_id=record.custom_id,
         )
         if details.error is not None:
             event.error.type, event.error.message = details.error
         if include_payload:
             event.progress_json = details.progress_json
+            event.result_unavailable = details.kind == Kind.COMPLETED and record.result is None
         if record.result is not None:
             event.result, event.result_content_type = record.result, record.result_content_type or JSON
     return response

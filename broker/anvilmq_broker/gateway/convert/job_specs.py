@@ -7,12 +7,13 @@ from typing import Final
 import msgspec
 from msgspec.structs import force_setattr
 
-from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.adding import History, NewJob
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import JSON
 from anvilmq_broker.gateway.convert.deduplication import parse_deduplication
 from anvilmq_broker.gateway.convert.digests import request_digest
 from anvilmq_broker.gateway.convert.policies import parse_policy, policy_message
+from anvilmq_broker.gateway.convert.settlements import parse_error
 from anvilmq_broker.gateway.errors import Rejected, invalid, payload_too_large
 from anvilmq_proto.v1 import types_pb2
 
@@ -62,6 +63,7 @@ def parse_job_spec(
         and job.order_key is None
         and len(shape) <= MAX_SHAPE_BYTES
         and job.deduplication is None
+        and not job.custom_id
     ):
         if len(shapes) >= MAX_SHAPES:
             shapes.clear()
@@ -115,7 +117,19 @@ def _parse_fields(spec: types_pb2.JobSpec, data: bytes, in_flow: bool) -> NewJob
         group_id,
         order_key,
         parse_deduplication(spec) if spec.HasField("deduplication") else None,
+        (custom_id := spec.custom_id) and validate.key(custom_id, "custom_id"),
+        _parse_history(spec, in_flow) if spec.HasField("history") else None,
     )
+
+
+def _parse_history(spec: types_pb2.JobSpec, in_flow: bool) -> History:
+    if in_flow:
+        raise invalid("history", "is not allowed in a flow; omit it")
+    if spec.HasField("deduplication"):
+        raise invalid("history", "cannot be combined with deduplication; set only one of them")
+    attempts = validate.number(spec.history.attempts, "history.attempts", 0, limits.MAX_ATTEMPTS)
+    failure = parse_error(spec.history.failure, "history.failure") if spec.history.HasField("failure") else None
+    return History(attempts, failure)
 
 
 def _validate_group(spec: types_pb2.JobSpec) -> None:

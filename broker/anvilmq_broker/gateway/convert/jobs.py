@@ -54,6 +54,7 @@ def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | No
         retrying=message.retrying,
         finished_after_ms=message.finished_after_at_ms,
         worker_id=validate.name(message.worker_id, "filter.worker_id") if message.worker_id else "",
+        custom_id=validate.plain_text(message.custom_id, "filter.custom_id", limits.MAX_KEY_BYTES),
     )
 
 
@@ -114,6 +115,7 @@ def job_message(record: JobRecord, now_ms: int, *, full: bool) -> types_pb2.Job:
         caused_by_job_id=format_job_id(record.caused_by),
         last_error=record.last_error,
         data_preview=record.data_preview,
+        custom_id=record.custom_id,
     )
     if record.node is not None:
         _set_flow_fields(message, record.node)

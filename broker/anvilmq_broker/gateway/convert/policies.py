@@ -4,20 +4,25 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import lru_cache
-from typing import Final
+from typing import Any, Final
 
 from google.protobuf.message import Message
 
 from anvilmq_broker.domain import backoff
 from anvilmq_broker.domain.jobs.policies import QUEUE_DEFAULT
 from anvilmq_broker.domain.messages.adding import PolicyPatch
+from anvilmq_broker.domain.messages.attempts import LeaseOptions, Retention
 from anvilmq_broker.domain.messages.jobs import Policy
+from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.domain.state import TERMINAL
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import proto_enum
 from anvilmq_broker.gateway.errors import invalid
 from anvilmq_proto.v1 import types_pb2
 
 _FIXED: Final = types_pb2.BACKOFF_KIND_FIXED
+_FOREVER: Final = -1
+_RETENTION: Final = ("retain_completed_ms", "retain_failed_ms", "keep_completed", "keep_failed")
 _DEFAULT_MAX_ATTEMPTS: Final = Policy().max_attempts
 
 
@@ -42,11 +47,28 @@ def _parse_encoded(encoded: bytes) -> PolicyPatch:
 
 def parse_numbers(message: Message, names: Iterable[str], path: str) -> dict[str, int]:
     """Validate the named job options, and return those that the message sets."""
-    return {
-        name: validate.number(getattr(message, name), f"{path}.{name}", *_POLICY_RANGES[name])
-        for name in names
-        if message.HasField(name)
-    }
+    return {name: _parse_number(getattr(message, name), name, path) for name in names if message.HasField(name)}
+
+
+def _parse_number(value: int, name: str, path: str) -> int:
+    if value == _FOREVER and name.startswith("retain_"):
+        return retention.FOREVER_MS
+    return validate.number(value, f"{path}.{name}".removeprefix("."), *_POLICY_RANGES[name])
+
+
+def parse_lease_options(message: Message, path: str) -> LeaseOptions | None:
+    """Parse the lease duration and stall limit that a worker declares."""
+    options = parse_numbers(message, LeaseOptions.__struct_fields__, path)
+    return LeaseOptions(**options) if options else None
+
+
+def parse_retention(policy: types_pb2.JobPolicy, path: str) -> dict[int, Retention]:
+    """Parse the retention that a worker sends with its settlements, and return it by terminal state."""
+    for field, _ in policy.ListFields():
+        if field.name not in _RETENTION:
+            raise invalid(f"{path}.{field.name}", f"is not allowed here; set only {', '.join(_RETENTION)}")
+    options: dict[str, Any] = parse_numbers(policy, _RETENTION, path)
+    return {int(state): own for state in TERMINAL if (own := Policy(**options).retention(state)) != Retention()}
 
 
 HANDLER_LIMITS: Final = ("max_attempts", "attempt_timeout_ms")
@@ -59,6 +81,8 @@ _POLICY_RANGES: Final = {
     "retain_completed_ms": (0, limits.MAX_DURATION_MS),
     "retain_failed_ms": (0, limits.MAX_DURATION_MS),
     "receipt_ttl_ms": (0, limits.MAX_DURATION_MS),
+    "keep_completed": (0, retention.MAX_COUNT),
+    "keep_failed": (0, retention.MAX_COUNT),
 }
 
 
@@ -88,9 +112,13 @@ def policy_message(policy: Policy | PolicyPatch) -> types_pb2.JobPolicy:
         ignore_handler_limits=QUEUE_DEFAULT in (policy.max_attempts, policy.attempt_timeout_ms),
         max_stalled=policy.max_stalled,
         max_starts=policy.max_starts,
-        retain_completed_ms=policy.retain_completed_ms,
-        retain_failed_ms=policy.retain_failed_ms,
+        retain_completed_ms=_FOREVER
+        if policy.retain_completed_ms == retention.FOREVER_MS
+        else policy.retain_completed_ms,
+        retain_failed_ms=_FOREVER if policy.retain_failed_ms == retention.FOREVER_MS else policy.retain_failed_ms,
         receipt_ttl_ms=policy.receipt_ttl_ms,
+        keep_completed=policy.keep_completed,
+        keep_failed=policy.keep_failed,
     )
 
 

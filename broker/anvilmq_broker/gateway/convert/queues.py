@@ -38,7 +38,7 @@ def parse_settings(config: pb.QueueConfig) -> tuple[QueueSettings, list[str]]:
     }
     for name in ("rate_limit", "group_rate_limit"):
         if config.HasField(name):
-            values[name] = parse_rate_limit(getattr(config, name), f"config.{name}")
+            values[name] = parse_rate_limit(getattr(config, name), f"config.{name}", for_group=name != "rate_limit")
     if policy := enum_or_default(pb.GroupFailurePolicy, config.on_group_failure):
         values["on_group_failure"] = policy
     if config.HasField("defaults"):

@@ -1,23 +1,31 @@
-"""Conversion of job progress and log lines."""
+"""Conversion of job progress and log lines. A `target` replaces the lease in the message."""
 
 from __future__ import annotations
 
 from anvilmq_broker.domain.messages.attempts import LogLine, Report
+from anvilmq_broker.domain.messages.common import LeaseRef
+from anvilmq_broker.domain.queues.retention import LOG_LINES_KEPT
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.settlements import parse_lease
 from anvilmq_proto.v1 import types_pb2, worker_service_pb2
 
 
-def parse_progress(message: worker_service_pb2.ReportProgressRequest) -> Report:
-    """Parse a progress update for a running attempt."""
+def parse_progress(message: worker_service_pb2.ReportProgressRequest, target: LeaseRef | None = None) -> Report:
+    """Parse a progress update."""
     text = validate.json_text(message.progress_json, "progress_json", limits.MAX_PROGRESS_BYTES)
-    return Report(parse_lease(message), text)
+    return Report(target or parse_lease(message), text)
 
 
-def parse_log_lines(message: worker_service_pb2.AppendJobLogsRequest) -> Report:
-    """Parse log lines for a running attempt. Long lines are truncated."""
-    validate.batch(len(message.lines), "lines", limits.MAX_LOG_LINES)
-    return Report(parse_lease(message), None, [_parse_log_line(line, i) for i, line in enumerate(message.lines)])
+def parse_log_lines(message: worker_service_pb2.AppendJobLogsRequest, target: LeaseRef | None = None) -> Report:
+    """Parse log lines. Long lines are truncated."""
+    keep = (
+        validate.number(message.keep_lines, "keep_lines", 0, LOG_LINES_KEPT) if message.HasField("keep_lines") else None
+    )
+    if message.lines or keep is None:
+        validate.batch(len(message.lines), "lines", limits.MAX_LOG_LINES)
+    return Report(
+        target or parse_lease(message), None, [_parse_log_line(line, i) for i, line in enumerate(message.lines)], keep
+    )
 
 
 def _parse_log_line(message: types_pb2.JobLogLine, index: int) -> LogLine:

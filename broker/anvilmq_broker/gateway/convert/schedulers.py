@@ -118,6 +118,8 @@ _NOT_IN_TEMPLATES: Final = {
     "idempotency_key": "is not allowed in a scheduled job, because each tick already runs at most once; omit it",
     "idempotency_mode": "is not allowed in a scheduled job, because each tick already runs at most once; omit it",
     "deduplication": "is not allowed in a scheduled job; use concurrency_policy instead",
+    "custom_id": "is not allowed in a scheduled job, because every run would have the same ID; omit it",
+    "history": "is not allowed in a scheduled job; omit it",
     "order_key": "is not allowed in a scheduled job, because runs are ordered by arrival; omit it",
     "run_at_ms": "is not allowed in a scheduled job; use delay_ms to run after the scheduled time",
     "expires_at_ms": "is not allowed in a scheduled job, because it is an absolute time; use expires_after_ms",

@@ -68,14 +68,22 @@ def _parse_other_outcome(item: worker_service_pb2.Settlement, outcome: int, ref:
         retry_after = None
         if item.HasField("retry_after_ms"):
             retry_after = validate.duration(item.retry_after_ms, "retry_after_ms", limits.MAX_BACKOFF_MS)
-        error = _parse_error(item.error) if item.HasField("error") else None
+        error = parse_error(item.error) if item.HasField("error") else None
         return Settlement(
             ref.number, ref.created_ms, ref.token, SettleOutcome.FAIL, b"", "", error, item.non_retryable, retry_after
         )
     if outcome == worker_service_pb2.SETTLE_OUTCOME_RELEASE:
         delay = validate.duration(item.delay_ms, "delay_ms")
         reason = validate.text(item.reason, "reason", limits.MAX_REASON_BYTES)
-        return Settlement(ref.number, ref.created_ms, ref.token, SettleOutcome.RELEASE, delay_ms=delay, reason=reason)
+        return Settlement(
+            ref.number,
+            ref.created_ms,
+            ref.token,
+            SettleOutcome.RELEASE,
+            delay_ms=delay,
+            reason=reason,
+            uncounted=item.uncounted,
+        )
     if outcome == worker_service_pb2.SETTLE_OUTCOME_AWAIT_CHILDREN:
         return Settlement(ref.number, ref.created_ms, ref.token, SettleOutcome.AWAIT_CHILDREN)
     if outcome == worker_service_pb2.SETTLE_OUTCOME_SUSPEND:
@@ -97,12 +105,13 @@ def _check_result(result: bytes, content_type: str) -> str:
     return "" if content_type == JSON else content_type
 
 
-def _parse_error(message: types_pb2.JobError) -> ErrorInfo:
+def parse_error(message: types_pb2.JobError, field: str = "error") -> ErrorInfo:
+    """Validate an error, and truncate its parts to their limits."""
     if message.details_json:
-        validate.json_text(message.details_json, "error.details_json", limits.MAX_ERROR_DETAILS_BYTES)
+        validate.json_text(message.details_json, f"{field}.details_json", limits.MAX_ERROR_DETAILS_BYTES)
     return ErrorInfo(
-        validate.truncate(validate.without_nul(message.type, "error.type"), limits.MAX_ERROR_TYPE_BYTES),
-        validate.truncate(validate.without_nul(message.message, "error.message"), limits.MAX_ERROR_MESSAGE_BYTES),
-        validate.truncate_start(validate.without_nul(message.stack, "error.stack"), limits.MAX_ERROR_STACK_BYTES),
+        validate.truncate(validate.without_nul(message.type, f"{field}.type"), limits.MAX_ERROR_TYPE_BYTES),
+        validate.truncate(validate.without_nul(message.message, f"{field}.message"), limits.MAX_ERROR_MESSAGE_BYTES),
+        validate.truncate_start(validate.without_nul(message.stack, f"{field}.stack"), limits.MAX_ERROR_STACK_BYTES),
         message.details_json,
     )

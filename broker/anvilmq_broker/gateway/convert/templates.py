@@ -29,7 +29,8 @@ from anvilmq_proto.v1 import types_pb2
 
 MAX_PARAMETERS: Final = 64
 MAX_VALUES: Final = 64
-_ABSOLUTE: Final = {
+_PER_RUN: Final = {
+    "custom_id": "is not allowed in a template, because every run would have the same ID; omit it",
     "order_key": "is not allowed in a template, because it is an absolute time; omit it",
     "run_at_ms": "is not allowed in a template, because it is an absolute time; use delay_ms",
     "expires_at_ms": "is not allowed in a template, because it is an absolute time; use expires_after_ms",
@@ -50,7 +51,7 @@ def parse_template(context: Context, call: Call, template: pb.FlowTemplate) -> T
     if (rejection := parameters.check(declared, "template.parameters")) is not None:
         raise Rejected(rejection)
     try:
-        _reject_absolute_times(template.root, "template.root")
+        _reject_per_run_fields(template.root, "template.root")
         nodes = FlowParser(context, call).read_template(template.root, "template.root")
     except Rejected as error:
         if error.rejection.reason != "INVALID_FIELD":
@@ -71,12 +72,12 @@ def _parse_parameter(parameter: pb.FlowParameter, field: str) -> parameters.Para
     )
 
 
-def _reject_absolute_times(node: types_pb2.FlowNode, path: str) -> None:
-    for field, problem in _ABSOLUTE.items():
+def _reject_per_run_fields(node: types_pb2.FlowNode, path: str) -> None:
+    for field, problem in _PER_RUN.items():
         if getattr(node.job, field):
             raise invalid(f"{path}.job.{field}", problem)
     for index, child in enumerate(node.children):
-        _reject_absolute_times(child, f"{path}.children[{index}]")
+        _reject_per_run_fields(child, f"{path}.children[{index}]")
 
 
 def parse_parameters(text: str, field: str) -> str:

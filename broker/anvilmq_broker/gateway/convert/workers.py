@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.messages.attempts import WorkerIdentity
 from anvilmq_broker.domain.messages.workers import HandlerLimits, Pool, WorkerRecord
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.auth.tokens import Caller
-from anvilmq_broker.gateway.convert.policies import HANDLER_LIMITS, parse_numbers
+from anvilmq_broker.gateway.convert.policies import HANDLER_LIMITS, parse_lease_options, parse_numbers
+from anvilmq_broker.gateway.convert.rate_limits import parse_rate_limit
 from anvilmq_broker.gateway.errors import too_many_entries
 from anvilmq_proto.v1 import worker_service_pb2
 
@@ -30,7 +33,9 @@ def parse_pool(message: worker_service_pb2.Pool, field: str) -> Pool:
     if message.handlers:
         validate.batch(len(message.handlers), f"{field}.handlers", limits.MAX_POOL_HANDLERS, too_many_entries)
     handlers = [_parse_handler(handler, f"{field}.handlers[{index}]") for index, handler in enumerate(message.handlers)]
-    return Pool(message.id, queues, message.concurrency, handlers)
+    limit = parse_rate_limit(message.rate_limit, f"{field}.rate_limit")
+    strict_limit, leases = replace(limit, strict=bool(limit.max)), parse_lease_options(message, field)
+    return Pool(message.id, queues, message.concurrency, handlers, leases, strict_limit, message.report_failures)
 
 
 def _parse_handler(message: worker_service_pb2.HandlerLimits, field: str) -> HandlerLimits:

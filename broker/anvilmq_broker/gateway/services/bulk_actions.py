@@ -18,6 +18,7 @@ from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.jobs import parse_job_filter
 from anvilmq_broker.gateway.errors import Rejected, invalid
+from anvilmq_broker.gateway.services.jobs import check_retry_options
 from anvilmq_proto.v1 import job_service_pb2 as job_pb
 from anvilmq_proto.v1 import queue_service_pb2 as queue_pb
 
@@ -36,7 +37,13 @@ QueueRequest = queue_pb.DrainQueueRequest | queue_pb.CleanQueueRequest | queue_p
 async def retry_jobs(context: Context, call: Call, request: job_pb.RetryJobsRequest) -> job_pb.RetryJobsResponse:
     """Retry the finished jobs that match a filter."""
     states = _parse_states(request.filter.states or [State.FAILED], TERMINAL)
-    command = BulkBatch(BulkAction.RETRY, _job_filter(call, request, states), reset_attempts=request.reset_attempts)
+    check_retry_options(request)
+    command = BulkBatch(
+        BulkAction.RETRY,
+        _job_filter(call, request, states),
+        reset_attempts=request.reset_attempts,
+        keep_attempts=request.keep_attempts,
+    )
     result, page = await _run(context, call, request, command)
     return job_pb.RetryJobsResponse(retried_count=result.changed, **_skip_fields(result), **page)
 
@@ -68,9 +75,15 @@ async def delete_jobs(context: Context, call: Call, request: job_pb.DeleteJobsRe
 
 
 async def drain_queue(context: Context, call: Call, request: queue_pb.DrainQueueRequest) -> queue_pb.DrainQueueResponse:
-    """Delete the jobs in a queue that have never started."""
+    """Delete a queue's waiting jobs. By default, those that have started before are kept."""
     states = [State.WAITING, State.DELAYED] if request.include_delayed else [State.WAITING]
-    result, page = await _run(context, call, request, BulkBatch(BulkAction.DRAIN, _queue_filter(call, request, states)))
+    command = BulkBatch(
+        BulkAction.DRAIN,
+        _queue_filter(call, request, states),
+        include_started=request.include_started,
+        remove_parents=request.remove_parents,
+    )
+    result, page = await _run(context, call, request, command)
     return queue_pb.DrainQueueResponse(removed_count=result.changed, **_skip_fields(result), **page)
 
 
@@ -82,15 +95,23 @@ async def clean_queue(context: Context, call: Call, request: queue_pb.CleanQueue
         group_id=request.group_id and validate.key(request.group_id, "group_id"),
     )
     age_ms = validate.duration(request.older_than_ms, "older_than_ms")
-    result, page = await _run(context, call, request, BulkBatch(BulkAction.CLEAN, job_filter, older_than_ms=age_ms))
-    return queue_pb.CleanQueueResponse(removed_count=result.changed, **_skip_fields(result), **page)
+    command = BulkBatch(BulkAction.CLEAN, job_filter, older_than_ms=age_ms, include_ids=request.include_ids)
+    result, page = await _run(context, call, request, command)
+    return queue_pb.CleanQueueResponse(
+        removed_count=result.changed, removed_ids=result.ids, **_skip_fields(result), **page
+    )
 
 
 async def obliterate_queue(
     context: Context, call: Call, request: queue_pb.ObliterateQueueRequest
 ) -> queue_pb.ObliterateQueueResponse:
     """Delete a queue and everything in it."""
-    command = BulkBatch(BulkAction.OBLITERATE, _queue_filter(call, request, []), force=request.force)
+    command = BulkBatch(
+        BulkAction.OBLITERATE,
+        _queue_filter(call, request, []),
+        force=request.force,
+        remove_schedulers=request.remove_schedulers,
+    )
     if request.confirm != request.queue:
         raise Rejected(Rejection("CONFIRMATION_MISMATCH", f"must be the queue's name, {request.queue!r}", "confirm"))
     result, page = await _run(context, call, request, command)
@@ -118,6 +139,7 @@ async def _run(
             total.skipped + batch.skipped,
             batch.skip_reasons | total.skip_reasons,
             batch.next,
+            total.ids + batch.ids,
         )
         if total.next is None or context.clock.monotonic_ms() >= deadline_ms:
             break

@@ -213,6 +213,7 @@ def _child(child: Child) -> pb.ChildValue:
         queue=child.queue,
         name=child.name,
         state=proto_enum(child.state),
+        custom_id=child.custom_id,
     )
     if child.state == State.COMPLETED:
         message.value = child.value

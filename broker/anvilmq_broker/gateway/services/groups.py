@@ -42,7 +42,7 @@ async def update_group(context: Context, _call: Call, request: pb.UpdateGroupReq
     command = messages.UpdateGroup(
         *_key(request),
         request.concurrency if request.HasField("concurrency") else None,
-        parse_rate_limit(request.rate_limit, "rate_limit") if request.HasField("rate_limit") else None,
+        parse_rate_limit(request.rate_limit, "rate_limit", for_group=True) if request.HasField("rate_limit") else None,
     )
     result = await context.submit(command, messages.GroupFound)
     return pb.UpdateGroupResponse(group=group_message(result.group))

@@ -19,6 +19,7 @@ from anvilmq_broker.domain.messages.jobs import (
     DeletedJobs,
     DeleteJob,
     GetJob,
+    JobFilter,
     JobFound,
     JobPage,
     JobRecord,
@@ -184,8 +185,21 @@ def fill(response: Any, batch: Batch, added: AddedJobs) -> None:
 async def get_job(context: Context, call: Call, request: pb.GetJobRequest) -> pb.GetJobResponse:
     """Return a job, including the reason it is waiting."""
     full = request.view != types_pb2.JOB_VIEW_BASIC
-    record = await _find(context, call, request.job_id, full=full, wait=True)
+    job_id = await _resolve_custom_id(context, call, request) if request.custom_id else request.job_id
+    record = await _find(context, call, job_id, full=full, wait=True)
     return pb.GetJobResponse(job=job_message(record, context.clock.wall_ms(), full=full))
+
+
+async def _resolve_custom_id(context: Context, call: Call, request: pb.GetJobRequest) -> str:
+    if request.job_id:
+        raise invalid("custom_id", "cannot be combined with job_id; set only one of them")
+    queue, custom_id = validate.queue(request.queue), validate.key(request.custom_id, "custom_id")
+    call.caller.require(call.scopes, queue)
+    page = await context.query(ListJobs(JobFilter(queue=queue, custom_id=custom_id), skip_total=True), JobPage)
+    if not page.jobs:
+        message = f"queue {queue!r} has no job with custom ID {custom_id!r}; it was removed or never existed"
+        raise Rejected(Rejection("JOB_NOT_FOUND", message, "custom_id", {"queue": queue, "custom_id": custom_id}))
+    return ids.encode(page.jobs[0].created_ms, page.jobs[0].number)
 
 
 async def wait_job(context: Context, call: Call, request: pb.WaitJobRequest) -> pb.WaitJobResponse:
@@ -263,11 +277,27 @@ async def cancel_job(context: Context, call: Call, request: pb.CancelJobRequest)
 
 async def retry_job(context: Context, call: Call, request: pb.RetryJobRequest) -> pb.RetryJobResponse:
     """Run a finished job again."""
+    check_retry_options(request)
+    if request.if_state and int(request.if_state) not in TERMINAL:
+        raise invalid("if_state", "must be completed, failed or cancelled")
     ref = await find_ref(context, call, request.job_id)
-    result = await context.submit(
-        RetryJob(ref, request.reset_attempts, restart=request.restart, allowed=call.allowed), RetriedJob
+    command = RetryJob(
+        ref,
+        request.reset_attempts,
+        restart=request.restart,
+        allowed=call.allowed,
+        if_state=proto_enum(request.if_state),
+        keep_attempts=request.keep_attempts,
+        lifo=request.lifo,
     )
+    result = await context.submit(command, RetriedJob)
     return pb.RetryJobResponse(state=proto_enum(result.state))
+
+
+def check_retry_options(request: pb.RetryJobRequest | pb.RetryJobsRequest) -> None:
+    """Reject a retry whose options contradict each other."""
+    if request.reset_attempts and request.keep_attempts:
+        raise invalid("keep_attempts", "cannot be combined with reset_attempts; set only one of them")
 
 
 async def delete_job(context: Context, call: Call, request: pb.DeleteJobRequest) -> pb.DeleteJobResponse:

@@ -108,7 +108,9 @@ async def rate_limit_for(context: Context, call: Call, request: pb.RateLimitForR
     if request.group_id:
         return await groups.rate_limit_for(context, call, request)
     command = LimitQueue(
-        validate.queue(request.queue), validate.duration(request.duration_ms, "duration_ms", MAX_WINDOW_MS)
+        validate.queue(request.queue),
+        validate.duration(request.duration_ms, "duration_ms", MAX_WINDOW_MS),
+        request.reset_worker_limits,
     )
     result = await context.submit(command, QueueChanged)
     return pb.RateLimitForResponse(until_at_ms=result.controls.limited_until_ms)

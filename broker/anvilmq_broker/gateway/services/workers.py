@@ -14,6 +14,7 @@ from anvilmq_broker.domain.messages.attempts import (
     Delivery,
     Renew,
     Renewed,
+    Reported,
     Settle,
     Settled,
     Settlement,
@@ -26,10 +27,12 @@ from anvilmq_broker.gateway.auth import disclosure
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import proto_enum
 from anvilmq_broker.gateway.convert.deliveries import append_deliveries, append_interrupts, count_fitting, lease_of
+from anvilmq_broker.gateway.convert.policies import parse_lease_options, parse_retention
 from anvilmq_broker.gateway.convert.reports import parse_log_lines, parse_progress
 from anvilmq_broker.gateway.convert.settlements import SettlementParser, parse_lease
 from anvilmq_broker.gateway.convert.workers import parse_worker, worker_message
 from anvilmq_broker.gateway.errors import Rejected, low_memory, scope_missing, too_many_entries, with_index, with_prefix
+from anvilmq_broker.gateway.services import jobs
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1 import worker_service_pb2 as pb
 
@@ -97,7 +100,7 @@ async def claim_jobs(context: Context, call: Call, request: pb.ClaimJobsRequest)
     requested_ms = validate.number(request.wait_ms, "wait_ms", 0, limits.MAX_WAIT_MS)
     claim_id = validate.plain_text(request.claim_id, "claim_id", limits.MAX_PRODUCER_ID_BYTES)
     wait_ms = call.wait_ms(requested_ms, context.clock.monotonic_ms())
-    claim = Claim(worker, queues, max_jobs, wait_ms, claim_id)
+    claim = Claim(worker, queues, max_jobs, wait_ms, claim_id, parse_lease_options(request, ""))
     # If a claim without an ID is cancelled, the IPC client returns its jobs without using up an attempt.
     claimed = await context.long_poll(context.submit(claim, Claimed), lambda: call.reauthorize(queues))
     try:
@@ -134,18 +137,27 @@ async def renew_leases(context: Context, _call: Call, request: pb.RenewLeasesReq
     return batch.response(await context.submit(batch.command, Renewed))
 
 
-async def report_progress(
-    context: Context, _call: Call, request: pb.ReportProgressRequest
-) -> pb.ReportProgressResponse:
-    """Store the progress of a running attempt."""
-    await context.submit(parse_progress(request), Done)
+async def report_progress(context: Context, call: Call, request: pb.ReportProgressRequest) -> pb.ReportProgressResponse:
+    """Store a job's progress."""
+    await context.submit(parse_progress(request, await _unleased_target(context, call, request)), Done)
     return pb.ReportProgressResponse()
 
 
-async def append_job_logs(context: Context, _call: Call, request: pb.AppendJobLogsRequest) -> pb.AppendJobLogsResponse:
-    """Store log lines for a running attempt."""
-    await context.submit(parse_log_lines(request), Done)
-    return pb.AppendJobLogsResponse()
+async def append_job_logs(context: Context, call: Call, request: pb.AppendJobLogsRequest) -> pb.AppendJobLogsResponse:
+    """Store a job's log lines."""
+    report = parse_log_lines(request, await _unleased_target(context, call, request))
+    result = await context.submit(msgspec.structs.replace(report, count_lines=True), Reported)
+    return pb.AppendJobLogsResponse(line_count=result.line_count)
+
+
+async def _unleased_target(
+    context: Context, call: Call, request: pb.ReportProgressRequest | pb.AppendJobLogsRequest
+) -> LeaseRef | None:
+    """Authorize the job's queue if the request has no lease to prove its right to write."""
+    if not request.without_lease:
+        return None
+    ref = await jobs.find_ref(context, call, request.job_id)
+    return LeaseRef(ref.number, ref.created_ms, "")
 
 
 async def list_workers(context: Context, call: Call, request: pb.ListWorkersRequest) -> pb.ListWorkersResponse:
@@ -193,7 +205,8 @@ def settle_batch(request: pb.SettleJobsRequest, path: str = "", *, may_linger: b
         else:
             if request_indexes is not None:
                 request_indexes.append(index)
-    command = Settle(valid, may_linger) if valid else None
+    retention = parse_retention(request.retention, f"{path}retention") if request.HasField("retention") else None
+    command = Settle(valid, may_linger, retention) if valid else None
     return SettleBatch(seq, len(request.settlements), command, request_indexes, rejections)
 
 

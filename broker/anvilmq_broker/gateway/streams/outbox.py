@@ -16,6 +16,7 @@ from anvilmq_broker.gateway.convert.deliveries import (
     lease_of,
     max_encoded_size,
 )
+from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1 import worker_service_pb2 as pb
 
 _ERROR_BYTES: Final = 512
@@ -36,6 +37,7 @@ class Outbox:
         """Approximate size of the buffered deliveries."""
         self._renewed: deque[pb.RenewLeasesResponse] = deque()
         self._interrupts: deque[Interrupt] = deque()
+        self._setbacks: deque[types_pb2.Job] = deque()
         self._drained: list[int] | None = None
         self._go_away: pb.WorkResponse.GoAway | None = None
         self._pong: int | None = None
@@ -48,6 +50,7 @@ class Outbox:
             or self._deliveries
             or self._renewed
             or self._interrupts
+            or self._setbacks
             or self._opened is not None
             or self._drained is not None
             or self._go_away is not None
@@ -79,6 +82,11 @@ class Outbox:
     def interrupts(self, interrupts: Iterable[Interrupt]) -> None:
         """Queue requests to stop running attempts."""
         self._interrupts.extend(interrupts)
+
+    def setbacks(self, jobs: Sequence[types_pb2.Job]) -> None:
+        """Queue jobs that the broker has failed, or has requeued after a stall."""
+        self._setbacks += jobs
+        self.backlog_bytes += sum(job.ByteSize() for job in jobs)
 
     def drained(self, pools: Iterable[int]) -> None:
         """Queue a confirmation that these pools will receive no jobs after those already buffered."""
@@ -117,6 +125,11 @@ class Outbox:
                 count = min(len(self._interrupts), _MAX_INTERRUPTS)
                 append_interrupts(frame.interrupts, [self._interrupts.popleft() for _ in range(count)])
             self._take_control_messages(frame)
+            if self._setbacks and not frame.ListFields():
+                # A job with its payload and attempts can fill a whole frame.
+                job = self._setbacks.popleft()
+                self.backlog_bytes -= job.ByteSize()
+                (frame.failures if job.state == types_pb2.JOB_STATE_FAILED else frame.stalls).append(job)
         return frame.SerializeToString(), sent
 
     def _take_settled(self, frame: pb.WorkResponse, remaining: int) -> int:

@@ -105,4 +105,5 @@ def _merge(buffered: Report | None, report: Report) -> Report:
     if buffered is None:
         return report
     progress = report.progress_json if report.progress_json is not None else buffered.progress_json
-    return Report(report.lease, progress, [*buffered.lines, *report.lines][-LOG_LINES_KEPT:])
+    keep = report.keep_lines if report.keep_lines is not None else None if report.lines else buffered.keep_lines
+    return Report(report.lease, progress, [*buffered.lines, *report.lines][-LOG_LINES_KEPT:], keep)

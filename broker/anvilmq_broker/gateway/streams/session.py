@@ -33,11 +33,13 @@ from anvilmq_broker.domain.messages.workers import (
     Pool,
     SessionEnded,
     SessionSeen,
+    Setbacks,
     Undeliver,
 )
 from anvilmq_broker.gateway import features, limits, validate
 from anvilmq_broker.gateway.context import Call, Context, Handle, unwrap
 from anvilmq_broker.gateway.convert.deliveries import append_interrupts, lease_of
+from anvilmq_broker.gateway.convert.jobs import job_message
 from anvilmq_broker.gateway.convert.reports import parse_log_lines, parse_progress
 from anvilmq_broker.gateway.convert.workers import parse_pool, parse_worker
 from anvilmq_broker.gateway.errors import (
@@ -349,6 +351,10 @@ class Session:
                     self._requeue_unsent()
             case Interrupts():
                 outbox.interrupts(notice.interrupts)
+            case Setbacks():
+                now_ms = self._context.clock.wall_ms()
+                outbox.setbacks([job_message(job, now_ms, full=job.policy is not None) for job in notice.jobs])
+                self._watch_backlog(self._max_backlog_bytes)
             case Drained():
                 outbox.drained(notice.pools or self._pools)
             case Opened():

@@ -109,9 +109,14 @@ def _scan(db: Database, after: Position, wanted: EventFilter) -> tuple[list[Even
 def _add_links(db: Database, records: list[EventRecord]) -> None:
     numbers = list({record.job.number for record in records if record.job})
     links = {number: columns for number, *columns in db.run_each("links_of_jobs", numbers)} if numbers else {}
-    for record in records if links else ():
-        if record.job and record.job.number in links:
-            scheduler, tick_ms, group_id, flow_number, flow_created_ms = links[record.job.number]
+    removed: dict[int, str] = dict(db.run_each("removed_custom_ids", numbers)) if numbers else {}
+    for record in records if links or removed else ():
+        if record.job is None:
+            continue
+        record.custom_id = removed.get(record.job.number, "")
+        if record.job.number in links:
+            scheduler, tick_ms, group_id, flow_number, flow_created_ms, custom_id = links[record.job.number]
+            record.custom_id = custom_id or record.custom_id
             record.details = replace(
                 record.details,
                 scheduler=scheduler or "",
@@ -124,7 +129,8 @@ def _add_links(db: Database, records: list[EventRecord]) -> None:
 def _add_payload(db: Database, record: EventRecord) -> None:
     details, job = record.details, record.job
     if job and details.kind == Kind.COMPLETED:
-        for content_type, data in db.run("result_of_completion", job.number, record.position.at_ms):
+        completion = (job.number, record.position.at_ms)
+        for content_type, data in db.run("result_of_completion", *completion) or db.run("removed_result", *completion):
             record.result, record.result_content_type = data or b"", content_type or ""
     elif job and details.kind == Kind.PROGRESS and not details.progress_json:
         record.details = replace(details, progress_json=db.scalar("get_progress", job.number) or "")

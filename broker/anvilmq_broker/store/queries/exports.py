@@ -66,6 +66,7 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
             export_rows.scheduler_row(stored.number, stored.definition)
             for stored in sorted(map(scheduler_rows.to_stored, db.run("schedulers_after", "", _ALL_LINES)), key=_number)
         ],
+        "removed_jobs": db.run("export_removed_jobs"),
         "pending_steps": db.run("all_steps"),
         "ticks": db.run("export_ticks"),
         "triggers": db.run("export_triggers"),

@@ -112,7 +112,8 @@ def _children(cache: Cache, db: Database, query: GetChildren) -> ChildPage | Rej
 def _each_child(cache: Cache, db: Database, query: GetChildren) -> Iterator[Child]:
     after = query.after
     while rows := db.run("children_page", query.ref.number, after, _PAGE):
-        for key, number, created_ms, queue_id, name, state, reason, message, value, content_type, *error in rows:
+        for key, number, created_ms, queue_id, name, state, reason, message, value, content_type, *rest in rows:
+            custom_id, *error = rest
             yield Child(
                 key=key,
                 ref=JobRef(number, created_ms),
@@ -124,6 +125,7 @@ def _each_child(cache: Cache, db: Database, query: GetChildren) -> Iterator[Chil
                 finish_reason=reason or 0,
                 finish_message=message or "",
                 error=job_rows.to_error(error),
+                custom_id=custom_id or "",
             )
         if len(rows) < _PAGE:
             return

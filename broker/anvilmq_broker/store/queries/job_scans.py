@@ -45,6 +45,7 @@ class Candidate(msgspec.Struct, gc=False):
     starts: int = 0
     details: filters.Details = filters.Details()
     started_at_ms: int = 0
+    custom_id: str = ""
 
     @property
     def terminal(self) -> bool:
@@ -57,6 +58,9 @@ def scan(cache: Cache, db: Database, query: ListJobs, *, skip_empty: bool = Fals
     `skip_empty` relies on the committed job counts, so it must not be set inside a transaction.
     """
     job_filter = query.filter
+    if job_filter.custom_id:
+        yield from _with_custom_id(cache, db, query)
+        return
     if query.by_finish_time:
         yield from _by_finish_time(cache, db, query, _scopes(cache, job_filter, job_filter.states))
         return
@@ -92,6 +96,19 @@ def scan(cache: Cache, db: Database, query: ListJobs, *, skip_empty: bool = Fals
     yield from _merge_states(
         cache, db, [(queue.id, state) for state in _stored_states(job_filter.states, queue)], query
     )
+
+
+def _with_custom_id(cache: Cache, db: Database, query: ListJobs) -> list[Candidate]:
+    """Look up the filter's custom ID in each queue that it can match."""
+    wanted = query.filter
+    names = [wanted.queue] if wanted.queue else cache.queues
+    keys = [(cache.queues[name].id, wanted.custom_id) for name in names if name in cache.queues]
+    jobs = load_candidates(cache, db, [row[2] for row in db.run_rows("find_custom_ids", keys)] if keys else [])
+    order = _finish_order if query.by_finish_time else lambda job: (0, job.number)
+    if query.after is not None:
+        start = (query.after_finished_ms if query.by_finish_time else 0, query.after)
+        jobs = [job for job in jobs if (order(job) > start if query.oldest_first else order(job) < start)]
+    return sorted(jobs, key=order, reverse=not query.oldest_first)
 
 
 def _scopes(cache: Cache, job_filter: JobFilter, states: Sequence[State]) -> list[tuple[int, int]]:
@@ -181,7 +198,7 @@ def load_candidates(cache: Cache, db: Database, numbers: list[int]) -> list[Cand
 def _to_candidate(cache: Cache, row: Row) -> Candidate:
     (
         number, created, queue_id, name, state, run_at, finished, reason, key, labels, scheduler, flow_id,
-        flow_created_ms, group_id, starts, worker_id, error, started_at,
+        flow_created_ms, group_id, starts, worker_id, error, started_at, custom_id,
     ) = row  # fmt: skip
     # A bulk action can see, but never selects, a job whose queue was created by the open transaction.
     queue = cache.queue_names.get(queue_id, "")
@@ -192,6 +209,7 @@ def _to_candidate(cache: Cache, row: Row) -> Candidate:
         number, created, queue, name, _STATES[state], run_at, finished or 0, reason or 0, key or "",
         job_rows.unpack_strings(labels), scheduler or "", flow, group_id or "", starts,
         filters.Details("the attempt failed" if error == "" else error or "", worker_id or ""), started_at or 0,
+        custom_id or "",
     )  # fmt: skip
 
 

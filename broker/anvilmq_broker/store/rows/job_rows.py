@@ -42,6 +42,8 @@ _UNSET: Final = [
     for column in job_columns.OF_JOB
 ]
 """Each column with the value of its field that need not be inserted."""
+_get_retention: Final = attrgetter("retain_completed_ms", "retain_failed_ms", "keep_completed", "keep_failed")
+_NO_RETENTION: Final = _get_retention(policies.DEFAULT)
 _POLICY_SPAN: Final = _span(job_columns.OF_POLICY)
 _PARTS: Final = [
     (field, get_args(_FIELD_INFO[field].type)[0], [column.name for column in columns], _span(columns))
@@ -69,7 +71,7 @@ def job_flags(job: Job) -> int:
     if job.absolute_start or job.absolute_expiry:
         bits |= schema.DATED | (0 if job.absolute_start else schema.RELATIVE_DELAY)
         bits |= 0 if job.absolute_expiry else schema.RELATIVE_EXPIRY
-    if job.policy.retain_completed_ms is not None or job.policy.retain_failed_ms is not None:
+    if job.policy is not policies.DEFAULT and _get_retention(job.policy) != _NO_RETENTION:
         bits |= schema.OWN_RETENTION
     if job.deduplication is not None:
         bits |= schema.DEDUPLICATED | (schema.SUCCESSOR if job.successor else 0)
@@ -270,6 +272,7 @@ class DeliveryRow(msgspec.Struct, gc=False):
     priority: int
     group_id: str | None
     order_key: int | None
+    custom_id: str | None
     size: int
     data: bytes | None
 
@@ -280,5 +283,5 @@ class DeliveryRow(msgspec.Struct, gc=False):
             self.max_attempts, self.lease_ms, self.attempt_timeout_ms, unpack_strings(self.headers), unpack_strings(self.labels),
             self.priority, self.key or "", self.starts, self.stalled, self.progress or "",
             group_id=self.group_id or "", order_key=self.order_key or 0,
-            scheduler=self.scheduler or "", tick_at_ms=self.tick_ms or 0, node=node,
+            scheduler=self.scheduler or "", tick_at_ms=self.tick_ms or 0, node=node, custom_id=self.custom_id or "",
         )  # fmt: skip

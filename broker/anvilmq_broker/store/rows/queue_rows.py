@@ -8,10 +8,13 @@ import msgspec
 
 from anvilmq_broker.domain.messages.adding import PolicyPatch
 from anvilmq_broker.domain.messages.queues import QueueControls, QueueSettings
+from anvilmq_broker.domain.queues.sliding_window import Window
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows.job_rows import unpack_policy_patch
 from anvilmq_broker.store.rows.scheduler_rows import decode_owner
+
+_unpack_starts = msgspec.msgpack.Decoder(tuple[Window, ...]).decode
 
 
 def load_all(db: Database) -> Iterator[tuple[int, str, QueueControls]]:
@@ -20,10 +23,10 @@ def load_all(db: Database) -> Iterator[tuple[int, str, QueueControls]]:
         queue_id, name, revision, max_active, rate_max, rate_window_ms, group_concurrency, group_rate_max,
         group_rate_window_ms, on_group_failure, ordering_delay_ms, defaults, max_completed, max_failed, max_jobs,
         paused_at, pause_reason, declared_pause_at, rate_level, rate_at, limited_until, owner, obliterated,
-        dead_letter_queue, dead_letter_job,
+        dead_letter_queue, dead_letter_job, rate_strict, recent_starts,
     ) in db.run("all_queues"):  # fmt: skip
         settings = QueueSettings(
-            max_active, RateLimit(rate_max, rate_window_ms), group_concurrency,
+            max_active, RateLimit(rate_max, rate_window_ms, bool(rate_strict)), group_concurrency,
             RateLimit(group_rate_max, group_rate_window_ms), on_group_failure, ordering_delay_ms,
             unpack_policy_patch(defaults) if defaults else PolicyPatch(), max_completed, max_failed, max_jobs,
             dead_letter_queue, dead_letter_job,
@@ -31,6 +34,7 @@ def load_all(db: Database) -> Iterator[tuple[int, str, QueueControls]]:
         controls = QueueControls(
             settings, revision, decode_owner(owner) if owner else None, paused_at, pause_reason or "",
             declared_pause_at, rate_level, rate_at, limited_until or 0, bool(obliterated),
+            _unpack_starts(recent_starts) if recent_starts else (),
         )  # fmt: skip
         yield queue_id, name, controls
 
@@ -46,5 +50,14 @@ def save(db: Database, queue_id: int, controls: QueueControls) -> None:
         settings.max_jobs, controls.paused_at_ms, controls.pause_reason, controls.declared_pause_at_ms,
         controls.rate_level, controls.rate_at_ms, controls.limited_until_ms,
         encode(controls.owner) if controls.owner else None, int(controls.obliterated),
-        settings.dead_letter_queue, settings.dead_letter_job,
+        settings.dead_letter_queue, settings.dead_letter_job, int(rate.strict), _pack_starts(controls),
     )  # fmt: skip
+
+
+def save_rate_state(db: Database, queue_id: int, controls: QueueControls) -> None:
+    """Store only the values that change when jobs start."""
+    db.run("save_queue_tokens", queue_id, controls.rate_level, controls.rate_at_ms, _pack_starts(controls))
+
+
+def _pack_starts(controls: QueueControls) -> bytes | None:
+    return msgspec.msgpack.encode(controls.recent_starts) if controls.recent_starts else None

@@ -54,6 +54,11 @@ ON CONFLICT (job_id) DO UPDATE SET progress = excluded.progress;
 SELECT j.id, coalesce((SELECT max(l.line) FROM job_logs AS l WHERE l.job_id = j.id), 0)
 FROM rows CROSS JOIN jobs AS j ON j.id = :id;
 
+-- name: count_log_lines
+-- Count a job's stored log lines. They are numbered consecutively.
+-- params: job_id int, last int
+SELECT :last + 1 - coalesce(min(line), :last + 1) FROM job_logs WHERE job_id = :job_id;
+
 -- name: insert_log_lines
 -- Append lines to a job's log.
 -- params: job_id int, attempt small

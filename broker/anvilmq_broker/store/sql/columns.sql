@@ -6,7 +6,7 @@ j.id, j.created_ms, j.queue_id, j.name, j.state, DUE_AT, j.finished_at, j.finish
         WHEN j.state IN (WAITING, DELAYED) AND j.starts > 0 THEN (
             SELECT LAST_ERROR FROM attempts AS a WHERE a.job_id = j.id ORDER BY a.start DESC LIMIT 1
         )
-    END, j.started_at
+    END, j.started_at, j.custom_id
 
 -- define: LAST_ERROR
 -- Why an attempt did not succeed, or NULL if its handler chose to continue later. 2 to 5 are attempt outcomes.
@@ -30,8 +30,8 @@ s.id, s.uid, s.name, s.suspended, s.anchor_ms, s.next_tick, s.last_tick, s.last_
     c.spec, s.last_is_flow
 
 -- define: PRUNING_COLUMNS
--- A finished job, and whether it is still needed.
-id, IS_NEEDED, queue_id, state, prune_at
+-- A finished job, whether it is still needed, and whether `remember_removed_jobs` applies to it.
+id, IS_NEEDED, queue_id, state, prune_at, CASE WHEN custom_id IS NULL AND keep_completed IS NULL THEN 0 ELSE 1 END
 
 -- define: IS_NEEDED
 -- Whether a finished job has a parent that has not completed, or is halting its group. Either way it may be retried.
@@ -46,7 +46,7 @@ id, IS_NEEDED, queue_id, state, prune_at
 -- The fields of job_rows.DeliveryRow, except for the payload, which comes last.
 j.id, j.created_ms, j.name, j.state, j.attempt, j.max_attempts, j.lease_ms, j.attempt_timeout_ms, j.starts, j.stalled,
     b.content_type, b.headers, b.labels, b.idempotency_key, p.progress, j.run_at, j.scheduler, j.tick_ms, j.traits,
-    j.priority, j.group_id, j.order_key, length(b.data)
+    j.priority, j.group_id, j.order_key, j.custom_id, length(b.data)
 
 -- define: DUE_AT
 -- When a job is due, including its queue's ordering delay. This matches `groups.due_at`.

@@ -21,11 +21,11 @@ SELECT first, at_ms, body FROM events
 WHERE first >= (SELECT max(first) FROM events WHERE first <= :low) AND first <= :high ORDER BY first;
 
 -- name: links_of_jobs
--- Get the scheduler, group and flow of the jobs that have any.
+-- Get the scheduler, group, flow and custom ID of the jobs that have any.
 -- each: id int
-SELECT j.id, j.scheduler, j.tick_ms, j.group_id, j.flow_id, j.flow_created_ms
+SELECT j.id, j.scheduler, j.tick_ms, j.group_id, j.flow_id, j.flow_created_ms, j.custom_id
 FROM rows CROSS JOIN jobs AS j ON j.id = :id
-WHERE coalesce(j.tick_ms, j.order_key, j.flow_created_ms) IS NOT NULL;
+WHERE coalesce(j.tick_ms, j.order_key, j.flow_created_ms) IS NOT NULL OR j.custom_id IS NOT NULL;
 
 -- name: result_of_completion
 -- Get a job's result, unless the job has been retried since it completed at the given time.

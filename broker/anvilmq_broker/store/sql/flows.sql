@@ -128,7 +128,7 @@ WHERE e.parent_id = :parent_id AND e.held = 1 AND e.policy = BLOCK_PARENT AND c.
 -- params: parent_id int, after int, page small
 SELECT
     e.key, c.id, c.created_ms, c.queue_id, c.name, c.state, c.finish_reason, c.finish_message, r.data, r.content_type,
-    a.error_type, a.error_message, a.error_stack, a.error_details
+    c.custom_id, a.error_type, a.error_message, a.error_stack, a.error_details
 FROM edges AS e CROSS JOIN jobs AS c ON c.id = e.child_id
 LEFT JOIN results AS r ON r.job_id = c.id AND c.state = COMPLETED
 LEFT JOIN attempts AS a ON a.job_id = c.id AND c.state IN (FAILED, CANCELLED)

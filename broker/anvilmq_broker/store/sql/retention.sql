@@ -28,6 +28,36 @@ ORDER BY finished_at, id LIMIT :page;
 SELECT PRUNING_COLUMNS FROM jobs
 WHERE prune_at IS NOT NULL AND pinned = 0 AND prune_at <= :now_ms ORDER BY prune_at, id LIMIT :page;
 
+-- name: beyond_retention_count
+-- List the finished jobs that have a retention count and are not among the newest `kept` such jobs.
+-- params: queue_id small, state small, kept small, page small
+SELECT PRUNING_COLUMNS FROM jobs WHERE id IN (
+    SELECT k.id FROM jobs AS k INDEXED BY jobs_retention_count
+    WHERE k.queue_id = :queue_id AND k.state = :state
+    AND CASE WHEN k.state = COMPLETED THEN k.keep_completed WHEN k.state > COMPLETED THEN k.keep_failed END > 0 AND k.pinned = 0
+    ORDER BY k.finished_at DESC, k.id DESC LIMIT :page OFFSET :kept
+);
+
+-- name: expired_among
+-- Select the given jobs whose own retention has expired.
+-- params: now_ms int
+-- each: id int
+SELECT PRUNING_COLUMNS FROM jobs WHERE id IN (SELECT :id FROM rows) AND pinned + 0 = 0 AND prune_at + 0 <= :now_ms;
+
+-- name: set_retention
+-- Give jobs that have just finished in a state their worker's retention, unless they have their own for that state.
+-- params: state small, retain_ms int, kept small, prune_after_ms int
+-- each: id int
+UPDATE jobs SET
+    retain_completed_ms = CASE WHEN state = COMPLETED THEN :retain_ms ELSE retain_completed_ms END,
+    keep_completed = CASE WHEN state = COMPLETED THEN :kept ELSE keep_completed END,
+    retain_failed_ms = CASE WHEN state = COMPLETED THEN retain_failed_ms ELSE :retain_ms END,
+    keep_failed = CASE WHEN state = COMPLETED THEN keep_failed ELSE :kept END,
+    prune_at = finished_at + :prune_after_ms, traits = traits | FLAG_OWN_RETENTION
+WHERE id IN (SELECT :id FROM rows) AND state + 0 = :state AND pinned + 0 = 0
+AND coalesce(prune_at, CASE WHEN state = COMPLETED THEN keep_completed ELSE keep_failed END) IS NULL
+RETURNING id, queue_id;
+
 -- name: delete_jobs
 -- Delete finished jobs. Foreign keys delete their related rows.
 -- each: id int
@@ -111,6 +141,7 @@ SELECT
     (SELECT min(prune_at) FROM jobs WHERE prune_at IS NOT NULL AND pinned = 0),
     (SELECT min(expires_at) FROM receipts WHERE expires_at IS NOT NULL),
     (SELECT min(expires_at) FROM dedup WHERE expires_at IS NOT NULL),
+    (SELECT min(result_expires_at) FROM removed_jobs WHERE result_expires_at IS NOT NULL),
     (SELECT min(used_at) FROM producers),
     (SELECT min(at_ms) FROM events),
     (SELECT min(fired_at) FROM ticks),

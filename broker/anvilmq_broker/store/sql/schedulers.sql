@@ -51,6 +51,20 @@ UPDATE schedulers SET
     last_is_flow = :last_is_flow
 FROM rows WHERE schedulers.id = :id;
 
+-- name: schedulers_of_queue
+-- Get the first schedulers whose job is in a queue.
+-- params: queue text, page small
+SELECT SCHEDULER_COLUMNS
+FROM schedulers AS s INNER JOIN scheduler_specs AS c ON c.scheduler_id = s.id
+WHERE s.queue = :queue AND s.queue IS NOT NULL ORDER BY s.name LIMIT :page;
+
+-- name: owned_scheduler_of_queue
+-- Get a scheduler that has an owner and whose job is in a queue.
+-- params: queue text
+SELECT SCHEDULER_COLUMNS
+FROM schedulers AS s CROSS JOIN scheduler_specs AS c ON c.scheduler_id = s.id
+WHERE s.queue = :queue AND s.queue IS NOT NULL AND c.owner IS NOT NULL ORDER BY s.name LIMIT 1;
+
 -- name: delete_scheduler
 -- Delete a scheduler. Its jobs remain, and its ticks and triggers expire later.
 -- params: id int
@@ -72,7 +86,7 @@ FROM rows WHERE true;
 -- name: open_runs
 -- List the unfinished jobs of these schedulers.
 -- rows: scheduler_id int
-SELECT j.scheduler_id, j.id, j.created_ms FROM rows CROSS JOIN jobs AS j
+SELECT j.scheduler_id, j.id, j.created_ms, j.starts FROM rows CROSS JOIN jobs AS j
 WHERE j.scheduler_id = :scheduler_id AND j.scheduler_id IS NOT NULL AND j.state IN (WAITING, DELAYED, ACTIVE, WAITING_CHILDREN);
 
 -- name: get_trigger

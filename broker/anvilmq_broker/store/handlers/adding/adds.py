@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from typing import Final
 
 import msgspec
 
@@ -15,12 +16,13 @@ from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.queues import limits, receipt
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.cache import LastResponse
-from anvilmq_broker.store.handlers.adding import new_groups
+from anvilmq_broker.store.handlers.adding import custom_ids, new_groups
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter, ReceiptKey, new_receipt, receipt_key
 from anvilmq_broker.store.handlers.adding.new_groups import NewGroups
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.transaction import Transaction
 
+BY_CUSTOM_ID: Final = 3
 _pack_response = msgspec.msgpack.Encoder().encode
 _unpack_response = msgspec.msgpack.Decoder(AddedJobs).decode
 
@@ -46,13 +48,13 @@ class AddJobsWriter(JobWriter):
         self._keyed = False
 
     def prefetch(self, group: list[AddJobs]) -> None:
-        """Load the producer responses and idempotency records that the commands need, with one statement each."""
+        """Load the producer responses, receipts and custom IDs that the commands need, with one statement each."""
         db = self._tx.db
         producer_ids = {command.producer_id for command in group if command.producer_id}
         if unknown := [name for name in producer_ids if self._tx.cached_response(name) is None]:
             for producer, seq, response in db.run_each("get_producers", sorted({*unknown, *map(unscoped, unknown)})):
                 self._responses[producer] = (seq, _unpack_response(response))
-        keyed = [new for command in group for new in command.jobs if new.key]
+        keyed = [new for command in group for new in command.jobs if new.key or new.custom_id]
         self._keyed = bool(keyed)
         if keyed:
             self.prefetch_receipts(keyed)
@@ -116,14 +118,20 @@ class AddJobsWriter(JobWriter):
         earlier: list[Earlier] = []
         rejected: list[Rejection] = []
         siblings: dict[ReceiptKey, receipt.Receipt] = {}
+        sibling_ids: dict[custom_ids.Key, custom_ids.Match] = {}
         capacity: dict[str, int] = {}
         for index, new in enumerate(command.jobs):
             decision = self._match_key(new, siblings) if new.key else None
             if decision is None:
+                if match := new.custom_id and (sibling_ids.get((new.queue, new.custom_id)) or self.find_custom_id(new)):
+                    earlier.append(Earlier(index, match.ref, match.state, BY_CUSTOM_ID))
+                    continue
                 decision = self._reserve_capacity(new.queue, capacity)
             if decision is None:
+                number = self._tx.staged.next_number + len(new_jobs)
+                if new.custom_id:
+                    sibling_ids[new.queue, new.custom_id] = custom_ids.Match(JobRef(number, self._tx.now_ms), 0)
                 if new.key:
-                    number = self._tx.staged.next_number + len(new_jobs)
                     siblings[receipt_key(new)] = new_receipt(new, number, self._tx.now_ms)
                 new_jobs.append(new)
             elif isinstance(decision, Rejection):

@@ -124,6 +124,9 @@ class _DeduplicatingWriter(adds.AddJobsWriter):
             job = self._known.get(match.number)
             self._drop(new, Earlier(index, match, job.state if job else self._state_of(match), _BY_RECEIPT))
             return None
+        if holder := self.find_custom_id(new):
+            self._drop(new, Earlier(index, holder.ref, holder.state, adds.BY_CUSTOM_ID))
+            return None
         if new.deduplication is not None:
             return self._deduplicate(index, new, new.deduplication)
         if (full := self._check_size(new)) is None:
@@ -167,12 +170,13 @@ class _DeduplicatingWriter(adds.AddJobsWriter):
 
     def _drop(self, new: NewJob, entry: Earlier) -> None:
         self._earlier.append(entry)
-        self._counts[new.queue]["existing" if entry.matched_by == _BY_RECEIPT else "deduplicated"] += 1
+        self._counts[new.queue]["deduplicated" if entry.matched_by == _BY_DEDUPLICATION else "existing"] += 1
         self._duplicates.append((new, entry))
 
     def _replace(self, index: int, job: Job) -> None:
         self._replaced[index] = job.ref
         self._counts[job.queue]["replaced"] += 1
+        self._custom_ids.pop((job.queue, job.custom_id), None)
         receipt = self._receipts.get(key := (job.queue, job.name, job.key))
         if receipt is not None and receipt.singleton and receipt.number == job.number:
             del self._receipts[key]

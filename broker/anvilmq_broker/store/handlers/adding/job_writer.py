@@ -6,18 +6,20 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.jobs import creation, policies
+from anvilmq_broker.domain.jobs import creation, execution, policies
 from anvilmq_broker.domain.jobs.job import FlowPosition, Job, Origin
 from anvilmq_broker.domain.messages.adding import NewJob
+from anvilmq_broker.domain.messages.attempts import ErrorInfo
 from anvilmq_broker.domain.messages.common import JobRef, Node
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.queues import limits, receipt
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.db.protocol import Row
-from anvilmq_broker.store.handlers.adding import inserts
+from anvilmq_broker.store.handlers.adding import custom_ids, inserts
 from anvilmq_broker.store.handlers.adding.new_groups import NewGroups
 from anvilmq_broker.store.handlers.adding.shapes import Shape, options_of
+from anvilmq_broker.store.handlers.common import saving
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.rows import job_rows
 from anvilmq_broker.store.transaction import Transaction
@@ -67,6 +69,8 @@ class JobWriter:
         self._receipts: dict[ReceiptKey, receipt.Receipt] = {}
         self._receipt_rows: dict[ReceiptKey, Row] = {}
         self._holders: dict[int, Holder] = {}
+        self._custom_ids: dict[custom_ids.Key, custom_ids.Match] = {}
+        self._copied_failures: dict[Shape, ErrorInfo] = {}
         self._take_slot: protocol.TakeSlot = tx.take_slot
 
     def check_capacity(self, queue: str, new: int = 0) -> Rejection | None:
@@ -90,7 +94,8 @@ class JobWriter:
         return effects
 
     def prefetch_receipts(self, new_jobs: list[NewJob]) -> None:
-        """Load the receipts for these jobs and the jobs that hold them, with one statement each."""
+        """Load the receipts for these jobs, and the jobs that hold their keys and custom IDs."""
+        self._custom_ids |= custom_ids.load(self._tx, new_jobs)
         queue_names = {
             (queue.id, new.name, new.key): new.queue
             for new in new_jobs
@@ -109,6 +114,10 @@ class JobWriter:
         """Return the flow of the job that holds a key, if that job still exists and is in a flow."""
         holder = self._holders.get(held.number)
         return holder.flow if holder is not None else None
+
+    def find_custom_id(self, new: NewJob) -> custom_ids.Match | None:
+        """Return the job with the same custom ID, if this writer has loaded or created one."""
+        return self._custom_ids.get((new.queue, new.custom_id))
 
     def find_receipt(self, new: NewJob) -> receipt.Receipt | None:
         """Return the live receipt for the job's key, if this writer has loaded or created one."""
@@ -152,6 +161,11 @@ class JobWriter:
             db.run_rows("insert_flows", self._flows)
         if self._receipt_rows:
             db.run_rows("put_receipts", list(self._receipt_rows.values()), tx.now_ms)
+        if self._copied_failures:
+            errors = {number: error for shape, error in self._copied_failures.items() for number in shape.numbers()}
+            failures = [execution.fail_copy(job, errors[job.number], tx.context) for job in tx.load_many(list(errors))]
+            # The effects are dropped, because these jobs have no timers and did not fail in this broker.
+            saving.save_all(tx, failures, copied=True)
 
     def _unfinished(self, name: str) -> int:
         # Only queues with a size limit need these counts, so they are brought up to date here.
@@ -185,7 +199,7 @@ class JobWriter:
             if tree is not None:
                 position = tree.positions[index]
                 place = (position.flow.created_ms, not position.children)
-            key = (options_of(new), not new.group_id, place, origin, adjust)
+            key = (options_of(new), not new.group_id, not new.custom_id, place, origin, adjust)
             if key != previous:
                 previous = key
                 shape = self._shapes.get(key) or self._shapes.setdefault(
@@ -207,7 +221,7 @@ class JobWriter:
                 states.append(_ACTIVE)
             else:
                 shape.enqueue((number, new, position))
-                states.append(job.state)
+                states.append(State.FAILED if new.history and new.history.failure else job.state)
                 if new.group_id:
                     # This also keeps later jobs from starting directly, because they could overtake this one.
                     tx.touch_group(queue.id, new.group_id, 1)
@@ -221,6 +235,8 @@ class JobWriter:
             self._backoffs.append(shape.backoff)
             if new.key:
                 self._hold_key(new, number, queue.id, Holder(states[-1], position.flow if position else None))
+            if new.custom_id:
+                self._custom_ids[new.queue, new.custom_id] = custom_ids.Match(JobRef(number, tx.now_ms), states[-1])
         return bytes(states)
 
     def _new_shape(
@@ -238,7 +254,10 @@ class JobWriter:
             job = creation.create(new, number, policy, tx.context, origin)
         else:
             job = creation.create_node(new, number, policy, tx.context, position, origin)
-        return Shape(tx, queue, adjust(job) if adjust else job)
+        shape = Shape(tx, queue, adjust(job) if adjust else job)
+        if new.history and new.history.failure:
+            self._copied_failures[shape] = new.history.failure
+        return shape
 
     def _hold_key(self, new: NewJob, number: int, queue_id: int, holder: Holder) -> None:
         key = receipt_key(new)

@@ -26,7 +26,7 @@ from anvilmq_broker.store.rows import job_rows
 from anvilmq_broker.store.transaction import Transaction
 
 _PER_JOB: Final = frozenset(
-    {"data", "content_type", "priority", "headers", "labels", "key", "digest", "group_id", "order_key"}
+    {"data", "content_type", "priority", "headers", "labels", "key", "digest", "group_id", "order_key", "custom_id"}
 )
 """Fields of NewJob that can differ within a shape, because the rules only copy them. `Shape` must copy them too."""
 
@@ -41,7 +41,7 @@ _NO_BODY: Final = view.Body()
 
 
 class Shape:
-    """New jobs that differ only in their number, body, priority, key, group, lease and position in a flow.
+    """New jobs that differ only in their number, body, priority, key, custom ID, group, lease and position in a flow.
 
     Attributes:
         job: The first job as the rules created it. It stands for all the others.
@@ -96,16 +96,20 @@ class Shape:
             content_type=new.content_type,
             priority=new.priority,
         )
-        if new.headers or new.labels or new.key or new.group_id or node or active.key:
+        if new.headers or new.labels or new.key or new.group_id or node or active.key or new.custom_id:
             delivery = replace(
                 delivery, headers=new.headers, labels=new.labels, key=new.key, group_id=new.group_id,
-                order_key=creation.order_key(new, now), node=node,
+                order_key=creation.order_key(new, now), node=node, custom_id=new.custom_id,
             )  # fmt: skip
         return protocol.Started(slot, delivery, active.timeout_at_ms, active.run_at_ms)
 
+    def numbers(self) -> list[int]:
+        """Return the numbers of the buffered jobs in ascending order."""
+        return sorted(map(_number, self._started + self._waiting))
+
     def finish(self) -> list[Rows]:
         """Record the events and counts of the buffered jobs, and return their rows."""
-        job, numbers = self.job, sorted(map(_number, self._started + self._waiting))
+        job, numbers = self.job, self.numbers()
         due = job.run_at_ms if job.state is State.DELAYED else 0
         self._tx.log.add_run(events.Kind.ADDED, job.queue, job.name, job.state, 0, _events(job, numbers), due_at_ms=due)
         rows = [self._rows(job, self._waiting)] if self._waiting else []
@@ -140,6 +144,8 @@ class Shape:
         if job.group_id:
             each["group_id"] = [new.group_id for new in requests]
             each["order_key"] = [creation.order_key(new, tx.now_ms) for new in requests]
+        if job.custom_id:
+            each["custom_id"] = [new.custom_id for new in requests]
         if job.flow is not None:
             each["flow_id"] = [position.flow.number for position in positions]
             each["level"] = [position.level for position in positions]

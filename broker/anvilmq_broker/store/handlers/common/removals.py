@@ -11,7 +11,7 @@ from anvilmq_broker.domain.messages.jobs import DeletedJobs, DeleteJob
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import InterruptCause
 from anvilmq_broker.store import protocol
-from anvilmq_broker.store.handlers.common import pins, receipts, saving, subtrees
+from anvilmq_broker.store.handlers.common import pins, receipts, removed_jobs, saving, subtrees
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.transaction import Transaction
 
@@ -56,6 +56,7 @@ def delete_all(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:
     receipts.end_receipts(tx, [job for job in jobs if not job.terminal])
     for job in jobs:
         effects += _release_resources(tx, job)
+    removed_jobs.remember(tx, [job.number for job in jobs if job.custom_id or job.policy.keep_completed is not None])
     for row in tx.db.run_each("remove_jobs", [job.number for job in jobs]):
         pins.uncount(tx, *row)
     tx.mark_deleted()

@@ -14,7 +14,7 @@ from anvilmq_broker.domain.queues import dead_letters, deduplication, retention
 from anvilmq_broker.domain.state import ChildFailure, State
 from anvilmq_broker.store import protocol, schema
 from anvilmq_broker.store.cache import Queue
-from anvilmq_broker.store.handlers.common import pins, receipts
+from anvilmq_broker.store.handlers.common import pins, receipts, retention_counts
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.queries import records
@@ -30,8 +30,11 @@ def save(tx: Transaction, change: Change) -> list[Effect]:
     return changes.write()
 
 
-def save_all(tx: Transaction, changes: Sequence[Change]) -> list[Effect]:
-    """Save changes in bulk. Unlike `save`, this does not update parents."""
+def save_all(tx: Transaction, changes: Sequence[Change], *, copied: bool = False) -> list[Effect]:
+    """Save changes in bulk. Unlike `save`, this does not update parents.
+
+    Failures that are `copied` from another system halt no group and cause no follow-up job.
+    """
     changes = [deduplication.keep_as_successor(change) if change.job.successor else change for change in changes]
     stored = {change.job.number: change.before for change in reversed(changes)}
     latest = {change.job.number: change.job for change in changes}
@@ -52,7 +55,10 @@ def save_all(tx: Transaction, changes: Sequence[Change]) -> list[Effect]:
     for change in changes:
         _update_derived_state(tx, change)
         effects += protocol.effects_of(change)
-    if failed := [job for job in finished if job.state is State.FAILED]:
+    effects += retention_counts.check(
+        tx, [(job.number, job.queue, job.state, job.policy.retention(job.state).count) for job in finished]
+    )
+    if not copied and (failed := [job for job in finished if job.state is State.FAILED]):
         if grouped := [job for job in failed if job.group_id]:
             gate.record_failures(tx, grouped)
         _stage_follow_ups(tx, failed)

@@ -146,12 +146,13 @@ def added_effects(nodes: Nodes, source: str = "api") -> list[Effect]:
 
 
 class Validator:
-    """Checks idempotency keys and queue capacity across all the flows of a command."""
+    """Checks idempotency keys, custom IDs and queue capacity across all the flows of a command."""
 
     def __init__(self, tx: Transaction, writer: JobWriter) -> None:
         self._tx = tx
         self._writer = writer
         self._keys: set[Key] = set()
+        self._custom_ids: set[tuple[str, str]] = set()
         self._queues: Counter[str] = Counter()
 
     def check(self, nodes: Nodes, field: str) -> Rejection | None:
@@ -163,12 +164,21 @@ class Validator:
             new = node.job
             if new.key and (rejection := self._check_key(new)) is not None:
                 return flow.with_node_path(rejection, nodes, index, field)
+            if new.custom_id and (rejection := self._check_custom_id(new)) is not None:
+                return flow.with_node_path(rejection, nodes, index, field)
             if not bounded:
                 continue
             if (full := self._writer.check_capacity(new.queue, self._queues[new.queue])) is not None:
                 return full
             self._queues[new.queue] += 1
         return None
+
+    def _check_custom_id(self, new: NewJob) -> Rejection | None:
+        if (new.queue, new.custom_id) in self._custom_ids:
+            return rejections.custom_id_in_use(new, None)
+        self._custom_ids.add((new.queue, new.custom_id))
+        match = self._writer.find_custom_id(new)
+        return None if match is None else rejections.custom_id_in_use(new, match.ref)
 
     def _check_key(self, new: NewJob) -> Rejection | None:
         key = (new.queue, new.name, new.key)

@@ -14,12 +14,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain.messages.maintenance import Prune, Pruned
+from anvilmq_broker.domain.messages.common import Done
+from anvilmq_broker.domain.messages.maintenance import Prune, Pruned, Trim
 from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.store import retention_timers
 from anvilmq_broker.store.db.protocol import Row
-from anvilmq_broker.store.handlers.common import pins
-from anvilmq_broker.store.protocol import Applied
+from anvilmq_broker.store.handlers.common import pins, removed_jobs
+from anvilmq_broker.store.protocol import Applied, Effect, OverCount
 from anvilmq_broker.store.schema import counter_of, queue_of
 from anvilmq_broker.store.transaction import Transaction
 
@@ -28,6 +29,8 @@ MAX_KEYS_PER_PASS: Final = 50
 MAX_FREED_JOBS: Final = 1_000
 MAX_FREED_BYTES: Final = 16 << 20
 """Limits the deletions that one pass makes to free space. It exceeds what a batch normally adds."""
+MAX_TRIMMED: Final = 500
+"""Maximum number of jobs that one command deletes because of counts above 0."""
 _ROW_BYTES: Final = 512
 
 
@@ -43,6 +46,20 @@ def prune(tx: Transaction, group: list[Prune]) -> list[Applied]:
             pruned = replace(pruned, early=early, more=pruned.more or unpinned or is_low)
         results.append(Applied(pruned, []))
     return results
+
+
+def trim(tx: Transaction, command: Trim) -> Applied:
+    """Delete the jobs that exceed retention counts (rule 1.18)."""
+    rows = tx.db.run_each("expired_among", command.jobs, tx.now_ms) if command.jobs else []
+    limit, effects = len(rows) + MAX_TRIMMED, list[Effect]()
+    for index, (queue, state, kept) in enumerate(command.counts):
+        queue_id = tx.get_or_create_queue(queue).id
+        rows += tx.db.run("beyond_retention_count", queue_id, state, kept, limit - len(rows))
+        if len(rows) == limit:
+            effects.append(OverCount(Trim(command.counts[index:])))
+            break
+    _delete_or_pin(tx, sorted(set(rows)))
+    return Applied(Done(), effects)
 
 
 def _prune_one(tx: Transaction, limit: int) -> Pruned:
@@ -62,6 +79,8 @@ def _prune_one(tx: Transaction, limit: int) -> Pruned:
         ("idle_producers", "delete_producers", (now - retention.PRODUCER_IDLE_MS,)),
         ("excess_events", "delete_events", (first_kept,)),
         ("old_events", "delete_events", (now - retention.EVENTS_MAX_AGE_MS, first_kept)),
+        ("old_removed_jobs", "delete_removed_jobs", (tx.staged.next_event,)),
+        ("expired_removed_results", "delete_removed_results", (now,)),
         ("old_ticks", "delete_ticks", (now - retention.TICKS_MS,)),
         ("old_triggers", "delete_triggers", (now - retention.TRIGGERS_MS,)),
     ):
@@ -77,18 +96,21 @@ def _prune_one(tx: Transaction, limit: int) -> Pruned:
 
 def _delete_or_pin(tx: Transaction, rows: list[Row]) -> tuple[int, bool]:
     """Delete the jobs that nothing needs. Return their number, and whether that released any pinned children."""
-    deleted, needed = list[int](), list[int]()
-    for number, is_needed, queue_id, state, prune_at in rows:
+    deleted, needed, remembered = list[int](), list[int](), list[int]()
+    for number, is_needed, queue_id, state, prune_at, is_remembered in rows:
         if is_needed:
             needed.append(number)
         else:
             deleted.append(number)
+            if is_remembered:
+                remembered.append(number)
             pins.uncount(tx, queue_id, state, prune_at, 0)
     if needed:
         pins.count_pinned(tx, tx.db.run_each("pin_children", needed), 1)
     if not deleted:
         return 0, False
     unpinned = pins.unpin_children(tx, deleted)
+    removed_jobs.remember(tx, remembered)
     tx.db.run_each("delete_jobs", deleted, expect=len(deleted))
     tx.mark_deleted()
     return len(deleted), unpinned

@@ -5,16 +5,19 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from anvilmq_broker.domain import rejections
+from msgspec.structs import replace
+
+from anvilmq_broker.domain import ids, rejections
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, BulkCursor, BulkResult
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store.handlers.common import removals, reservations
+from anvilmq_broker.store.handlers.common import removals, reservations, subtrees
 from anvilmq_broker.store.handlers.common.subtrees import Subtrees
 from anvilmq_broker.store.handlers.durable import suspensions
 from anvilmq_broker.store.handlers.managing import bulk_selection, cancellations, edits, obliteration, retries
 from anvilmq_broker.store.handlers.managing.bulk_selection import MAX_JOBS, Selection
-from anvilmq_broker.store.protocol import BLOCKED, Applied, administered
+from anvilmq_broker.store.protocol import BLOCKED, Applied, Effect, administered
 from anvilmq_broker.store.queries import job_scans, queue_queries
 from anvilmq_broker.store.transaction import Transaction
 
@@ -62,7 +65,7 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
     if BLOCKED in conflicts.values():
         return Applied(BLOCKED, [])
     jobs = [job for job in jobs if job.number not in conflicts]
-    _, effects = retries.retry_all(tx, jobs, reset_attempts=command.reset_attempts)
+    _, effects = retries.retry_all(tx, jobs, reset_attempts=command.reset_attempts, keep_attempts=command.keep_attempts)
     return Applied(_result(len(jobs), trees, conflicts, cursor), effects)
 
 
@@ -86,13 +89,50 @@ def _cancel(tx: Transaction, command: BulkBatch, selection: Selection) -> Applie
 def _delete(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
     trees, cursor = selection.load_subtrees(tx)
     blocked = removals.find_blocked(trees, command.filter.allowed, force=command.force)
-    deletable = {job.number for job in trees.tops} - blocked.keys()
+    jobs = _deletable(trees, blocked)
+    effects: list[Effect] = []
+    removed: list[Job] = []
+    while jobs:
+        parents = _waiting_parents(tx, jobs, command.filter.queue) if command.remove_parents else []
+        effects += removals.delete_all(tx, jobs)
+        removed += jobs
+        jobs = _released_subtrees(tx, command, parents)
+    result = _result(len(removed), trees, blocked, cursor)
+    if command.include_ids:
+        matches = (job for job in trees.tops if job.number not in blocked)
+        result = replace(result, ids=[job.custom_id or ids.encode(job.created_ms, job.number) for job in matches])
+    return Applied(result, effects + administered(command.action, removed))
+
+
+def _waiting_parents(tx: Transaction, jobs: list[Job], queue: str) -> list[int]:
+    """Return the jobs in a queue that are waiting for any of these jobs."""
+    children = {job.number for job in jobs if job.level > 1}
+    edges = tx.db.run_each("ancestor_edges", sorted(children)) if children else []
+    parents = tx.load_many(sorted({parent for parent, child, *_ in edges if child in children}))
+    return [job.number for job in parents if job.queue == queue and job.state is State.WAITING_CHILDREN]
+
+
+def _released_subtrees(tx: Transaction, command: BulkBatch, parents: list[int]) -> list[Job]:
+    """Return the parents that have become runnable and can be deleted, with their descendants."""
+    jobs: dict[int, Job] = {}
+    released = [job for job in tx.load_many(parents) if job.state in job_scans.QUEUED]
+    while released:
+        trees = subtrees.load(tx, released)
+        jobs |= {
+            job.number: job
+            for job in _deletable(trees, removals.find_blocked(trees, command.filter.allowed, force=False))
+        }
+        released = released[len(trees.tops) :]
+    return list(jobs.values())
+
+
+def _deletable(trees: Subtrees, blocked: Mapping[int, Rejection]) -> list[Job]:
+    """Return the requested jobs that are not blocked, and their descendants."""
+    numbers = {job.number for job in trees.tops} - blocked.keys()
     for job in trees.jobs:
-        if trees.parents.get(job.number) in deletable:
-            deletable.add(job.number)
-    jobs = [job for job in trees.jobs if job.number in deletable]
-    effects = removals.delete_all(tx, jobs)
-    return Applied(_result(len(jobs), trees, blocked, cursor), effects + administered(command.action, jobs))
+        if trees.parents.get(job.number) in numbers:
+            numbers.add(job.number)
+    return [job for job in trees.jobs if job.number in numbers]
 
 
 def _result(changed: int, trees: Subtrees, rejected: Mapping[int, Rejection], cursor: BulkCursor | None) -> BulkResult:

@@ -65,7 +65,7 @@ def matches(command: BulkBatch, job: Candidate, cursor: BulkCursor, now_ms: int)
             # failed again, and must not be retried twice.
             return job.finished_at_ms <= cursor.started_ms
         case BulkAction.DRAIN:
-            return not job.starts
+            return command.include_started or not job.starts
         case BulkAction.CLEAN if command.older_than_ms:
             return (job.finished_at_ms or job.created_ms) <= cursor.started_ms - command.older_than_ms
         case _:

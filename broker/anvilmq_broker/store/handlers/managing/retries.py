@@ -28,12 +28,16 @@ def retry_job(tx: Transaction, command: RetryJob) -> Applied:
         return Applied(rejections.job_not_found(command.ref), [])
     if not job.terminal:
         return Applied(rejections.job_state(job, "finished jobs"), [])
+    if command.if_state not in (0, job.state):
+        return Applied(rejections.job_state(job, f"{State(command.if_state).name.lower()} jobs"), [])
     if (rejection := _check_keys(tx, [job])) is not None:
         return Applied(rejection, [])
     cleared = calls.clear(tx, job, command.allowed) if command.restart and job.durable else []
     if isinstance(cleared, Rejection):
         return Applied(cleared, [])
-    (retried,), effects = retry_all(tx, [job], reset_attempts=command.reset_attempts)
+    (retried,), effects = retry_all(
+        tx, [job], reset_attempts=command.reset_attempts, keep_attempts=command.keep_attempts, lifo=command.lifo
+    )
     return Applied(RetriedJob(retried.state), cleared + effects)
 
 
@@ -60,8 +64,11 @@ def key_conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
     return conflicts | reservations.conflicts(tx, [job for job in jobs if job.number not in conflicts])
 
 
-def retry_all(tx: Transaction, jobs: Sequence[Job], *, reset_attempts: bool) -> tuple[list[Job], list[Effect]]:
-    """Retry finished jobs that have no key conflicts. Return the updated jobs and the effects."""
+def retry_all(tx: Transaction, jobs: Sequence[Job], **options: bool) -> tuple[list[Job], list[Effect]]:
+    """Retry finished jobs that have no key conflicts, with the options of `lifecycle.retry`.
+
+    Return the updated jobs and the effects.
+    """
     changes = saving.ChangeBuffer(tx, jobs)
     pending = Counter[int]()
     if nodes := {job.number for job in jobs if job.flow is not None}:
@@ -71,7 +78,7 @@ def retry_all(tx: Transaction, jobs: Sequence[Job], *, reset_attempts: bool) -> 
                 pending[parent] += 1
                 changes.held[parent, child] = True
     for job in jobs:
-        changes.apply(lifecycle.retry(job, pending[job.number], tx.context, reset_attempts=reset_attempts))
+        changes.apply(lifecycle.retry(job, pending[job.number], tx.context, **options))
     effects = changes.write()
     if jobs:
         tx.db.run_each("drop_results", [job.number for job in jobs])

@@ -10,6 +10,7 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.protocol import Queued
 from anvilmq_broker.store.ready_queue import NEVER
+from anvilmq_broker.store.rows import queue_rows
 from anvilmq_broker.store.schema import count_key, counter_of, queue_of
 from anvilmq_broker.store.transaction import Transaction
 
@@ -20,10 +21,10 @@ def allowance(tx: Transaction, queue: Queue, requested: int) -> int:
 
 
 def record_starts(tx: Transaction, queue: Queue, starts: int) -> None:
-    """Count started jobs against the queue's rate limit."""
-    if starts and tx.controls(queue).settings.rate_limit.max:
+    """Count started jobs against the queue's rate limits."""
+    if starts and throttling.counts_starts(tx.controls(queue)):
         after = tx.staged.controls[queue.id] = throttling.spend_tokens(tx.controls(queue), starts, tx.now_ms)
-        tx.db.run("save_queue_tokens", queue.id, after.rate_level, after.rate_at_ms)
+        queue_rows.save_rate_state(tx.db, queue.id, after)
 
 
 def next_start_at(tx: Transaction, queue: Queue) -> int:

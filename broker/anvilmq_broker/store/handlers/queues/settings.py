@@ -16,7 +16,7 @@ from anvilmq_broker.domain.messages.queues import (
     ResetQueue,
     UpdateQueue,
 )
-from anvilmq_broker.domain.queues import controls
+from anvilmq_broker.domain.queues import controls, throttling
 from anvilmq_broker.domain.state import TERMINAL, UpsertOutcome
 from anvilmq_broker.store import protocol, retention_timers
 from anvilmq_broker.store.cache import Queue
@@ -58,6 +58,8 @@ def limit(tx: Transaction, command: LimitQueue) -> Applied:
     current = _find_controls(tx, command.queue)
     if current is None:
         return Applied(rejections.queue_not_found(command.queue), [])
+    if command.reset_worker_limits:
+        current = throttling.reset_worker_limits(current)
     until_ms = tx.now_ms + command.duration_ms if command.duration_ms else 0
     return _upsert(tx, command.queue, replace(current, limited_until_ms=until_ms))
 

@@ -134,7 +134,7 @@ def claim_for_caller(tx: Transaction, command: Claim) -> Applied:
     """Claim up to `max_jobs` for a caller without a worker session, trying its queues in order."""
     if command.claim_id and (held := _held(tx, command)):
         return Applied(Claimed(held), [])
-    slot = Slot(command.worker.worker_id, command.claim_id)
+    slot = Slot(command.worker.worker_id, command.claim_id, leases=command.leases)
     started: list[protocol.Started] = []
     for name in command.queues:
         size = sum([len(one.delivery.data) + one.delivery.checkpoint_bytes for one in started])

@@ -1,21 +1,21 @@
-"""Stores the progress and log lines of running attempts."""
+"""Stores the progress and log lines of jobs."""
 
 from __future__ import annotations
 
 from anvilmq_broker.domain import events, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs.job import Job
-from anvilmq_broker.domain.messages.attempts import LogLine, Report
-from anvilmq_broker.domain.messages.common import Done
+from anvilmq_broker.domain.messages.attempts import LogLine, Report, Reported
+from anvilmq_broker.domain.messages.common import Done, JobRef
 from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.store.protocol import Applied
 from anvilmq_broker.store.transaction import Transaction
 
 
 def report(tx: Transaction, group: list[Report]) -> list[Applied]:
-    """Record each report whose lease is still valid."""
+    """Record each report whose lease is still valid, or that needs no lease."""
     jobs = {(job.number, job.created_ms): job for job in tx.load_many(sorted({one.lease.number for one in group}))}
-    logged = sorted({one.lease.number for one in group if one.lines})
+    logged = sorted({one.lease.number for one in group if one.lines or one.keep_lines is not None})
     last_lines: dict[int, int] = dict(tx.db.run_each("last_log_lines", logged)) if logged else {}
     return [
         Applied(_report_one(tx, one, jobs.get((one.lease.number, one.lease.created_ms)), last_lines), [])
@@ -23,9 +23,14 @@ def report(tx: Transaction, group: list[Report]) -> list[Applied]:
     ]
 
 
-def _report_one(tx: Transaction, command: Report, job: Job | None, last_lines: dict[int, int]) -> Done | Rejection:
-    if job is None or job.token != command.lease.token:
-        return rejections.lease_lost(command.lease, job)
+def _report_one(
+    tx: Transaction, command: Report, job: Job | None, last_lines: dict[int, int]
+) -> Done | Reported | Rejection:
+    lease = command.lease
+    if job is None and not lease.token:
+        return rejections.job_not_found(JobRef(lease.number, lease.created_ms))
+    if job is None or lease.token not in ("", job.token):
+        return rejections.lease_lost(lease, job)
     if command.progress_json is not None:
         tx.db.run("set_progress", job.number, command.progress_json)
         jobs = [job.number, job.created_ms, job.attempt]
@@ -33,10 +38,14 @@ def _report_one(tx: Transaction, command: Report, job: Job | None, last_lines: d
         if len(command.progress_json) <= events.MAX_PROGRESS_CHARS:
             event.progress_json = command.progress_json
         tx.log.add_single(event)
+    if not command.lines and command.keep_lines is None:
+        return Done()
     if command.lines:
         _append_lines(tx, job, command.lines, last_lines[job.number])
-        last_lines[job.number] += len(command.lines)
-    return Done()
+    last = last_lines[job.number] = last_lines[job.number] + len(command.lines)
+    if (over := last - (retention.LOG_LINES_KEPT if command.keep_lines is None else command.keep_lines)) > 0:
+        tx.db.run("trim_log", job.number, over)
+    return Reported(tx.db.scalar("count_log_lines", job.number, last)) if command.count_lines else Done()
 
 
 def _append_lines(tx: Transaction, job: Job, lines: list[LogLine], last: int) -> None:
@@ -46,5 +55,3 @@ def _append_lines(tx: Transaction, job: Job, lines: list[LogLine], last: int) ->
         job.number,
         job.attempt,
     )
-    if (over := last + len(lines) - retention.LOG_LINES_KEPT) > 0:
-        tx.db.run("trim_log", job.number, over)

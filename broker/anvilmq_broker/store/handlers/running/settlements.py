@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 
 import msgspec
@@ -10,7 +10,8 @@ import msgspec
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs import execution
-from anvilmq_broker.domain.messages.attempts import Settle, Settled, Settlement
+from anvilmq_broker.domain.messages.attempts import Retention, Settle, Settled, Settlement
+from anvilmq_broker.store.handlers.common import retention_counts
 from anvilmq_broker.store.handlers.common.saving import ChangeBuffer
 from anvilmq_broker.store.handlers.durable.suspensions import Suspensions
 from anvilmq_broker.store.handlers.running.completions import Completions
@@ -40,7 +41,19 @@ def settle(tx: Transaction, group: list[Settle]) -> list[Applied]:
         applied = [Applied(Settled(bytes(states), []), effects) for states, _, effects in parts]
     if opened:
         applied[0].effects.extend(opened)
+    if any(command.retention for command in group):
+        applied[-1].effects.extend(_set_retention(tx, zip(group, [states for states, _, _ in parts], strict=True)))
     return applied
+
+
+def _set_retention(tx: Transaction, results: Iterable[tuple[Settle, bytearray]]) -> list[Effect]:
+    """Apply the workers' retention to the jobs that they have finished."""
+    finished: dict[tuple[int, Retention], list[int]] = {}
+    for command, states in results:
+        for item, state in zip(command.items, states, strict=True):
+            if command.retention and (retention := command.retention.get(state)):
+                finished.setdefault((state, retention), []).append(item.number)
+    return [effect for key, numbers in finished.items() for effect in retention_counts.set_default(tx, numbers, *key)]
 
 
 def _load_earlier_responses(tx: Transaction, changes: ChangeBuffer, items: list[Settlement]) -> _Responses:

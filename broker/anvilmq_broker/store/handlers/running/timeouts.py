@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from anvilmq_broker.domain.jobs import execution, lifecycle
+from anvilmq_broker.domain.jobs.job import Change, Context, Job
 from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.domain.messages.maintenance import Reap
 from anvilmq_broker.store.handlers.common.saving import ChangeBuffer
@@ -19,11 +20,15 @@ def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
     leases = [*command.undelivered, *command.abandoned, *command.timed_out, *command.stalled]
     numbers = [lease.number for lease in leases] + [ref.number for ref in (*command.expired, *command.parked)]
     changes = ChangeBuffer(tx, tx.load_many(numbers))
+
+    def stall(job: Job, context: Context) -> Change:
+        return execution.stall(job, context, command.stall_limits.get(job.token or ""))
+
     for decide, expired_leases in (
         (execution.undeliver, command.undelivered),
         (execution.abandon, command.abandoned),
         (execution.time_out, command.timed_out),
-        (execution.stall, command.stalled),
+        (stall, command.stalled),
     ):
         for lease in expired_leases:
             job = changes.find(lease)

@@ -70,9 +70,14 @@ def delete(tx: Transaction, command: DeleteScheduler) -> Applied:
         return Applied(rejection, [])
     if command.owner is not None and not ownership.is_owner(stored.definition.owner, command.owner):
         return Applied(DeletedScheduler(False), [])
+    return Applied(DeletedScheduler(True), [remove(tx, stored)])
+
+
+def remove(tx: Transaction, stored: scheduler_rows.Stored) -> Effect:
+    """Delete a scheduler without any checks, and return the effect that stops its timer."""
     tx.db.run("delete_scheduler", stored.number)
-    tx.log.add_tick(events.Kind.SCHEDULER_CHANGED, command.name, queue=stored.definition.spec.queue)
-    return Applied(DeletedScheduler(True), [protocol.Ticks(stored.definition.uid, None)])
+    tx.log.add_tick(events.Kind.SCHEDULER_CHANGED, stored.definition.name, queue=stored.definition.spec.queue)
+    return protocol.Ticks(stored.definition.uid, None)
 
 
 def suspend(tx: Transaction, command: SuspendScheduler) -> Applied:

@@ -110,7 +110,9 @@ class _Progress:
 
     @property
     def is_forbidden(self) -> bool:
-        return self.policy == Concurrency.FORBID and bool(self.open_runs) and not self.is_stranded
+        return (
+            self.policy in (Concurrency.FORBID, Concurrency.COALESCE) and bool(self.open_runs) and not self.is_stranded
+        )
 
 
 _Decision = tuple[_Progress, Run | Rejection | None]
@@ -126,9 +128,7 @@ class _Firing:
         due = [stored for stored, plan in plans if plan.ticks]
         self._starter = RunStarter(tx, [stored.definition for stored in due])
         fired = _fired_before(tx, [(stored.number, tick) for stored, plan in plans for tick in plan.ticks])
-        open_runs = _find_open_runs(
-            tx, [stored.number for stored in due if stored.definition.spec.concurrency_policy != Concurrency.ALLOW]
-        )
+        open_runs = _find_open_runs(tx, due)
         self._schedulers = [_Progress(stored, plan, fired, open_runs.get(stored.number, [])) for stored, plan in plans]
         if blocked := {progress.stored.number: progress for progress in self._schedulers if progress.is_forbidden}:
             for number in _find_stranded(tx, list(blocked)):
@@ -256,10 +256,14 @@ def _fired_before(tx: Transaction, wanted: list[Tick]) -> set[Tick]:
     return set(tx.db.run_rows("fired_ticks", wanted)) if wanted else set()
 
 
-def _find_open_runs(tx: Transaction, numbers: list[int]) -> dict[int, list[JobRef]]:
+def _find_open_runs(tx: Transaction, due: list[Stored]) -> dict[int, list[JobRef]]:
+    """Find the unfinished jobs that each scheduler's concurrency policy applies to."""
+    policies = {stored.number: stored.definition.spec.concurrency_policy for stored in due}
+    numbers = [number for number, policy in policies.items() if policy != Concurrency.ALLOW]
     runs: dict[int, list[JobRef]] = {}
-    for number, run, created_ms in sorted(tx.db.run_rows("open_runs", _as_rows(numbers))) if numbers else ():
-        runs.setdefault(number, []).append(JobRef(run, created_ms))
+    for number, run, created_ms, starts in sorted(tx.db.run_rows("open_runs", _as_rows(numbers))) if numbers else ():
+        if not starts or policies[number] != Concurrency.COALESCE:
+            runs.setdefault(number, []).append(JobRef(run, created_ms))
     return runs
 
 

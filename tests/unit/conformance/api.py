@@ -1,0 +1,44 @@
+"""A broker that tests call through its public API, on each database."""
+
+from anvilmq_broker.engine.inproc import InprocEngine
+from anvilmq_proto.v1.event_service_pb2 import WatchEventsRequest
+from tests.support.clock import FakeClock
+from tests.support.faulty_transport import run_until_idle
+from tests.unit.gateway.harness import Harness, Streaming
+
+
+class Api(Harness):
+    """A gateway and an engine that can be restarted."""
+
+    def __init__(self, open_store):
+        self.clock = FakeClock()
+        self._open_store = open_store
+
+    async def start(self):
+        self.store = self._open_store()
+        engine = InprocEngine(self.store, self.clock, held=True)
+        await engine.start()
+        super().__init__(engine, await engine.connect(), self.clock, admin=self)
+
+    async def restart(self):
+        await self.engine.stop()
+        await self.start()
+
+    async def stored(self, **conditions):
+        """Return the jobs that match, oldest first."""
+        return list((await self.call("ListJobs", filter=conditions, oldest_first=True, page_size=1_000)).jobs)
+
+    async def run(self, outcome="COMPLETE", *, result=b"", **fields):
+        """Add a job, end it with this outcome, and return its ID."""
+        (delivery,) = await self.start_jobs(**fields)
+        await self.settle(delivery, outcome, result=result, non_retryable=True)
+        return delivery.job_id
+
+    async def events(self, *kinds):
+        """Replay the stored events of these kinds."""
+        async with Streaming(self, "EventService/WatchEvents") as stream:
+            wanted = [f"EVENT_KIND_{kind}" for kind in kinds]
+            stream.wire.send(WatchEventsRequest(cursor="oldest", kinds=wanted, include_payload=True))
+            await run_until_idle()
+            await stream.wire.receive()
+            return list((await stream.wire.receive()).events)
