@@ -11,6 +11,7 @@ from typing import Any, ParamSpec, TypeVar, Unpack, cast, overload
 from anvilmq import bulk, durations, queues
 from anvilmq._app.flows import FlowCalls
 from anvilmq._app.schedules import ScheduleCalls
+from anvilmq._app.signals import SignalCalls
 from anvilmq._codec import Codec, option_values
 from anvilmq._producer.bulks import BATCH_TIMEOUT_S
 from anvilmq._transport.iothread import forbid_on_loop
@@ -61,7 +62,7 @@ def _require_queue_keyword(job: Callable[P, R]) -> Callable[P, R]:
     return checked
 
 
-class Anvil(ScheduleCalls, FlowCalls):
+class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
     """An application's job definitions and its connection to a broker.
 
     The app reads the environment and connects on first use, so you can create it at import time. It is safe to use from

@@ -13,6 +13,7 @@ from anvilmq import flows
 from anvilmq._codec import option_values
 from anvilmq._jobs import flow_calls
 from anvilmq._jobs.attempts import Attempt, Cause
+from anvilmq._jobs.durable import DurableCalls
 from anvilmq._jobs.specs import Spec, enqueuing, require_children
 from anvilmq._jobs.stubs import stub_attempt
 from anvilmq._producer.running_job import RUNNING_JOB
@@ -63,13 +64,13 @@ class Failure(msgspec.Struct, frozen=True):
     message: str
 
 
-class Job:
+class Job(DurableCalls):
     """The running job, passed to a handler as its first argument.
 
-    All methods are thread-safe. Only the methods that read or add children wait for the broker.
+    All methods are thread-safe. Reporting progress and logging never wait for the broker.
     """
 
-    __slots__ = ("_attempt",)
+    __slots__ = ()
 
     def __init__(self, attempt: Attempt) -> None:
         self._attempt = attempt
@@ -357,10 +358,11 @@ class Job:
         Args:
             **fields: Values for `id`, `last_progress`, `cause` or any field of the `Delivery` message, such as `queue`,
                 `attempt` and `labels`. `children` maps each child's key to its result, or to the exception that it
-                failed with.
+                failed with. It also supplies the outcomes of `call`. `signals` maps each signal's name to its value.
 
         Returns:
-            A job that records progress and log lines. Read them with `anvilmq.testing.reports`.
+            A job that records progress, log lines and step results. Read them with `anvilmq.testing.reports`. Its
+            sleeps end immediately, and its waits for other signals time out.
         """
         return cls(stub_attempt(**fields))
 

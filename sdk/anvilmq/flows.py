@@ -13,7 +13,7 @@ from anvilmq._producer.client import Client
 from anvilmq._producer.protocols import JobType
 from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq.durations import Duration
-from anvilmq.handles import Handle, State, Wait, state_of
+from anvilmq.handles import Handle, SentSignal, State, Wait, state_of
 from anvilmq.options import OnFailure
 from anvilmq.tooling import proto_values
 from anvilmq_proto.v1 import flow_service_pb2 as pb
@@ -135,6 +135,14 @@ class FlowHandle(Generic[R]):
     def why_sync(self) -> Wait | None:
         """Blocking version of `why`, for code that is not running in an event loop."""
         return self.root.why_sync()
+
+    async def signal(self, name: str, value: object = True) -> SentSignal:
+        """Send a signal to the flow, for example to approve a step. See `Anvil.signal`."""
+        return await self.root.signal(name, value)
+
+    def signal_sync(self, name: str, value: object = True) -> SentSignal:
+        """Blocking version of `signal`, for code that is not running in an event loop."""
+        return self.root.signal_sync(name, value)
 
     async def tree(self, *, depth: int | None = None, max_children: int | None = None) -> FlowTree:
         """Return a snapshot of the flow's jobs.
@@ -290,7 +298,7 @@ def _child(child: pb.ChildValue, type_: Any, codec: _codec.Codec | None) -> Chil
         except errors.PayloadInvalid as problem:
             raise errors.PayloadInvalid(problem.path, f"value of child {child.key!r}: {problem.message}") from problem
     elif child.finish_reason:
-        error = _error(child)
+        error = flow_calls.child_error(child)
     return Child(
         key=child.key,
         id=child.job_id,
@@ -299,21 +307,4 @@ def _child(child: pb.ChildValue, type_: Any, codec: _codec.Codec | None) -> Chil
         state=state_of(child.state),
         value=value,
         error=error,
-    )
-
-
-def _error(child: pb.ChildValue) -> errors.JobEnded:
-    reason = proto_values.enum_name(types_pb2.FinishReason, child.finish_reason)
-    detail = proto_values.error_text(child.error)
-    if child.state == types_pb2.JOB_STATE_CANCELLED:
-        text = f"child {child.key!r} was cancelled: {detail or reason}"
-        return errors.JobCancelled(text, job_id=child.job_id, finish_reason=reason, attempts=0)
-    return errors.JobFailed(
-        f"child {child.key!r} failed ({reason}){': ' if detail else ''}{detail}",
-        job_id=child.job_id,
-        finish_reason=reason,
-        attempts=0,
-        error_type=child.error.type,
-        error_message=child.error.message,
-        error_stack=child.error.stack,
     )

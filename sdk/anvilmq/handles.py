@@ -11,14 +11,15 @@ from typing import Any, Final, Generic, Literal, TypedDict, TypeVar, Unpack, cas
 import msgspec
 
 from anvilmq import _codec, durations, errors, options
+from anvilmq._codec.checked import CheckedEncoder
 from anvilmq._producer.client import Client
-from anvilmq._producer.protocols import JobType
+from anvilmq._producer.protocols import App, JobType
 from anvilmq._producer.running_job import warn_if_waiting_in_handler
 from anvilmq._transport import retry
-from anvilmq._transport.iothread import forbid_on_loop
+from anvilmq._transport.iothread import Reply, forbid_on_loop
 from anvilmq.admin import CALL_S, Admin
 from anvilmq.durations import Duration
-from anvilmq.job_info import JobInfo
+from anvilmq.job_info import Checkpoint, JobInfo, read_checkpoint
 from anvilmq.job_info import State as State  # noqa: PLC0414
 from anvilmq.job_info import state_of as state_of  # noqa: PLC0414
 from anvilmq.tooling import job_reasons, proto_values
@@ -51,6 +52,7 @@ class Wait(msgspec.Struct, frozen=True):
         pending_children: The number of children that the job is waiting for.
         holder_state: "failed" or "cancelled" if a child with the "block_parent" policy blocks the job. Retry or delete
             that child to continue.
+        checkpoints: The sleeps, signals and calls that a suspended job is waiting for.
     """
 
     reason: str
@@ -61,6 +63,21 @@ class Wait(msgspec.Struct, frozen=True):
     jobs_ahead: int
     pending_children: int
     holder_state: State | None = None
+    checkpoints: list[Checkpoint] = []
+
+
+class SentSignal(msgspec.Struct, frozen=True):
+    """The result of sending a signal.
+
+    Attributes:
+        job_id: The job that received it.
+        existing: Whether the same signal had already been sent. This is also true if the request had to be retried.
+        late: Whether the job's wait for this signal had already timed out.
+    """
+
+    job_id: str
+    existing: bool
+    late: bool
 
 
 class JobChanges(TypedDict, total=False):
@@ -169,11 +186,12 @@ class Handle(Generic[R]):
         forbid_on_loop("cancel")
         return self._ref.app.client.run(self._cancel, reason).result()
 
-    async def retry(self, *, reset_attempts: bool = False) -> State:
+    async def retry(self, *, reset_attempts: bool = False, restart: bool = False) -> State:
         """Run a finished job again.
 
         Args:
             reset_attempts: Restore the job's full number of attempts instead of granting one more.
+            restart: Delete the job's saved steps, signals and called children, so that its handler starts afresh.
 
         Returns:
             The job's new state.
@@ -183,12 +201,12 @@ class Handle(Generic[R]):
             JobStateConflict: The job has not finished.
             KeyHeld: Another job now holds its idempotency key or deduplication ID.
         """
-        return await self._ref.app.client.run(self._retry, reset_attempts)
+        return await self._ref.app.client.run(self._retry, reset_attempts, restart)
 
-    def retry_sync(self, *, reset_attempts: bool = False) -> State:
+    def retry_sync(self, *, reset_attempts: bool = False, restart: bool = False) -> State:
         """Blocking version of `retry`, for code that is not running in an event loop."""
         forbid_on_loop("retry")
-        return self._ref.app.client.run(self._retry, reset_attempts).result()
+        return self._ref.app.client.run(self._retry, reset_attempts, restart).result()
 
     async def update(self, **changes: Unpack[JobChanges]) -> State:
         """Change a job that is waiting to run, or the payload of a failed or cancelled job before you retry it.
@@ -211,7 +229,7 @@ class Handle(Generic[R]):
         return self._ref.app.client.run(_update, self._update_request(changes)).result()
 
     async def promote(self) -> State:
-        """Make a delayed job due now. This also ends a retry backoff.
+        """Make a delayed job due now. This also ends a retry backoff or a sleep.
 
         Returns:
             The job's new state.
@@ -226,6 +244,15 @@ class Handle(Generic[R]):
         """Blocking version of `promote`, for code that is not running in an event loop."""
         forbid_on_loop("promote")
         return self._ref.app.client.run(self._promote).result()
+
+    async def signal(self, name: str, value: object = True) -> SentSignal:
+        """Send a signal to the job. See `Anvil.signal`."""
+        return await send_signal(self._ref.app, job_service_pb2.SignalJobRequest(job_id=self.id, name=name), value)
+
+    def signal_sync(self, name: str, value: object = True) -> SentSignal:
+        """Blocking version of `signal`, for code that is not running in an event loop."""
+        forbid_on_loop("signal")
+        return send_signal(self._ref.app, job_service_pb2.SignalJobRequest(job_id=self.id, name=name), value).result()
 
     async def result(self, *, timeout: Duration | None = None) -> R:
         """Wait for the job to finish. The wait continues through broker outages.
@@ -267,8 +294,8 @@ class Handle(Generic[R]):
         request = job_service_pb2.CancelJobRequest(job_id=self.id, reason=reason)
         return state_of((await client.call(job_service_pb2.CancelJobResponse, request)).state)
 
-    async def _retry(self, client: Client, reset_attempts: bool) -> State:
-        request = job_service_pb2.RetryJobRequest(job_id=self.id, reset_attempts=reset_attempts)
+    async def _retry(self, client: Client, reset_attempts: bool, restart: bool) -> State:
+        request = job_service_pb2.RetryJobRequest(job_id=self.id, reset_attempts=reset_attempts, restart=restart)
         # Send this only once. A repeat would be rejected if the first request had restarted the job.
         return state_of((await Admin(client.transport()).retry_job(request)).state)
 
@@ -299,6 +326,17 @@ class Handle(Generic[R]):
 async def _update(client: Client, request: job_service_pb2.UpdateJobRequest) -> State:
     # Send this only once. A repeat would restart a delay, or be rejected if the job had started.
     return state_of((await Admin(client.transport()).update_job(request)).job.state)
+
+
+def send_signal(app: App, request: job_service_pb2.SignalJobRequest, value: object) -> Reply[SentSignal]:
+    encoder = CheckedEncoder("payload", "a signal", lambda: type(value), strict=False)
+    request.value, request.content_type = encoder.encode(value, app.codec)
+
+    async def send(client: Client) -> SentSignal:
+        response = await client.send(job_service_pb2.SignalJobResponse, request, CALL_S)
+        return SentSignal(response.job_id, response.existing, response.late)
+
+    return app.client.run(send)
 
 
 async def get_job(client: Client, job_id: str, view: types_pb2.JobView = types_pb2.JOB_VIEW_BASIC) -> types_pb2.Job:
@@ -378,4 +416,5 @@ def _read_wait(wait: types_pb2.WaitInfo) -> Wait:
         jobs_ahead=wait.jobs_ahead,
         pending_children=wait.pending_children,
         holder_state=state_of(wait.holder_state) if wait.holder_state else None,
+        checkpoints=list(map(read_checkpoint, wait.checkpoints)),
     )

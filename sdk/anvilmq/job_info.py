@@ -19,7 +19,7 @@ from anvilmq.tooling import error_groups, proto_values
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.job_service_pb2 import JobFilter, ListJobsRequest, ListJobsResponse
 
-__all__ = ["AttemptInfo", "ErrorGroup", "ErrorInfo", "JobConditions", "JobInfo", "ListOptions"]
+__all__ = ["AttemptInfo", "Checkpoint", "ErrorGroup", "ErrorInfo", "JobConditions", "JobInfo", "ListOptions"]
 
 A = TypeVar("A")
 R = TypeVar("R")
@@ -54,6 +54,26 @@ class AttemptInfo(msgspec.Struct, frozen=True):
     error: ErrorInfo | None
 
 
+class Checkpoint(msgspec.Struct, frozen=True):
+    """A saved step, a wait or a received signal of a durable handler.
+
+    Attributes:
+        kind: "step", "sleep", "signal_wait", "call" or "signal".
+        status: "pending", "done" or "timed_out".
+        due_at: When a sleep ends, or a wait for a signal times out.
+        signal: The name of the signal that a wait is for.
+        child_job_id: The job that a call added.
+    """
+
+    kind: str
+    name: str
+    status: str
+    created_at: datetime | None
+    due_at: datetime | None
+    signal: str | None
+    child_job_id: str | None
+
+
 class ErrorGroup(msgspec.Struct, frozen=True):
     """Failed and retrying jobs whose errors differ only in identifiers, numbers and quoted text.
 
@@ -86,6 +106,7 @@ class JobInfo(Generic[A, R]):
         max_attempts: The maximum number of attempts.
         attempts: The running attempt, and the last 10 attempts that did not complete.
         error: The error of the most recent failed attempt, even if the job completed later.
+        checkpoints: The handler's steps, waits and signals, oldest first. Listings omit them.
         worker_id: The worker that ran the most recent attempt.
         finish_reason: Why the job finished, such as "completed" or "attempts_exhausted".
         finish_message: An explanation of a failure or cancellation.
@@ -114,6 +135,7 @@ class JobInfo(Generic[A, R]):
         self.max_attempts: int = job.policy.max_attempts
         self.attempts = list(map(_attempt_info, job.attempts))
         self.error = next((attempt.error for attempt in reversed(self.attempts) if attempt.error), None)
+        self.checkpoints = list(map(read_checkpoint, job.checkpoints))
         self.worker_id: str | None = job.worker_id or None
         self.finish_reason = proto_values.enum_label(types_pb2.FinishReason, job.finish_reason) or None
         self.finish_message: str | None = job.finish_message or None
@@ -267,6 +289,18 @@ def check_options(options: Mapping[str, Any], accepted: type) -> None:
     """Raise TypeError if an option is not a key of the `accepted` TypedDict."""
     if unknown := options.keys() - accepted.__annotations__.keys():
         raise TypeError(f"unknown option {min(unknown)!r}; the options are {', '.join(accepted.__annotations__)}")
+
+
+def read_checkpoint(checkpoint: types_pb2.Checkpoint) -> Checkpoint:
+    return Checkpoint(
+        kind=proto_values.enum_name(types_pb2.CheckpointKind, checkpoint.kind),
+        name=checkpoint.name,
+        status=proto_values.enum_name(types_pb2.CheckpointStatus, checkpoint.status),
+        created_at=proto_values.to_datetime(checkpoint.created_at_ms),
+        due_at=proto_values.to_datetime(checkpoint.due_at_ms),
+        signal=checkpoint.signal or None,
+        child_job_id=checkpoint.child_job_id or None,
+    )
 
 
 def _attempt_info(attempt: types_pb2.Attempt) -> AttemptInfo:

@@ -8,11 +8,11 @@ import inspect
 import logging
 import re
 import sys
-import types
 import typing
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal, Protocol, TypeVar, cast, overload
 
+from anvilmq._codec import type_hints
 from anvilmq._jobs.specs import JobRef as JobRef  # noqa: PLC0414
 from anvilmq._jobs.specs import Spec as Spec  # noqa: PLC0414
 from anvilmq._producer.protocols import App
@@ -122,22 +122,7 @@ class JobDef(JobRef[A, R]):
             )
 
     def _annotation(self, name: str) -> object:
-        """Resolve one annotation on first use. The others may name types that are imported only for type checking."""
-        signature = _signature(self.fn)
-        annotation = signature.return_annotation if name == "return" else signature.parameters[name].annotation
-        if annotation is signature.empty:
-            return Any
-        function = inspect.unwrap(self.fn.func if isinstance(self.fn, functools.partial) else self.fn)
-        namespace = getattr(function, "__globals__", None) or getattr(inspect.getmodule(function), "__dict__", {})
-        type_parameters = {parameter.__name__: parameter for parameter in getattr(function, "__type_params__", ())}
-        holder = types.SimpleNamespace(__annotations__={name: annotation})
-        try:
-            return typing.get_type_hints(holder, namespace, type_parameters)[name]
-        except (NameError, AttributeError, SyntaxError) as error:
-            raise TypeError(
-                f"cannot resolve a type annotation of handler {self.queue}/{self.name}: {error}. "
-                "Define or import the type at module level, outside `if TYPE_CHECKING`"
-            ) from error
+        return type_hints.resolve(self.fn, name, f"handler {self.queue}/{self.name}")
 
 
 class AsyncJob(JobDef[A, R]):
@@ -214,20 +199,11 @@ def _redefines(job: JobDef[Any, Any], earlier: JobDef[Any, Any]) -> bool:
     return interactive and _handler_name(job) == _handler_name(earlier)
 
 
-def _signature(fn: Callable[..., Any]) -> inspect.Signature:
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        # The default format evaluates every annotation.
-        return inspect.signature(fn, annotation_format=Format.FORWARDREF)
-    return inspect.signature(fn)
-
-
 def _second_parameter(fn: Callable[..., Any]) -> str:
     kinds = inspect.Parameter
     positional = [
         parameter
-        for parameter in _signature(fn).parameters.values()
+        for parameter in type_hints.signature(fn).parameters.values()
         if parameter.kind in {kinds.POSITIONAL_ONLY, kinds.POSITIONAL_OR_KEYWORD}
     ]
     if len(positional) < 2 or any(parameter.default is kinds.empty for parameter in positional[2:]):

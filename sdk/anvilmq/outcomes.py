@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from anvilmq import durations
+from anvilmq._jobs.replay import Suspended as Suspended  # noqa: PLC0414
 from anvilmq.durations import Duration
 
 

@@ -98,7 +98,7 @@ def fixture(app: Anvil, *, concurrency: int = 8, work: bool = True, seed: int = 
 
 
 def reports(job: Job) -> Reports:
-    """Return the progress updates and log lines that a handler reported.
+    """Return the progress updates, log lines and step results that a handler reported.
 
     Args:
         job: A job created by `Job.stub`.
@@ -463,7 +463,10 @@ class _DeadlockDetector(Loopback):
     async def _describe_deadlock(self, job_id: str) -> str:
         job = (await Admin(self).get_job(wire.GetJobRequest(job_id=job_id))).job
         due = f" until {datetime.fromtimestamp(job.due_at_ms / 1_000, UTC):%H:%M:%S}" if job.due_at_ms else ""
+        remedy = 'The test clock is frozen, so call `env.advance("...")` before waiting for the result.'
+        if signals := [wait.signal for wait in job.wait.checkpoints if wait.signal]:
+            remedy = f"It is waiting for the signal {signals[0]!r}, so call `handle.signal({signals[0]!r})` first."
         return (
             f"{job.queue}/{job.name} {job_id} is {proto_values.enum_name(types.JobState, job.state)}{due} and no handler is running."
-            ' The test clock is frozen, so call `env.advance("...")` before waiting for the result.'
+            f" {remedy}"
         )

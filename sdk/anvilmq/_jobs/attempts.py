@@ -9,7 +9,9 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
+from anvilmq._jobs.replay import Replay
 from anvilmq._producer.protocols import RunnableJob
+from anvilmq._transport.iothread import Reply
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
 
@@ -30,11 +32,13 @@ class Cause(enum.StrEnum):
 
 
 class Reports(Protocol):
-    """Receives progress updates and log lines. Methods are thread-safe and never block."""
+    """Receives progress updates, log lines and step results. Methods are thread-safe and never block."""
 
     def report_progress(self, attempt: Attempt, progress_json: str) -> None: ...
 
     def append_log(self, attempt: Attempt, level: str, line: str) -> None: ...
+
+    def save_step(self, attempt: Attempt, step: wire.StepResult) -> Reply[None]: ...
 
 
 class SlotPool(Protocol):
@@ -54,9 +58,10 @@ class Attempt(msgspec.Struct, eq=False):
         started_at: Monotonic time at which the handler started, or 0 if it has not.
         cause: Why the attempt was interrupted, if it was. The I/O thread sets this. The handler can safely read a stale
             value, because the I/O thread decides whether the outcome is sent.
-        codec_error: The error from decoding the payload or encoding the result, which a retry cannot fix.
+        codec_error: An error that a retry cannot fix, such as one from decoding the payload or encoding the result.
         thread_id: The thread that runs a sync handler.
         coroutine: The coroutine of a suspended async handler.
+        replay: The state of the handler's steps and waits, once it has used one.
     """
 
     delivery: wire.Delivery
@@ -75,6 +80,7 @@ class Attempt(msgspec.Struct, eq=False):
     thread_id: int = 0
     coroutine: Coroutine[Any, Any, Any] | None = None
     finished: bool = False
+    replay: Replay | None = None
 
     @property
     def failed_by_interrupt(self) -> bool:

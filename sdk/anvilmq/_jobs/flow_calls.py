@@ -173,6 +173,24 @@ async def get_children(client: Client, job_id: str) -> list[pb.ChildValue]:
         request.page_token = page.next_page_token
 
 
+def child_error(child: pb.ChildValue) -> errors.JobEnded:
+    """Return the exception for a child that failed or was cancelled."""
+    reason = proto_values.enum_name(types_pb2.FinishReason, child.finish_reason)
+    detail = proto_values.error_text(child.error)
+    if child.state == types_pb2.JOB_STATE_CANCELLED:
+        text = f"child {child.key!r} was cancelled: {detail or reason}"
+        return errors.JobCancelled(text, job_id=child.job_id, finish_reason=reason, attempts=0)
+    return errors.JobFailed(
+        f"child {child.key!r} failed ({reason}){': ' if detail else ''}{detail}",
+        job_id=child.job_id,
+        finish_reason=reason,
+        attempts=0,
+        error_type=child.error.type,
+        error_message=child.error.message,
+        error_stack=child.error.stack,
+    )
+
+
 async def cancel(client: Client, flow_id: str, reason: str) -> int:
     """Cancel a flow and return the number of affected jobs."""
     response = await client.call(

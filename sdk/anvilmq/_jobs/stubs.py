@@ -5,34 +5,69 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Callable, Coroutine, Generator, Mapping
+from concurrent import futures
 from types import SimpleNamespace
 from typing import Any, cast
 
 from anvilmq import _codec
 from anvilmq._codec.checked import CheckedEncoder
 from anvilmq._jobs.attempts import Attempt, Cause
+from anvilmq._jobs.replay import Replay
+from anvilmq._transport.iothread import Reply
+from anvilmq._transport.steps import Steps
 from anvilmq_proto.v1 import flow_service_pb2 as flow
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as work
 
 
 class Reports:
-    """The progress updates and log lines that a handler reported to a stub job.
+    """The progress updates, log lines and step results that a handler reported to a stub job.
 
     Attributes:
         progress: The values passed to `Job.progress`, in order.
         lines: The lines passed to `Job.log`, in order.
+        steps: The results that `Job.step` saved, by name.
     """
 
     def __init__(self) -> None:
         self.progress: list[Any] = []
         self.lines: list[str] = []
+        self.steps: dict[str, Any] = {}
 
     def report_progress(self, attempt: Attempt, progress_json: str) -> None:
         self.progress.append(json.loads(progress_json))
 
     def append_log(self, attempt: Attempt, level: str, line: str) -> None:
         self.lines.append(line)
+
+    def save_step(self, attempt: Attempt, step: work.StepResult) -> Reply[None]:
+        self.steps[step.name] = _codec.decode(step.value, step.content_type, object)
+        saved: futures.Future[None] = futures.Future()
+        saved.set_result(None)
+        return Reply(saved)
+
+
+class _StubReplay(Replay):
+    """Ends every wait immediately, because nothing could resume a stub job."""
+
+    def __init__(self, signals: Mapping[str, Any], children: Mapping[str, Any]) -> None:
+        encoded = {name: _codec.encode(value) for name, value in signals.items()}
+        super().__init__(
+            types.Checkpoint(kind=types.CHECKPOINT_KIND_SIGNAL, name=name, value=value, content_type=content_type)
+            for name, (value, content_type) in encoded.items()
+        )
+        self._children = children
+
+    def find(self, kind: types.CheckpointKind, name: str) -> types.Checkpoint | None:
+        if kind == types.CHECKPOINT_KIND_CALL and name not in self._children:
+            raise LookupError(f"the stub has no outcome for call {name!r}. Use Job.stub(children={{{name!r}: ...}}).")
+        if kind in (types.CHECKPOINT_KIND_SLEEP, types.CHECKPOINT_KIND_CALL):
+            return types.Checkpoint(kind=kind, name=name, status=types.CHECKPOINT_STATUS_DONE)
+        return super().find(kind, name)
+
+    def suspend(self) -> Steps[None]:
+        """Return at once, which makes a wait for a missing signal return None."""
+        yield from ()
 
 
 class _StubApp:
@@ -86,6 +121,7 @@ def stub_attempt(
     cause: Cause | str | None = None,
     last_progress: Any = None,
     children: Mapping[str, Any] | None = None,
+    signals: Mapping[str, Any] | None = None,
     **fields: Any,
 ) -> Attempt:
     attempt_number = fields.get("attempt", 1)
@@ -113,4 +149,5 @@ def stub_attempt(
         received_at=0.0,
         started_at=0.0,
         cause=None if cause is None else Cause(cause),
+        replay=_StubReplay(signals or {}, children or {}),
     )

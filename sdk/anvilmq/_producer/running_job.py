@@ -22,7 +22,7 @@ def warn_if_waiting_in_handler() -> None:
 def _warn_once(queue: str, name: str) -> None:
     _log.warning(
         "result_awaited_in_handler: %s/%s keeps its worker slot while it waits for another job, so both are stuck if no"
-        " slot is free. Call job.add_children() and raise AwaitChildren instead.",
+        " slot is free. Use job.call() instead.",
         queue,
         name,
     )

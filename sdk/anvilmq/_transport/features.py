@@ -8,7 +8,7 @@ from google.protobuf.message import Message
 
 from anvilmq import errors
 from anvilmq._transport import Transport, method_returning
-from anvilmq_proto.v1.job_service_pb2 import JobFilter
+from anvilmq_proto.v1.job_service_pb2 import JobFilter, RetryJobRequest
 from anvilmq_proto.v1.queue_service_pb2 import QueueConfig
 from anvilmq_proto.v1.scheduler_service_pb2 import TriggerSchedulerRequest
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest, GetServerInfoResponse
@@ -35,6 +35,8 @@ async def check(transport: Transport, request: Message, timeout_s: float) -> Non
     }
     if isinstance(request, TriggerSchedulerRequest) and request.tick_at_ms:
         needed["backfill"] = "backfill"
+    if isinstance(request, RetryJobRequest) and request.restart:
+        needed["restart"] = "durable_handlers"
     if needed:
         method = method_returning(GetServerInfoResponse)
         info = await transport.unary(method, GetServerInfoRequest(), timeout_s=timeout_s)

@@ -18,6 +18,7 @@ import msgspec
 
 from anvilmq._jobs.attempts import COMPLETED, Attempt
 from anvilmq._worker.leases import Lease
+from anvilmq._worker.step_saves import StepSaves
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
@@ -70,6 +71,7 @@ class Outbox:
     def __init__(self) -> None:
         self.frame_bytes = 4 << 20
         self.draining = False
+        self.steps = StepSaves()
         self._seq = 0
         self._settlements: deque[PendingSettlement] = deque()
         self._unacknowledged: dict[int, tuple[float, list[PendingSettlement]]] = {}
@@ -127,7 +129,11 @@ class Outbox:
         unsent_credits = credits
         while unsent_credits or self._has_pending(now):
             frame = wire.WorkRequest()
-            free_bytes = self._put_settlements(frame, now, self.frame_bytes - _ENTRY_BYTES)
+            # Step results go first, because a settlement ends their lease.
+            if self.steps.unsent:
+                free_bytes = self.steps.put_into(frame, self.frame_bytes - _ENTRY_BYTES)
+            else:
+                free_bytes = self._put_settlements(frame, now, self.frame_bytes - _ENTRY_BYTES)
             if unsent_credits:
                 frame.credits.extend(unsent_credits)
                 unsent_credits = ()
@@ -159,6 +165,7 @@ class Outbox:
         for seq in sorted(self._unacknowledged, reverse=True):
             self._settlements.extendleft(reversed(self._unacknowledged[seq][1]))
         self._unacknowledged.clear()
+        self.steps.disconnected()
         self._renewals.clear()
         self._ping_at_ms = 0
         self._drain = self.draining
@@ -171,7 +178,7 @@ class Outbox:
         return report
 
     def _has_pending(self, now: float) -> bool:
-        if self._settlements or self._renewals or self._drain or self._ping_at_ms:
+        if self._settlements or self.steps.unsent or self._renewals or self._drain or self._ping_at_ms:
             return True
         return bool(self._unreported) and any(report.next_at <= now for report in self._unreported.values())
 
@@ -213,7 +220,9 @@ class Outbox:
         if not self._unreported:
             return
         for report in [report for report in self._unreported.values() if report.next_at <= now]:
-            if report.size > free_bytes and (frame.progress or frame.logs or frame.HasField("settle")):
+            if report.size > free_bytes and (
+                frame.progress or frame.logs or frame.HasField("settle") or frame.HasField("save")
+            ):
                 return
             free_bytes -= report.size
             del self._unreported[report.token]

@@ -14,6 +14,7 @@ from typing import Any, Final, NoReturn, Protocol
 
 from anvilmq import _codec, context, errors
 from anvilmq._jobs.attempts import DONE, Attempt, AttemptResult
+from anvilmq._jobs.replay import Suspended
 from anvilmq._worker.settlements import from_exception, interrupted
 from anvilmq._worker.signals import FORKS
 from anvilmq.context import Job
@@ -159,6 +160,9 @@ class Runner:
     def _returned(self, attempt: Attempt, value: object) -> AttemptResult:
         if (cause := attempt.cause) is not None and cause.lease_is_dead:
             return AttemptResult(None)
+        if attempt.replay is not None and attempt.replay.suspended:
+            # The handler caught the exception, for example with `gather(..., return_exceptions=True)`.
+            raise Suspended
         if value is None and not attempt.definition.result_encoder.strict:
             return DONE
         if inspect.iscoroutine(value):

@@ -15,13 +15,14 @@ import msgspec
 
 from anvilmq import errors
 from anvilmq._jobs.attempts import Attempt, AttemptResult, Cause
-from anvilmq._transport import Transport, method, retry
+from anvilmq._transport import Transport, method, retry, threads
 from anvilmq._transport.clock import Timer
-from anvilmq._transport.iothread import Io
+from anvilmq._transport.iothread import Io, Reply
 from anvilmq._worker.leases import Lease, LeaseTable
 from anvilmq._worker.outbox import Outbox, PendingSettlement
 from anvilmq._worker.pools import Slots
 from anvilmq._worker.reconnect import Reconnect
+from anvilmq._worker.step_saves import PendingStep
 from anvilmq._worker.watchdog import Pauses
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
@@ -119,6 +120,7 @@ class Session:
         self._flush_scheduled = False
         self._batching = False
         self._urgent = False
+        self._broker_saves_steps = True
         self._to_renew: list[Lease[Attempt]] = []
         self._postponed: set[Timer] = set()
         self._timer: Timer | None = None
@@ -154,6 +156,11 @@ class Session:
     def append_log(self, attempt: Attempt, level: str, line: str) -> None:
         entry = types.JobLogLine(at_ms=self._clock.now_ms(), level=level, line=line)
         self._post(lambda: self._put_log(attempt, entry))
+
+    def save_step(self, attempt: Attempt, step: wire.StepResult) -> Reply[None]:
+        pending = PendingStep(step, threads.new_future())
+        self._post(lambda: self._put_step(attempt, pending))
+        return Reply(pending.saved)
 
     def _post(self, item: Callable[[], None]) -> None:
         self._inbox.append(item)
@@ -214,6 +221,7 @@ class Session:
             self._listener.on_fatal_error(error)
         finally:
             self._stop_timers()
+            self._outbox.steps.fail(errors.LeaseLost())
 
     async def _run_stream(self) -> float:
         """Run one stream until it ends, and return the delay before reconnecting."""
@@ -300,6 +308,8 @@ class Session:
             self._on_opened(stream, response.opened, now)
         for result in response.settled:
             self._on_settled(result, now)
+        for saved in response.saved:
+            self._outbox.steps.acknowledge(saved)
         if response.deliveries:
             self._on_deliveries(response.deliveries, now)
         self._update_batching()
@@ -334,6 +344,7 @@ class Session:
         stream.ping_every_s = opened.ping_every_ms / 1000 or PING_EVERY_S
         stream.ping_at = now + stream.ping_every_s
         self._outbox.frame_bytes = opened.max_frame_bytes or MAX_FRAME_BYTES
+        self._broker_saves_steps = "durable_handlers" in opened.features
         self.leases.connected(now)
         self._on_interrupts(opened.interrupts)
         self.reconnect.opened(now)
@@ -410,6 +421,7 @@ class Session:
         if cause.lease_is_dead:
             self.leases.drop(lease.token)
             self._outbox.forget(lease.token)
+            self._outbox.steps.fail(errors.LeaseLost(), lease.token)
             if cause is Cause.LEASE_LOST:
                 self._record_lost(lease)
         self._listener.on_interrupt(lease.owner, cause, text)
@@ -452,6 +464,14 @@ class Session:
     def _put_log(self, attempt: Attempt, line: types.JobLogLine) -> None:
         if self._is_running(attempt):
             self._outbox.append_log(attempt.job_id, attempt.token, line)
+
+    def _put_step(self, attempt: Attempt, pending: PendingStep) -> None:
+        if not self._is_running(attempt) or (self._task is not None and self._task.done()):
+            pending.finish(errors.LeaseLost())
+        elif not self._broker_saves_steps:
+            pending.finish(errors.Unimplemented("job.step needs a newer broker. Upgrade the broker."))
+        else:
+            self._outbox.steps.unsent.append(pending)
 
     def _is_running(self, attempt: Attempt) -> bool:
         lease = self.leases.find(attempt.token)

@@ -12,6 +12,7 @@ from typing import Final, cast
 from anvilmq import errors, outcomes
 from anvilmq._codec.option_values import storable_text
 from anvilmq._jobs.attempts import Attempt, AttemptResult
+from anvilmq._jobs.replay import is_suspension
 from anvilmq._worker import logs
 from anvilmq._worker.outbox import PendingSettlement
 from anvilmq_proto.v1 import types_pb2 as types
@@ -41,6 +42,8 @@ def from_exception(attempt: Attempt, error: BaseException) -> AttemptResult:
             return release(attempt, str(error.reason), delay_ms=error.delay_ms, error=error)
         if isinstance(error, outcomes.AwaitChildren):
             return await_children(attempt, error)
+        if attempt.replay is not None and is_suspension(error):
+            return suspend(attempt, attempt.replay.waits, error)
         final = _is_non_retryable(attempt, error)
     except BaseException as problem:  # noqa: BLE001 - a malformed outcome counts as an ordinary failure
         return fail(attempt, problem)
@@ -79,6 +82,13 @@ def await_children(attempt: Attempt, error: BaseException) -> AttemptResult:
     return AttemptResult(settlement, error=error)
 
 
+def suspend(attempt: Attempt, waits: list[wire.Wait], error: BaseException) -> AttemptResult:
+    settlement = wire.Settlement(
+        job_id=attempt.job_id, lease_token=attempt.token, outcome=wire.SETTLE_OUTCOME_SUSPEND, waits=waits
+    )
+    return AttemptResult(settlement, size=settlement.ByteSize(), error=error)
+
+
 def fail(
     attempt: Attempt, error: BaseException, *, non_retryable: bool = False, retry_after_ms: int | None = None
 ) -> AttemptResult:
@@ -104,11 +114,13 @@ def replace_rejected(rejected: PendingSettlement, error: types.ItemError) -> tup
     if rejected.settlement.outcome == wire.SETTLE_OUTCOME_FAIL and not rejected.settlement.HasField("retry_after_ms"):
         _log.error("failure_refused: %s: %s", error.reason, error.message, extra={"job_id": rejected.lease.job_id})
         return None
-    # The broker's message refers to the gRPC API. The SDK's default message gives the remedy in Python.
-    pending = error.reason == errors.ChildrenPending.reason
-    ending = fail(
-        rejected.lease.owner, errors.ChildrenPending() if pending else errors.from_item_error(error), non_retryable=True
-    )
+    cause = errors.from_item_error(error)
+    # The broker's messages refer to the gRPC API, so give the remedy in Python instead.
+    if error.reason == errors.ChildrenPending.reason:
+        cause = errors.ChildrenPending()
+    elif error.field == "outcome":
+        cause = errors.Unimplemented("suspending a job needs a newer broker. Upgrade the broker.")
+    ending = fail(rejected.lease.owner, cause, non_retryable=True)
     settlement = cast("wire.Settlement", ending.settlement)
     # Observers have already been notified of this attempt, so log the failure directly.
     with contextlib.suppress(Exception):  # A broken logging handler must not end the session.

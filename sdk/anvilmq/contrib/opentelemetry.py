@@ -11,6 +11,7 @@ from opentelemetry import context, propagate, trace
 from opentelemetry.propagators.textmap import Getter
 from opentelemetry.trace import Link, Span, SpanKind, StatusCode
 
+from anvilmq._jobs.replay import is_suspension
 from anvilmq._version import __version__
 from anvilmq.context import Job
 from anvilmq.middleware import Enqueue, Middleware
@@ -77,7 +78,10 @@ class OpenTelemetryMiddleware(Middleware):
                 )
                 raise
             except BaseException as error:
-                _record_failure(span, job, error)
+                if is_suspension(error):
+                    span.set_attribute("anvilmq.outcome", "suspended")
+                else:
+                    _record_failure(span, job, error)
                 raise
             span.set_attribute("anvilmq.outcome", "completed")
 

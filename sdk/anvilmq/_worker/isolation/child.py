@@ -20,8 +20,10 @@ from queue import SimpleQueue
 from types import FrameType
 from typing import Any, Final, cast
 
+from anvilmq import errors
 from anvilmq._jobs.attempts import Attempt, AttemptResult, Cause
 from anvilmq._producer.client import Client
+from anvilmq._transport.iothread import Reply
 from anvilmq._worker import event_loop, recycling, settlements
 from anvilmq._worker.hooks import Lifespan
 from anvilmq._worker.isolation import loading, messages
@@ -33,6 +35,7 @@ from anvilmq_proto.v1 import worker_service_pb2 as wire
 
 _PR_SET_PDEATHSIG: Final = 1
 _SIGNAL_EVERY_S: Final = 0.05
+_SAVE_TIMEOUT_S: Final = 3_600.0
 
 
 def main(socket_fd: int, stack_fd: int) -> None:
@@ -87,6 +90,9 @@ class _Parent(logging.Handler):
 
     def append_log(self, attempt: Attempt, level: str, line: str) -> None:
         self.send(messages.JobLog(attempt.token, level, line))
+
+    def save_step(self, attempt: Attempt, step: wire.StepResult) -> Reply[None]:
+        return attempt.definition.app.client.run(_save_step, step)
 
     def settle(self, attempt: Attempt, ending: AttemptResult) -> None:
         # A later job may get this process killed, which would discard buffered output.
@@ -202,6 +208,13 @@ class _Child:
         if definition := self._app.registry.find(delivery.queue, delivery.name):
             return definition
         raise LookupError(f"importing {module} did not register job {delivery.name}. Define it at module level.")
+
+
+async def _save_step(client: Client, step: wire.StepResult) -> None:
+    """Save a step over the child's own connection. The worker kills the child if its lease expires during an outage."""
+    response = await client.send(wire.SaveStepsResponse, wire.SaveStepsRequest(steps=[step]), _SAVE_TIMEOUT_S)
+    if response.errors:
+        raise errors.from_item_error(response.errors[0])
 
 
 def _picklable(value: object) -> object:

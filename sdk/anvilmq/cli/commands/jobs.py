@@ -93,7 +93,7 @@ async def errors(cli: Cli, **flags: Unpack[FilterFlags]) -> None:
 
 
 async def get_job(cli: Cli, job_id: JobId) -> None:
-    """Show a job's state, payload, result and attempts."""
+    """Show a job's state, payload, result, steps and attempts."""
     from anvilmq.cli.output import job_views
 
     async with cli.admin() as admin:
@@ -179,6 +179,10 @@ async def retry(
     job_ids: Annotated[list[str] | None, argument("ID", "IDs of the jobs to retry.")] = None,
     *,
     reset_attempts: ResetAttempts = False,
+    restart: Annotated[
+        bool,
+        option("--restart", "Delete the saved steps, signals and called children of the jobs that you name by ID."),
+    ] = False,
     yes: Yes = False,
     dry_run: DryRun = False,
     **flags: Unpack[FilterFlags],
@@ -198,7 +202,9 @@ async def retry(
 
     _require_ids_or_filters(job_ids, flags, "retry")
     job_filters.require_terminal(flags)
-    action = job_actions.retry(reset_attempts=reset_attempts)
+    if restart and not job_ids:
+        raise exits.UsageError("--restart", "cannot be combined with filters, because it repeats finished steps")
+    action = job_actions.retry(reset_attempts=reset_attempts, restart=restart)
     return await _run_action(cli, action, job_ids, flags, ask=not yes, dry_run=dry_run)
 
 
@@ -212,7 +218,7 @@ async def promote(
 ) -> int:
     """Make delayed jobs due now, by ID or by filter.
 
-    This includes jobs that are in a retry backoff. With filters, the command asks for confirmation. The exit code is 4
+    This also ends a retry backoff or a sleep. With filters, the command asks for confirmation. The exit code is 4
     if a job that you name by ID is not delayed.
 
     \b

@@ -86,11 +86,11 @@ def cancel(reason: str) -> Action:
     return Action("cancel", outcomes, live, act, partial(CancelJobsRequest, reason=reason))
 
 
-def retry(*, reset_attempts: bool) -> Action:
+def retry(*, reset_attempts: bool, restart: bool = False) -> Action:
     """Return the action that retries jobs. Children go first so that their parents wait for them again."""
 
     async def act(admin: Admin, job_id: str) -> tuple[str, int]:
-        await admin.retry_job(RetryJobRequest(job_id=job_id, reset_attempts=reset_attempts))
+        await admin.retry_job(RetryJobRequest(job_id=job_id, reset_attempts=reset_attempts, restart=restart))
         return "retried", 1
 
     outcomes = {"retried": "retried", SKIPPED: "skipped"}

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from anvilmq_proto.v1.job_service_pb2 import ErrorGroup
 
 _STACK_LINES: Final = 12
+_VALUE_CHARS: Final = 100
 
 
 def state_text(job: types.Job | FlowSummary) -> str:
@@ -105,6 +106,7 @@ def details(job: types.Job, now_ms: int) -> list[tuple[str, str]]:
         ("Policy", policy_text(job.policy)),
         ("Data", payload_text(job.data, job.content_type)),
         ("Progress", job.progress_json),
+        ("Steps", "\n".join(_checkpoint_text(checkpoint, now_ms) for checkpoint in job.checkpoints)),
         ("Result", payload_text(job.result, job.result_content_type)),
         *((f"Attempt {attempt.number}", attempt_text(attempt, now_ms)) for attempt in job.attempts),
     ]
@@ -150,6 +152,17 @@ def attempt_text(attempt: types.Attempt, now_ms: int) -> str:
         lines.append(proto_values.error_text(attempt.error))
         lines.extend(attempt.error.stack.splitlines()[-_STACK_LINES:])
     return "\n".join(lines)
+
+
+def _checkpoint_text(checkpoint: types.Checkpoint, now_ms: int) -> str:
+    kind = proto_values.enum_label(types.CheckpointKind, checkpoint.kind).replace("signal_wait", "wait for signal")
+    if checkpoint.kind in (types.CHECKPOINT_KIND_STEP, types.CHECKPOINT_KIND_SIGNAL):
+        value = payload_text(checkpoint.value, checkpoint.content_type)
+        return f"{kind} {checkpoint.name}: {value[:_VALUE_CHARS]}{'...' if len(value) > _VALUE_CHARS else ''}"
+    text = f"{kind} {checkpoint.signal or checkpoint.name}: {proto_values.enum_label(types.CheckpointStatus, checkpoint.status)}"
+    if checkpoint.due_at_ms and checkpoint.status == types.CHECKPOINT_STATUS_PENDING:
+        return f"{text} until {time_text.relative(checkpoint.due_at_ms, now_ms)}"
+    return f"{text} (job {checkpoint.child_job_id})" if checkpoint.child_job_id else text
 
 
 def _flow(job: types.Job) -> str:

@@ -1,0 +1,43 @@
+"""Reads the type annotations of user functions."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import sys
+import types
+import typing
+from collections.abc import Callable
+from typing import Any
+
+
+def signature(fn: Callable[..., Any]) -> inspect.Signature:
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        # The default format evaluates every annotation.
+        return inspect.signature(fn, annotation_format=Format.FORWARDREF)
+    return inspect.signature(fn)
+
+
+def resolve(fn: Callable[..., Any], name: str, owner: str) -> Any:
+    """Resolve the annotation of one parameter, or of "return". The others may be imported only for type checking.
+
+    Raises:
+        TypeError: The annotation cannot be resolved. `owner` names the function in the message.
+    """
+    declared = signature(fn)
+    annotation = declared.return_annotation if name == "return" else declared.parameters[name].annotation
+    if annotation is declared.empty:
+        return Any
+    function = inspect.unwrap(fn.func if isinstance(fn, functools.partial) else fn)
+    namespace = getattr(function, "__globals__", None) or getattr(inspect.getmodule(function), "__dict__", {})
+    type_parameters = {parameter.__name__: parameter for parameter in getattr(function, "__type_params__", ())}
+    holder = types.SimpleNamespace(__annotations__={name: annotation})
+    try:
+        return typing.get_type_hints(holder, namespace, type_parameters)[name]
+    except (NameError, AttributeError, SyntaxError) as error:
+        raise TypeError(
+            f"cannot resolve a type annotation of {owner}: {error}. "
+            "Define or import the type at module level, outside `if TYPE_CHECKING`"
+        ) from error
