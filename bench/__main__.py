@@ -21,6 +21,7 @@ _BENCHMARKS = [
     "postgres",
     "backlog",
     "flows",
+    "workflows",
     "bulk_retry",
     "long_calls",
     "scheduler_burst",

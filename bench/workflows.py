@@ -1,0 +1,67 @@
+"""Compares durable handlers with DBOS. Each system runs ten-step workflows, 50 at a time, from one Python process.
+
+That process starts the workflows, runs their empty steps and waits for their results. Every step is flushed to disk.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from bench import harness, report
+from bench.broker import Broker
+from bench.peers import install
+from bench.postgres import systems
+
+NAME = "workflows"
+ABOUT = "steps per second of ten-step workflows, against DBOS on PostgreSQL"
+DBOS_VERSION: Final = "3.9.0"
+_SYSTEMS: Final = {
+    "libsql": "AnvilMQ on libSQL",
+    "postgres": "AnvilMQ on PostgreSQL",
+    "dbos-async": "DBOS on PostgreSQL, async",
+    "dbos-threads": "DBOS on PostgreSQL, threads",
+}
+_COLUMNS: Final = [report.Column("rate", "steps/s"), report.Column("ratio", "ratio to the faster DBOS", 1)]
+
+
+def arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--seconds", type=float, default=10, help="length of a run (default 10)")
+    parser.add_argument("--inflight", type=int, default=50, help="workflows at a time (default 50)")
+
+
+def run(options: argparse.Namespace) -> report.Result:
+    cases = {system: report.Case(title, []) for system, title in _SYSTEMS.items()}
+    for _ in range(options.runs):
+        rates = {system: _measure(system, options) for system in _SYSTEMS}
+        fastest_peer = max(rates["dbos-async"], rates["dbos-threads"])
+        for system, rate in rates.items():
+            cases[system].runs.append({"rate": rate, "ratio": rate / fastest_peer})
+    return report.Result(NAME, "Durable steps", _COLUMNS, list(cases.values()), [f"DBOS {DBOS_VERSION}"])
+
+
+def _measure(system: str, options: argparse.Namespace) -> float:
+    environment = dict(os.environ)
+    if system.startswith("dbos"):
+        environment["PYTHONPATH"] = str(install.python_packages("dbos", f"dbos=={DBOS_VERSION}"))
+    with harness.temporary_directory(options.directory) as directory, _server(system, directory) as url:
+        arguments = [system, url, str(options.inflight), str(options.seconds)]
+        command = [sys.executable, "-m", "bench.workflow_client", *arguments]
+        output = subprocess.check_output(command, env=environment, timeout=options.seconds + 300)
+    return float(json.loads(output.splitlines()[-1]))
+
+
+@contextmanager
+def _server(system: str, directory: Path) -> Iterator[str]:
+    if system.startswith("dbos"):
+        yield systems.database_server().create_database()
+    else:
+        with systems.broker_on_postgres(directory) if system == "postgres" else Broker(directory) as broker:
+            yield broker.url
