@@ -75,7 +75,10 @@ e2e-failover: $(STAMP) ## Test replicas on PostgreSQL under faults, in a private
 failovers: ## Kill, freeze or isolate the leader of three replicas 100 times (needs root)
 	@ANVILMQ_TEST_FAILOVERS=100 $(MAKE) e2e-failover JOBS=0 ARGS="-s -k test_leader_faults $(ARGS)"
 
-.PHONY: kill-groups
+.PHONY: kill-groups kill-workflows
+kill-workflows: $(STAMP) ## Check saved steps and signals across 300 kills of the broker and workers
+	@ANVILMQ_TEST_KILLS=300 $(BIN)/pytest -s tests/e2e/processes/test_durable_kills.py $(ARGS)
+
 kill-groups: $(STAMP) ## Check group order and limits across 300 kills of the engine
 	@ANVILMQ_TEST_KILLS=300 $(BIN)/pytest -s tests/e2e/processes/test_group_kills.py $(ARGS)
 

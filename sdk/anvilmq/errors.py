@@ -4,6 +4,8 @@ All of them derive from `AnvilError`. A failed RPC raises a `CallError`, which h
 Common reasons have a more specific subclass. For example, `JobNotFound` derives from `NotFound`.
 
 Identify an error by its class or its `reason`. Messages can change between releases.
+
+This module is long because every exception has this one public import path.
 """
 
 from __future__ import annotations

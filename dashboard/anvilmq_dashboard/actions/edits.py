@@ -1,4 +1,4 @@
-"""Forms that change a queue's limits or a job's payload."""
+"""Forms that change a queue's limits or a job's payload, or send a signal."""
 
 from __future__ import annotations
 
@@ -25,9 +25,21 @@ _LIMITS: Final = {
 
 
 async def show_form(context: Context) -> Response:
-    if context.choice("subject", {"queue": True, "job": False}):
-        queue = (await context.admin.get_queue(queue_api.GetQueueRequest(queue=context.param("id")))).queue
-        return context.render("edit_queue.html", queue=queue, limits=_LIMITS)
+    return await context.choice("subject", {"queue": _limits_form, "job": _payload_form, "signal": _signal_form})(
+        context
+    )
+
+
+async def _limits_form(context: Context) -> Response:
+    queue = (await context.admin.get_queue(queue_api.GetQueueRequest(queue=context.param("id")))).queue
+    return context.render("edit_queue.html", queue=queue, limits=_LIMITS)
+
+
+async def _signal_form(context: Context) -> Response:
+    return context.render("edit_signal.html", job_id=context.param("id"), signal=context.param("signal"))
+
+
+async def _payload_form(context: Context) -> Response:
     job = (await context.admin.get_job(job_api.GetJobRequest(job_id=context.param("id")))).job
     if job.content_type != "application/json" or len(job.data) > MAX_EDITABLE_BYTES:
         raise HTTPException(409, "Only JSON payloads of up to 256 KiB can be edited here. Use `anvilmq job edit`.")
@@ -35,7 +47,7 @@ async def show_form(context: Context) -> Response:
 
 
 async def save(context: Context) -> Response:
-    apply = context.choice("subject", {"queue": _save_limits, "job": _save_payload})
+    apply = context.choice("subject", {"queue": _save_limits, "job": _save_payload, "signal": _send_signal})
     return context.render("done.html", message=await apply(context, dict(await context.form())))
 
 
@@ -59,17 +71,30 @@ async def _save_limits(context: Context, form: Mapping[str, str]) -> str:
 
 
 async def _save_payload(context: Context, form: Mapping[str, str]) -> str:
-    job_id, data = context.param("id"), form.get("payload", "").encode()
-    try:
-        msgspec.json.decode(data, type=msgspec.Raw)
-    except (msgspec.DecodeError, RecursionError) as error:
-        raise HTTPException(400, f"The payload is not valid JSON: {error}.") from None
+    job_id, data = context.param("id"), _json(form, "payload")
     revision = _whole_number(form, "revision", "The revision")
     job = (await context.admin.update_job(job_api.UpdateJobRequest(job_id=job_id, data=data, if_revision=revision))).job
     if not job.finished_at_ms:
         return "Saved the payload."
     await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id))
     return "Saved the payload. The job will run again."
+
+
+async def _send_signal(context: Context, form: Mapping[str, str]) -> str:
+    name = form.get("signal", "")
+    request = job_api.SignalJobRequest(job_id=context.param("id"), name=name, value=_json(form, "value"))
+    if (await context.admin.signal_job(request)).late:
+        return f"The wait for {name} had already timed out."
+    return f"Sent the signal {name}."
+
+
+def _json(form: Mapping[str, str], name: str) -> bytes:
+    data = form.get(name, "").encode()
+    try:
+        msgspec.json.decode(data, type=msgspec.Raw)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise HTTPException(400, f"The {name} is not valid JSON: {error}.") from None
+    return data
 
 
 def _whole_number(form: Mapping[str, str], name: str, label: str) -> int:

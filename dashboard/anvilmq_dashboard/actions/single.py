@@ -38,6 +38,11 @@ async def _retry_job(context: Context, job_id: str) -> str:
     return "The job will run again."
 
 
+async def _restart_job(context: Context, job_id: str) -> str:
+    await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id, reset_attempts=True, restart=True))
+    return "The job will run again from its first step."
+
+
 async def _promote_job(context: Context, job_id: str) -> str:
     await context.admin.promote_job(job_api.PromoteJobRequest(job_id=job_id))
     return "The job is now due."
@@ -116,6 +121,12 @@ async def _resume_scheduler(context: Context, name: str) -> str:
     return f"Resumed {name}."
 
 
+async def _describe_job_restart(context: Context) -> str:
+    return (
+        f"The saved steps, signals and called jobs of {context.param('id')} will be deleted. Every step will run again."
+    )
+
+
 async def _describe_job_cancellation(context: Context) -> str:
     return f"Job {context.param('id')} will not run. If it is running, its worker will be asked to stop."
 
@@ -172,6 +183,7 @@ class Action(NamedTuple):
 
 ACTIONS: Final = {
     "retry-job": Action(_retry_job),
+    "restart-job": Action(_restart_job, _describe_job_restart),
     "promote-job": Action(_promote_job),
     "cancel-job": Action(_cancel_job, _describe_job_cancellation),
     "delete-job": Action(_delete_job, _describe_job_deletion),
