@@ -86,6 +86,25 @@ def job_active(job: Job) -> Rejection:
     return _wrong_state("JOB_ACTIVE", job, "is active; cancel it and wait for it to finish, or set force", "job_id")
 
 
+def step_active(job: Job, step: str) -> Rejection:
+    """Reject a retry that would reset a running step."""
+    problem = f"is active, and the retry would reset its step {step!r}; wait for the job to finish, or cancel it"
+    return _wrong_state("JOB_ACTIVE", job, problem, "job_id")
+
+
+def no_signal_step(target: Job, name: str, names: list[str]) -> Rejection:
+    """Reject a signal that no step of a graph would ever receive."""
+    remedy = f"send one of these to the flow: {', '.join(names[:10])}" if names else "the flow has no signal steps"
+    message = f"name: {ids.encode(target.created_ms, target.number)} does not wait for a signal {name!r}; {remedy}"
+    return Rejection("INVALID_FIELD", message, "name")
+
+
+def graph_incomplete(job: Job) -> Rejection:
+    """Reject a retry in a finished graph that has lost some of its jobs."""
+    problem = "cannot be retried, because other jobs of its flow have been removed; run the flow again"
+    return _wrong_state("JOB_STATE", job, problem, "job_id")
+
+
 def key_held(job: Job, holder: JobRef) -> Rejection:
     """Reject a retry because another job now holds the singleton key."""
     job_id = ids.encode(holder.created_ms, holder.number)

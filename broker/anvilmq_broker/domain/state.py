@@ -24,7 +24,7 @@ TRANSITIONS: dict[State, frozenset[State]] = {
     State.WAITING: frozenset({State.ACTIVE, State.DELAYED, State.WAITING_CHILDREN, State.FAILED, State.CANCELLED}),
     State.DELAYED: frozenset({State.ACTIVE, State.WAITING, State.WAITING_CHILDREN, State.FAILED, State.CANCELLED}),
     State.ACTIVE: frozenset(State),
-    State.WAITING_CHILDREN: frozenset({State.WAITING, State.DELAYED, State.FAILED, State.CANCELLED}),
+    State.WAITING_CHILDREN: frozenset({State.WAITING, State.DELAYED, *TERMINAL}),
     State.COMPLETED: frozenset({State.WAITING, State.WAITING_CHILDREN}),
     State.FAILED: frozenset({State.WAITING, State.WAITING_CHILDREN}),
     State.CANCELLED: frozenset({State.WAITING, State.WAITING_CHILDREN}),
@@ -52,6 +52,9 @@ class WaitReason(IntEnum):
     STORAGE = 15
     GROUP_UPDATING = 16
     SUSPENDED = 17
+    STEPS = 18
+    PARALLELISM = 19
+    APPROVAL = 20
 
 
 class FinishReason(IntEnum):
@@ -67,6 +70,10 @@ class FinishReason(IntEnum):
     CANCEL_REQUESTED = 8
     EXPIRED = 9
     REPLACED = 10
+    CONDITION_NOT_MET = 11
+    DEPENDENCY_FAILED = 12
+    INVALID_INPUT = 13
+    SIGNAL_TIMEOUT = 14
 
 
 class SettleOutcome(IntEnum):

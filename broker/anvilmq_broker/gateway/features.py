@@ -19,6 +19,7 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "dead_letters",
     "durable_handlers",
     "backfill",
+    "graphs",
     "custom_ids",
     "retention_counts",
     "worker_settings",

@@ -6,13 +6,15 @@ from typing import Final
 
 import msgspec
 
+from anvilmq_broker.domain.queues import limits as store_limits
+
 KIB: Final = 1 << 10
 MIB: Final = 1 << 20
 
 MAX_MESSAGE_BYTES: Final = 20 * MIB
 MAX_FRAME_BYTES: Final = 4 * MIB
 MAX_FRAME_DELIVERIES: Final = 256
-MAX_RESULT_BYTES: Final = 256 * KIB
+MAX_RESULT_BYTES: Final = store_limits.MAX_RESULT_BYTES
 MAX_SIGNAL_BYTES: Final = 64 * KIB
 MAX_WAITS: Final = 1_000
 MAX_PROGRESS_BYTES: Final = 64 * KIB

@@ -44,8 +44,9 @@ from anvilmq_broker.store import protocol, retention_timers
 from anvilmq_broker.store.handlers.adding import deduplicated_adds
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
 from anvilmq_broker.store.handlers.common import receipts, removals, reservations
-from anvilmq_broker.store.handlers.durable import signals, step_results, suspensions
+from anvilmq_broker.store.handlers.durable import step_results, suspensions
 from anvilmq_broker.store.handlers.flows import flows, merges, steps, templates
+from anvilmq_broker.store.handlers.graphs import approvals, progress
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.handlers.maintenance import clock_steps, pruning
 from anvilmq_broker.store.handlers.managing import cancellations, edits, group_controls, retries
@@ -72,7 +73,7 @@ _HANDLERS: dict[type, Handler] = {
     Settle: settlements.settle,
     Report: reports.report,
     SaveSteps: step_results.save,
-    SendSignal: _each(signals.send),
+    SendSignal: _each(approvals.send_signal),
     Reap: timeouts.reap,
     FollowClock: clock_steps.follow,
     CancelJob: _each(cancellations.cancel_job),
@@ -186,6 +187,8 @@ class SqlBatch(Transaction):
 
     def _run(self, handler: Handler, group: list[Command]) -> list[Applied]:
         results = handler(self, group)
+        if self.staged.graph_nodes or self.staged.finished_steps:
+            results[-1].effects.extend(progress.advance(self))
         if self.staged.ended_deduplicated:
             results[-1].effects.extend(reservations.release_ended(self))
         if self.staged.ended_calls:

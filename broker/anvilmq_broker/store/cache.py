@@ -73,6 +73,9 @@ class Staged(msgspec.Struct):
         ended_deduplicated: Jobs that finished or were deleted, whose deduplication IDs have yet to be updated.
         ended_calls: Called jobs that finished or were deleted, whose callers have yet to be woken.
         follow_ups: Jobs that have yet to be added for jobs that failed permanently.
+        finished_steps: Steps that finished or were deleted, whose dependents have yet to be noted in `graph_nodes`.
+        graph_nodes: Nodes of graphs that may be able to proceed.
+        graph_work: Units of work spent on graphs so far.
         producers: Latest response per producer. None evicts the producer from the cache.
         retained: Next retention deadline per (queue, state) key. None removes the timer.
         bytes: Estimate of how much the commit adds to the write-ahead log.
@@ -97,6 +100,9 @@ class Staged(msgspec.Struct):
     ended_deduplicated: list[Job] = []
     ended_calls: list[int] = []
     follow_ups: list[NewJob] = []
+    finished_steps: list[int] = []
+    graph_nodes: set[int] = set()
+    graph_work: int = 0
     producers: dict[str, LastResponse | None] = {}
     retained: dict[int, int | None] = {}
     bytes: int = 0
@@ -122,6 +128,8 @@ class Staged(msgspec.Struct):
             ended_deduplicated=list(self.ended_deduplicated),
             ended_calls=list(self.ended_calls),
             follow_ups=list(self.follow_ups),
+            finished_steps=list(self.finished_steps),
+            graph_nodes=set(self.graph_nodes),
             producers=dict(self.producers),
             retained=dict(self.retained),
         )

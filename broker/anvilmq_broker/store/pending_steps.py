@@ -40,7 +40,13 @@ class RecomputeGroups(msgspec.Struct, frozen=True, tag="recompute_groups"):
     first_group: str = ""
 
 
-Step = InsertFlows | RecomputeGroups
+class AdvanceGraphs(msgspec.Struct, frozen=True, tag="advance_graphs"):
+    """Start, skip or finish those of these graph nodes that can proceed."""
+
+    nodes: list[int]
+
+
+Step = InsertFlows | RecomputeGroups | AdvanceGraphs
 _decode: Final = msgspec.msgpack.Decoder(Step).decode
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from anvilmq_broker.domain.jobs.checkpoints import NO_DEADLINE_MS
+from anvilmq_broker.domain.jobs.job import HELD
 from anvilmq_broker.domain.messages.checkpoints import Kind, Status
 from anvilmq_broker.domain.state import ChildFailure, FinishReason, SettleOutcome, State
 
@@ -34,7 +35,9 @@ CALLED: Final = 1 << 15
 """The job's parent called it, and must be woken when it finishes."""
 DURABLE: Final = 1 << 20
 """The job has checkpoints or signals."""
-NO_BULK_COMPLETION: Final = 0xFFFF & ~(
+GRAPH_SHIFT: Final = 24
+"""The position of the four bits of `Job.graph_flags`."""
+NO_BULK_COMPLETION: Final = (0xFFFF | 0xF << GRAPH_SHIFT) & ~(
     DATED | RELATIVE_DELAY | RELATIVE_EXPIRY | SINGLETON | NODE | ATTEMPTS_SOURCE | TIMEOUT_SOURCE
 )
 """The bits that exclude a job from bulk completion."""
@@ -52,6 +55,7 @@ SQL_CONSTANTS: Final[dict[str, int]] = {
     "FLAG_DATED": DATED,
     "FLAG_RELATIVE_DELAY": RELATIVE_DELAY,
     "FLAG_RELATIVE_EXPIRY": RELATIVE_EXPIRY,
+    "FLAG_HELD": HELD << GRAPH_SHIFT,
     "FLAG_NODE": NODE,
     "FLAG_DURABLE": DURABLE,
     "FLAG_OWN_RETENTION": OWN_RETENTION,

@@ -1,11 +1,25 @@
 from anvilmq_proto.v1 import types_pb2 as _types_pb2
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from collections.abc import Iterable as _Iterable, Mapping as _Mapping
 from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
+
+class StepKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    STEP_KIND_UNSPECIFIED: _ClassVar[StepKind]
+    STEP_KIND_JOB: _ClassVar[StepKind]
+    STEP_KIND_FOR_EACH: _ClassVar[StepKind]
+    STEP_KIND_SIGNAL: _ClassVar[StepKind]
+    STEP_KIND_ROOT: _ClassVar[StepKind]
+STEP_KIND_UNSPECIFIED: StepKind
+STEP_KIND_JOB: StepKind
+STEP_KIND_FOR_EACH: StepKind
+STEP_KIND_SIGNAL: StepKind
+STEP_KIND_ROOT: StepKind
 
 class AddFlowRequest(_message.Message):
     __slots__ = ("root",)
@@ -99,14 +113,34 @@ class GetFlowRequest(_message.Message):
     def __init__(self, job_id: _Optional[str] = ..., from_root: bool = ..., depth: _Optional[int] = ..., max_children: _Optional[int] = ...) -> None: ...
 
 class FlowTree(_message.Message):
-    __slots__ = ("job", "children", "truncated")
+    __slots__ = ("job", "children", "truncated", "step")
     JOB_FIELD_NUMBER: _ClassVar[int]
     CHILDREN_FIELD_NUMBER: _ClassVar[int]
     TRUNCATED_FIELD_NUMBER: _ClassVar[int]
+    STEP_FIELD_NUMBER: _ClassVar[int]
     job: _types_pb2.Job
     children: _containers.RepeatedCompositeFieldContainer[FlowTree]
     truncated: bool
-    def __init__(self, job: _Optional[_Union[_types_pb2.Job, _Mapping]] = ..., children: _Optional[_Iterable[_Union[FlowTree, _Mapping]]] = ..., truncated: bool = ...) -> None: ...
+    step: StepInfo
+    def __init__(self, job: _Optional[_Union[_types_pb2.Job, _Mapping]] = ..., children: _Optional[_Iterable[_Union[FlowTree, _Mapping]]] = ..., truncated: bool = ..., step: _Optional[_Union[StepInfo, _Mapping]] = ...) -> None: ...
+
+class StepInfo(_message.Message):
+    __slots__ = ("kind", "depends_on", "run_if", "optional", "conditional", "parallelism", "signal_timeout_ms")
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    DEPENDS_ON_FIELD_NUMBER: _ClassVar[int]
+    RUN_IF_FIELD_NUMBER: _ClassVar[int]
+    OPTIONAL_FIELD_NUMBER: _ClassVar[int]
+    CONDITIONAL_FIELD_NUMBER: _ClassVar[int]
+    PARALLELISM_FIELD_NUMBER: _ClassVar[int]
+    SIGNAL_TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    kind: StepKind
+    depends_on: _containers.RepeatedScalarFieldContainer[str]
+    run_if: _types_pb2.RunIf
+    optional: bool
+    conditional: bool
+    parallelism: int
+    signal_timeout_ms: int
+    def __init__(self, kind: _Optional[_Union[StepKind, str]] = ..., depends_on: _Optional[_Iterable[str]] = ..., run_if: _Optional[_Union[_types_pb2.RunIf, str]] = ..., optional: bool = ..., conditional: bool = ..., parallelism: _Optional[int] = ..., signal_timeout_ms: _Optional[int] = ...) -> None: ...
 
 class GetFlowResponse(_message.Message):
     __slots__ = ("root", "counts")
@@ -123,7 +157,7 @@ class BatchGetFlowsRequest(_message.Message):
     def __init__(self, flow_ids: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class FlowSummary(_message.Message):
-    __slots__ = ("flow_id", "state", "finish_reason", "finish_message", "created_at_ms", "started_at_ms", "finished_at_ms", "counts")
+    __slots__ = ("flow_id", "state", "finish_reason", "finish_message", "created_at_ms", "started_at_ms", "finished_at_ms", "counts", "is_graph")
     FLOW_ID_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     FINISH_REASON_FIELD_NUMBER: _ClassVar[int]
@@ -132,6 +166,7 @@ class FlowSummary(_message.Message):
     STARTED_AT_MS_FIELD_NUMBER: _ClassVar[int]
     FINISHED_AT_MS_FIELD_NUMBER: _ClassVar[int]
     COUNTS_FIELD_NUMBER: _ClassVar[int]
+    IS_GRAPH_FIELD_NUMBER: _ClassVar[int]
     flow_id: str
     state: _types_pb2.JobState
     finish_reason: _types_pb2.FinishReason
@@ -140,7 +175,8 @@ class FlowSummary(_message.Message):
     started_at_ms: int
     finished_at_ms: int
     counts: _types_pb2.JobCounts
-    def __init__(self, flow_id: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., finish_message: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., counts: _Optional[_Union[_types_pb2.JobCounts, _Mapping]] = ...) -> None: ...
+    is_graph: bool
+    def __init__(self, flow_id: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., finish_reason: _Optional[_Union[_types_pb2.FinishReason, str]] = ..., finish_message: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., counts: _Optional[_Union[_types_pb2.JobCounts, _Mapping]] = ..., is_graph: bool = ...) -> None: ...
 
 class BatchGetFlowsResponse(_message.Message):
     __slots__ = ("flows",)

@@ -38,6 +38,9 @@ class WaitReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     WAIT_REASON_STORAGE: _ClassVar[WaitReason]
     WAIT_REASON_GROUP_UPDATING: _ClassVar[WaitReason]
     WAIT_REASON_SUSPENDED: _ClassVar[WaitReason]
+    WAIT_REASON_STEPS: _ClassVar[WaitReason]
+    WAIT_REASON_PARALLELISM: _ClassVar[WaitReason]
+    WAIT_REASON_APPROVAL: _ClassVar[WaitReason]
 
 class FinishReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -52,6 +55,10 @@ class FinishReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     FINISH_REASON_CANCEL_REQUESTED: _ClassVar[FinishReason]
     FINISH_REASON_EXPIRED: _ClassVar[FinishReason]
     FINISH_REASON_REPLACED: _ClassVar[FinishReason]
+    FINISH_REASON_CONDITION_NOT_MET: _ClassVar[FinishReason]
+    FINISH_REASON_DEPENDENCY_FAILED: _ClassVar[FinishReason]
+    FINISH_REASON_INVALID_INPUT: _ClassVar[FinishReason]
+    FINISH_REASON_SIGNAL_TIMEOUT: _ClassVar[FinishReason]
 
 class BackoffKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -87,6 +94,13 @@ class ChildFailurePolicy(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     CHILD_FAILURE_POLICY_FAIL_PARENT: _ClassVar[ChildFailurePolicy]
     CHILD_FAILURE_POLICY_CONTINUE_PARENT: _ClassVar[ChildFailurePolicy]
     CHILD_FAILURE_POLICY_BLOCK_PARENT: _ClassVar[ChildFailurePolicy]
+
+class RunIf(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    RUN_IF_UNSPECIFIED: _ClassVar[RunIf]
+    RUN_IF_SUCCEEDED: _ClassVar[RunIf]
+    RUN_IF_FAILED: _ClassVar[RunIf]
+    RUN_IF_FINISHED: _ClassVar[RunIf]
 
 class AttemptOutcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -155,6 +169,9 @@ WAIT_REASON_MAINTENANCE: WaitReason
 WAIT_REASON_STORAGE: WaitReason
 WAIT_REASON_GROUP_UPDATING: WaitReason
 WAIT_REASON_SUSPENDED: WaitReason
+WAIT_REASON_STEPS: WaitReason
+WAIT_REASON_PARALLELISM: WaitReason
+WAIT_REASON_APPROVAL: WaitReason
 FINISH_REASON_UNSPECIFIED: FinishReason
 FINISH_REASON_COMPLETED: FinishReason
 FINISH_REASON_ATTEMPTS_EXHAUSTED: FinishReason
@@ -166,6 +183,10 @@ FINISH_REASON_CHILD_FAILED: FinishReason
 FINISH_REASON_CANCEL_REQUESTED: FinishReason
 FINISH_REASON_EXPIRED: FinishReason
 FINISH_REASON_REPLACED: FinishReason
+FINISH_REASON_CONDITION_NOT_MET: FinishReason
+FINISH_REASON_DEPENDENCY_FAILED: FinishReason
+FINISH_REASON_INVALID_INPUT: FinishReason
+FINISH_REASON_SIGNAL_TIMEOUT: FinishReason
 BACKOFF_KIND_UNSPECIFIED: BackoffKind
 BACKOFF_KIND_FIXED: BackoffKind
 BACKOFF_KIND_EXPONENTIAL: BackoffKind
@@ -186,6 +207,10 @@ CHILD_FAILURE_POLICY_IGNORE: ChildFailurePolicy
 CHILD_FAILURE_POLICY_FAIL_PARENT: ChildFailurePolicy
 CHILD_FAILURE_POLICY_CONTINUE_PARENT: ChildFailurePolicy
 CHILD_FAILURE_POLICY_BLOCK_PARENT: ChildFailurePolicy
+RUN_IF_UNSPECIFIED: RunIf
+RUN_IF_SUCCEEDED: RunIf
+RUN_IF_FAILED: RunIf
+RUN_IF_FINISHED: RunIf
 ATTEMPT_OUTCOME_UNSPECIFIED: AttemptOutcome
 ATTEMPT_OUTCOME_COMPLETED: AttemptOutcome
 ATTEMPT_OUTCOME_FAILED: AttemptOutcome
@@ -215,7 +240,7 @@ UPSERT_OUTCOME_UNCHANGED: UpsertOutcome
 UPSERT_OUTCOME_STALE_GENERATION: UpsertOutcome
 
 class WaitInfo(_message.Message):
-    __slots__ = ("reason", "holder_job_id", "holder_worker_id", "since_at_ms", "until_at_ms", "jobs_ahead", "pending_children", "by_group", "holder_state", "checkpoints")
+    __slots__ = ("reason", "holder_job_id", "holder_worker_id", "since_at_ms", "until_at_ms", "jobs_ahead", "pending_children", "by_group", "holder_state", "checkpoints", "steps")
     REASON_FIELD_NUMBER: _ClassVar[int]
     HOLDER_JOB_ID_FIELD_NUMBER: _ClassVar[int]
     HOLDER_WORKER_ID_FIELD_NUMBER: _ClassVar[int]
@@ -226,6 +251,7 @@ class WaitInfo(_message.Message):
     BY_GROUP_FIELD_NUMBER: _ClassVar[int]
     HOLDER_STATE_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINTS_FIELD_NUMBER: _ClassVar[int]
+    STEPS_FIELD_NUMBER: _ClassVar[int]
     reason: WaitReason
     holder_job_id: str
     holder_worker_id: str
@@ -236,7 +262,8 @@ class WaitInfo(_message.Message):
     by_group: bool
     holder_state: JobState
     checkpoints: _containers.RepeatedCompositeFieldContainer[Checkpoint]
-    def __init__(self, reason: _Optional[_Union[WaitReason, str]] = ..., holder_job_id: _Optional[str] = ..., holder_worker_id: _Optional[str] = ..., since_at_ms: _Optional[int] = ..., until_at_ms: _Optional[int] = ..., jobs_ahead: _Optional[int] = ..., pending_children: _Optional[int] = ..., by_group: bool = ..., holder_state: _Optional[_Union[JobState, str]] = ..., checkpoints: _Optional[_Iterable[_Union[Checkpoint, _Mapping]]] = ...) -> None: ...
+    steps: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, reason: _Optional[_Union[WaitReason, str]] = ..., holder_job_id: _Optional[str] = ..., holder_worker_id: _Optional[str] = ..., since_at_ms: _Optional[int] = ..., until_at_ms: _Optional[int] = ..., jobs_ahead: _Optional[int] = ..., pending_children: _Optional[int] = ..., by_group: bool = ..., holder_state: _Optional[_Union[JobState, str]] = ..., checkpoints: _Optional[_Iterable[_Union[Checkpoint, _Mapping]]] = ..., steps: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Backoff(_message.Message):
     __slots__ = ("kind", "delay_ms", "max_delay_ms", "jitter")
@@ -355,16 +382,79 @@ class JobSpec(_message.Message):
     def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., delay_ms: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., group_id: _Optional[str] = ..., order_key: _Optional[int] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., deduplication: _Optional[_Union[Deduplication, _Mapping]] = ..., lifo: bool = ..., run_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., expires_after_ms: _Optional[int] = ..., custom_id: _Optional[str] = ..., history: _Optional[_Union[JobHistory, _Mapping]] = ...) -> None: ...
 
 class FlowNode(_message.Message):
-    __slots__ = ("job", "children", "key", "on_failure")
+    __slots__ = ("job", "children", "key", "on_failure", "graph")
     JOB_FIELD_NUMBER: _ClassVar[int]
     CHILDREN_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     ON_FAILURE_FIELD_NUMBER: _ClassVar[int]
+    GRAPH_FIELD_NUMBER: _ClassVar[int]
     job: JobSpec
     children: _containers.RepeatedCompositeFieldContainer[FlowNode]
     key: str
     on_failure: ChildFailurePolicy
-    def __init__(self, job: _Optional[_Union[JobSpec, _Mapping]] = ..., children: _Optional[_Iterable[_Union[FlowNode, _Mapping]]] = ..., key: _Optional[str] = ..., on_failure: _Optional[_Union[ChildFailurePolicy, str]] = ...) -> None: ...
+    graph: Graph
+    def __init__(self, job: _Optional[_Union[JobSpec, _Mapping]] = ..., children: _Optional[_Iterable[_Union[FlowNode, _Mapping]]] = ..., key: _Optional[str] = ..., on_failure: _Optional[_Union[ChildFailurePolicy, str]] = ..., graph: _Optional[_Union[Graph, _Mapping]] = ...) -> None: ...
+
+class Graph(_message.Message):
+    __slots__ = ("steps", "name", "labels", "idempotency_key", "idempotency_mode", "policy")
+    class LabelsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    STEPS_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    LABELS_FIELD_NUMBER: _ClassVar[int]
+    IDEMPOTENCY_KEY_FIELD_NUMBER: _ClassVar[int]
+    IDEMPOTENCY_MODE_FIELD_NUMBER: _ClassVar[int]
+    POLICY_FIELD_NUMBER: _ClassVar[int]
+    steps: _containers.RepeatedCompositeFieldContainer[Step]
+    name: str
+    labels: _containers.ScalarMap[str, str]
+    idempotency_key: str
+    idempotency_mode: IdempotencyMode
+    policy: JobPolicy
+    def __init__(self, steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., name: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ...) -> None: ...
+
+class Step(_message.Message):
+    __slots__ = ("name", "job", "signal", "depends_on", "run_if", "when", "for_each_json", "parallelism", "optional")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    JOB_FIELD_NUMBER: _ClassVar[int]
+    SIGNAL_FIELD_NUMBER: _ClassVar[int]
+    DEPENDS_ON_FIELD_NUMBER: _ClassVar[int]
+    RUN_IF_FIELD_NUMBER: _ClassVar[int]
+    WHEN_FIELD_NUMBER: _ClassVar[int]
+    FOR_EACH_JSON_FIELD_NUMBER: _ClassVar[int]
+    PARALLELISM_FIELD_NUMBER: _ClassVar[int]
+    OPTIONAL_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    job: JobSpec
+    signal: StepSignal
+    depends_on: _containers.RepeatedScalarFieldContainer[str]
+    run_if: RunIf
+    when: StepCondition
+    for_each_json: str
+    parallelism: int
+    optional: bool
+    def __init__(self, name: _Optional[str] = ..., job: _Optional[_Union[JobSpec, _Mapping]] = ..., signal: _Optional[_Union[StepSignal, _Mapping]] = ..., depends_on: _Optional[_Iterable[str]] = ..., run_if: _Optional[_Union[RunIf, str]] = ..., when: _Optional[_Union[StepCondition, _Mapping]] = ..., for_each_json: _Optional[str] = ..., parallelism: _Optional[int] = ..., optional: bool = ...) -> None: ...
+
+class StepSignal(_message.Message):
+    __slots__ = ("timeout_ms",)
+    TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    timeout_ms: int
+    def __init__(self, timeout_ms: _Optional[int] = ...) -> None: ...
+
+class StepCondition(_message.Message):
+    __slots__ = ("value_json", "in_json", "not_in_json")
+    VALUE_JSON_FIELD_NUMBER: _ClassVar[int]
+    IN_JSON_FIELD_NUMBER: _ClassVar[int]
+    NOT_IN_JSON_FIELD_NUMBER: _ClassVar[int]
+    value_json: str
+    in_json: _containers.RepeatedScalarFieldContainer[str]
+    not_in_json: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, value_json: _Optional[str] = ..., in_json: _Optional[_Iterable[str]] = ..., not_in_json: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Lease(_message.Message):
     __slots__ = ("job_id", "lease_token")
@@ -425,7 +515,7 @@ class Checkpoint(_message.Message):
     def __init__(self, kind: _Optional[_Union[CheckpointKind, str]] = ..., name: _Optional[str] = ..., status: _Optional[_Union[CheckpointStatus, str]] = ..., value: _Optional[bytes] = ..., content_type: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., due_at_ms: _Optional[int] = ..., signal: _Optional[str] = ..., child_job_id: _Optional[str] = ...) -> None: ...
 
 class Job(_message.Message):
-    __slots__ = ("job_id", "queue", "name", "state", "data", "content_type", "headers", "labels", "priority", "group_id", "order_key", "policy", "attempt", "starts", "stalled_count", "starts_before_retry", "created_at_ms", "due_at_ms", "started_at_ms", "finished_at_ms", "expires_at_ms", "lease_expires_at_ms", "worker_id", "result", "result_content_type", "progress_json", "finish_reason", "finish_message", "caused_by_job_id", "attempts", "wait", "flow_id", "node_key", "parent_ids", "child_count", "pending_children", "on_failure", "scheduler", "tick_at_ms", "idempotency_key", "idempotency_mode", "deduplication_id", "cancel_requested", "revision", "last_error", "data_preview", "custom_id", "checkpoints")
+    __slots__ = ("job_id", "queue", "name", "state", "data", "content_type", "headers", "labels", "priority", "group_id", "order_key", "policy", "attempt", "starts", "stalled_count", "starts_before_retry", "created_at_ms", "due_at_ms", "started_at_ms", "finished_at_ms", "expires_at_ms", "lease_expires_at_ms", "worker_id", "result", "result_content_type", "progress_json", "finish_reason", "finish_message", "caused_by_job_id", "attempts", "wait", "flow_id", "node_key", "parent_ids", "child_count", "pending_children", "on_failure", "scheduler", "tick_at_ms", "idempotency_key", "idempotency_mode", "deduplication_id", "cancel_requested", "revision", "last_error", "data_preview", "custom_id", "jobless", "checkpoints")
     class HeadersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -487,6 +577,7 @@ class Job(_message.Message):
     LAST_ERROR_FIELD_NUMBER: _ClassVar[int]
     DATA_PREVIEW_FIELD_NUMBER: _ClassVar[int]
     CUSTOM_ID_FIELD_NUMBER: _ClassVar[int]
+    JOBLESS_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINTS_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     queue: str
@@ -535,8 +626,9 @@ class Job(_message.Message):
     last_error: str
     data_preview: bytes
     custom_id: str
+    jobless: bool
     checkpoints: _containers.RepeatedCompositeFieldContainer[Checkpoint]
-    def __init__(self, job_id: _Optional[str] = ..., queue: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[JobState, str]] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., group_id: _Optional[str] = ..., order_key: _Optional[int] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., attempt: _Optional[int] = ..., starts: _Optional[int] = ..., stalled_count: _Optional[int] = ..., starts_before_retry: _Optional[int] = ..., created_at_ms: _Optional[int] = ..., due_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., lease_expires_at_ms: _Optional[int] = ..., worker_id: _Optional[str] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., progress_json: _Optional[str] = ..., finish_reason: _Optional[_Union[FinishReason, str]] = ..., finish_message: _Optional[str] = ..., caused_by_job_id: _Optional[str] = ..., attempts: _Optional[_Iterable[_Union[Attempt, _Mapping]]] = ..., wait: _Optional[_Union[WaitInfo, _Mapping]] = ..., flow_id: _Optional[str] = ..., node_key: _Optional[str] = ..., parent_ids: _Optional[_Iterable[str]] = ..., child_count: _Optional[int] = ..., pending_children: _Optional[int] = ..., on_failure: _Optional[_Union[ChildFailurePolicy, str]] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., deduplication_id: _Optional[str] = ..., cancel_requested: bool = ..., revision: _Optional[int] = ..., last_error: _Optional[str] = ..., data_preview: _Optional[bytes] = ..., custom_id: _Optional[str] = ..., checkpoints: _Optional[_Iterable[_Union[Checkpoint, _Mapping]]] = ...) -> None: ...
+    def __init__(self, job_id: _Optional[str] = ..., queue: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[_Union[JobState, str]] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., group_id: _Optional[str] = ..., order_key: _Optional[int] = ..., policy: _Optional[_Union[JobPolicy, _Mapping]] = ..., attempt: _Optional[int] = ..., starts: _Optional[int] = ..., stalled_count: _Optional[int] = ..., starts_before_retry: _Optional[int] = ..., created_at_ms: _Optional[int] = ..., due_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., lease_expires_at_ms: _Optional[int] = ..., worker_id: _Optional[str] = ..., result: _Optional[bytes] = ..., result_content_type: _Optional[str] = ..., progress_json: _Optional[str] = ..., finish_reason: _Optional[_Union[FinishReason, str]] = ..., finish_message: _Optional[str] = ..., caused_by_job_id: _Optional[str] = ..., attempts: _Optional[_Iterable[_Union[Attempt, _Mapping]]] = ..., wait: _Optional[_Union[WaitInfo, _Mapping]] = ..., flow_id: _Optional[str] = ..., node_key: _Optional[str] = ..., parent_ids: _Optional[_Iterable[str]] = ..., child_count: _Optional[int] = ..., pending_children: _Optional[int] = ..., on_failure: _Optional[_Union[ChildFailurePolicy, str]] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., idempotency_mode: _Optional[_Union[IdempotencyMode, str]] = ..., deduplication_id: _Optional[str] = ..., cancel_requested: bool = ..., revision: _Optional[int] = ..., last_error: _Optional[str] = ..., data_preview: _Optional[bytes] = ..., custom_id: _Optional[str] = ..., jobless: bool = ..., checkpoints: _Optional[_Iterable[_Union[Checkpoint, _Mapping]]] = ...) -> None: ...
 
 class JobCounts(_message.Message):
     __slots__ = ("waiting", "delayed", "active", "waiting_children", "completed", "failed", "cancelled")

@@ -63,6 +63,8 @@ def explain_wait(job: types.Job, now_ms: int) -> str:
         stopped=f"halted because job {wait.holder_job_id} failed" if wait.holder_job_id else "paused",
         children=wait.pending_children,
         waits=_waits(wait),
+        steps=_steps(wait),
+        flow=job.flow_id,
         suspect="the first job in its group" if wait.by_group else "it",
         whose="its group's" if wait.by_group else "the queue's",
     )
@@ -86,6 +88,11 @@ def _waits(wait: types.WaitInfo) -> str:
     listed = ", ".join(map(_describe_wait, wait.checkpoints[:_MAX_LISTED_WAITS]))
     others = len(wait.checkpoints) - _MAX_LISTED_WAITS
     return f"{listed} and {others} more" if others > 0 else listed
+
+
+def _steps(wait: types.WaitInfo) -> str:
+    listed, others = ", ".join(wait.steps[:_MAX_LISTED_WAITS]), wait.pending_children - _MAX_LISTED_WAITS
+    return f"{listed} and {others} more" if others > 0 else listed or "the broker to continue its flow"
 
 
 def _blocked(wait: types.WaitInfo) -> str:
@@ -123,6 +130,9 @@ _WAIT_MESSAGES: Final[dict[int, str]] = {
     types.WAIT_REASON_DELAY: "not due",
     types.WAIT_REASON_CHILDREN: "{children} of its children have not finished, including {job}",
     types.WAIT_REASON_SUSPENDED: "waiting for {waits}",
+    types.WAIT_REASON_STEPS: "waiting for {steps}",
+    types.WAIT_REASON_PARALLELISM: "its step is already running as many items as its parallelism allows",
+    types.WAIT_REASON_APPROVAL: "waiting for the signal {steps} (send it with `anvilmq job signal {flow} {steps}`)",
     types.WAIT_REASON_NO_WORKER: "no worker serves this queue (start one for it)",
     types.WAIT_REASON_NEXT: "ready to run when a worker has a free slot ({ahead} ahead of it)",
     types.WAIT_REASON_DEDUPLICATION: "job {job} with the same deduplication ID has not finished",

@@ -185,7 +185,13 @@ async def test_reason_is_true_in_random_states():
                     job = await rig.job(bundles.ref(listed))
                     assert await world.is_true(job), (seed, step, job.wait)
                     seen[job.wait.reason] += 1
-    assert set(WaitReason) - set(seen) == {WaitReason.STORAGE, WaitReason.GROUP_UPDATING, WaitReason.SUSPENDED}, seen
+    in_graphs = {WaitReason.STEPS, WaitReason.PARALLELISM, WaitReason.APPROVAL}
+    assert set(WaitReason) - set(seen) == {
+        WaitReason.STORAGE,
+        WaitReason.GROUP_UPDATING,
+        WaitReason.SUSPENDED,
+        *in_graphs,
+    }, seen
 
 
 async def test_job_that_cannot_start_on_a_full_disk_says_so(monkeypatch):

@@ -57,7 +57,9 @@ async def test_flow_digest_equals_digest_of_its_message(harness) -> None:
     # FlowParser hashes a node field by field. Set every field, so that the test fails if the parser omits one.
     plain = node(job=spec(data=b"", labels={"b": "2", "a": "1"}, priority=3))
     full = node(plain, node(), key="full", on_failure="CHILD_FAILURE_POLICY_FAIL_PARENT")
-    assert len(full.ListFields()) == len(types_pb2.FlowNode.DESCRIPTOR.fields)
+    assert {field.name for field, _ in full.ListFields()} == set(types_pb2.FlowNode.DESCRIPTOR.fields_by_name) - {
+        "graph"
+    }
     first, second, third = (
         node(
             full,

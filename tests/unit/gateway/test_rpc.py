@@ -59,6 +59,7 @@ async def test_server_info_lists_supported_features(harness) -> None:
         "dead_letters",
         "durable_handlers",
         "backfill",
+        "graphs",
         "custom_ids",
         "retention_counts",
         "worker_settings",

@@ -84,6 +84,8 @@ INVARIANT_VIOLATIONS: Final = {
     "derived_pinned_without_parent": "UPDATE jobs SET pinned = 1 WHERE state = 1",
     "derived_held_by_ended_child": """INSERT INTO edges (parent_id, child_id, key, policy)
         SELECT 1, id, 'k', 1 FROM jobs WHERE state = 6""",
+    "derived_held_job_without_graph": """
+        UPDATE jobs SET state = 4, pending = 1, traits = 2 << 24, ready_at = NULL, ready_seq = NULL WHERE state = 1""",
     "derived_waiting_not_queued": "UPDATE jobs SET ready_at = NULL, ready_seq = NULL WHERE state = 1",
     "derived_receipt_of_open_job_expires": "UPDATE receipts SET expires_at = 1",
     "derived_reservation_without_holder": "INSERT INTO dedup (queue_id, dedup_id, mode, job_id) VALUES (1, 'd', 1, 777)",

@@ -70,7 +70,7 @@ from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.handlers.running import handler_limits
 from anvilmq_broker.store.rows import transfer_marker
-from tests.support import bundles, durable, priorities
+from tests.support import bundles, durable, graphs, priorities
 from tests.support.bulk_actions import run_bulk
 from tests.support.bundles import complete, fail, new_job, policy, release
 from tests.support.clock import START_MS, FakeClock
@@ -265,6 +265,26 @@ def workload(store: StoreDriver) -> Iterator[str]:
     yield from flow_workload(store)
     yield from admin_workload(store)
     yield from durable_workload(store)
+    yield from graph_workload(store)
+
+
+def graph_workload(store: StoreDriver) -> Iterator[str]:
+    job = {"queue": "graphs"}
+    graph = graphs.add_graph(
+        store,
+        graphs.step("list", job=job),
+        graphs.step("each", data="$(item)", for_each="$(steps.list.result)", job=job),
+        graphs.step("approve", "each", signal=HOUR),
+    )
+    yield "add a graph"
+    for result in (b"[1, 2]", b"1", b"2"):
+        store.settle(complete(store.start("graphs"), result))
+    graph.job("approve")
+    graph.signal("approve")
+    yield "run a graph"
+    store.send(RetryJob(graph["list"]))
+    store.send(DeleteJob(graph.ref))
+    yield "retry and delete a graph"
 
 
 def durable_workload(store: StoreDriver) -> Iterator[str]:

@@ -17,6 +17,7 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs import job, lifecycle
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import Child, ChildPage, FlowTree, GetFlow, MergeFlow, NewNode
+from anvilmq_broker.domain.messages.graphs import StepInfo
 from anvilmq_broker.domain.messages.jobs import JobRecord
 from anvilmq_broker.domain.queues import limits, queue_scope
 from anvilmq_broker.domain.state import TERMINAL, ChildFailure, State
@@ -88,15 +89,24 @@ def check_size(
         existing: Number of nodes already in the flow.
         deepest: Current depth of the flow.
     """
-    if (count := existing + len(nodes)) > bounds.max_flow_nodes:
+    # The root of a graph is not a job that the user listed, so it does not count.
+    count = existing + len(nodes) - (nodes[0].step is not None)
+    return check_growth(count, max(deepest, *levels(nodes, above)), bounds)
+
+
+def check_growth(count: int, depth: int, bounds: limits.Limits) -> Rejection | None:
+    """Return a rejection if a flow cannot have this many nodes or levels."""
+    if count > bounds.max_flow_nodes:
         return rejections.flow_too_large(count, bounds.max_flow_nodes)
-    if (depth := max(deepest, *levels(nodes, above))) > bounds.max_flow_depth:
+    if depth > bounds.max_flow_depth:
         return rejections.flow_too_deep(depth, bounds.max_flow_depth)
     return None
 
 
 def path(nodes: Sequence[NewNode], index: int, prefix: str = "root") -> str:
     """Return a node's field path, such as "root.children[2]". For a merge, pass "children" as the prefix."""
+    if nodes[index].step is not None:
+        return f"{prefix}.graph.steps[{index - 1}]" if index else f"{prefix}.graph"
     steps: list[str] = []
     while (parent := nodes[index].parent) >= 0:
         steps.append(f".children[{_sibling_index(nodes, index)}]")
@@ -109,7 +119,8 @@ def with_node_path(rejection: Rejection, nodes: Sequence[NewNode], index: int, p
     """Prefix a rejection's field with the path of the node that caused it."""
     if not rejection.field:
         return rejection
-    return replace(rejection, field=f"{path(nodes, index, prefix)}.job.{rejection.field}")
+    is_graph_root = nodes[index].step is not None and not index
+    return replace(rejection, field=f"{path(nodes, index, prefix)}{'' if is_graph_root else '.job'}.{rejection.field}")
 
 
 def _sibling_index(nodes: Sequence[NewNode], index: int) -> int:
@@ -147,6 +158,8 @@ def check_target(target: job.Job, command: MergeFlow) -> Rejection | None:
         return None if target.token == command.lease.token else rejections.lease_lost(command.lease, target)
     if target.terminal:
         return rejections.flow_target_terminal(target)
+    if target.is_held:
+        return rejections.job_state(target, "steps that have a job and are no longer waiting for other steps")
     if target.successor:
         return rejections.job_state(target, "jobs that are not waiting for a deduplication ID")
     return rejections.flow_target_active(target) if target.state is State.ACTIVE else None
@@ -163,14 +176,14 @@ def on_child_finished(parent: job.Job, child: job.Job, edge: Edge, context: job.
         change = lifecycle.fail_by_child(parent, child.ref, _failure_message(child, edge.key), context)
         return Step(ALL, change.job, change)
     if apply_policy and edge.policy == ChildFailure.CONTINUE_PARENT:
-        return dropped(parent, parent.pending, context)
+        return dropped(parent, parent.pending - parent.is_held, context)
     return dropped(parent, 1, context)
 
 
 def dropped(parent: job.Job, children: int, context: job.Context) -> Step:
     """Reduce the number of children that a parent is waiting for, and make it runnable if none remain."""
     remaining = parent.pending - children
-    clears = THIS if remaining else ALL
+    clears = THIS if remaining > parent.is_held else ALL
     if remaining or parent.state is not State.WAITING_CHILDREN:
         return Step(clears, replace(parent, pending=remaining))
     change = lifecycle.open_gate(parent, context)
@@ -194,19 +207,21 @@ def build_tree(
     top: int,
     children: Mapping[int, Sequence[tuple[int, str]]],
     load: Callable[[list[int]], list[JobRecord]],
+    steps: Mapping[int, StepInfo],
 ) -> FlowTree:
     """Return the subtree under job number `top`, selecting at most MAX_TREE_NODES nodes depth first.
 
     Args:
         children: The number and queue of each job's children, in ascending order.
         load: Loads jobs by number. It is called once.
+        steps: If the flow is a graph, its root and steps by number.
     """
     selected: list[int] = []
 
     def select(number: int, depth: int) -> None:
         selected.append(number)
         for child, queue in children.get(number, ())[: query.max_children] if depth > 1 else ():
-            if len(selected) < MAX_TREE_NODES and queue_scope.allowed(queue, query.allowed):
+            if len(selected) < MAX_TREE_NODES + (top in steps) and queue_scope.allowed(queue, query.allowed):
                 select(child, depth - 1)
 
     select(top, query.depth)
@@ -214,7 +229,7 @@ def build_tree(
     for record in reversed(load(selected)):
         below = children.get(record.number, ())
         subtrees = [trees[child] for child, _ in below if child in trees]
-        trees[record.number] = FlowTree(record, subtrees, len(subtrees) < len(below))
+        trees[record.number] = FlowTree(record, subtrees, len(subtrees) < len(below), steps.get(record.number))
     return trees[top]
 
 

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from anvilmq_broker.domain.flows.template import DRY_RUN, Run, with_digest
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.flows import NewNode
+from anvilmq_broker.domain.messages.graphs import Step
 
 
 def mark(run: Run, *inputs: object) -> Run:
@@ -35,14 +36,23 @@ def fill(nodes: list[NewNode], marked: Run, run: Run) -> list[NewNode]:
     def fill_values(texts: dict[str, str] | None) -> dict[str, str] | None:
         return texts and {key: fill_text(text) for key, text in texts.items()}
 
+    def fill_data(data: bytes) -> bytes:
+        return data.replace(marked.id.encode(), run.id.encode()).replace(marked.time.encode(), time.encode())
+
+    def fill_step(step: Step) -> Step:
+        when = step.when and replace(step.when, value=fill_data(step.when.value))
+        return replace(step, when=when, for_each=fill_data(step.for_each))
+
     def fill_job(job: NewJob) -> NewJob:
         return replace(
             job,
-            data=job.data.replace(marked.id.encode(), run.id.encode()).replace(marked.time.encode(), time.encode()),
+            data=fill_data(job.data),
             key=fill_text(job.key),
             group_id=fill_text(job.group_id),
             labels=fill_values(job.labels),
             headers=fill_values(job.headers),
         )
 
-    return [replace(node, job=with_digest(fill_job(node.job))) for node in nodes]
+    return [
+        replace(node, job=with_digest(fill_job(node.job)), step=node.step and fill_step(node.step)) for node in nodes
+    ]

@@ -24,6 +24,10 @@ RUN_NAMES: Final = ("run.id", "run.time", "run.date")
 Values = Mapping[str, Any]
 """Maps a placeholder name, such as `params.day`, to its decoded JSON value."""
 
+DEFERRED: Final = object()
+"""The value of a placeholder that `references.resolve` replaces later. `render_json` encloses it in DEFERRED_MARK."""
+DEFERRED_MARK: Final = b"\x05"
+
 _PLACEHOLDER: Final = re.compile(r"(\$\$\(|\$\([^()]*\)?)")
 _JSON_SYNTAX: Final = {
     b"dollar": rb"(?:\$|\\u0024)",
@@ -48,7 +52,7 @@ Each branch starts with a literal, which lets the regex skip other text quickly.
 """
 _MASKS: Final = ((b"\\\\", b"\x01"), (b'\\"', b"\x02"), (b"\\u0028", b"\x03"), (b"\\u0029", b"\x04"))
 """Hides escapes behind bytes that valid JSON cannot contain, so that every remaining quote delimits a string."""
-_COMPOSITE: Final = "'$({})' is {}, so it must be the whole value of a JSON string and cannot be combined with text"
+COMPOSITE: Final = "'$({})' is {}, so it must be the whole value of a JSON string and cannot be combined with text"
 _TOO_DEEP: Final = "is nested too deeply; reduce the depth of the JSON"
 
 
@@ -96,9 +100,30 @@ def check(text: str, known: Collection[str]) -> None:
 
 def check_json(data: bytes, known: Collection[str]) -> None:
     """Apply `check` to every string value in a JSON document. Invalid JSON also raises SubstitutionError."""
+    for name in json_names(data):
+        check(f"$({name})", known)
+
+
+def json_names(data: bytes) -> Iterator[str]:
+    """Apply `names` to every string value in a JSON document. Invalid JSON also raises SubstitutionError."""
     for token in dict.fromkeys(_split_json(data)[1::2]):
         if not _is_key(token):
-            check(_decode_token(token), known)
+            yield from names(_decode_token(token))
+
+
+def is_placeholder(data: bytes) -> bool:
+    """Return whether a JSON document is a string that consists of a single placeholder."""
+    pieces = _split_json(data.strip())
+    return len(pieces) == 3 and not pieces[0] and not pieces[2]
+
+
+def is_json(data: bytes) -> bool:
+    """Return whether the data is valid JSON."""
+    try:
+        _validate_json(data)
+    except SubstitutionError:
+        return False
+    return True
 
 
 def render(text: str, values: Values, budget: Budget | None = None) -> str:
@@ -166,6 +191,9 @@ def _json_replacement(token: bytes, *, values: Values) -> bytes:
     if _is_key(token):
         return token
     text = _decode_token(token)
+    if values.get(text[2:-1]) is DEFERRED:
+        name = _encode(text[2:-1])
+        return DEFERRED_MARK + (name if token.startswith(b'"') else name[1:-1]) + DEFERRED_MARK
     if token.startswith(b'"'):
         return _encode(_value(text[2:-1], values))
     return _encode(_replacement(text, values=values))[1:-1]
@@ -177,7 +205,7 @@ def _replacement(token: str, *, values: Values) -> str:
         return "$("
     value = _value(name, values)
     if isinstance(value, dict | list):
-        raise SubstitutionError(_COMPOSITE.format(name, "an object" if isinstance(value, dict) else "an array"))
+        raise SubstitutionError(COMPOSITE.format(name, "an object" if isinstance(value, dict) else "an array"))
     return value if isinstance(value, str) else msgspec.json.encode(value).decode()
 
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain import ids, ownership, rejections
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.flows import flow, parameters, substitution
+from anvilmq_broker.domain.flows import flow, graph, parameters, substitution
 from anvilmq_broker.domain.messages.adding import NewJob, PolicyPatch
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import NewNode
@@ -88,10 +88,14 @@ def check(spec: TemplateSpec, bounds: limits.Limits) -> Rejection | None:
     if len(_canonical(spec)) > MAX_BYTES:
         return _too_large("template", "the template", "reduce its job data")
     if spec.nodes[0].job.key:
-        return invalid("root.job.idempotency_key", "must not be set, because the root job uses run_key as its key")
+        field = "root.job.idempotency_key" if spec.nodes[0].step is None else "root.graph.idempotency_key"
+        return invalid(field, "must not be set, because the root job uses run_key as its key")
     known = [f"params.{parameter.name}" for parameter in spec.parameters]
+    if spec.nodes[0].step is not None and (rejection := graph.check(spec.nodes, known, "root")) is not None:
+        return replace(rejection, reason="TEMPLATE_INVALID")
     for index, node in enumerate(spec.nodes):
-        for field, problem in _problems(node.job, known):
+        # `graph.check` has validated the payloads of steps.
+        for field, problem in _problems(node.job if node.step is None else replace(node.job, data=b""), known):
             return invalid(f"{path_by_key(spec.nodes, index)}.job.{field}", problem)
     return None
 
@@ -116,6 +120,8 @@ def invalid(field: str, message: str) -> Rejection:
 
 def path_by_key(nodes: Sequence[NewNode], index: int) -> str:
     """Return a node's path for error messages, such as "root" or "nodes.a.b"."""
+    if nodes[index].step is not None:
+        return flow.path(nodes, index)
     keys: list[str] = []
     while nodes[index].parent >= 0:
         keys.append(nodes[index].key)
@@ -262,22 +268,33 @@ def render(
     remaining = MAX_BYTES
     for index, node in enumerate(template.spec.nodes):
         try:
-            job = _render_job(node.job, values, headers, substitution.Budget(remaining))
+            rendered = _render_node(node, values, headers, substitution.Budget(remaining))
         except substitution.BudgetExceeded:
             return _too_large("parameters_json", "the rendered flow", "use smaller parameters")
         except substitution.SubstitutionError as error:
             path = path_by_key(template.spec.nodes, index)
             return Rejection("PARAMETER_INVALID", f"{path}.job: {error}", "parameters_json", {"parameter": ""})
+        job = rendered.job
         if node.job.group_id and not job.group_id:
             empty = _invalid_field("group_id", "must not be empty after rendering; give its parameter a value")
             return flow.with_node_path(empty, template.spec.nodes, index)
         if (rejection := _check_rendered_job(job, bounds)) is not None:
             return flow.with_node_path(rejection, template.spec.nodes, index)
-        remaining -= len(_encode(job))
+        remaining -= len(_encode(job if node.step is None else rendered))
         if remaining < 0:
             return _too_large("parameters_json", "the rendered flow", "use smaller parameters")
-        nodes.append(replace(node, job=job))
+        nodes.append(rendered)
     return flow.check_size(nodes, bounds) or nodes
+
+
+def _render_node(
+    node: NewNode, values: substitution.Values, headers: Mapping[str, str] | None, budget: substitution.Budget
+) -> NewNode:
+    if node.step is None:
+        return replace(node, job=_render_job(node.job, values, headers, budget))
+    compiled = graph.compile_step(node, values, budget)
+    job = _render_job(replace(node.job, data=b""), values, headers, budget)
+    return replace(compiled, job=with_digest(replace(job, data=compiled.job.data)))
 
 
 def _render_job(

@@ -89,6 +89,7 @@ def create_node(
         ready_seq=None,
         expires_at_ms=new.expires_at_ms,
         pending=position.children,
+        graph_flags=position.graph_flags,
         gate=None if gate == Gate() else gate,
     )
 

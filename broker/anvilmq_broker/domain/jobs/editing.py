@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain import events, rejections
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.jobs.job import FRONT_READY_AT, Change, Context, Gate, Job
+from anvilmq_broker.domain.jobs.job import FRONT_READY_AT, UNRESOLVED, Change, Context, Gate, Job
 from anvilmq_broker.domain.jobs.transitions import transition
 from anvilmq_broker.domain.messages.admin import UpdateJob
 from anvilmq_broker.domain.messages.common import LeaseRef
@@ -20,6 +20,8 @@ NextPosition = Callable[[], int]
 
 def check(job: Job, command: UpdateJob, now_ms: int) -> Rejection | None:
     """Return a rejection if the update cannot be applied to the job."""
+    if job.is_jobless:
+        return rejections.job_state(job, "jobs that a worker runs, but the broker completes this node of a graph")
     if command.token:
         if command.token != job.token:
             return rejections.lease_lost(LeaseRef(job.number, job.created_ms, command.token), job)
@@ -46,6 +48,9 @@ def update(job: Job, command: UpdateJob, context: Context, next_position: NextPo
     after = replace(job, priority=priority, revision=job.revision + 1)
     if due_ms is not None:
         after = replace(after, run_at_ms=due_ms)
+    if command.data is not None:
+        # The new payload replaces the one with references, so it must not be overwritten when the step starts.
+        after = replace(after, graph_flags=job.graph_flags & ~UNRESOLVED)
     if job.terminal:
         return Change(job, after, events.Kind.UPDATED)
     if job.state is State.WAITING_CHILDREN:

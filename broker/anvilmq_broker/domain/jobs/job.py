@@ -28,6 +28,16 @@ FRONT_READY_AT: Final = 0
 Such jobs get decreasing `ready_seq` values, so the one that was moved last starts first.
 """
 
+# Bits of `Job.graph_flags`.
+IN_GRAPH: Final = 1
+"""The job is the root of a graph, a step or an item."""
+HELD: Final = 2
+"""The graph decides when the job proceeds. The hold counts as one pending child, so real children cannot end it."""
+JOBLESS: Final = 4
+"""The broker completes this node. It stays held until then, so it is never delivered."""
+UNRESOLVED: Final = 8
+"""The results or the item that the node refers to have not been applied yet."""
+
 
 class Context(msgspec.Struct, frozen=True):
     """The outside inputs to a state transition.
@@ -57,6 +67,7 @@ class FlowPosition(msgspec.Struct, frozen=True, gc=False):
     flow: JobRef
     level: int
     children: int
+    graph_flags: int = 0
 
 
 class Gate(msgspec.Struct, frozen=True):
@@ -132,6 +143,7 @@ class Job(msgspec.Struct, frozen=True):
     order_key: int = 0
     deduplication: Deduplication | None = None
     successor: bool = False
+    graph_flags: int = 0
     durable: bool = False
     called: bool = False
     custom_id: str = ""
@@ -162,6 +174,16 @@ class Job(msgspec.Struct, frozen=True):
     def terminal(self) -> bool:
         """Whether the job has finished."""
         return self.state >= State.COMPLETED
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the job is waiting for its graph to release or complete it."""
+        return bool(self.graph_flags & HELD) and self.state is State.WAITING_CHILDREN
+
+    @property
+    def is_jobless(self) -> bool:
+        """Whether this is a node of a graph that the broker completes without a worker."""
+        return bool(self.graph_flags & JOBLESS)
 
     @property
     def due_at_ms(self) -> int:

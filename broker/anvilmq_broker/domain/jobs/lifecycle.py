@@ -40,6 +40,9 @@ def expire(job: Job, now_ms: int) -> Change | None:
     """Cancel a job that did not start before its expiry time (rule 1.9). Return None if the timer no longer applies."""
     if job.starts or job.terminal or not job.expires_at_ms or job.expires_at_ms > now_ms:
         return None
+    if job.is_jobless:
+        timed_out = replace(job, finish_message="no signal arrived before the timeout")
+        return Change(job, finish(timed_out, State.FAILED, FinishReason.SIGNAL_TIMEOUT, now_ms), events.Kind.FAILED)
     return Change(job, finish(job, State.CANCELLED, FinishReason.EXPIRED, now_ms), events.Kind.CANCELLED)
 
 
@@ -83,7 +86,7 @@ def close_gate(job: Job, flow: JobRef, level: int, children: int) -> Job:
     return transition(joined, State.WAITING_CHILDREN, ready_at_ms=None, ready_seq=None)
 
 
-def fail_by_child(job: Job, child: JobRef, message: str, context: Context) -> Change:
+def fail_by_child(job: Job, child: JobRef | None, message: str, context: Context) -> Change:
     """Fail a parent because of its child, revoking the parent's lease if it is active (rule 5.3)."""
     with_cause = replace(job, caused_by=child, finish_message=message)
     after = finish(with_cause, State.FAILED, FinishReason.CHILD_FAILED, context.now_ms)

@@ -119,7 +119,8 @@ def record(job: Job, body: Body, node: Node | None = None) -> JobRecord:
         tick_at_ms=job.origin.tick_ms if job.origin else 0,
         caused_by=job.caused_by,
         node=node,
-        pending_children=job.pending,
+        pending_children=job.pending - job.is_held,
+        jobless=job.is_jobless,
         deduplication_id=job.deduplication.id if job.deduplication else "",
         custom_id=job.custom_id,
     )
@@ -187,7 +188,7 @@ def wait(
             WaitReason.CHILDREN,
             child.ref if child else None,
             since_at_ms=since,
-            pending_children=job.pending,
+            pending_children=job.pending - job.is_held,
             holder_state=child.state if child and child.terminal else 0,
         )
     if job.run_at_ms > now_ms:

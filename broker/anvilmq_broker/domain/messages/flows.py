@@ -9,6 +9,7 @@ from anvilmq_broker.domain.messages.attempts import (
     ErrorInfo,
 )
 from anvilmq_broker.domain.messages.common import JobRef, LeaseRef, Value
+from anvilmq_broker.domain.messages.graphs import Step, StepInfo
 from anvilmq_broker.domain.messages.jobs import (
     JobRecord,
 )
@@ -22,12 +23,14 @@ class NewNode(Value, frozen=True, gc=False):
         job: The job. Its digest covers the whole request, even for a singleton.
         parent: Index of the parent, which must come earlier in the list, or -1 for a top-level node.
         key: A name that is unique among the node's siblings.
+        step: Set on every node of a graph.
     """
 
     job: NewJob
     parent: int = -1
     key: str = ""
     on_failure: ChildFailure = ChildFailure.IGNORE
+    step: Step | None = None
 
 
 class AddFlows(msgspec.Struct, frozen=True, array_like=True, tag=18):
@@ -138,6 +141,7 @@ class FlowTree(Value, frozen=True):
     job: JobRecord
     children: list[FlowTree] = []
     truncated: bool = False
+    step: StepInfo | None = None
 
 
 class FlowFound(msgspec.Struct, frozen=True, array_like=True, tag=161):

@@ -147,6 +147,7 @@ class Wait(Value, frozen=True):
     holder_state: StateOrZero = 0
     running_suspects: dict[str, JobRef] | None = None
     behind_suspect: bool = False
+    steps: tuple[str, ...] = ()
     checkpoints: list[Checkpoint] = []
 
 
@@ -206,6 +207,7 @@ class JobRecord(Value, frozen=True):
     custom_id: str = ""
     past_starts: int = 0
     checkpoints: list[Checkpoint] | None = None
+    jobless: bool = False
 
 
 class GetJob(msgspec.Struct, frozen=True, array_like=True, tag=50):

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from anvilmq_broker.domain.flows import graph
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.flows import FlowTree, NewNode
 from anvilmq_broker.domain.state import ChildFailure, State
@@ -15,6 +16,7 @@ from anvilmq_broker.gateway import validate
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import enum_or_default
 from anvilmq_broker.gateway.convert.digests import Content, canonical_content, content_digest, with_payload
+from anvilmq_broker.gateway.convert.graphs import parse_graph, step_info_message
 from anvilmq_broker.gateway.convert.job_specs import data_too_large, parse_job_spec
 from anvilmq_broker.gateway.convert.jobs import job_message
 from anvilmq_broker.gateway.errors import Rejected, invalid, required, with_prefix
@@ -44,10 +46,14 @@ class FlowParser:
 
     def read_root(self, root: types_pb2.FlowNode, path: str) -> list[NewNode]:
         """Parse a flow that is being added."""
+        if root.HasField("graph"):
+            return self._read_graph(root, path)
         return self._with_digest(self._read_root(root, path))
 
     def read_template(self, root: types_pb2.FlowNode, path: str) -> list[NewNode]:
         """Parse the tree of a template. Its nodes get no digest, because each run computes its own."""
+        if root.HasField("graph"):
+            return self._parse_graph(root, path)
         self._read_root(root, path)
         return self._nodes
 
@@ -59,6 +65,17 @@ class FlowParser:
         children = self._read_siblings(request.children, "", -1)
         request.ClearField("children")
         return self._with_digest([*canonical_content(request), _MERGED, children])
+
+    def _parse_graph(self, root: types_pb2.FlowNode, path: str) -> list[NewNode]:
+        return parse_graph(root, path, lambda spec: self._read_job(spec)[0], self._context.limits)
+
+    def _read_graph(self, root: types_pb2.FlowNode, path: str) -> list[NewNode]:
+        content = canonical_content(root)
+        nodes = self._parse_graph(root, path)
+        if (rejection := graph.check(nodes, None, path)) is not None:
+            raise Rejected(rejection)
+        self._nodes = [graph.compile_step(node, {}) for node in nodes]
+        return self._with_digest(content)
 
     def _with_digest(self, request: Content) -> list[NewNode]:
         """Return the nodes, with the request digest set on each one that has an idempotency key."""
@@ -75,6 +92,8 @@ class FlowParser:
         return self._read(root, path, -1, "")
 
     def _read(self, node: types_pb2.FlowNode, path: Path | str, parent: int, key: str) -> Content:
+        if node.HasField("graph"):
+            raise invalid(f"{_format_path(path)}.graph", "is allowed only on the root of a flow")
         if not node.HasField("job"):
             raise required(f"{_format_path(path)}.job")
         try:
@@ -153,6 +172,7 @@ def flow_tree_message(tree: FlowTree, now_ms: int) -> pb.FlowTree:
         job=job_message(tree.job, now_ms, full=False),
         children=[flow_tree_message(child, now_ms) for child in tree.children],
         truncated=tree.truncated,
+        step=None if tree.step is None else step_info_message(tree.step),
     )
 
 

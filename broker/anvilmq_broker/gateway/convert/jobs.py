@@ -120,6 +120,7 @@ def job_message(record: JobRecord, now_ms: int, *, full: bool) -> types_pb2.Job:
     if record.node is not None:
         _set_flow_fields(message, record.node)
         message.pending_children = record.pending_children
+        message.jobless = record.jobless
     if full:
         _set_full_view_fields(message, record)
     if record.wait is not None:
@@ -184,6 +185,7 @@ def wait_message(record: Wait) -> types_pb2.WaitInfo:
         pending_children=record.pending_children,
         by_group=record.by_group,
         holder_state=proto_enum(record.holder_state),
+        steps=record.steps,
     )
     append_checkpoints(message.checkpoints, record.checkpoints)
     return message

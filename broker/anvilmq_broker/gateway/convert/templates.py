@@ -15,6 +15,7 @@ from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import proto_enum
 from anvilmq_broker.gateway.convert.flows import FlowParser
+from anvilmq_broker.gateway.convert.graphs import graph_message
 from anvilmq_broker.gateway.convert.job_specs import job_spec_message
 from anvilmq_broker.gateway.convert.owners import owner_message
 from anvilmq_broker.gateway.errors import (
@@ -73,9 +74,11 @@ def _parse_parameter(parameter: pb.FlowParameter, field: str) -> parameters.Para
 
 
 def _reject_per_run_fields(node: types_pb2.FlowNode, path: str) -> None:
-    for field, problem in _PER_RUN.items():
-        if getattr(node.job, field):
-            raise invalid(f"{path}.job.{field}", problem)
+    steps = ((step.job, f"{path}.graph.steps[{index}]") for index, step in enumerate(node.graph.steps))
+    for job, owner in ((node.job, path), *steps):
+        for field, problem in _PER_RUN.items():
+            if getattr(job, field):
+                raise invalid(f"{owner}.job.{field}", problem)
     for index, child in enumerate(node.children):
         _reject_per_run_fields(child, f"{path}.children[{index}]")
 
@@ -114,6 +117,8 @@ def template_message(record: TemplateRecord) -> pb.FlowTemplate:
 
 def template_tree_message(nodes: Sequence[NewNode]) -> types_pb2.FlowNode:
     """Rebuild a tree from a pre-order list of nodes."""
+    if nodes[0].step is not None:
+        return types_pb2.FlowNode(graph=graph_message(nodes))
     messages: list[types_pb2.FlowNode] = []
     root = types_pb2.FlowNode()
     for node in nodes:

@@ -190,6 +190,7 @@ def _summary(summary: FlowSummary, now_ms: int) -> pb.FlowSummary:
         started_at_ms=summary.started_at_ms,
         finished_at_ms=root.finished_at_ms,
         counts=counts_message(summary.counts),
+        is_graph=summary.root.jobless,
     )
 
 

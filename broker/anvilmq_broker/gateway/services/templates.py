@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from anvilmq_broker.domain.flows import graph
 from anvilmq_broker.domain.messages.templates import (
     DeletedTemplate,
     DeleteTemplate,
@@ -99,5 +100,5 @@ async def run_flow_template(
         flow_id=format_job_id(result.flow), existing=result.existing, content_hash=result.content_hash
     )
     if result.nodes:
-        response.rendered.CopyFrom(template_tree_message(result.nodes))
+        response.rendered.CopyFrom(template_tree_message([graph.to_source(node) for node in result.nodes]))
     return response

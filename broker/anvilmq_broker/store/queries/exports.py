@@ -60,6 +60,8 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
         "groups": db.run("export_groups"),
         "queues": [(name, controls) for _, name, controls in queue_rows.load_all(db) if controls != QueueControls()],
         "flows": db.run("export_flows"),
+        "graph_steps": db.run("export_graph_steps"),
+        "graph_dependencies": db.run("export_graph_dependencies"),
         "templates": [export_rows.template_row(template_rows.to_template(row)) for row in db.run("export_templates")],
         "engine": [(cache.now_ms, cache.next_number, cache.next_front, cache.next_event)],
         "schedulers": [

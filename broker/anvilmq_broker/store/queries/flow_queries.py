@@ -33,7 +33,7 @@ from anvilmq_broker.store import schema
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.queries import records
-from anvilmq_broker.store.rows import job_rows
+from anvilmq_broker.store.rows import graph_rows, job_rows
 
 _PAGE: Final = 50
 _ROWS: Final = 500
@@ -67,7 +67,9 @@ def _get(cache: Cache, db: Database, query: GetFlow, now_ms: int) -> FlowFound |
     children: dict[int, list[tuple[int, str]]] = {}
     for child, parent, queue_id in sorted(db.run("flow_edges", job.flow.number)):
         children.setdefault(parent, []).append((child, cache.queue_names[queue_id]))
-    tree = flow.build_tree(query, (root or job).number, children, partial(records.summaries, cache, db))
+    infos = graph_rows.infos(db, job.flow.number) if (root or job).graph_flags else {}
+    steps = {number: info for number, (_, info) in infos.items()}
+    tree = flow.build_tree(query, (root or job).number, children, partial(records.summaries, cache, db), steps)
     return FlowFound(tree, _progress(db, [job.flow], now_ms)[job.flow].counts)
 
 

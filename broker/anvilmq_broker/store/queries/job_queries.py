@@ -16,7 +16,14 @@ from anvilmq_broker.domain.state import WaitReason
 from anvilmq_broker.store import ready_queue
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
-from anvilmq_broker.store.queries import deduplication_queries, flow_queries, group_queries, queue_queries, records
+from anvilmq_broker.store.queries import (
+    deduplication_queries,
+    flow_queries,
+    graph_queries,
+    group_queries,
+    queue_queries,
+    records,
+)
 from anvilmq_broker.store.rows import checkpoint_rows, group_rows
 
 
@@ -45,6 +52,8 @@ def get_job(cache: Cache, db: Database, query: GetJob, now_ms: int) -> JobFound 
 
 
 def _wait(cache: Cache, db: Database, job: Job, attempts: list[AttemptRecord], now_ms: int) -> Wait | None:
+    if job.is_held and (wait := graph_queries.explain(db, job)) is not None:
+        return wait
     held = flow_queries.held_child(cache, db, job) if job.pending else None
     wait = view.wait(job, attempts, _ahead(cache, db, job, now_ms), now_ms, held)
     if wait is None or wait.reason is not WaitReason.NEXT:

@@ -81,7 +81,7 @@ def job_flags(job: Job) -> int:
         bits |= schema.TIMEOUT_SOURCE
     if job.durable or job.called:
         bits |= (schema.DURABLE if job.durable else 0) | (schema.CALLED if job.called else 0)
-    return bits if job.flow is None else bits | schema.NODE
+    return bits if job.flow is None else bits | schema.NODE | job.graph_flags << schema.GRAPH_SHIFT
 
 
 def pack_backoff(own: backoff.Backoff) -> bytes | None:
@@ -134,6 +134,7 @@ def to_job(row: Row, queue_name: Callable[[int], str]) -> Job:
         successor=bool(flags & schema.SUCCESSOR),
         durable=bool(flags & schema.DURABLE),
         called=bool(flags & schema.CALLED),
+        graph_flags=flags >> schema.GRAPH_SHIFT & 0xF,
         **fields,
     )
 

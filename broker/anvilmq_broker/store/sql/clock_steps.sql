@@ -33,7 +33,7 @@ END;
 UPDATE jobs SET expires_at = expires_at - :back_ms
 WHERE expires_at IS NOT NULL AND starts = 0 AND state IN (WAITING, DELAYED, WAITING_CHILDREN) AND expires_at > :now_ms
 AND traits & (FLAG_DATED | FLAG_RELATIVE_EXPIRY) <> FLAG_DATED AND (
-    created_ms > :now_ms OR EXISTS (
+    created_ms > :now_ms OR started_at > :now_ms OR EXISTS (
         SELECT 1 FROM edges AS e CROSS JOIN jobs AS c ON c.id = e.child_id
         WHERE e.parent_id = jobs.id AND c.finished_at > :now_ms
     )

@@ -59,9 +59,17 @@ WHERE expires_at IS NOT NULL AND EXISTS (
 SELECT coalesce(sum(jobs), 0) - (SELECT count(*) FROM jobs WHERE pinned = 1) FROM counts WHERE id % 16 BETWEEN 8 AND 10;
 
 -- name: derived_pending_differs
--- Count parents whose pending count disagrees with their edges.
+-- Count parents whose pending count disagrees with their edges and their graph's hold.
 SELECT count(*) FROM jobs
-WHERE pending <> (SELECT count(*) FROM edges WHERE edges.parent_id = jobs.id AND edges.held = 1);
+WHERE pending <> (SELECT count(*) FROM edges WHERE edges.parent_id = jobs.id AND edges.held = 1)
+    + CASE WHEN state = WAITING_CHILDREN AND traits & FLAG_HELD <> 0 THEN 1 ELSE 0 END;
+
+-- name: derived_held_job_without_graph
+-- Count held jobs that nothing can release, because their step or their unfinished parent is missing.
+SELECT count(*) FROM jobs WHERE state = WAITING_CHILDREN AND traits & FLAG_HELD <> 0 AND (
+    (level <= 2 AND NOT EXISTS (SELECT 1 FROM graph_steps WHERE graph_steps.job_id = jobs.id))
+    OR (level > 1 AND NOT EXISTS (SELECT 1 FROM edges WHERE edges.child_id = jobs.id AND edges.held = 1))
+);
 
 -- name: derived_pinned_without_parent
 -- Count jobs that are exempt from retention although no parent or group needs them. They would never be deleted.

@@ -65,6 +65,8 @@ class JobWriter:
         self._per_queue: dict[str, int] = {}
         self._edges: dict[int, dict[int, str]] = {}
         self._flows: list[Row] = []
+        self._steps: list[Row] = []
+        self._dependencies: list[Row] = []
         self._new_groups: dict[str, NewGroups] = {}
         self._receipts: dict[ReceiptKey, receipt.Receipt] = {}
         self._receipt_rows: dict[ReceiptKey, Row] = {}
@@ -145,6 +147,12 @@ class JobWriter:
         """Buffer the row for a new flow."""
         self._flows.append((root, template or None))
 
+    def put_graph(self, steps: list[Row], dependencies: list[Row]) -> None:
+        """Buffer the rows that define the steps of a new flow."""
+        self._steps += steps
+        self._dependencies += dependencies
+        self._tx.staged.bytes += sum(len(definition) for *_, definition in steps)
+
     def flush(self) -> None:
         """Write the buffered rows. The writer cannot be used afterwards."""
         if not self._jobs:
@@ -159,6 +167,10 @@ class JobWriter:
             db.run_pairs("insert_edges", edges, int(policy))
         if self._flows:
             db.run_rows("insert_flows", self._flows)
+        if self._steps:
+            db.run_rows("insert_graph_steps", self._steps)
+        if self._dependencies:
+            db.run_rows("insert_graph_dependencies", self._dependencies)
         if self._receipt_rows:
             db.run_rows("put_receipts", list(self._receipt_rows.values()), tx.now_ms)
         if self._copied_failures:
@@ -198,7 +210,7 @@ class JobWriter:
             number = first.number + index
             if tree is not None:
                 position = tree.positions[index]
-                place = (position.flow.created_ms, not position.children)
+                place = (position.flow.created_ms, not position.children, position.graph_flags)
             key = (options_of(new), not new.group_id, not new.custom_id, place, origin, adjust)
             if key != previous:
                 previous = key

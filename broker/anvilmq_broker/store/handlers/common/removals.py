@@ -53,7 +53,9 @@ def delete_all(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:
     changes = saving.ChangeBuffer(tx, jobs)
     changes.detach({job.number: job for job in jobs})
     effects = changes.write()
-    receipts.end_receipts(tx, [job for job in jobs if not job.terminal])
+    unfinished = [job for job in jobs if not job.terminal]
+    receipts.end_receipts(tx, unfinished)
+    saving.note_finished_steps(tx, unfinished)
     for job in jobs:
         effects += _release_resources(tx, job)
     removed_jobs.remember(tx, [job.number for job in jobs if job.custom_id or job.policy.keep_completed is not None])

@@ -42,6 +42,7 @@ def save_all(tx: Transaction, changes: Sequence[Change], *, copied: bool = False
     finished = [change.job for change in changes if change.ended]
     receipts.end_receipts(tx, finished)
     scheduler_results.record(tx.db, finished)
+    note_finished_steps(tx, finished)
     ends = [(change.job, change.attempt_end) for change in changes if change.attempt_end is not None]
     if ends:
         tx.db.run_rows("insert_attempts", [job_rows.attempt_row(after.number, end) for after, end in ends])
@@ -79,10 +80,15 @@ def save_without_events(tx: Transaction, pairs: list[tuple[Job, Job]]) -> None:
             tx.touch_group(queue.id, after.group_id, 0 if after.terminal else 1)
 
 
+def note_finished_steps(tx: Transaction, jobs: Sequence[Job]) -> None:
+    """Have the dependents of the steps among these jobs examined after the handler."""
+    tx.staged.finished_steps += [job.number for job in jobs if job.graph_flags and job.level == 2]
+
+
 def _stage_follow_ups(tx: Transaction, failed: list[Job]) -> None:
     """Prepare follow-up jobs. They are added after the handler, which may be numbering new jobs of its own."""
     settings = {job.queue: tx.controls(tx.get_or_create_queue(job.queue)).settings for job in failed}
-    if followed := [job for job in failed if dead_letters.enabled(settings[job.queue])]:
+    if followed := [job for job in failed if dead_letters.enabled(settings[job.queue]) and not job.is_jobless]:
         bodies = records.bodies_of(tx.db, [job.number for job in followed])
         new_jobs = (dead_letters.follow_up(job, bodies[job.number], settings[job.queue]) for job in followed)
         tx.staged.follow_ups += filter(None, new_jobs)
@@ -140,6 +146,11 @@ class ChangeBuffer(JobGraph):
         effects = save_all(tx, self.changes) if self.changes else []
         if self.pending:
             tx.db.run_pairs("set_pending", self.pending)
+            # A root can proceed once only its hold remains. A step may also be able to release more of its items.
+            parents = (self.jobs[number] for number in self.pending)
+            tx.staged.graph_nodes.update(
+                job.number for job in parents if job.is_jobless and (job.level > 1 or job.pending == 1)
+            )
         if self.held:
             tx.db.run_rows("set_edges_held", [(*edge, int(held)) for edge, held in self.held.items()])
         if self.released:

@@ -17,12 +17,6 @@ from anvilmq_broker.store.rows import checkpoint_rows
 from anvilmq_broker.store.transaction import Transaction
 
 
-def send(tx: Transaction, command: SendSignal) -> Applied:
-    """Send a signal to the job that the command names."""
-    job = tx.load(command.ref)
-    return Applied(rejections.job_not_found(command.ref), []) if job is None else send_to(tx, job, command)
-
-
 def send_to(tx: Transaction, job: Job, command: SendSignal) -> Applied:
     """Store the first value of a signal. Repeating it changes nothing, even after the job has finished."""
     stored = checkpoint_rows.load(tx.db, [job.number], steps=False)[job.number]

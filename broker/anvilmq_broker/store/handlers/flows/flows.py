@@ -21,6 +21,7 @@ from anvilmq_broker.domain.messages.long_calls import BulkAccepted, BulkFinished
 from anvilmq_broker.domain.queues import receipt
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
+from anvilmq_broker.store.handlers.graphs import creation as graph_creation
 from anvilmq_broker.store.pending_steps import InsertFlows, reserved_names
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.transaction import Transaction
@@ -136,6 +137,8 @@ def create(
     """Buffer a validated flow and return the number of its root."""
     root = JobRef(tx.staged.next_number, tx.now_ms)
     writer.put_flow(root.number, template)
+    if nodes[0].step is not None:
+        return graph_creation.add(tx, writer, nodes, effects, origin)
     return writer.add_tree(nodes, flow.positions(nodes, root), effects, origin)
 
 

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from itertools import takewhile
 from typing import Final
 
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import ids, rejections
 from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows import step_rules
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, BulkCursor, BulkResult
 from anvilmq_broker.domain.state import State
@@ -17,6 +19,7 @@ from anvilmq_broker.store.handlers.common.subtrees import Subtrees
 from anvilmq_broker.store.handlers.durable import suspensions
 from anvilmq_broker.store.handlers.managing import bulk_selection, cancellations, edits, obliteration, retries
 from anvilmq_broker.store.handlers.managing.bulk_selection import MAX_JOBS, Selection
+from anvilmq_broker.store.handlers.managing.graph_retries import StoredGraph
 from anvilmq_broker.store.protocol import BLOCKED, Applied, Effect, administered
 from anvilmq_broker.store.queries import job_scans, queue_queries
 from anvilmq_broker.store.transaction import Transaction
@@ -61,12 +64,43 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
         if bulk_selection.matches(command, child, selection.start, tx.now_ms):
             matching.add(child.number)
     jobs = [job for job in trees.jobs if job.number in matching]
+    if jobs[0].graph_flags:
+        return _retry_graph(tx, command, selection, jobs)
+    if (first := next((job for job in trees.tops if job.graph_flags), None)) is not None:
+        # A graph gets a batch of its own, because retrying one step can reset all of them.
+        return _retry(tx, command, selection.before(first.number))
     conflicts = retries.key_conflicts(tx, jobs)
     if BLOCKED in conflicts.values():
         return Applied(BLOCKED, [])
     jobs = [job for job in jobs if job.number not in conflicts]
     _, effects = retries.retry_all(tx, jobs, reset_attempts=command.reset_attempts, keep_attempts=command.keep_attempts)
     return Applied(_result(len(jobs), trees, conflicts, cursor), effects)
+
+
+def _retry_graph(tx: Transaction, command: BulkBatch, selection: Selection, jobs: list[Job]) -> Applied:
+    """Retry the matching nodes of the first job's graph. Skipped steps did not fail, so they are left alone."""
+    assert jobs[0].flow is not None
+    graph = StoredGraph(tx, jobs[0].flow)
+    own = list(
+        takewhile(lambda job: job.number in graph.jobs and graph.jobs[job.number].graph_flags, selection.matches)
+    )
+    cursor = selection.next if len(own) == len(selection.matches) else replace(selection.start, after=own[-1].number)
+    nodes = job_scans.load_candidates(tx.cache, tx.db, [job.number for job in graph.jobs.values() if job.graph_flags])
+    matching = [node for node in nodes if bulk_selection.matches(command, node, selection.start, tx.now_ms)]
+    targets = [graph.jobs[node.number] for node in matching if node.finish_reason not in step_rules.SKIPPED]
+    if not (targets := [job for job in targets if job.number > selection.start.after]):
+        return Applied(BulkResult(skipped=len(own), next=cursor), [])
+    result = retries.retry_in_graph(
+        tx,
+        graph.plan(targets, command.filter.allowed),
+        reset_attempts=command.reset_attempts,
+        keep_attempts=command.keep_attempts,
+    )
+    if result is BLOCKED:
+        return Applied(BLOCKED, [])
+    if isinstance(result, Rejection):
+        return Applied(BulkResult(skipped=len(own), skip_reasons={result.reason: result.message}, next=cursor), [])
+    return Applied(BulkResult(result[0], next=cursor), result[1])
 
 
 def _promote(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
@@ -81,9 +115,27 @@ def _promote(tx: Transaction, command: BulkBatch, selection: Selection) -> Appli
 
 def _cancel(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
     jobs = [job for job in selection.load(tx) if not job.cancel_requested]
+    if any(job.is_jobless for job in jobs):
+        return _cancel_with_steps(tx, command, selection)
     cancelled, signalled, effects = cancellations.cancel_all(tx, jobs, command.reason)
     result = BulkResult(cancelled, signalled, len(selection.matches) - len(jobs), next=selection.next)
     return Applied(result, effects)
+
+
+def _cancel_with_steps(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
+    """Also cancel the steps of roots and the items of steps, which would otherwise wait forever (rule 9.8)."""
+    trees, cursor = selection.load_subtrees(tx)
+    unauthorized = removals.find_blocked(trees, command.filter.allowed, force=True)
+    blocked = {
+        job.number: unauthorized[job.number] for job in trees.tops if job.is_jobless and job.number in unauthorized
+    }
+    matching, cascading = {job.number for job in trees.tops} - blocked.keys(), set[int]()
+    for job in trees.jobs:
+        if (job.is_jobless and job.number in matching) or trees.parents.get(job.number) in cascading:
+            cascading.add(job.number)
+    jobs = [job for job in trees.jobs if job.number in matching or job.number in cascading]
+    cancelled, signalled, effects = cancellations.cancel_all(tx, jobs, command.reason)
+    return Applied(replace(_result(cancelled, trees, blocked, cursor), signalled=signalled), effects)
 
 
 def _delete(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:

@@ -31,6 +31,12 @@ class Selection(NamedTuple):
     def load(self, tx: Transaction) -> list[Job]:
         return tx.load_many([job.number for job in self.matches])
 
+    def before(self, number: int) -> Selection:
+        """Return the matches that are older than a job, and leave the rest for the next batch."""
+        return Selection(
+            [job for job in self.matches if job.number < number], self.start, replace(self.start, after=number - 1)
+        )
+
     def load_subtrees(self, tx: Transaction) -> tuple[subtrees.Subtrees, BulkCursor | None]:
         """Load as many jobs with their descendants as fit in a batch, and return the position after them."""
         trees = subtrees.load(tx, self.load(tx))

@@ -20,11 +20,11 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 def cancel_job(tx: Transaction, command: CancelJob) -> Applied:
-    """Cancel a job, and its descendants if requested."""
+    """Cancel a job, and its descendants if requested or if it is a node of a graph that has no job of its own."""
     job = tx.load(command.ref)
     if job is None:
         return Applied(rejections.job_not_found(command.ref), [])
-    descendants = subtrees.descendants(tx, job) if command.cascade else []
+    descendants = subtrees.descendants(tx, job) if command.cascade or (job.is_held and job.is_jobless) else []
     if (rejection := queue_scope.check(descendants, command.allowed)) is not None:
         return Applied(rejection, [])
     _, _, effects = cancel_all(tx, [job, *descendants], command.reason)

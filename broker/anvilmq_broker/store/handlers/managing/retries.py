@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.flows import flow
+from anvilmq_broker.domain.flows import flow, step_rules
 from anvilmq_broker.domain.jobs import lifecycle
-from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.jobs.job import Gate, Job
 from anvilmq_broker.domain.messages.flows import RetriedFlow, RetryFlow
 from anvilmq_broker.domain.messages.jobs import RetriedJob, RetryJob
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store.handlers.common import pins, receipts, reservations, saving, subtrees
+from anvilmq_broker.store.handlers.common import pins, receipts, removals, reservations, saving, subtrees
 from anvilmq_broker.store.handlers.durable import calls
 from anvilmq_broker.store.handlers.flows import flows
+from anvilmq_broker.store.handlers.graphs import progress
+from anvilmq_broker.store.handlers.managing.graph_retries import Reset, StoredGraph
 from anvilmq_broker.store.protocol import Applied, Effect, administered
 from anvilmq_broker.store.transaction import Transaction
 
@@ -30,6 +32,8 @@ def retry_job(tx: Transaction, command: RetryJob) -> Applied:
         return Applied(rejections.job_state(job, "finished jobs"), [])
     if command.if_state not in (0, job.state):
         return Applied(rejections.job_state(job, f"{State(command.if_state).name.lower()} jobs"), [])
+    if job.graph_flags:
+        return _retry_step(tx, job, command)
     if (rejection := _check_keys(tx, [job])) is not None:
         return Applied(rejection, [])
     cleared = calls.clear(tx, job, command.allowed) if command.restart and job.durable else []
@@ -41,11 +45,48 @@ def retry_job(tx: Transaction, command: RetryJob) -> Applied:
     return Applied(RetriedJob(retried.state), cleared + effects)
 
 
+def _retry_step(tx: Transaction, job: Job, command: RetryJob) -> Applied:
+    assert job.flow is not None
+    reset = StoredGraph(tx, job.flow).plan([job], command.allowed, restart=command.restart)
+    result = retry_in_graph(tx, reset, reset_attempts=command.reset_attempts, keep_attempts=command.keep_attempts)
+    if isinstance(result, Rejection):
+        return Applied(result, [])
+    count, effects = result
+    if not count:
+        return Applied(rejections.job_state(job, "flows in which a step failed; retry one of its steps instead"), [])
+    effects += progress.advance(tx)
+    (retried,) = tx.load_many([job.number])
+    return Applied(RetriedJob(retried.state), effects)
+
+
+def retry_in_graph(tx: Transaction, reset: Reset | Rejection, **options: bool) -> tuple[int, list[Effect]] | Rejection:
+    """Apply a plan. Return the number of jobs that were reset, and the effects."""
+    if isinstance(reset, Rejection):
+        return reset
+    if (rejection := _check_keys(tx, reset.jobs)) is not None:
+        return rejection
+    effects = removals.delete_all(tx, reset.removed)
+    for job in reset.jobs:
+        if job.durable and (job.is_jobless or job.number in reset.restarted):
+            tx.db.run("delete_checkpoints", job.number)
+    # Deleting children changes their parents.
+    jobs = tx.load_many([job.number for job in reset.jobs]) if reset.removed else reset.jobs
+    effects += retry_all(tx, jobs[::-1], reset.restarted, **options)[1]
+    tx.staged.graph_nodes.update(job.number for job in jobs if job.level <= 2)
+    return len(jobs), effects
+
+
 def retry_flow(tx: Transaction, command: RetryFlow) -> Applied:
     """Atomically retry a flow's failed and cancelled nodes, children first."""
     nodes = flows.nodes_of(tx, command.flow)
     if not nodes:
         return Applied(rejections.flow_not_found(command.flow), [])
+    if nodes[0].graph_flags:
+        if nodes[0].level > 1:
+            return Applied(rejections.graph_incomplete(nodes[0]), [])
+        reset = StoredGraph(tx, command.flow, nodes).plan(nodes[:1], command.allowed)
+        result = retry_in_graph(tx, reset, reset_attempts=command.reset_attempts)
+        return Applied(result, []) if isinstance(result, Rejection) else Applied(RetriedFlow(result[0]), result[1])
     failed = [job for job in reversed(nodes) if job.state in (State.FAILED, State.CANCELLED)]
     rejection = queue_scope.check(nodes, command.allowed) or _check_keys(tx, failed)
     if rejection is not None:
@@ -64,10 +105,12 @@ def key_conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
     return conflicts | reservations.conflicts(tx, [job for job in jobs if job.number not in conflicts])
 
 
-def retry_all(tx: Transaction, jobs: Sequence[Job], **options: bool) -> tuple[list[Job], list[Effect]]:
-    """Retry finished jobs that have no key conflicts, with the options of `lifecycle.retry`.
+def retry_all(
+    tx: Transaction, jobs: Sequence[Job], restarted: Mapping[int, Gate] | None = None, **options: bool
+) -> tuple[list[Job], list[Effect]]:
+    """Retry jobs that have no key conflicts, with the options of `lifecycle.retry`.
 
-    Return the updated jobs and the effects.
+    Return the updated jobs and the effects. `restarted` is described in `graph_retries.Reset`.
     """
     changes = saving.ChangeBuffer(tx, jobs)
     pending = Counter[int]()
@@ -78,7 +121,11 @@ def retry_all(tx: Transaction, jobs: Sequence[Job], **options: bool) -> tuple[li
                 pending[parent] += 1
                 changes.held[parent, child] = True
     for job in jobs:
-        changes.apply(lifecycle.retry(job, pending[job.number], tx.context, **options))
+        if job.graph_flags:
+            restart = restarted.get(job.number) if restarted else None
+            changes.apply(step_rules.hold_again(job, pending[job.number], tx.context, restart, **options))
+        else:
+            changes.apply(lifecycle.retry(job, pending[job.number], tx.context, **options))
     effects = changes.write()
     if jobs:
         tx.db.run_each("drop_results", [job.number for job in jobs])

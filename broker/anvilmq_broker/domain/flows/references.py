@@ -1,0 +1,157 @@
+"""Resolves references to results and items, such as `$(steps.list.result.files)` and `$(item)` (rule 9.5).
+
+References are found once, in the source of a step. Compiling encloses each one in a byte that valid JSON cannot
+contain, so no parameter, result or item can ever be mistaken for a reference.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+import msgspec
+
+from anvilmq_broker.domain.flows import substitution
+from anvilmq_broker.domain.flows.substitution import DEFERRED_MARK, SubstitutionError
+from anvilmq_broker.domain.messages.adding import NewJob
+
+MAX_FIELDS: Final = 10
+"""Maximum number of fields in the path of a reference."""
+JSON_TYPES: Final = ("", "application/json")
+_REFERENCE: Final = re.compile(r"(?:steps\.(?P<step>[^.]+)\.result|item)(?P<path>(?:\.[^.]+)*)")
+_INDEX: Final = re.compile(r"0|[1-9][0-9]{0,8}")
+_Members = dict[str, msgspec.Raw] | list[msgspec.Raw]
+_decode_members: Final = msgspec.json.Decoder(_Members).decode
+
+
+class Reference(NamedTuple):
+    """A field of a step's result, or of the current item if `step` is empty."""
+
+    step: str
+    path: tuple[str, ...]
+
+
+def parse(name: str) -> Reference | None:
+    """Return the reference that a placeholder's name stands for, or None if it is another kind of placeholder.
+
+    Raises:
+        SubstitutionError: The name starts like a reference but is not one.
+    """
+    if name.partition(".")[0] not in ("steps", "item"):
+        return None
+    if (match := _REFERENCE.fullmatch(name)) is None:
+        raise SubstitutionError(
+            f"{_quote(name)} is not a valid reference; "
+            "use '$(steps.NAME.result)', '$(steps.NAME.result.FIELD)', '$(item)' or '$(item.FIELD)'"
+        )
+    path = tuple(match["path"].split(".")[1:])
+    if len(path) > MAX_FIELDS:
+        raise SubstitutionError(f"{_quote(name)} has {len(path)} fields, but the limit is {MAX_FIELDS}")
+    return Reference(match["step"] or "", path)
+
+
+def in_payload(job: NewJob) -> bool:
+    """Return whether the payload of a compiled step contains references."""
+    return job.content_type in JSON_TYPES and DEFERRED_MARK in job.data
+
+
+def to_source(document: bytes) -> bytes:
+    """Return a compiled document as valid JSON in which people can read the references."""
+    pieces = document.split(DEFERRED_MARK)
+    pieces[1::2] = [b'"$(%s)"' % name[1:-1] if name.startswith(b'"') else b"$(%s)" % name for name in pieces[1::2]]
+    return b"".join(pieces)
+
+
+class Source:
+    """A result or an item. Each object or array in it is parsed at most once, and values keep their original bytes."""
+
+    def __init__(self, data: bytes, content_type: str = "") -> None:
+        self._data = data.strip() or b"null"
+        self._content_type = content_type
+        self._is_valid: bool | None = None
+        self._members: dict[tuple[str, ...], _Members] = {}
+
+    @property
+    def is_json(self) -> bool:
+        """Whether the value is valid JSON. The broker does not check results when it stores them."""
+        if self._is_valid is None:
+            self._is_valid = self._content_type in JSON_TYPES and substitution.is_json(self._data)
+        return self._is_valid
+
+    def get(self, path: tuple[str, ...] = ()) -> bytes:
+        """Return the JSON value at a path. Raise LookupError with an explanation if there is none."""
+        if not self.is_json:
+            raise LookupError("is not JSON")
+        value: bytes | msgspec.Raw = self._data
+        for depth, field in enumerate(path):
+            members = self._members_at(path[:depth], value)
+            if isinstance(members, dict) and field in members:
+                value = members[field]
+            elif isinstance(members, list) and _INDEX.fullmatch(field) and int(field) < len(members):
+                value = members[int(field)]
+            else:
+                raise LookupError(f"has no field {'.'.join(path[: depth + 1])[:200]!r}")
+        return bytes(value)
+
+    def _members_at(self, path: tuple[str, ...], value: bytes | msgspec.Raw) -> _Members:
+        if path not in self._members:
+            try:
+                self._members[path] = _decode_members(value)
+            except (msgspec.DecodeError, RecursionError):
+                self._members[path] = []
+        return self._members[path]
+
+
+def resolve(document: bytes, sources: Mapping[str, Source], max_bytes: int) -> bytes:
+    """Replace the references in a compiled document.
+
+    Args:
+        sources: The results by step name, and the item under the empty name.
+
+    Raises:
+        SubstitutionError: A reference has no usable value, or the document would be larger than `max_bytes`.
+    """
+    pieces = document.split(DEFERRED_MARK)
+    size, values = sum(map(len, pieces[::2])), dict[bytes, bytes]()
+    for token, count in Counter(pieces[1::2]).items():
+        is_whole = token.startswith(b'"')
+        name = msgspec.json.decode(token if is_whole else b'"%s"' % token, type=str)
+        value = _value(name, sources)
+        values[token] = value if is_whole else _as_text(name, value)
+        size += count * len(values[token])
+        if size > max_bytes:
+            raise SubstitutionError(f"{_quote(name)} makes the value larger than the limit of {max_bytes} bytes")
+    pieces[1::2] = map(values.__getitem__, pieces[1::2])
+    return b"".join(pieces)
+
+
+def describe(document: bytes) -> str:
+    """Name a compiled document in an error message."""
+    source = to_source(document).decode(errors="replace").strip('"')
+    return repr(source if len(source) <= 200 else f"{source[:199]}…")
+
+
+def _value(name: str, sources: Mapping[str, Source]) -> bytes:
+    reference = parse(name)
+    assert reference is not None
+    subject = f"the result of step {reference.step!r}" if reference.step else "the item"
+    if reference.step not in sources:
+        raise SubstitutionError(f"{_quote(name)}: {subject} has been removed")
+    try:
+        return sources[reference.step].get(reference.path)
+    except LookupError as error:
+        raise SubstitutionError(f"{_quote(name)}: {subject} {error}") from None
+
+
+def _as_text(name: str, value: bytes) -> bytes:
+    if value.startswith((b"{", b"[")):
+        raise SubstitutionError(
+            substitution.COMPOSITE.format(name[:200], "an object" if value[:1] == b"{" else "an array")
+        )
+    return value[1:-1] if value.startswith(b'"') else value
+
+
+def _quote(name: str) -> str:
+    return repr(f"$({name[:200]})")

@@ -1,0 +1,199 @@
+"""Decides what happens to a node of a graph once its dependencies have finished (rules 9.2 to 9.7)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from anvilmq_broker.domain import events
+from anvilmq_broker.domain.flows import references
+from anvilmq_broker.domain.flows.references import Source
+from anvilmq_broker.domain.flows.substitution import SubstitutionError
+from anvilmq_broker.domain.jobs import lifecycle
+from anvilmq_broker.domain.jobs.job import HELD, UNRESOLVED, Change, Context, Gate, Job, truncate_message
+from anvilmq_broker.domain.jobs.transitions import finish
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.graphs import Condition, RunIf, Step
+from anvilmq_broker.domain.queues.limits import MAX_RESULT_BYTES
+from anvilmq_broker.domain.state import FinishReason, State
+
+MAX_INPUT_BYTES: Final = 16 << 20
+"""Maximum total size of the results that one step refers to."""
+SKIPPED: Final = frozenset({FinishReason.CONDITION_NOT_MET, FinishReason.DEPENDENCY_FAILED})
+_decode_items: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
+
+
+class Outcome(NamedTuple):
+    """The state of a step or an item. `state` is None if its job has been removed."""
+
+    number: int
+    name: str
+    optional: bool = False
+    state: int | None = None
+    reason: int | None = None
+    result_bytes: int = 0
+
+    @property
+    def completed(self) -> bool:
+        return self.state == State.COMPLETED
+
+    @property
+    def counts_as_failed(self) -> bool:
+        """Whether this outcome fails the flow and skips the steps that need a success (rule 9.3)."""
+        if self.reason in SKIPPED:
+            return self.reason == FinishReason.DEPENDENCY_FAILED
+        return not self.optional and self.state in (None, State.FAILED, State.CANCELLED)
+
+    @property
+    def verb(self) -> str:
+        """Describe a finished step or item that did not complete."""
+        if self.state is None:
+            return "was removed"
+        if self.reason in SKIPPED:
+            return "was skipped"
+        return "failed" if self.state == State.FAILED else "was cancelled"
+
+
+def skip_for_dependencies(job: Job, step: Step, dependencies: Sequence[Outcome], now_ms: int) -> Change | None:
+    """Skip a step if the outcomes of its dependencies do not let it run."""
+    failed = next((outcome for outcome in dependencies if outcome.counts_as_failed), None)
+    if failed is not None and step.run_if is RunIf.SUCCEEDED:
+        return _skip(job, FinishReason.DEPENDENCY_FAILED, f"step {failed.name!r} {failed.verb}", now_ms)
+    if failed is None and step.run_if is RunIf.FAILED:
+        return _skip(job, FinishReason.CONDITION_NOT_MET, "no dependency failed", now_ms)
+    uses = set(step.uses)
+    missing = [outcome for outcome in dependencies if outcome.name in uses and not outcome.completed]
+    if not missing:
+        return None
+    cause = max(missing, key=lambda outcome: outcome.counts_as_failed)
+    reason = FinishReason.DEPENDENCY_FAILED if cause.counts_as_failed else FinishReason.CONDITION_NOT_MET
+    return _skip(job, reason, f"it needs the result of step {cause.name!r}, which {cause.verb}", now_ms)
+
+
+def check_inputs(job: Job, used: Sequence[Outcome], now_ms: int) -> Change | None:
+    """Fail a step that refers to more data than the engine can load at once."""
+    if (size := sum(outcome.result_bytes for outcome in used)) <= MAX_INPUT_BYTES:
+        return None
+    return fail(job, f"the results that it refers to total {size} bytes, but the limit is {MAX_INPUT_BYTES}", now_ms)
+
+
+def skip_for_condition(job: Job, when: Condition, sources: Mapping[str, Source], now_ms: int) -> Change | None:
+    """Skip a step if its condition is not met. Raise SubstitutionError if the value cannot be resolved."""
+    text = references.resolve(when.value, sources, MAX_INPUT_BYTES)
+    value = _comparable(text)
+    if any(value == _comparable(option.encode()) for option in when.options) != when.negated:
+        return None
+    shown = text[:100].decode(errors="ignore")
+    relation = "is one of" if when.negated else "is not one of"
+    return _skip(job, FinishReason.CONDITION_NOT_MET, f"{shown} {relation} [{', '.join(when.options)}]", now_ms)
+
+
+def _comparable(text: bytes) -> object:
+    """Decode a scalar so that, unlike in Python, true differs from 1. Any other value equals nothing."""
+    try:
+        value = msgspec.json.decode(text, type=str | int | float | bool | None)
+    except (msgspec.DecodeError, RecursionError):
+        return object()
+    return isinstance(value, bool), value
+
+
+def items_of(step: Step, sources: Mapping[str, Source]) -> list[msgspec.Raw]:
+    """Return the items of a FOR_EACH step. Raise SubstitutionError if they are not an array."""
+    try:
+        return _decode_items(references.resolve(step.for_each, sources, MAX_INPUT_BYTES))
+    except (msgspec.DecodeError, RecursionError):
+        raise SubstitutionError(
+            f"the items must be an array, but {references.describe(step.for_each)} is not"
+        ) from None
+
+
+def release(job: Job, context: Context) -> Change:
+    """Let a step or an item run. It may still have to wait for children that an earlier run added."""
+    released = replace(job, graph_flags=job.graph_flags & ~(HELD | UNRESOLVED), pending=job.pending - 1)
+    if released.pending:
+        return Change(job, released, events.Kind.AWAITS_CHILDREN)
+    return replace(lifecycle.open_gate(released, context), before=job)
+
+
+def start(job: Job, now_ms: int, *, new_items: int = 0, timeout_ms: int = 0) -> Change:
+    """Make a step without a job wait for its items or its signal."""
+    expires_at_ms = now_ms + timeout_ms if timeout_ms else 0
+    after = replace(job, started_at_ms=now_ms, pending=job.pending + new_items, expires_at_ms=expires_at_ms)
+    return Change(job, replace(after, graph_flags=job.graph_flags & ~UNRESOLVED), events.Kind.AWAITS_CHILDREN)
+
+
+def hold_again(job: Job, pending: int, context: Context, restart: Gate | None, **options: bool) -> Change:
+    """Retry a node, so that its dependencies and its condition are checked again (rule 9.9).
+
+    Args:
+        pending: Number of children to wait for.
+        restart: If the step's inputs may change, the options that apply when it is released.
+        **options: The options of `lifecycle.retry`.
+    """
+    change = lifecycle.retry(job, pending + 1, context, **(options if restart is None else {"reset_attempts": True}))
+    flags = job.graph_flags | HELD | (0 if restart is None else UNRESOLVED)
+    gate = job.gate if restart is None else None if restart == Gate() else restart
+    return replace(change, job=replace(change.job, graph_flags=flags, gate=gate, started_at_ms=0))
+
+
+def complete(job: Job, result: bytes, now_ms: int, content_type: str = "") -> Change:
+    """Complete a node without a job."""
+    after = finish(job, State.COMPLETED, FinishReason.COMPLETED, now_ms)
+    return Change(job, after, events.Kind.COMPLETED, result=result, result_content_type=content_type)
+
+
+def fail(job: Job, problem: str, now_ms: int) -> Change:
+    """Fail a step or an item because of its inputs or a limit."""
+    with_message = replace(job, finish_message=truncate_message(problem))
+    return Change(job, finish(with_message, State.FAILED, FinishReason.INVALID_INPUT, now_ms), events.Kind.FAILED)
+
+
+def fail_by_outcomes(job: Job, noun: str, failed: Sequence[Outcome], first: Job | None, context: Context) -> Change:
+    """Fail a root or a FOR_EACH step. `first` is the job of the first failed outcome, unless it was removed."""
+    detail = f": {first.finish_message}" if first is not None and first.finish_message else ""
+    others = f" (and {len(failed) - 1} more)" if len(failed) > 1 else ""
+    message = truncate_message(f"{noun} {failed[0].name!r} {failed[0].verb}{others}{detail}")
+    cause: JobRef | None = first.ref if first is not None else None
+    return lifecycle.fail_by_child(job, cause, message, context)
+
+
+def root_causes(steps: Sequence[Outcome]) -> list[Outcome]:
+    """Return the steps that fail a flow. Skipped steps are listed only if nothing else explains the failure."""
+    failed = [step for step in steps if step.counts_as_failed]
+    return [step for step in failed if step.reason not in SKIPPED] or failed
+
+
+def select_results(last_steps: Sequence[Outcome]) -> list[Outcome]:
+    """Return the steps whose results fit in the root's result together."""
+    selected, size = [], len("{}")
+    for step in last_steps:
+        if size + (entry := len(step.name) + len('"":,') + max(step.result_bytes, len("null"))) <= MAX_RESULT_BYTES:
+            selected.append(step)
+            size += entry
+    return selected
+
+
+def root_result(sources: Mapping[str, Source]) -> bytes:
+    """Build the root's result, omitting the results that are not JSON."""
+    return msgspec.json.encode({name: msgspec.Raw(source.get()) for name, source in sources.items() if source.is_json})
+
+
+def array_bytes(items: Sequence[Outcome]) -> int:
+    """Return the size of the array of these items' results."""
+    return 1 + sum((item.result_bytes or len("null")) + 1 for item in items)
+
+
+def array_result(sources: Mapping[str, Source]) -> bytes:
+    """Build the result of a FOR_EACH step. Raise SubstitutionError if an item's result is not JSON."""
+    for name, source in sources.items():
+        if not source.is_json:
+            raise SubstitutionError(f"the result of item {name} is not JSON")
+    return b"[%s]" % b",".join(source.get() for source in sources.values())
+
+
+def _skip(job: Job, reason: FinishReason, cause: str, now_ms: int) -> Change:
+    with_message = replace(job, finish_message=truncate_message(f"skipped because {cause}"))
+    return Change(job, finish(with_message, State.CANCELLED, reason, now_ms), events.Kind.CANCELLED)

@@ -1,0 +1,1 @@
+"""Starts, skips and finishes the steps of graphs."""

@@ -1,0 +1,46 @@
+"""Routes the signals that are sent to a graph to its signal steps (rule 9.7)."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from anvilmq_broker.domain import rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.flows import step_rules
+from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.messages.checkpoints import SendSignal, SentSignal
+from anvilmq_broker.domain.messages.graphs import StepKind
+from anvilmq_broker.store.handlers.common import saving
+from anvilmq_broker.store.handlers.durable import signals
+from anvilmq_broker.store.protocol import Applied
+from anvilmq_broker.store.rows import graph_rows
+from anvilmq_broker.store.transaction import Transaction
+
+
+def send_signal(tx: Transaction, command: SendSignal) -> Applied:
+    """Send a signal to a job or, if the command names a graph, to the step with the signal's name."""
+    job = tx.load(command.ref)
+    if job is None:
+        return Applied(rejections.job_not_found(command.ref), [])
+    if not job.is_jobless:
+        return signals.send_to(tx, job, command)
+    step = _find_step(tx, job, command.name)
+    if isinstance(step, Rejection):
+        return Applied(step, [])
+    # The signal is stored in any case, so that a step that starts later finds it, and a repeated request is recognized.
+    applied = signals.send_to(tx, step, command)
+    if not isinstance(applied.outcome, SentSignal) or step.terminal or not step.started_at_ms:
+        return applied
+    # Completing the step here, rather than in a later wave, keeps its timeout from overtaking an accepted signal.
+    change = step_rules.complete(tx.load_many([step.number])[0], command.value, tx.now_ms, command.content_type)
+    return Applied(replace(applied.outcome, state=change.job.state), applied.effects + saving.save(tx, change))
+
+
+def _find_step(tx: Transaction, target: Job, name: str) -> Job | Rejection:
+    assert target.flow is not None
+    for number, info in tx.db.run("graph_step_named", target.flow.number, name):
+        is_addressed = target.level == 1 or target.number == number
+        if is_addressed and graph_rows.decode_info(info).kind is StepKind.SIGNAL and (steps := tx.load_many([number])):
+            return steps[0]
+    infos = graph_rows.infos(tx.db, target.flow.number).values()
+    return rejections.no_signal_step(target, name, [key for key, info in infos if info.kind is StepKind.SIGNAL])

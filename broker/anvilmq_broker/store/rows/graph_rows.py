@@ -1,0 +1,57 @@
+"""Stores the steps of graphs, and loads their definitions and outcomes."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from anvilmq_broker.domain.flows import graph, references
+from anvilmq_broker.domain.flows.step_rules import Outcome
+from anvilmq_broker.domain.messages.flows import NewNode
+from anvilmq_broker.domain.messages.graphs import StepInfo, StepKind
+from anvilmq_broker.store.db.protocol import Database, Row
+
+BYTES_PER_UNIT: Final = 8 << 10
+ROWS_PER_UNIT: Final = 20
+"""Work on graphs is measured in units. Saving one job, handling BYTES_PER_UNIT or reading ROWS_PER_UNIT is one unit."""
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_definition: Final = msgspec.msgpack.Decoder(NewNode).decode
+decode_info: Final = msgspec.msgpack.Decoder(StepInfo).decode
+
+
+def to_rows(nodes: Sequence[NewNode], root: int) -> tuple[list[Row], list[Row]]:
+    """Return the `graph_steps` and `graph_dependencies` rows of a compiled graph whose root has this number."""
+    numbers = {node.key: number for number, node in enumerate(nodes, root)}
+    steps, dependencies = list[Row](), list[Row]()
+    for number, node in enumerate(nodes, root):
+        step = graph.step_of(node)
+        # A payload without references is stored with the job, and is never needed again.
+        is_final = step.kind is StepKind.JOB and not references.in_payload(node.job)
+        definition = _encode(replace(node, job=replace(node.job, data=b"")) if is_final else node)
+        weight = 1 + len(definition) // BYTES_PER_UNIT + len(step.depends_on) // ROWS_PER_UNIT
+        steps.append((number, root, node.key, int(step.optional), weight, _encode(graph.info(node)), definition))
+        dependencies += [(number, numbers[name]) for name in step.depends_on]
+    return steps, dependencies
+
+
+def definitions(db: Database, numbers: Sequence[int]) -> dict[int, NewNode]:
+    """Return the compiled nodes of these steps."""
+    return {number: _decode_definition(blob) for number, blob in db.run_each("graph_definitions", numbers)}
+
+
+def infos(db: Database, root: int) -> dict[int, tuple[str, StepInfo]]:
+    """Return the name and summary of each node of a graph in listing order, including steps that were removed."""
+    return {number: (name, decode_info(blob)) for number, name, blob in sorted(db.run("graph_infos", root))}
+
+
+def outcomes(rows: Iterable[Row]) -> dict[int, list[Outcome]]:
+    """Group the rows of an `*_outcomes` statement by the node that they were loaded for, in listing order."""
+    grouped: defaultdict[int, list[Outcome]] = defaultdict(list)
+    for owner, number, name, optional, state, reason, result_bytes, *_ in sorted(rows, key=lambda row: row[1]):
+        grouped[owner].append(Outcome(number, name, bool(optional), state, reason, result_bytes))
+    return grouped

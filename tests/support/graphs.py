@@ -1,0 +1,122 @@
+"""Helpers for building graphs as the API would receive them, and for running them on a store."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from anvilmq_broker.domain.flows import graph
+from anvilmq_broker.domain.messages.attempts import Delivery
+from anvilmq_broker.domain.messages.checkpoints import SendSignal
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.flows import AddedFlows, AddFlows, FlowTree, GetFlow, NewNode
+from anvilmq_broker.domain.messages.jobs import JobRecord
+from anvilmq_broker.domain.messages.long_calls import RunStep
+from anvilmq_broker.domain.state import FinishReason
+from anvilmq_broker.gateway import limits
+from anvilmq_broker.gateway.convert.graphs import parse_graph
+from anvilmq_broker.gateway.convert.job_specs import parse_job_spec
+from anvilmq_proto.v1 import types_pb2
+from tests.support import bundles
+from tests.support.store_driver import StoreDriver
+
+_SKIPS = {FinishReason.CONDITION_NOT_MET: "skipped", FinishReason.DEPENDENCY_FAILED: "skipped_by_failure"}
+
+
+def step(name: str, *depends_on: str, data: Any = None, **options: Any) -> types_pb2.Step:
+    """Build a step whose job has the step's name and one attempt.
+
+    The options are `signal` (a timeout), `for_each`, `when` (a value and a list), `job` (JobSpec fields) and the
+    fields of Step.
+    """
+    if "signal" in options:
+        options["signal"] = {"timeout_ms": options["signal"]}
+    else:
+        payload = b"" if data is None else json.dumps(data).encode()
+        defaults = {"queue": bundles.QUEUE, "name": name, "data": payload, "policy": {"max_attempts": 1}}
+        options["job"] = defaults | options.get("job", {})
+    if "for_each" in options:
+        options["for_each_json"] = json.dumps(options.pop("for_each"))
+    if isinstance(when := options.get("when"), tuple):
+        options["when"] = {"value_json": json.dumps(when[0]), "in_json": map(json.dumps, when[1])}
+    if "run_if" in options:
+        options["run_if"] = f"RUN_IF_{options['run_if'].upper()}"
+    return types_pb2.Step(name=name, depends_on=depends_on, **options)
+
+
+def root(*steps: types_pb2.Step, **fields: Any) -> types_pb2.FlowNode:
+    return types_pb2.FlowNode(graph=types_pb2.Graph(steps=steps, **fields))
+
+
+def template_nodes(*steps: types_pb2.Step) -> list[NewNode]:
+    """Parse steps without compiling them."""
+    bounds = limits.Limits()
+    return parse_graph(root(*steps), "root", lambda spec: parse_job_spec(spec, bounds, in_flow=True), bounds)
+
+
+def compiled_nodes(*steps: types_pb2.Step) -> list[NewNode]:
+    nodes = template_nodes(*steps)
+    assert graph.check(nodes, None, "root") is None
+    return [graph.compile_step(node, {}) for node in nodes]
+
+
+def add_graph(store: StoreDriver, *steps: types_pb2.Step) -> RunningGraph:
+    added = store.send(AddFlows([compiled_nodes(*steps)]))
+    assert isinstance(added, AddedFlows), added
+    return RunningGraph(store, added.roots[0])
+
+
+def run_pending_steps(store: StoreDriver) -> int:
+    """Run the store's pending steps as the engine would, and return their number."""
+    count = 0
+    while store.store.has_pending_steps():
+        store.send(RunStep())
+        count += 1
+    return count
+
+
+class RunningGraph:
+    """A stored graph. Nodes are addressed as "step" or "step/item", and the root as ""."""
+
+    def __init__(self, store: StoreDriver, ref: JobRef) -> None:
+        self.store = store
+        self.ref = ref
+
+    def records(self) -> dict[str, JobRecord]:
+        tree: FlowTree = self.store.query(GetFlow(self.ref, max_children=1_000)).root
+        records = {"": tree.job}
+        for child in tree.children:
+            records[child.job.node.key] = child.job
+            records |= {f"{child.job.node.key}/{item.job.node.key}": item.job for item in child.children}
+        return records
+
+    def __getitem__(self, path: str) -> JobRef:
+        return bundles.ref(self.records()[path])
+
+    def job(self, path: str) -> JobRecord:
+        return self.store.job(self[path])
+
+    def states(self) -> dict[str, str]:
+        """Return the lowercase state of each node, with the two kinds of skip as states of their own."""
+        return {path: _SKIPS.get(job.finish_reason, job.state.name.lower()) for path, job in self.records().items()}
+
+    def result(self, path: str = "") -> Any:
+        return json.loads(self.job(path).result)
+
+    def start(self, name: str, queue: str = bundles.QUEUE) -> Delivery:
+        """Start the next job, which must have this name."""
+        delivery = self.store.start(queue)
+        assert delivery.name == name
+        return delivery
+
+    def complete(self, name: str, result: Any = None) -> Any:
+        """Run the next job successfully, and return its payload."""
+        delivery = self.start(name)
+        self.store.settle_one(bundles.complete(delivery, b"" if result is None else json.dumps(result).encode()))
+        return json.loads(delivery.data or "null")
+
+    def fail(self, name: str) -> None:
+        self.store.settle_one(bundles.fail(self.start(name)))
+
+    def signal(self, name: str, value: Any = True) -> Any:
+        return self.store.send(SendSignal(self.ref, name, json.dumps(value).encode()))

@@ -1,0 +1,345 @@
+"""Graphs: dependencies, results, loops, conditions, signals, cancellation and retries."""
+
+import json
+
+import pytest
+
+from anvilmq_broker.domain.messages.admin import UpdateJob
+from anvilmq_broker.domain.messages.demand import GetDemand
+from anvilmq_broker.domain.messages.flows import AddFlows, FlowKey, RetryFlow
+from anvilmq_broker.domain.messages.jobs import DeleteJob, RetryJob
+from anvilmq_broker.domain.messages.long_calls import RunStep
+from anvilmq_broker.domain.queues import limits
+from anvilmq_broker.domain.state import ChildFailure, FinishReason, State, WaitReason
+from anvilmq_broker.store import protocol
+from tests.support import bundles, trees
+from tests.support.bulk_actions import run_bulk
+from tests.support.graphs import add_graph, compiled_nodes, run_pending_steps, step
+from tests.support.rules import rule
+
+pytestmark = pytest.mark.usefixtures("consistent_store")
+LARGE = "x" * 200_000
+
+
+def sales(store):
+    return add_graph(
+        store,
+        step("list"),
+        step("convert", data={"path": "$(item)"}, for_each="$(steps.list.result.files)", parallelism=2),
+        step("check", data={"tables": "$(steps.convert.result)"}),
+        step("approve", signal=1_000, when=("$(steps.check.result.suspicious)", [True])),
+        step("publish", "check", "approve"),
+        step("alert", "publish", run_if="failed"),
+    )
+
+
+def run_until_approval(graph):
+    graph.complete("list", {"files": ["a"]})
+    graph.complete("convert", "A")
+    graph.complete("check", {"suspicious": True})
+
+
+@rule("9.2")
+def test_a_step_waits_for_all_of_its_dependencies(store):
+    graph = add_graph(
+        store, step("last", "left", "right"), step("left", "first"), step("right", "first"), step("first")
+    )
+    graph.complete("first")
+    graph.complete("left")
+    wait = graph.job("last").wait
+    assert (wait.reason, wait.steps, wait.holder) == (WaitReason.STEPS, ("right",), graph["right"])
+    assert graph.job("last").pending_children == 0
+    graph.complete("right")
+    graph.complete("last", 7)
+    assert graph.result() == {"last": 7}
+
+
+@rule("9.2")
+def test_nodes_without_a_job_are_never_delivered(store):
+    graph = add_graph(store, step("approve", signal=0), step("work", "approve", job={"queue": "other"}))
+    assert graph.job("").queue == graph.job("approve").queue == "other"
+    assert store.claim(5, "other") == []
+    assert store.query(GetDemand("other")).runnable == 0
+
+
+@rule("9.4")
+def test_a_condition_skips_a_step_without_failing_the_flow(store):
+    graph = sales(store)
+    graph.complete("list", {"files": []})
+    assert graph.complete("check", {"suspicious": 1}) == {"tables": []}
+    graph.complete("publish", "done")
+    assert [graph.states()[name] for name in ("", "approve", "alert")] == ["completed", "skipped", "skipped"]
+    assert graph.job("approve").finish_message == "skipped because 1 is not one of [true]"
+    assert graph.result() == {"publish": "done"}
+
+
+@rule("9.3")
+def test_a_failure_skips_dependents_runs_the_alert_and_fails_the_flow(store):
+    graph = sales(store)
+    graph.fail("list")
+    assert graph.states()["publish"] == "skipped_by_failure"
+    graph.complete("alert")
+    root = graph.job("")
+    assert (root.state, root.finish_message, root.caused_by) == (State.FAILED, "step 'list' failed", graph["list"])
+
+
+@rule("9.5")
+def test_references_keep_types_and_are_never_found_in_results_or_escapes(store):
+    data = {
+        "whole": "$(steps.a.result.list)",
+        "text": "n=$(steps.a.result.list.0), $(steps.a.result.trap)",
+        "escaped": "$$(steps.a.result)",
+        "$(item)": "$(steps.a.result.dollar)(item)",
+    }
+    graph = add_graph(store, step("a"), step("b", data=data))
+    assert json.loads(graph.job("b").data)["whole"] == "$(steps.a.result.list)"
+    graph.complete("a", {"list": [10**30, None], "trap": '"$(item)\x05', "dollar": "$"})
+    assert graph.complete("b") == {
+        "whole": [10**30, None],
+        "text": f'n={10**30}, "$(item)\x05',
+        "escaped": "$(steps.a.result)",
+        "$(item)": "$(item)",
+    }
+
+
+@rule("9.5")
+@pytest.mark.parametrize(
+    ("data", "result", "content_type", "problem"),
+    [
+        (
+            "$(steps.a.result.x.y)",
+            b'{"x": 1}',
+            "",
+            "'$(steps.a.result.x.y)': the result of step 'a' has no field 'x.y'",
+        ),
+        ("$(steps.a.result)", b"1", "text/plain", "'$(steps.a.result)': the result of step 'a' is not JSON"),
+        ("$(steps.a.result)", b'1, "admin": true', "", "is not JSON"),
+        ("$(steps.a.result)", b'"\x05"', "", "is not JSON"),
+        ("$(steps.a.result)", b"[" * 100_000, "", "is not JSON"),
+        ("x$(steps.a.result)", b"[]", "", "'$(steps.a.result)' is an array"),
+        (["$(steps.a.result)"] * 6, f'"{LARGE}"'.encode(), "", "'$(steps.a.result)' makes the value larger than"),
+    ],
+    ids=lambda value: str(value)[:20],
+)
+def test_an_unusable_result_fails_the_step_and_names_the_reference(store, data, result, content_type, problem):
+    graph = add_graph(store, step("a"), step("b", data=data))
+    store.settle_one(bundles.complete(store.start(), result, content_type))
+    assert graph.job("b").finish_reason == FinishReason.INVALID_INPUT
+    assert problem in graph.job("b").finish_message
+    assert graph.states()[""] == "failed"
+
+
+def test_the_root_omits_results_that_do_not_fit_or_are_not_json(store):
+    graph = add_graph(store, step("a"), step("b"), step("c"), step("d"))
+    graph.complete("a", LARGE)
+    graph.complete("b", LARGE)
+    store.settle_one(bundles.complete(store.start(), b"\xff", "image/png"))
+    graph.complete("d")
+    assert graph.result() == {"a": LARGE, "d": None}
+
+
+@rule("9.6")
+def test_a_loop_limits_parallelism_and_orders_its_results(store):
+    graph = sales(store)
+    graph.complete("list", {"files": ["a", "b", "c"]})
+    first, second = store.claim(5)
+    assert graph.job("convert/2").wait.reason is WaitReason.PARALLELISM
+    store.settle_one(bundles.complete(second, b'"B"'))
+    assert graph.complete("convert", "C") == {"path": "c"}
+    store.settle_one(bundles.complete(first, b'"A"'))
+    assert graph.complete("check") == {"tables": ["A", "B", "C"]}
+
+
+@rule("9.6")
+@pytest.mark.parametrize("bounds", [limits.Limits(max_flow_nodes=4)])
+@pytest.mark.parametrize(
+    ("items", "problem"),
+    [([1, 2, 3], "the flow would have 5 nodes, but the limit is 4"), ({}, "but '$(steps.a.result)' is not")],
+)
+def test_too_many_items_or_no_array_fail_the_loop(store, items, problem):
+    graph = add_graph(store, step("a"), step("loop", for_each="$(steps.a.result)"))
+    graph.complete("a", items)
+    assert graph.states() == {"": "failed", "a": "completed", "loop": "failed"}
+    assert problem in graph.job("loop").finish_message
+
+
+@rule("9.6")
+def test_results_that_are_too_large_together_fail_the_loop(store):
+    graph = add_graph(store, step("loop", data="same", for_each=[1, 2]))
+    assert [graph.complete("loop", LARGE), graph.complete("loop", LARGE)] == ["same", "same"]
+    assert "the limit is 262144" in graph.job("loop").finish_message
+
+
+@rule("9.7")
+def test_a_signal_completes_its_step_and_can_be_repeated(store):
+    graph = sales(store)
+    run_until_approval(graph)
+    wait = graph.job("approve").wait
+    assert (wait.reason, wait.steps, wait.until_at_ms) == (WaitReason.APPROVAL, ("approve",), store.now_ms + 1_000)
+    assert "send one of these to the flow: approve" in graph.signal("publish").message
+    assert graph.signal("approve", {"by": "ops"}).state is State.COMPLETED
+    assert graph.signal("approve", {"by": "ops"}).existing
+    assert graph.result("approve") == {"by": "ops"}
+    graph.complete("publish")
+
+
+@rule("9.7")
+def test_the_timeout_starts_with_the_step_and_survives_a_restart(store, clock):
+    graph = sales(store)
+    clock.advance(5_000)
+    run_until_approval(graph)
+    timer = protocol.Expires(graph["approve"].number, graph.ref.created_ms, store.now_ms + 1_000)
+    assert timer in store.effects
+    assert store.reopen().expires == [timer]
+    clock.advance(1_000)
+    store.reap(expired=[graph["approve"]])
+    assert graph.job("approve").finish_reason == FinishReason.SIGNAL_TIMEOUT
+    assert graph.signal("approve").reason == "JOB_STATE"
+
+
+@rule("9.8")
+def test_cancelling_roots_in_bulk_cancels_their_steps_in_other_queues(store):
+    graph = add_graph(store, step("a"), step("cleanup", "a", run_if="finished", job={"queue": "other"}))
+    assert run_bulk(store, "cancel", name="flow", allowed=[bundles.QUEUE]).skipped == 1
+    assert graph.states()[""] == "waiting_children"
+    run_bulk(store, "cancel", name="flow")
+    assert set(graph.states().values()) == {"cancelled"}
+
+
+@rule("9.9")
+def test_a_retry_keeps_completed_items_and_waits_for_a_new_approval(store):
+    graph = sales(store)
+    graph.signal("approve")
+    graph.complete("list", {"files": ["a", "b"]})
+    graph.complete("convert", "A")
+    graph.fail("convert")
+    alert = graph.start("alert")
+    assert store.send(RetryFlow(graph.ref)).reason == "JOB_ACTIVE"
+    store.settle_one(bundles.complete(alert))
+    store.send(RetryFlow(graph.ref))
+    assert graph.complete("convert", "B") == {"path": "b"}
+    assert graph.complete("check", {"suspicious": True}) == {"tables": ["A", "B"]}
+    assert graph.job("approve").wait.reason is WaitReason.APPROVAL
+    assert store.send(RetryJob(graph["list"])).state is State.WAITING
+    assert "convert/0" not in graph.states()
+
+
+@rule("9.9")
+def test_retrying_a_skipped_step_does_not_bypass_the_approval(store, clock):
+    graph = sales(store)
+    run_until_approval(graph)
+    store.cancel(graph["approve"])
+    assert store.send(RetryJob(graph["publish"])).state is State.CANCELLED
+    assert graph.states()["publish"] == "skipped_by_failure"
+
+
+@rule("9.9")
+def test_retrying_one_step_needs_every_queue(store):
+    graph = add_graph(store, step("a"), step("loop", "a", for_each=[1], job={"queue": "secret"}))
+    graph.fail("a")
+    assert store.send(RetryJob(graph["a"], allowed=[bundles.QUEUE])).reason == "SCOPE_MISSING"
+
+
+def test_a_bulk_retry_resets_graphs_but_leaves_skipped_steps_alone(store):
+    finished = add_graph(store, step("a"), step("never", "a", run_if="failed"), step("z", "never"))
+    finished.complete("a")
+    finished.complete("z")
+    plain = store.add_one()
+    store.cancel(plain)
+    failed = [add_graph(store, step("a"), step("b", "a")) for _ in range(2)]
+    for graph in failed:
+        graph.fail("a")
+    run_bulk(store, "retry", states=[State.FAILED, State.CANCELLED])
+    assert (finished.states()[""], store.state(plain)) == ("completed", State.WAITING)
+    assert [graph.states() for graph in failed] == [
+        {"": "waiting_children", "a": "waiting", "b": "waiting_children"}
+    ] * 2
+
+
+def test_an_edited_payload_survives_a_retry_until_its_inputs_change(store):
+    graph = add_graph(store, step("a"), step("b", data="$(steps.a.result.missing)"))
+    graph.complete("a", {})
+    store.send(UpdateJob(graph["b"], data=b'"fixed"'))
+    store.send(RetryFlow(graph.ref))
+    assert graph.complete("b") == "fixed"
+    store.send(RetryJob(graph["a"]))
+    graph.complete("a", {"missing": "new"})
+    assert graph.complete("b") == "new"
+    assert store.send(UpdateJob(graph[""], data=b"1")).reason == "JOB_STATE"
+
+
+def test_a_delay_starts_when_the_step_is_released_also_after_a_retry(store, clock):
+    graph = add_graph(store, step("a"), step("b", "a", job={"delay_ms": 500}))
+    for _ in range(2):
+        clock.advance(2_000)
+        graph.complete("a")
+        assert graph.job("b").due_at_ms == store.now_ms + 500
+        store.send(RetryJob(graph["a"]))
+
+
+def test_a_running_step_can_add_children_but_a_held_one_cannot(store):
+    graph = add_graph(store, step("a"), step("b", "a", job={"idempotency_key": "k"}))
+    assert trees.merge(store, trees.node("early"), key=FlowKey(bundles.QUEUE, "b", "k")).reason == "JOB_STATE"
+    parent = graph.start("a")
+    trees.merge(store, trees.node("child", on_failure=ChildFailure.FAIL_PARENT), lease=bundles.lease(parent))
+    store.settle_one(bundles.await_children(parent))
+    store.settle_one(bundles.fail(graph.start("child"), non_retryable=True))
+    assert graph.states()[""] == "failed"
+    store.send(RetryFlow(graph.ref))
+    for name in ("child", "a", "b"):
+        graph.complete(name)
+    assert graph.states()[""] == "completed"
+
+
+def test_retention_keeps_results_until_the_flow_completes(store, clock):
+    graph = add_graph(store, step("a", job={"policy": {"retain_completed_ms": 0}}), step("b", data="$(steps.a.result)"))
+    graph.complete("a", 1)
+    assert store.prune_all() == 0
+    graph.complete("b")
+    assert store.prune_all() == 1
+    assert "other jobs of its flow have been removed" in store.send(RetryJob(graph["b"])).message
+    store.send(DeleteJob(graph.ref))
+    assert store.rows()["graph_steps"] == store.rows()["graph_dependencies"] == []
+
+
+def test_only_the_failed_job_gets_a_dead_letter(store):
+    store.send(bundles.configure(dead_letter_queue="dead"))
+    add_graph(store, step("a"), step("b", "a")).fail("a")
+    assert [delivery.name for delivery in store.claim(5, "dead")] == ["a"]
+
+
+def changes_per_transaction(store, first):
+    """Run a command and the pending steps, and return the number of jobs that each transaction queued or finished."""
+    counts, command = [], first
+    while command is not None:
+        store.send(command)
+        counts.append(sum(isinstance(effect, protocol.Queued | protocol.Ended) for effect in store.effects))
+        command = RunStep() if store.store.has_pending_steps() else None
+    return counts
+
+
+@rule("9.10")
+def test_a_chain_of_1000_skips_is_split_and_survives_a_restart(store):
+    graph = add_graph(store, step("s0"), *(step(f"s{n}", f"s{n - 1}") for n in range(1, 1_000)))
+    graph.fail("s0")
+    store.reopen()
+    assert max(changes_per_transaction(store, RunStep())) <= 50
+    assert list(graph.states().values()) == ["failed", "failed", *["skipped_by_failure"] * 999]
+
+
+@rule("9.10")
+def test_1000_independent_steps_are_released_in_several_transactions(store):
+    counts = changes_per_transaction(store, AddFlows([compiled_nodes(*(step(f"s{n}") for n in range(1_000)))]))
+    assert (sum(counts), max(counts) <= 400) == (1_000, True)
+
+
+@rule("9.10")
+@pytest.mark.parametrize("as_loop", [False, True])
+def test_a_large_result_is_copied_to_few_jobs_per_transaction(store, as_loop):
+    data = "$(steps.a.result)"
+    readers = [step("b", data=data, for_each=[0] * 60)] if as_loop else [step(f"b{n}", data=data) for n in range(60)]
+    graph = add_graph(store, step("a"), *readers)
+    graph.complete("a", LARGE)
+    assert list(graph.states().values()).count("waiting") <= 20
+    assert run_pending_steps(store) >= 2
+    assert list(graph.states().values()).count("waiting") == 60
