@@ -38,6 +38,7 @@ BROKER_DEFAULTS: Final[Mapping[str, tuple[str, ...]]] = {
     "backup": ("s3", "schedule", "keep"),
 }
 """Broker spec fields allowed in brokerDefaults, with their allowed subfields. An empty tuple allows all subfields."""
+_CONDITIONS: Final = {"workerpools.yaml": 'and .Values.crds.install (ne (toString .Values.workerPools) "false")'}
 _METADATA: Final = "metadata:\n  annotations:\n"
 _KEEP: Final = "metadata:\n  annotations:\n    helm.sh/resource-policy: keep\n"
 
@@ -123,7 +124,8 @@ def _template(name: str, text: str) -> str:
     if not separator or "{{" in text:
         raise SystemExit(f"error: crds/{name} must have annotations and must not contain Helm template syntax")
     body = f"{before}{_KEEP}{after}".rstrip()
-    return f"{{{{- /* Generated from crds/{name} by scripts/crds.py. */ -}}}}\n{{{{- if .Values.crds.install }}}}\n{body}\n{{{{- end }}}}\n"
+    condition = _CONDITIONS.get(name, ".Values.crds.install")
+    return f"{{{{- /* Generated from crds/{name} by scripts/crds.py. */ -}}}}\n{{{{- if {condition} }}}}\n{body}\n{{{{- end }}}}\n"
 
 
 def _text(value: object) -> str:

@@ -33,6 +33,10 @@ watchNamespaces: []
 # Create a default Broker in each namespace that needs one. If false, resources wait until someone creates a Broker.
 implicitBrokers: true
 
+# Support WorkerPools. This lets the operator create Deployments and pods in the namespaces that it watches. If false,
+# the chart installs neither the CRD nor those permissions.
+workerPools: true
+
 # Additional labels for the objects that the chart creates, except the CRDs. They cannot override the chart's labels.
 commonLabels: {}
 

@@ -8,7 +8,7 @@ WORKDIR /src
 COPY images/ images/
 COPY pyproject.toml requirements.lock ./
 RUN sh images/install.sh tools
-RUN python3 -m venv /opt/anvilmq && sh images/install.sh dependencies
+RUN python3 -m venv /opt/anvilmq && sh images/install.sh dependencies http
 COPY . .
 RUN sh images/install.sh package
 

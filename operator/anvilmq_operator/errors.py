@@ -42,6 +42,11 @@ class KubeError(OperatorError):
         return self.code in (400, 422)
 
     @property
+    def is_transient(self) -> bool:
+        """Whether the API server is unavailable or overloaded, so that the same request may succeed soon."""
+        return self.code in (0, 401, 408, 429) or (self.code >= 500 and not self.is_denied)
+
+    @property
     def is_forbidden(self) -> bool:
         """Whether RBAC, a quota or an admission controller denied the request."""
         return self.code == 403

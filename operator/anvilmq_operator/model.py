@@ -18,12 +18,14 @@ JOB_SCHEDULER: Final = "JobScheduler"
 FLOW_TEMPLATE: Final = "FlowTemplate"
 FLOW_RUN: Final = "FlowRun"
 QUEUE: Final = "Queue"
+WORKER_POOL: Final = "WorkerPool"
 PLURALS: Final = {
     BROKER: "brokers",
     JOB_SCHEDULER: "jobschedulers",
     FLOW_TEMPLATE: "flowtemplates",
     FLOW_RUN: "flowruns",
     QUEUE: "queues",
+    WORKER_POOL: "workerpools",
 }
 """Plural name of each kind, as used in API paths."""
 KINDS: Final = tuple(PLURALS)

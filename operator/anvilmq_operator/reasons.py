@@ -73,6 +73,10 @@ class Reason(StrEnum):
     NO_HANDLER = "NoHandler"
     RUN_BLOCKED = "RunBlocked"
     NO_RESULT = "NoResult"
+    # WorkerPool: Ready
+    IDLE = "Idle"
+    STARTING = "Starting"
+    WORKER_FAILED = "WorkerFailed"
     # Reconciling
     PROGRESSING = "Progressing"
     ROLLING_OUT = "RollingOut"
@@ -127,6 +131,7 @@ STALLED: Final = frozenset(
         Reason.MIGRATION_FAILED,
         Reason.REQUEST_DENIED,
         Reason.TOKENS_INVALID,
+        Reason.WORKER_FAILED,
     }
 )
 """Reasons for Stalled=True. Retrying does not help until the user fixes the problem."""
@@ -195,6 +200,11 @@ TABLE: Final[Mapping[str, Mapping[tuple[Condition, Status], frozenset[Reason]]]]
     },
     "FlowTemplate": _DEFINITION,
     "Queue": _DEFINITION,
+    "WorkerPool": {
+        (Condition.READY, Status.TRUE): frozenset({Reason.AVAILABLE, Reason.IDLE}),
+        (Condition.READY, Status.FALSE): WAITING | STALLED | {Reason.STARTING},
+        **{place: reasons for place, reasons in _COMMON.items() if place[0] is not Condition.SUSPENDED},
+    },
     "FlowRun": {
         (Condition.SUCCEEDED, Status.TRUE): frozenset({Reason.SUCCEEDED}),
         (Condition.SUCCEEDED, Status.FALSE): UNSUCCESSFUL,

@@ -60,6 +60,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     poll_seconds: float = 5.0
     implicit_broker_seconds: float = 5.0
     implicit_brokers: bool = True
+    runner_image: str = ""
+    runner_image_pull_policy: str = "IfNotPresent"
 
     @property
     def is_clusterwide(self) -> bool:
@@ -181,6 +183,19 @@ TABLE: Final = (
         "poll_seconds", _SECONDS, "5", "Initial interval for polling running flows and brokers that are not ready."
     ),
     _setting("implicit_brokers", BOOLEAN, "1", "Set to 0 to never create a default Broker."),
+    _setting("worker_pools", BOOLEAN, "1", "Set to 0 to ignore WorkerPools."),
+    _setting(
+        "runner_image",
+        ValueType("IMAGE", str),
+        "",
+        "Image that runs the handlers of a WorkerPool. Use the operator's own image.",
+    ),
+    _setting(
+        "runner_image_pull_policy",
+        one_of("Always", "IfNotPresent", "Never"),
+        "IfNotPresent",
+        "Pull policy for the runner image.",
+    ),
     _setting(
         "implicit_broker_seconds",
         _SECONDS,
@@ -201,7 +216,7 @@ def read(arguments: Sequence[str] | None = None, environ: Mapping[str, str] | No
     # The operator treats an empty flag as unset, like an empty variable.
     flags = {name: value for name, value in vars(parser().parse_args(arguments)).items() if value not in ("", [""])}
     values, problems = resolve(TABLE, flags, environ)
-    server = _server(environ)
+    server = api_server(environ)
     kubeconfig, context = values.pop("kubeconfig"), values.pop("context")
     if context and not kubeconfig:
         problems.append("--context requires --kubeconfig")
@@ -210,9 +225,11 @@ def read(arguments: Sequence[str] | None = None, environ: Mapping[str, str] | No
     if problems:
         raise SettingsInvalid(problems)
     account = values.pop("service_account")
+    disabled = () if values.pop("worker_pools") else (model.WORKER_POOL,)
     return Settings(
         access=Access(server, account / "token", account / "ca.crt", kubeconfig, context),
         pod_name=environ.get("HOSTNAME", ""),
+        kinds=tuple(kind for kind in model.KINDS if kind not in disabled),
         **values,
     )
 
@@ -227,7 +244,8 @@ def parser() -> argparse.ArgumentParser:
     )
 
 
-def _server(environ: Mapping[str, str]) -> str:
+def api_server(environ: Mapping[str, str]) -> str:
+    """Return the API server's URL, or an empty string outside a pod."""
     host, port = environ.get("KUBERNETES_SERVICE_HOST", ""), environ.get("KUBERNETES_SERVICE_PORT", "443")
     if not host:
         return ""

@@ -9,8 +9,6 @@ from importlib import metadata
 import structlog
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, generate_latest
 
-from anvilmq_operator.settings import Settings
-
 
 class Telemetry:
     """The operator's Prometheus metrics, in a dedicated registry."""
@@ -39,6 +37,8 @@ class Telemetry:
             "kind",
             "action",
         )
+        self.pool_replicas = self._gauge("pool_replicas", "Desired replicas of all WorkerPools together.")
+        self.pool_scalings = self._counter("pool_scalings", "Changes to the size of a WorkerPool.", "direction")
         self.event_loop_lag_seconds = self._gauge("event_loop_lag_seconds", "Scheduling delay of the event loop.")
         build = self._gauge("build_info", "Always 1. The label holds the operator version.", "version")
         build.labels(metadata.version("anvilmq")).set(1)
@@ -54,10 +54,10 @@ class Telemetry:
         return Gauge(f"anvilmq_operator_{name}", help, labels, registry=self.registry)
 
 
-def configure_logs(settings: Settings) -> None:
+def configure_logs(log_level: str, log_format: str) -> None:
     """Configure logging to stderr. Libraries log only warnings and errors."""
-    level = getattr(logging, settings.log_level.upper())
-    as_json = settings.log_format == "json"
+    level = getattr(logging, log_level.upper())
+    as_json = log_format == "json"
     renderer = structlog.processors.JSONRenderer() if as_json else structlog.dev.ConsoleRenderer(colors=False)
     common: list[structlog.typing.Processor] = [
         structlog.processors.add_log_level,

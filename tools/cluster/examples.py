@@ -37,7 +37,9 @@ def broker() -> Object:
 
 def definitions() -> list[Object]:
     """Return every example JobScheduler, FlowTemplate, FlowRun and Queue, each with a fixed name."""
-    manifests = [manifest for path in sorted(DIRECTORY.glob("*.yaml")) for manifest in load(path.name)]
+    # hello.yaml needs a stock image, so it has a test of its own.
+    files = sorted(path.name for path in DIRECTORY.glob("*.yaml") if path.name != "hello.yaml")
+    manifests = [manifest for name in files for manifest in load(name)]
     for metadata in (manifest["metadata"] for manifest in manifests):
         if prefix := metadata.pop("generateName", None):
             metadata["name"] = f"{prefix}example"

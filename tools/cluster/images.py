@@ -14,6 +14,8 @@ OUTPUT: Final = settings.ROOT / "build" / "images"
 TAG: Final = "e2e"
 UPGRADE_TAG: Final = "next"
 """A second tag for the same images, which the upgrade test switches to."""
+STOCK: Final = f"e2e.local/stock:{TAG}"
+"""An image that contains nothing from AnvilMQ."""
 
 
 def repository(name: str) -> str:
@@ -29,6 +31,11 @@ def build(engine: Engine, names: Iterable[str] = NAMES) -> None:
     for name in names:
         progress(f"Building {reference(name)}")
         engine.build("--tag", reference(name), "--file", f"images/{name}/Dockerfile", ".")
+
+
+def build_stock(engine: Engine) -> None:
+    """Build the image that pod handlers run in tests."""
+    engine.build("--tag", STOCK, Path(__file__).with_name("stock"))
 
 
 def copy_context(destination: Path) -> None:
@@ -47,12 +54,12 @@ def copy_context(destination: Path) -> None:
 def load(engine: Engine) -> bool:
     """Load the images into the node. Return False if it already has the current versions."""
     stamp = settings.STATE / "loaded-images"
-    image_ids = engine("image", "inspect", "--format={{.Id}}", *map(reference, NAMES))
+    image_ids = engine("image", "inspect", "--format={{.Id}}", STOCK, *map(reference, NAMES))
     if stamp.exists() and stamp.read_text() == image_ids:
         return False
     progress("Loading the images into the node")
     for name in NAMES:
         engine("tag", reference(name), reference(name, UPGRADE_TAG))
-    engine.load_into_node(*(reference(name, tag) for name in NAMES for tag in (TAG, UPGRADE_TAG)))
+    engine.load_into_node(STOCK, *(reference(name, tag) for name in NAMES for tag in (TAG, UPGRADE_TAG)))
     stamp.write_text(image_ids)
     return True

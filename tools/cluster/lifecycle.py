@@ -71,6 +71,7 @@ def is_running(engine: Engine) -> bool:
 def up(engine: Engine) -> None:
     """Create the cluster if necessary, then install the images and the chart from the working tree."""
     images.build(engine)
+    images.build_stock(engine)
     if not is_running(engine):
         _create(engine)
     with engine.network():

@@ -81,6 +81,12 @@ spec:
         {{- if eq (toString .Values.implicitBrokers) "false" }}
         - --implicit-brokers=0
         {{- end }}
+        {{- if ne (toString .Values.workerPools) "false" }}
+        - --runner-image={{ include "anvilmq.image" (dict "image" .Values.image "chart" .Chart) }}
+        - --runner-image-pull-policy={{ if include "anvilmq.isLocalImage" .Values.image }}Never{{ else }}{{ .Values.image.pullPolicy }}{{ end }}
+        {{- else }}
+        - --worker-pools=0
+        {{- end }}
         {{- range $name, $seconds := .Values.timers }}
         - --{{ kebabcase $name }}={{ $seconds }}
         {{- end }}

@@ -73,6 +73,29 @@
 - apiGroups: [""]
   resources: [events]
   verbs: [create, list, patch]
+{{- if ne (toString .Values.workerPools) "false" }}
+- apiGroups: [anvilmq.io]
+  resources: [workerpools]
+  verbs: [get, list, watch]
+- apiGroups: [anvilmq.io]
+  resources: [workerpools/status]
+  verbs: [get, patch]
+- apiGroups: [apps]
+  resources: [deployments]
+  verbs: [create, patch, delete]
+# The operator validates the pod templates of handlers with a dry run.
+- apiGroups: [""]
+  resources: [pods]
+  verbs: [create]
+# The operator binds the runner's role for pools that have pod handlers.
+- apiGroups: [rbac.authorization.k8s.io]
+  resources: [rolebindings]
+  verbs: [get, create, patch, delete]
+- apiGroups: [rbac.authorization.k8s.io]
+  resources: [{{ if .Values.watchNamespaces }}roles{{ else }}clusterroles{{ end }}]
+  resourceNames: [anvilmq-runner]
+  verbs: [bind]
+{{- end }}
 {{- end }}
 {{- if .Values.watchNamespaces }}
 {{- range .Values.watchNamespaces }}

@@ -9,7 +9,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
 - apiGroups: [anvilmq.io]
-  resources: [brokers, jobschedulers, flowtemplates, flowruns, queues]
+  resources: [brokers, jobschedulers, flowtemplates, flowruns, queues{{ if ne (toString .Values.workerPools) "false" }}, workerpools{{ end }}]
   verbs: [get, list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -22,6 +22,6 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
 - apiGroups: [anvilmq.io]
-  resources: [brokers, jobschedulers, flowtemplates, flowruns, queues]
+  resources: [brokers, jobschedulers, flowtemplates, flowruns, queues{{ if ne (toString .Values.workerPools) "false" }}, workerpools{{ end }}]
   verbs: [get, list, watch, create, update, patch, delete, deletecollection]
 {{- end }}

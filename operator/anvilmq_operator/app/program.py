@@ -38,7 +38,7 @@ def run() -> int:
     deep_json.install()
     try:
         settings = operator_settings.read()
-        configure_logs(settings)
+        configure_logs(settings.log_level, settings.log_format)
         program = Program(settings)
     except SettingsInvalid as invalid:
         for problem in invalid.problems:

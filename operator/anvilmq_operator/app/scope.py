@@ -11,7 +11,7 @@ from anvilmq_operator.clients.kube import Kube, broker_lane
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.settings import Settings
 
-OPTIONAL_KINDS: Final = frozenset({model.QUEUE})
+OPTIONAL_KINDS: Final = frozenset({model.QUEUE, model.WORKER_POOL})
 """The operator runs without these CRDs, because it can be upgraded before an administrator applies them."""
 
 
@@ -39,6 +39,9 @@ async def find_gaps(kube: Kube, settings: Settings) -> Gaps:
         kinds = frozenset(settings.kinds) - await kube.served_kinds()
         denied = frozenset([name for name in settings.watch_namespaces if await _is_denied(kube, model.BROKER, name)])
         accessible = [name for name in settings.watch_namespaces or ("default",) if name not in denied]
+        has_pools = model.WORKER_POOL in settings.kinds and model.WORKER_POOL not in kinds
+        if has_pools and accessible and await _is_denied(kube, model.WORKER_POOL, accessible[0]):
+            kinds |= {model.WORKER_POOL}  # The operator's Role comes from an older chart.
         return Gaps(kinds, denied, bool(accessible) and await _is_denied(kube, "Deployment", accessible[0]))
 
 

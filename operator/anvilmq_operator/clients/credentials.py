@@ -16,7 +16,7 @@ from anvilmq_operator.settings import Access
 
 def api_client(access: Access, connections: int) -> ApiClient:
     """Create the client for ordinary requests. Raises SettingsInvalid if the kubeconfig is unusable."""
-    configuration = _load(access)
+    configuration = load(access)
     # Automatic retries could duplicate a write, and would occupy a request thread for several timeouts.
     configuration.retries = 0
     configuration.connection_pool_maxsize = connections
@@ -30,11 +30,16 @@ def api_client(access: Access, connections: int) -> ApiClient:
 
 def for_watches(access: Access) -> tuple[str, str, ssl.SSLContext]:
     """Return the server URL, the Authorization header and the TLS context."""
-    configuration = _load(access)
+    configuration = load(access)
+    return configuration.host, configuration.get_api_key_with_prefix("BearerToken") or "", stream_context(configuration)
+
+
+def stream_context(configuration: Configuration) -> ssl.SSLContext:
+    """Return the TLS context for connections that do not go through the Kubernetes client."""
     context = _tls_context(configuration)
     if configuration.ssl_ca_cert:
         context.load_verify_locations(configuration.ssl_ca_cert)
-    return configuration.host, configuration.get_api_key_with_prefix("BearerToken") or "", context
+    return context
 
 
 def _tls_context(configuration: Configuration) -> ssl.SSLContext:
@@ -49,15 +54,16 @@ def _tls_context(configuration: Configuration) -> ssl.SSLContext:
     return context
 
 
-def _load(access: Access) -> Configuration:
+def load(access: Access) -> Configuration:
+    """Load the address and credentials. Raises SettingsInvalid if the kubeconfig is unusable."""
     return _from_kubeconfig(access) if access.kubeconfig else _from_service_account(access)
 
 
 def _from_kubeconfig(access: Access) -> Configuration:
     configuration = Configuration()
-    load: Any = load_kube_config
+    load_file: Any = load_kube_config
     try:
-        load(access.kubeconfig, access.context or None, configuration, persist_config=False)
+        load_file(access.kubeconfig, access.context or None, configuration, persist_config=False)
     except (ConfigException, OSError, TypeError, ValueError, AttributeError, yaml.YAMLError) as error:
         raise SettingsInvalid([f"--kubeconfig: cannot load {access.kubeconfig}: {error}"]) from None
     if configuration.tls_server_name or not configuration.verify_ssl:

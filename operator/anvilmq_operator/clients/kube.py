@@ -42,6 +42,8 @@ _TABLE: Final[Mapping[str, tuple[str, str, str]]] = {
     "Deployment": ("apps", "v1", "deployments"),
     "PodDisruptionBudget": ("policy", "v1", "poddisruptionbudgets"),
     "NetworkPolicy": ("networking.k8s.io", "v1", "networkpolicies"),
+    "Job": ("batch", "v1", "jobs"),
+    "RoleBinding": ("rbac.authorization.k8s.io", "v1", "rolebindings"),
     "Service": ("", "v1", "services"),
     "ServiceAccount": ("", "v1", "serviceaccounts"),
     "Secret": ("", "v1", "secrets"),
@@ -113,8 +115,8 @@ class Kube:
             if not continuation:
                 return
 
-    async def create(self, kind: str, manifest: Mapping[str, Any]) -> dict[str, Any]:
-        """Create the object. Fails with a conflict if it already exists."""
+    async def create(self, kind: str, manifest: Mapping[str, Any], *, dry_run: bool = False) -> dict[str, Any]:
+        """Create the object, or only validate it. Fails with a conflict if it already exists."""
         namespace = manifest["metadata"]["namespace"]
         return await self._call(
             "create",
@@ -122,6 +124,7 @@ class Kube:
             body=manifest,
             namespace=namespace,
             field_manager=MANAGER,
+            dry_run="All" if dry_run else None,
             query_params=[_STRICT],
         )
 
@@ -170,11 +173,13 @@ class Kube:
             field_manager=MANAGER,
         )
 
-    async def delete(self, kind: str, namespace: str, name: str, uid: str, *, orphan: bool = False) -> None:
-        """Delete the object if it still exists with this UID. If `orphan` is true, keep its dependents."""
+    async def delete(
+        self, kind: str, namespace: str, name: str, uid: str, *, orphan: bool = False, foreground: bool = False
+    ) -> None:
+        """Delete the object if it still has this UID. `orphan` keeps its dependents, and `foreground` deletes them first."""
         body: dict[str, Any] = {"preconditions": {"uid": uid}, "apiVersion": "v1", "kind": "DeleteOptions"}
-        if orphan:
-            body["propagationPolicy"] = "Orphan"
+        if orphan or foreground:
+            body["propagationPolicy"] = "Orphan" if orphan else "Foreground"
         try:
             await self._call("delete", self._resources[kind], name=name, namespace=namespace, body=body)
         except KubeError as error:

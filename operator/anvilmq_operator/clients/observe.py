@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Mapping
 from typing import Any
 
 from anvilmq_operator import conditions, model
@@ -52,9 +53,9 @@ async def broker(kube: Kube, resource: model.Resource, spec: model.BrokerSpec) -
     if stateful_set is not None and not pods.ready_replicas(stateful_set):
         pod = await kube.find("Pod", namespace, n.POD)
         if pod is None and stateful_set["spec"].get("replicas"):
-            warning = await _last_warning(kube, stateful_set)
+            warning = await last_warning(kube, stateful_set)
         elif claim is not None and is_unbound(claim):
-            warning = await _last_warning(kube, claim)
+            warning = await last_warning(kube, claim)
     elif deployment is not None:
         pod = rollout.unready_pod(deployment, replicas)
         warning = rollout.creation_error(deployment) or await _pending_warning(kube, pod)
@@ -116,10 +117,10 @@ async def _migration_log(kube: Kube, pod: Manifest | None) -> str:
 
 
 async def _pending_warning(kube: Kube, pod: Manifest | None) -> str:
-    return await _last_warning(kube, pod) if pod is not None and pods.phase(pod) == "Pending" else ""
+    return await last_warning(kube, pod) if pod is not None and pods.phase(pod) == "Pending" else ""
 
 
-async def _last_warning(kube: Kube, subject: dict[str, Any]) -> str:
+async def last_warning(kube: Kube, subject: Mapping[str, Any]) -> str:
     """Return the message of the object's latest Event if it is a warning. Quota errors appear nowhere else."""
     meta = subject["metadata"]
     selector = f"involvedObject.uid={meta['uid']},reason!=ExternalProvisioning,reason!=Provisioning"

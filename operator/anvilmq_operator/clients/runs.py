@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from anvilmq import errors
@@ -21,17 +22,17 @@ class Inspection(NamedTuple):
     blocker: Verdict | None = None
 
 
-async def inspect_job(brokers: Brokers, namespace: str, job_id: str) -> Inspection:
+async def inspect_job(brokers: Brokers, namespace: str, job_id: str, pooled: Collection[str]) -> Inspection:
     """Inspect a single job. Raises AnvilError."""
     request = job_service_pb2.GetJobRequest(job_id=job_id, view=types_pb2.JOB_VIEW_FULL)
     try:
         job = (await brokers.call(namespace, "GetJob", lambda admin: admin.get_job(request))).job
     except errors.NotFound:
         return Inspection(is_finished=True)
-    return Inspection(bool(job.finished_at_ms), blockers.of(job))
+    return Inspection(bool(job.finished_at_ms), blockers.of(job, pooled))
 
 
-async def inspect_flow(brokers: Brokers, namespace: str, flow_id: str) -> Inspection:
+async def inspect_flow(brokers: Brokers, namespace: str, flow_id: str, pooled: Collection[str]) -> Inspection:
     """Inspect a flow, and return its first blocker. Raises AnvilError."""
     request = flow_service_pb2.GetFlowRequest(job_id=flow_id)
     try:
@@ -41,6 +42,6 @@ async def inspect_flow(brokers: Brokers, namespace: str, flow_id: str) -> Inspec
     if root.job.finished_at_ms:
         return Inspection(is_finished=True)
     for job_id in blockers.suspects(root)[:MAX_SUSPECTS]:
-        if (inspection := await inspect_job(brokers, namespace, job_id)).blocker:
+        if (inspection := await inspect_job(brokers, namespace, job_id, pooled)).blocker:
             return inspection
     return Inspection(is_finished=False)

@@ -29,6 +29,7 @@ from anvilmq_proto.v1.scheduler_service_pb2 import PreviewScheduleRequest, Previ
 CREATE_BROKER: Final = "Grace"
 RESYNC: Final = "Round"
 REMOVAL: Final = "Removal"
+DEMAND: Final = "Demand"
 """Values of `Key.kind` for queued tasks that do not reconcile a resource. The values also appear as metric labels."""
 
 BROKER_LOOKUP_INTERVAL_MS: Final = 5_000
@@ -163,14 +164,15 @@ class Context:
         )
         if conditions.is_true(status, Condition.STALLED) and stalled != was_stalled:
             detail = str(conditions.find(status, Condition.STALLED).get("message", ""))
-            is_invalid = stalled in STALLED and stalled != Reason.REQUEST_DENIED
+            is_invalid = stalled in STALLED and stalled not in (Reason.REQUEST_DENIED, Reason.WORKER_FAILED)
             await self.events.post(resource, "Invalid" if is_invalid else stalled, f"{stalled}: {detail}", warning=True)
         elif after == Reason.BROKER_REQUIRED:
             await self.events.post(resource, after, conditions.find(status, main)["message"], warning=True)
         elif after == Reason.APPLIED and before != Reason.COMPLETED:
             await self.events.post(resource, "Applied", "the broker has stored the current generation")
         elif (
-            before == Reason.AVAILABLE
+            key.kind == model.BROKER
+            and before == Reason.AVAILABLE
             and after not in (Reason.AVAILABLE, Reason.MIGRATING)
             and not resource.spec.get("suspend")
         ):

@@ -166,7 +166,7 @@ async def _upsert(ctx: Context, resource: model.Resource) -> Stored | None:
     if resource.key.kind == model.JOB_SCHEDULER:
         request = definitions.scheduler_request(resource, manager)
         response = await ctx.brokers.call(namespace, "UpsertScheduler", lambda admin: admin.upsert_scheduler(request))
-        stored = plan.stored_of(response.scheduler)
+        stored = plan.stored_of(response.scheduler, ctx.registry.pooled_queues(namespace))
         outcome = response.outcome
     elif resource.key.kind == model.QUEUE:
         queue = definitions.queue_request(resource, manager)

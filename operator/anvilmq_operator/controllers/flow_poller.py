@@ -93,7 +93,8 @@ class FlowPoller:
             return reported
         self._inspected_ms[entry.key] = now
         try:
-            _, blocker = await runs.inspect_flow(self._ctx.brokers, entry.key.namespace, entry.flow_id)
+            pooled = self._ctx.registry.pooled_queues(entry.key.namespace)
+            _, blocker = await runs.inspect_flow(self._ctx.brokers, entry.key.namespace, entry.flow_id, pooled)
         except (errors.Unavailable, errors.DeadlineExceeded):
             raise
         except errors.AnvilError as error:

@@ -14,11 +14,13 @@ from anvilmq_operator.controllers import definition as definition_controller
 from anvilmq_operator.controllers import run as run_controller
 from anvilmq_operator.controllers.context import Context, broker_key
 from anvilmq_operator.controllers.flow_poller import FlowPoller
+from anvilmq_operator.controllers.pool import PoolController
 from anvilmq_operator.controllers.registry import Removal
 from anvilmq_operator.controllers.resync import Resync
 from anvilmq_operator.controllers.workqueue import Workqueue
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan.run import needs_cancellation
+from anvilmq_operator.pools import POOL_LABEL
 from anvilmq_operator.render.names import DASHBOARD, NAME
 
 DELETED: Final = "DELETED"
@@ -33,6 +35,7 @@ class Reconciler:
         ctx.queue = Workqueue(self._run, priority_kinds=(model.BROKER, context.CREATE_BROKER, context.RESYNC))
         self.resync = Resync(ctx)
         self.poller = FlowPoller(ctx)
+        self._pools = PoolController(ctx)
         self._locks: WeakValueDictionary[model.Key, asyncio.Lock] = WeakValueDictionary()
 
     def handle_event(self, kind: str, type: str | None, body: Any) -> None:
@@ -48,6 +51,8 @@ class Reconciler:
         if kind in model.WORKLOADS:
             if resource.key.name in (NAME, DASHBOARD):
                 self._ctx.queue.add(broker_key(resource.key.namespace))
+            elif POOL_LABEL in resource.labels and model.WORKER_POOL in self._ctx.settings.kinds:
+                self._ctx.queue.add(model.Key(model.WORKER_POOL, resource.key.namespace, resource.labels[POOL_LABEL]))
         elif type == DELETED:
             self._deleted(resource)
         else:
@@ -88,6 +93,8 @@ class Reconciler:
             ctx.queue.add(removal)
         if key.kind == model.FLOW_TEMPLATE:
             ctx.queue_dependents(key)
+        elif key.kind == model.WORKER_POOL:
+            ctx.queue.add(key)
 
     def _skipped_finalizer(self, resource: model.Resource) -> bool:
         """Return whether this is an unfinished FlowRun that was deleted without our finalizer."""
@@ -123,6 +130,10 @@ class Reconciler:
                 await definition_controller.reconcile(ctx, key, resource)
             case model.FLOW_RUN:
                 await run_controller.reconcile(ctx, key, resource)
+            case model.WORKER_POOL:
+                await self._pools.reconcile(key)
+            case context.DEMAND:
+                await self._pools.poll(key.namespace, key.name)
             case context.CREATE_BROKER:
                 await default_broker.ensure(ctx, key.namespace)
             case context.RESYNC:

@@ -21,7 +21,7 @@ class Entry(msgspec.Struct, frozen=True):
     """Immutable summary of a definition or FlowRun.
 
     Attributes:
-        synced: Whether the broker has stored the current generation.
+        synced: Whether the broker has stored the current generation, or a WorkerPool is ready.
         reason: Reason of the Ready or Succeeded condition.
         message: Message of the Succeeded condition.
         times: Values of the status fields that change with each scheduled run.
@@ -85,6 +85,7 @@ class Registry:
         self.removals: dict[model.Key, Removal] = {}
         self.from_watch: dict[model.Key, model.Resource] = {}
         """New resources from watch events, kept until they are reconciled to save a GET request."""
+        self._pool_queues: dict[model.Key, list[str]] = {}
         self._fingerprints: dict[model.Key, tuple[object, ...]] = {}
 
     def remember(self, resource: model.Resource) -> bool:
@@ -92,6 +93,9 @@ class Registry:
         if resource.key.kind == model.BROKER:
             return self._remember_broker(resource)
         self.entries[resource.key] = entry_of(resource)
+        if resource.key.kind == model.WORKER_POOL:
+            is_working = not (resource.is_paused or self.entries[resource.key].is_stalled)
+            self._pool_queues[resource.key] = resource.spec["queues"] if is_working else []
         return resource.key.kind == model.FLOW_TEMPLATE and self._remember_template(resource)
 
     def record_event(self, resource: model.Resource) -> bool:
@@ -115,6 +119,7 @@ class Registry:
         self.stored.pop(key, None)
         self.flows.pop(key, None)
         self.finished_runs.pop(key, None)
+        self._pool_queues.pop(key, None)
         if key.kind == model.FLOW_TEMPLATE:
             self.templates.pop((key.namespace, key.name), None)
 
@@ -158,6 +163,10 @@ class Registry:
             if key.namespace == namespace and (not kinds or key.kind in kinds)
         )
 
+    def pooled_queues(self, namespace: str) -> set[str]:
+        """Return the queues for which a pool starts workers when they are needed."""
+        return {queue for key, queues in self._pool_queues.items() if key.namespace == namespace for queue in queues}
+
     def wants_broker(self, namespace: str) -> bool:
         """Return whether the namespace has a definition or FlowRun that is not being deleted."""
         return any(not entry.deleting for entry in self.of(namespace))
@@ -192,7 +201,9 @@ def entry_of(resource: model.Resource) -> Entry:
         uid=resource.uid,
         generation=resource.generation,
         hash=definitions.spec_hash(resource.key.name, resource.spec) if is_definition else "",
-        synced=is_definition and definition.is_applied(resource),
+        synced=definition.is_applied(resource)
+        if is_definition
+        else conditions.is_true(resource.status, Condition.READY),
         reason=conditions.reason_of(resource.status, main),
         deleting=resource.deleting,
         paused=resource.is_paused,

@@ -94,6 +94,7 @@ class Resync:
                 ctx.queue.add(model.Key(CREATE_BROKER, namespace, ""))
             return
         ctx.queue.add(broker_key(namespace))
+        self._enqueue(ctx.registry.of(namespace, model.WORKER_POOL))
         waiting = [entry for entry in ctx.registry.of(namespace) if _is_waiting(entry)]
         if broker.state is not BrokerState.READY:
             # Skip resources whose status already reports the broker's state.
@@ -106,16 +107,16 @@ class Resync:
         except errors.AnvilError as error:
             ctx.log.info("round_failed", namespace=namespace, error=str(error))
             return
-        can_inspect = True
+        can_inspect, pooled = True, ctx.registry.pooled_queues(namespace)
         for key, entry in before.items():
             # If a Queue is recreated with another queueName, the broker has two entries for it. The older one must be
             # cleaned up.
             owned = listed.get(key, [])
             owned.sort(key=lambda definition: definition.owner.uid == entry.uid)
-            stored = stored_of(owned.pop()) if owned else None
+            stored = stored_of(owned.pop(), pooled) if owned else None
             if stored is not None and can_inspect:
                 try:
-                    stored = await self._with_blocker(key, stored)
+                    stored = await self._with_blocker(key, stored, pooled)
                 except errors.AnvilError as error:
                     ctx.log.info("broker_silent", namespace=namespace, error=str(error))
                     can_inspect = False
@@ -132,13 +133,13 @@ class Resync:
             for orphan in orphans:
                 await self._sweep(namespace, key, orphan)
 
-    async def _with_blocker(self, key: model.Key, stored: Stored) -> Stored:
+    async def _with_blocker(self, key: model.Key, stored: Stored, pooled: set[str]) -> Stored:
         """Look up what blocks a scheduler's latest run, unless that run has finished. Raises AnvilError."""
         run_id, finished = stored.last_flow_id or stored.last_job_id, self._ctx.registry.finished_runs
         if not run_id or finished.get(key) == run_id or stored.health is None or stored.health.unserved_queue:
             return stored
         inspect = runs.inspect_flow if stored.last_flow_id else runs.inspect_job
-        is_finished, blocker = await inspect(self._ctx.brokers, key.namespace, run_id)
+        is_finished, blocker = await inspect(self._ctx.brokers, key.namespace, run_id, pooled)
         if is_finished:
             finished[key] = run_id
         return msgspec.structs.replace(stored, blocker=blocker)

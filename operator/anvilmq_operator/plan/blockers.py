@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Final
 
 from anvilmq_operator.plan.verdicts import Verdict
@@ -25,10 +25,13 @@ def suspects(root: flow_service_pb2.FlowTree) -> list[str]:
     return list(jobs.values())
 
 
-def of(job: types.Job) -> Verdict | None:
-    """Return what blocks a job that was fetched with GetJob. Messages contain no times, so the status stays stable."""
+def of(job: types.Job, pooled: Collection[str] = ()) -> Verdict | None:
+    """Return what blocks a job that was fetched with GetJob. Messages contain no times, so the status stays stable.
+
+    A queue in `pooled` is not blocked by a lack of workers, because its pool is starting one.
+    """
     wait = job.wait
-    if wait.reason == types.WAIT_REASON_NO_WORKER:
+    if wait.reason == types.WAIT_REASON_NO_WORKER and job.queue not in pooled:
         return no_worker(job.queue)
     if wait.reason == types.WAIT_REASON_QUEUE_PAUSED:
         return Verdict(Reason.RUN_BLOCKED, f"queue {job.queue} is paused; resume it")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -39,8 +39,12 @@ class Stored(msgspec.Struct, frozen=True):
     """The cause that blocks the scheduler's latest run. Only a resync looks this up."""
 
 
-def stored_of(definition: scheduler_service_pb2.Scheduler | system_service_pb2.Definition) -> Stored:
-    """Extract the stored state from a broker response."""
+def stored_of(
+    definition: scheduler_service_pb2.Scheduler | system_service_pb2.Definition, pooled: Collection[str] = ()
+) -> Stored:
+    """Extract the stored state from a broker response. The queues in `pooled` do not count as lacking a worker."""
+    if definition.health.unserved_queue in pooled:
+        definition.health.unserved_queue = ""
     return Stored(
         uid=definition.owner.uid,
         generation=definition.owner.generation,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
@@ -129,6 +130,19 @@ def waiting_reason(pod: Live | None) -> str:
         if item.get("type") == "PodScheduled" and item.get("status") == "False":
             return ": ".join(part for part in (item.get("reason"), item.get("message")) if part)
     return ""
+
+
+def describe_exit(terminated: Live) -> str:
+    """Complete the sentence "The container ..." from its terminated state."""
+    reason, code = terminated.get("reason", "Error"), terminated["exitCode"]
+    if reason == "OOMKilled":
+        return "was OOMKilled; raise its memory limit"
+    return f"exited with code {code}" if reason == "Error" else f"failed with {reason} (exit code {code})"
+
+
+def without_subject(message: str) -> str:
+    """Remove the generated pod name from an API error, so that the message is the same for every dry run."""
+    return re.sub(r'^(Pod|pods) "[^"]*" is (invalid|forbidden): ', "", message)
 
 
 def last_record(text: str, key: str) -> dict[str, Any] | None:

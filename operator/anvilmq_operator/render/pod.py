@@ -1,4 +1,4 @@
-"""Parts that the broker, migration and dashboard pods have in common."""
+"""Parts that the operator's pods have in common."""
 
 from __future__ import annotations
 
@@ -36,12 +36,7 @@ def spec(broker: EffectiveBroker, container: dict[str, Any], volumes: list[dict[
         # Service links would inject variables such as ANVILMQ_PORT, which look like broker settings.
         "enableServiceLinks": False,
         "terminationGracePeriodSeconds": broker.grace_s,
-        "securityContext": {
-            "runAsNonRoot": True,
-            **(_DEFAULT_IDS if broker.pod.security_context is None else broker.pod.security_context),
-            "fsGroupChangePolicy": "OnRootMismatch",
-            "seccompProfile": {"type": "RuntimeDefault"},
-        },
+        "securityContext": security(broker.pod.security_context),
         "containers": [container],
         "volumes": volumes,
         **{key: value for key, value in optional.items() if value},
@@ -66,16 +61,27 @@ def container(broker: EffectiveBroker, name: str, mounts: list[dict[str, Any]], 
         "name": name,
         "image": broker.image,
         **fields,
-        "securityContext": {
-            "allowPrivilegeEscalation": False,
-            "readOnlyRootFilesystem": True,
-            "capabilities": {"drop": ["ALL"]},
-        },
+        "securityContext": container_security(read_only=True),
         "terminationMessagePath": "/dev/termination-log",
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "volumeMounts": mounts,
         **{key: value for key, value in optional.items() if value},
     }
+
+
+def security(ids: dict[str, int] | None) -> dict[str, Any]:
+    """Render a pod's security context. `ids` replaces the default user and group IDs."""
+    return {
+        "runAsNonRoot": True,
+        **(_DEFAULT_IDS if ids is None else ids),
+        "fsGroupChangePolicy": "OnRootMismatch",
+        "seccompProfile": {"type": "RuntimeDefault"},
+    }
+
+
+def container_security(*, read_only: bool) -> dict[str, Any]:
+    """Render a container's security context."""
+    return {"allowPrivilegeEscalation": False, "readOnlyRootFilesystem": read_only, "capabilities": {"drop": ["ALL"]}}
 
 
 def annotate(metadata: dict[str, Any], name: str, value: str) -> None:
@@ -108,6 +114,12 @@ def secret_volume(name: str, secret: str, *keys: str) -> dict[str, Any]:
     """Render a volume that exposes only the given keys of a Secret."""
     items = [{"key": key, "path": key} for key in keys]
     return {"name": name, "secret": {"secretName": secret, "items": items, "defaultMode": 0o440}}
+
+
+def annotation_volume(name: str, annotation: str, file: str) -> dict[str, Any]:
+    """Render a volume that exposes one of the pod's annotations as a file."""
+    item = {"path": file, "fieldRef": {"apiVersion": "v1", "fieldPath": f"metadata.annotations['{annotation}']"}}
+    return {"name": name, "downwardAPI": {"items": [item]}}
 
 
 def secret_path(name: str) -> str:

@@ -28,6 +28,7 @@ from anvilmq.cli.commands import (
     queue_removal,
     queues,
     receipts,
+    runners,
     schedules,
     storage,
     version,
@@ -143,6 +144,8 @@ def _job_groups() -> typer.Typer:
 def _workers() -> typer.Typer:
     group = _group("Run, list and drain workers.")
     register(group, "run", workers.run, prints_data=False)
+    register(group, "exec", runners.exec_command, prints_data=False)
+    register(group, "http", runners.http_command, prints_data=False)
     register(group, "list", workers.list_workers)
     register(group, "drain", workers.drain)
     return group

@@ -28,6 +28,9 @@ PLURALS = {
     "Queue": "anvilmq.io/v1alpha1/queues",
     "FlowTemplate": "anvilmq.io/v1alpha1/flowtemplates",
     "FlowRun": "anvilmq.io/v1alpha1/flowruns",
+    "WorkerPool": "anvilmq.io/v1alpha1/workerpools",
+    "Job": "batch/v1/jobs",
+    "RoleBinding": "rbac.authorization.k8s.io/v1/rolebindings",
     "StatefulSet": "apps/v1/statefulsets",
     "Deployment": "apps/v1/deployments",
     "PodDisruptionBudget": "policy/v1/poddisruptionbudgets",
@@ -211,6 +214,8 @@ class FakeApi:
         live = self.objects.get(place)
         if call.method == "GET" and not call.name:
             return self._list(call.kind, namespace, params)
+        if call.method == "POST" and "dryRun" in params:
+            return _ok(body)
         if call.method == "POST":
             return self._create(call.kind, namespace, body)
         if call.method == "PATCH" and "fieldManager" in params and params.get("force") == "true":

@@ -277,6 +277,7 @@ def _settings(url: str, directory: Path, namespaces: tuple[str, ...], defaults: 
         watch_namespaces=namespaces,
         broker_image="registry.test/broker:1",
         broker_defaults=msgspec.convert(defaults, model.BrokerDefaults),
+        runner_image="registry.test/operator:1",
         broker_address="broker.test:50051",
         http_address=("127.0.0.1", 0),
         access=Access(url, directory / "token", directory / "ca.crt"),

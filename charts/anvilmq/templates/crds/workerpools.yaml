@@ -1,5 +1,5 @@
 {{- /* Generated from crds/workerpools.yaml by scripts/crds.py. */ -}}
-{{- if .Values.crds.install }}
+{{- if and .Values.crds.install (ne (toString .Values.workerPools) "false") }}
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:

@@ -8,7 +8,7 @@ import sys
 import traceback
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from anvilmq._producer.client import Client
 from anvilmq._worker.recycling import parse_memory
@@ -60,26 +60,33 @@ def run_worker(
     if idle:  # If only some queues lack handlers, the worker logs a warning instead.
         raise exits.UsageError("--queues", message)
     connect(app, cli.resolve_connection())
+    return serve(
+        cli,
+        app,
+        target,
+        queues=queues or list(dict.fromkeys(job.queue for job in app.registry)),
+        concurrency=concurrency,
+        pools=pools,
+        prefetch=prefetch,
+        name=name,
+        grace=grace,
+        http=http,
+        isolation=isolation,
+        import_path=target,
+        max_jobs=max_jobs,
+        max_memory=max_bytes,
+        max_hung=max_hung,
+    )
+
+
+def serve(cli: Cli, app: Anvil, description: str, **options: Any) -> int:
+    """Run a `Worker` with these options until it is stopped, and return the exit code."""
     try:
-        worker = Worker(
-            app,
-            queues=queues or list(dict.fromkeys(job.queue for job in app.registry)),
-            concurrency=concurrency,
-            pools=pools,
-            prefetch=prefetch,
-            name=name,
-            grace=grace,
-            http=http,
-            isolation=isolation,
-            import_path=target,
-            max_jobs=max_jobs,
-            max_memory=max_bytes,
-            max_hung=max_hung,
-        )
+        worker = Worker(app, **options)
     except ValueError as error:
         raise exits.UsageError("", str(error)) from error
     cli.terminal.note(
-        f"worker {worker.id} running {target} against {app.client.settings.address}; press Ctrl-C to stop"
+        f"worker {worker.id} running {description} against {app.client.settings.address}; press Ctrl-C to stop"
     )
     worker.run()
     return exits.SUCCESS

@@ -46,8 +46,21 @@ RULES: Final = {
     ("", "namespaces"): "get",
     ("", "events"): "create list patch",
 }
-"""The complete list of the operator's permissions."""
-PLURALS: Final = ("brokers", "flowruns", "flowtemplates", "jobschedulers", "queues")
+"""The operator's permissions when WorkerPools are disabled."""
+POOL_RULES: Final = {
+    ("anvilmq.io", "workerpools"): "get list watch",
+    ("anvilmq.io", "workerpools/status"): "get patch",
+    ("apps", "deployments"): "create delete patch",
+    ("", "pods"): "create",
+    ("rbac.authorization.k8s.io", "rolebindings"): "create delete get patch",
+}
+RUNNER_RULES: Final = {
+    ("batch", "jobs"): "create delete get list patch watch",
+    ("", "pods"): "list watch",
+    ("", "pods/log"): "get",
+    ("", "events"): "list",
+}
+PLURALS: Final = ("brokers", "flowruns", "flowtemplates", "jobschedulers", "queues", "workerpools")
 _AGGREGATE: Final = "rbac.authorization.k8s.io/aggregate-to-"
 
 
@@ -98,14 +111,29 @@ def test_operator_has_exactly_the_expected_permissions(values: Path) -> None:
         manifest for manifest in rendered if manifest["kind"] in ("Role", "ClusterRole") and _is_operator_role(manifest)
     ]
     assert [manifest["kind"] for manifest in roles] == (["Role"] * 2 if namespaced else ["ClusterRole"])
+    bind = (("rbac.authorization.k8s.io", f"{'roles' if namespaced else 'clusterroles'}/anvilmq-runner"), "bind")
+    expected = [*RULES.items(), *POOL_RULES.items(), bind]
     for role in roles:
         # Compare lists, because a dict would hide a second rule for the same resource.
-        assert sorted(grant for rule in role["rules"] for grant in grants(rule)) == sorted(RULES.items())
+        assert sorted(grant for rule in role["rules"] for grant in grants(rule)) == sorted(expected)
+    runner_roles = [manifest for manifest in rendered if manifest["metadata"]["name"] == "anvilmq-runner"]
+    assert [role["kind"] for role in runner_roles] == [role["kind"] for role in roles]
+    for role in runner_roles:
+        assert sorted(grant for rule in role["rules"] for grant in grants(rule)) == sorted(RUNNER_RULES.items())
+
+
+def test_disabling_worker_pools_removes_their_crd_and_permissions() -> None:
+    text = chart.render("--set=workerPools=false")
+    assert "--worker-pools=0" in text
+    assert "workerpools" not in text
+    assert "anvilmq-runner" not in text
+    (role,) = [item for item in objects(text) if item["kind"] == "ClusterRole" and _is_operator_role(item)]
+    assert sorted(grant for rule in role["rules"] for grant in grants(rule)) == sorted(RULES.items())
 
 
 def test_view_and_edit_roles_include_the_custom_resources() -> None:
     rendered = objects(render(chart.DIRECTORY / "ci" / "default-values.yaml"))
-    roles = [manifest for manifest in rendered if manifest["kind"] == "ClusterRole" and not _is_operator_role(manifest)]
+    roles = [manifest for manifest in rendered if manifest["kind"] == "ClusterRole" and _aggregated(manifest)]
     aggregated = {
         tuple(_aggregated(manifest)): sorted(grant for rule in manifest["rules"] for grant in grants(rule))
         for manifest in roles

@@ -10,7 +10,7 @@ from anvilmq.cli.main import build_app
 from scripts.cli_reference import commands
 
 SHARED = {"--url", "--token-file", "--ca-file", "--client-cert-file", "--client-key-file", "--timeout", "--quiet"}
-WITHOUT_DATA = {"admin maintenance", "dashboard", "dev", "worker run"}
+WITHOUT_DATA = {"admin maintenance", "dashboard", "dev", "worker run", "worker exec", "worker http"}
 WITHOUT_BROKER = {"admin migrate", "admin restore", "admin verify", "dev", "flow template lint", "flow template render"}
 
 
@@ -27,7 +27,7 @@ def test_command_list():
         "admin backup", "admin compact", "admin maintenance", "admin restore", "admin storage", "admin verify",
         "admin migrate", "doctor", "events", "dedup get", "dedup release",
         "group list", "group get", "group set", "group pause", "group resume", "group limit-for",
-        "worker run", "worker list", "worker drain",
+        "worker run", "worker exec", "worker http", "worker list", "worker drain",
         "schedule list", "schedule get", "schedule preview", "schedule run", "schedule suspend", "schedule resume",
         "schedule rm", "schedule apply", "schedule lint", "schedule backfill",
         "receipt list", "receipt get", "receipt release", "receipt rm",

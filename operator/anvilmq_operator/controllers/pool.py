@@ -1,0 +1,277 @@
+"""Reconciles WorkerPools, and polls the brokers for their demand."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from anvilmq import errors
+from anvilmq_operator import conditions, model
+from anvilmq_operator.clients import observe
+from anvilmq_operator.controllers.context import DEMAND, Context
+from anvilmq_operator.errors import KubeError
+from anvilmq_operator.plan import drift, pods, pool_status, view
+from anvilmq_operator.plan.scaling import Demand, Scaler
+from anvilmq_operator.plan.verdicts import Verdict
+from anvilmq_operator.pools import Handler, Pool, PoolSpec
+from anvilmq_operator.reasons import Condition, Reason
+from anvilmq_operator.render import Manifest, attempt, tokens
+from anvilmq_operator.render import names as n
+from anvilmq_operator.render import pod as pod_render
+from anvilmq_operator.render import pool as render
+from anvilmq_proto.v1.queue_service_pb2 import GetQueueDemandRequest, GetQueueDemandResponse
+
+MAX_POLL_S: Final = 2.0
+_PERMISSION_KINDS: Final = ("RoleBinding", "ServiceAccount")
+
+
+@dataclass
+class _State:
+    """The operator's memory of a pool. Losing it only delays scaling down.
+
+    Attributes:
+        reading: The latest demand, or why it is unknown.
+        replicas: The size that the latest reconciliation asked for.
+        valid_generation: The latest generation whose pod templates passed a dry run.
+        applied: For each kind, the manifest that was last applied and the object that resulted.
+    """
+
+    pool: Pool
+    spec: PoolSpec
+    scaler: Scaler
+    replicas: int
+    reading: Demand | Verdict | None = None
+    valid_generation: int = 0
+    applied: dict[str, tuple[str, str]] = field(default_factory=dict)
+
+    @property
+    def demand(self) -> Demand | None:
+        return self.reading if isinstance(self.reading, Demand) else None
+
+
+class _NameConflict(Exception):
+    """An object that the pool needs belongs to someone else."""
+
+
+class PoolController:
+    """Keeps each pool's Deployment up to date and at the size that its demand requires."""
+
+    def __init__(self, ctx: Context) -> None:
+        self._ctx = ctx
+        self._states: dict[model.Key, _State] = {}
+
+    async def reconcile(self, key: model.Key) -> None:
+        """Apply the pool's objects and update its status. Raises KubeError."""
+        ctx = self._ctx
+        resource = await observe.resource(ctx.kube, key)
+        if resource is None or resource.deleting or resource.is_paused:
+            self._states.pop(key, None)
+            self._measure()
+            if resource is None:
+                ctx.registry.forget(key)
+            elif not resource.deleting:
+                await ctx.write_status(resource, view.paused_status(resource, ctx.clock.wall_ms()))
+            return
+        ctx.remember(resource)
+        deployment = await ctx.kube.find("Deployment", key.namespace, render.object_name(key.name))
+        state = self._state(resource, deployment)
+        ctx.queue.add(model.Key(DEMAND, key.namespace, key.name), self._poll_s)
+        await self._read_demand(state)
+        problem = state.reading if isinstance(state.reading, Verdict) else None
+        waiting_for = ""
+        try:
+            deployment = await self._apply(resource, state, deployment)
+            problem = await self._check_templates(resource, state) or problem
+        except model.Malformed as error:
+            problem = Verdict(Reason.INVALID_SPEC, str(error))
+        except _NameConflict as error:
+            deployment, problem = None, Verdict(Reason.NAME_CONFLICT, str(error))
+        except KubeError as error:
+            if not (error.is_invalid or error.is_denied or "typed patch" in error.message):
+                raise
+            problem = Verdict(Reason.REQUEST_DENIED if error.is_denied else Reason.INVALID_SPEC, error.message)
+        if problem is None and deployment is None:
+            problem = Verdict(Reason.BROKER_NOT_READY, f"Secret {n.BINDING} does not exist yet")
+        elif problem is None and deployment is not None:
+            problem, waiting_for = await self._inspect_workers(key, deployment)
+        status = pool_status.build(resource, deployment, state.demand, problem, waiting_for, ctx.clock.wall_ms())
+        await ctx.write_status(resource, status)
+        self._measure()
+        # A pod's failure does not change its Deployment, so no watch event reports it.
+        is_settled = (
+            conditions.is_true(status, Condition.READY) and deployment and pool_status.is_rolled_out(deployment)
+        )
+        name = f"{key.namespace}/{key.name}"
+        if is_settled:
+            ctx.broker_backoff.forget(name)
+        else:
+            ctx.queue.add(key, ctx.broker_backoff.next_s(name, ctx.settings.poll_seconds))
+
+    async def poll(self, namespace: str, name: str) -> None:
+        """Read a pool's demand, and queue the pool if it has changed. This makes no Kubernetes requests."""
+        ctx, key = self._ctx, model.Key(model.WORKER_POOL, namespace, name)
+        state = self._states.get(key)
+        if state is None:
+            return
+        ctx.queue.add(model.Key(DEMAND, namespace, name), self._poll_s)
+        before = state.reading
+        await self._read_demand(state)
+        if self._desired(state) != state.replicas or type(before) is not type(state.reading):
+            ctx.queue.add(key)
+        elif state.reading != before:
+            # Only the numbers in the status are outdated, so limit the rate of writes.
+            ctx.queue.add(key, ctx.settings.poll_seconds)
+
+    @property
+    def _poll_s(self) -> float:
+        return min(MAX_POLL_S, self._ctx.settings.poll_seconds)
+
+    def _state(self, resource: model.Resource, deployment: Manifest | None) -> _State:
+        key, spec = resource.key, model.parse(resource.spec, PoolSpec)
+        state = self._states.get(key)
+        if state is None or state.pool.uid != resource.uid:
+            replicas = deployment["spec"]["replicas"] if deployment else 0
+            scaler = Scaler(replicas, self._ctx.clock.monotonic_ms())
+            state = self._states[key] = _State(Pool(key.namespace, key.name, resource.uid), spec, scaler, replicas)
+        state.spec = spec
+        return state
+
+    def _desired(self, state: _State) -> int:
+        return state.scaler.replicas(state.spec, state.demand, self._ctx.clock.monotonic_ms())
+
+    async def _read_demand(self, state: _State) -> None:
+        ctx, namespace = self._ctx, state.pool.namespace
+        broker = ctx.registry.brokers.get(namespace) or await ctx.broker(namespace)
+        if (obstacle := view.broker_obstacle(broker)) is not None:
+            if obstacle[0] is Reason.BROKER_MISSING:
+                ctx.needs_broker(namespace)
+            state.reading = Verdict(*obstacle)
+            return
+
+        async def fetch(queue: str) -> GetQueueDemandResponse:
+            request = GetQueueDemandRequest(queue=queue)
+            return await ctx.brokers.call(namespace, "GetQueueDemand", lambda admin: admin.get_queue_demand(request))
+
+        try:
+            queues = [await fetch(queue) for queue in state.spec.queues]
+        except errors.Unimplemented:
+            state.reading = Verdict(Reason.BROKER_TOO_OLD, "the broker does not support pools; upgrade its image")
+        except errors.AnvilError as error:
+            state.reading = Verdict(Reason.BROKER_NOT_READY, f"cannot read the demand from the broker: {error}")
+        else:
+            active = sum(queue.active for queue in queues)
+            state.reading = Demand(active + sum(queue.runnable for queue in queues), active)
+
+    async def _apply(self, resource: model.Resource, state: _State, deployment: Manifest | None) -> Manifest | None:
+        """Apply the pool's objects and return its Deployment. Nothing is created before the broker's Secret exists."""
+        ctx, pool, settings = self._ctx, state.pool, self._ctx.settings
+        state.replicas = self._desired(state)
+        binding = await ctx.kube.find("Secret", pool.namespace, n.BINDING)
+        if binding is None:
+            return deployment
+        environment = render.Environment(
+            url=tokens.decoded(binding, "uri"),
+            ca=tokens.decoded(binding, "ca.crt"),
+            runner_image=settings.runner_image,
+            runner_image_pull_policy=settings.runner_image_pull_policy,
+            role_kind="ClusterRole" if settings.is_clusterwide else "Role",
+            defaults=settings.broker_defaults,
+        )
+        try:
+            manifest = render.deployment(pool, state.spec, environment, state.replicas)
+            for item in render.permissions(pool, environment) if state.spec.runs_pods else ():
+                await self._apply_object(state, item, await self._find(item["kind"], pool))
+            applied = await self._apply_object(state, manifest, deployment)
+        except (model.Malformed, KubeError):
+            # The previous version keeps running after an invalid edit, so it must keep scaling too.
+            if deployment and _is_owned(deployment, pool) and deployment["spec"]["replicas"] != state.replicas:
+                name, patch = render.object_name(pool.name), {"spec": {"replicas": state.replicas}}
+                await ctx.kube.patch("Deployment", pool.namespace, name, patch)
+            raise
+        if not state.spec.runs_pods and resource.status.get("observedGeneration") != resource.generation:
+            await self._remove_permissions(pool)
+        if deployment is not None and (before := deployment["spec"]["replicas"]) != state.replicas:
+            ctx.telemetry.pool_scalings.labels("up" if state.replicas > before else "down").inc()
+            cause = f" for a demand of {state.demand.total}" if state.demand else ""
+            await ctx.events.post(resource, "Scaled", f"scaled from {before} to {state.replicas} replicas{cause}")
+        return applied
+
+    async def _find(self, kind: str, pool: Pool) -> Manifest | None:
+        return await self._ctx.kube.find(kind, pool.namespace, render.object_name(pool.name))
+
+    async def _apply_object(self, state: _State, manifest: Manifest, live: Manifest | None) -> Manifest:
+        kind, name = manifest["kind"], manifest["metadata"]["name"]
+        if live is not None and live["metadata"].get("labels", {}).get(n.MANAGED_BY) != n.MANAGER:
+            raise _NameConflict(f"{kind} {name} does not belong to this pool; delete it, or rename the pool")
+        # The API server normalizes parts of a user's template, which would otherwise look like drift forever.
+        if live is not None and (
+            state.applied.get(kind) == _fingerprints(manifest, live) or not drift.differs(manifest, live)
+        ):
+            return live
+        if live is not None and live.get("roleRef") != manifest.get("roleRef"):
+            # The role of a binding is immutable. It changes when the chart's watchNamespaces is set or cleared.
+            await self._ctx.kube.delete(kind, state.pool.namespace, name, live["metadata"]["uid"])
+        applied = await self._ctx.kube.apply(manifest)
+        state.applied[kind] = _fingerprints(manifest, applied)
+        return applied
+
+    async def _remove_permissions(self, pool: Pool) -> None:
+        for kind in _PERMISSION_KINDS:
+            live = await self._find(kind, pool)
+            if live is not None and _is_owned(live, pool):
+                await self._ctx.kube.delete(kind, pool.namespace, live["metadata"]["name"], live["metadata"]["uid"])
+
+    async def _check_templates(self, resource: model.Resource, state: _State) -> Verdict | None:
+        """Validate the pod templates. The other handlers keep working while one of them is invalid."""
+        if state.valid_generation == resource.generation:
+            return None
+        handlers = [handler for handler in state.spec.handlers if handler.pod is not None]
+        messages = await asyncio.gather(*(self._template_error(state.pool, handler) for handler in handlers))
+        invalid = [f"handler {item.name}: {text}" for item, text in zip(handlers, messages, strict=True) if text]
+        if invalid:
+            return Verdict(Reason.INVALID_TEMPLATE, "; ".join(invalid))
+        state.valid_generation = resource.generation
+        return None
+
+    async def _template_error(self, pool: Pool, handler: Handler) -> str:
+        try:
+            await self._ctx.kube.create("Pod", attempt.sample_pod(pool, handler), dry_run=True)
+        except model.Malformed as error:
+            return str(error)
+        except KubeError as error:
+            if not (error.is_invalid or error.is_denied):
+                raise
+            # A full quota delays pods, but does not make their template invalid.
+            return "" if "exceeded quota" in error.message else pods.without_subject(error.message)
+        return ""
+
+    async def _inspect_workers(self, key: model.Key, deployment: Manifest) -> tuple[Verdict | None, str]:
+        """Return a worker's failure, or else the reason why one is still starting."""
+        if not deployment["spec"]["replicas"]:
+            return None, ""
+        kube = self._ctx.kube
+        selector = ",".join(f"{name}={value}" for name, value in render.selector(key.name).items())
+        workers = [
+            worker
+            async for worker in kube.list("Pod", key.namespace, label_selector=selector)
+            if not pods.is_deleting(worker) and pods.phase(worker) in ("Pending", "Running")
+        ]
+        if failure := pool_status.failure(deployment, workers, self._ctx.clock.wall_ms()):
+            return failure, ""
+        pending = next((worker for worker in workers if pods.phase(worker) == "Pending"), None)
+        cause = await observe.last_warning(kube, pending) if pending else ""
+        return pool_status.overdue(deployment, workers, cause, self._ctx.clock.wall_ms()), cause
+
+    def _measure(self) -> None:
+        self._ctx.telemetry.pool_replicas.set(sum(state.replicas for state in self._states.values()))
+
+
+def _is_owned(live: Manifest, pool: Pool) -> bool:
+    return any(owner["uid"] == pool.uid for owner in live["metadata"].get("ownerReferences", ()))
+
+
+def _fingerprints(manifest: Manifest, live: Manifest) -> tuple[str, str]:
+    metadata: dict[str, Any] = live["metadata"]
+    version = metadata.get("generation") or metadata["resourceVersion"]
+    return pod_render.fingerprint(manifest), pod_render.fingerprint([metadata["uid"], version, metadata.get("labels")])

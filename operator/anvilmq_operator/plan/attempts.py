@@ -1,0 +1,110 @@
+"""Interprets the Kubernetes Job and pods of an attempt, and decides whether the broker still needs them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from anvilmq_operator.plan import pods
+from anvilmq_operator.plan.pods import Live
+from anvilmq_operator.render.attempt import AttemptId
+from anvilmq_proto.v1 import types_pb2
+
+
+class Failure(msgspec.Struct, frozen=True):
+    """Why a Job failed. `detail` is the container's termination message."""
+
+    summary: str
+    detail: str = ""
+    exit_code: int | None = None
+
+
+def is_current(attempt: AttemptId, job: types_pb2.Job) -> bool:
+    """Return whether the attempt is running, or will be adopted when the job is next delivered."""
+    if job.finished_at_ms or job.cancel_requested or job.starts_before_retry != attempt.starts_before_retry:
+        return False
+    # A release or a stall gives the attempt back, so its number is counted again by the next claim.
+    return attempt.number == (job.attempt if job.state == types_pb2.JOB_STATE_ACTIVE else job.attempt + 1)
+
+
+def ending(job: Live) -> Live | None:
+    """Return the Complete or Failed condition once all of the Job's pods have terminated."""
+    status = job.get("status") or {}
+    # Before version 1.31, Kubernetes added these conditions while pods were still terminating.
+    if status.get("terminating"):
+        return None
+    finished = (item for item in status.get("conditions", ()) if item["type"] in ("Complete", "Failed"))
+    return next((item for item in finished if item["status"] == "True"), None)
+
+
+def is_finished(pod: Live) -> bool:
+    """Return whether all of the pod's containers have stopped for good."""
+    return pods.phase(pod) in ("Succeeded", "Failed")
+
+
+def container_state(pod: Live, name: str) -> Live:
+    """Return a container's state, which has one of the keys waiting, running and terminated, or is empty."""
+    status = pod.get("status") or {}
+    statuses = (*status.get("initContainerStatuses", ()), *status.get("containerStatuses", ()))
+    state: Live = next((item.get("state") or {} for item in statuses if item["name"] == name), {})
+    return state
+
+
+def init_containers(pod: Live, *, sidecars: bool) -> list[str]:
+    """Return the names of either the native sidecars or the ordinary init containers."""
+    containers = pod["spec"].get("initContainers", ())
+    return [item["name"] for item in containers if (item.get("restartPolicy") == "Always") == sidecars]
+
+
+def main_containers(pod: Live) -> list[str]:
+    """Return the names of the containers that are not init containers."""
+    return [item["name"] for item in pod["spec"]["containers"]]
+
+
+def is_starting(pod: Live) -> bool:
+    """Return whether the pod is waiting for Kubernetes. A slow init container is the user's own work."""
+    steps = init_containers(pod, sidecars=False)
+    return pods.phase(pod) == "Pending" and not any("running" in container_state(pod, name) for name in steps)
+
+
+def start_problem(pod: Live) -> str:
+    """Return the reason that the pod's status gives for not starting, or an empty string."""
+    for name in (*(item["name"] for item in pod["spec"].get("initContainers", ())), *main_containers(pod)):
+        waiting = container_state(pod, name).get("waiting") or {}
+        if waiting.get("reason", "PodInitializing") not in ("ContainerCreating", "PodInitializing"):
+            return ": ".join(filter(None, (f"container {name}", waiting["reason"], waiting.get("message"))))
+    return "" if pod["spec"].get("nodeName") else pods.waiting_reason(pod)
+
+
+def result(job_pods: Sequence[Live]) -> str | None:
+    """Return the termination message of the first container, or None if the pod that succeeded is gone."""
+    for pod in job_pods:
+        if pods.phase(pod) == "Succeeded":
+            return str(container_state(pod, main_containers(pod)[0]).get("terminated", {}).get("message", ""))
+    return None
+
+
+def failure(condition: Live, job_pods: Sequence[Live]) -> Failure:
+    """Explain a Job's Failed condition."""
+    if condition.get("reason") == "DeadlineExceeded":
+        return Failure("the pod exceeded the attempt timeout")
+    for pod in reversed(job_pods):
+        if pods.phase(pod) != "Failed" or is_disrupted(pod):
+            continue
+        subject, status = f"pod {pod['metadata']['name']}", pod["status"]
+        # The kubelet gives a reason of its own when it stops or rejects a pod, for example for using too much disk.
+        if status.get("reason"):
+            return Failure(f"{subject} failed: {status['reason']}", status.get("message", ""))
+        for name in (*init_containers(pod, sidecars=False), *main_containers(pod)):
+            ended = container_state(pod, name).get("terminated") or {}
+            if ended.get("exitCode"):
+                summary = f"container {name} of {subject} {pods.describe_exit(ended)}"
+                return Failure(summary, ended.get("message", ""), ended["exitCode"])
+    return Failure("the pod was deleted before it finished")
+
+
+def is_disrupted(pod: Live) -> bool:
+    """Return whether the pod was evicted or preempted, in which case its Job replaces it."""
+    conditions = (pod.get("status") or {}).get("conditions", ())
+    return any(item["type"] == "DisruptionTarget" and item["status"] == "True" for item in conditions)

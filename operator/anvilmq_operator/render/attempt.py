@@ -1,0 +1,220 @@
+"""Renders the Kubernetes Job that runs one attempt of a pod handler."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+import msgspec
+
+from anvilmq_operator import model
+from anvilmq_operator.pools import POOL_LABEL, Handler, Pool
+from anvilmq_operator.render import pod
+from anvilmq_operator.render.names import pool_owner
+
+JOB_ID: Final = f"{model.GROUP}/job-id"
+GROUP_HASH: Final = f"{model.GROUP}/group-hash"
+SCHEDULER_HASH: Final = f"{model.GROUP}/scheduler-hash"
+ATTEMPT: Final = f"{model.GROUP}/attempt"
+STARTS_BEFORE_RETRY: Final = f"{model.GROUP}/starts-before-retry"
+TTL: Final = f"{model.GROUP}/ttl-seconds"
+"""Label that holds the TTL to set once the outcome has been reported."""
+REPORTED: Final = f"{model.GROUP}/reported"
+"""Label of a finished Job whose outcome the broker no longer needs."""
+JOB_NAME: Final = "batch.kubernetes.io/job-name"
+"""Label that Kubernetes puts on a Job's pods."""
+MAX_PAYLOAD_BYTES: Final = 128 << 10
+PAYLOAD_DIRECTORY: Final = "/var/run/anvilmq"
+
+_PAYLOAD: Final = f"{model.GROUP}/payload"
+_VOLUME: Final = "anvilmq-payload"
+_REFERENCE: Final = re.compile(r"\$\$|\$\(data((?:\.[^.()$]+)*)\)")
+"""Matches $(data.FIELD). It also consumes $$, which is how Kubernetes escapes a reference."""
+
+
+class PayloadUnusable(ValueError):
+    """The payload cannot be passed to the pod, so a retry would fail too."""
+
+
+class AttemptId(msgspec.Struct, frozen=True):
+    """Identifies an attempt. It stays the same after a release or a stall, so another runner can adopt the Job."""
+
+    job_id: str
+    number: int
+    starts_before_retry: int = 0
+
+    @classmethod
+    def of(cls, labels: Mapping[str, str]) -> AttemptId:
+        """Read the identity from a Job's labels. Raises KeyError or ValueError if they have been changed."""
+        return cls(labels[JOB_ID], int(labels[ATTEMPT]), int(labels[STARTS_BEFORE_RETRY]))
+
+    def job_name(self, handler: str) -> str:
+        """Return the name of the Kubernetes Job, which can have at most 63 characters."""
+        prefix = re.sub(r"[^a-z0-9]+", "-", handler.lower())[:20].strip("-") or "job"
+        retry = f"-r{self.starts_before_retry}" if self.starts_before_retry else ""
+        return f"{prefix}-{self.job_id.lower()}-{self.number}{retry}"
+
+
+class _EnvVar(msgspec.Struct):
+    value: str | None = None
+
+
+class _Container(msgspec.Struct, rename="camel"):
+    name: str
+    env: list[_EnvVar] | None = None
+    volume_mounts: list[dict[str, Any]] | None = None
+
+
+class _Spec(msgspec.Struct, rename="camel"):
+    containers: list[_Container]
+    init_containers: list[_Container] | None = None
+    volumes: list[dict[str, Any]] | None = None
+
+
+class _Metadata(msgspec.Struct):
+    labels: dict[str, str] | None = None
+    annotations: dict[str, str] | None = None
+
+
+class _Template(msgspec.Struct):
+    """The parts of a pod template that rendering depends on. The API server validates the rest."""
+
+    spec: _Spec
+    metadata: _Metadata | None = None
+
+
+def check_shape(template: Mapping[str, Any]) -> None:
+    """Raise Malformed if a pod template cannot be rendered."""
+    try:
+        msgspec.convert(template, _Template)
+    except msgspec.ValidationError as error:
+        raise model.Malformed(str(error).replace("`$.", "`")) from None
+
+
+def relations(job_id: str, queue: str, group_id: str | None, scheduler: str | None) -> dict[str, str]:
+    """Return the labels that select the Jobs which must not overlap with this job's once they are obsolete."""
+    labels = {JOB_ID: job_id}
+    if group_id:
+        labels[GROUP_HASH] = pod.fingerprint([queue, group_id])
+    if scheduler:
+        labels[SCHEDULER_HASH] = pod.fingerprint(scheduler)
+    return labels
+
+
+def job(
+    pool: Pool,
+    handler: Handler,
+    attempt: AttemptId,
+    *,
+    labels: Mapping[str, str],
+    variables: Mapping[str, str],
+    payload: bytes,
+    timeout_s: int | None,
+) -> dict[str, Any]:
+    """Render the Job. It has no TTL yet, so that it cannot vanish and run again.
+
+    Raises:
+        Malformed: The handler's template is invalid.
+        PayloadUnusable: The payload is not short text, or lacks a field that the template uses.
+    """
+    text = _as_text(payload)
+    template = _template(pool, handler, text)
+    own = {**variables, "ANVILMQ_PAYLOAD_FILE": f"{PAYLOAD_DIRECTORY}/payload"}
+    for container in _containers(template["spec"]):
+        written = [_substituted(item, text) for item in container.get("env") or ()]
+        # These come first, so that the template's variables can refer to them.
+        container["env"] = pod.env({name: _escape(value) for name, value in own.items()}) + written
+    template["metadata"]["labels"] |= {
+        **labels,
+        ATTEMPT: str(attempt.number),
+        STARTS_BEFORE_RETRY: str(attempt.starts_before_retry),
+    }
+    spec = {
+        "backoffLimit": 0,
+        # This also makes Kubernetes wait for an evicted pod to terminate before it starts the replacement.
+        "podFailurePolicy": {
+            "rules": [{"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]}]
+        },
+        **({"activeDeadlineSeconds": timeout_s} if timeout_s else {}),
+        "template": template,
+    }
+    metadata = {
+        "name": attempt.job_name(handler.name),
+        "namespace": pool.namespace,
+        "labels": template["metadata"]["labels"] | {TTL: str(handler.ttl_seconds_after_finished)},
+        "ownerReferences": [pool_owner(pool.name, pool.uid)],
+    }
+    return {"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec}
+
+
+def sample_pod(pool: Pool, handler: Handler) -> dict[str, Any]:
+    """Render a pod for a dry run, which applies admission policies that ignore Jobs. Raises Malformed."""
+    template = _template(pool, handler, "")
+    metadata = template["metadata"] | {"generateName": f"{pool.name}-", "namespace": pool.namespace}
+    return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template["spec"]}
+
+
+def _template(pool: Pool, handler: Handler, payload: str) -> dict[str, Any]:
+    check_shape(handler.pod or {})
+    template = msgspec.json.decode(msgspec.json.encode(handler.pod))
+    metadata, spec = template.get("metadata") or {}, template["spec"]
+    spec["restartPolicy"] = "Never"
+    spec["volumes"] = [*(spec.get("volumes") or ()), pod.annotation_volume(_VOLUME, _PAYLOAD, "payload")]
+    for container in _containers(spec):
+        mount = {"name": _VOLUME, "mountPath": PAYLOAD_DIRECTORY, "readOnly": True}
+        container["volumeMounts"] = [*(container.get("volumeMounts") or ()), mount]
+    labels = (metadata.get("labels") or {}) | {POOL_LABEL: pool.name}
+    annotations = (metadata.get("annotations") or {}) | {_PAYLOAD: payload}
+    metadata = {key: value for key, value in metadata.items() if key != "name"}
+    return {"metadata": metadata | {"labels": labels, "annotations": annotations}, "spec": spec}
+
+
+def _containers(spec: Mapping[str, Any]) -> list[dict[str, Any]]:
+    return [*(spec.get("initContainers") or ()), *spec["containers"]]
+
+
+def _as_text(payload: bytes) -> str:
+    remedy = "store the data elsewhere and pass a reference"
+    if len(payload) > MAX_PAYLOAD_BYTES:
+        raise PayloadUnusable(
+            f"the payload has {len(payload):,} bytes, but a pod can receive at most {MAX_PAYLOAD_BYTES:,}; {remedy}"
+        )
+    try:
+        return payload.decode()
+    except UnicodeDecodeError:
+        raise PayloadUnusable(f"a pod can receive only UTF-8 text as its payload; {remedy}") from None
+
+
+def _substituted(variable: dict[str, Any], payload: str) -> dict[str, Any]:
+    def replace(match: re.Match[str]) -> str:
+        if match[0] == "$$":
+            return match[0]
+        try:
+            value = _lookup(payload, match[1].split(".")[1:])
+        except (LookupError, ValueError, RecursionError):
+            raise PayloadUnusable(
+                f"variable {variable.get('name')} needs {match[0]}, but the payload has no such field; add it"
+            ) from None
+        if "\0" in value:
+            raise PayloadUnusable(f"{match[0]} contains a NUL character, which a variable cannot hold; remove it")
+        return _escape(value)
+
+    return variable | {"value": _REFERENCE.sub(replace, variable["value"])} if variable.get("value") else variable
+
+
+def _lookup(payload: str, path: list[str]) -> str:
+    """Return a string field without its quotes, and anything else exactly as the producer wrote it."""
+    if not path:
+        return payload
+    value = msgspec.Raw(payload)
+    for name in path:
+        children = msgspec.json.decode(value, type=dict[str, msgspec.Raw] | list[msgspec.Raw])
+        value = (children if isinstance(children, dict) else {str(n): item for n, item in enumerate(children)})[name]
+    text = bytes(value).decode()
+    return msgspec.json.decode(text, type=str) if text.startswith('"') else text
+
+
+def _escape(value: str) -> str:
+    """Keep Kubernetes from expanding $(NAME) in a value."""
+    return value.replace("$", "$$")

@@ -1,0 +1,232 @@
+"""Renders a WorkerPool's Deployment, and the ServiceAccount and RoleBinding of a runner that creates pods."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+
+from anvilmq_operator import model
+from anvilmq_operator.pools import POOL_LABEL, Pool, PoolSpec, RunnerConfig
+from anvilmq_operator.render import names as n
+from anvilmq_operator.render import pod
+
+CONTAINER: Final = "worker"
+RUNNER_ROLE: Final = "anvilmq-runner"
+CONFIG_FILE: Final = f"{pod.secret_path('runner')}/config"
+HTTP_PORT: Final = 8081
+
+_CONFIG: Final = f"{model.GROUP}/runner-config"
+_CA_HASH: Final = f"{model.GROUP}/ca-hash"
+_MAX_CONFIG_BYTES: Final = 240 << 10
+"""All of an object's annotations must fit in 256 KiB."""
+_EXIT_MARGIN_S: Final = 10
+"""Time after the grace period for a worker to release its remaining jobs and exit."""
+_RUNNER_RESOURCES: Final = {"requests": {"cpu": "50m", "memory": "128Mi"}}
+
+
+class Environment(msgspec.Struct, frozen=True):
+    """The inputs to rendering that do not come from the pool.
+
+    Attributes:
+        url: The broker's URL.
+        ca: The broker's CA certificate, if it has one.
+        role_kind: Whether the chart defines the runner's permissions in a Role or a ClusterRole.
+    """
+
+    url: str
+    ca: str
+    runner_image: str
+    runner_image_pull_policy: str
+    role_kind: str
+    defaults: model.BrokerDefaults
+
+
+def object_name(pool: str) -> str:
+    """Return the name of the pool's Deployment, ServiceAccount and RoleBinding."""
+    return f"anvilmq-pool-{pool}"
+
+
+def selector(pool: str) -> dict[str, str]:
+    """Return the labels that select the pool's workers. Never change them, because a selector is immutable."""
+    return {"app.kubernetes.io/name": "anvilmq", n.COMPONENT: "worker", POOL_LABEL: pool}
+
+
+def headers_directory(secret: str) -> str:
+    """Return the directory at which a runner finds the headers in a Secret."""
+    return pod.secret_path(_headers_volume(secret))
+
+
+def permissions(pool: Pool, environment: Environment) -> list[dict[str, Any]]:
+    """Render the objects that let a runner create Jobs in its namespace."""
+    metadata, api_group = _metadata(pool, environment), "rbac.authorization.k8s.io"
+    binding = {
+        "roleRef": {"apiGroup": api_group, "kind": environment.role_kind, "name": RUNNER_ROLE},
+        "subjects": [{"kind": "ServiceAccount", "name": metadata["name"], "namespace": pool.namespace}],
+    }
+    return [
+        {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata},
+        {"apiVersion": f"{api_group}/v1", "kind": "RoleBinding", "metadata": metadata, **binding},
+    ]
+
+
+def deployment(pool: Pool, spec: PoolSpec, environment: Environment, replicas: int) -> dict[str, Any]:
+    """Render the Deployment. Raises Malformed."""
+    # A new runner must not fill its slots with new jobs while the old one still has pods to hand over.
+    surge = {"maxSurge": 0, "maxUnavailable": 1} if spec.runs_pods else {"maxSurge": "25%", "maxUnavailable": 0}
+    template = _overlay(_template(pool, spec, environment), spec.pod_template)
+    labels = template["metadata"].get("labels")
+    if not isinstance(labels, dict):
+        raise model.Malformed("spec.podTemplate.metadata.labels: must be a map")
+    labels |= selector(pool.name)
+    if spec.runs_pods and template["spec"]["serviceAccountName"] != object_name(pool.name):
+        raise model.Malformed(
+            "spec.podTemplate.spec.serviceAccountName: a runner of pods uses its own ServiceAccount; "
+            "set serviceAccountName in the handler's pod instead"
+        )
+    return {
+        "apiVersion": "apps/v1",
+        "kind": "Deployment",
+        "metadata": _metadata(pool, environment),
+        "spec": {
+            "replicas": replicas,
+            "revisionHistoryLimit": 3,
+            "selector": {"matchLabels": selector(pool.name)},
+            "strategy": {"type": "RollingUpdate", "rollingUpdate": surge},
+            "template": template,
+        },
+    }
+
+
+def _labels(pool: Pool, environment: Environment) -> dict[str, str]:
+    return environment.defaults.common_labels | selector(pool.name) | {n.MANAGED_BY: n.MANAGER}
+
+
+def _metadata(pool: Pool, environment: Environment) -> dict[str, Any]:
+    return {
+        "name": object_name(pool.name),
+        "namespace": pool.namespace,
+        "labels": _labels(pool, environment),
+        "ownerReferences": [n.pool_owner(pool.name, pool.uid)],
+    }
+
+
+def _template(pool: Pool, spec: PoolSpec, environment: Environment) -> dict[str, Any]:
+    metadata: dict[str, Any] = {"labels": _labels(pool, environment)}
+    volumes = [_secret_volume("token", spec.token_secret_name or n.BINDING, "token")]
+    variables = {
+        "ANVILMQ_URL": environment.url,
+        # Unlike a variable, a file is updated when the token is rotated.
+        "ANVILMQ_TOKEN_FILE": f"{pod.secret_path('anvilmq-token')}/token",
+        "ANVILMQ_GRACE": f"{spec.grace_seconds}s",
+        "ANVILMQ_QUEUES": ",".join(spec.queues),
+        "ANVILMQ_CONCURRENCY": str(spec.concurrency),
+    }
+    if environment.ca:
+        volumes.append(_secret_volume("ca", n.BINDING, "ca.crt"))
+        variables["ANVILMQ_CA_FILE"] = f"{pod.secret_path('anvilmq-ca')}/ca.crt"
+        # Replace the pods when the CA changes, because open channels do not reload it.
+        pod.annotate(metadata, _CA_HASH, pod.fingerprint(environment.ca))
+    pull_secrets = spec.image_pull_secrets
+    if spec.handlers:
+        pod.annotate(metadata, _CONFIG, _runner_config(pool, spec))
+        volumes += _runner_volumes(spec)
+        pull_secrets = pull_secrets or environment.defaults.image_pull_secrets
+    container = {
+        "name": CONTAINER,
+        **(_runner(spec, environment) if spec.handlers else _worker(spec)),
+        "env": _overlay(pod.env(variables), list(spec.env)),
+        "volumeMounts": pod.secret_mounts(volumes),
+        "securityContext": pod.container_security(read_only=bool(spec.handlers)),
+        "terminationMessagePolicy": "FallbackToLogsOnError",
+        **({} if spec.command else _probes()),
+    }
+    result = {
+        **({"serviceAccountName": object_name(pool.name)} if spec.runs_pods else {}),
+        "automountServiceAccountToken": spec.runs_pods,
+        # Service links would inject variables such as ANVILMQ_PORT, which look like settings.
+        "enableServiceLinks": False,
+        "terminationGracePeriodSeconds": spec.grace_seconds + _EXIT_MARGIN_S,
+        "securityContext": pod.security(environment.defaults.pod_template.security_context),
+        "containers": [{key: value for key, value in container.items() if value}],
+        "volumes": volumes,
+        **({"imagePullSecrets": [{"name": item.name} for item in pull_secrets]} if pull_secrets else {}),
+    }
+    return {"metadata": metadata, "spec": result}
+
+
+def _worker(spec: PoolSpec) -> dict[str, Any]:
+    flags = [f"--queues={','.join(spec.queues)}", f"--concurrency={spec.concurrency}", f"--http=:{HTTP_PORT}"]
+    return {
+        "image": spec.image,
+        "imagePullPolicy": spec.image_pull_policy,
+        "command": list(spec.command) or ["anvilmq", "worker", "run", spec.app, *flags],
+        "resources": spec.resources,
+    }
+
+
+def _runner(spec: PoolSpec, environment: Environment) -> dict[str, Any]:
+    if not environment.runner_image:
+        raise model.Malformed("spec.handlers: the operator has no runner image; start it with --runner-image")
+    # The chart sets Never for an unpublished image name, which a pool must not override.
+    policy = environment.runner_image_pull_policy
+    return {
+        "image": environment.runner_image,
+        "imagePullPolicy": policy if policy == "Never" else spec.image_pull_policy or policy,
+        "command": ["python3", "-m", "anvilmq_operator.runner"],
+        "resources": _RUNNER_RESOURCES if spec.resources is None else spec.resources,
+    }
+
+
+def _probes() -> dict[str, Any]:
+    return {
+        "ports": [{"name": "http", "containerPort": HTTP_PORT, "protocol": "TCP"}],
+        # The server starts only after the app has been imported, which can be slow.
+        "startupProbe": pod.probe("/healthz", period=1, failures=600),
+        "readinessProbe": pod.probe("/readyz", period=5, failures=3),
+        "livenessProbe": pod.probe("/healthz", period=10, failures=12),
+    }
+
+
+def _runner_config(pool: Pool, spec: PoolSpec) -> str:
+    config = RunnerConfig(pool, spec.queues, spec.concurrency, spec.handlers).encode()
+    if len(config) > _MAX_CONFIG_BYTES:
+        raise model.Malformed("spec.handlers: the handlers are too large for one pool; split them into several pools")
+    return config
+
+
+def _runner_volumes(spec: PoolSpec) -> list[dict[str, Any]]:
+    secrets = {item.http.headers_from.secret_name for item in spec.handlers if item.http and item.http.headers_from}
+    return [
+        pod.annotation_volume("runner", _CONFIG, "config"),
+        *({"name": _headers_volume(secret), "secret": {"secretName": secret}} for secret in sorted(secrets)),
+    ]
+
+
+def _headers_volume(secret: str) -> str:
+    return f"headers-{pod.fingerprint(secret)}"
+
+
+def _secret_volume(name: str, secret: str, key: str) -> dict[str, Any]:
+    # The file keeps its default mode, so that it stays readable if an overlay changes the user.
+    return {"name": f"anvilmq-{name}", "secret": {"secretName": secret, "items": [{"key": key, "path": key}]}}
+
+
+def _overlay(base: Any, patch: Any) -> Any:
+    """Merge maps by key and lists of named items by name. Replace anything else."""
+    # A variable has either a value or a source, so a source replaces the whole variable.
+    if isinstance(base, dict) and isinstance(patch, dict) and "valueFrom" not in patch:
+        return base | {key: _overlay(base.get(key), value) for key, value in patch.items()}
+    if _is_named(base) and _is_named(patch):
+        changes = {item["name"]: item for item in patch}
+        existing = {item["name"] for item in base}
+        # Added items can repeat a name, as two mounts of one volume do.
+        added = [item for item in patch if item["name"] not in existing]
+        return [_overlay(item, changes.get(item["name"], {})) for item in base] + added
+    return patch
+
+
+def _is_named(items: Any) -> bool:
+    return isinstance(items, list) and all(
+        isinstance(item, dict) and isinstance(item.get("name"), str) for item in items
+    )

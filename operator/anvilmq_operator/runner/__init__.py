@@ -1,0 +1,1 @@
+"""The runner: an ordinary worker that runs a WorkerPool's pod and HTTP handlers."""

@@ -1,0 +1,116 @@
+"""Copies the output of an attempt's pods to the job's log."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from typing import Any, Final
+
+import aiohttp
+
+from anvilmq.context import MAX_LINE_BYTES, Job
+from anvilmq.runner.output import MAX_LINES, LineSplitter, LogWriter
+from anvilmq.tooling.pod_progress import POD_KEY
+from anvilmq_operator.plan import attempts
+from anvilmq_operator.plan.pods import Live
+from anvilmq_operator.runner.cluster import RETRY_S, Cluster
+
+_POSITIONS_KEY: Final = "logPositions"
+_LINE: Final = re.compile(rb"(\d{4}-[\d-]+T[\d:]+\.\d{9}(?:Z|[+-][\d:]+)) (.*)", re.DOTALL)
+"""The kubelet's timestamps have a fixed width, so they can be compared as text."""
+_FINAL_TRIES: Final = 3
+
+
+class PodLog:
+    """Follows the containers of one pod.
+
+    The job's progress names the pod and records the time of each container's last copied line. The worker sends it
+    together with those lines, so a runner that adopts the pod continues where the previous one stopped.
+    """
+
+    def __init__(self, cluster: Cluster, job: Job, pod: Live) -> None:
+        self.name: str = pod["metadata"]["name"]
+        self.writer = LogWriter(job, self._save_progress)
+        self._cluster = cluster
+        self._job = job
+        self._pod = pod
+        self._updated = asyncio.Event()
+        self._is_over = False
+        earlier = job.last_progress
+        is_adopted = isinstance(earlier, dict) and earlier.get(POD_KEY) == self.name
+        self._positions: dict[str, str] = dict(earlier.get(_POSITIONS_KEY, {})) if is_adopted else {}
+        self._has_prefix = len(pod["spec"]["containers"]) + len(pod["spec"].get("initContainers", ())) > 1
+        job.log(f"{'resuming' if is_adopted else 'running in'} pod {self.name}")
+        self._save_progress()
+
+    def update(self, pod: Live | None) -> None:
+        """Record the pod's latest state. None means that it has been deleted or replaced."""
+        self._pod = pod or self._pod
+        self._is_over = pod is None or attempts.is_finished(pod)
+        self._updated.set()
+        self._updated = asyncio.Event()
+
+    async def copy(self) -> None:
+        """Copy output until the pod has finished."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                for name in attempts.init_containers(self._pod, sidecars=True):
+                    tasks.create_task(self._follow(name, restarts=True))
+                for name in attempts.init_containers(self._pod, sidecars=False):
+                    await self._follow(name)
+                for name in attempts.main_containers(self._pod):
+                    tasks.create_task(self._follow(name))
+        finally:
+            self.writer.flush()
+
+    def _save_progress(self) -> None:
+        self._job.progress({POD_KEY: self.name, _POSITIONS_KEY: self._positions})
+
+    async def _follow(self, container: str, *, restarts: bool = False) -> None:
+        failures = 0
+        while True:
+            updated, state = self._updated, attempts.container_state(self._pod, container)
+            is_last = self._is_over or ("terminated" in state and not restarts)
+            error = await self._read(container, follow=not is_last) if state.keys() - {"waiting"} else ""
+            failures = failures + 1 if error else 0
+            if failures == _FINAL_TRIES:
+                self._job.log(f"cannot read the log of container {container}: {error}", level="warning")
+            if is_last and not 0 < failures < _FINAL_TRIES:
+                return
+            # A stream also ends when the log is rotated or the kubelet is busy, without any change to the pod.
+            waiting = asyncio.ensure_future(updated.wait())
+            try:
+                await asyncio.wait([waiting], timeout=RETRY_S)
+            finally:
+                waiting.cancel()
+
+    async def _read(self, container: str, *, follow: bool) -> str:
+        """Copy the lines that are new, and return an error message if that fails."""
+        query: dict[str, Any] = {"container": container, "timestamps": "true", "tailLines": str(MAX_LINES)}
+        copied = self._positions.get(container, "").encode()
+        if copied:
+            query["sinceTime"] = copied.decode()
+        if follow:
+            query["follow"] = "true"
+        prefix = f"[{container}] ".encode() if self._has_prefix else b""
+        splitter = LineSplitter(MAX_LINE_BYTES + 40)
+
+        def write(lines: list[bytes]) -> None:
+            nonlocal copied
+            # The kubelet reports its own errors as lines without a timestamp.
+            for match in filter(None, map(_LINE.fullmatch, lines)):
+                # sinceTime has a precision of one second, so the stream begins with lines that were already copied.
+                if match[1] > copied:
+                    copied, self._positions[container] = b"", match[1].decode()
+                    self.writer.write([prefix + match[2]])
+
+        try:
+            async with self._cluster.read_log(self.name, query) as content:
+                async for chunk in content.iter_any():
+                    write(splitter.feed(chunk))
+        except aiohttp.ClientResponseError as error:
+            return "" if error.status == 404 else f"{error.status} {error.message}"
+        except (aiohttp.ClientError, TimeoutError) as error:
+            return str(error) or type(error).__name__
+        write(splitter.finish())
+        return ""

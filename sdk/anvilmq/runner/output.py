@@ -1,0 +1,106 @@
+"""Turns a program's output into a job's log and result, using bounded memory."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Iterable
+from typing import Final
+
+import msgspec
+
+from anvilmq.context import MAX_LINE_BYTES, Job
+
+MAX_RESULT_BYTES: Final = 256 << 10
+MAX_LINES: Final = 1_000
+"""The broker keeps this many lines for each job, so older lines in a burst are not sent."""
+_FLUSH_S: Final = 0.1
+
+
+class LineSplitter:
+    """Splits a stream into lines, and keeps only the start of a line that is too long for the log."""
+
+    def __init__(self, max_bytes: int = MAX_LINE_BYTES) -> None:
+        self._max_bytes = max_bytes
+        self._partial = b""
+
+    def feed(self, chunk: bytes) -> list[bytes]:
+        """Return the lines that this chunk completes."""
+        *lines, partial = (self._partial + chunk).split(b"\n")
+        self._partial = partial[: self._max_bytes]
+        return [line[: self._max_bytes] for line in lines[-MAX_LINES:]]
+
+    def finish(self) -> list[bytes]:
+        """Return the last line if the stream ended without a newline."""
+        partial, self._partial = self._partial, b""
+        return [partial] if partial else []
+
+
+class LogWriter:
+    """Appends lines to a job's log in batches, so that a flood of output cannot overwhelm the worker.
+
+    Attributes:
+        last_line: The last line that was not blank, which often explains a failure.
+    """
+
+    def __init__(self, job: Job, on_flush: Callable[[], None] = lambda: None) -> None:
+        self.last_line = ""
+        self._job = job
+        self._on_flush = on_flush
+        self._lines: deque[bytes] = deque(maxlen=MAX_LINES)
+        self._timer: asyncio.TimerHandle | None = None
+
+    def write(self, lines: Iterable[bytes]) -> None:
+        """Buffer lines for the next batch."""
+        self._lines.extend(lines)
+        if self._lines and self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(_FLUSH_S, self.flush)
+
+    def flush(self) -> None:
+        """Pass the buffered lines to the worker. Call this before the handler returns."""
+        if self._timer is None:
+            return
+        self._timer.cancel()
+        self._timer = None
+        while self._lines:
+            line = self._lines.popleft().decode(errors="replace").removesuffix("\r")
+            self._job.log(line)
+            self.last_line = line.strip() or self.last_line
+        self._on_flush()
+
+
+class ResultBuffer:
+    """Keeps as much of a stream as fits in a result."""
+
+    def __init__(self) -> None:
+        self.data = bytearray()
+        self.is_truncated = False
+
+    def feed(self, chunk: bytes) -> None:
+        """Append a chunk, and discard the part that does not fit."""
+        free = MAX_RESULT_BYTES - len(self.data)
+        self.data += chunk[:free]
+        self.is_truncated |= len(chunk) > free
+
+    def result(self, job: Job) -> msgspec.Raw | str | None:
+        """Return the output unchanged if it is JSON, as text if it is not, or None if it is empty."""
+        if not self.data.strip():
+            return None
+        if not self.is_truncated:
+            try:
+                return msgspec.json.decode(self.data.decode(), type=msgspec.Raw).copy()
+            except (ValueError, RecursionError):
+                pass
+        text = self.data.decode(errors="replace").removesuffix("\n")
+        # Escapes make the encoded text longer, by up to six bytes for each character.
+        while (excess := len(msgspec.json.encode(text)) - MAX_RESULT_BYTES) > 0:
+            text, self.is_truncated = text[: -(excess // 6 + 1)], True
+        if self.is_truncated:
+            job.log(f"the result was truncated to {MAX_RESULT_BYTES >> 10} KiB", level="warning")
+        return text
+
+
+def with_detail(summary: str, detail: str) -> str:
+    """Append a program's own explanation to an error message, if it gave one."""
+    detail = " ".join(detail.split())[:500]
+    return f"{summary}: {detail}" if detail else summary

@@ -1,0 +1,85 @@
+"""Builders for WorkerPools, and an SDK connection to a namespace's broker."""
+
+import base64
+import threading
+from contextlib import contextmanager
+
+from anvilmq import Anvil
+from anvilmq_proto.v1 import job_service_pb2, types_pb2
+from tests.e2e.kubernetes.resources import ADMIN, BROKER, POD, resource
+from tests.support.broker_process import free_ports
+from tools.cluster import images
+
+WAIT = "240s"
+JOB_PODS = "anvilmq.io/job-id"
+RESTRICTED = {
+    "runAsNonRoot": True,
+    "allowPrivilegeEscalation": False,
+    "capabilities": {"drop": ["ALL"]},
+    "seccompProfile": {"type": "RuntimeDefault"},
+}
+
+
+def pool(name, **spec):
+    """Return a WorkerPool for the queue with the same name."""
+    return resource("WorkerPool", name, {"queues": [name], **spec})
+
+
+def container(script, name="main", **fields):
+    """Return a container that runs a shell script in the stock image."""
+    resources = {"requests": {"cpu": "5m"}}
+    base = {"name": name, "image": images.STOCK, "securityContext": RESTRICTED, "resources": resources}
+    return base | {"command": ["sh", "-c", script], **fields}
+
+
+def pod_handler(name, *containers, spec=None, **options):
+    return {"name": name, "pod": {"spec": {"containers": list(containers), **(spec or {})}}, **options}
+
+
+def workers(kubectl, name):
+    """Return the pool's worker or runner pods, including those that are terminating."""
+    return kubectl.list("pods", f"anvilmq.io/pool={name},app.kubernetes.io/component=worker")
+
+
+def allow_any_pod(kubectl):
+    """Stop enforcing the restricted Pod Security Standard, as in a default namespace."""
+    kubectl("label", "namespace", kubectl.namespace, "pod-security.kubernetes.io/enforce-")
+
+
+@contextmanager
+def connected(kubectl):
+    """Provide an app with the admin token. Its forwarded port is reopened if the broker restarts."""
+    kubectl.wait("--for=create", BROKER)
+    kubectl.wait("--for=condition=Ready", BROKER)
+    token = base64.b64decode(kubectl.get(ADMIN)["data"]["token"]).decode()
+    (port,), stop, opened = free_ports(1), threading.Event(), threading.Event()
+
+    def forward():
+        while not stop.is_set():
+            with kubectl.popen("port-forward", POD, f"{port}:50051", "--address=127.0.0.1") as process:
+                if process.stdout.readline():
+                    opened.set()
+                while not stop.wait(0.2) and process.poll() is None:
+                    pass
+
+    thread = threading.Thread(target=forward)
+    thread.start()
+    try:
+        assert opened.wait(120), "the broker's port was not forwarded"
+        with Anvil(f"127.0.0.1:{port}", token=token) as app:
+            yield app
+    finally:
+        stop.set()
+        thread.join()
+
+
+def stored(app, handle):
+    """Return the broker's full record of a job."""
+    request = job_service_pb2.GetJobRequest(job_id=handle.id, view=types_pb2.JOB_VIEW_FULL)
+    return app.client.call(job_service_pb2.GetJobResponse, request, timeout_s=60).result().job
+
+
+def log(app, handle):
+    request = job_service_pb2.ListJobLogsRequest(job_id=handle.id, page_size=1000)
+    response = app.client.call(job_service_pb2.ListJobLogsResponse, request, timeout_s=60).result()
+    return [line.line for line in response.lines]
