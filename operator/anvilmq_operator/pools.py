@@ -84,6 +84,11 @@ class Pool(msgspec.Struct, frozen=True):
     name: str
     uid: str
 
+    @property
+    def worker_name(self) -> str:
+        """The name under which the broker lists the pool's workers."""
+        return f"workerpool/{self.name}"
+
 
 class RunnerConfig(msgspec.Struct, frozen=True):
     """Everything that a runner needs to know about its pool."""

@@ -13,6 +13,7 @@ from urllib.parse import urlencode
 import msgspec
 
 from anvilmq.tooling import proto_values, time_text
+from anvilmq.tooling.pod_progress import pod_name
 from anvilmq_proto.v1 import types_pb2 as types
 
 STATES: Final = proto_values.enum_values(types.JobState)
@@ -134,6 +135,7 @@ FILTERS: Final[dict[str, Callable[..., Any]]] = {
     "outcome": outcome,
     "payload_start": payload_start,
     "percent": percent,
+    "pod_name": pod_name,
     "shorten": shorten,
     "plural": plural,
     "preview": preview,

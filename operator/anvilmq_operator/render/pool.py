@@ -134,7 +134,7 @@ def _template(pool: Pool, spec: PoolSpec, environment: Environment) -> dict[str,
         pull_secrets = pull_secrets or environment.defaults.image_pull_secrets
     container = {
         "name": CONTAINER,
-        **(_runner(spec, environment) if spec.handlers else _worker(spec)),
+        **(_runner(spec, environment) if spec.handlers else _worker(pool, spec)),
         "env": _overlay(pod.env(variables), list(spec.env)),
         "volumeMounts": pod.secret_mounts(volumes),
         "securityContext": pod.container_security(read_only=bool(spec.handlers)),
@@ -155,8 +155,13 @@ def _template(pool: Pool, spec: PoolSpec, environment: Environment) -> dict[str,
     return {"metadata": metadata, "spec": result}
 
 
-def _worker(spec: PoolSpec) -> dict[str, Any]:
-    flags = [f"--queues={','.join(spec.queues)}", f"--concurrency={spec.concurrency}", f"--http=:{HTTP_PORT}"]
+def _worker(pool: Pool, spec: PoolSpec) -> dict[str, Any]:
+    flags = [
+        f"--queues={','.join(spec.queues)}",
+        f"--concurrency={spec.concurrency}",
+        f"--http=:{HTTP_PORT}",
+        f"--name={pool.worker_name}",
+    ]
     return {
         "image": spec.image,
         "imagePullPolicy": spec.image_pull_policy,

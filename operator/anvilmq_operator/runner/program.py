@@ -72,7 +72,12 @@ async def running(
             elif pods is not None:
                 define(pods.handler_for(handler))
         worker = Worker(
-            app, queues=config.queues, concurrency=config.concurrency, prefetch=0, name=config.pool.name, http=address
+            app,
+            queues=config.queues,
+            concurrency=config.concurrency,
+            prefetch=0,
+            name=config.pool.worker_name,
+            http=address,
         )
 
         def stop() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from functools import cached_property
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
@@ -20,6 +20,14 @@ if TYPE_CHECKING:
 OpenAdmin = Callable[[Connection], AbstractAsyncContextManager["Admin"]]
 
 
+class PoolReport(NamedTuple):
+    """The state of a WorkerPool, which only the kubectl plugin can read."""
+
+    name: str
+    summary: str
+    is_ready: bool
+
+
 class Environment(msgspec.Struct, frozen=True):
     """The external dependencies of a command, which tests replace."""
 
@@ -29,6 +37,7 @@ class Environment(msgspec.Struct, frozen=True):
     resolve_connection: Callable[[Connection], Connection] | None = None
     operator_problem: Callable[[], str | None] | None = None
     """Set by the kubectl plugin. Returns an empty string if the operator is running, and None if that is unknown."""
+    pool_reports: Callable[[], list[PoolReport]] = list
 
 
 class Cli:
@@ -40,6 +49,7 @@ class Cli:
         self.terminal = environment.terminal
         self.printer = printer
         self.operator_problem = environment.operator_problem
+        self.pool_reports = environment.pool_reports
 
     @cached_property
     def clock(self) -> Clock:

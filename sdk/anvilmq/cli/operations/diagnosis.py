@@ -15,7 +15,7 @@ from anvilmq._transport.channel import is_local
 from anvilmq._transport.settings import Settings, proxy_variable
 from anvilmq.admin import Admin
 from anvilmq.cli import exits
-from anvilmq.cli.context import Cli
+from anvilmq.cli.context import Cli, PoolReport
 from anvilmq.cli.operations.paging import pages
 from anvilmq.cli.output.messages import describe_error
 from anvilmq.tooling import job_reasons, time_text
@@ -45,6 +45,8 @@ async def run_checks(cli: Cli) -> AsyncIterator[Finding]:
     try:
         if cli.operator_problem is not None:
             yield _check_operator(cli.operator_problem())
+        for pool in cli.pool_reports():
+            yield _check_pool(pool)
         settings = cli.resolve_connection().read_settings()
         async for finding in _check_network(settings):
             yield finding
@@ -72,6 +74,11 @@ def _check_operator(problem: str | None) -> Finding:
         return Finding("operator", "skipped", "this check needs permission to list Deployments in all namespaces")
     # Jobs and schedules keep running without the operator, so this is not a failure.
     return Finding("operator", "warning" if problem else "ok", problem or "running")
+
+
+def _check_pool(pool: PoolReport) -> Finding:
+    remedy = "" if pool.is_ready else f"Run `kubectl describe workerpool {pool.name}`."
+    return Finding("pool", "ok" if pool.is_ready else "warning", f"{pool.name}: {pool.summary}", remedy)
 
 
 async def _check_network(settings: Settings) -> AsyncIterator[Finding]:

@@ -14,6 +14,8 @@ from typing import Any
 from anvilmq.cli import exits
 from anvilmq.cli.plugin import forwarder
 
+_UNAVAILABLE = ("(Forbidden)", "doesn't have a resource type")
+
 
 class Kubectl:
     """A kubectl client. `options` maps flags such as "--namespace" to their values."""
@@ -24,13 +26,13 @@ class Kubectl:
     def get(self, resource: str, *flags: str, optional: bool = False) -> dict[str, Any]:
         """Return an object or list, or an empty dictionary if it does not exist.
 
-        If `optional` is set, a resource that the user is not allowed to read is treated as missing.
+        If `optional` is set, a resource is treated as missing if the user cannot read it or its CRD is not installed.
         """
         command = self._command("get", resource, *flags, "--ignore-not-found", "--output=json")
         # Credential plugins print their login prompts to stderr, so normally leave it connected to the terminal.
         stderr = subprocess.PIPE if optional else None
         result = subprocess.run(command, stdout=subprocess.PIPE, stderr=stderr, encoding="utf-8", check=False)
-        if result.returncode and not (optional and "(Forbidden)" in result.stderr):
+        if result.returncode and not (optional and any(text in result.stderr for text in _UNAVAILABLE)):
             detail = " ".join((result.stderr or "check your context and permissions").split())
             raise exits.CommandExit(exits.UNREACHABLE, f"error: kubectl cannot read {resource}: {detail}")
         return dict(json.loads(result.stdout or "{}"))

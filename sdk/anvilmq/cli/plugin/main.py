@@ -17,6 +17,7 @@ from anvilmq.cli.main import build_app, run, system_clock
 from anvilmq.cli.output.terminal import Terminal
 from anvilmq.cli.plugin.kubectl import Kubectl
 from anvilmq.cli.plugin.operator_check import operator_problem
+from anvilmq.cli.plugin.pools import pool_reports
 from anvilmq.cli.plugin.status import print_status
 from anvilmq.cli.plugin.tunnel import open_tunnel
 from anvilmq.cli.registration import register, with_signature
@@ -39,7 +40,14 @@ def main() -> NoReturn:
         def resolve(options: Connection) -> Connection:
             return stack.enter_context(open_tunnel(kubectl, terminal, options))
 
-        environment = Environment(terminal, open_admin, system_clock, resolve, partial(operator_problem, kubectl))
+        environment = Environment(
+            terminal,
+            open_admin,
+            system_clock,
+            resolve,
+            partial(operator_problem, kubectl),
+            partial(pool_reports, kubectl),
+        )
         sys.exit(run(sys.argv[1:], environment, build_command(kubectl), "kubectl anvilmq"))
 
 
@@ -47,10 +55,10 @@ def build_command(kubectl: Kubectl) -> Any:
     """Build the plugin's command tree. Parsing a command line stores its cluster options in `kubectl`."""
 
     def status(cli: Cli) -> int:
-        """Show the Broker's conditions, pod, volume and recent warnings.
+        """Show the Broker's conditions, pod, volume and recent warnings, and the WorkerPools.
 
-        This works while the broker is down. The exit code is 1 if the Broker is not ready, stalled or unreachable, or
-        if the operator is not running.
+        This works while the broker is down. The exit code is 1 if the Broker is not ready, stalled or unreachable, if a
+        pool is not ready, or if the operator is not running.
         """
         return print_status(cli, kubectl)
 

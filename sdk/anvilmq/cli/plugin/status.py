@@ -9,6 +9,7 @@ from anvilmq.cli.context import Cli
 from anvilmq.cli.output import tables
 from anvilmq.cli.plugin.kubectl import Kubectl
 from anvilmq.cli.plugin.operator_check import operator_problem
+from anvilmq.cli.plugin.pools import pool_reports
 from anvilmq.cli.plugin.tunnel import POD
 
 _CLAIM: Final = "persistentvolumeclaim/data-anvilmq-0"
@@ -28,7 +29,7 @@ def print_status(cli: Cli, kubectl: Kubectl) -> int:
         raise kubectl.no_broker(problem)
     status = broker.get("status", {})
     conditions = status.get("conditions", [])
-    pods = _find_pods(kubectl)
+    pods, pools = _find_pods(kubectl), pool_reports(kubectl)
     fields = [
         ("Namespace", broker["metadata"]["namespace"]),
         ("Operator", _UNKNOWN if problem is None else problem or "running"),
@@ -39,6 +40,7 @@ def print_status(cli: Cli, kubectl: Kubectl) -> int:
         ("Leader", f"{status['leader']} (epoch {status['epoch']})" if "leader" in status else ""),
         *(("Pod", _describe_pod(pod)) for pod in pods),
         ("Volume", _describe_claim(kubectl.get(_CLAIM, optional=True))),
+        *(("Pool", f"{pool.name}: {pool.summary}") for pool in pools),
         ("Warnings", _recent_warnings(kubectl, pods)),
     ]
     tables.print_details(cli.terminal, fields)
@@ -46,7 +48,7 @@ def print_status(cli: Cli, kubectl: Kubectl) -> int:
     is_healthy = (
         states.get("Ready") == "True" and states.get("Stalled") != "True" and states.get("Reachable") != "False"
     )
-    return exits.SUCCESS if is_healthy and not problem else exits.FAILED
+    return exits.SUCCESS if is_healthy and not problem and all(pool.is_ready for pool in pools) else exits.FAILED
 
 
 def _find_pods(kubectl: Kubectl) -> list[dict[str, Any]]:

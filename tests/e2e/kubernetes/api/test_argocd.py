@@ -18,7 +18,7 @@ def test_documented_command_preserves_existing_argocd_cm(kubectl, flags):
     scripts = ROOT / "deploy/argocd/resource_customizations/anvilmq.io"
     health_checks = {
         f"resource.customizations.health.anvilmq.io_{kind}": (scripts / kind / "health.lua").read_text()
-        for kind in ("Broker", "JobScheduler", "FlowTemplate", "FlowRun", "Queue")
+        for kind in ("Broker", "JobScheduler", "FlowTemplate", "FlowRun", "Queue", "WorkerPool")
     }
     config_map = kubectl.get("configmap/argocd-cm")
     assert config_map["data"] == data | health_checks

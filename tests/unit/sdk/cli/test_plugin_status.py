@@ -67,3 +67,26 @@ def test_ready_broker_needs_a_working_operator(capsys, states, deployments, othe
     kubectl = SimpleNamespace(get=lambda name, *_, **__: cluster.get(name, {}), can=lambda *_: deployments is not None)
     assert print_status(SimpleNamespace(terminal=Terminal()), kubectl) == code
     assert text in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("generation", "ready", "text", "code"),
+    [
+        (1, ("True", "Available", ""), "reports: Available, 1/2 replicas ready, 3 active, demand 7", 0),
+        (1, ("False", "WorkerFailed", "ErrImagePull"), "demand 7: ErrImagePull", 1),
+        (2, ("True", "Available", ""), "reports: the operator has not applied the latest spec", 1),
+    ],
+)
+def test_status_reports_each_pool(capsys, generation, ready, text, code):
+    condition = dict(zip(("status", "reason", "message"), ready, strict=True), type="Ready")
+    status = {"observedGeneration": 1, "conditions": [condition], "workers": "1/2", "activeJobs": 3, "demand": 7}
+    conditions = [{"type": "Ready", "status": "True", "reason": "Available"}]
+    cluster = {
+        "brokers.anvilmq.io/default": {"metadata": {"namespace": "shop"}, "status": {"conditions": conditions}},
+        "workerpools.anvilmq.io": {
+            "items": [{"metadata": {"name": "reports", "generation": generation}, "status": status}]
+        },
+    }
+    kubectl = SimpleNamespace(get=lambda name, *_, **__: cluster.get(name, {}), can=lambda *_: False)
+    assert print_status(SimpleNamespace(terminal=Terminal()), kubectl) == code
+    assert text in capsys.readouterr().out

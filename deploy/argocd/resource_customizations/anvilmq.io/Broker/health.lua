@@ -1,4 +1,4 @@
--- Argo CD health check for a Broker, JobScheduler, FlowTemplate or Queue.
+-- Argo CD health check for a Broker, JobScheduler, FlowTemplate, Queue or WorkerPool.
 -- A suspended resource is reported as Healthy, because the Suspended state would block the sync wave indefinitely.
 local status = obj.status
 if status == nil or status.conditions == nil or status.observedGeneration ~= obj.metadata.generation then

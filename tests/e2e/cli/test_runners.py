@@ -1,0 +1,225 @@
+"""`anvilmq worker exec` and `anvilmq worker http`, with a real broker, real commands and a real HTTP server."""
+
+import json
+import signal
+import sys
+import threading
+import time
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import pytest
+
+from anvilmq import Anvil, JobFailed
+from anvilmq_proto.v1 import job_service_pb2, types_pb2
+from tests.e2e.cli.commands import Commands
+from tests.support.broker_process import free_ports
+
+AWKWARD = "--rm $(HOME) $$ \"double\" 'single' `date`\nsecond line é"
+WAIT = "60s"
+SCRIPT = r"""
+case $ANVILMQ_JOB_NAME in
+echo) cat ;;
+details) echo "$ANVILMQ_JOB_ID $ANVILMQ_JOB_ATTEMPT/$ANVILMQ_JOB_MAX_ATTEMPTS $ANVILMQ_JOB_GROUP_ID token=$ANVILMQ_TOKEN" ;;
+exit) echo first >&2; printf 'attempt %s' $ANVILMQ_JOB_ATTEMPT >&2; exit $(cat) ;;
+flood) head -c 50000000 /dev/zero; head -c 50000000 /dev/zero >&2; echo >&2; seq 100000 >&2 ;;
+orphan) sleep 600 & echo $! ;;
+stubborn) trap '' TERM; sleep 600 & echo $! >&2; wait ;;
+esac
+"""
+
+
+class Server(BaseHTTPRequestHandler):
+    """Responds as the job's name and payload ask."""
+
+    def do_POST(self):
+        payload = self.rfile.read(int(self.headers["Content-Length"]))
+        name = self.headers["AnvilMQ-Job-Name"]
+        reply = json.loads(payload) if name == "reply" else {}
+        self.send_response(reply.get("status", 200))
+        for header in reply.get("headers", {}).items():
+            self.send_header(*header)
+        self.end_headers()
+        if name == "endless":
+            with suppress(OSError):
+                while True:
+                    self.wfile.write(b"x" * 65_536)
+        elif name == "headers":
+            self.wfile.write(json.dumps(dict(self.headers)).encode())
+        else:
+            self.wfile.write(reply.get("body", "").encode() if reply else payload)
+
+    def log_message(self, *_):
+        pass
+
+
+@pytest.fixture(scope="module")
+def app(broker, tmp_path_factory):
+    commands = Commands(broker.url, tmp_path_factory.mktemp("runners"))
+    commands.environment |= {"ANVILMQ_TOKEN": "secret-token", "no_proxy": "127.0.0.1"}
+    (commands.directory / "headers.txt").write_bytes(b"\xef\xbb\xbfAuthorization: Bearer a:b\r\n\r\n")
+    with ThreadingHTTPServer(("127.0.0.1", 0), Server) as server:
+        threading.Thread(target=server.serve_forever).start()
+        url = f"http://127.0.0.1:{server.server_port}/tasks?key=secret"
+        try:
+            with (
+                commands.start("worker", "exec", "--queues=exec", "--permanent-exit-code=64", "--", "sh", "-c", SCRIPT),
+                commands.start("worker", "http", "--queues=http", "--header=@headers.txt", url),
+                Anvil(broker.url) as connection,
+            ):
+                yield connection
+        finally:
+            server.shutdown()
+
+
+def stored(app, handle):
+    request = job_service_pb2.GetJobRequest(job_id=handle.id, view=types_pb2.JOB_VIEW_FULL)
+    return app.client.call(job_service_pb2.GetJobResponse, request).result().job
+
+
+def log(app, handle):
+    request = job_service_pb2.ListJobLogsRequest(job_id=handle.id, page_size=1000)
+    return [line.line for line in app.client.call(job_service_pb2.ListJobLogsResponse, request).result().lines]
+
+
+def wait_until(predicate):
+    deadline = time.monotonic() + 60
+    while not (value := predicate()):
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
+    return value
+
+
+def failed(app, handle):
+    with pytest.raises(JobFailed):
+        handle.result_sync(timeout=WAIT)
+    return stored(app, handle)
+
+
+def is_gone(pid):
+    with suppress(FileNotFoundError, ProcessLookupError):
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z"
+    return True
+
+
+@pytest.mark.parametrize("queue", ["exec", "http"])
+@pytest.mark.parametrize(
+    ("payload", "result"),
+    [
+        ({"text": AWKWARD}, {"text": AWKWARD}),
+        (AWKWARD.encode() + b"\n", AWKWARD),
+        (b"[12345678901234567890123]\n", [12345678901234567890123]),
+        (b"\xff", "\ufffd"),
+        (b"", None),
+    ],
+)
+def test_payload_arrives_unchanged_and_output_is_json_or_text(app, queue, payload, result):
+    assert app.ref(queue, "echo").add_sync(payload).result_sync(timeout=WAIT) == result
+
+
+def test_command_gets_the_job_details_but_not_the_token(app):
+    # The command never reads this payload, which is larger than a pipe's buffer.
+    handle = app.ref("exec", "details").add_sync("x" * 500_000, group_id="g 1", max_attempts=5)
+    assert handle.result_sync(timeout=WAIT) == f"{handle.id} 1/5 g 1 token="
+
+
+@pytest.mark.parametrize(("code", "attempts"), [(3, 2), (64, 1)])
+def test_exit_code_fails_the_attempt_with_the_last_line_of_stderr(app, code, attempts):
+    handle = app.ref("exec", "exit").add_sync(code, max_attempts=2)
+    job = failed(app, handle)
+    error = job.attempts[-1].error
+    assert (job.attempt, error.message, error.stack) == (
+        attempts,
+        f"sh exited with code {code}: attempt {attempts}",
+        "",
+    )
+    assert log(app, handle)[:2] == ["first", "attempt 1"]
+
+
+@pytest.mark.parametrize(("queue", "name"), [("exec", "flood"), ("http", "endless")])
+def test_huge_output_is_truncated_to_fit(app, queue, name):
+    handle = app.ref(queue, name).add_sync(None)
+    handle.result_sync(timeout=WAIT)
+    assert 255 << 10 < len(stored(app, handle).result) <= 256 << 10
+    *output, note = log(app, handle)
+    assert note == "the result was truncated to 256 KiB"
+    assert output == ([str(number) for number in range(99_002, 100_001)] if queue == "exec" else [])
+
+
+def test_process_that_outlives_its_command_does_not_hold_up_the_job(app):
+    pid = app.ref("exec", "orphan").add_sync(None).result_sync(timeout=WAIT)
+    wait_until(lambda: is_gone(pid))
+
+
+def test_cancelling_kills_a_command_that_ignores_sigterm_and_its_children(app):
+    handle = app.ref("exec", "stubborn").add_sync(None)
+    (pid,) = wait_until(lambda: log(app, handle))
+    handle.cancel_sync()
+    wait_until(lambda: is_gone(pid) and handle.state_sync() == "cancelled")
+
+
+def test_request_has_the_job_details_and_only_the_configured_headers(app):
+    headers = {"traceparent": "00-1-2-01", "authorization": "from the producer", "x-admin": "1"}
+    handle = app.ref("http", "headers").add_sync(None, group_id="é 100%", headers=headers)
+    sent = handle.result_sync(timeout=WAIT)
+    assert (sent["AnvilMQ-Job-Id"], sent["AnvilMQ-Job-Group-Id"]) == (handle.id, "%C3%A9%20100%25")
+    assert (sent["Authorization"], sent["traceparent"], sent["Content-Type"]) == (
+        "Bearer a:b",
+        "00-1-2-01",
+        "application/json",
+    )
+    assert not {"x-admin", "authorization"} & sent.keys()
+
+
+@pytest.mark.parametrize(("status", "attempts"), [(302, 1), (400, 1), (404, 1), (408, 2), (429, 2), (503, 2)])
+def test_only_transient_statuses_are_retried(app, status, attempts):
+    reply = {"status": status, "headers": {"Retry-After": "0", "Location": "/other"}, "body": "no\nluck"}
+    job = failed(app, app.ref("http", "reply").add_sync(reply, max_attempts=2))
+    assert job.attempt == attempts
+    assert f"/tasks returned {status} " in job.finish_message
+    assert job.finish_message.endswith("redirects are not followed" if status == 302 else "no luck")
+
+
+@pytest.mark.parametrize(
+    ("value", "delay_s"),
+    [("3600", 3_600), ("Fri, 01 Jan 2100 00:00:00 GMT", 604_800), ("9" * 400, 604_800)],
+    ids=range(3),
+)
+def test_retry_after_sets_the_delay(app, value, delay_s):
+    handle = app.ref("http", "reply").add_sync({"status": 429, "headers": {"Retry-After": value}})
+    wait_until(lambda: handle.state_sync() == "delayed")
+    job = stored(app, handle)
+    assert job.due_at_ms - job.attempts[0].ended_at_ms == delay_s * 1_000
+
+
+def test_unreachable_url_fails_with_its_cause_and_other_names_are_released(app, commands):
+    commands.environment["no_proxy"] = "127.0.0.1"
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    with commands.start(
+        "worker", "http", "--queues=closed", "--job=known", f"http://user:password@{address}/"
+    ) as worker:
+        other = app.ref("closed", "other").add_sync(None)
+        job = failed(app, app.ref("closed", "known").add_sync(None, max_attempts=1))
+        assert job.finish_message == f"HandlerFailed: POST http://{address}/ failed: connection refused"
+        wait_until(lambda: any("no handler" in item.error.message for item in stored(app, other).attempts))
+        result = worker.stop(signal.SIGTERM)
+    assert result.code == 0
+    assert "password" not in result.err
+    assert "Traceback" not in result.err
+
+
+@pytest.mark.parametrize(
+    ("arguments", "text"),
+    [
+        (["exec", "--queues=q", "--", "./missing.sh"], "COMMAND: './missing.sh' is not an executable file"),
+        (["exec", "--queues=a b", "--", sys.executable], "--queues: 'a b' is not a valid name"),
+        (["http", "--queues=q", "localhost:8000"], "URL: expected a URL such as"),
+        (["http", "--queues=q", "-H", "secret", "http://localhost"], "--header: a header has no colon"),
+        (["http", "--queues=q", "-H", "A: b\nC: d", "http://localhost"], "--header: the value of header A contains"),
+    ],
+)
+def test_invalid_arguments_are_rejected_before_the_worker_starts(commands, arguments, text):
+    result = commands.run("worker", *arguments)
+    assert result.code == 2
+    assert text in result.err
