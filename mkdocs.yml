@@ -69,6 +69,8 @@ nav:
       - howto/images.md
       - howto/kubectl-plugin.md
       - howto/postgres-on-kubernetes.md
+      - howto/worker-pools.md
+      - howto/handlers.md
       - howto/scale-workers.md
       - howto/argocd.md
       - howto/flux.md
