@@ -130,8 +130,8 @@ spec:
                       type: object
                       description: >-
                         Job to create for this node. You can use $(params.NAME), $(run.id), $(run.time) and $(run.date)
-                        in data, dataJSON, groupId, header values and label values. To include the literal text "$(",
-                        escape it as "$$(".
+                        in data, dataJSON, groupId, customId, header values and label values. To include the literal
+                        text "$(", escape it as "$$(".
                       required: [queue, name]
                       x-kubernetes-validations:
                       - rule: '!(has(self.data) && has(self.dataJSON))'
@@ -271,6 +271,13 @@ spec:
                           description: >-
                             ID of the job's group, similar to a partition key. Jobs in a queue that share a group ID
                             start in order and, by default, run one at a time.
+                          minLength: 1
+                          maxLength: 255
+                        customId:
+                          type: string
+                          description: >-
+                            Your own ID for the job, such as order-$(params.order). A run is rejected while the queue
+                            has another job with the same ID, in any state.
                           minLength: 1
                           maxLength: 255
                         ttlSecondsAfterFinished:

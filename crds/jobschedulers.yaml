@@ -186,8 +186,9 @@ spec:
                 description: >-
                   Controls what happens when a run is due while an earlier one is unfinished or waiting for a retry.
                   Allow starts the new run. Forbid skips it. Replace cancels the earlier run and starts the new one.
+                  Coalesce skips the new run only if an earlier one has not started, so runs never accumulate.
                 default: Allow
-                enum: [Allow, Forbid, Replace]
+                enum: [Allow, Forbid, Replace, Coalesce]
               startingDeadlineSeconds:
                 type: integer
                 format: int64

@@ -127,6 +127,11 @@ spec:
                     description: Length of the rate limit window, in seconds.
                     minimum: 1
                     maximum: 86400
+                  strict:
+                    type: boolean
+                    description: >-
+                      Never start more than max jobs in any period of windowSeconds. Otherwise, a queue that was idle
+                      can start almost twice as many in its first window. Defaults to false.
               groups:
                 type: object
                 description: >-

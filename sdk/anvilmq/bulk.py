@@ -8,10 +8,10 @@ from typing import Any, Generic, TypeVar
 
 from anvilmq import errors
 from anvilmq._jobs.specs import Spec, enqueuing, not_a_spec_error
-from anvilmq._producer.bulks import BATCH_BYTES, BATCH_JOBS
+from anvilmq._producer.bulks import BATCH_BYTES, BATCH_JOBS, Lane
 from anvilmq._producer.client import Client
 from anvilmq._producer.enqueue import EnqueueMiddleware
-from anvilmq._producer.entries import Added, BatchResponse, read_outcomes
+from anvilmq._producer.entries import Added, BatchResponse, EncodedJob, read_outcomes
 from anvilmq._transport.iothread import Reply
 from anvilmq._transport.steps import drive as drive  # noqa: PLC0414
 from anvilmq._transport.steps import drive_sync as drive_sync  # noqa: PLC0414
@@ -102,7 +102,7 @@ def steps(
         try:
             with enqueuing(middleware, "add_bulk", batch) as (call, prepared):
                 jobs = [spec.job for spec in prepared]
-                response = yield client.io.run(partial(client.lanes.send, lane, jobs, timeout_s, atomic=atomic))
+                response = yield client.io.run(partial(_send, client, lane, jobs, timeout_s, atomic=atomic))
                 outcomes = read_outcomes(len(batch), response)
                 result._extend(batch, outcomes)  # noqa: SLF001
                 call.job_ids = _ids_of(outcomes) if middleware else ()
@@ -134,6 +134,11 @@ def batches(specs: Iterable[Spec[R]], *, atomic: bool) -> Iterator[list[Spec[R]]
         size += spec.size
     if batch:
         yield batch
+
+
+async def _send(client: Client, lane: Lane, jobs: list[EncodedJob], timeout_s: float, *, atomic: bool) -> BatchResponse:
+    await client.require(client.unconfirmed({job.spec for job in jobs}), timeout_s)
+    return await client.lanes.send(lane, jobs, timeout_s, atomic=atomic)
 
 
 def _ids_of(outcomes: Iterable[Added | Exception]) -> list[str]:

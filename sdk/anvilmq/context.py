@@ -141,6 +141,11 @@ class Job(DurableCalls):
         return self._attempt.delivery.node_key or None
 
     @property
+    def custom_id(self) -> str | None:
+        """The custom ID that the job was added with, if any."""
+        return self._attempt.delivery.custom_id or None
+
+    @property
     def idempotency_key(self) -> str | None:
         """The idempotency key that the job was added with, if any."""
         return self._attempt.delivery.idempotency_key or None

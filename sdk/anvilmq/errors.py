@@ -295,6 +295,12 @@ class IdempotencyKeyReused(AlreadyExists):
     reason = "IDEMPOTENCY_KEY_REUSED"
 
 
+class CustomIdInUse(AlreadyExists):
+    """A job in the flow has the custom ID of an existing job, which `metadata["job_id"]` identifies."""
+
+    reason = "CUSTOM_ID_IN_USE"
+
+
 class FlowChildExists(AlreadyExists):
     """Some, but not all, of the children already exist. `metadata["key"]` identifies one that does."""
 

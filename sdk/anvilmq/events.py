@@ -41,6 +41,7 @@ class Event(msgspec.Struct, frozen=True, kw_only=True, repr_omit_defaults=True):
         progress: The value of a "progress" event, if `include_payload` is set.
         result: The return value of a "completed" job, if `include_payload` is set and the job is still stored. A
             result that the app cannot decode is returned as bytes.
+        result_unavailable: Whether `result` is None only because it is no longer stored.
     """
 
     kind: str
@@ -49,6 +50,7 @@ class Event(msgspec.Struct, frozen=True, kw_only=True, repr_omit_defaults=True):
     queue: str = ""
     name: str = ""
     job_id: str = ""
+    custom_id: str = ""
     state: State | None = None
     previous_state: State | None = None
     attempt: int = 0
@@ -64,6 +66,7 @@ class Event(msgspec.Struct, frozen=True, kw_only=True, repr_omit_defaults=True):
     matched_by: MatchedBy | None = None
     progress: Any = None
     result: Any = None
+    result_unavailable: bool = False
 
 
 class EventStream:
@@ -196,6 +199,7 @@ def _read_event(event: pb.Event, codec: _codec.Codec | None) -> Event:
         attempt=event.attempt,
         worker_id=event.worker_id,
         group_id=event.group_id,
+        custom_id=event.custom_id,
         flow_id=event.flow_id,
         scheduler=event.scheduler,
         tick_at=proto_values.to_datetime(event.tick_at_ms),
@@ -206,6 +210,7 @@ def _read_event(event: pb.Event, codec: _codec.Codec | None) -> Event:
         matched_by=MATCHED_BY.get(event.matched_by),
         progress=json.loads(event.progress_json) if event.progress_json else None,
         result=_read_result(event, codec) if event.result else None,
+        result_unavailable=event.result_unavailable,
     )
 
 

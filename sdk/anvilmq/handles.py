@@ -27,7 +27,7 @@ from anvilmq_proto.v1 import job_service_pb2, types_pb2
 
 R = TypeVar("R")
 
-MatchedBy = Literal["receipt", "deduplication"]
+MatchedBy = Literal["receipt", "deduplication", "custom_id"]
 
 LAST_RESPONSE_S: Final = 1.0
 """Time allowed for the response that reports a job's state when a wait times out."""
@@ -36,6 +36,7 @@ POLL_S: Final = 60.0
 MATCHED_BY: Final[dict[int, MatchedBy]] = {
     types_pb2.MATCHED_BY_RECEIPT: "receipt",
     types_pb2.MATCHED_BY_DEDUPLICATION: "deduplication",
+    types_pb2.MATCHED_BY_CUSTOM_ID: "custom_id",
 }
 
 

@@ -121,6 +121,7 @@ class JobInfo(Generic[A, R]):
         flow_id: The ID of the flow's root job.
         scheduler: The scheduler that added the job.
         idempotency_key: The key that the job was added with.
+        custom_id: The custom ID that the job was added with.
     """
 
     def __init__(self, job: types_pb2.Job, ref: JobType[R]) -> None:
@@ -150,6 +151,7 @@ class JobInfo(Generic[A, R]):
         self.flow_id: str | None = job.flow_id or None
         self.scheduler: str | None = job.scheduler or None
         self.idempotency_key: str | None = job.idempotency_key or None
+        self.custom_id: str | None = job.custom_id or None
 
     def __repr__(self) -> str:
         return f"<JobInfo {self.id} {self.queue}/{self.name} {self.state}>"
@@ -198,6 +200,7 @@ class JobConditions(TypedDict, total=False):
         error_group: Match the jobs of one `ErrorGroup`, by its pattern.
         retrying: If true, match only jobs that are waiting for another attempt after an error.
         worker_id: Match jobs whose most recent attempt ran on this worker.
+        custom_id: Match the job with exactly this custom ID.
     """
 
     states: Sequence[State]
@@ -215,6 +218,7 @@ class JobConditions(TypedDict, total=False):
     error_group: str
     retrying: Literal[True]
     worker_id: str
+    custom_id: str
 
 
 class ListOptions(JobConditions, total=False):
@@ -224,8 +228,8 @@ class ListOptions(JobConditions, total=False):
         limit: The maximum number of jobs to return, or None for all of them. Defaults to 100.
         oldest_first: Start with the job that was added first instead of last.
         by_finish_time: Order by finish time instead. `states` must then list only finished states.
-        search: Match jobs whose ID, name, idempotency key, last error or payload contains this text. Payloads over
-            8 KiB are not searched.
+        search: Match jobs whose ID, custom ID, name, idempotency key, last error or payload contains this text.
+            Payloads over 8 KiB are not searched.
     """
 
     limit: int | None
@@ -342,7 +346,7 @@ _FILTER_FIELDS: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
     "finish_reason": ("finish_reason", option_values.one_of(types_pb2.FinishReason)),
     **{
         name: (name, option_values.text)
-        for name in ("name", "group_id", "scheduler", "flow_id", "error", "error_group", "worker_id")
+        for name in ("name", "group_id", "scheduler", "flow_id", "error", "error_group", "worker_id", "custom_id")
     },
     "retrying": ("retrying", option_values.flag),
     **{

@@ -21,6 +21,7 @@ from anvilmq_proto.v1 import types_pb2
 
 HANDLER_LIMITS: Final = ("max_attempts", "attempt_timeout")
 """The options of a handler that also apply to jobs from other clients."""
+_FOREVER: Final = -1
 
 IdempotencyMode = Literal["retain", "release_on_finish"]
 OnFailure = Literal["ignore", "fail_parent", "continue_parent", "block_parent"]
@@ -96,9 +97,12 @@ class JobOptions(TypedDict, total=False):
         max_stalled: How many expired leases the job survives, from 0 to 100.
         max_starts: How many times the job can start for any reason, up to 10,000. It is raised to
             `max_attempts` if the queue or the handler allows more attempts.
-        retain_completed: How long to keep the job after it completes. Use "0" to delete it immediately. By default,
-            each queue keeps its newest 10,000 completed jobs for 24 hours.
+        retain_completed: How long to keep the job after it completes. Use "0" to delete it immediately, or
+            "forever". By default, each queue keeps its newest 10,000 completed jobs for 24 hours.
         retain_failed: How long to keep the job after it fails or is cancelled. Defaults to 7 days.
+        keep_completed: When the job completes, keep only this many of the queue's newest completed jobs that set this
+            option, up to 100,000. Use 0 to delete only this job.
+        keep_failed: The same for failed and cancelled jobs.
         receipt_ttl: How long the idempotency key stays reserved after the job finishes. Defaults to 24 hours.
     """
 
@@ -116,6 +120,8 @@ class JobOptions(TypedDict, total=False):
     retain_completed: Duration | None
     retain_failed: Duration | None
     receipt_ttl: Duration | None
+    keep_completed: int | None
+    keep_failed: int | None
 
 
 class SpecOptions(JobOptions, total=False):
@@ -127,6 +133,8 @@ class SpecOptions(JobOptions, total=False):
         run_at: The earliest time at which the job can run, as a timezone-aware datetime.
         lifo: Put the job ahead of other jobs with the same priority.
         idempotency_key: A non-empty key. Adding the same job with the same key again returns the existing job.
+        custom_id: Your own ID for the job, up to 255 bytes long. While the queue has a job with this ID in any state,
+            adding it again returns that job. It is not allowed in schedules.
         group_id: Jobs in a queue that share this ID run one at a time, in order. It can be up to 255 bytes long.
         order_key: The job's position in its group, as a datetime or Unix milliseconds. Defaults to the arrival time.
         deduplication: Drop or replace jobs that share an ID. Use `simple`, `throttle`, `debounce` or
@@ -139,6 +147,7 @@ class SpecOptions(JobOptions, total=False):
     run_at: datetime | None
     lifo: bool | None
     idempotency_key: str | None
+    custom_id: str | None
     deduplication: Deduplication | None
     group_id: str | None
     order_key: int | datetime | None
@@ -187,6 +196,8 @@ def from_policy(policy: types_pb2.JobPolicy) -> JobOptions:
         if isinstance(value, types_pb2.Backoff):
             is_exponential = value.kind == types_pb2.BACKOFF_KIND_EXPONENTIAL
             options[field.name] = Backoff(is_exponential, value.delay_ms, value.max_delay_ms, value.jitter)
+        elif field.name.startswith("retain_") and value == _FOREVER:
+            options[field.name.removesuffix("_ms")] = "forever"
         else:
             name = field.name.removesuffix("_ms")
             options[name] = value if name == field.name else timedelta(milliseconds=value)
@@ -253,6 +264,10 @@ def _key(key: object) -> str:
     return option_values.text(key)
 
 
+def _retention(duration: Duration) -> int:
+    return _FOREVER if duration == "forever" else durations.parse_ms(duration)
+
+
 def _queue(name: object) -> str:
     if not option_values.is_queue_name(option_values.text(name)):
         raise ValueError(
@@ -287,7 +302,7 @@ _CELERY_OPTIONS: Final = {
     **dict.fromkeys(("retry_backoff", "retry_backoff_max", "retry_jitter"), 'backoff=exponential("1s", max="10m")'),
     **dict.fromkeys(("time_limit", "soft_time_limit"), 'attempt_timeout="5m"'),
     "rate_limit": 'app.queue(name).update(rate_limit=RateLimit(10, "1m")), which limits all workers together',
-    "task_id": "idempotency_key",
+    "task_id": "custom_id or idempotency_key",
     "bind": "the handler's first parameter, which is always the job",
     "acks_late": "no option, because a job is always acknowledged after its handler returns",
     "ignore_result": 'retain_completed="0"',
@@ -299,6 +314,7 @@ _SPEC_FIELDS: Final[dict[str, _Field]] = {
     "headers": ("headers", option_values.string_map),
     "labels": ("labels", option_values.string_map),
     "idempotency_key": ("idempotency_key", _key),
+    "custom_id": ("custom_id", _key),
     "idempotency_mode": ("idempotency_mode", option_values.one_of(types_pb2.IdempotencyMode)),
     "deduplication": ("deduplication", _deduplication),
     "delay": ("delay_ms", durations.parse_ms),
@@ -316,7 +332,9 @@ _POLICY_FIELDS: Final[dict[str, _Field]] = {
     "attempt_timeout": ("attempt_timeout_ms", durations.parse_ms),
     "max_stalled": ("max_stalled", option_values.integer),
     "max_starts": ("max_starts", option_values.at_least_one),
-    "retain_completed": ("retain_completed_ms", durations.parse_ms),
-    "retain_failed": ("retain_failed_ms", durations.parse_ms),
+    "retain_completed": ("retain_completed_ms", _retention),
+    "retain_failed": ("retain_failed_ms", _retention),
     "receipt_ttl": ("receipt_ttl_ms", durations.parse_ms),
+    "keep_completed": ("keep_completed", option_values.integer),
+    "keep_failed": ("keep_failed", option_values.integer),
 }

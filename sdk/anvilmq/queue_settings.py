@@ -20,7 +20,8 @@ class QueueSettings(TypedDict, total=False):
 
     Attributes:
         max_active: Maximum number of running jobs across all workers. The default, 0, means no limit.
-        rate_limit: Maximum rate at which jobs start across all workers, such as "100/m". None removes the limit.
+        rate_limit: Maximum rate at which jobs start across all workers, such as "100/m" or "100/m,strict". None
+            removes the limit.
         max_jobs: Maximum number of unfinished jobs. Adding more raises `QueueFull`. The default, 0, means no limit.
         defaults: Retry, lease, timeout and retention options for jobs that do not set their own. This replaces all
             earlier defaults. Retention applies to existing jobs too, and the other options only to new jobs.

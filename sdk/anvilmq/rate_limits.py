@@ -1,4 +1,4 @@
-"""Rate limits, given as a `RateLimit` or as a string such as "10/s" or "500/15m"."""
+"""Rate limits, given as a `RateLimit` or as a string such as "10/s" or "500/15m,strict"."""
 
 from __future__ import annotations
 
@@ -15,13 +15,19 @@ from anvilmq_proto.v1 import types_pb2
 
 
 class RateLimit(msgspec.Struct, frozen=True):
-    """A token bucket that holds `max` job starts and refills evenly over `window`."""
+    """A limit of `max` job starts per `window`.
+
+    Attributes:
+        strict: Never start more than `max` jobs in any period of that length. Otherwise, the limit is a token bucket
+            that refills evenly, so an idle queue can start almost twice as many. Group limits cannot be strict.
+    """
 
     max: int
     window: Duration
+    strict: bool = False
 
     def __str__(self) -> str:
-        return f"{self.max}/{time_text.exact(durations.parse_ms(self.window))}"
+        return f"{self.max}/{time_text.exact(durations.parse_ms(self.window))}{',strict' if self.strict else ''}"
 
 
 def to_message(limit: RateLimit | str | None) -> types_pb2.RateLimit:
@@ -34,16 +40,18 @@ def to_message(limit: RateLimit | str | None) -> types_pb2.RateLimit:
     if limit is None or limit == "none":
         return types_pb2.RateLimit()
     if not isinstance(limit, RateLimit):
-        match = re.fullmatch(r"([0-9]+) */ *(?:(ms|[smhd])|([0-9].*))", option_values.text(limit))
+        match = re.fullmatch(r"([0-9]+) */ *(?:(ms|[smhd])|([0-9].*?))(, *strict)?", option_values.text(limit))
         if match is None:
-            raise ValueError(f'expected a rate such as "10/s" or "500/15m", or "none", got {limit!r}')
-        count, unit, window = match.groups()
-        limit = RateLimit(int(count), window or f"1{unit}")
+            raise ValueError(f'expected a rate such as "10/s", "500/15m" or "100/m,strict", or "none", got {limit!r}')
+        count, unit, window, strict = match.groups()
+        limit = RateLimit(int(count), window or f"1{unit}", bool(strict))
     return types_pb2.RateLimit(
-        max=option_values.at_least_one(limit.max), window_ms=option_values.positive_ms(limit.window)
+        max=option_values.at_least_one(limit.max),
+        window_ms=option_values.positive_ms(limit.window),
+        strict=option_values.flag(limit.strict),
     )
 
 
 def from_message(message: types_pb2.RateLimit) -> RateLimit | None:
     """Convert a rate limit from protobuf. Return None if there is no limit."""
-    return RateLimit(message.max, timedelta(milliseconds=message.window_ms)) if message.max else None
+    return RateLimit(message.max, timedelta(milliseconds=message.window_ms), message.strict) if message.max else None

@@ -27,7 +27,7 @@ from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.job_service_pb2 import WaitJobRequest, WaitJobResponse
 
-ConcurrencyPolicy = Literal["allow", "forbid", "replace"]
+ConcurrencyPolicy = Literal["allow", "forbid", "replace", "coalesce"]
 CatchUp = Literal["latest", "none", "all"]
 UpsertOutcome = Literal["created", "updated", "unchanged", "stale_generation", "unspecified"]
 
@@ -65,7 +65,8 @@ class ScheduleOptions(TimingOptions, total=False):
 
     Attributes:
         concurrency_policy: What to do if the previous run has not finished. "allow" (the default) starts another run,
-            "forbid" skips the new run, and "replace" cancels the previous run.
+            "forbid" skips the new run, and "replace" cancels the previous run. "coalesce" skips the new run only if
+            an earlier one has not started.
         catch_up: Which runs to start after they were missed during broker downtime: "latest" (the default), "none" or
             "all".
         max_catch_up_runs: The most runs that `catch_up="all"` starts, from 1 to 1,000. Defaults to 100.

@@ -61,7 +61,9 @@ async def _save_limits(context: Context, form: Mapping[str, str]) -> str:
         max_active=numbers["max_active"],
         max_jobs=numbers["max_jobs"],
         group_concurrency=numbers["group_concurrency"],
-        rate_limit=types.RateLimit(max=numbers["rate"], window_ms=window_ms if numbers["rate"] else 0),
+        rate_limit=types.RateLimit(
+            max=numbers["rate"], window_ms=window_ms if numbers["rate"] else 0, strict=form.get("mode") == "strict"
+        ),
     )
     revision = _whole_number(form, "revision", "The revision")
     await context.admin.update_queue(

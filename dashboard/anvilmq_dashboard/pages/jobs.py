@@ -23,7 +23,9 @@ _LATER_SCAN: Final = 5_000
 
 async def index(context: Context) -> Response:
     job_filter = filters.jobs(context)
-    if job := await lookups.find_job(context, job_filter.search):
+    if job := await lookups.find_job(context, job_filter.search) or await lookups.find_by_custom_id(
+        context, job_filter
+    ):
         return RedirectResponse(f"/jobs/{job.job_id}", 303)
     request = job_api.ListJobsRequest(
         filter=job_filter,

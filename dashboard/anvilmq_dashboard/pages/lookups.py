@@ -50,6 +50,16 @@ async def find_job(context: Context, job_id: str) -> types.Job | None:
     return None
 
 
+async def find_by_custom_id(context: Context, job_filter: job_api.JobFilter) -> types.Job | None:
+    """Return the job whose custom ID is the search text, unless several queues have one."""
+    if job_filter.search and "custom_ids" in context.info.features:
+        exact = job_api.JobFilter(queue=job_filter.queue, custom_id=job_filter.search)
+        with suppress(errors.PermissionDenied, errors.InvalidArgument):
+            jobs = (await context.admin.list_jobs(job_api.ListJobsRequest(filter=exact, page_size=2))).jobs
+            return jobs[0] if len(jobs) == 1 else None
+    return None
+
+
 async def report_on(context: Context, queue: queue_api.Queue) -> QueueReport:
     latest_failure = halting_job = None
     if queue.counts.failed:

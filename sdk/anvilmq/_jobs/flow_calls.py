@@ -8,10 +8,12 @@ from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 from google.protobuf.internal.containers import RepeatedCompositeFieldContainer
+from google.protobuf.message import Message
 
 from anvilmq import errors
 from anvilmq._jobs.specs import JobRef, Spec
 from anvilmq._producer.client import Client
+from anvilmq._transport import features
 from anvilmq.admin import Admin
 from anvilmq.handles import get_job
 from anvilmq.options import check_run_key
@@ -33,6 +35,7 @@ class AddedFlow(NamedTuple):
 
 async def add(client: Client, request: pb.AddFlowRequest, timeout_s: float) -> AddedFlow:
     """Add a flow, retrying on connection errors."""
+    await _check_features(client, request, timeout_s)
     key_generated = _ensure_key(request.root.job)
     try:
         response = await client.send(pb.AddFlowResponse, request, timeout_s)
@@ -46,6 +49,7 @@ async def add(client: Client, request: pb.AddFlowRequest, timeout_s: float) -> A
 
 async def add_bulk(client: Client, request: pb.AddFlowBulkRequest, timeout_s: float) -> list[AddedFlow]:
     """Add several flows atomically, retrying on connection errors."""
+    await _check_features(client, request, timeout_s)
     keys_generated = [_ensure_key(root.job) for root in request.roots]
     try:
         response = await client.call(pb.AddFlowBulkResponse, request, timeout_s=timeout_s)
@@ -67,7 +71,13 @@ async def merge(
     client: Client, request: pb.AddFlowMergeRequest, timeout_s: float = FLOW_TIMEOUT_S
 ) -> pb.AddFlowMergeResponse:
     """Add children to a job. The child keys make the request idempotent."""
+    await _check_features(client, request, timeout_s)
     return await client.call(pb.AddFlowMergeResponse, request, timeout_s=timeout_s)
+
+
+async def _check_features(client: Client, request: Message, timeout_s: float) -> None:
+    if needed := features.of_encoded(request.SerializeToString(), type(request)):
+        await client.require(needed, timeout_s)
 
 
 async def run_template(

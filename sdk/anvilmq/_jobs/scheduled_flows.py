@@ -49,6 +49,7 @@ def _escape_placeholders(node: types_pb2.FlowNode) -> None:
         # Templates do not scan object keys, which are the strings before a colon.
         job.data = _JSON_STRING.sub(lambda match: match[0] if match[2] else match[1].replace(b"$(", b"$$("), job.data)
     job.group_id, job.idempotency_key = _escape(job.group_id), _escape(job.idempotency_key)
+    job.custom_id = _escape(job.custom_id)
     for values in (job.headers, job.labels):
         values.update({key: _escape(text) for key, text in values.items()})
     for child in node.children:

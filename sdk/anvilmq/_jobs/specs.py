@@ -16,6 +16,7 @@ from anvilmq._producer.client import Client
 from anvilmq._producer.enqueue import Enqueue, EnqueueMiddleware, Operation, intercept
 from anvilmq._producer.entries import Added, EncodedJob
 from anvilmq._producer.protocols import App
+from anvilmq._transport import features
 from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq.handles import MATCHED_BY, Handle
 from anvilmq.job_info import JobInfo, ListOptions, list_jobs
@@ -151,6 +152,7 @@ class JobRef(Generic[A, R]):
         spec = types_pb2.JobSpec(queue=queue, name=name)
         options.apply(spec, self.options)
         self._encoded_defaults = spec.SerializeToString()
+        self._has_newer_defaults = bool(features.of_jobs(spec))
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.queue}/{self.name}>"
@@ -204,6 +206,8 @@ class JobRef(Generic[A, R]):
             # Wait before encoding, so that blocked callers do not hold encoded payloads in memory.
             await adds.wait_for_capacity(deadline)
         job, size = self._build(args, options)
+        if (options or self._has_newer_defaults) and (needed := client.unconfirmed([job.spec])):
+            await client.run(Client.require, needed, deadline - client.clock.monotonic())
         if not self.app.middleware:
             return self._handle_for(await adds.add(job, size, deadline))
         with enqueuing(self.app.middleware, "add", [Spec(self, job, size)]) as (call, (spec,)):
@@ -220,7 +224,7 @@ class JobRef(Generic[A, R]):
         if adds.full:
             adds.wait_for_capacity_sync(deadline)
         job, size = self._build(args, options)
-        if not self.app.middleware:
+        if not self.app.middleware and not ((options or self._has_newer_defaults) and client.unconfirmed([job.spec])):
             return self._handle_for(adds.add_sync(job, size, deadline))
         return self._add_spec_sync(Spec(self, job, size), deadline)
 
@@ -231,8 +235,11 @@ class JobRef(Generic[A, R]):
         return lambda: self._add_spec_sync(spec, self.app.client.clock.monotonic() + timeout_s)
 
     def _add_spec_sync(self, original: Spec[R], deadline: float) -> Handle[R]:
+        client = self.app.client
+        if needed := client.unconfirmed([original.job.spec]):
+            client.run(Client.require, needed, deadline - client.clock.monotonic()).result()
         with enqueuing(self.app.middleware, "add", [original]) as (call, (spec,)):
-            handle = self._handle_for(self.app.client.adds.add_sync(spec.job, spec.size, deadline))
+            handle = self._handle_for(client.adds.add_sync(spec.job, spec.size, deadline))
             call.job_ids = [handle.id]
         return handle
 

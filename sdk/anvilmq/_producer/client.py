@@ -7,7 +7,7 @@ import atexit
 import contextlib
 import os
 import random
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from typing import Any, Final, TypeVar, TypeVarTuple
 
 from google.protobuf.message import Message
@@ -15,10 +15,11 @@ from google.protobuf.message import Message
 from anvilmq import errors
 from anvilmq._producer.adds import AddBatcher
 from anvilmq._producer.bulks import Lanes
-from anvilmq._transport import Resp, Transport, method_returning, retry, selection
+from anvilmq._transport import Resp, Transport, features, method_returning, retry, selection
 from anvilmq._transport.iothread import SHARED, Io, Reply
 from anvilmq._transport.settings import Settings
 from anvilmq.admin import CALL_S
+from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest, GetServerInfoResponse
 
 T = TypeVar("T")
 Args = TypeVarTuple("Args")
@@ -59,6 +60,7 @@ class Client:
         """Whether closing the app only flushes this client, because a test environment owns it."""
         self._closed = False
         self._io_released = False
+        self._features: set[str] = set()
 
     @classmethod
     def over_grpc(cls, settings: Settings) -> Client:
@@ -96,6 +98,22 @@ class Client:
         """A cheaper form of `call` for coroutines that already run on the I/O loop."""
         method, deadline = method_returning(response_type), self.clock.monotonic() + timeout_s
         return await retry.call_until(deadline, self.transport, self.clock, self.rng, method, request, try_s=timeout_s)
+
+    def unconfirmed(self, specs: Iterable[bytes]) -> dict[str, str]:
+        """Return the fields of encoded jobs that need a feature that the broker is not yet known to have."""
+        if self._features >= features.OF_JOBS:
+            return {}
+        return {field: feature for spec in specs for field, feature in features.of_encoded(spec).items()}
+
+    async def require(self, needed: Mapping[str, str], timeout_s: float) -> None:
+        """Raise Unimplemented if the broker would ignore one of these fields. Call this only on the I/O loop."""
+        if not self._features.issuperset(needed.values()):
+            try:
+                info = await self.send(GetServerInfoResponse, GetServerInfoRequest(), timeout_s)
+            except (errors.Unavailable, errors.DeadlineExceeded) as error:
+                raise errors.Unavailable(error.message, outcome="not_sent") from error
+            self._features = set(info.features)
+            features.require(needed, info)
 
     async def close(self) -> None:
         """Flush pending adds and close. The client closes even if the flush is cancelled."""

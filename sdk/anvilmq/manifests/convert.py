@@ -136,6 +136,7 @@ def _job(job: specs.JobTemplate, encode: JsonEncoder) -> types_pb2.JobSpec:
         priority=job.priority,
         delay_ms=_ms(job.delay_seconds),
         group_id=job.group_id,
+        custom_id=job.custom_id,
         policy=policy if policy.ByteSize() else None,
         expires_after_ms=_ms(job.expires_after_seconds),
     )
@@ -153,7 +154,9 @@ def _policy(job: specs.JobPolicy, **other_fields: Any) -> types_pb2.JobPolicy:
 
 
 def _rate_limit(limit: specs.RateLimit | None) -> types_pb2.RateLimit | None:
-    return types_pb2.RateLimit(max=limit.max, window_ms=_ms(limit.window_seconds)) if limit else None
+    if limit is None:
+        return None
+    return types_pb2.RateLimit(max=limit.max, window_ms=_ms(limit.window_seconds), strict=limit.strict)
 
 
 def _backoff(backoff: specs.Backoff) -> types_pb2.Backoff:

@@ -58,6 +58,7 @@ class JobTemplate(JobPolicy, frozen=True):
     delay_seconds: Seconds = 0
     expires_after_seconds: PositiveSeconds = 0
     group_id: str = ""
+    custom_id: str = ""
     ttl_seconds_after_finished: Seconds | None = None
 
 
@@ -86,7 +87,7 @@ class SchedulerSpec(_Spec, frozen=True):
     limit: Annotated[int, Meta(ge=1)] = 0
     jitter_seconds: Seconds = 0
     suspend: bool | None = None
-    concurrency_policy: Literal["Allow", "Forbid", "Replace"] = "Allow"
+    concurrency_policy: Literal["Allow", "Forbid", "Replace", "Coalesce"] = "Allow"
     starting_deadline_seconds: PositiveSeconds = 0
     catch_up_policy: Literal["Latest", "None", "All"] = "Latest"
     max_catch_up_runs: Annotated[int, Meta(ge=1, le=1_000)] | None = None
@@ -127,6 +128,7 @@ class RateLimit(_Spec, frozen=True):
 
     max: Annotated[int, Meta(ge=1, le=100_000_000)]
     window_seconds: Annotated[int, Meta(ge=1, le=86_400)]
+    strict: bool = False
 
 
 class GroupSettings(_Spec, frozen=True):

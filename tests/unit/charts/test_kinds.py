@@ -78,7 +78,10 @@ def test_every_string_list_map_and_number_is_bounded(kind: str) -> None:
 
 
 def test_schedulers_and_templates_share_the_job_schema() -> None:
-    assert job_of("jobschedulers") == job_of("flowtemplates")
+    templated = job_of("flowtemplates")
+    # Every run of a scheduler would have the same custom ID.
+    shared = {name: field for name, field in templated["properties"].items() if name != "customId"}
+    assert job_of("jobschedulers") == templated | {"properties": shared}
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -78,8 +78,17 @@ async def test_flow_with_an_id_in_use_is_rejected_whole(api):
     assert len(await api.stored()) == 2
 
 
-async def test_invalid_ids_and_ids_in_templates_are_rejected(api):
+async def test_invalid_ids_are_rejected(api):
     for custom_id in ("x" * 256, "a\nb"):
         assert (await api.rejection("AddJob", job=spec(custom_id=custom_id))).field == "job.custom_id"
-    template = {"name": "t", "root": node(job=spec(custom_id="a"))}
-    assert (await api.rejection("UpsertFlowTemplate", template=template)).field == "template.root.job.custom_id"
+
+
+async def test_template_renders_the_id_and_rejects_a_second_run_with_it(api):
+    root = node(node(job=spec(custom_id="$(run.id)")), job=spec(custom_id="$(params.order)"))
+    parameters = [{"name": "order", "type": "PARAMETER_TYPE_STRING"}]
+    await api.call("UpsertFlowTemplate", template={"name": "t", "root": root, "parameters": parameters})
+    run = await api.call("RunFlowTemplate", template="t", parameters_json='{"order": "a"}')
+    assert [job.custom_id for job in await api.stored()] == ["a", run.flow_id]
+    for order, reason in (("a", "CUSTOM_ID_IN_USE"), ("", "INVALID_FIELD")):
+        error = await api.rejection("RunFlowTemplate", template="t", parameters_json=f'{{"order": "{order}"}}')
+        assert error.reason == reason

@@ -95,3 +95,22 @@ async def test_token_is_accepted_only_from_the_trusted_proxy(site, network, stat
         assert (await http.get("/", headers={"authorization": "Bearer wrong"})).status_code == (
             403 if status == 200 else 303
         )
+
+
+async def test_strict_rate_limit_is_set_and_shown(site):
+    await site.add("mail")
+    form = dict(re.findall(r'name="(\w+)" value="(\w+)"', (await site.http.post("/edit/queue?id=mail")).text))
+    await site.http.post("/save/queue?id=mail", data=form | {"rate": 10, "window": "1m", "mode": "strict"})
+    assert (await site.queue("mail")).config.rate_limit.strict
+    assert 'value="strict" selected' in (await site.http.post("/edit/queue?id=mail")).text
+    assert "10 per 1m, strict" in text_of(await site.http.get("/queue?name=mail"))
+
+
+async def test_search_opens_the_job_with_a_custom_id_or_lists_several(site):
+    job_id = await site.add("mail", custom_id="order-7")
+    assert (await site.http.get("/jobs?search=order-7")).headers["location"] == f"/jobs/{job_id}"
+    assert "order-7" in text_of(await site.http.get(f"/jobs/{job_id}"))
+    other_id = await site.add("other", custom_id="order-7")
+    listing = (await site.http.get("/jobs?search=order-7")).text
+    assert job_id in listing
+    assert other_id in listing

@@ -49,6 +49,7 @@ def fill(nodes: list[NewNode], marked: Run, run: Run) -> list[NewNode]:
             data=fill_data(job.data),
             key=fill_text(job.key),
             group_id=fill_text(job.group_id),
+            custom_id=fill_text(job.custom_id),
             labels=fill_values(job.labels),
             headers=fill_values(job.headers),
         )

@@ -275,9 +275,10 @@ def render(
             path = path_by_key(template.spec.nodes, index)
             return Rejection("PARAMETER_INVALID", f"{path}.job: {error}", "parameters_json", {"parameter": ""})
         job = rendered.job
-        if node.job.group_id and not job.group_id:
-            empty = _invalid_field("group_id", "must not be empty after rendering; give its parameter a value")
-            return flow.with_node_path(empty, template.spec.nodes, index)
+        for field in ("group_id", "custom_id"):
+            if getattr(node.job, field) and not getattr(job, field):
+                empty = _invalid_field(field, "must not be empty after rendering; give its parameter a value")
+                return flow.with_node_path(empty, template.spec.nodes, index)
         if (rejection := _check_rendered_job(job, bounds)) is not None:
             return flow.with_node_path(rejection, template.spec.nodes, index)
         remaining -= len(_encode(job if node.step is None else rendered))
@@ -313,6 +314,7 @@ def _render_job(
         data=data,
         key=key,
         group_id=substitution.render(job.group_id, values, budget),
+        custom_id=substitution.render(job.custom_id, values, budget),
         labels=render_values(job.labels),
         headers={**(headers or {}), **(job_headers or {})} or None,
     )
@@ -340,7 +342,7 @@ def _check_rendered_job(job: NewJob, bounds: limits.Limits) -> Rejection | None:
         sizes = {"size": str(len(job.data)), "limit": str(bounds.max_payload_bytes)}
         message = f"data: must be at most {bounds.max_payload_bytes} bytes after rendering, got {len(job.data)}"
         return Rejection("PAYLOAD_TOO_LARGE", message, "data", sizes)
-    for field, text in (("idempotency_key", job.key), ("group_id", job.group_id)):
+    for field, text in (("idempotency_key", job.key), ("group_id", job.group_id), ("custom_id", job.custom_id)):
         if len(text.encode()) > _MAX_KEY or _CONTROL.search(text):
             return _invalid_field(
                 field, f"must be at most {_MAX_KEY} bytes and contain no control characters after rendering"
@@ -367,6 +369,7 @@ def _string_fields(job: NewJob) -> list[tuple[str, str]]:
     return [
         ("idempotency_key", job.key),
         ("group_id", job.group_id),
+        ("custom_id", job.custom_id),
         *((f"labels.{key}", text) for key, text in (job.labels or {}).items()),
         *((f"headers.{key}", text) for key, text in (job.headers or {}).items()),
     ]

@@ -31,7 +31,6 @@ from anvilmq_proto.v1 import types_pb2
 MAX_PARAMETERS: Final = 64
 MAX_VALUES: Final = 64
 _PER_RUN: Final = {
-    "custom_id": "is not allowed in a template, because every run would have the same ID; omit it",
     "order_key": "is not allowed in a template, because it is an absolute time; omit it",
     "run_at_ms": "is not allowed in a template, because it is an absolute time; use delay_ms",
     "expires_at_ms": "is not allowed in a template, because it is an absolute time; use expires_after_ms",

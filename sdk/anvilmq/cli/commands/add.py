@@ -58,13 +58,14 @@ def add(
 async def _add(cli: Cli, spec: JobSpec, *, wait: bool, log: bool) -> int:
     from anvilmq.cli.operations.results import wait_and_print
     from anvilmq_proto.v1.job_service_pb2 import AddJobRequest
-    from anvilmq_proto.v1.types_pb2 import MATCHED_BY_DEDUPLICATION
+    from anvilmq_proto.v1.types_pb2 import MATCHED_BY_CUSTOM_ID, MATCHED_BY_DEDUPLICATION
 
     async with cli.admin() as admin:
         with job_specs.naming_flags():
             response = await admin.add_job(AddJobRequest(job=spec))
         if response.existing:
-            match = "deduplication ID" if response.matched_by == MATCHED_BY_DEDUPLICATION else "idempotency key"
+            names = {MATCHED_BY_DEDUPLICATION: "deduplication ID", MATCHED_BY_CUSTOM_ID: "custom ID"}
+            match = names.get(response.matched_by, "idempotency key")
             cli.terminal.note(f"job {response.job_id} already exists with this {match}")
         elif response.replaced_job_id:
             cli.terminal.note(f"job {response.job_id} replaced {response.replaced_job_id}")

@@ -29,6 +29,7 @@ class FilterFlags(TypedDict):
     name: Annotated[str | None, option("--name NAME", "Match jobs with this name.")]
     label: Annotated[list[str] | None, option("--label KEY=VALUE", "Match jobs with this label. Can be repeated.")]
     group_id: Annotated[str | None, option("--group-id ID", "Match jobs in this group.")]
+    custom_id: Annotated[str | None, option("--custom-id ID", "Match the jobs with exactly this custom ID.")]
     scheduler: Annotated[str | None, option("--scheduler NAME", "Match jobs created by this schedule.")]
     since: Annotated[str | None, option("--since DURATION", "Match jobs newer than this age, such as 2h.")]
     before: Annotated[str | None, option("--before DURATION", "Match jobs older than this age, such as 7d.")]
@@ -81,6 +82,7 @@ def from_flags(flags: FilterFlags, now_ms: int) -> JobFilter:
         error_group=flags["error_group"],
         retrying=bool(flags["retrying"]),
         worker_id=flags["worker"],
+        custom_id=flags["custom_id"],
     )
 
 

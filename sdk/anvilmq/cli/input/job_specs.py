@@ -54,6 +54,10 @@ class _SpecFlags(TypedDict):
             "Whether to keep the key for --receipt-ttl after the job finishes (the default) or release it immediately.",
         ),
     ]
+    custom_id: Annotated[
+        str | None,
+        option("--custom-id ID", "Your own ID for the job. If the queue has a job with this ID, return that job."),
+    ]
     dedup_id: Annotated[
         str | None,
         option(
@@ -146,7 +150,7 @@ class PolicyFlags(TypedDict):
         str | None,
         option(
             "--retain-completed DURATION",
-            "How long to keep the job after it completes. Use 0 to delete it immediately.",
+            "How long to keep the job after it completes. Use 0 to delete it immediately, or forever.",
         ),
     ]
     retain_failed: Annotated[
@@ -230,7 +234,7 @@ def _to_sdk_option(name: str, flag: str, value: Any) -> tuple[str, Any]:
             return name, datetime.fromtimestamp(times.timestamp_ms(flag, value) / 1_000, UTC)
         case "idempotency_mode":
             return name, value.value.replace("-", "_")
-        case "idempotency_key":
+        case "idempotency_key" | "custom_id":
             return name, values.key(flag, value)
         case "group_id":
             return name, values.group_id(value)

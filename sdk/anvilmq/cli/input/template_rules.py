@@ -113,6 +113,7 @@ def _placeholder_error(check: Callable[[Any, Any], object], text: object, known:
 def _string_fields(job: types_pb2.JobSpec) -> Iterator[tuple[str, str]]:
     """Yield the fields other than the payload that can contain placeholders."""
     yield "groupId", job.group_id
+    yield "customId", job.custom_id
     yield "idempotencyKey", job.idempotency_key
     yield from ((f"headers.{key}", value) for key, value in sorted(job.headers.items()))
     yield from ((f"labels.{key}", value) for key, value in sorted(job.labels.items()))
@@ -138,6 +139,8 @@ def _render_job(job: types_pb2.JobSpec, where: str, values: Mapping[str, Any]) -
             job.data = substitution.render_json(job.data, values)
         field = "groupId"
         job.group_id = substitution.render(job.group_id, values)
+        field = "customId"
+        job.custom_id = substitution.render(job.custom_id, values)
         field = "idempotencyKey"
         job.idempotency_key = substitution.render(job.idempotency_key, values)
         for name, texts in (("headers", job.headers), ("labels", job.labels)):

@@ -86,6 +86,7 @@ def details(job: types.Job, now_ms: int) -> list[tuple[str, str]]:
         ("Priority", str(job.priority)),
         ("Group", job.group_id),
         ("Order key", str(job.order_key) if job.group_id else ""),
+        ("Custom ID", job.custom_id),
         ("Idempotency key", job.idempotency_key),
         ("Dedup ID", job.deduplication_id),
         ("Flow", _flow(job)),

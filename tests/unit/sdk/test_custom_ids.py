@@ -1,0 +1,66 @@
+"""Custom IDs and strict rate limits through the SDK, the gateway and the engine."""
+
+import asyncio
+
+import pytest
+
+from anvilmq import Anvil, Job, RateLimit, errors, testing
+from anvilmq_broker.gateway import features
+
+app = Anvil()
+queue = app.queue("billing")
+
+
+@app.job(queue="billing")
+async def invoice(job: Job, amount: int) -> str | None:
+    return job.custom_id
+
+
+async def test_custom_id_names_one_job_while_it_is_stored():
+    async with testing.env(app):
+        first = await invoice.add(1, custom_id="a", retain_completed="forever")
+        assert await first.result() == "a"
+        again = await invoice.add(2, custom_id="a")
+        assert (again.id, again.existing, again.matched_by) == (first.id, True, "custom_id")
+        assert [(job.id, job.custom_id) for job in await queue.jobs(custom_id="a")] == [(first.id, "a")]
+        with pytest.raises(errors.CustomIdInUse):
+            await app.add_flow(invoice.spec(3, children={"child": invoice.spec(4, custom_id="a")}))
+        with pytest.raises(ValueError, match="custom_id: must not be empty"):
+            await invoice.add(5, custom_id="")
+
+
+@pytest.mark.parametrize("limit", ["2/m,strict", "2/60s, strict", RateLimit(2, "1m", strict=True)])
+async def test_strict_rate_limit_holds_jobs_for_the_whole_window(limit):
+    async with testing.env(app) as env:
+        assert str((await queue.update(rate_limit=limit)).settings["rate_limit"]) == "2/1m,strict"
+        await app.add_bulk([invoice.spec(amount) for amount in range(5)])
+        for wait, completed in (("59s", 2), ("2s", 4)):
+            await env.advance(wait)
+            await env.run_until_idle()
+            assert (await queue.info()).counts["completed"] == completed
+
+
+async def test_indefinite_retention_is_read_back_as_forever():
+    async with testing.env(app):
+        defaults = {"retain_failed": "forever", "keep_failed": 5}
+        assert (await queue.update(defaults=defaults)).settings["defaults"] == defaults
+
+
+async def test_older_broker_is_not_sent_fields_that_it_would_ignore(monkeypatch):
+    monkeypatch.setattr(features, "SUPPORTED", ("admin", "queues", "flows"))
+    named = invoice.spec(1, custom_id="a")
+    async with testing.env(app) as env:
+        for call in (
+            lambda: invoice.add(1, custom_id="a"),
+            lambda: asyncio.to_thread(invoice.add_sync, 1, custom_id="a"),
+            lambda: app.add_bulk([invoice.spec(0), named]),
+            lambda: app.add_flow(invoice.spec(0, children={"child": named})),
+            lambda: invoice.add(1, keep_failed=0),
+            lambda: queue.cancel_jobs(custom_id="a"),
+            lambda: queue.update(rate_limit="1/s,strict"),
+        ):
+            with pytest.raises(
+                (errors.Unimplemented, errors.BulkStopped), match=r"(custom_id|keep_failed|strict) needs a newer broker"
+            ):
+                await call()
+        assert await env.jobs() == []
